@@ -25,12 +25,15 @@ fn what_a_busy_shard_carries_out_is_waited_for() {
 #[test]
 fn a_new_connection_to_a_busy_shard_is_waited_for() {
     let shards = Shards::fixed(Flavor::Redis, 1);
-    let weft = Weft::setup(&shards).set("upstream.connect_timeout_ms", 300).start();
-    let (mut client, mut other, mut direct) = (weft.client(), weft.client(), shards.servers()[0].client());
-    direct.send("DEBUG SLEEP 1.5");
+    let weft = Weft::setup(&shards).set("upstream.connect_timeout_ms", 300).set("upstream.reply_timeout_ms", 2000).start();
+    let ([mut client, mut other, mut writer], mut direct) = ([(); 3].map(|()| weft.client()), shards.servers()[0].client());
+    // Longer than both time-outs.
+    direct.send("DEBUG SLEEP 2.5");
+    writer.send("INCR n");
     // Scripts and watches use connections of their own.
     client.send(&["EVAL", "return 1", "0"]);
     other.must_ok("WATCH k");
+    assert_eq!(writer.receive(), Reply::Integer(1));
     assert_eq!(client.receive(), Reply::Integer(1));
     assert_eq!(direct.receive(), Reply::ok());
 }

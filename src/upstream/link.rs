@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use rustix::io::Errno;
-use tokio::time::timeout;
 
 use super::handshake::{Handshake, error_text};
 use super::leased::FramedStream;
+use super::pulse::Pulse;
 use super::server_run::{self, ServerRun};
 use crate::config::UpstreamConfig;
 use crate::metrics::{Counter, Seldom, WorkerMetrics};
@@ -33,6 +33,7 @@ pub struct Link {
     pub(super) config: UpstreamConfig,
     pub(super) counts: Arc<WorkerMetrics>,
     pub(super) complaints: Rc<Seldom>,
+    pub(super) pulse: Rc<Pulse>,
 }
 
 /// A new connection, on which no reply is outstanding.
@@ -95,7 +96,7 @@ async fn introduce(link: &Link) -> io::Result<Connected> {
         let run = greet(&mut wire, link).await?;
         Ok::<_, io::Error>((wire, run))
     };
-    let (wire, run) = before_end(pass.as_mut(), async { timeout(link.config.reply_timeout, greeting).await? }).await?;
+    let (wire, run) = before_end(pass.as_mut(), link.pulse.await_handshake(link.config.reply_timeout, greeting)).await?;
     let stream = wire.into_stream().ok_or_else(|| io::Error::other("more replies than requests"))?;
     Ok(Connected { stream, run, pass })
 }

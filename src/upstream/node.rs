@@ -234,6 +234,11 @@ impl Node {
         self.lease_as(&self.watches, db, proto, wait).await
     }
 
+    /// How many connections are leased for watching.
+    pub fn watching(&self) -> usize {
+        Semaphore::MAX_PERMITS - self.watches.available_permits()
+    }
+
     async fn lease_as(self: &Rc<Self>, kind: &Arc<Semaphore>, db: u32, proto: Proto, wait: Duration) -> Result<Leased, UpstreamError> {
         let end = Instant::now() + wait;
         // What seldom happens is boxed. Otherwise each future that may lease a connection would contain it, and be moved with it.
@@ -371,6 +376,7 @@ impl Node {
             config: self.config.clone(),
             counts: Arc::clone(&self.counts),
             complaints: Rc::clone(&self.complaints),
+            pulse: Rc::clone(&self.pulse),
         }
     }
 }

@@ -10,8 +10,11 @@
 //! | the server answers `BUSY`: a script runs | is kept |
 //! | it connects but does not answer | is kept [`MUTE_FACTOR`] times as long |
 //! | it answers | is lost, if it is still silent after [`GRACE`]: the server has time, but no reply for it |
+//!
+//! A new connection waits as long for its handshake as a silent one is kept.
 
 use std::cell::Cell;
+use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -26,6 +29,8 @@ use crate::resp::Request;
 pub(super) struct Pulse {
     asking: Cell<bool>,
     last: Cell<Option<Sign>>,
+    /// A connection was given up, and the server has answered no handshake since.
+    is_given_up: Cell<bool>,
 }
 
 /// The result of the last probe.
@@ -61,7 +66,16 @@ impl Pulse {
                 this.asking.set(false);
             });
         }
-        silence >= limit && sign.map_or(silence >= limit * MUTE_FACTOR, |sign| sign.gives_up(silence, now, limit))
+        let is_lost = silence >= limit && sign.map_or(silence >= limit * MUTE_FACTOR, |sign| sign.gives_up(silence, now, limit));
+        self.is_given_up.set(self.is_given_up.get() || is_lost);
+        is_lost
+    }
+
+    /// Waits for the `handshake` of a new connection. A server that was given up already gets only `limit`, so that its clients hear sooner.
+    pub(super) async fn await_handshake<T>(&self, limit: Duration, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let answered = timeout(if self.is_given_up.get() { limit } else { limit * MUTE_FACTOR }, handshake).await;
+        self.is_given_up.set(answered.is_err());
+        answered?
     }
 }
 

@@ -20,8 +20,10 @@ struct Scene {
 impl Scene {
     fn new(mode: Mode) -> Self {
         let shards = Shards::start(mode, Flavor::Redis, 3);
+        // A shard on a busy machine is silent for long while it builds gigabytes of replies.
+        let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", PATIENCE.as_millis());
         // As in the image.
-        let weft = Weft::setup(&shards).within(CONTAINER).env("MALLOC_MMAP_THRESHOLD_", "1048576").start();
+        let weft = setup.within(CONTAINER).env("MALLOC_MMAP_THRESHOLD_", "1048576").start();
         Self { shards, weft }
     }
 
@@ -47,6 +49,7 @@ impl Scene {
     fn must_live(&mut self) {
         for _ in 0..2 {
             let mut other = self.weft.client();
+            other.set_patience(3 * PATIENCE);
             other.must_reply("PING", Reply::Simple("PONG".into()));
             for shard in 0..3 {
                 let key = self.shards.key_on(shard, "small");
