@@ -31,6 +31,7 @@ use crate::transport::ShardStream;
 pub struct Leased {
     seat: Rc<Seat>,
     node: Rc<Node>,
+    is_poisoned: bool,
     /// One of the node's permits for leased connections.
     _permit: OwnedSemaphorePermit,
 }
@@ -42,7 +43,7 @@ impl Leased {
     pub(super) fn new(conn: Box<LeasedConn>, node: Rc<Node>, permit: OwnedSemaphorePermit) -> Self {
         let seat = Rc::new(RefCell::new(Some(conn)));
         node.note_seat(&seat);
-        Self { seat, node, _permit: permit }
+        Self { seat, node, is_poisoned: false, _permit: permit }
     }
 
     /// Sends `requests` adjacent to each other and returns the reply frame of each.
@@ -52,15 +53,24 @@ impl Leased {
     pub async fn call(&mut self, requests: &[impl Frame]) -> Result<Vec<Bytes>, UpstreamError> {
         let Some(mut conn) = self.seat.take() else { return Err(UpstreamError::NotSent) };
         let answered = conn.call(self.node.role_check(), requests, &self.node).await;
-        if answered.as_ref().is_ok_and(|(role, _)| role.starts_with(b"-READONLY ")) {
-            // A replica. What it answers to reads may be old, and it has refused every write.
-            self.node.left().await;
-            return Err(UpstreamError::NotSent);
+        if let Ok((role, replies)) = &answered
+            && role.starts_with(READONLY)
+        {
+            return Err(Box::pin(self.met_replica(conn, replies)).await);
         }
         if !self.node.is_left() {
             self.seat.replace(Some(conn));
         }
         answered.map(|(_, replies)| replies)
+    }
+
+    /// The result of a call that began at a replica. Its `replies` to reads may be old. It has refused every write, unless it became a
+    /// primary again in the middle of the call.
+    async fn met_replica(&self, mut conn: Box<LeasedConn>, replies: &[Bytes]) -> UpstreamError {
+        let is_refused = replies.last().is_some_and(|last| last.starts_with(READONLY) || last.starts_with(b"-EXECABORT "))
+            || conn.call(self.node.role_check(), &[] as &[Request], &self.node).await.is_ok_and(|(role, _)| role.starts_with(READONLY));
+        self.node.left().await;
+        if is_refused { UpstreamError::NotSent } else { UpstreamError::MaybeApplied }
     }
 
     /// The node that the connection leads to.
@@ -80,18 +90,21 @@ impl Leased {
         }
     }
 
-    /// Notes that the connection carries state that UNWATCH does not clear. It will not be used again.
+    /// The pushes that have arrived since the last call of this method. Before the first call, the connection drops them.
+    pub fn take_pushes(&mut self) -> Vec<Bytes> {
+        self.seat.borrow_mut().as_mut().and_then(|conn| conn.wire.pushes.replace(Vec::new())).unwrap_or_default()
+    }
+
+    /// Notes that the connection carries state that UNWATCH does not clear. Its holder may go on, but it will not return to the pool.
     pub fn poison(&mut self) {
-        if let Some(conn) = &mut *self.seat.borrow_mut() {
-            conn.clean = false;
-        }
+        self.is_poisoned = true;
     }
 }
 
 impl Drop for Leased {
     fn drop(&mut self) {
         let Some(mut conn) = self.seat.take() else { return };
-        if conn.clean && conn.unwatch() {
+        if conn.clean && !self.is_poisoned && conn.unwatch() {
             self.node.give_back(conn);
         }
     }
@@ -103,7 +116,7 @@ pub struct LeasedConn {
     run: Option<ServerRun>,
     wire: FramedStream,
     _pass: Option<Pass>,
-    /// Every reply has been read, and no state but watches is left.
+    /// Every reply has been read.
     clean: bool,
     watching: bool,
     /// Outstanding replies to ignore.
@@ -220,6 +233,7 @@ impl LeasedConn {
 /// How often a long call checks whether to wait on.
 const LOOK: Duration = Duration::from_millis(100);
 
+const READONLY: &[u8] = b"-READONLY ";
 const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";
 
 /// A socket with a buffer from which whole replies are split off.
@@ -229,11 +243,13 @@ pub(super) struct FramedStream {
     scanner: ReplyScanner,
     /// How often bytes have moved, either way.
     moved: Rc<Cell<u64>>,
+    /// The pushes that have arrived, if they are kept.
+    pushes: Option<Vec<Bytes>>,
 }
 
 impl FramedStream {
     pub(super) fn new(stream: ShardStream) -> Self {
-        Self { stream, input: BytesMut::new(), scanner: ReplyScanner::default(), moved: Rc::default() }
+        Self { stream, input: BytesMut::new(), scanner: ReplyScanner::default(), moved: Rc::default(), pushes: None }
     }
 
     /// The socket alone; `None` if an unexpected reply was received.
@@ -299,12 +315,19 @@ impl FramedStream {
         Ok(())
     }
 
-    /// Drops received pushes and up to `ignored` received replies. False if any other reply was received.
+    fn keep(&mut self, push: &[u8]) {
+        // A server sends the same push for each flush, so these do not pile up.
+        if let Some(pushes) = self.pushes.as_mut().filter(|pushes| pushes.last().is_none_or(|last| last != push)) {
+            pushes.push(Bytes::copy_from_slice(push));
+        }
+    }
+
+    /// Passes over received pushes and up to `ignored` received replies. False if any other reply was received.
     fn skip(&mut self, ignored: &mut usize) -> bool {
         loop {
             match self.scanner.scan(&self.input) {
-                Ok(Some(len)) => match self.input.split_to(len).first() {
-                    Some(b'>') => {}
+                Ok(Some(len)) => match self.input.split_to(len) {
+                    push if push.starts_with(b">") => self.keep(&push),
                     _ if *ignored > 0 => *ignored -= 1,
                     _ => return false,
                 },
@@ -322,6 +345,7 @@ impl FramedStream {
                     if frame.first() != Some(&b'>') {
                         return Ok(frame);
                     }
+                    self.keep(&frame);
                 }
                 Ok(None) => {
                     match self.scanner.needed() {

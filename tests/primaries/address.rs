@@ -34,3 +34,22 @@ fn clients_follow_a_failover_behind_a_fixed_address() {
     watcher.must_reply("EXEC", Reply::NilArray);
     assert_eq!(connections(old), 0);
 }
+
+#[test]
+fn a_write_is_not_repeated_if_a_replica_became_the_primary_just_before_it() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let (server, key) = (&shards.servers()[1], shards.key_on(1, "k"));
+    let address = FaultProxy::start(server.address());
+    let weft = Weft::setup(&shards).through(&address, server).start();
+    let mut client = weft.client();
+    client.must_ok(&format!("WATCH {key}"));
+    // The check of the role is refused, and the MULTI behind it runs.
+    address.mangle(|replies| match replies.strip_prefix(b":0\r\n") {
+        Some(rest) if rest.starts_with(b"+OK\r\n+QUEUED") => [b"-READONLY a replica\r\n", rest].concat(),
+        _ => replies.to_vec(),
+    });
+    client.must_ok("MULTI");
+    client.must_queue(&format!("INCR {key}"));
+    client.must_err("EXEC", "UNKNOWN");
+    server.client().must_bulk(&format!("GET {key}"), "1");
+}
