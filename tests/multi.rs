@@ -1,7 +1,8 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH, with Redis's guarantees, over keys on different shards.
 //!
 //! `behaviour` tests what the titles of Redis's `tests/unit/multi.tcl` promise. `refusal` tests what happens when a shard cannot do its
-//! part. `watching` tests what breaks a WATCH and what does not. `wire` compares the bytes: when each reply comes, and in which form. Some
+//! part. `watching` tests what breaks a WATCH and what does not, `parking` the same while many clients think.
+//! `wire` compares the bytes: when each reply comes, and in which form. Some
 //! of those titles are left out, because they need what weft does not support:
 //!
 //! - stale keys under WATCH, and lazily expired ones. These need `DEBUG SET-ACTIVE-EXPIRE`. Also, weft does not order commands against
@@ -14,6 +15,7 @@
 //!   its commands needs memory. `full_memory` tests this.
 
 mod behaviour;
+mod parking;
 mod refusal;
 mod watching;
 mod wire;

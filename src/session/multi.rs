@@ -276,9 +276,15 @@ impl Session {
             self.reply_aloud(|reply| reply.error(error_reply::EXECABORT));
             return false;
         }
+        let broken = match &mut watch {
+            Some(watch) => context.engine.recall(watch).await,
+            None => None,
+        };
         let habit = watch.as_ref().map(|watch| context.engine.habit(watch, queue.elements.iter().flat_map(Element::written)));
         let own_scripts = context.learn_own_scripts(&queue).await;
-        let executed = if queue.is_computed() {
+        let executed = if let Some(broken) = broken {
+            Ok(broken)
+        } else if queue.is_computed() {
             let commands = queue.elements.iter().flat_map(Element::spread).collect();
             Box::pin(context.compute(commands, &mut watch, self.client.proto(), self.caller())).await
         } else {

@@ -21,6 +21,7 @@ use super::protocol::part::{self, ExecPath, Part, divide};
 use super::protocol::{Batch, LockKeys, Participant, Script, Terms, TxnId, TxnIds};
 use super::recovery::Forgettable;
 use super::watch::Watch;
+use super::watch::lot::Lots;
 use crate::config::{Config, Current, TransactionConfig};
 use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
@@ -48,6 +49,8 @@ pub struct Engine {
     pub(super) lanes: Permits,
     /// Groups of transactions that wait together for a group commit.
     pub(super) groups: Groups,
+    /// The connections that parked watches share.
+    pub(super) lots: Lots,
     /// Committed transactions whose records will be deleted.
     pub(super) forgettable: RefCell<Forgettable>,
     /// The nodes whose replicas confirmed everything when the node was last asked.
@@ -96,6 +99,7 @@ impl Engine {
             latches,
             lanes: Permits::default(),
             groups: RefCell::default(),
+            lots: Lots::default(),
             forgettable: RefCell::default(),
             confirming: RefCell::default(),
             next_flush: Cell::new(tokio::time::Instant::now()),

@@ -1,4 +1,5 @@
-//! WATCH (protocol §6): Redis's own WATCH, on a connection to each shard that the client has for itself while it watches there.
+//! WATCH (protocol §6): Redis's own WATCH, on a connection to each shard that the client has for itself. While many clients
+//! think, they share connections (`parking`).
 //!
 //! # Guarantee
 //!
@@ -21,6 +22,8 @@
 
 pub(super) mod at_once;
 mod at_one;
+pub(super) mod lot;
+mod parking;
 pub(super) mod shared;
 
 use std::collections::BTreeMap;
@@ -30,6 +33,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use self::parking::Away;
 use super::admission::{ContentionHint, QueueTicket};
 use super::attempt::Redirect;
 use super::engine::{Engine, Executed};
@@ -42,9 +46,15 @@ use crate::route::Place;
 use crate::topology::ShardId;
 use crate::upstream::{Leased, Upstreams};
 
-/// The watched keys of a client. Dropping it is UNWATCH.
+/// The watched keys of a client. Dropping it is UNWATCH. EXEC needs [`Engine::recall`] first.
+#[derive(Default)]
 pub struct Watch {
     connections: Vec<Watching>,
+    /// Connections that may be parked, and what is known of those that did not come back.
+    away: Vec<Away>,
+    fate: Fate,
+    /// How many keys the client has watched.
+    len: usize,
     /// Its place in the queue of clients that contend for the keys.
     spot: Option<QueueTicket>,
 }
@@ -58,23 +68,24 @@ pub(super) struct Watching {
     keys: Keys,
 }
 
-/// The result of a watch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The result of a watch. Of the results at several shards, the greatest counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fate {
+    #[default]
     Unchanged,
-    /// A watched key was written, or has expired.
-    Changed,
     /// The watch is gone, so the keys may have changed.
     Lost,
+    /// A watched key was written, or has expired.
+    Changed,
 }
 
 impl Watch {
-    /// How many keys are watched.
+    /// How many keys the client has watched.
     pub fn len(&self) -> usize {
-        self.places().map(|(_, keys)| keys.len()).sum()
+        self.len
     }
 
-    /// Whether no key is watched.
+    /// Whether it has no connection left.
     pub fn is_empty(&self) -> bool {
         self.connections.is_empty()
     }
@@ -118,9 +129,7 @@ impl Watch {
 
     /// Asks all connections whether a watched key has changed. This ends the watch.
     pub(super) async fn ask(self) -> Fate {
-        let fates = join_all(self.connections.into_iter().map(Watching::ask)).await;
-        let worst = [Fate::Changed, Fate::Lost].into_iter().find(|fate| fates.contains(fate));
-        worst.unwrap_or(Fate::Unchanged)
+        join_all(self.connections.into_iter().map(Watching::ask)).await.into_iter().max().unwrap_or_default()
     }
 }
 
@@ -165,7 +174,7 @@ impl Watching {
             let batch: Batch = part::batch(participant, map.affinity(), std::iter::empty(), names, proto);
             looks.push((LockKeys::against(&batch).exists(), batch));
         }
-        let watch = || keys.iter().map(|(_, names)| named(b"WATCH", names.iter()));
+        let watch = || each(b"WATCH", keys);
         let look = || looks.iter().map(|(look, _)| look.clone());
         let is_fresh = self.keys.is_empty();
         let requests: Vec<Request> = if is_fresh { look().chain(watch()).collect() } else { look().collect() };
@@ -197,6 +206,11 @@ impl Watching {
 /// Keys by place.
 type Keys = Vec<(Place, Vec<Bytes>)>;
 
+/// `command` for the keys of each place.
+fn each<'a>(command: &'static [u8], keys: &'a Keys) -> impl Iterator<Item = Request> + 'a {
+    keys.iter().map(|(_, names)| named(command, names.iter()))
+}
+
 /// Why the keys of a shard are not watched.
 enum Unwatched {
     /// Some of them are at another node.
@@ -219,8 +233,17 @@ impl Engine {
     ///
     /// # Errors
     /// When a shard cannot be reached or a lock is held for too long. Earlier watches stay.
-    pub async fn watch(&self, watch: &mut Option<Watch>, keys: Keys, habit: &ContentionHint, proto: Proto) -> Result<(), ExecError> {
-        let held = watch.get_or_insert_with(|| Watch { connections: Vec::new(), spot: None });
+    pub async fn watch(
+        self: &Rc<Self>,
+        watch: &mut Option<Watch>,
+        keys: Keys,
+        habit: &ContentionHint,
+        proto: Proto,
+    ) -> Result<(), ExecError> {
+        let held = watch.get_or_insert_default();
+        held.recall().await;
+        let count = |watch: &Watch| watch.places().map(|(_, keys)| keys.len()).sum::<usize>();
+        let before = count(held);
         let in_line = held.spot.is_some();
         match &mut held.spot {
             Some(spot) => self.stand_in_line_too(spot, &keys, habit),
@@ -229,6 +252,8 @@ impl Engine {
         let outcome = self.watch_all(&mut held.connections, keys, proto).await;
         // Only at the first WATCH: repeated ones must not prolong the turn for ever.
         held.spot.iter().filter(|_| !in_line).for_each(|spot| spot.prolong(self.config.watch_turn));
+        held.len += count(held) - before;
+        self.send_away(held);
         outcome
     }
 

@@ -120,11 +120,6 @@ impl Engine {
         ContentionHint { had_turn: watch.spot().is_some_and(QueueTicket::is_turn), ..ContentionHint::of_writing(&self.latches, wrote) }
     }
 
-    /// The hint of a client that watches `keys` in order to write them.
-    pub fn habit_of_writing<'a>(&self, keys: impl Iterator<Item = (&'a Place, &'a [u8])>) -> ContentionHint {
-        ContentionHint::of_writing(&self.latches, keys)
-    }
-
     /// Queues for a turn to watch `keys`. `None` if it need not queue, or has waited for too long.
     pub(in crate::txn) async fn stand_in_line(&self, keys: &[(Place, Vec<Bytes>)], habit: &ContentionHint) -> Option<QueueTicket> {
         if self.config.watch_turn.is_zero() {

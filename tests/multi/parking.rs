@@ -1,0 +1,122 @@
+//! Many clients that think between WATCH and EXEC: they share connections, and each still hears the truth about its own keys.
+
+use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, eventually};
+
+const CLIENTS: usize = 150;
+
+/// Clients that each watch a key of their own on the first shard.
+struct Scene {
+    shards: Shards,
+    weft: Weft,
+    watchers: Vec<(Client, String)>,
+}
+
+impl Scene {
+    fn new(shards: Shards) -> Self {
+        let weft = Weft::setup(&shards).set("workers", 1).set("upstream.leased_connections_max", 4).start();
+        let watch = |number| {
+            let (mut client, key) = (weft.client(), shards.key_on(0, &format!("k{number}:")));
+            client.must_ok(&format!("SET {key} 0"));
+            client.must_ok(&format!("WATCH {key}"));
+            (client, key)
+        };
+        Self { watchers: (0..CLIENTS).map(watch).collect(), shards, weft }
+    }
+
+    fn parked(shards: Shards) -> Self {
+        let scene = Self::new(shards);
+        let mut direct = scene.shards.servers()[0].client();
+        eventually(PATIENCE, "the watches share connections", || direct.call("CLIENT LIST").text().unwrap().lines().count() < 35);
+        scene
+    }
+
+    /// The numbers of the clients whose EXEC answers nil.
+    fn broken(&mut self) -> Vec<usize> {
+        let other = self.shards.key_on(1, "other");
+        let broken = |(number, (client, key)): (usize, &mut (Client, String))| {
+            client.must_ok("MULTI");
+            let keys = &[&*key, &other][..1 + number % 2];
+            keys.iter().for_each(|key| client.must_queue(&format!("SET {key} mine")));
+            let reply = client.call("EXEC");
+            assert!(reply == Reply::NilArray || reply == Reply::Array(vec![Reply::ok(); keys.len()]), "{reply:?}");
+            assert_eq!(client.call(&format!("GET {key}")) == "mine".into(), reply != Reply::NilArray);
+            (reply == Reply::NilArray).then_some(number)
+        };
+        self.watchers.iter_mut().enumerate().filter_map(broken).collect()
+    }
+
+    fn lost(&self) -> usize {
+        let info = self.weft.client().call("INFO weft").text().unwrap();
+        info.lines().find_map(|line| line.strip_prefix("watches_lost:")).unwrap().parse().unwrap()
+    }
+}
+
+#[test]
+fn only_the_watches_of_written_keys_break() {
+    for (mode, flavor) in [(Mode::Static, Flavor::Redis), (Mode::Cluster, Flavor::Valkey), (Mode::Cluster, Flavor::Redis8)] {
+        let mut scene = Scene::parked(Shards::start(mode, flavor, 2));
+        let second = Weft::start(&scene.shards);
+        let (mut other, key) = (second.client(), |number: usize| &scene.watchers[number].1);
+        other.must_ok(&format!("SET {} 0", key(16)));
+        other.must_int(&format!("DEL {}", key(41)), 1);
+        other.must_ok(&format!("MSET {} 1 {} 1", key(60), scene.shards.key_on(1, "far")));
+        other.must_int(&format!("SETNX {} 1", key(70)), 0);
+        // A further WATCH neither forgets a change, nor invents one.
+        [41, 42].into_iter().for_each(|number| scene.watchers[number].0.must_ok("WATCH more"));
+        assert_eq!((scene.broken(), scene.lost()), (vec![16, 41, 60], 0), "{mode:?} {flavor:?}");
+        let mut direct = scene.shards.servers()[0].client();
+        eventually(PATIENCE, "the shared connection ends", || direct.call("INFO clients").text().unwrap().contains("tracking_clients:0"));
+    }
+}
+
+#[test]
+fn a_key_that_expires_unnoticed_breaks_its_watch() {
+    let mut scene = Scene::parked(Shards::fixed(Flavor::Redis, 2));
+    let mut direct = scene.shards.servers()[0].client();
+    direct.must_ok("DEBUG SET-ACTIVE-EXPIRE 0");
+    let (client, key) = &mut scene.watchers[50];
+    client.must_ok("UNWATCH");
+    client.must_ok(&format!("SET {key} 0 EX 3"));
+    client.must_ok(&format!("WATCH {key}"));
+    direct.must_ok("SET clock 0 EX 3");
+    eventually(PATIENCE, "the key's time is over", || direct.call("GET clock") == Reply::Nil);
+    assert_eq!(scene.broken(), [50]);
+}
+
+#[test]
+fn another_database_breaks_no_watch() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let mut direct = shards.servers()[0].client();
+    direct.must_ok("SELECT 1");
+    direct.must_ok("SET used 1");
+    let mut scene = Scene::new(shards);
+    let asked = || direct.call("INFO commandstats").text().unwrap().contains(&format!("client|info:calls={},", CLIENTS - 16));
+    eventually(PATIENCE, "weft has tried to park each watch", asked);
+    scene.watchers.iter().for_each(|(_, key)| direct.must_ok(&format!("SET {key} 1")));
+    direct.must_ok("FLUSHDB");
+    assert_eq!(scene.broken(), [0; 0]);
+}
+
+#[test]
+fn a_flush_breaks_all_watches() {
+    let mut scene = Scene::parked(Shards::fixed(Flavor::Redis, 2));
+    scene.weft.client().must_ok("FLUSHDB");
+    assert_eq!(scene.broken().len(), CLIENTS);
+}
+
+#[test]
+fn watches_are_lost_with_the_connection_that_they_share() {
+    let mut scene = Scene::parked(Shards::fixed(Flavor::Redis, 2));
+    let mut direct = scene.shards.servers()[0].client();
+    let clients = direct.call("CLIENT LIST").text().unwrap();
+    let shared = clients.lines().find(|line| line.contains(" flags=t")).unwrap();
+    direct.must_int(&format!("CLIENT KILL ID {}", &shared.split(' ').next().unwrap()["id=".len()..]), 1);
+    let broken = scene.broken().len();
+    assert!(broken > CLIENTS / 2 && broken == scene.lost(), "{broken}");
+}
+
+#[test]
+fn more_clients_may_watch_than_a_shard_takes() {
+    let mut scene = Scene::new(Shards::fixed_with(Flavor::Redis, 2, &["--maxclients", "60"]));
+    assert_eq!(scene.broken(), [0; 0]);
+}
