@@ -18,6 +18,7 @@ mod sort;
 mod spec;
 mod special;
 mod table;
+mod touch;
 
 pub use columns::{Handling, ReRead, Scope, ScriptReply, SplitKind, Survey};
 pub use keys::{Access, KeyError, KeyRef, Keys, keys, without_keys};
@@ -32,3 +33,4 @@ pub use spec::{
     BeginSearch, Categories, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, MultiKeyClass, Output, RequestPolicy, ResponsePolicy, Tips,
 };
 pub use special::{RESTORE_THOUGH_FULL, is_mset, is_plain_set, may_wait, sort_patterns, waits_for_servers};
+pub use touch::touched;

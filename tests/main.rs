@@ -49,7 +49,6 @@ mod silence;
 mod slow_log;
 mod starting;
 mod stopping;
-mod subjects;
 mod support;
 mod support_works;
 mod tidy;

@@ -11,6 +11,7 @@
 mod account;
 mod commands;
 mod event;
+mod limits;
 mod plain;
 mod play;
 mod program;

@@ -5,7 +5,7 @@
 //!
 //! - **A read-only computation** takes its copies as one snapshot ([`Engine::snapshot`]) and computes on them.
 //! - **A computation that writes** first [holds](super::hold) all its keys. Then it fetches the copies and computes. It applies the result
-//!   (a RESTORE or an UNLINK of each key that has changed) as a transaction under these locks. So the copies are the keys' values at the
+//!   (a RESTORE or an UNLINK of each key that was written) as a transaction under these locks. So the copies are the keys' values at the
 //!   transaction's place in the order. A WATCH of the keys would not do: XREADGROUP, XACK, XCLAIM, XAUTOCLAIM, XGROUP and XSETID change a
 //!   stream, and no watch notices it.
 //!
@@ -33,6 +33,7 @@ pub mod shim;
 mod sort;
 pub mod source;
 mod steps;
+mod touched;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -45,6 +46,7 @@ use self::home::{Image, Item, Worked};
 use self::shim::Caller;
 use self::source::Source;
 use self::steps::Steps;
+use self::touched::Touched;
 use super::attempt::Redirect;
 use super::engine::{Engine, Executed};
 use super::error::ExecError;
@@ -380,12 +382,23 @@ async fn stage(commands: &[CrossShardCommand], items: &[Item], worked: &Worked) 
     }
     // The home's server has judged the commands by its own memory. A script may need memory at another server.
     let needs_memory = commands.iter().any(|command| command.is_script() || command.spec.flags.contains(Flags::DENYOOM));
-    let mut staged = Vec::new();
+    let (mut staged, mut touched) = (Vec::new(), None);
     for (item, after) in items.iter().zip(&worked.after) {
         give_way().await;
         let Some(after) = after else { continue };
+        if home::is_same(after.as_ref(), item.copy.as_ref()) {
+            if touched.is_none() {
+                touched = Some(Touched::by(commands, worked).await);
+            }
+            if !touched.as_ref().is_some_and(|touched| touched.has(item)) {
+                continue;
+            }
+            // The key is written all the same, so that its watches break.
+            if after.is_none() {
+                staged.push(on_key(item, &[b"SET", &item.key, b""])?);
+            }
+        }
         match after {
-            after if home::is_same(after.as_ref(), item.copy.as_ref()) => {}
             None => staged.push(on_key(item, &[b"UNLINK", &item.key])?),
             Some(Image { payload, expires_ms }) => {
                 let expires = expires_ms.to_string();

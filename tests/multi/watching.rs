@@ -63,12 +63,12 @@ fn exec_is_nil_only_if_a_watched_key_was_written() {
 fn a_watch_outlasts_a_change_of_the_protocol() {
     on_each(|stage| {
         let keys = stage.keys();
-        let exec = |client: &mut Client| {
+        let exec = |client: &mut Client, keys: &[String]| {
             client.must_ok("MULTI");
             keys.iter().for_each(|key| client.must_queue(&format!("SET {key} mine")));
             client.call("EXEC")
         };
-        for (proto, watched) in [(3, &keys[..]), (2, &keys[..]), (3, &keys[..1])] {
+        for (proto, watched, set) in [(3, &keys[..], 3), (2, &keys[..], 3), (3, &keys[..1], 3), (3, &keys[..1], 1)] {
             let (mut client, mut other) = (stage.client(), stage.client());
             for written in [false, true] {
                 client.must_ok(&format!("WATCH {}", watched.join(" ")));
@@ -76,9 +76,9 @@ fn a_watch_outlasts_a_change_of_the_protocol() {
                 if written {
                     other.must_ok(&format!("SET {} theirs", watched[0]));
                 }
-                let reply = exec(&mut client);
+                let reply = exec(&mut client, &keys[..set]);
                 assert_eq!(matches!(reply, Reply::Nil | Reply::NilArray), written, "HELLO {proto}: {reply:?}");
-                assert!(written || reply == Reply::Array(vec![Reply::ok(); 3]), "{reply:?}");
+                assert!(written || reply == Reply::Array(vec![Reply::ok(); set]), "{reply:?}");
             }
         }
     });
@@ -143,5 +143,43 @@ fn a_command_over_shards_that_changes_nothing_breaks_no_watch() {
         client.must_ok("MULTI");
         client.must_queue(&format!("GET {other}"));
         client.must_reply("EXEC", Reply::array(["1"]));
+    });
+}
+
+#[test]
+fn a_write_over_shards_that_keeps_the_value_breaks_a_watch_as_on_one_server() {
+    // Each line fills the watched key, and then leaves it as it was.
+    const CASES: [(&str, &[&str]); 7] = [
+        ("DEL X", &["SET X 1;DEL X", "DEL X", "SET X 1 XX", "SET X 1 XX GET", "SET X 1 GET;DEL X", "LTRIM X 0 1", "LPUSHX X a", "LPOP X"]),
+        ("SET X 1", &["SET X 1", "SET X 1 GET", "SET X 2 NX", "SET X 2 NX GET", "SETNX X 1", "GETSET X 1", "INCR X;DECR X", "LPUSH X a"]),
+        ("MSET X 1 Y 1", &["COPY Y X", "COPY Y X REPLACE", "COPY X Y REPLACE", "RENAME Y X", "RENAME X X", "BITOP OR X X Y", "GETEX X"]),
+        (
+            "SET X 1",
+            &["SETRANGE X 0 1", "SETBIT X 0 0", "SETBIT X 0 1;SETBIT X 0 0", "EXPIRE X 100;PERSIST X", "PERSIST X", "MSET X 1 Y 2"],
+        ),
+        ("RPUSH X a", &["LSET X 0 a", "LMOVE X X LEFT RIGHT", "RPUSH X b;RPOP X", "LINSERT X BEFORE c d", "SORT X ALPHA"]),
+        ("SADD X a", &["SADD X a", "SUNIONSTORE X X Y", "SMOVE X X a", "SMOVE X Y a;SMOVE Y X a", "SADD Y a;SMOVE Y X a"]),
+        ("ZADD X 1 a", &["ZADD X 1 a", "ZINCRBY X 0 a", "ZINCRBY X 1 a;ZINCRBY X -1 a", "ZUNIONSTORE X 2 X Y", "ZREM X a;ZADD X 1 a"]),
+    ];
+    on_each(|stage| {
+        for (fill, writes) in CASES.iter().flat_map(|(fill, cases)| cases.iter().map(move |writes| (fill, writes))) {
+            let word = |word: &str| "XY".find(word).map_or(format!("'{word}'"), |at| format!("KEYS[{}]", at + 1));
+            let call = |write: &str| format!("redis.pcall({})", write.split(' ').map(word).collect::<Vec<_>>().join(","));
+            let script = format!("EVAL {} 2 X Y", writes.split(';').map(call).collect::<String>());
+            for writes in [script, format!("MULTI;{writes};COPY Z Y;EXEC")] {
+                let keys = stage.keys();
+                let key = |word: &str| "XYZ".find(word).map_or(word.to_owned(), |at| keys[at].clone());
+                let run = |client: &mut Client, commands: &str| {
+                    commands.split(';').fold(Reply::Nil, |_, command| client.call(&command.split(' ').map(key).collect::<Vec<_>>()[..]))
+                };
+                let [ours, theirs] =
+                    [[stage.client(), stage.client()], [stage.alone(); 2].map(Client::connect)].map(|[mut watcher, mut writer]| {
+                        run(&mut watcher, &format!("{fill};WATCH X"));
+                        run(&mut writer, &writes);
+                        run(&mut watcher, "MULTI;EXISTS X;EXEC")
+                    });
+                assert_eq!(ours, theirs, "{fill};{writes}");
+            }
+        }
     });
 }

@@ -5,8 +5,6 @@
 
 use fastrand::Rng;
 
-use crate::subjects::Subject;
-
 /// The words of a command.
 pub(super) type Command = Vec<String>;
 
@@ -32,12 +30,7 @@ impl Topic {
         [Self::Strings, Self::Lists, Self::Hashes, Self::Sets, Self::SortedSets, Self::Streams, Self::Groups];
 
     /// The templates of its commands.
-    pub(super) fn templates(self) -> Vec<&'static str> {
-        let more = MORE.iter().filter(|(topic, subject, _)| *topic == self && subject.is_on());
-        self.always().iter().chain(more.flat_map(|(.., templates)| *templates)).copied().collect()
-    }
-
-    fn always(self) -> &'static [&'static str] {
+    pub(super) fn templates(self) -> &'static [&'static str] {
         match self {
             Self::Strings => &STRINGS,
             Self::Lists => &LISTS,
@@ -49,7 +42,7 @@ impl Topic {
             Self::Keys => &KEYS,
             Self::Copies => &COPIES,
             Self::Scripts => &SCRIPTS,
-            Self::Keyspace => &[],
+            Self::Keyspace => &["FLUSHDB", "FLUSHDB", "KEYS *"],
         }
     }
 }
@@ -100,7 +93,10 @@ const STRINGS: [&str; 22] = [
     "BITOP OR K K K",
 ];
 
-const LISTS: [&str; 19] = [
+const LISTS: [&str; 22] = [
+    "BLPOP K K 0.05",
+    "BRPOP K K K 0.05",
+    "BLMPOP 0.05 2 K K LEFT",
     "RPUSH K V",
     "RPUSH K V V",
     "LPUSH K V",
@@ -154,7 +150,9 @@ const SETS: [&str; 15] = [
     "SINTERCARD 2 K K",
 ];
 
-const SORTED_SETS: [&str; 18] = [
+const SORTED_SETS: [&str; 20] = [
+    "BZPOPMIN K K 0.05",
+    "BZMPOP 0.05 2 K K MAX",
     "ZADD K N V",
     "ZADD K N V N V",
     "ZADD K GT CH N V",
@@ -175,7 +173,8 @@ const SORTED_SETS: [&str; 18] = [
     "BZPOPMIN K 0.05",
 ];
 
-const STREAMS: [&str; 11] = [
+const STREAMS: [&str; 12] = [
+    "XREAD STREAMS K K 0 J",
     "XADD K I f V",
     "XADD K I f V",
     "XADD K * f V",
@@ -189,7 +188,8 @@ const STREAMS: [&str; 11] = [
     "XSETID K I",
 ];
 
-const GROUPS: [&str; 16] = [
+const GROUPS: [&str; 17] = [
+    "XREADGROUP GROUP g me STREAMS K K > >",
     "XADD K I f V",
     "XADD K I f V",
     "XADD K I f V",
@@ -245,14 +245,4 @@ pub(super) const TEXTS: [&str; 6] = [
     // Swaps the values of two keys, if both exist.
     "if redis.call('EXISTS', KEYS[1], KEYS[2]) < 2 then return 0 end local a, b = redis.call('DUMP', KEYS[1]), redis.call('DUMP', KEYS[2]) \
      redis.call('RESTORE', KEYS[1], 0, b, 'REPLACE') redis.call('RESTORE', KEYS[2], 0, a, 'REPLACE') return 1",
-];
-
-/// Further templates, which belong to a subject.
-const MORE: &[(Topic, Subject, &[&str])] = &[
-    (Topic::Lists, Subject::FirstKeyServes, &["BLPOP K K 0.05", "BRPOP K K K 0.05", "BLMPOP 0.05 2 K K LEFT"]),
-    (Topic::SortedSets, Subject::FirstKeyServes, &["BZPOPMIN K K 0.05", "BZMPOP 0.05 2 K K MAX"]),
-    (Topic::Groups, Subject::GroupReadsOverShards, &["XREADGROUP GROUP g me STREAMS K K > >"]),
-    (Topic::Streams, Subject::ReadErrors, &["XREAD STREAMS K K 0 J"]),
-    (Topic::Keyspace, Subject::Flush, &["FLUSHDB", "FLUSHDB"]),
-    (Topic::Keyspace, Subject::Keyspace, &["KEYS *"]),
 ];

@@ -1,11 +1,8 @@
 //! The plain server of the search. It replays some events one after the other, and then answers the next one.
 
-use std::collections::HashMap;
-
 use super::commands::Command;
 use super::event::{Event, all_normal};
 use super::program::CLIENTS;
-use crate::subjects::Subject;
 use crate::support::{Client, Flavor, Reply, Server, encode};
 
 /// A server with a connection for each client that may watch, and one for everything else.
@@ -16,8 +13,6 @@ pub(super) struct Plain {
     ids: Vec<String>,
     /// The events that the server has replayed; `None` if its state is another one.
     at: Option<Vec<usize>>,
-    /// The values of a WATCH's keys at that WATCH. The index is the events before it and its own number.
-    watched: HashMap<(Vec<usize>, usize), Reply>,
 }
 
 impl Plain {
@@ -30,7 +25,7 @@ impl Plain {
             other => panic!("{other:?} is no id"),
         };
         let ids = watching.iter_mut().map(id).collect();
-        Self { main: server.client(), _server: server, watching, ids, at: None, watched: HashMap::new() }
+        Self { main: server.client(), _server: server, watching, ids, at: None }
     }
 
     /// Switches all connections to this version of the protocol.
@@ -38,7 +33,6 @@ impl Plain {
         let hello = if resp3 { "HELLO 3" } else { "HELLO 2" };
         std::iter::once(&mut self.main).chain(&mut self.watching).for_each(|client| drop(client.call(hello)));
         self.at = None;
-        self.watched.clear();
     }
 
     /// Whether `command` never changes anything.
@@ -54,48 +48,17 @@ impl Plain {
             self.bring_to(events, order);
         }
         let event = &events[next];
-        let mut replies = if event.watches() || event.ends_watch() && event.client < CLIENTS {
+        let replies = if event.watches() || event.ends_watch() && event.client < CLIENTS {
             call(&mut self.watching[event.client], event)
         } else {
             call(&mut self.main, event)
         };
-        let is_broken = event.ends_watch() && replies.last() == Some(&Reply::Nil) && !event.is_broken();
-        if is_broken && !Subject::SameValues.is_on() && self.holds_what_was_watched(events, order, event.client) {
-            replies = call(&mut self.main, event);
-        }
         self.at = Some([order, &[next]].concat());
         replies
     }
 
-    /// Whether the keys that `client` watches have the same values as at its WATCH.
-    fn holds_what_was_watched(&mut self, events: &[Event], order: &[usize], client: usize) -> bool {
-        let watches = watches_of(events, order, client);
-        watches.into_iter().all(|(place, number)| {
-            let then = self.watched_then(events, &order[..place], number);
-            self.bring_to(events, order);
-            then == self.main.call(&digest_of(&events[number])[..])
-        })
-    }
-
-    /// The values of the keys that event `number` watches, after the events of `before`.
-    fn watched_then(&mut self, events: &[Event], before: &[usize], number: usize) -> Reply {
-        if let Some(held) = self.watched.get(&(before.to_vec(), number)) {
-            return held.clone();
-        }
-        self.bring_to(events, before);
-        let held = self.main.call(&digest_of(&events[number])[..]);
-        self.watched.insert((before.to_vec(), number), held.clone());
-        held
-    }
-
-    /// A text of the whole state: the data, which of the clients' watches are broken, and the values of watched keys at their WATCH. These
-    /// values matter, because a broken watch may count as intact if its keys have them again.
+    /// A text of the whole state: the data, and which of the clients' watches are broken.
     pub(super) fn state(&mut self, events: &[Event], order: &[usize]) -> String {
-        let watches: Vec<_> = (0..CLIENTS).flat_map(|client| watches_of(events, order, client)).collect();
-        let watched: Vec<Reply> = match Subject::SameValues.is_on() {
-            true => Vec::new(),
-            false => watches.into_iter().map(|(place, number)| self.watched_then(events, &order[..place], number)).collect(),
-        };
         if self.at.as_deref() != Some(order) {
             self.bring_to(events, order);
         }
@@ -106,7 +69,7 @@ impl Plain {
             let (_, flags) = rest.split_once("flags=")?;
             self.ids.iter().any(|own| own == id).then(|| flags.split(' ').next())?
         });
-        format!("{digest} {} {watched:?}", flags.collect::<Vec<_>>().join(" "))
+        format!("{digest} {}", flags.collect::<Vec<_>>().join(" "))
     }
 
     /// Empties the server and replays the events of `order`, whose replies are known.
@@ -149,7 +112,7 @@ fn call(client: &mut Client, event: &Event) -> Vec<Reply> {
 
 /// The requests for each command of `event`. A blocking command goes into a MULTI, where it does not block.
 fn requests(event: &Event) -> Vec<Vec<Vec<u8>>> {
-    let waits = |command: &Command| event.commands.len() == 1 && command[0].starts_with('B') && !command[0].starts_with("BIT");
+    let waits = |command: &Command| !event.ends_watch() && command[0].starts_with('B') && !command[0].starts_with("BIT");
     let request =
         |command| if waits(command) { vec![encode("MULTI"), encode(&command[..]), encode("EXEC")] } else { vec![encode(&command[..])] };
     event.commands.iter().map(request).collect()
@@ -160,24 +123,12 @@ fn receive(client: &mut Client, bytes: &[u8], replies: usize) -> Vec<Reply> {
     (0..replies).map(|_| client.receive()).collect()
 }
 
-/// The WATCHes of `client` in `order` that no EXEC has ended, each with its place and its number.
-fn watches_of(events: &[Event], order: &[usize], client: usize) -> Vec<(usize, usize)> {
-    let own = order.iter().copied().enumerate().rev().filter(|(_, number)| events[*number].client == client);
-    own.take_while(|(_, number)| !events[*number].ends_watch()).filter(|(_, number)| events[*number].watches()).collect()
-}
-
-/// The command that returns the values of the keys of `watch`.
-fn digest_of(watch: &Event) -> Vec<String> {
-    let keys = &watch.commands[0][1..];
-    ["EVAL", STATE, &keys.len().to_string()].into_iter().map(str::to_owned).chain(keys.iter().cloned()).collect()
-}
-
 /// A digest of everything that clients can observe, except what depends on the clock.
 const STATE: &str = "
 local all = {}
 local function add(...) for _, part in ipairs({...}) do all[#all + 1] = tostring(part) end end
 local function deep(part) if type(part) == 'table' then add('(') for _, one in ipairs(part) do deep(one) end add(')') else add(part) end end
-local names = #KEYS > 0 and KEYS or redis.call('KEYS', '*')
+local names = redis.call('KEYS', '*')
 table.sort(names)
 for _, key in ipairs(names) do
     local kind = redis.call('TYPE', key).ok

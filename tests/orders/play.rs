@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use super::commands::Command;
 use super::event::{Event, all_normal};
+use super::limits;
 use super::program::{Program, Turn};
-use crate::subjects::Subject;
 use crate::support::{Client, Reply, Shards, Weft, encode};
 
 /// The record of a program.
@@ -50,6 +50,7 @@ pub(super) fn play(program: &Program, shards: &Shards, wefts: &[Weft]) -> Record
 
     let mut record = Record::default();
     exchanges.into_iter().for_each(|exchange| record.add(exchange, program, shards));
+    limits::excuse(&mut record.events, &program.keys);
     record
 }
 
@@ -81,7 +82,7 @@ fn read_all(client: &mut Client, program: &Program, began: Instant) -> Vec<Excha
         };
         ask(&format!("TTL {key}"));
     }
-    if program.alone && Subject::Keyspace.is_on() {
+    if program.alone {
         ask("DBSIZE");
     }
     exchanges
@@ -112,14 +113,9 @@ impl Record {
         };
         if let Turn::Transaction(_) = turn {
             let answer = replies.last().cloned().unwrap_or(Reply::Nil);
-            let is_nil = answer == Reply::Nil;
-            self.nils += usize::from(is_nil);
-            let nothing_happened = self.is_refused(&answer) || is_nil && !Subject::TrueNil.is_on();
-            self.events.push(if nothing_happened {
-                event(vec![vec!["UNWATCH".to_owned()]], vec![Reply::ok()])
-            } else {
-                event(sent, replies)
-            });
+            self.nils += usize::from(answer == Reply::Nil);
+            let is_refused = self.is_refused(&answer);
+            self.events.push(if is_refused { event(vec![vec!["UNWATCH".to_owned()]], vec![Reply::ok()]) } else { event(sent, replies) });
             return;
         }
         for (command, reply) in sent.into_iter().zip(replies) {
@@ -129,6 +125,7 @@ impl Record {
             let number = self.events.len();
             let mut parts = match command[0].as_str() {
                 "FLUSHDB" | "KEYS" => by_shard(&command[0], &reply, program, shards, &event, number),
+                _ if let Some((commands, replies)) = served(&command, &reply, program) => vec![event(commands, replies)],
                 _ => vec![event(vec![command.clone()], vec![reply.clone()])],
             };
             if let (Some(patience), Reply::Nil) = (patience(&command), &reply) {
@@ -158,6 +155,19 @@ impl Record {
         }
         is_refused
     }
+}
+
+/// A blocking pop of several keys that was served, as a look for the first key with elements and a pop of that key. While the client
+/// waited, another of its keys may have got a value of another type, which is an error only for a pop that begins then.
+fn served(command: &Command, reply: &Reply, program: &Program) -> Option<(Vec<Command>, Vec<Reply>)> {
+    const FIRST: &str = "for _, key in ipairs(KEYS) do if redis.call('TYPE', key).ok == ARGV[1] then return key end end";
+    let keys: Vec<&str> = command.iter().filter(|word| program.keys.contains(word)).map(String::as_str).collect();
+    let key = reply.items()?.first()?.text().filter(|_| patience(command).is_some() && keys.len() > 1)?;
+    let (count, kind) = (keys.len().to_string(), if command[0].starts_with("BZ") { "zset" } else { "list" });
+    let look = [&["EVAL", FIRST, &count], &keys[..], &[kind]].concat().into_iter().map(str::to_owned).collect();
+    let pop = command.iter().filter(|word| **word == key || !program.keys.contains(word));
+    let pop = pop.map(|word| if *word == count { "1".to_owned() } else { word.clone() }).collect();
+    Some((vec![look, pop], vec![key.as_str().into(), reply.clone()]))
 }
 
 /// A command that reaches every shard, not at one instant, as an event for each shard.

@@ -3,7 +3,6 @@
 use fastrand::Rng;
 
 use super::commands::{Command, Topic, fill};
-use crate::subjects::Subject;
 
 /// A random program of several clients.
 #[derive(Clone, Debug)]
@@ -64,11 +63,8 @@ impl Turn {
 /// The topics of a program: one or two types of values, and some commands that work on any type.
 fn topics(rng: &mut Rng) -> Vec<Topic> {
     let mut topics: Vec<Topic> = (0..rng.usize(1..3)).filter_map(|_| rng.choice(Topic::TYPES)).collect();
-    if topics.contains(&Topic::Groups) && !Subject::GroupsOnCopies.is_on() {
-        return vec![Topic::Groups];
-    }
     topics.extend([Topic::Keys, Topic::Copies, Topic::Scripts].into_iter().filter(|_| rng.bool()));
-    if rng.u8(..5) == 0 && !Topic::Keyspace.templates().is_empty() {
+    if rng.u8(..5) == 0 {
         topics.push(Topic::Keyspace);
     }
     topics
@@ -78,7 +74,7 @@ fn topics(rng: &mut Rng) -> Vec<Topic> {
 fn turn(topics: &[Topic], keys: &[String], next: u32, rng: &mut Rng) -> Vec<Turn> {
     let command = |rng: &mut Rng| {
         let templates = rng.choice(topics).expect("a program has a topic").templates();
-        fill(rng.choice(&templates).expect("a topic has commands"), keys, next, rng)
+        fill(rng.choice(templates).expect("a topic has commands"), keys, next, rng)
     };
     let transaction = |rng: &mut Rng| {
         let commands = (0..rng.usize(2..5)).map(|_| command(rng));

@@ -16,6 +16,8 @@ pub struct Notes {
     pub keys: Vec<Bytes>,
     /// The script's questions about all keys, as the shim names them.
     pub views: Vec<Bytes>,
+    /// Writes on copies, with their values cut, each with a reply of the same kind as its own.
+    pub writes: Vec<[Bytes; 2]>,
     /// What others are to hear of, in order. The messages that it published: PUBLISH or SPUBLISH, the channel and the text. Its calls,
     /// while a client monitors: [`CALL`], the database and the request. What its caller may not do: [`DENIED`].
     pub messages: Vec<[Bytes; 3]>,
@@ -38,6 +40,7 @@ impl Notes {
             match &kind[..] {
                 b"key" => notes.keys.push(name),
                 b"view" => notes.views.push(name),
+                b"write" => notes.writes.push([text, name]),
                 _ => notes.messages.push([kind, name, text]),
             }
         }

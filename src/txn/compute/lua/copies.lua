@@ -77,5 +77,21 @@ local function survey(command, args, n)
   end
   return command == 'keys' and found or { '0', found }
 end
-local function note() end
+-- Notes a write and the kind of its reply, from which weft tells whether it has touched its keys. Values are cut, and the like of an
+-- earlier write is left out.
+local noted = {}
+local function note(name, args, n, written)
+  return n, written[1] and name ~= 'del' and name ~= 'unlink' and function(reply)
+    local kind = type(reply) == 'number' and (reply > 0 and ':1' or ':0') or reply and '+' or '_'
+    local like = name .. n .. kind .. table.concat(written, ' ')
+    if noted[like] then return end
+    noted[like] = true
+    local words = {}
+    for index = 1, n do
+      local value = clients[args[index]] or sub(args[index], 1, 24)
+      words[index] = '$' .. #value .. '\r\n' .. value .. '\r\n'
+    end
+    real.call('RPUSH', notes, 'write', kind .. '\r\n', '*' .. n .. '\r\n' .. table.concat(words))
+  end
+end
 local function take_back() end

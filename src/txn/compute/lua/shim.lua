@@ -201,7 +201,7 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
     if foreign == true then return refuse(format([[@command@]], name), nil, find(rule, 'S', 1, true)) end
     if foreign then return refuse(refusal(sub(foreign, 1, 128)), foreign) end
     local done
-    if writes and stays then n, done = note(name, args, n, written) end
+    if writes then n, done = note(name, args, n, written) end
     return nil, n, not stays and find(rule, '*', 1, true), done
   end
 
