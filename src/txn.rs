@@ -111,11 +111,10 @@ pub use durable::trace;
 pub use early_ack::PendingAcks;
 pub use engine::{Engine, Executed};
 pub use error::ExecError;
-pub use one_phase::guarded_request;
 pub use protocol::{
     Batch, Command, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms, TxnId, TxnIds,
     abort, commit, fence, fits_script, forget, gate, guarded, internal_keys, lock, parse_participants, part, participants_text, prepare,
-    reapply, unlock,
+    reapply, runs, unlock,
 };
 pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, TxnView};
 pub use snapshot::KEYS_PER_CONNECTION;

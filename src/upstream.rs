@@ -54,7 +54,7 @@ pub use node::{ConnIndex, Node};
 pub use replica_wait_conn::ReplicaWaitConn;
 pub use server_run::ServerRun;
 pub use set::Upstreams;
-pub use shared::{ReplySink, SharedConn};
+pub use shared::{ReplySink, RunScript, SharedConn};
 pub use step_batcher::{Names, StepBatcher, WatchedRecord};
 pub use subscriber::{MessageSink, Subscriber, Topic, TopicKind};
 pub use write_batcher::WriteBatcher;

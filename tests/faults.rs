@@ -24,6 +24,7 @@ mod pause;
 mod plain;
 mod refusal;
 mod resolvers;
+mod runs;
 mod slots;
 mod sweep;
 mod versions;

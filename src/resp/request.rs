@@ -88,6 +88,11 @@ impl Request {
         self.args[first.min(self.args.len())..].iter().map(|&(start, end)| &self.bytes[start as usize..end as usize])
     }
 
+    /// The bytes after the number of arguments: the command's name and its arguments, encoded as in the frame.
+    pub fn behind_count(&self) -> &[u8] {
+        &self.bytes[self.bytes.iter().position(|byte| *byte == b'$').unwrap_or_default()..]
+    }
+
     /// The bytes after the command's name: the arguments, encoded as in the frame.
     pub fn behind_name(&self) -> &[u8] {
         &self.bytes[self.range(0).end + b"\r\n".len()..]

@@ -5,9 +5,10 @@
 //! | read of one key, static shard | the command, after one check of the gate for all reads that leave together | the command |
 //! | read of one key | `EXISTS` of its lock and its group's, then the command; adjacent in the pipeline | the command |
 //! | read after writes of its session, static shard | in a batch, like those writes | the command |
+//! | read directly after a write in a run | in that run | the command |
 //! | read of several keys of one participant | `MULTI, EXISTS locks, command, EXEC` | the command |
 //! | write, static shard | batched with other sessions' writes, under a WATCH on the gate | the command; SETs sent together as one MSET |
-//! | write whose reply survives Lua | one guarded script for a run of the session's writes to one participant | the command |
+//! | write whose reply survives Lua | with its lock check, in one script for all writes that leave to the node together | the command |
 //! | other writes | exclusively, natively on a leased connection | the command |
 //!
 //! The first row that applies is used. A request of more than a megabyte goes on a connection of its own.
@@ -15,8 +16,8 @@
 //! The rows with the [gate] work only while the gate is free. Where transactions over several shards keep it closed, the rows below them
 //! apply. These cost no more than they would without a gate.
 //!
-//! Writes that the client pipelines to one participant go as one run. That is one script call, of which all or nothing takes effect. So the
-//! order of these writes needs no waiting between them.
+//! Writes that the client pipelines to one participant go as one run. All or nothing of a run takes effect. So the order
+//! of these writes needs no waiting between them.
 
 use std::rc::Rc;
 use std::time::Instant;
@@ -29,7 +30,7 @@ use super::{Pending, Session, rescue};
 use crate::command::{self, KeyError};
 use crate::route::{self, Located, Place, RouteError, Routed};
 use crate::topology::{Mode, SlotMap};
-use crate::txn::{Batch, gate, guarded_request, lock, part};
+use crate::txn::{gate, lock, part, runs};
 use crate::upstream::{ConnIndex, ReplySink, SharedConn, UpstreamError, WriteBatcher, needs_own_conn};
 
 /// Writes that were dispatched since the session's task woke up. They are sent before it pauses, as one run for each participant.
@@ -39,7 +40,7 @@ pub(super) struct WriteRuns(Vec<WriteRun>);
 struct WriteRun {
     place: Place,
     members: SmallVec<[u64; 4]>,
-    commands: Vec<Routed>,
+    commands: SmallVec<[Routed; 1]>,
 }
 
 /// So many writes are half a batch. Where they are queued, a new write had better use another connection. While fewer are queued, it joins
@@ -105,6 +106,7 @@ impl Session {
             let armed = if follows { self.armed(place) } else { None };
             return match armed {
                 Some(armed) => self.arm(&armed, routed, RequestClass::ArmedRead),
+                None if self.may_read_in_run(&routed) => self.join_run(routed),
                 None => Step::Stalled(routed.into()),
             };
         }
@@ -198,7 +200,13 @@ impl Session {
         Step::Sent
     }
 
-    /// Adds a write to the run for its participant.
+    /// Whether `read` may join a run. The replies of a run arrive at once, however large, so each write takes only one read along.
+    fn may_read_in_run(&self, read: &Routed) -> bool {
+        let last = self.runs.0.iter().rfind(|run| run.place == read.place).and_then(|run| run.commands.last());
+        last.is_some_and(Routed::writes) && self.window.expected() == 0 && part::reply_survives_lua(read, self.client.proto())
+    }
+
+    /// Adds a command to the run for its participant.
     fn join_run(&mut self, routed: Routed) -> Step {
         let place = routed.place;
         let open = self.runs.0.iter().position(|run| run.place == place);
@@ -206,7 +214,8 @@ impl Session {
         if full || (open.is_none() && !self.window.may_send(place, true)) {
             return Step::Stalled(routed.into());
         }
-        let ticket = self.window.push(Shape::Run, place, RequestClass::Write, routed.request.clone());
+        let class = if routed.writes() { RequestClass::Write } else { RequestClass::RunRead };
+        let ticket = self.window.push(Shape::Bare, place, class, routed.request.clone());
         if !self.context.slow_log.is_quick([&routed]) {
             self.window.time(ticket, Instant::now());
         }
@@ -216,7 +225,7 @@ impl Session {
                 run.members.push(ticket);
                 run.commands.push(routed);
             }
-            None => self.runs.0.push(WriteRun { place, members: SmallVec::from_slice(&[ticket]), commands: vec![routed] }),
+            None => self.runs.0.push(WriteRun { place, members: SmallVec::from_slice(&[ticket]), commands: SmallVec::from_buf([routed]) }),
         }
         Step::Sent
     }
@@ -227,23 +236,19 @@ impl Session {
             return;
         }
         for WriteRun { place, members, commands } in std::mem::take(&mut self.runs).0 {
-            self.send_run(place, members, &commands);
+            self.send_run(place, &members, &commands);
         }
     }
 
-    /// Sends `commands` to `place` as one guarded script. Its reply answers `members` of the window.
-    pub(super) fn send_run(&mut self, place: Place, members: SmallVec<[u64; 4]>, commands: &[Routed]) {
+    /// Sends `commands` to `place` as one run. `members` of the window get the replies: one each, or one all of them.
+    pub(super) fn send_run(&mut self, place: Place, members: &[u64], commands: &[Routed]) {
         let (map, proto) = (self.context.upstreams.map(), self.client.proto());
-        let (Some(node), Some(participant)) = (self.context.upstreams.primary(place.shard), part::participant(&map, place)) else {
+        let Some(node) = self.context.upstreams.primary(place.shard) else {
             return members.iter().for_each(|member| self.window.failed(*member, UpstreamError::NotSent));
         };
-        let Some(&head) = members.first() else { return };
-        let batch: Batch = part::batch(participant, map.affinity(), commands.iter(), &[], proto);
-        let request = guarded_request(&batch, proto);
-        self.window.start_run(members, batch.commands);
-        let sink: Rc<dyn ReplySink> = Rc::<Window>::clone(&self.window);
-        let conn = node.shared(place.db, proto);
-        conn.send(sink, head, 1, |out| out.extend_from_slice(request.bytes()));
+        let (conn, sink): (_, Rc<dyn ReplySink>) = (node.shared(place.db, proto), Rc::<Window>::clone(&self.window));
+        let tickets = members.iter().cycle().zip(commands).map(|(ticket, command)| (*ticket, runs::is_wide(command, proto)));
+        conn.send_run(runs::script(proto), &sink, tickets, |out| runs::write(out, map.affinity(), commands, proto));
         self.note_sent(&conn);
     }
 }

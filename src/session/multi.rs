@@ -13,7 +13,6 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
 use self::queue::Element;
 pub(super) use self::queue::Queue;
@@ -99,11 +98,11 @@ impl Session {
         let commands: Vec<Routed> = queue.routed().cloned().collect();
         let Some(queue) = self.leave_multi() else { return false };
         let is_quick = self.context.slow_log.is_quick(queue.routed());
-        let ticket = self.window.push(Shape::Run, place, RequestClass::Write, queue);
+        let ticket = self.window.push(Shape::Exec(commands.len() as u32), place, RequestClass::Write, queue);
         if !is_quick {
             self.window.time(ticket, Instant::now());
         }
-        self.send_run(place, SmallVec::from_slice(&[ticket]), &commands);
+        self.send_run(place, &[ticket], &commands);
         true
     }
 

@@ -22,7 +22,6 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 use tokio::net::tcp::OwnedWriteHalf;
 
 use self::flow::Flow;
@@ -40,7 +39,6 @@ use crate::metrics::{ONE_IN, WorkerMetrics};
 use crate::resp::Request;
 use crate::route::Place;
 use crate::tls::TlsSession;
-use crate::txn;
 
 /// What is in flight for one session, and what can be written to its client. The session and the connections share it.
 pub(super) struct Window {
@@ -149,23 +147,12 @@ enum State {
     Refused,
     /// `MULTI, EXISTS, command, EXEC`: how many of the four frames have come, and the error with which the command was not queued.
     Atomic { seen: u8, error: Option<Bytes> },
-    /// The head of a run of writes, which was sent as one guarded batch. It lists the entries of the run, itself first.
-    SentRun(Box<SentRun>),
-    /// Part of a run, but not its head.
-    Member,
     /// EXEC, at the head of the window. One frame comes for each of `commands`. `seen` of them have come and gone to the client.
     Exec { commands: u32, seen: u32 },
     /// Complete.
     Done(Bytes),
     /// To be sent again.
     Again,
-}
-
-/// A run of writes that was sent.
-struct SentRun {
-    members: SmallVec<[u64; 4]>,
-    /// As they were sent, in the same order.
-    commands: Vec<txn::Command>,
 }
 
 /// Which frames will answer a request.
@@ -182,8 +169,6 @@ pub(super) enum Shape {
     Checked,
     /// A transaction of a lock check and the command.
     Atomic,
-    /// The reply of a run of writes; see [`Window::start_run`].
-    Run,
     /// A reply for each of so many commands, which EXEC has run. Nothing else may be in flight before it.
     Exec(u32),
 }
@@ -192,7 +177,7 @@ impl Shape {
     /// How many reply frames come.
     pub(super) fn frames(self) -> u32 {
         match self {
-            Self::Bare | Self::Published { .. } | Self::Run => 1,
+            Self::Bare | Self::Published { .. } => 1,
             Self::Checked => 2,
             Self::Atomic => 4,
             Self::Exec(commands) => commands,
@@ -238,7 +223,6 @@ impl Window {
             Shape::Published { excess } => State::Published { excess },
             Shape::Checked => State::Check,
             Shape::Atomic => State::Atomic { seen: 0, error: None },
-            Shape::Run => State::Member,
             Shape::Exec(commands) => State::Exec { commands, seen: 0 },
         };
         inner.open += 1;
@@ -266,13 +250,6 @@ impl Window {
         let inner = self.inner.borrow();
         let under_way = inner.entries.front().and_then(|entry| entry.sent.as_ref());
         matches!(under_way, Some(Sent::Transaction(queue)) if inner.out.len() <= queue.answers_len())
-    }
-
-    /// Makes the first of `members` the entry that gets the reply of the whole run.
-    pub(super) fn start_run(&self, members: SmallVec<[u64; 4]>, commands: Vec<txn::Command>) {
-        let mut inner = self.inner.borrow_mut();
-        let Some(index) = members.first().and_then(|first| inner.index(*first)) else { return };
-        inner.entries[index].state = State::SentRun(Box::new(SentRun { members, commands }));
     }
 
     /// Appends a reply of weft's own behind everything that is in flight.
@@ -319,10 +296,17 @@ impl Window {
     /// If one of two requests to a participant is a write, a session never has them in flight separately (protocol §7). The first could
     /// meet a lock, and be sent again after the second.
     pub(super) fn may_send(&self, place: Place, write: bool) -> bool {
-        let traffic = &mut self.inner.borrow_mut().traffic;
-        traffic.count(place, RequestClass::Armed).is_zero()
+        let Inner { traffic, entries, .. } = &mut *self.inner.borrow_mut();
+        let is_free = traffic.count(place, RequestClass::Armed).is_zero()
             && traffic.count(place, RequestClass::Write).is_zero()
-            && (!write || traffic.count(place, RequestClass::Read).is_zero())
+            && (!write || traffic.count(place, RequestClass::Read).is_zero());
+        // Many slots share a counter, so most pipelines would have to wait for nothing.
+        let is_in_the_way = |entry: &Entry| {
+            entry.place.is_some_and(|other| other.slot == place.slot)
+                && (write || entry.lane.is_write())
+                && !matches!(entry.state, State::Done(_))
+        };
+        is_free || (place.slot.is_some() && entries.len() <= SEARCHED_MAX && !entries.iter().any(is_in_the_way))
     }
 
     /// Whether a write batcher has requests of this session to `place` in flight.
@@ -480,3 +464,6 @@ impl Window {
 
 /// When more bytes of a client's requests than this are in flight, its next request has to wait.
 const IN_FLIGHT_BYTES_HIGH: usize = 1024 * 1024;
+
+/// With more entries than this, waiting costs less than searching them.
+const SEARCHED_MAX: usize = 256;

@@ -99,7 +99,7 @@ pub(super) async fn scripted(target: &Target, proto: Proto, batch: &Batch) -> At
 }
 
 /// The guarded script over `batch`.
-pub fn guarded_request(batch: &Batch, proto: Proto) -> Request {
+pub(super) fn guarded_request(batch: &Batch, proto: Proto) -> Request {
     guarded::request(&batch.participant, &batch.keys, &batch.commands, proto)
 }
 

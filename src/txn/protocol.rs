@@ -35,6 +35,7 @@ pub(super) mod migration_guard;
 pub mod part;
 pub mod prepare;
 pub mod reapply;
+pub mod runs;
 pub(super) mod scriptless;
 pub mod unlock;
 

@@ -179,17 +179,23 @@ impl Batch {
     }
 }
 
+/// The elements of `frame`, still joined, if it is an array of `count`.
+pub(super) fn array_of(count: usize, frame: &[u8]) -> Option<&[u8]> {
+    let digits = frame.strip_prefix(b"*")?.strip_prefix(itoa::Buffer::new().format(count).as_bytes())?;
+    digits.strip_prefix(b"\r\n")
+}
+
 /// How many senders are told that their replies are late.
-const FIRST: usize = 16;
+pub(super) const FIRST: usize = 16;
 
 /// The shard answers a batch only after it has run all of it, and serves no other client meanwhile. Small batches are answered sooner, and
 /// at this size the overhead per batch is small. With short values this is about what Redis reads at once (`PROTO_IOBUF_LEN` in its
 /// `server.h`: 16 KiB).
-const COMMANDS_MAX: usize = 128;
-const BYTES_MAX: usize = 256 * 1024;
+pub(super) const COMMANDS_MAX: usize = 128;
+pub(super) const BYTES_MAX: usize = 256 * 1024;
 
 /// A larger buffer is not kept for the next batch.
-const KEPT_BYTES: usize = 16 * 1024;
+pub(super) const KEPT_BYTES: usize = 16 * 1024;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

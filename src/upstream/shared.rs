@@ -26,19 +26,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
-use bytes::Bytes;
 use tokio::io::AsyncWrite;
 
 use self::gate::Gate;
 use self::input::Input;
 pub(super) use self::input::LARGE_FRAME_BYTES;
+pub use self::runs::RunScript;
+use self::runs::Runs;
+pub use self::sink::ReplySink;
 use self::trust::Trust;
 pub(super) use self::trust::{DOUBT, IDLE};
 use super::batch::Batch;
 use super::error::UpstreamError;
 use super::flush_delay::FlushDelay;
 use super::link::Link;
-use super::reply_room::ReplyRoom;
 use super::server_run::ServerRun;
 use crate::metrics::WorkerMetrics;
 use crate::resp::{Request, SendBuffer};
@@ -49,41 +50,12 @@ mod gate;
 mod input;
 mod large_reply;
 mod late;
+mod runs;
+mod sink;
 mod task;
 #[cfg(test)]
 pub(super) mod tests;
 mod trust;
-
-/// The receiver of replies. The connection's task calls it, so an implementation only stores what it gets and wakes a task.
-pub trait ReplySink {
-    /// The next frame that answers the request sent with `ticket`.
-    fn frame(&self, ticket: u64, frame: &[u8]);
-    /// Like [`frame`](Self::frame), for a large frame, whose memory the sink owns from now on.
-    fn large_frame(&self, ticket: u64, frame: Bytes) {
-        self.frame(ticket, &frame);
-    }
-    /// Where the memory of a large frame counts while it arrives.
-    fn room(&self) -> Option<Rc<dyn ReplyRoom>> {
-        None
-    }
-    /// There is no room for the frame that answers the request sent with `ticket`. Whether the sink does without it, because it will repeat
-    /// the request.
-    fn gives_up(&self, _ticket: u64) -> bool {
-        false
-    }
-    /// The frame that answers the request sent with `ticket` had `len` bytes and was not kept. Either the sink has
-    /// [given it up](Self::gives_up), or not even a reply that cannot be repeated could have memory.
-    fn dropped(&self, _ticket: u64, _len: usize) {}
-    /// Called once per read, after its frames were delivered. Act here, not per frame.
-    fn settled(&self) {}
-    /// No further frame will come for `ticket`.
-    fn failed(&self, ticket: u64, error: UpstreamError);
-    /// The reply to the request sent with `ticket` has been due since `since`, which is longer than usual. Called for a few requests only.
-    fn is_late(&self, _ticket: u64, _since: Instant) {}
-    /// The gate was not free, or the connection was closed. The request sent with `ticket` did not run, or its reply is void. No frame will
-    /// come.
-    fn gated(&self, ticket: u64);
-}
 
 /// When a connection sends its buffered requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +83,8 @@ struct State {
     written: u64,
     /// SETs that are buffered behind `out`.
     sets: Batch,
+    /// Runs that are buffered behind those.
+    runs: Runs,
     /// The expected replies, in the order of their requests.
     pending: VecDeque<Pending>,
     /// How often the connection was lost. State that lived in it (a watch) is gone when this has changed.
@@ -173,6 +147,7 @@ impl SharedConn {
                 out: SendBuffer::default(),
                 written: 0,
                 sets: Batch::default(),
+                runs: Runs::default(),
                 pending: VecDeque::new(),
                 losses: 0,
                 gate: Gate::default(),
@@ -283,7 +258,7 @@ impl SharedConn {
     /// Whether at least `pending_bytes_max` bytes wait to be written.
     pub fn is_full(&self, pending_bytes_max: usize) -> bool {
         let state = self.state.borrow();
-        state.out.len() + state.sets.size() + state.behind >= pending_bytes_max
+        state.out.len() + state.sets.size() + state.runs.size() + state.behind >= pending_bytes_max
     }
 
     /// Ready when the connection is not [full](Self::is_full). Otherwise wakes `cx` when that may have changed.
@@ -338,6 +313,7 @@ impl SharedConn {
         let (pending, written, room) = {
             let mut state = self.state.borrow_mut();
             state.join_sets();
+            state.join_runs();
             let written = state.written;
             state.written += state.out.len() as u64;
             state.out = SendBuffer::default();
@@ -419,6 +395,7 @@ impl SharedConn {
     fn poll_write(&self, stream: &mut ShardStream, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.state.borrow_mut();
         state.join_sets();
+        state.join_runs();
         if state.trust != Trust::Fresh && !state.may_write(stream, cx) {
             return Poll::Pending;
         }

@@ -38,7 +38,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::batch::Batch;
+use super::batch::{Batch, array_of};
 use super::error::UpstreamError;
 use super::flush_delay::FlushDelay;
 use super::link::Link;
@@ -399,13 +399,6 @@ impl State {
 
 fn is_nil(frame: &[u8]) -> bool {
     frame == b"*-1\r\n" || frame == b"_\r\n"
-}
-
-/// The elements of EXEC's answer, still joined, if it is an array of `count`. nil means that a lock was taken. An error means that the
-/// server rejected the batch.
-fn array_of(count: usize, executed: &[u8]) -> Option<&[u8]> {
-    let digits = executed.strip_prefix(b"*")?.strip_prefix(itoa::Buffer::new().format(count).as_bytes())?;
-    digits.strip_prefix(b"\r\n")
 }
 
 /// How many writes avoid a gate that was closed: at first, and at most.

@@ -25,7 +25,7 @@ fn stage(mode: Mode, isolation: &str) -> (Wire, Client, [String; 2]) {
 
 /// The first bytes of a transaction of SETs on the wire.
 fn begins(mode: Mode) -> String {
-    if mode == Mode::Static { "MSET".to_owned() } else { call_of(Script::Guarded) }
+    if mode == Mode::Static { "MSET".to_owned() } else { call_of(Script::Runs) }
 }
 
 /// `MULTI`, `commands`, `EXEC` and the command `behind`, in one write.

@@ -24,7 +24,7 @@ fn scripts_that_a_shard_has_forgotten_are_loaded_again_at_any_step() {
             let mut client = wire.weft.client();
             forget_before(&wire, script, || send_transaction(&mut client, increments(&wire.keys)));
             assert_eq!(client.receive(), integers([1, 1]), "{mode:?} {script:?}");
-            forget_before(&wire, Script::Guarded, || client.send(&format!("INCR {}", wire.keys[1])));
+            forget_before(&wire, Script::Runs, || client.send(&format!("INCR {}", wire.keys[1])));
             assert_eq!(client.receive(), Reply::Integer(2), "{mode:?} {script:?}");
             must_have_no_locks(&wire.shards);
         }

@@ -194,7 +194,7 @@ fn a_plain_write_whose_reply_is_lost_is_never_sent_again() {
     for (mode, way) in LOSSES {
         let wire = Wire::start(mode);
         let (trap, applied) = match way {
-            Way::Requests => (call_of(Script::Guarded), 0),
+            Way::Requests => (call_of(Script::Runs), 0),
             Way::Replies => ("*1\r\n:1\r\n".to_owned(), 1),
         };
         wire.proxy.set(way, trap, Fault::Cut);

@@ -4,14 +4,12 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
-use super::output::{Output, PIECE_BYTES_MIN};
-use super::{Entry, Inner, Sent, SentRun, State, Window};
+use super::output::Output;
+use super::{Entry, Inner, Sent, State, Window};
 use crate::metrics::Counter;
 use crate::resp::{Proto, ReplyWriter, error_reply};
 use crate::session::{pubsub, rescue};
-use crate::txn::{Refused, guarded};
 use crate::upstream::reply_room::ReplyRoom;
 use crate::upstream::{ReplySink, UpstreamError};
 
@@ -44,14 +42,9 @@ impl Inner {
                     _ => self.finish_atomic(index, frame),
                 }
             }
-            State::SentRun(_) => {
-                if let State::SentRun(run) = std::mem::replace(&mut entry.state, State::Member) {
-                    self.finish_run(&run, &Bytes::copy_from_slice(frame));
-                }
-            }
             State::Exec { .. } => self.element(index, frame, |out| out.end().extend_from_slice(frame)),
             // Not possible, because the connection counts the frames.
-            State::Member | State::Done(_) | State::Again => {}
+            State::Done(_) | State::Again => {}
         }
     }
 
@@ -74,11 +67,6 @@ impl Inner {
         match &self.entries[index].state {
             State::Reply => self.done_large(index, frame),
             State::Atomic { seen: 3, error: None } if frame.starts_with(UNLOCKED) => self.done_large(index, frame.slice(UNLOCKED.len()..)),
-            State::SentRun(_) => {
-                if let State::SentRun(run) = std::mem::replace(&mut self.entries[index].state, State::Member) {
-                    self.finish_run(&run, &frame);
-                }
-            }
             State::Exec { .. } => self.element(index, &frame.clone(), |out| out.append(frame)),
             _ => self.frame(index, &frame),
         }
@@ -101,57 +89,6 @@ impl Inner {
             self.entries.pop_front();
             self.base += 1;
             self.advance();
-        }
-    }
-
-    fn finish_run(&mut self, run: &SentRun, frame: &Bytes) {
-        let head = run.members.first().and_then(|head| self.index(*head));
-        let exec = head.filter(|head| matches!(self.entries[*head].sent, Some(Sent::Transaction(_))));
-        match (guarded::answer(frame, &run.commands), exec) {
-            (Ok(guarded::Answer::Done(replies)), Some(exec)) => {
-                self.entries[exec].state = State::Exec { commands: replies.len() as u32, seen: 0 };
-                replies.into_iter().for_each(|reply| self.element(exec, &reply.clone(), |out| out.append(reply)));
-            }
-            (Ok(guarded::Answer::Done(replies)), None) => {
-                for (member, reply) in run.members.iter().zip(replies) {
-                    match self.index(*member) {
-                        Some(index) if reply.len() >= PIECE_BYTES_MIN => self.done_large(index, reply),
-                        Some(index) => self.done(index, &reply),
-                        None => {}
-                    }
-                }
-            }
-            (Ok(guarded::Answer::Locked(_)), _) => run.members.iter().for_each(|member| self.send_member_again(*member)),
-            (Err(refusal), _) if refusal.kind.is_passing() => run.members.iter().for_each(|member| self.send_member_again(*member)),
-            // The script did not run, for a reason that holds for each of its commands.
-            (Err(refusal), _) => {
-                let text = match exec {
-                    Some(_) if refusal.kind != Refused::Malformed => {
-                        error_reply::exec_abort(&String::from_utf8_lossy(&refusal.text)).into()
-                    }
-                    _ => refusal.text,
-                };
-                if exec.is_some() {
-                    self.count_failed_exec(refusal.kind == Refused::Malformed);
-                }
-                let reply = [b"-", &text[..], b"\r\n"].concat();
-                for member in &run.members {
-                    if let Some(index) = self.index(*member) {
-                        self.done(index, &reply);
-                    }
-                }
-            }
-        }
-    }
-
-    /// Counts an EXEC that did not run, or for which that is `unknown`.
-    fn count_failed_exec(&self, unknown: bool) {
-        self.counts.count(if unknown { Counter::OnePhaseUnknown } else { Counter::OnePhaseRefused });
-    }
-
-    fn send_member_again(&mut self, member: u64) {
-        if let Some(index) = self.index(member) {
-            self.send_again(index);
         }
     }
 
@@ -178,19 +115,6 @@ impl Inner {
             self.keep(index, reply);
             self.advance();
             self.leaves();
-        }
-    }
-
-    /// Answers the request sent with `ticket`, whose entry is at `index`: `answer` does that for each entry of a run.
-    fn answer_members(&mut self, index: usize, ticket: u64, answer: impl Fn(&mut Self, usize)) {
-        let members = match &mut self.entries[index].state {
-            State::SentRun(run) => std::mem::take(&mut run.members),
-            _ => SmallVec::from_slice(&[ticket]),
-        };
-        for member in members {
-            if let Some(index) = self.index(member) {
-                answer(self, index);
-            }
         }
     }
 
@@ -300,7 +224,7 @@ impl ReplySink for Window {
                 let changes = inner.entries[index].lane.changes();
                 let text = if changes { error_reply::REPLY_DROPPED } else { error_reply::REPLY_TOO_LARGE };
                 ReplyWriter::new(&mut reply, Proto::Resp2).error(text);
-                inner.answer_members(index, ticket, |inner, index| inner.done(index, &reply));
+                inner.done(index, &reply);
             }
             None => {}
         }
@@ -321,7 +245,7 @@ impl ReplySink for Window {
     fn gated(&self, ticket: u64) {
         let mut inner = self.inner.borrow_mut();
         if let Some(index) = inner.index(ticket) {
-            inner.answer_members(index, ticket, Inner::send_again);
+            inner.send_again(index);
         }
         inner.wake();
     }
@@ -329,19 +253,17 @@ impl ReplySink for Window {
     fn failed(&self, ticket: u64, error: UpstreamError) {
         let mut inner = self.inner.borrow_mut();
         let Some(index) = inner.index(ticket) else { return };
-        inner.answer_members(index, ticket, |inner, index| {
-            let write = inner.entries[index].lane.changes() || matches!(inner.entries[index].state, State::Published { .. });
-            if matches!(inner.entries[index].sent, Some(Sent::Transaction(_))) {
-                inner.count_failed_exec(error == UpstreamError::MaybeApplied);
-            }
-            if error == UpstreamError::MaybeApplied && !write && inner.may_read_again(index) {
-                inner.send_again(index);
-            } else {
-                let mut reply = Vec::new();
-                rescue::upstream(&mut ReplyWriter::new(&mut reply, Proto::Resp2), error, write);
-                inner.done(index, &reply);
-            }
-        });
+        let write = inner.entries[index].lane.changes() || matches!(inner.entries[index].state, State::Published { .. });
+        if matches!(inner.entries[index].sent, Some(Sent::Transaction(_))) {
+            inner.counts.count(if error == UpstreamError::MaybeApplied { Counter::OnePhaseUnknown } else { Counter::OnePhaseRefused });
+        }
+        if error == UpstreamError::MaybeApplied && !write && inner.may_read_again(index) {
+            inner.send_again(index);
+        } else {
+            let mut reply = Vec::new();
+            rescue::upstream(&mut ReplyWriter::new(&mut reply, Proto::Resp2), error, write);
+            inner.done(index, &reply);
+        }
         inner.wake();
     }
 }

@@ -9,7 +9,9 @@ pub(in crate::session) enum RequestClass {
     Read,
     /// It may change something.
     Write,
-    /// The same on the write batcher, which always keeps its own order.
+    /// It changes nothing, and keeps its place in a run of writes.
+    RunRead,
+    /// A write on the write batcher, which always keeps its own order.
     Armed,
     /// It changes nothing, and keeps its place among the writes on the write batcher.
     ArmedRead,
@@ -30,7 +32,7 @@ impl RequestClass {
     fn index(self) -> usize {
         match self {
             Self::Read => 0,
-            Self::Write => 1,
+            Self::Write | Self::RunRead => 1,
             Self::Armed | Self::ArmedRead => 2,
         }
     }

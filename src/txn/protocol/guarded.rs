@@ -1,6 +1,6 @@
 //! guarded: runs commands of one participant in one step, unless another transaction's lock blocks them.
 //!
-//! It serves plain writes, runs of pipelined writes, and transactions with a single participant. Nothing is staged. After a lost reply it
+//! It serves writes and transactions of a single participant that cannot go with [others](super::runs). Nothing is staged. After a lost reply it
 //! is unknown whether the commands ran, and they are never sent again.
 
 use bytes::Bytes;

@@ -82,22 +82,26 @@ pub fn write_exists<'a>(out: &mut Vec<u8>, slot: Option<Slot>, keys: impl Iterat
     out.extend_from_slice(b"*");
     out.extend_from_slice(digits.format(1 + keys.clone().count()).as_bytes());
     out.extend_from_slice(b"\r\n$6\r\nEXISTS\r\n");
-    let tag = slot.map_or("", Slot::tag);
-    let braces = if slot.is_some() { 2 } else { 0 };
-    for key in keys {
-        out.extend_from_slice(b"$");
-        out.extend_from_slice(digits.format(internal_keys::PREFIX.len() + braces + tag.len() + 2 + key.len()).as_bytes());
-        out.extend_from_slice(b"\r\n");
-        out.extend_from_slice(internal_keys::PREFIX);
-        if slot.is_some() {
-            out.extend_from_slice(b"{");
-            out.extend_from_slice(tag.as_bytes());
-            out.extend_from_slice(b"}");
-        }
-        out.extend_from_slice(b"x:");
-        out.extend_from_slice(key);
-        out.extend_from_slice(b"\r\n");
+    keys.for_each(|key| write_name(out, slot, internal_keys::EXCLUSIVE, key));
+}
+
+/// Hot: appends the name of the lock of `kind` on `key` as an argument.
+#[inline]
+pub(super) fn write_name(out: &mut Vec<u8>, slot: Option<Slot>, kind: &[u8], key: &[u8]) {
+    let tag = slot.map(Slot::tag);
+    let len = internal_keys::PREFIX.len() + tag.map_or(0, |tag| tag.len() + 2) + kind.len() + key.len();
+    out.push(b'$');
+    out.extend_from_slice(itoa::Buffer::new().format(len).as_bytes());
+    out.extend_from_slice(b"\r\n");
+    out.extend_from_slice(internal_keys::PREFIX);
+    if let Some(tag) = tag {
+        out.push(b'{');
+        out.extend_from_slice(tag.as_bytes());
+        out.push(b'}');
     }
+    out.extend_from_slice(kind);
+    out.extend_from_slice(key);
+    out.extend_from_slice(b"\r\n");
 }
 
 /// With more locks than this, the gate is watched. A Redis 7.0 takes 20 microseconds to watch 32 keys, 200 for 128, and a second for 8,192.

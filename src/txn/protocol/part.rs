@@ -149,7 +149,7 @@ pub fn reply_survives_lua(routed: &Routed, proto: Proto) -> bool {
     fits_script(&routed.request) && routed.spec.script_reply.of(&routed.request, proto) != ScriptReply::Native
 }
 
-fn kind(routed: &Routed, proto: Proto) -> Kind {
+pub(super) fn kind(routed: &Routed, proto: Proto) -> Kind {
     match routed.spec.script_reply {
         _ if !reply_survives_lua(routed, proto) => Kind::Native,
         ScriptReply::WideInteger(command::ReRead::String) => Kind::WideInteger(ReRead::String),

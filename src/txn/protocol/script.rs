@@ -2,7 +2,7 @@
 //!
 //! A script declares in KEYS every key it may touch, so that a shard redirects it before it runs. It checks everything before its first
 //! write, because a script that fails half way is not undone. It answers with the state it found. Scripts for many slots cannot declare keys
-//! (`bundle.rs`).
+//! (`bundle.rs`, `runs.rs`).
 //!
 //! The flags in its first line make the server refuse the whole script or none of it. With `allow-oom`, steps that a full memory must not
 //! stop run then, too. Some scripts have a twin that differs in this flag alone, for commands that need no memory (`memory.rs`).
@@ -71,11 +71,13 @@ pub enum Script {
     Aborts,
     /// Forget for many participants.
     Forgets,
+    /// Guarded for many participants.
+    Runs,
 }
 
 impl Script {
     /// Every script. They are loaded at each node when a connection to it is made.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -103,6 +105,7 @@ impl Script {
         Self::Commits,
         Self::Aborts,
         Self::Forgets,
+        Self::Runs,
     ];
 
     /// The whole text.
@@ -141,6 +144,7 @@ impl Script {
             Self::Commits => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "run", "ledger", "finish", "commits"),
             Self::Aborts => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "aborts"),
             Self::Forgets => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "record", "state", "forgets"),
+            Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "run", "runs"),
             Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),
             Self::Fence => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "fence"),
             Self::Inspect => source!("#!lua flags=no-writes\n", "clock", "record", "state", "describe", "inspect"),
@@ -266,7 +270,7 @@ pub fn fits_script(request: &Request) -> bool {
     request.argc() <= SCRIPT_ARGS_MAX
 }
 
-static DIGESTS: LazyLock<[String; 27]> =
+static DIGESTS: LazyLock<[String; 28]> =
     LazyLock::new(|| Script::ALL.map(|script| sha1_smol::Sha1::from(script.text()).digest().to_string()));
 
 macro_rules! source {

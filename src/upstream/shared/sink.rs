@@ -1,0 +1,40 @@
+//! What a shared connection tells the senders of requests.
+
+use std::rc::Rc;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use crate::upstream::UpstreamError;
+use crate::upstream::reply_room::ReplyRoom;
+
+/// The receiver of replies. The connection's task calls it, so an implementation only stores what it gets and wakes a task.
+pub trait ReplySink {
+    /// The next frame that answers the request sent with `ticket`.
+    fn frame(&self, ticket: u64, frame: &[u8]);
+    /// Like [`frame`](Self::frame), for a large frame, whose memory the sink owns from now on.
+    fn large_frame(&self, ticket: u64, frame: Bytes) {
+        self.frame(ticket, &frame);
+    }
+    /// Where the memory of a large frame counts while it arrives.
+    fn room(&self) -> Option<Rc<dyn ReplyRoom>> {
+        None
+    }
+    /// There is no room for the frame that answers the request sent with `ticket`. Whether the sink does without it, because it will repeat
+    /// the request.
+    fn gives_up(&self, _ticket: u64) -> bool {
+        false
+    }
+    /// The frame that answers the request sent with `ticket` had `len` bytes and was not kept. Either the sink has
+    /// [given it up](Self::gives_up), or not even a reply that cannot be repeated could have memory.
+    fn dropped(&self, _ticket: u64, _len: usize) {}
+    /// Called once per read, after its frames were delivered. Act here, not per frame.
+    fn settled(&self) {}
+    /// No further frame will come for `ticket`.
+    fn failed(&self, ticket: u64, error: UpstreamError);
+    /// The reply to the request sent with `ticket` has been due since `since`, which is longer than usual. Called for a few requests only.
+    fn is_late(&self, _ticket: u64, _since: Instant) {}
+    /// The gate was not free, or the connection was closed. The request sent with `ticket` did not run, or its reply is void. No frame will
+    /// come.
+    fn gated(&self, ticket: u64);
+}
