@@ -51,12 +51,24 @@ impl fmt::Display for Slot {
 
 /// The part of `key` that is hashed: the text between the first `{` and the next `}` if that is not empty, else the whole key.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
+    if is_short_and_untagged(key) {
+        return key;
+    }
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     let rest = &key[open + 1..];
     match memchr::memchr(b'}', rest) {
         Some(close) if close > 0 => &rest[..close],
         _ => key,
     }
+}
+
+/// Whether `key` has 8 to 32 bytes, and no opening brace. For such keys, two vector comparisons cost less than a search.
+fn is_short_and_untagged(key: &[u8]) -> bool {
+    fn ends_lack_brace<const N: usize>(key: &[u8]) -> bool {
+        let lacks_brace = |end: &[u8; N]| end.iter().fold(true, |lacks, byte| lacks & (*byte != b'{'));
+        key.len() <= 2 * N && key.first_chunk().is_some_and(lacks_brace) && key.last_chunk().is_some_and(lacks_brace)
+    }
+    if key.len() < 16 { ends_lack_brace::<8>(key) } else { ends_lack_brace::<16>(key) }
 }
 
 const CRC: crc::Crc<u16, crc::Table<16>> = crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);
@@ -117,5 +129,12 @@ mod tests {
             assert!(slot.tag().len() <= 4, "{} is long", slot.tag());
         }
         assert_eq!(Slot::of(b"0").tag(), "0");
+    }
+
+    #[test]
+    fn a_tag_is_found_at_any_place_of_a_key_of_any_length() {
+        for (before, behind) in (0..40).flat_map(|before| (0..40).map(move |behind| (before, behind))) {
+            assert_eq!(hash_tag(format!("{}{{t}}{}", "a".repeat(before), "b".repeat(behind)).as_bytes()), b"t");
+        }
     }
 }

@@ -62,6 +62,11 @@ impl Request {
         &self.bytes
     }
 
+    /// The same, without the positions of the arguments.
+    pub fn into_bytes(self) -> Bytes {
+        self.bytes
+    }
+
     /// How many arguments there are, the command's name included.
     pub fn argc(&self) -> usize {
         self.args.len()

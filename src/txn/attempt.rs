@@ -11,7 +11,7 @@ use super::engine::Engine;
 use super::error::ExecError;
 use super::protocol::{Batch, Locked, Participant, Script, gate, part, scriptless};
 use crate::metrics::Counter;
-use crate::resp::{Frame, Proto, Request};
+use crate::resp::{Frame, Proto};
 use crate::route::Place;
 use crate::upstream::{
     ConnIndex, Leased, Node, ServerRun, StepBatcher, UpstreamError, WriteBatcher, call_dedicated, call_noting, needs_own_conn,
@@ -98,8 +98,7 @@ impl Target {
     pub(super) async fn call(&self, proto: Proto, requests: &[impl Frame]) -> Result<Vec<Bytes>, UpstreamError> {
         let mut run = None;
         let result = if self.asking {
-            let asking = Request::new(&["ASKING"]);
-            let all: Vec<&dyn Frame> = std::iter::once(&asking as &dyn Frame).chain(requests.iter().map(|request| request as _)).collect();
+            let all: Vec<&dyn Frame> = std::iter::once(&ASKING as &dyn Frame).chain(requests.iter().map(|request| request as _)).collect();
             self.call_noting(proto, &all, &mut run).await.map(|mut replies| replies.split_off(1))
         } else {
             self.call_noting(proto, requests, &mut run).await
@@ -125,8 +124,12 @@ impl Target {
         if !reply.starts_with(b"-NOSCRIPT") {
             return Ok(reply);
         }
-        self.call(proto, &[script.load()]).await?;
-        Ok(self.call(proto, std::slice::from_ref(request)).await?.remove(0))
+        // Rare: boxed, so that not every step reserves room for it.
+        let again = Box::pin(async {
+            self.call(proto, &[script.load()]).await?;
+            self.call(proto, std::slice::from_ref(request)).await
+        });
+        Ok(again.await?.remove(0))
     }
 
     /// The connection that batches writes under a WATCH of the gate; none in a cluster.
@@ -152,6 +155,8 @@ impl Target {
         self.asking
     }
 }
+
+static ASKING: Bytes = Bytes::from_static(b"*1\r\n$6\r\nASKING\r\n");
 
 impl Engine {
     /// Retries `attempt` at the participant of `batch` until it succeeds or fails for good, for at most `lock_wait_timeout`. An attempt

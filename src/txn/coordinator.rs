@@ -145,26 +145,29 @@ pub(super) async fn exec_held(
 
 /// Returns the outcome of `attempt`. If the attempt outlasts its lease, this drops `turn`: the next transaction may resolve the locks that
 /// it meets.
-async fn within_lease(engine: &Engine, turn: &mut Option<Admission>, attempt: impl Future<Output = ClientOutcome>) -> ClientOutcome {
-    let mut attempt = pin!(attempt);
-    if turn.is_some() {
-        match tokio::time::timeout(engine.config.lease, &mut attempt).await {
-            Ok(outcome) => return outcome,
-            Err(_) => *turn = None,
+async fn within_lease(engine: &Engine, turn: &mut Option<Admission>, mut attempt: oneshot::Receiver<ClientOutcome>) -> ClientOutcome {
+    let told = match tokio::time::timeout(engine.config.lease, &mut attempt).await {
+        Ok(told) => told,
+        Err(_) => {
+            *turn = None;
+            attempt.await
         }
-    }
-    attempt.await
+    };
+    // The task ends without an answer only when the worker stops.
+    let (outcome, confirmed) = told.unwrap_or((Outcome::Unknown, false));
+    engine.counts.count(counter(&outcome));
+    (outcome, confirmed)
 }
 
-/// Runs one attempt in a task of its own. Returns the outcome for the client, and whether as many replicas as configured have confirmed it.
-async fn attempt(
+/// Starts one attempt in a task of its own, which tells the outcome for the client.
+fn attempt(
     engine: &Rc<Engine>,
     tid: TxnId,
     members: Vec<ParticipantDriver>,
     order: Order,
     proto: Proto,
     early: Option<Rc<Early>>,
-) -> ClientOutcome {
+) -> oneshot::Receiver<ClientOutcome> {
     let terms = Terms {
         tid,
         participants: participants_text(members.iter().map(|member| &member.batch.participant)).into(),
@@ -175,11 +178,8 @@ async fn attempt(
     let (tell, told) = oneshot::channel();
     let anchors = Anchors::of(&members, order, &engine.upstreams.map());
     let driver = Driver { engine: Rc::clone(engine), terms, members, order, anchors };
-    engine.tasks.borrow_mut().spawn_local(part_of_command(async move { driver.run(tell, early).await }));
-    // The task ends without an answer only when the worker stops.
-    let (outcome, confirmed) = told.await.unwrap_or((Outcome::Unknown, false));
-    engine.counts.count(counter(&outcome));
-    (outcome, confirmed)
+    engine.tasks.borrow_mut().spawn_local(part_of_command(driver.run(tell, early)));
+    told
 }
 
 /// The counter for an attempt's outcome.

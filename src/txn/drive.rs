@@ -146,7 +146,7 @@ impl ParticipantDriver {
             Step::Reapply => {
                 let request = reapply::request(terms, &self.batch, &self.run_id(engine));
                 match self.eval(engine, terms.proto, at, step, &request, |reply| reapply::answer(reply, commands)).await {
-                    Ok(reapply::Answer::Found(State::Prepared)) => self.commit(engine, terms, at).await,
+                    Ok(reapply::Answer::Found(State::Prepared)) => Box::pin(self.commit(engine, terms, at)).await,
                     answer => answer.map(|answer| Event::Reapply(at, answer)),
                 }
             }
@@ -178,8 +178,8 @@ impl ParticipantDriver {
     /// Returns the event of `step`, which was sent when `map` was current. If there was no answer, the error is the event.
     async fn settled(&self, engine: &Engine, at: usize, step: Step, map: Arc<SlotMap>, event: Result<Event, Event>) -> Event {
         let event = match event {
-            Ok(event) => self.confirmed(engine, at, step, event).await,
-            Err(event) => event,
+            Ok(event) if !engine.config.wait.is_off() => Box::pin(self.confirmed(engine, at, step, event)).await,
+            Ok(event) | Err(event) => event,
         };
         self.note_doubt(step, &event, map);
         event
@@ -306,8 +306,7 @@ impl ParticipantDriver {
         let about = scriptless::about(terms, batch, &self.run_id(engine), now_ms);
         self.reached.replace(Some(Rc::clone(target.node())));
         // A record that a script will commit is not watched: the script's write would break the watch for the other records.
-        let record = || (Bytes::copy_from_slice(tid.name().as_bytes()), internal_keys::record(&batch.participant, tid));
-        let kept = scriptless::can_commit(terms, batch).then(record).map(|(tid, record)| keeper.keep(tid, record));
+        let kept = scriptless::can_commit(terms, batch).then(|| keeper.keep(internal_keys::record(&batch.participant, tid)));
         let write = |out: &mut Vec<u8>| scriptless::prepare(out, terms, batch, &about, now_ms + u64::from(terms.lease_ms));
         let (answer, run) = keeper.prepare(kept.as_ref(), scriptless::prepare_requests(batch), write).await;
         self.run.replace(run);

@@ -205,9 +205,10 @@ impl Engine {
             if !same && commands.len() > COMMANDS_AT_ONCE {
                 yield_now().await;
             }
+            // Boxed, so that a transaction over shards reserves no room for the other kinds.
             return match () {
-                () if same => self.counted(self.exec_at_one(&commands, proto).await),
-                () if !commands.iter().any(Routed::writes) => self.snapshot(commands, proto).await.map(Executed::Replies),
+                () if same => self.counted(Box::pin(self.exec_at_one(&commands, proto)).await),
+                () if !commands.iter().any(Routed::writes) => Box::pin(self.snapshot(commands, proto)).await.map(Executed::Replies),
                 () => group_commit::exec(self, divide(commands), proto, client).await,
             };
         };
@@ -243,7 +244,7 @@ impl Engine {
             if node.is_some() {
                 self.refuse_unconfirmable(std::iter::once(place)).await?;
             }
-            let executed = watching.exec(self, &batch, proto).await;
+            let executed = Box::pin(watching.exec(self, &batch, proto)).await;
             return self.counted(self.confirmed(executed, node, &batch.participant).await);
         }
         // Anchors prepare last, so the watch of an anchor would be left over when another participant refuses.

@@ -31,6 +31,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use self::parking::Away;
@@ -38,10 +39,10 @@ use super::admission::{ContentionHint, QueueTicket};
 use super::attempt::Redirect;
 use super::engine::{Engine, Executed};
 use super::error::ExecError;
-use super::protocol::lock::named;
-use super::protocol::{Batch, LockKeys, part};
+use super::protocol::lock::{named, write_exists};
+use super::protocol::{Batch, part};
 use crate::metrics::Counter;
-use crate::resp::{EXEC, MULTI, Proto, Request};
+use crate::resp::{EXEC, Frame, MULTI, Proto, Request};
 use crate::route::Place;
 use crate::topology::ShardId;
 use crate::upstream::{Leased, Upstreams};
@@ -168,24 +169,22 @@ impl Watching {
     /// transaction that takes a lock after that check has begun after this WATCH, and what it writes is a change.
     async fn add(&mut self, engine: &Engine, keys: &Keys, proto: Proto) -> Result<(), Obstacle> {
         let map = engine.upstreams.map();
-        let mut looks = Vec::with_capacity(keys.len());
-        for (place, names) in keys {
-            let participant = part::participant(&map, *place).ok_or(Obstacle::Moved(Redirect::Refresh))?;
-            let batch: Batch = part::batch(participant, map.affinity(), std::iter::empty(), names, proto);
-            looks.push((LockKeys::against(&batch).exists(), batch));
-        }
-        let watch = || each(b"WATCH", keys);
-        let look = || looks.iter().map(|(look, _)| look.clone());
+        let look = |(place, names): &(Place, Vec<Bytes>)| {
+            let mut look = Vec::with_capacity(LOOK_BYTES);
+            write_exists(&mut look, place.slot, map.affinity().with_groups(names.iter().map(|name| &name[..])));
+            Bytes::from(look)
+        };
         let is_fresh = self.keys.is_empty();
-        let requests: Vec<Request> = if is_fresh { look().chain(watch()).collect() } else { look().collect() };
+        let watch = || each(b"WATCH", keys).map(Request::into_bytes);
+        let requests: SmallVec<[Bytes; 2]> = keys.iter().map(look).chain(watch().take(if is_fresh { keys.len() } else { 0 })).collect();
         self.leased.set_watching(true);
         let found = self.call(&requests).await?;
-        let locked = found.iter().zip(&looks).find(|(found, _)| found.as_ref() != b":0\r\n");
-        if let Some((_, (_, batch))) = locked {
+        if let Some((_, (place, names))) = found.iter().zip(keys).find(|(found, _)| found.as_ref() != b":0\r\n") {
             if is_fresh {
-                self.call(&[Request::new(&["UNWATCH"])]).await?;
+                self.call(&[Request::new(&["UNWATCH"]).into_bytes()]).await?;
             }
-            return Err(Obstacle::Locked(Box::new(batch.clone())));
+            let participant = part::participant(&map, *place).ok_or(Obstacle::Moved(Redirect::Refresh))?;
+            return Err(Obstacle::Locked(Box::new(part::batch(participant, map.affinity(), std::iter::empty(), names, proto))));
         }
         if !is_fresh {
             self.call(&watch().collect::<Vec<_>>()).await?;
@@ -194,7 +193,7 @@ impl Watching {
         Ok(())
     }
 
-    async fn call(&mut self, requests: &[Request]) -> Result<Vec<Bytes>, Obstacle> {
+    async fn call(&mut self, requests: &[impl Frame]) -> Result<Vec<Bytes>, Obstacle> {
         let replies = self.leased.call(requests).await.map_err(|_| Obstacle::Lost)?;
         match replies.iter().find(|reply| reply.first() == Some(&b'-')) {
             None => Ok(replies),
@@ -358,3 +357,6 @@ impl Engine {
 
 /// How many checks of a lock go without a pause.
 const EAGER_LOOKS: u32 = 8;
+
+/// Room for the check of a few locks.
+const LOOK_BYTES: usize = 128;

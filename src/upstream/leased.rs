@@ -7,7 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::{Either, select};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Sleep;
 
 use super::error::UpstreamError;
 use super::give_way::give_way;
@@ -121,8 +122,10 @@ pub struct LeasedConn {
     watching: bool,
     /// Outstanding replies to ignore.
     ignored: usize,
-    /// When it last answered.
+    /// When it was last known to work.
     used: Instant,
+    /// When a call checks next whether to wait on. It outlives the calls, because setting a timer costs as much as a short call.
+    look: Pin<Box<Sleep>>,
 }
 
 impl LeasedConn {
@@ -137,6 +140,7 @@ impl LeasedConn {
                 watching: false,
                 ignored: 0,
                 used: Instant::now(),
+                look: Box::pin(tokio::time::sleep(LOOK)),
             }),
             Err(error) => {
                 link.complain(&error);
@@ -198,15 +202,17 @@ impl LeasedConn {
             return Err(UpstreamError::NotSent);
         }
         let moved = Rc::clone(&self.wire.moved);
-        let (mut seen, mut since) = (moved.get(), Instant::now());
+        let start = Instant::now();
+        let (mut seen, mut since) = (moved.get(), start);
         let answered = {
             let mut exchange = pin!(self.wire.exchange_after(self.ignored, check, requests));
             loop {
-                if let Ok(ended) = tokio::time::timeout(LOOK, &mut exchange).await {
+                if let Either::Left((ended, _)) = select(exchange.as_mut(), self.look.as_mut()).await {
                     break ended.map_err(|_| UpstreamError::MaybeApplied)?;
                 }
                 let now = Instant::now();
-                if node.is_left() {
+                self.look.as_mut().reset((now + LOOK).into());
+                if node.is_left() && now >= start + LOOK {
                     return Err(UpstreamError::MaybeApplied);
                 }
                 if std::mem::replace(&mut seen, moved.get()) != moved.get() {
@@ -216,7 +222,7 @@ impl LeasedConn {
                 }
             }
         };
-        (self.ignored, self.clean, self.used) = (0, true, Instant::now());
+        (self.ignored, self.clean, self.used) = (0, true, since);
         Ok(answered)
     }
 
@@ -282,7 +288,9 @@ impl FramedStream {
         let (mut replies, mut room) = (Vec::with_capacity(requests.len()), Room::default());
         let checked = if check.is_some() { self.reply(&mut room).await? } else { Bytes::new() };
         while replies.len() < requests.len() {
-            give_way().await;
+            if replies.len() >= FEW_REPLIES {
+                give_way().await;
+            }
             let reply = self.reply(&mut room).await?;
             if reply.len() >= LARGE_BYTES {
                 room.arrived += reply.len();
@@ -409,3 +417,6 @@ struct Room {
 const LARGE_BYTES: usize = 64 * 1024;
 
 const READ_BYTES: usize = 8 * 1024;
+
+/// Reading so many replies keeps no other client waiting.
+const FEW_REPLIES: usize = 8;

@@ -52,6 +52,8 @@ pub struct Names {
     pub tombstone_marker: Bytes,
     /// The key that exists while prepares are refused.
     pub door: Bytes,
+    /// The length of a record's name before the transaction's ID.
+    pub record_prefix_len: usize,
 }
 
 /// A record that was prepared on the connection. The connection watches it until this is dropped.
@@ -73,8 +75,6 @@ struct Watch {
 
 struct Record {
     number: u64,
-    /// The transaction's ID in the gate.
-    tid: Bytes,
     key: Bytes,
     /// Its prepare was sent.
     sent: bool,
@@ -105,10 +105,10 @@ impl StepBatcher {
     }
 
     /// Registers `record`, which is watched from its prepare on. The prepare must be sent before anything else is done.
-    pub fn keep(self: &Rc<Self>, tid: Bytes, record: Bytes) -> WatchedRecord {
+    pub fn keep(self: &Rc<Self>, record: Bytes) -> WatchedRecord {
         let number = self.watch.count.get();
         self.watch.count.set(number + 1);
-        self.watch.records.borrow_mut().push(Record { number, tid, key: record, sent: false });
+        self.watch.records.borrow_mut().push(Record { number, key: record, sent: false });
         WatchedRecord { keeper: Rc::clone(self), number }
     }
 
@@ -191,7 +191,7 @@ impl ReplySink for Step {
     fn frame(&self, _ticket: u64, frame: &[u8]) {
         let mut state = self.state.borrow_mut();
         if state.replies.len() < state.wanted {
-            state.replies.push(Bytes::copy_from_slice(frame));
+            state.replies.push(usual_or_copied(frame));
         }
         state.left -= 1;
         if state.left == 0 {
@@ -238,10 +238,10 @@ impl Guard for Watch {
             }
         }
         let watched = || records.iter().filter(|record| record.sent);
-        request(out, &[b"WATCH", &self.names.door, &self.names.tombstone_marker], watched().map(|record| &record.key));
+        request(out, &[b"WATCH", &self.names.door, &self.names.tombstone_marker], watched().map(|record| &record.key[..]));
         request(out, &[b"EXISTS", &self.names.door], std::iter::empty());
         // SMISMEMBER needs at least one member. The empty one is never in the set.
-        request(out, &[b"SMISMEMBER", &self.names.gate, b""], watched().map(|record| &record.tid));
+        request(out, &[b"SMISMEMBER", &self.names.gate, b""], watched().map(|record| &record.key[self.names.record_prefix_len..]));
         out.extend_from_slice(TIME);
         let mut asked = self.asked.borrow_mut();
         asked.clear();
@@ -272,24 +272,33 @@ impl Guard for Watch {
     }
 }
 
+/// Nearly all replies to steps are one of these two, which need no memory.
+fn usual_or_copied(frame: &[u8]) -> Bytes {
+    [&b":1\r\n"[..], b"+OK\r\n"].into_iter().find(|usual| *usual == frame).map_or_else(|| Bytes::copy_from_slice(frame), Bytes::from_static)
+}
+
 /// The reply to TIME in milliseconds since 1970.
 fn time_ms(frame: &[u8]) -> Option<u64> {
-    let mut lines = frame.strip_prefix(b"*2\r\n")?.split(|byte| *byte == b'\n');
+    let mut rest = frame.strip_prefix(b"*2\r\n")?;
     let mut number = || {
-        let (_length, digits) = (lines.next()?, lines.next()?.strip_suffix(b"\r")?);
-        digits.iter().try_fold(0u64, |value, digit| {
-            let digit = digit.checked_sub(b'0').filter(|digit| *digit < 10)?;
-            Some(value.saturating_mul(10).saturating_add(u64::from(digit)))
-        })
+        let (len, behind) = match rest {
+            [b'$', ones @ b'0'..=b'9', b'\r', b'\n', behind @ ..] => (ones - b'0', behind),
+            [b'$', b'1', ones @ b'0'..=b'9', b'\r', b'\n', behind @ ..] => (ones - b'0' + 10, behind),
+            _ => return None,
+        };
+        let (digits, behind) = behind.split_at_checked(len.into())?;
+        rest = behind.get(2..)?;
+        // Nineteen digits fit.
+        digits.iter().try_fold(0, |value, digit| digit.is_ascii_digit().then(|| value * 10 + u64::from(digit - b'0')))
     };
     Some(number()?.saturating_mul(1000).saturating_add(number()? / 1000))
 }
 
 /// Appends a request of the words `first` and `rest`.
-fn request<'a>(out: &mut Vec<u8>, first: &[&[u8]], rest: impl Iterator<Item = &'a Bytes> + Clone) {
+fn request<'a>(out: &mut Vec<u8>, first: &[&'a [u8]], rest: impl Iterator<Item = &'a [u8]> + Clone) {
     FrameWriter::append(out, |call| {
         call.begin(first.len() + rest.clone().count());
-        first.iter().copied().chain(rest.map(|word| &word[..])).for_each(|word| call.arg(word));
+        first.iter().copied().chain(rest).for_each(|word| call.arg(word));
     });
 }
 

@@ -4,6 +4,7 @@
 //! distinguish the two, so a resolver needs no affinity rules.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::{Batch, KeyLock, Participant, guarded, internal_keys};
 use crate::resp::Request;
@@ -72,7 +73,7 @@ impl LockKeys {
 }
 
 pub(in crate::txn) fn named<'a>(command: &'a [u8], keys: impl Iterator<Item = &'a Bytes>) -> Request {
-    let words: Vec<&[u8]> = std::iter::once(command).chain(keys.map(|key| &key[..])).collect();
+    let words: SmallVec<[&[u8]; 8]> = std::iter::once(command).chain(keys.map(|key| &key[..])).collect();
     Request::new(&words)
 }
 

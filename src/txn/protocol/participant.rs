@@ -1,6 +1,6 @@
 //! The unit inside which Redis itself runs several keys atomically.
 
-use std::fmt::{self, Write as _};
+use std::fmt::{self, Write};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -24,17 +24,20 @@ pub enum Participant {
     },
 }
 
+impl Participant {
+    /// Writes its text form. Every transaction needs it, and a format string takes several times as long.
+    fn write(&self, out: &mut impl Write) -> fmt::Result {
+        let (name, mark, number) = match self {
+            Self::Slot(slot) => ("", "s", slot.index() as u32),
+            Self::Shard { name, db } => (&name[..], "/", *db),
+        };
+        [name, mark, itoa::Buffer::new().format(number)].into_iter().try_for_each(|part| out.write_str(part))
+    }
+}
+
 impl fmt::Display for Participant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Slot(slot) => write!(f, "s{slot}"),
-            // Written in parts: every transaction needs it, and a format string takes several times as long.
-            Self::Shard { name, db } => {
-                f.write_str(name)?;
-                f.write_str("/")?;
-                f.write_str(itoa::Buffer::new().format(*db))
-            }
-        }
+        self.write(f)
     }
 }
 
@@ -56,13 +59,13 @@ impl FromStr for Participant {
 
 /// The list of a transaction's participants, as its records store it.
 pub fn participants_text<'a>(participants: impl IntoIterator<Item = &'a Participant>) -> String {
-    let mut text = String::new();
+    let mut text = String::with_capacity(64);
     for participant in participants {
         if !text.is_empty() {
             text.push(' ');
         }
         // Writing to a string cannot fail.
-        let _ = write!(text, "{participant}");
+        let _ = participant.write(&mut text);
     }
     text
 }

@@ -6,9 +6,11 @@
 
 use std::sync::LazyLock;
 
+use smallvec::SmallVec;
+
 use super::batch::array;
 use super::internal_keys::{EXCLUSIVE, GATE, LEDGER, RECORD, SHARED, write};
-use super::{Batch, Command, Kind, LockMode, Participant, Terms, TxnId, internal_keys, record};
+use super::{Batch, Command, Kind, LockMode, Participant, Terms, internal_keys, record};
 use crate::metrics::Joined;
 use crate::resp::{FrameWriter, Proto};
 use crate::upstream::{Names, WatchedRecord};
@@ -32,7 +34,12 @@ pub(in crate::txn) fn can_commit(terms: &Terms, batch: &Batch) -> bool {
 /// The keys that are watched beside the records of a static shard. They have the same names in every database of every shard.
 pub(in crate::txn) static NAMES: LazyLock<Names> = LazyLock::new(|| {
     let any = Participant::Shard { name: "".into(), db: 0 };
-    Names { gate: internal_keys::gate(&any), tombstone_marker: internal_keys::tombstone_marker(&any), door: internal_keys::door(&any) }
+    Names {
+        gate: internal_keys::gate(&any),
+        tombstone_marker: internal_keys::tombstone_marker(&any),
+        door: internal_keys::door(&any),
+        record_prefix_len: internal_keys::PREFIX.len() + RECORD.len(),
+    }
 });
 
 /// A record that was prepared without a script.
@@ -76,7 +83,7 @@ pub(in crate::txn) fn prepare(out: &mut Vec<u8>, terms: &Terms, batch: &Batch, a
             call.arg(b"GETDEL");
             write(call, at, SHARED, &lock.key);
         }
-        in_gate(call, b"SADD", at, terms.tid);
+        in_gate(call, b"SADD", at, name.as_bytes());
     });
 }
 
@@ -127,7 +134,7 @@ pub(in crate::txn) fn abort(out: &mut Vec<u8>, terms: &Terms, batch: &Batch) {
         call.arg(b"DEL");
         write(call, at, RECORD, name.as_bytes());
         batch.keys.iter().for_each(|lock| write(call, at, EXCLUSIVE, &lock.key));
-        in_gate(call, b"SREM", at, terms.tid);
+        in_gate(call, b"SREM", at, name.as_bytes());
     });
 }
 
@@ -144,16 +151,18 @@ fn are_sets(commands: &[Command]) -> bool {
     Command::staged_len(commands) == 1 && commands[0].kind == Kind::Set
 }
 
-fn in_gate(call: &mut FrameWriter, command: &[u8], at: &Participant, tid: TxnId) {
+fn in_gate(call: &mut FrameWriter, command: &[u8], at: &Participant, tid: &[u8]) {
     call.begin(3);
     call.arg(command);
     write(call, at, GATE, b"");
-    call.arg(tid.name().as_bytes());
+    call.arg(tid);
 }
 
 /// `count` replies `OK`, as a script packs them.
-fn packed_ok(count: usize) -> Vec<u8> {
-    [&array(count)[..], &b"\x81\xa2ok\xa2OK".repeat(count)].concat()
+fn packed_ok(count: usize) -> SmallVec<[u8; 32]> {
+    let mut packed = SmallVec::from_slice(&array(count));
+    (0..count).for_each(|_| packed.extend_from_slice(b"\x81\xa2ok\xa2OK"));
+    packed
 }
 
 /// A transaction whose start is further from the shard's clock uses the script, which refuses it from five minutes on.

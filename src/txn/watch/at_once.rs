@@ -7,11 +7,11 @@
 //! - A participant that refuses to prepare gives the transaction [shared locks](super::shared) on the watched keys in the same step.
 
 use std::cell::RefCell;
-use std::collections::HashSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -72,8 +72,9 @@ impl Renewable {
     /// Prepares `batch` if no watched key has changed.
     pub(in crate::txn) async fn prepare(&self, terms: &Terms, batch: &Batch, run_id: &str) -> Voted {
         let Some(mut watching) = self.watching.take() else { return Voted::Lost };
-        let watched: HashSet<&[u8]> = watching.keys.iter().flat_map(|(_, keys)| keys).map(|key| &key[..]).collect();
-        let request = prepare::watched(terms, batch, run_id, |key| watched.contains(key));
+        let mut watched: SmallVec<[&[u8]; 4]> = watching.keys.iter().flat_map(|(_, keys)| keys).map(|key| &key[..]).collect();
+        watched.sort_unstable();
+        let request = prepare::watched(terms, batch, run_id, |key| watched.binary_search(&key).is_ok());
         drop(watched);
         let requests: [&dyn Frame; 3] = [&MULTI, &request, &EXEC];
         let replies = match watching.leased.call(&requests).await {
