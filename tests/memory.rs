@@ -298,7 +298,8 @@ fn subscribers_that_do_not_read_are_bounded_together() {
 #[test]
 fn writes_to_a_shard_that_does_not_take_them_are_not_gathered() {
     let mut shards = Shards::fixed(Flavor::Redis, 1);
-    let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 60_000).set("upstream.pending_bytes_max", 4 * MIB);
+    // The limit is for each connection, and each of the two workers may use several. Without it, the clients take 40 MiB.
+    let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 60_000).set("upstream.pending_bytes_max", MIB);
     let mut weft = setup.start();
     let mut clients: Vec<Client> = (0..16).map(|_| weft.client()).collect();
     // The first writes have opened a connection for writes.
