@@ -90,6 +90,7 @@ mod error;
 mod failpoint;
 mod flush;
 mod full;
+mod migrating;
 #[cfg(test)]
 mod model;
 mod one_phase;

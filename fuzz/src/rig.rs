@@ -186,9 +186,7 @@ fn answer(name: &[u8], request: &Request, queued: &mut Option<usize>, out: &mut 
             *queued = Some(count + 1);
             "+QUEUED\r\n".to_owned()
         }
-        (b"INFO", None) => {
-            bulk("redis_version:7.0.15\r\nrole:master\r\ncluster_enabled:0\r\nrun_id:rig\r\nmaxmemory_policy:noeviction\r\n")
-        }
+        (b"INFO", None) => bulk("redis_version:7.0.15\r\nrole:master\r\ncluster_enabled:0\r\nmaxmemory_policy:noeviction\r\n"),
         (b"HELLO", None) => "%1\r\n$6\r\nserver\r\n$5\r\nredis\r\n".to_owned(),
         (b"SCRIPT", None) => bulk(&"0".repeat(40)),
         (b"EXISTS", None) => ":0\r\n".to_owned(),
@@ -205,7 +203,9 @@ fn answer(name: &[u8], request: &Request, queued: &mut Option<usize>, out: &mut 
 fn step(request: &Request) -> String {
     let script = Script::ALL.into_iter().find(|script| script.sha1().as_bytes() == request.arg(1));
     match script {
-        Some(Script::Runs | Script::Guarded | Script::GuardedFull | Script::Watching | Script::WatchingFull) => "*1\r\n+OK\r\n",
+        Some(Script::Runs | Script::Migrating | Script::Guarded | Script::GuardedFull | Script::Watching | Script::WatchingFull) => {
+            "*1\r\n+OK\r\n"
+        }
         Some(Script::Hold) => "*1\r\n$4\r\nheld\r\n",
         Some(Script::Prepare | Script::PrepareFull | Script::PrepareWatched | Script::PrepareWatchedFull) => "*1\r\n$8\r\nprepared\r\n",
         Some(Script::Commit | Script::Reapply) => "*2\r\n$9\r\ncommitted\r\n*1\r\n:1\r\n",

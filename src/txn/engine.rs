@@ -12,6 +12,7 @@ use tokio::task::{JoinSet, yield_now};
 
 use super::admission::{Groups, Latches, Permits, group_commit};
 use super::anchor::NAMED_MAX;
+use super::attempt::{Attempt, Redirect};
 use super::coordinator::Parts;
 use super::durable::Confirmation;
 use super::early_ack::PendingAcks;
@@ -165,21 +166,28 @@ impl Engine {
     /// # Errors
     /// See [`ExecError`].
     pub async fn batch(&self, commands: &[Routed], proto: Proto) -> Result<Vec<Bytes>, ExecError> {
-        self.batch_at(commands, proto).await.map(|(replies, _)| replies)
+        self.batch_at(commands, proto, false).await.map(|(replies, _)| replies)
     }
 
-    /// Like [`batch`](Self::batch), with the node that carried it out.
-    async fn batch_at(&self, commands: &[Routed], proto: Proto) -> Result<(Vec<Bytes>, Option<Rc<Node>>), ExecError> {
+    /// Like [`batch`](Self::batch), with the node that carried it out, if the caller `confirms` the commands there.
+    async fn batch_at(&self, commands: &[Routed], proto: Proto, confirms: bool) -> Result<(Vec<Bytes>, Option<Rc<Node>>), ExecError> {
         let Some(first) = commands.first() else { return Ok((Vec::new(), None)) };
         let batch = self.batch_of(first.place, commands.iter(), &[], proto)?;
         let way = ExecPath::of(commands.iter(), proto);
         let apart = needs_own_conn(commands.iter().map(|command| &command.request));
+        // In a slot that moves, a second command may find its key elsewhere after the first has run.
+        let may_migrate = commands.len() == 1 && !confirms;
         let may_arm = way != ExecPath::Read && !apart && !commands.iter().any(Routed::is_script);
         self.persist(&batch, async |target| {
             let attempt = match way {
                 _ if may_arm && let Some(attempt) = one_phase::armed(&target, proto, &batch).await => attempt,
                 ExecPath::Read => one_phase::read(&target, proto, &batch, self.config.lock_wait_timeout).await,
-                ExecPath::Scripted => one_phase::scripted(&target, proto, &batch).await,
+                ExecPath::Scripted => match one_phase::scripted(&target, proto, &batch).await {
+                    Attempt::Redirected(Redirect::TryAgain | Redirect::Ask(_)) if may_migrate => {
+                        Box::pin(self.write_migrating(first, &batch, proto)).await
+                    }
+                    attempt => attempt,
+                },
                 // Rare: boxed, so that not every transaction reserves room for it.
                 ExecPath::Native => Box::pin(one_phase::native(&target, proto, &batch, self.config.lock_wait_timeout)).await,
             };
@@ -283,7 +291,7 @@ impl Engine {
         };
         self.refuse_unconfirmable(std::iter::once(&place)).await?;
         let participant = part::participant(&self.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
-        let (replies, node) = self.batch_at(commands, proto).await?;
+        let (replies, node) = self.batch_at(commands, proto, !self.config.wait.is_off()).await?;
         self.confirmed(Ok(Executed::Replies(replies)), node, &participant).await
     }
 

@@ -245,3 +245,43 @@ fn a_transaction_that_is_prepared_moves_with_its_slot_when_that_moves_in_one_pie
     assert_eq!(client.receive(), integers([3, 3]));
     must_have_no_locks(&shards);
 }
+
+#[test]
+fn single_writes_go_on_while_their_slot_moves() {
+    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+        let shards = Shards::cluster(flavor, 2);
+        let weft = setup(&shards).start();
+        let (mut client, key) = (weft.client(), shards.key_on(0, "k"));
+        client.must_ok(&format!("SET {key} 9007199254740992"));
+        let moving = Move::begin(&shards, &key, 0, 1);
+        client.must_int(&format!("INCR {key}"), 9_007_199_254_740_993);
+        client.must_ok(&format!("SET {{{key}}}new a"));
+        moving.move_keys();
+        client.must_int(&format!("INCR {key}"), 9_007_199_254_740_994);
+        client.must_err(&format!("LPUSH {key} a"), "WRONGTYPE");
+        moving.finish();
+        shards.servers()[1].client().must_reply(&format!("MGET {key} {{{key}}}new"), Reply::array(["9007199254740994", "a"]));
+    }
+}
+
+#[test]
+fn a_write_to_a_moving_slot_respects_a_lock_on_the_other_node_that_was_taken_after_its_check() {
+    let wire = super::wire::Wire::start(Mode::Cluster);
+    let (mut client, shards, key) = (wire.weft.client(), &wire.shards, &wire.keys[1]);
+    client.must_ok(&format!("SET {key} 1"));
+    let moving = Move::begin(shards, key, 1, 2);
+    // The write itself is held up. Meanwhile the move is called off, a transaction locks the key, and a new move takes the lock away.
+    wire.proxy.set(Way::Requests, ",usec=", Fault::Hold);
+    client.send(&format!("INCR {key}"));
+    wire.proxy.must_spring();
+    moving.source.client().must_ok(&format!("CLUSTER SETSLOT {} STABLE", moving.slot));
+    shards.lock(key, "1-1-1-1", 9_999_999_999_999);
+    Move::begin(shards, key, 1, 2).move_key(&shards.lock_of(key));
+    wire.proxy.release();
+    client.must_stay_silent(Duration::from_millis(300));
+    moving.source.client().must_bulk(&format!("GET {key}"), "1");
+    let mut target = moving.target.client();
+    target.must_ok("ASKING");
+    target.must_int(&format!("DEL {}", shards.lock_of(key)), 1);
+    assert_eq!(client.receive(), Reply::Integer(2));
+}

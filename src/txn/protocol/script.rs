@@ -73,11 +73,13 @@ pub enum Script {
     Forgets,
     /// Guarded for many participants.
     Runs,
+    /// One command in a slot that moves key by key.
+    Migrating,
 }
 
 impl Script {
     /// Every script. They are loaded at each node when a connection to it is made.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -106,6 +108,7 @@ impl Script {
         Self::Aborts,
         Self::Forgets,
         Self::Runs,
+        Self::Migrating,
     ];
 
     /// The whole text.
@@ -145,6 +148,7 @@ impl Script {
             Self::Aborts => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "aborts"),
             Self::Forgets => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "record", "state", "forgets"),
             Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "run", "runs"),
+            Self::Migrating => source!("#!lua\n", "run", "migrating"),
             Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),
             Self::Fence => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "fence"),
             Self::Inspect => source!("#!lua flags=no-writes\n", "clock", "record", "state", "describe", "inspect"),
@@ -270,7 +274,7 @@ pub fn fits_script(request: &Request) -> bool {
     request.argc() <= SCRIPT_ARGS_MAX
 }
 
-static DIGESTS: LazyLock<[String; 28]> =
+static DIGESTS: LazyLock<[String; 29]> =
     LazyLock::new(|| Script::ALL.map(|script| sha1_smol::Sha1::from(script.text()).digest().to_string()));
 
 macro_rules! source {

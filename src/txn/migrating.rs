@@ -1,0 +1,54 @@
+//! A single write to a slot that moves key by key (protocol §10).
+//!
+//! The key and its locks may be on different nodes then, so no step can check and write at once. But no transaction can take a lock there
+//! either: both nodes refuse a step that names an absent key beside others. So a lock that is free stays free until the move ends.
+//!
+//! 1. The key's node confirms that the slot is moving, and gives a *mark* that changes with each CLUSTER SETSLOT there.
+//! 2. Each lock is checked by itself, first at the source, then where ASK leads. Locks travel the same way, so none slips through.
+//! 3. The key's node runs the write if the mark is the same. So the move has not ended and begun again, however long weft has paused.
+
+use bytes::Bytes;
+
+use super::attempt::{Attempt, Redirect};
+use super::engine::Engine;
+use super::one_phase::{guarded_answer, lost, refused};
+use super::protocol::{Batch, LockKeys, Participant, Script, guarded};
+use crate::resp::{Proto, Request};
+use crate::route::Routed;
+use crate::upstream::UpstreamError;
+
+impl Engine {
+    /// Carries out `batch`, which consists of `write`.
+    pub(super) async fn write_migrating(&self, write: &Routed, batch: &Batch, proto: Proto) -> Attempt<Vec<Bytes>> {
+        let (at, keys) = (&batch.participant, write.key_names().collect::<Vec<_>>());
+        let request = |mark: &[u8]| guarded::migrating(at, &keys, &batch.commands[0], mark, proto);
+        let mark = match self.call_where_keys_are(at, &request(b""), proto).await {
+            Ok(mark) if mark.starts_with(b"+") => mark,
+            Ok(other) => return refused(other),
+            Err(error) => return lost(error, false),
+        };
+        for exists in LockKeys::against(batch).each() {
+            match self.call_where_keys_are(at, &exists, proto).await {
+                Ok(found) if found == ":0\r\n" => {}
+                Ok(found) if found == ":1\r\n" => return Attempt::Locked(None),
+                Ok(other) => return refused(other),
+                Err(error) => return lost(error, false),
+            }
+        }
+        match self.call_where_keys_are(at, &request(mark[1..].trim_ascii_end()), proto).await {
+            Ok(mark) if mark.starts_with(b"+") => Attempt::Redirected(Redirect::TryAgain),
+            Ok(reply) => guarded_answer(&reply, batch),
+            Err(error) => lost(error, true),
+        }
+    }
+
+    /// Sends `request` to the owner of the slot `at`, and then to the node that an ASK names.
+    async fn call_where_keys_are(&self, at: &Participant, request: &Request, proto: Proto) -> Result<Bytes, UpstreamError> {
+        let call = async |ask| self.target(at, ask).ok_or(UpstreamError::NotSent)?.eval(proto, Script::Migrating, request).await;
+        let reply = call(None).await?;
+        match &Redirect::parse(&reply) {
+            Some(Redirect::Ask(address)) if let Some(node) = self.upstreams.known(address) => call(Some(node)).await,
+            _ => Ok(reply),
+        }
+    }
+}
