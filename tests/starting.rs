@@ -61,3 +61,13 @@ fn a_seed_that_was_removed_from_the_cluster_is_not_believed() {
     eventually(PATIENCE, "the removed node is asked", || asked() > 0);
     (0..300).for_each(|number| client.must_ok(&format!("SET {number} x")));
 }
+
+#[test]
+fn one_server_under_two_names_is_refused() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let alias = FaultProxy::start(shards.servers()[0].address());
+    let mut weft = Weft::setup(&shards).through(&alias, &shards.servers()[1]).begin();
+    assert_eq!(weft.process().must_exit().code(), Some(1));
+    let log = weft.process().log();
+    assert!(log.contains(&format!("{}: it is the same server as that of the shard `s0`", alias.address())), "{log}");
+}

@@ -74,7 +74,7 @@ impl ServerFacts {
 }
 
 /// Why weft cannot use a server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum Unfit {
     #[error("it is version {0}, weft needs {OLDEST_VERSION} or later")]
@@ -85,6 +85,8 @@ pub enum Unfit {
     Clustered,
     #[error("it is a replica; name its primary")]
     Replica,
+    #[error("it is the same server as that of the shard `{0}`; each shard needs a server of its own")]
+    SameAs(String),
 }
 
 /// The oldest server weft works with: the first with `#!lua` flags, sharded pub/sub and `CLUSTER SHARDS`.

@@ -8,7 +8,7 @@
 //! wins, then the one that covers most slots, then the one that most nodes share. While no node answers, the last map stays, because its
 //! shards may still serve. It also stays while only nodes without a cluster answer, such as a seed that was removed from it.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::facts::Unfit;
 use super::inquiry::{Answer, AskError, Inquiry, Question, View};
 use super::placement;
 use super::primaries::Primary;
@@ -67,7 +68,7 @@ impl Topology {
         let shards = ids.zip(&config.shards).zip(&*wake);
         let mut primaries: Vec<Primary> = shards.map(|((id, shard), wake)| Primary::new(id, shard, upstream, &published, wake)).collect();
         let failed = join_all(primaries.iter_mut().map(|primary| primary.look(true))).await.into_iter().filter_map(Result::err);
-        let unfit: Vec<_> = failed.filter(|(_, error)| error.is_lasting()).collect();
+        let unfit: Vec<_> = failed.filter(|(_, error)| error.is_lasting()).chain(named_twice(&published)).collect();
         if !unfit.is_empty() {
             return Err(UnfitShards(unfit));
         }
@@ -235,6 +236,17 @@ impl Control {
             warn!(covered = map.covered(), of = SLOT_COUNT, "some slots have no owner");
         }
     }
+}
+
+/// The static shards whose server an earlier shard has too. Two participants would share their records there, and a transaction over both
+/// would lose one of its parts.
+fn named_twice(published: &Published) -> Vec<(NodeAddr, AskError)> {
+    let (map, facts, mut names) = (published.map.borrow(), published.facts.borrow(), HashMap::new());
+    let twice = map.shards().iter().filter_map(|shard| {
+        let run = facts.get(&shard.address).map(|facts| &facts.run_id).filter(|run| !run.is_empty())?;
+        Some((shard.address.clone(), Unfit::SameAs(names.insert(run, shard.name.clone())?).into()))
+    });
+    twice.collect()
 }
 
 /// The best view. A node that was removed from the cluster may have the highest epoch but knows no slots.
