@@ -289,6 +289,9 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
         }
         context.budget.check_timeouts(now);
         context.upstreams.check_timeouts(now);
+        if context.upstreams.take_doubt() {
+            context.topology.request_refresh();
+        }
         context.tracker.check_timeouts(now, context.config.upstream.reply_timeout);
         context.alarm.check_timeouts(now, context.config.upstream.reply_timeout);
     }

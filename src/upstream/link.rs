@@ -56,8 +56,9 @@ impl Link {
         &self.address
     }
 
-    /// Logs that connecting has failed: the first time, and then now and then with the number of failures since.
+    /// Notes that connecting has failed. Logs it the first time, and then now and then with the number of failures since.
     pub(super) fn complain(&self, error: &io::Error) {
+        self.pulse.has_failed.set(true);
         if let Some(times) = self.complaints.due(Instant::now()) {
             tracing::warn!(shard = %self.address, %error, times, "cannot connect");
         }

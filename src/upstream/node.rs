@@ -331,6 +331,11 @@ impl Node {
         self.rounds.borrow().iter().for_each(|rounds| rounds.conn().check_timeouts(now, is_lost));
     }
 
+    /// Whether this is a cluster's node that could not be connected to since the last call. A static shard tells its tenure instead.
+    pub(super) fn take_failure(&self) -> bool {
+        self.pulse.has_failed.take() && self.tenure.is_none()
+    }
+
     /// Whether to give up a connection on which nothing was heard since `since`, although a reply was due.
     pub(super) fn is_lost(&self, since: Instant, now: Instant) -> bool {
         self.pulse.is_lost(|| self.link(0, Proto::Resp2), since, now, self.config.reply_timeout)

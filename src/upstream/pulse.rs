@@ -31,6 +31,8 @@ pub(super) struct Pulse {
     last: Cell<Option<Sign>>,
     /// A connection was given up, and the server has answered no handshake since.
     is_given_up: Cell<bool>,
+    /// Connecting has failed since the worker last asked.
+    pub(super) has_failed: Cell<bool>,
 }
 
 /// The result of the last probe.

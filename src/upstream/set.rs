@@ -116,6 +116,11 @@ impl Upstreams {
         self.primaries.borrow().iter().for_each(|node| node.check_timeouts(now));
     }
 
+    /// Whether the slot map may be out of date, because connecting to a node has failed since the last call. A dead node redirects nothing.
+    pub fn take_doubt(&self) -> bool {
+        self.primaries.borrow().iter().filter(|node| node.take_failure()).count() > 0
+    }
+
     /// The settings of the connections.
     pub fn config(&self) -> &UpstreamConfig {
         &self.config

@@ -85,3 +85,15 @@ fn a_part_that_a_failover_lost_in_the_middle_of_commit_is_applied_again() {
     let counters = client.call("INFO weft").text().unwrap();
     assert!(counters.contains("txn_reapplied:1\r\n") && counters.contains("txn_torn:0\r\n"), "{counters}");
 }
+
+#[test]
+fn a_dead_primary_makes_weft_ask_for_its_successor() {
+    let mut shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let (replica, key) = (shards.replica_of(1, Flavor::Redis), shards.key_on(1, "k"));
+    let weft = setup(&shards).believing_its_map().start();
+    shards.server(1).process().kill();
+    replica.client().must_ok("CLUSTER FAILOVER TAKEOVER");
+    let mut client = weft.client();
+    eventually(PATIENCE, "a plain write reaches the new primary", || client.call(&format!("SET {key} 1")) == Reply::ok());
+    replica.client().must_bulk(&format!("GET {key}"), "1");
+}
