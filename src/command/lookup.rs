@@ -58,7 +58,7 @@ pub fn index_of(spec: &'static CommandSpec) -> Option<usize> {
 }
 
 /// The command called `name`, in any case.
-#[inline]
+#[inline(always)]
 fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     let name = Name::new(name)?;
     let mut slot = name.slot();

@@ -119,18 +119,21 @@ impl FrameWriter {
         Pieces(self.pieces)
     }
 
+    #[inline(always)]
     fn head(&mut self, kind: u8, number: usize) {
         let digit = |number: usize| b'0' + number as u8;
         match number {
             // Nearly all numbers are this short, and each is written at once.
             0..10 => self.tail.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),
             10..100 => self.tail.extend_from_slice(&[kind, digit(number / 10), digit(number % 10), b'\r', b'\n']),
-            _ => {
-                self.tail.push(kind);
-                self.tail.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-                self.tail.extend_from_slice(b"\r\n");
-            }
+            _ => self.long_head(kind, number),
         }
+    }
+
+    fn long_head(&mut self, kind: u8, number: usize) {
+        self.tail.push(kind);
+        self.tail.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+        self.tail.extend_from_slice(b"\r\n");
     }
 }
 

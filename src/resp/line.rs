@@ -6,16 +6,17 @@
 /// Reads `digits CRLF` at the start of `bytes`. Returns the number and its length in bytes with the CRLF.
 ///
 /// `None` for anything else: incomplete, negative, malformed or above ten digits.
-#[inline]
+#[inline(always)]
 pub(super) fn length(bytes: &[u8]) -> Option<(u64, usize)> {
     // Nearly all lengths are this short.
     match *bytes {
-        [one @ b'0'..=b'9', b'\r', b'\n', ..] => return Some((u64::from(one - b'0'), 3)),
-        [ten @ b'1'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', ..] => {
-            return Some((u64::from(ten - b'0') * 10 + u64::from(one - b'0'), 4));
-        }
-        _ => {}
+        [one @ b'0'..=b'9', b'\r', b'\n', ..] => Some((u64::from(one - b'0'), 3)),
+        [ten @ b'1'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', ..] => Some((u64::from(ten - b'0') * 10 + u64::from(one - b'0'), 4)),
+        _ => long_length(bytes),
     }
+}
+
+fn long_length(bytes: &[u8]) -> Option<(u64, usize)> {
     let mut value = 0u64;
     for (at, &byte) in bytes.iter().take(DIGITS_MAX + 1).enumerate() {
         let digit = byte.wrapping_sub(b'0');

@@ -136,7 +136,7 @@ pub(super) fn head(frame: &[u8], searched: usize) -> Result<Head, ReplyError> {
 
 /// The length of the complete frame at the start of `bytes` if it is of one of the most frequent kinds: a bulk string, `OK`, `QUEUED`, an
 /// integer. `None` means any other frame, complete or not.
-#[inline]
+#[inline(always)]
 fn plain(bytes: &[u8]) -> Option<usize> {
     match bytes {
         [b'$', rest @ ..] => {

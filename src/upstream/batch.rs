@@ -6,6 +6,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::metrics::Joined;
 use crate::resp::ReplyScanner;
@@ -19,7 +20,7 @@ pub(super) struct Batch {
     /// Whole commands; for SETs only the keys and values.
     bytes: Vec<u8>,
     /// What `bytes` holds, piece by piece.
-    pieces: Vec<Piece>,
+    pieces: SmallVec<[Piece; 1]>,
     members: Vec<BatchMember>,
     commands: usize,
     replies: usize,
@@ -117,7 +118,8 @@ impl Batch {
 
     /// An empty batch that reuses the buffer `bytes`, which is empty.
     pub(super) fn reusing(bytes: Vec<u8>) -> Self {
-        Self { bytes, ..Self::default() }
+        // Room for a usual pipeline, so that the list need not grow three times.
+        Self { bytes, members: Vec::with_capacity(16), ..Self::default() }
     }
 
     /// Moves its commands to `out`. Returns its buffer, emptied, for the next batch.

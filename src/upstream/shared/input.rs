@@ -66,6 +66,7 @@ pub(in crate::upstream) const LARGE_FRAME_BYTES: usize = 64 * 1024;
 
 impl Input {
     /// Notes that `sink` got a frame.
+    #[inline(always)]
     fn given_to(&mut self, sink: Option<Rc<dyn ReplySink>>) {
         let Some(sink) = sink else { return };
         // Replies to one session's requests mostly come together.
@@ -151,6 +152,7 @@ impl SharedConn {
     }
 
     /// Delivers `frame` to its sink, if it has one.
+    #[inline(always)]
     fn hand_on(&self, frame: Frame<'_>) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
         let (sink, ticket, counts) = {
             let mut state = self.state.borrow_mut();
