@@ -16,7 +16,7 @@ use crate::command::{self, Access, CommandSpec, KeyRef, Keys};
 use crate::config::MultiKey;
 use crate::resp::{Proto, ReplyWriter, Request, elements, error_reply};
 use crate::route::{Place, Reach, Routed};
-use crate::txn::{ExecError, Executed};
+use crate::txn::{ExecError, Executed, KEYS_PER_CONNECTION};
 
 impl Context {
     /// Reads the streams `keys` of `request`, which are at the given places.
@@ -101,7 +101,8 @@ fn is_id(id: &[u8]) -> bool {
     id == b">" || id.splitn(2, |byte| *byte == b'-').all(is_number)
 }
 
-/// One command for each participant. `None` if there are not as many ids as keys.
+/// One command for each participant, or several for an XREAD of more streams than one connection of a snapshot watches. `None`
+/// if there are not as many ids as keys.
 fn divide(spec: &'static CommandSpec, request: &Request, keys: &[(KeyRef, Place)]) -> Option<Vec<Routed>> {
     let first = keys.first()?.0.index as usize;
     let count = keys.len();
@@ -110,14 +111,15 @@ fn divide(spec: &'static CommandSpec, request: &Request, keys: &[(KeyRef, Place)
     }
     let mut places: BTreeMap<Place, Vec<&KeyRef>> = BTreeMap::new();
     keys.iter().for_each(|(key, place)| places.entry(*place).or_default().push(key));
-    let part = |(place, own): (Place, Vec<&KeyRef>)| {
+    let part = |(place, own): (Place, &[&KeyRef])| {
         let mut args: Vec<&[u8]> = request.args_from(0).take(first).collect();
         args.extend(own.iter().map(|key| request.arg(key.index as usize)));
         let refs: Keys = own.iter().enumerate().map(|(number, key)| KeyRef { index: (first + number) as u32, ..**key }).collect();
         args.extend(own.iter().map(|key| request.arg(key.index as usize + count)));
         Routed { spec, request: Request::new(&args), place, keys: refs, reach: Reach::Keys }
     };
-    Some(places.into_iter().map(part).collect())
+    let most = if spec.is_write() { usize::MAX } else { KEYS_PER_CONNECTION };
+    Some(places.iter().flat_map(|(place, own)| own.chunks(most).map(|own| (*place, own))).map(part).collect())
 }
 
 /// The streams of all replies, in the order in which the request names them.

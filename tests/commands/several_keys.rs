@@ -227,3 +227,18 @@ fn a_number_of_keys_that_is_none_reads_as_from_one_server() {
 fn xread_tells_that_one_of_its_keys_is_no_stream() {
     on_each(|stage| stage.must_agree("XADD X 1-1 f v; SET Y v; XREAD STREAMS X Z 0 0; XREAD STREAMS X Y 0 0; XREAD STREAMS Z Y 0 0"));
 }
+
+#[test]
+fn an_xread_of_many_streams_is_watched_in_parts() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::start(&shards);
+    let (mut client, mut direct) = (weft.client(), shards.servers()[0].client());
+    let names: Vec<String> = (0..1000).map(|number| format!("s{number}")).collect();
+    let filled = [&names[3], &names[500], &names[999]];
+    filled.iter().for_each(|name| client.must_bulk(&format!("XADD {name} 1-1 f v"), "1-1"));
+    let reply = client.call(&format!("XREAD STREAMS {}{}", names.join(" "), " 0".repeat(names.len())));
+    let found: Vec<String> = reply.items().unwrap().iter().filter_map(|stream| stream.items()?[0].text()).collect();
+    assert_eq!(found, filled.map(String::clone));
+    // A server takes quadratic time for the keys that one connection watches.
+    assert!(direct.call("INFO commandstats").text().unwrap().contains("cmdstat_xread:calls=4,"));
+}
