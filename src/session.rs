@@ -140,7 +140,7 @@ pub struct Context {
     /// Which worker serves which client.
     pub placement: Arc<Placement>,
     /// How many of this worker's clients are active, and how many are to migrate.
-    pub roster: ActiveClients,
+    pub active_clients: ActiveClients,
     /// The buffer that sockets are read into; see `task`.
     pub scratch: RefCell<BytesMut>,
     /// Idle clients whose buffers may be freed.
@@ -225,7 +225,7 @@ struct Session {
     /// The client's transactions that are acknowledged early and not finished yet.
     unsettled: Option<Rc<PendingAcks>>,
     /// What the last EXEC over watched keys tells about the next one.
-    habit: ContentionHint,
+    contention_hint: ContentionHint,
     subscriptions: Subscriptions,
     /// Keeps the client in the registry.
     registration: Registration,
@@ -257,10 +257,10 @@ pub fn serve(context: Rc<Context>, client: ClientState, registration: Registrati
 ///
 /// # Errors
 /// When the runtime does not take its socket.
-pub fn receive(context: Rc<Context>, guest: MigratingClient) -> io::Result<impl Future<Output = ()>> {
-    let MigratingClient { client, registration, stream, baggage } = guest;
+pub fn receive(context: Rc<Context>, migrant: MigratingClient) -> io::Result<impl Future<Output = ()>> {
+    let MigratingClient { client, registration, stream, state } = migrant;
     let stream = TcpStream::from_std(stream)?;
-    Ok(begin(context, client, registration, stream, baggage))
+    Ok(begin(context, client, registration, stream, state))
 }
 
 fn begin(
@@ -268,14 +268,14 @@ fn begin(
     client: ClientState,
     registration: Registration,
     stream: TcpStream,
-    baggage: SessionState,
+    state: SessionState,
 ) -> impl Future<Output = ()> {
-    let SessionState { input, decoder, stalled, habit, writes, tls } = baggage;
+    let SessionState { input, decoder, stalled, contention_hint, writes, tls } = state;
     let window = Window::new(Arc::clone(&context.counts));
     window.log_slow_requests(&context.slow_log, client.shared());
     let subscriptions = Subscriptions::new(Rc::clone(&context.hub), Rc::clone(&window));
     subscriptions.set_proto(client.proto());
-    let seen = context.roster.turn();
+    let seen = context.active_clients.turn();
     let session = Box::new(Session {
         tracked: Tracked::new(Rc::clone(&context.tracker), client.id(), Rc::clone(subscriptions.listener())),
         subscriptions,
@@ -288,7 +288,7 @@ fn begin(
         monitoring: None,
         watch: None,
         unsettled: None,
-        habit,
+        contention_hint,
         stalled,
         full_conn: None,
         runs: WriteRuns::default(),

@@ -49,7 +49,7 @@ pub use invalidation_conn::{InvalidationConn, InvalidationSink};
 pub use key_tracking_conn::{KeySink, KeyTrackingConn};
 pub use leased::{Leased, LeasedConn};
 pub use link::Link;
-pub use monitor_conn::{EarSink, MonitorConn};
+pub use monitor_conn::{MonitorConn, MonitorSink};
 pub use node::{ConnIndex, Node};
 pub use replica_wait_conn::ReplicaWaitConn;
 pub use server_run::ServerRun;

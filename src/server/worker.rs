@@ -102,7 +102,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         registry: Arc::clone(&shared.registry),
         users: Arc::clone(&shared.users),
         placement: Arc::clone(&shared.placement),
-        roster: ActiveClients::default(),
+        active_clients: ActiveClients::default(),
         budget: Arc::clone(&shared.budget),
         scripts: Arc::clone(&shared.scripts),
         waiting: Arc::clone(&shared.waiting),
@@ -161,7 +161,7 @@ async fn drain(index: usize, context: &Rc<Context>, sessions: &mut JoinSet<()>, 
     while context.registry.connected() > 0 {
         tokio::select! {
             _ = looks.tick() => context.registry.drain(stop.borrow().newcomers()),
-            guests = context.placement.arrivals(index) => receive(guests, context, sessions),
+            migrants = context.placement.arrivals(index) => receive(migrants, context, sessions),
             Some(_) = sessions.join_next(), if !sessions.is_empty() => {}
         }
     }
@@ -181,17 +181,17 @@ async fn accept(index: usize, listeners: &Listeners, handshakes: &Rc<Handshakes>
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             },
-            guests = context.placement.arrivals(index) => receive(guests, context, sessions),
+            migrants = context.placement.arrivals(index) => receive(migrants, context, sessions),
             Some(_) = sessions.join_next(), if !sessions.is_empty() => {}
         }
     }
 }
 
 /// Takes over clients that migrate from other workers.
-fn receive(guests: Vec<MigratingClient>, context: &Rc<Context>, sessions: &mut JoinSet<()>) {
-    for guest in guests {
+fn receive(migrants: Vec<MigratingClient>, context: &Rc<Context>, sessions: &mut JoinSet<()>) {
+    for migrant in migrants {
         // If the runtime does not take the socket, the connection closes, as if it could not have been accepted.
-        let Ok(session) = session::receive(Rc::clone(context), guest) else { continue };
+        let Ok(session) = session::receive(Rc::clone(context), migrant) else { continue };
         sessions.spawn_local(session);
     }
 }
@@ -251,17 +251,17 @@ async fn greet(
             None => return,
         }
     }
-    let guest = match endpoint.is_tls() {
+    let migrant = match endpoint.is_tls() {
         true => Box::pin(handshakes.perform(stream, client.peer().addr))
             .await
             .and_then(|(stream, tls)| MigratingClient::newcomer(client, registration, stream.into_std().ok()?).with_tls(tls).ok()),
         false => stream.into_std().ok().map(|stream| MigratingClient::newcomer(client, registration, stream)),
     };
-    let Some(guest) = guest else { return };
+    let Some(migrant) = migrant else { return };
     match context.placement.home(index) {
-        home if home != index => context.placement.send(home, guest),
+        home if home != index => context.placement.send(home, migrant),
         _ => {
-            if let Ok(session) = session::receive(context, guest) {
+            if let Ok(session) = session::receive(context, migrant) {
                 session.await;
             }
         }
@@ -280,7 +280,7 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
         let now = Instant::now();
         context.engine.set_now(now);
         pulse.beat();
-        context.placement.review(index, meter.read(now), &context.roster);
+        context.placement.review(index, meter.read(now), &context.active_clients);
         context.resting.look();
         if index == 0
             && let Some(timeout) = context.registry.times().idle_timeout()

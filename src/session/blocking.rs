@@ -32,7 +32,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::form::{Form, Operation, is_nothing};
-use self::lines::{Errand, Family, Line, PlaceInLine, Release, Underway};
+use self::lines::{Family, Line, PlaceInLine, Release, Underway, WakeToken};
 use super::tracking::Touched;
 use super::{Context, Pending, Session, rescue};
 use crate::command::{self, Access, Categories, Handling, KeyRef};
@@ -202,13 +202,13 @@ impl Session {
     }
 
     async fn attempt(&mut self, blocked: &mut Blocked) -> bool {
-        let mut errands = blocked.place.errands();
+        let mut tokens = blocked.place.tokens();
         let moving = blocked.destination(self.client.profile.db).map(|place| self.context.waiting.set_out([place]));
         let is_over = blocked.is_over();
         let result = match blocked.place.released() {
             Some(Release::Error) => Err(ExecError::Rejected(error_reply::UNBLOCKED.to_owned())),
             Some(Release::TimedOut) => Ok(null(self.client.proto())),
-            None => match self.try_now(blocked, &mut errands).await {
+            None => match self.try_now(blocked, &mut tokens).await {
                 Some(result) => result,
                 None if is_over => Ok(null(self.client.proto())),
                 None => return false,
@@ -217,14 +217,14 @@ impl Session {
         if !blocked.muted {
             self.deliver(result);
         }
-        blocked.place.leave(moving.as_ref(), errands);
+        blocked.place.leave(moving.as_ref(), tokens);
         true
     }
 
     /// Tries once. `None` if the client has to wait on.
-    async fn try_now(&mut self, blocked: &mut Blocked, errands: &mut Vec<Errand>) -> Option<Result<Bytes, ExecError>> {
+    async fn try_now(&mut self, blocked: &mut Blocked, tokens: &mut Vec<WakeToken>) -> Option<Result<Bytes, ExecError>> {
         let result = match &blocked.form.operation {
-            Operation::Pop(_) | Operation::Move(_) => self.take(blocked, errands).await,
+            Operation::Pop(_) | Operation::Move(_) => self.take(blocked, tokens).await,
             Operation::Read(request) => {
                 let request = request.clone();
                 self.read(blocked, &request).await
@@ -323,8 +323,8 @@ impl Context {
         }
         let keys: Vec<_> = keys.collect();
         keys.iter().for_each(|(db, key)| self.waiting.signal_key_ready(*db, key));
-        let (errand, done) = oneshot::channel();
-        underway.unwrap_or_else(|| self.waiting.set_out([])).arrive(keys, Errand::new(errand));
+        let (token, done) = oneshot::channel();
+        underway.unwrap_or_else(|| self.waiting.set_out([])).arrive(keys, WakeToken::new(token));
         wait_for(Some(done)).await;
     }
 

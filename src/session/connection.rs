@@ -62,7 +62,7 @@ impl Session {
             LocalOutcome::Reset => {
                 self.leave_multi();
                 self.watch = None;
-                self.habit = ContentionHint::default();
+                self.contention_hint = ContentionHint::default();
                 self.subscriptions.clear();
                 self.monitoring = None;
                 self.tracked.end();

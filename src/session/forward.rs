@@ -175,7 +175,7 @@ impl Session {
     /// The write batcher for a write to `place`, if it is ready.
     pub(super) fn armed(&mut self, place: Place) -> Option<Rc<WriteBatcher>> {
         let node = self.context.upstreams.primary(place.shard)?;
-        let connection = |lane| node.armed(place.db, self.client.proto(), lane, gate::watch_and_look());
+        let connection = |index| node.armed(place.db, self.client.proto(), index, gate::watch_and_look());
         // With no write in flight, the session may change the connection: the new write cannot overtake an earlier one.
         if !self.window.has_writes() {
             self.conn_index = pick_conn(connection);
@@ -263,9 +263,9 @@ impl WriteRuns {
 /// it.
 fn pick_conn(connection: impl Fn(ConnIndex) -> Rc<WriteBatcher>) -> ConnIndex {
     let first = connection(ConnIndex::default());
-    let waiting = |lane: &ConnIndex| connection(*lane).waiting();
+    let waiting = |index: &ConnIndex| connection(*index).waiting();
     let other = if first.waiting() >= CROWD {
-        ConnIndex::all().find(|lane| waiting(lane) < CROWD).or_else(|| ConnIndex::all().min_by_key(waiting))
+        ConnIndex::all().find(|index| waiting(index) < CROWD).or_else(|| ConnIndex::all().min_by_key(waiting))
     } else if first.flying().is_some_and(|commands| commands <= FEW) {
         ConnIndex::all().nth(1).filter(|second| connection(*second).flying().is_none())
     } else {

@@ -127,15 +127,15 @@ impl MonitorQueue {
 pub(super) struct Watching {
     monitors: Arc<Monitors>,
     post: Arc<MonitorQueue>,
-    ears: Vec<MonitorConn>,
-    /// The version of the topology whose primaries `ears` are connected to.
+    monitor_conns: Vec<MonitorConn>,
+    /// The version of the topology whose primaries `monitor_conns` are connected to.
     version: u64,
 }
 
 impl Watching {
     fn new(context: &Context) -> Self {
         let post = context.monitors.join(context.config.limits.client_output_bytes_max);
-        let mut watching = Self { monitors: Arc::clone(&context.monitors), post, ears: Vec::new(), version: 0 };
+        let mut watching = Self { monitors: Arc::clone(&context.monitors), post, monitor_conns: Vec::new(), version: 0 };
         watching.follow(context);
         watching
     }
@@ -143,7 +143,7 @@ impl Watching {
     /// Connects to the present primaries.
     fn follow(&mut self, context: &Context) {
         self.version = context.upstreams.version();
-        self.ears = context.upstreams.primaries().iter().map(|node| node.ear(Box::new(Calls::new(&self.post)))).collect();
+        self.monitor_conns = context.upstreams.primaries().iter().map(|node| node.monitor_conn(Box::new(Calls::new(&self.post)))).collect();
     }
 
     /// Appends the waiting lines to the client's output.
@@ -173,7 +173,9 @@ impl Session {
         let context = Rc::clone(&self.context);
         let watching = self.monitoring.insert(Box::new(Watching::new(&context)));
         // If a shard cannot be reached, the commands that its scripts call are not shown.
-        let _ = tokio::time::timeout(context.config.upstream.connect_timeout, join_all(watching.ears.iter().map(MonitorConn::ready))).await;
+        let _ =
+            tokio::time::timeout(context.config.upstream.connect_timeout, join_all(watching.monitor_conns.iter().map(MonitorConn::ready)))
+                .await;
         self.client.profile.monitors = true;
         self.reply(|reply| reply.simple("OK"));
     }

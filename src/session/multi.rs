@@ -271,7 +271,7 @@ impl Session {
             self.reply_aloud(|reply| rescue::transaction(reply, &ExecError::Refused(busy)));
             return false;
         }
-        if queue.spoiled {
+        if queue.is_aborted {
             self.reply_aloud(|reply| reply.error(error_reply::EXECABORT));
             return false;
         }
@@ -279,7 +279,8 @@ impl Session {
             Some(watch) => context.engine.recall(watch).await,
             None => None,
         };
-        let habit = watch.as_ref().map(|watch| context.engine.habit(watch, queue.elements.iter().flat_map(Element::written)));
+        let contention_hint =
+            watch.as_ref().map(|watch| context.engine.contention_hint(watch, queue.elements.iter().flat_map(Element::written)));
         let own_scripts = context.learn_own_scripts(&queue).await;
         let executed = if let Some(broken) = broken {
             Ok(broken)
@@ -291,9 +292,9 @@ impl Session {
             let unsettled = queue.is_spread_write().then(|| self.unsettled()).flatten();
             self.exec_queued(&queue, watch, unsettled).await
         };
-        if let Some(mut habit) = habit {
-            habit.set_broken(matches!(executed, Ok(Executed::WatchBroken)));
-            self.habit = habit;
+        if let Some(mut contention_hint) = contention_hint {
+            contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));
+            self.contention_hint = contention_hint;
         }
         let carried_out = matches!(executed, Ok(Executed::Replies(_)) | Err(ExecError::Unconfirmed));
         if !carried_out {

@@ -65,7 +65,7 @@ pub struct MigratingClient {
     pub(super) client: ClientState,
     pub(super) registration: Registration,
     pub(super) stream: std::net::TcpStream,
-    pub(super) baggage: SessionState,
+    pub(super) state: SessionState,
 }
 
 /// The session's state that migrates with the client.
@@ -74,7 +74,7 @@ pub(super) struct SessionState {
     pub(super) input: BytesMut,
     pub(super) decoder: RequestDecoder,
     pub(super) stalled: Option<Box<Pending>>,
-    pub(super) habit: ContentionHint,
+    pub(super) contention_hint: ContentionHint,
     pub(super) writes: Writes,
     pub(super) tls: Option<Box<TlsSession>>,
 }
@@ -103,11 +103,11 @@ impl Placement {
         }
     }
 
-    /// Hands `guest` over to worker `index`.
-    pub fn send(&self, index: usize, guest: MigratingClient) {
+    /// Hands `migrant` over to worker `index`.
+    pub fn send(&self, index: usize, migrant: MigratingClient) {
         let desk = &self.desks[index];
-        guest.client.is_moved_to(&desk.mailbox);
-        desk.arrivals.lock().unwrap_or_else(PoisonError::into_inner).push(guest);
+        migrant.client.is_moved_to(&desk.mailbox);
+        desk.arrivals.lock().unwrap_or_else(PoisonError::into_inner).push(migrant);
         desk.arrived.notify_one();
     }
 
@@ -119,16 +119,16 @@ impl Placement {
     }
 
     /// Notes that worker `index` was busy for `load` thousandths of the time since the last call. Decides which clients are to leave it.
-    pub fn review(&self, index: usize, load: u32, roster: &ActiveClients) {
+    pub fn review(&self, index: usize, load: u32, active_clients: &ActiveClients) {
         self.desks[index].load.store(load, Ordering::Relaxed);
-        let active = roster.active.replace(0);
-        roster.turn.set(roster.turn.get().wrapping_add(1));
+        let active = active_clients.active.replace(0);
+        active_clients.turn.set(active_clients.turn.get().wrapping_add(1));
         let leaving = match self.policy {
-            Policy::Packed => roster.steadily(departures(index, active, &self.loads())),
+            Policy::Packed => active_clients.steadily(departures(index, active, &self.loads())),
             Policy::Even => None,
             Policy::Roving => Some(((index + 1) % self.desks.len(), active)),
         };
-        roster.leaving.set(leaving.unwrap_or_default());
+        active_clients.leaving.set(leaving.unwrap_or_default());
     }
 
     fn loads(&self) -> Vec<u32> {
@@ -180,9 +180,9 @@ impl ActiveClients {
 impl Session {
     /// Notes that the client is active, and decides whether it is to leave.
     pub(super) fn report(&mut self) {
-        self.context.roster.see(&mut self.seen);
-        if self.leaving.is_none() && self.context.roster.leaving.get().1 > 0 && self.is_free() {
-            self.leaving = self.context.roster.pick();
+        self.context.active_clients.see(&mut self.seen);
+        if self.leaving.is_none() && self.context.active_clients.leaving.get().1 > 0 && self.is_free() {
+            self.leaving = self.context.active_clients.pick();
         }
     }
 
@@ -208,22 +208,27 @@ impl Session {
         let Some((client, tls)) = self.window.leave() else { return };
         let Ok(Ok(stream)) = stream.reunite(client).map(TcpStream::into_std) else { return };
         context.counts.count(Counter::ClientsMoved);
-        let mut guest = self.into_guest(stream, input, decoder);
-        guest.baggage.tls = tls;
-        context.placement.send(target, guest);
+        let mut migrant = self.into_guest(stream, input, decoder);
+        migrant.state.tls = tls;
+        context.placement.send(target, migrant);
     }
 
     /// Drops everything else that the session holds, before the next worker may claim it.
     fn into_guest(self: Box<Self>, stream: std::net::TcpStream, input: BytesMut, decoder: RequestDecoder) -> MigratingClient {
-        let Self { client, registration, stalled, habit, writes, .. } = *self;
-        MigratingClient { client, registration, stream, baggage: SessionState { input, decoder, stalled, habit, writes, tls: None } }
+        let Self { client, registration, stalled, contention_hint, writes, .. } = *self;
+        MigratingClient {
+            client,
+            registration,
+            stream,
+            state: SessionState { input, decoder, stalled, contention_hint, writes, tls: None },
+        }
     }
 }
 
 impl MigratingClient {
     /// A client that has just connected.
     pub fn newcomer(client: ClientState, registration: Registration, stream: std::net::TcpStream) -> Self {
-        Self { client, registration, stream, baggage: SessionState::default() }
+        Self { client, registration, stream, state: SessionState::default() }
     }
 
     /// The same client, which speaks TLS. Its handshake is over.
@@ -232,8 +237,8 @@ impl MigratingClient {
     /// It has broken the protocol since.
     pub fn with_tls(mut self, mut tls: TlsSession) -> io::Result<Self> {
         // Requests may have come together with the end of the handshake.
-        tls.receive(&[], &mut self.baggage.input)?;
-        self.baggage.tls = Some(Box::new(tls));
+        tls.receive(&[], &mut self.state.input)?;
+        self.state.tls = Some(Box::new(tls));
         Ok(self)
     }
 }
@@ -304,21 +309,21 @@ mod tests {
 
     #[test]
     fn as_many_leave_as_were_told_to_and_each_client_is_counted_once_a_review() {
-        let (placement, roster) = (Placement::new(Spread::Packed, 2), ActiveClients::default());
-        placement.review(0, 0, &roster);
+        let (placement, active_clients) = (Placement::new(Spread::Packed, 2), ActiveClients::default());
+        placement.review(0, 0, &active_clients);
         let mut clients = [0; 3];
         for _ in 0..2 {
-            clients.iter_mut().for_each(|seen| roster.see(seen));
+            clients.iter_mut().for_each(|seen| active_clients.see(seen));
         }
-        assert_eq!((roster.active.get(), roster.pick()), (3, None));
+        assert_eq!((active_clients.active.get(), active_clients.pick()), (3, None));
         let review = |load, active| {
-            roster.active.set(active);
-            placement.review(0, load, &roster);
-            roster.leaving.get().1
+            active_clients.active.set(active);
+            placement.review(0, load, &active_clients);
+            active_clients.leaving.get().1
         };
         assert_eq!([1000, 1000, 1000, 1000, 0].map(|load| review(load, 3)), [0; 5], "not for long enough");
         assert_eq!([1000; 5].map(|load| review(load, 3)), [0, 0, 0, 0, 2]);
-        assert_eq!([roster.pick(), roster.pick(), roster.pick()], [Some(1), Some(1), None]);
+        assert_eq!([active_clients.pick(), active_clients.pick(), active_clients.pick()], [Some(1), Some(1), None]);
         assert_eq!([1000; 5].map(|load| review(load, 3)), [0, 0, 0, 0, 2], "they have five looks to make a difference");
     }
 }

@@ -242,7 +242,7 @@ impl Session {
         if watched + request.argc() - 1 > limit {
             return self.reply(|reply| reply.error(&error_reply::watch_limit("watch_keys_max", limit)));
         }
-        match context.engine.watch(&mut self.watch, keys, &self.habit, self.client.proto()).await {
+        match context.engine.watch(&mut self.watch, keys, &self.contention_hint, self.client.proto()).await {
             Ok(()) => self.reply(|reply| reply.simple("OK")),
             Err(error) => self.deliver(Err(error)),
         }

@@ -89,7 +89,7 @@ struct Inner {
 /// One request in flight.
 struct Entry {
     state: State,
-    lane: RequestClass,
+    class: RequestClass,
     place: Option<Place>,
     /// For sending the request again. `None` if that never happens.
     sent: Option<Sent>,
@@ -216,7 +216,7 @@ impl Window {
     }
 
     /// Adds an entry for a request that is about to be sent. Returns its number.
-    pub(super) fn push(&self, shape: Shape, place: Place, lane: RequestClass, sent: impl Into<Sent>) -> u64 {
+    pub(super) fn push(&self, shape: Shape, place: Place, class: RequestClass, sent: impl Into<Sent>) -> u64 {
         let (mut inner, sent) = (self.inner.borrow_mut(), sent.into());
         let state = match shape {
             Shape::Bare => State::Reply,
@@ -227,14 +227,14 @@ impl Window {
         };
         inner.open += 1;
         inner.sent += sent.size();
-        inner.writes += usize::from(lane.is_write());
-        inner.traffic.count(place, lane).add();
+        inner.writes += usize::from(class.is_write());
+        inner.traffic.count(place, class).add();
         let number = inner.base + inner.entries.len() as u64;
         if is_timed(number) {
             let Inner { timing, counts, .. } = &mut *inner;
             timing.begin(number, &sent, counts);
         }
-        inner.entries.push_back(Entry { state, lane, place: Some(place), sent: Some(sent) });
+        inner.entries.push_back(Entry { state, class, place: Some(place), sent: Some(sent) });
         number
     }
 
@@ -265,7 +265,7 @@ impl Window {
         write(&mut reply);
         rescue::count(&inner.counts, &reply);
         inner.held += reply.len();
-        inner.entries.push_back(Entry { state: State::Done(reply.into()), lane: RequestClass::Read, place: None, sent: None });
+        inner.entries.push_back(Entry { state: State::Done(reply.into()), class: RequestClass::Read, place: None, sent: None });
     }
 
     /// Like [`reply`](Self::reply), for a frame of `pieces` that exist already. They are not copied if they are large in all. Nothing may
@@ -286,7 +286,7 @@ impl Window {
                 out.append(piece);
             } else {
                 *held += piece.len();
-                entries.push_back(Entry { state: State::Done(piece), lane: RequestClass::Read, place: None, sent: None });
+                entries.push_back(Entry { state: State::Done(piece), class: RequestClass::Read, place: None, sent: None });
             }
         }
     }
@@ -303,7 +303,7 @@ impl Window {
         // Many slots share a counter, so most pipelines would have to wait for nothing.
         let is_in_the_way = |entry: &Entry| {
             entry.place.is_some_and(|other| other.slot == place.slot)
-                && (write || entry.lane.is_write())
+                && (write || entry.class.is_write())
                 && !matches!(entry.state, State::Done(_))
         };
         is_free || (place.slot.is_some() && entries.len() <= SEARCHED_MAX && !entries.iter().any(is_in_the_way))

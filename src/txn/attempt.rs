@@ -138,8 +138,8 @@ impl Target {
     }
 
     /// The connection for records that are prepared without a script; none in a cluster, where every participant would need its own.
-    pub(super) fn keeper(&self) -> Option<Rc<StepBatcher>> {
-        self.place.slot.is_none().then(|| self.node.keeper(self.place.db, &scriptless::NAMES))
+    pub(super) fn step_batcher(&self) -> Option<Rc<StepBatcher>> {
+        self.place.slot.is_none().then(|| self.node.step_batcher(self.place.db, &scriptless::NAMES))
     }
 
     /// Leases a connection of its own to the node.
@@ -188,7 +188,7 @@ impl Engine {
                     // Resolving the owner may take longer, when a shard is unreachable: the next transaction that meets the lock continues
                     // it.
                     let deadline = start + self.config.lock_wait_timeout;
-                    let wait = Box::pin(self.wait_in_line(batch, locked, tries, &mut latched));
+                    let wait = Box::pin(self.wait_in_queue(batch, locked, tries, &mut latched));
                     let _ = tokio::time::timeout_at(deadline, wait).await;
                     ExecError::LockWait
                 }

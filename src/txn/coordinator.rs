@@ -217,20 +217,20 @@ impl Driver {
             None => Coordinator::new(self.terms.tid, self.members.len(), self.order),
         };
         machine.set_early(early.is_some());
-        let (mut errands, mut steps, mut under_way) = (VecDeque::new(), FuturesUnordered::new(), 0);
+        let (mut queue, mut steps, mut under_way) = (VecDeque::new(), FuturesUnordered::new(), 0);
         let mut patience = pin!(tokio::time::sleep(self.engine.config.patience).map(|()| Event::Impatient).fuse());
         loop {
-            let waiting = errands.len();
-            if !self.act(actions, &mut tell, &mut errands) {
+            let waiting = queue.len();
+            if !self.act(actions, &mut tell, &mut queue) {
                 return;
             }
-            self.bundle(&mut errands, waiting);
+            self.bundle(&mut queue, waiting);
             while under_way < STEPS_AT_ONCE
-                && let Some(errand) = errands.pop_front()
+                && let Some(pending) = queue.pop_front()
             {
-                let size = errand.members().len();
+                let size = pending.members().len();
                 under_way += size;
-                steps.push(self.carry_out(errand, machine.is_voting()).map(move |results| (size, results)));
+                steps.push(self.carry_out(pending, machine.is_voting()).map(move |results| (size, results)));
             }
             let results = tokio::select! {
                 biased;
@@ -249,7 +249,7 @@ impl Driver {
                 let event = match result {
                     StepResult::Event(event) => event,
                     StepResult::Alone(at, step) => {
-                        errands.push_back(PendingStep::Send(at, step, None));
+                        queue.push_back(PendingStep::Send(at, step, None));
                         continue;
                     }
                 };
@@ -272,14 +272,14 @@ impl Driver {
         }
     }
 
-    /// Carries out the state machine's `actions`, or adds them to `errands`; false when the attempt is over.
-    fn act(&self, actions: Actions, tell: &mut Option<oneshot::Sender<ClientOutcome>>, errands: &mut VecDeque<PendingStep>) -> bool {
+    /// Carries out the state machine's `actions`, or adds them to `queue`; false when the attempt is over.
+    fn act(&self, actions: Actions, tell: &mut Option<oneshot::Sender<ClientOutcome>>, queue: &mut VecDeque<PendingStep>) -> bool {
         let (engine, terms) = (&self.engine, &self.terms);
         for action in actions {
             match action {
-                Action::Send(at, step) => errands.push_back(PendingStep::Send(at, step, None)),
-                Action::Resend(at, step, refused) => errands.push_back(PendingStep::Send(at, step, Some(refused))),
-                Action::Wait(at, locked) => errands.push_back(PendingStep::Wait(at, locked)),
+                Action::Send(at, step) => queue.push_back(PendingStep::Send(at, step, None)),
+                Action::Resend(at, step, refused) => queue.push_back(PendingStep::Send(at, step, Some(refused))),
+                Action::Wait(at, locked) => queue.push_back(PendingStep::Wait(at, locked)),
                 Action::Tell(outcome) => {
                     // The client may have gone.
                     let confirmed = !self.members.iter().any(ParticipantDriver::is_unconfirmed);
@@ -300,12 +300,12 @@ impl Driver {
         true
     }
 
-    /// Carries out `errand`. Once the attempt has stopped `voting`, it prepares no participant any more.
-    async fn carry_out(&self, errand: PendingStep, voting: bool) -> SmallVec<[StepResult; 1]> {
-        if !voting && errand.prepares() {
-            return errand.members().iter().map(|at| StepResult::Event(unreachable(*at, Step::Prepare))).collect();
+    /// Carries out `pending`. Once the attempt has stopped `voting`, it prepares no participant any more.
+    async fn carry_out(&self, pending: PendingStep, voting: bool) -> SmallVec<[StepResult; 1]> {
+        if !voting && pending.prepares() {
+            return pending.members().iter().map(|at| StepResult::Event(unreachable(*at, Step::Prepare))).collect();
         }
-        smallvec![StepResult::Event(match errand {
+        smallvec![StepResult::Event(match pending {
             PendingStep::Send(at, step, refused) => {
                 let member = &self.members[at];
                 if let Some(refused) = refused {

@@ -301,14 +301,14 @@ impl ParticipantDriver {
     async fn prepare_plainly(&self, engine: &Engine, terms: &Terms, at: usize) -> Option<Result<Event, Event>> {
         let (batch, tid) = (&self.batch, terms.tid);
         let target = engine.target(&batch.participant, None)?;
-        let keeper = target.keeper()?;
-        let now_ms = keeper.now_ms().filter(|now_ms| now_ms.abs_diff(tid.start_ms) < scriptless::CLOCKS_APART_MS)?;
+        let step_batcher = target.step_batcher()?;
+        let now_ms = step_batcher.now_ms().filter(|now_ms| now_ms.abs_diff(tid.start_ms) < scriptless::CLOCKS_APART_MS)?;
         let about = scriptless::about(terms, batch, &self.run_id(engine), now_ms);
         self.reached.replace(Some(Rc::clone(target.node())));
         // A record that a script will commit is not watched: the script's write would break the watch for the other records.
-        let kept = scriptless::can_commit(terms, batch).then(|| keeper.keep(internal_keys::record(&batch.participant, tid)));
+        let kept = scriptless::can_commit(terms, batch).then(|| step_batcher.keep(internal_keys::record(&batch.participant, tid)));
         let write = |out: &mut Vec<u8>| scriptless::prepare(out, terms, batch, &about, now_ms + u64::from(terms.lease_ms));
-        let (answer, run) = keeper.prepare(kept.as_ref(), scriptless::prepare_requests(batch), write).await;
+        let (answer, run) = step_batcher.prepare(kept.as_ref(), scriptless::prepare_requests(batch), write).await;
         self.run.replace(run);
         match answer {
             Ok(Some(reply)) if reply.first().is_some_and(|reply| reply == ":1\r\n") => {

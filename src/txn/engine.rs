@@ -47,7 +47,7 @@ pub struct Engine {
     /// Shared by all workers.
     pub(super) latches: Arc<Latches>,
     /// Limits how many transactions over the same participants run at once.
-    pub(super) lanes: Permits,
+    pub(super) permits: Permits,
     /// Groups of transactions that wait together for a group commit.
     pub(super) groups: Groups,
     /// The connections that parked watches share.
@@ -98,7 +98,7 @@ impl Engine {
             tasks: RefCell::new(JoinSet::new()),
             resolving: RefCell::default(),
             latches,
-            lanes: Permits::default(),
+            permits: Permits::default(),
             groups: RefCell::default(),
             lots: Lots::default(),
             forgettable: RefCell::default(),
@@ -221,9 +221,9 @@ impl Engine {
             };
         };
         // Keep the ticket until the end: the next client in the WATCH queue is admitted then.
-        let spot = watch.take_spot();
-        spot.iter().for_each(|spot| spot.prolong(self.config.lease));
-        self.exec_watching(commands, watch, spot.is_some(), proto, client).await
+        let ticket = watch.take_ticket();
+        ticket.iter().for_each(|ticket| ticket.prolong(self.config.lease));
+        self.exec_watching(commands, watch, ticket.is_some(), proto, client).await
     }
 
     /// Carries out EXEC if no key of `watch` has changed. `is_contested`: other clients compete for the keys.

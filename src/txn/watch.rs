@@ -57,7 +57,7 @@ pub struct Watch {
     /// How many keys the client has watched.
     len: usize,
     /// Its place in the queue of clients that contend for the keys.
-    spot: Option<QueueTicket>,
+    ticket: Option<QueueTicket>,
 }
 
 /// A connection that watches keys in one database of one shard.
@@ -102,13 +102,13 @@ impl Watch {
     }
 
     /// Its place in the WATCH queue, if it has one.
-    pub(super) fn spot(&self) -> Option<&QueueTicket> {
-        self.spot.as_ref()
+    pub(super) fn ticket(&self) -> Option<&QueueTicket> {
+        self.ticket.as_ref()
     }
 
     /// Takes the place in the WATCH queue. EXEC keeps it until it ends.
-    pub(super) fn take_spot(&mut self) -> Option<QueueTicket> {
-        self.spot.take()
+    pub(super) fn take_ticket(&mut self) -> Option<QueueTicket> {
+        self.ticket.take()
     }
 
     /// Whether a slot has moved or a server was replaced, so that the watch is lost.
@@ -228,7 +228,7 @@ enum Obstacle {
 }
 
 impl Engine {
-    /// Adds `keys`, by their places, to `watch`, after queueing as `habit` suggests. When this returns, every participant has answered.
+    /// Adds `keys`, by their places, to `watch`, after queueing as `contention_hint` suggests. When this returns, every participant has answered.
     ///
     /// # Errors
     /// When a shard cannot be reached or a lock is held for too long. Earlier watches stay.
@@ -236,21 +236,21 @@ impl Engine {
         self: &Rc<Self>,
         watch: &mut Option<Watch>,
         keys: Keys,
-        habit: &ContentionHint,
+        contention_hint: &ContentionHint,
         proto: Proto,
     ) -> Result<(), ExecError> {
         let held = watch.get_or_insert_default();
         held.recall().await;
         let count = |watch: &Watch| watch.places().map(|(_, keys)| keys.len()).sum::<usize>();
         let before = count(held);
-        let in_line = held.spot.is_some();
-        match &mut held.spot {
-            Some(spot) => self.stand_in_line_too(spot, &keys, habit),
-            None => held.spot = self.stand_in_line(&keys, habit).await,
+        let is_queued = held.ticket.is_some();
+        match &mut held.ticket {
+            Some(ticket) => self.queue_for_more(ticket, &keys, contention_hint),
+            None => held.ticket = self.queue_to_watch(&keys, contention_hint).await,
         }
         let outcome = self.watch_all(&mut held.connections, keys, proto).await;
         // Only at the first WATCH: repeated ones must not prolong the turn for ever.
-        held.spot.iter().filter(|_| !in_line).for_each(|spot| spot.prolong(self.config.watch_turn));
+        held.ticket.iter().filter(|_| !is_queued).for_each(|ticket| ticket.prolong(self.config.watch_turn));
         held.len += count(held) - before;
         self.send_away(held);
         outcome

@@ -226,8 +226,8 @@ mod tests {
     }
 
     /// A batch of `SET a 1`, `SET b 2`, `INCR a` with `GET a` from one sender, and `SET c 3`. The tickets count up from 0.
-    fn batch(ear: &Rc<Recorder>) -> Batch {
-        let (mut batch, sink) = (Batch::default(), || -> Rc<dyn ReplySink> { Rc::<Recorder>::clone(ear) });
+    fn batch(recorder: &Rc<Recorder>) -> Batch {
+        let (mut batch, sink) = (Batch::default(), || -> Rc<dyn ReplySink> { Rc::<Recorder>::clone(recorder) });
         let frames = |requests: &[&[&str]]| requests.iter().flat_map(|words| Request::new(words).bytes().to_vec()).collect::<Vec<u8>>();
         batch.push_sets(sink(), 0, 1, |out| out.extend_from_slice(Request::new(&["SET", "a", "1"]).behind_name()));
         batch.push_sets(sink(), 1, 1, |out| out.extend_from_slice(Request::new(&["SET", "b", "2"]).behind_name()));
@@ -248,16 +248,16 @@ mod tests {
 
     #[test]
     fn everybody_gets_the_reply_to_what_they_sent() {
-        let ear = Rc::default();
-        batch(&ear).deliver(b"+OK\r\n:2\r\n$1\r\n2\r\n-ERR no\r\n", None);
+        let recorder = Rc::default();
+        batch(&recorder).deliver(b"+OK\r\n:2\r\n$1\r\n2\r\n-ERR no\r\n", None);
         let told = [(0, "+OK\r\n"), (1, "+OK\r\n"), (2, ":2\r\n"), (2, "$1\r\n2\r\n"), (3, "-ERR no\r\n")];
-        assert_eq!(*ear.0.borrow(), told.map(|(ticket, frame)| (ticket, frame.to_owned())));
+        assert_eq!(*recorder.0.borrow(), told.map(|(ticket, frame)| (ticket, frame.to_owned())));
     }
 
     #[test]
     fn everybody_is_told_once_that_nothing_ran() {
-        let ear = Rc::default();
-        batch(&ear).give_back();
-        assert_eq!(*ear.0.borrow(), [0, 1, 2, 3].map(|ticket| (ticket, "nothing ran".to_owned())));
+        let recorder = Rc::default();
+        batch(&recorder).give_back();
+        assert_eq!(*recorder.0.borrow(), [0, 1, 2, 3].map(|ticket| (ticket, "nothing ran".to_owned())));
     }
 }

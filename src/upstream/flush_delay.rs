@@ -63,10 +63,10 @@ mod tests {
     use super::*;
 
     /// How many of `sends` sends of one request wait, if each wait brings `others` more.
-    fn waits(company: &mut FlushDelay, sends: usize, others: usize) -> usize {
+    fn waits(flush_delay: &mut FlushDelay, sends: usize, others: usize) -> usize {
         let mut waits = || {
-            let waits = company.is_awaited(1);
-            while waits && company.is_awaited(1 + others) {}
+            let waits = flush_delay.is_awaited(1);
+            while waits && flush_delay.is_awaited(1 + others) {}
             waits
         };
         (0..sends).filter(|_| waits()).count()
@@ -74,24 +74,24 @@ mod tests {
 
     #[test]
     fn who_waits_in_vain_soon_does_so_rarely_until_somebody_comes() {
-        let mut company = FlushDelay::new();
-        assert_eq!(waits(&mut company, 100, 1), 100);
-        assert_eq!(waits(&mut company, 16 + 65 * 10, 0), 16 + 10);
-        assert_eq!(waits(&mut company, 64, 1), 0);
-        assert_eq!(waits(&mut company, 100, 1), 100);
+        let mut flush_delay = FlushDelay::new();
+        assert_eq!(waits(&mut flush_delay, 100, 1), 100);
+        assert_eq!(waits(&mut flush_delay, 16 + 65 * 10, 0), 16 + 10);
+        assert_eq!(waits(&mut flush_delay, 64, 1), 0);
+        assert_eq!(waits(&mut flush_delay, 100, 1), 100);
     }
 
     #[test]
     fn who_waits_does_so_as_long_as_others_come() {
-        let mut company = FlushDelay::new();
-        assert_eq!([1, 2, 9, 9, 1, ENOUGH].map(|gathered| company.is_awaited(gathered)), [true, true, true, false, true, false]);
+        let mut flush_delay = FlushDelay::new();
+        assert_eq!([1, 2, 9, 9, 1, ENOUGH].map(|gathered| flush_delay.is_awaited(gathered)), [true, true, true, false, true, false]);
     }
 
     #[test]
     fn nobody_waits_who_is_many_or_none() {
-        let mut company = FlushDelay::new();
-        assert!(!company.is_awaited(0));
-        assert!(!company.is_awaited(ENOUGH));
-        assert!(company.is_awaited(ENOUGH - 1));
+        let mut flush_delay = FlushDelay::new();
+        assert!(!flush_delay.is_awaited(0));
+        assert!(!flush_delay.is_awaited(ENOUGH));
+        assert!(flush_delay.is_awaited(ENOUGH - 1));
     }
 }

@@ -13,7 +13,7 @@ use super::link::Link;
 use super::listener_conn::{self, ListenerConn, Listens};
 
 /// The receiver of MONITOR's lines. The connection's task calls it.
-pub trait EarSink {
+pub trait MonitorSink {
     /// One line of MONITOR, from its `+` to its line feed.
     fn line(&self, line: &Bytes);
 }
@@ -22,7 +22,7 @@ pub trait EarSink {
 pub struct MonitorConn(Rc<Inner>);
 
 struct Inner {
-    sink: Box<dyn EarSink>,
+    sink: Box<dyn MonitorSink>,
     wire: ListenerConn,
     ready: Cell<bool>,
     /// Notified when `ready` has changed.
@@ -31,7 +31,7 @@ struct Inner {
 
 impl MonitorConn {
     /// A connection along `link`, which speaks RESP2.
-    pub(super) fn open(link: Link, sink: Box<dyn EarSink>) -> Self {
+    pub(super) fn open(link: Link, sink: Box<dyn MonitorSink>) -> Self {
         let inner = Rc::new(Inner { sink, wire: ListenerConn::default(), ready: Cell::new(false), changed: Notify::new() });
         tokio::task::spawn_local(listener_conn::run(Rc::clone(&inner), link));
         Self(inner)

@@ -16,7 +16,7 @@ use super::invalidation_conn::{InvalidationConn, InvalidationSink};
 use super::key_tracking_conn::{KeySink, KeyTrackingConn};
 use super::leased::{Leased, LeasedConn, Seat};
 use super::link::{Link, is_passing};
-use super::monitor_conn::{EarSink, MonitorConn};
+use super::monitor_conn::{MonitorConn, MonitorSink};
 use super::pulse::Pulse;
 use super::replica_wait_conn::ReplicaWaitConn;
 use super::shared::{FlushPolicy, SharedConn};
@@ -38,7 +38,7 @@ pub struct Node {
     counts: Arc<WorkerMetrics>,
     shared: RefCell<SmallVec<[Shared; 2]>>,
     armed: RefCell<SmallVec<[Armed; 2]>>,
-    keepers: RefCell<Vec<(u32, Rc<StepBatcher>)>>,
+    step_batchers: RefCell<Vec<(u32, Rc<StepBatcher>)>>,
     #[expect(clippy::vec_box, reason = "a connection keeps its box when it is leased again")]
     idle: RefCell<Vec<Box<LeasedConn>>>,
     /// Where the leased connections are between two calls. Those that no longer exist are removed now and then.
@@ -93,7 +93,7 @@ impl Node {
             counts,
             shared: RefCell::default(),
             armed: RefCell::default(),
-            keepers: RefCell::default(),
+            step_batchers: RefCell::default(),
             idle: RefCell::default(),
             seats: RefCell::default(),
             subscriber: RefCell::default(),
@@ -158,28 +158,28 @@ impl Node {
         conn
     }
 
-    /// The write batcher `lane` for database `db`. `tail` sets the watch on the gate and checks it.
+    /// The write batcher `index` for database `db`. `tail` sets the watch on the gate and checks it.
     ///
     /// There are several, because a batcher with a batch in flight sends the next one only after the reply.
-    pub fn armed(&self, db: u32, proto: Proto, lane: ConnIndex, tail: &Bytes) -> Rc<WriteBatcher> {
+    pub fn armed(&self, db: u32, proto: Proto, index: ConnIndex, tail: &Bytes) -> Rc<WriteBatcher> {
         let mut armed = self.armed.borrow_mut();
-        if let Some((.., conn)) = armed.iter().find(|entry| entry.0 == db && entry.1 == proto && entry.2 == lane) {
+        if let Some((.., conn)) = armed.iter().find(|entry| entry.0 == db && entry.1 == proto && entry.2 == index) {
             return Rc::clone(conn);
         }
         let conn = WriteBatcher::open(self.link(db, proto), tail.clone());
-        armed.push((db, proto, lane, Rc::clone(&conn)));
+        armed.push((db, proto, index, Rc::clone(&conn)));
         conn
     }
 
     /// The step batcher for database `db`.
-    pub fn keeper(&self, db: u32, names: &Names) -> Rc<StepBatcher> {
-        let mut keepers = self.keepers.borrow_mut();
-        if let Some((_, keeper)) = keepers.iter().find(|entry| entry.0 == db) {
-            return Rc::clone(keeper);
+    pub fn step_batcher(&self, db: u32, names: &Names) -> Rc<StepBatcher> {
+        let mut step_batchers = self.step_batchers.borrow_mut();
+        if let Some((_, step_batcher)) = step_batchers.iter().find(|entry| entry.0 == db) {
+            return Rc::clone(step_batcher);
         }
-        let keeper = StepBatcher::open(self.link(db, Proto::Resp2), names.clone());
-        keepers.push((db, Rc::clone(&keeper)));
-        keeper
+        let step_batcher = StepBatcher::open(self.link(db, Proto::Resp2), names.clone());
+        step_batchers.push((db, Rc::clone(&step_batcher)));
+        step_batcher
     }
 
     /// The connection that subscribes to the node's channels. It passes messages to the `sink` of the first call.
@@ -201,7 +201,7 @@ impl Node {
     }
 
     /// A new connection that tells `sink` which commands the server runs.
-    pub fn ear(&self, sink: Box<dyn EarSink>) -> MonitorConn {
+    pub fn monitor_conn(&self, sink: Box<dyn MonitorSink>) -> MonitorConn {
         MonitorConn::open(self.link(0, Proto::Resp2), sink)
     }
 
@@ -326,7 +326,7 @@ impl Node {
         let is_lost = |since| self.is_lost(since, now);
         self.shared.borrow().iter().for_each(|(.., conn)| conn.check_timeouts(now, is_lost));
         self.armed.borrow().iter().for_each(|(.., armed)| armed.conn().check_timeouts(now, is_lost));
-        self.keepers.borrow().iter().for_each(|(_, keeper)| keeper.conn().conn().check_timeouts(now, is_lost));
+        self.step_batchers.borrow().iter().for_each(|(_, step_batcher)| step_batcher.conn().conn().check_timeouts(now, is_lost));
         self.subscriber.borrow().iter().for_each(|subscriber| subscriber.check_timeouts(now, is_lost));
         self.rounds.borrow().iter().for_each(|rounds| rounds.conn().check_timeouts(now, is_lost));
     }
@@ -351,9 +351,9 @@ impl Node {
             batcher.close();
             last.push(Rc::clone(batcher.conn()));
         }
-        for (_, keeper) in self.keepers.borrow_mut().drain(..) {
-            keeper.conn().close();
-            last.push(Rc::clone(keeper.conn().conn()));
+        for (_, step_batcher) in self.step_batchers.borrow_mut().drain(..) {
+            step_batcher.conn().close();
+            last.push(Rc::clone(step_batcher.conn().conn()));
         }
         for rounds in self.rounds.borrow().iter() {
             rounds.close();

@@ -92,7 +92,7 @@ struct State {
     gate: Gate,
     /// The number of buffered requests, and whether they wait for more.
     gathered: usize,
-    company: FlushDelay,
+    flush_delay: FlushDelay,
     /// Wakes the connection's task. None while the task has yielded: it runs again in any case.
     waker: Option<Waker>,
     /// Bytes buffered elsewhere that will be appended.
@@ -153,7 +153,7 @@ impl SharedConn {
                 gate: Gate::default(),
                 waker: None,
                 gathered: 0,
-                company: FlushDelay::new(),
+                flush_delay: FlushDelay::new(),
                 behind: 0,
                 room: Vec::new(),
                 answered: 0,
@@ -378,7 +378,7 @@ impl SharedConn {
     fn gathers(&self, cx: &mut Context<'_>) -> bool {
         let mut state = self.state.borrow_mut();
         let gathered = state.gathered;
-        let gathers = self.pace == FlushPolicy::Coalesce && state.company.poll_leave(gathered, cx).is_pending();
+        let gathers = self.pace == FlushPolicy::Coalesce && state.flush_delay.poll_leave(gathered, cx).is_pending();
         if gathers {
             state.waker = None;
         }

@@ -58,7 +58,7 @@ pub struct Names {
 
 /// A record that was prepared on the connection. The connection watches it until this is dropped.
 pub struct WatchedRecord {
-    keeper: Rc<StepBatcher>,
+    step_batcher: Rc<StepBatcher>,
     number: u64,
 }
 
@@ -109,7 +109,7 @@ impl StepBatcher {
         let number = self.watch.count.get();
         self.watch.count.set(number + 1);
         self.watch.records.borrow_mut().push(Record { number, key: record, sent: false });
-        WatchedRecord { keeper: Rc::clone(self), number }
+        WatchedRecord { step_batcher: Rc::clone(self), number }
     }
 
     /// Sends a prepare: the `requests` requests that `write` appends. Returns the first reply, or `None` if nothing ran, and the server run
@@ -148,10 +148,10 @@ impl WatchedRecord {
     /// Sends the commit or abort of the record: the `requests` requests that `write` appends. Returns the first `replies` replies, or
     /// `None` if nothing ran, and the server run that it was sent to.
     pub async fn close(self, requests: usize, replies: usize, write: impl FnOnce(&mut Vec<u8>)) -> (Answer, Option<ServerRun>) {
-        if !self.keeper.conn.is_ready() {
+        if !self.step_batcher.conn.is_ready() {
             return (Ok(None), None);
         }
-        self.keeper.step(ticket(self.number, true), requests, replies, write).await
+        self.step_batcher.step(ticket(self.number, true), requests, replies, write).await
     }
 }
 
@@ -211,7 +211,7 @@ impl ReplySink for Step {
 
 impl Drop for WatchedRecord {
     fn drop(&mut self) {
-        self.keeper.watch.records.borrow_mut().retain(|record| record.number != self.number);
+        self.step_batcher.watch.records.borrow_mut().retain(|record| record.number != self.number);
     }
 }
 

@@ -100,7 +100,7 @@ struct State {
     spare: Vec<u8>,
     /// How many writes avoid the connection until it is armed again, and how many avoid it after the next failure.
     avoid: (u32, u32),
-    company: FlushDelay,
+    flush_delay: FlushDelay,
     /// Wakes the task that sends.
     waker: Option<Waker>,
     closed: bool,
@@ -149,7 +149,7 @@ impl WriteBatcher {
                 gathered: VecDeque::new(),
                 spare: Vec::new(),
                 avoid: (0, 0),
-                company: FlushDelay::new(),
+                flush_delay: FlushDelay::new(),
                 waker: None,
                 closed: false,
             }),
@@ -257,7 +257,7 @@ impl WriteBatcher {
             self.give_back(gathered);
             return Poll::Pending;
         }
-        if state.company.poll_leave(commands, cx).is_pending() {
+        if state.flush_delay.poll_leave(commands, cx).is_pending() {
             // Later writes must not wake this task before the yield ends.
             state.waker = None;
             return Poll::Pending;

@@ -5,16 +5,16 @@
 //! nothing away, so they do not wait for each other. A writer in this process wakes the clients that wait for its keys. The shards report
 //! the writes of other processes, or the clients poll.
 //!
-//! In Redis, a writer gets its reply when all clients that the write serves have been served, including chains of moves. Here an [`Errand`]
+//! In Redis, a writer gets its reply when all clients that the write serves have been served, including chains of moves. Here a [`WakeToken`]
 //! does that:
 //!
-//! - The writer of a list or sorted set hands an errand to the first client in the key's queue.
-//! - That client holds the errand while it tries. Then it passes it to the next client in the queue and, after a move, to the first at the
+//! - The writer of a list or sorted set hands a token to the first client in the key's queue.
+//! - That client holds the token while it tries. Then it passes it to the next client in the queue and, after a move, to the first at the
 //!   destination.
-//! - The writer's wait ends when no client holds the errand any more, whatever happened to the clients that did.
+//! - The writer's wait ends when no client holds the token any more, whatever happened to the clients that did.
 //!
 //! Waiting clients also poll, so they may take an element before its writer has its answer. [`underway`] then finds the clients that should
-//! get the errand. A command that would delete a stream first lets earlier clients read it: see [`arrival`].
+//! get the token. A command that would delete a stream first lets earlier clients read it: see [`arrival`].
 
 mod arrival;
 mod underway;
@@ -77,16 +77,16 @@ type Key = (u32, Bytes);
 #[derive(Debug)]
 struct Waiter {
     bell: Notify,
-    /// The errands that this client holds while it tries. Writers wait for them.
-    errands: Mutex<Vec<Errand>>,
-    /// `Some` until the client has read the stream that it came to. It contains the errands of commands that let it read first.
-    arrival: Mutex<Option<Vec<Errand>>>,
+    /// The tokens that this client holds while it tries. Writers wait for them.
+    tokens: Mutex<Vec<WakeToken>>,
+    /// `Some` until the client has read the stream that it came to. It contains the tokens of commands that let it read first.
+    arrival: Mutex<Option<Vec<WakeToken>>>,
     /// One of [`Release`], as a number. 0 is none.
     release: AtomicU8,
 }
 
 /// Held by the clients that have yet to try because of one write. The writer waits at the other end until all clones are dropped.
-pub(in crate::session) type Errand = Arc<oneshot::Sender<()>>;
+pub(in crate::session) type WakeToken = Arc<oneshot::Sender<()>>;
 
 /// The types from which clients take something away, each element by one client.
 const TAKEN: [Family; 2] = [Family::List, Family::SortedSet];
@@ -156,7 +156,7 @@ impl WaitingRoom {
     /// Puts client `id` at the end of the queues `lines`. It leaves them when the returned place is dropped.
     pub(in crate::session) fn join(self: &Arc<Self>, id: u64, lines: Vec<Line>) -> PlaceInLine {
         let arrival = Mutex::new(self.arrive(&lines));
-        let waiter = Arc::new(Waiter { bell: Notify::new(), errands: Mutex::default(), arrival, release: AtomicU8::new(0) });
+        let waiter = Arc::new(Waiter { bell: Notify::new(), tokens: Mutex::default(), arrival, release: AtomicU8::new(0) });
         let mut all = self.lock();
         for line in &lines {
             let line = all.by_key.entry(line.clone()).or_default();
@@ -177,21 +177,21 @@ impl WaitingRoom {
 }
 
 impl Lines {
-    /// Hands `errands` to the client that may try `key` of database `db` next, if there is one.
-    fn hand(&self, (db, key): &Key, errands: &[Errand]) {
+    /// Hands `tokens` to the client that may try `key` of database `db` next, if there is one.
+    fn hand(&self, (db, key): &Key, tokens: &[WakeToken]) {
         for family in TAKEN {
             let line = self.by_key.get(&Line { family, db: *db, key: key.clone() });
-            line.and_then(VecDeque::front).into_iter().for_each(|first| first.take_over(errands));
+            line.and_then(VecDeque::front).into_iter().for_each(|first| first.take_over(tokens));
         }
     }
 
-    /// Takes `waiter` out of the queues `lines`, and hands `errands` to the next client in each.
-    fn remove(&mut self, waiter: &Arc<Waiter>, lines: &[Line], errands: &[Errand]) {
+    /// Takes `waiter` out of the queues `lines`, and hands `tokens` to the next client in each.
+    fn remove(&mut self, waiter: &Arc<Waiter>, lines: &[Line], tokens: &[WakeToken]) {
         for key in lines {
             let Some(line) = self.by_key.get_mut(key) else { continue };
             line.retain(|other| !Arc::ptr_eq(other, waiter));
             match line.front() {
-                Some(next) => next.take_over(errands),
+                Some(next) => next.take_over(tokens),
                 None => drop(self.by_key.remove(key)),
             }
         }
@@ -199,13 +199,13 @@ impl Lines {
 }
 
 impl Waiter {
-    fn take_over(&self, errands: &[Errand]) {
-        self.errands().extend_from_slice(errands);
+    fn take_over(&self, tokens: &[WakeToken]) {
+        self.tokens().extend_from_slice(tokens);
         self.bell.notify_one();
     }
 
-    fn errands(&self) -> MutexGuard<'_, Vec<Errand>> {
-        self.errands.lock().unwrap_or_else(PoisonError::into_inner)
+    fn tokens(&self) -> MutexGuard<'_, Vec<WakeToken>> {
+        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -240,11 +240,11 @@ impl PlaceInLine {
         self.lines.get(number).is_some_and(|line| self.is_next(line))
     }
 
-    /// Lets the first client in the queue of the key with this `number` try, and hands it `errands`.
-    pub(in crate::session) fn give_way(&self, number: usize, errands: &[Errand]) {
+    /// Lets the first client in the queue of the key with this `number` try, and hands it `tokens`.
+    pub(in crate::session) fn give_way(&self, number: usize, tokens: &[WakeToken]) {
         let lines = self.room.lock();
         let first = self.lines.get(number).and_then(|line| lines.by_key.get(line)?.front());
-        first.into_iter().for_each(|first| first.take_over(errands));
+        first.into_iter().for_each(|first| first.take_over(tokens));
     }
 
     /// Ready when the client was woken since the last call.
@@ -252,21 +252,21 @@ impl PlaceInLine {
         self.waiter.bell.notified().await;
     }
 
-    /// Takes the errands that this client was handed. The client is about to try.
-    pub(in crate::session) fn errands(&self) -> Vec<Errand> {
-        std::mem::take(&mut self.waiter.errands())
+    /// Takes the tokens that this client was handed. The client is about to try.
+    pub(in crate::session) fn tokens(&self) -> Vec<WakeToken> {
+        std::mem::take(&mut self.waiter.tokens())
     }
 
-    /// Leaves the queues after the client was served, perhaps by the move `moving`. Its `errands` go to the next client in each queue, and
+    /// Leaves the queues after the client was served, perhaps by the move `moving`. Its `tokens` go to the next client in each queue, and
     /// to the first client where the move went.
     ///
     /// All this happens under one lock. Otherwise a writer could look for the client that has the moved element, and find none.
-    pub(in crate::session) fn leave(&mut self, moving: Option<&Underway>, mut errands: Vec<Errand>) {
+    pub(in crate::session) fn leave(&mut self, moving: Option<&Underway>, mut tokens: Vec<WakeToken>) {
         let mut lines = self.room.lock();
-        errands.append(&mut self.waiter.errands());
-        lines.remove(&self.waiter, &self.lines, &errands);
+        tokens.append(&mut self.waiter.tokens());
+        lines.remove(&self.waiter, &self.lines, &tokens);
         if let Some(moving) = moving {
-            lines.moved_on(&self.lines, moving, &errands);
+            lines.moved_on(&self.lines, moving, &tokens);
         }
         drop(lines);
         self.lines.clear();
@@ -289,7 +289,7 @@ impl Drop for PlaceInLine {
             self.room.blocked.fetch_sub(1, Ordering::Relaxed);
         }
         let mut all = self.room.lock();
-        all.remove(&self.waiter, &self.lines, &self.errands());
+        all.remove(&self.waiter, &self.lines, &self.tokens());
         all.by_client.remove(&self.id);
         self.room.count.store(all.by_client.len(), Ordering::Relaxed);
     }
@@ -323,15 +323,15 @@ mod tests {
         let (a, b) = (line(Family::List, "a"), line(Family::SortedSet, "b"));
         let (mut first, second, other) = (room.join(1, vec![a.clone()]), room.join(2, vec![a.clone()]), room.join(3, vec![b.clone()]));
         assert!(room.awaits(0, &a.key) && room.awaits(0, &b.key) && !room.awaits(1, &a.key));
-        let (errand, mut done) = oneshot::channel();
-        room.set_out([(0, a.key)]).arrive([], Arc::new(errand));
-        let carried = first.errands();
-        assert!(carried.len() == 1 && second.errands().is_empty());
+        let (token, mut done) = oneshot::channel();
+        room.set_out([(0, a.key)]).arrive([], Arc::new(token));
+        let carried = first.tokens();
+        assert!(carried.len() == 1 && second.tokens().is_empty());
         // It was served, and has moved something to the other key.
         first.leave(Some(&room.set_out([(0, b.key)])), carried);
         assert_eq!(done.try_recv(), Err(oneshot::error::TryRecvError::Empty));
         // Neither finds anything.
-        drop(second.errands());
+        drop(second.tokens());
         assert_eq!(done.try_recv(), Err(oneshot::error::TryRecvError::Empty));
         drop(other);
         assert_eq!(done.try_recv(), Err(oneshot::error::TryRecvError::Closed));

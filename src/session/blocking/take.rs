@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::form::{Operation, Pop, is_nothing};
-use super::lines::{Errand, Family};
+use super::lines::{Family, WakeToken};
 use super::{Blocked, SERVING_MAX};
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed};
@@ -48,8 +48,8 @@ enum Held {
 }
 
 impl Session {
-    /// Tries to take something for a client that holds `errands`. A client whose time-out is over gets its last try.
-    pub(super) async fn take(&self, blocked: &Blocked, errands: &mut Vec<Errand>) -> Result<Option<Bytes>, ExecError> {
+    /// Tries to take something for a client that holds `tokens`. A client whose time-out is over gets its last try.
+    pub(super) async fn take(&self, blocked: &Blocked, tokens: &mut Vec<WakeToken>) -> Result<Option<Bytes>, ExecError> {
         let (context, db, proto) = (Rc::clone(&self.context), self.client.profile.db, self.client.proto());
         let last = blocked.is_over().then(|| Instant::now() + SERVING_MAX);
         loop {
@@ -59,19 +59,19 @@ impl Session {
                 Taken::Others(key) => key,
             };
             let Some(last) = last.filter(|last| Instant::now() < *last) else {
-                blocked.place.give_way(others, errands);
+                blocked.place.give_way(others, tokens);
                 return Ok(None);
             };
-            let (errand, done) = oneshot::channel::<()>();
-            errands.push(Errand::new(errand));
-            blocked.place.give_way(others, &std::mem::take(errands));
+            let (token, done) = oneshot::channel::<()>();
+            tokens.push(WakeToken::new(token));
+            blocked.place.give_way(others, &std::mem::take(tokens));
             tokio::select! {
                 // Closed: the clients ahead have tried.
                 _ = timeout_at(last, done) => {}
-                // The errand came back to this client, which is first now.
+                // The token came back to this client, which is first now.
                 () = blocked.place.rung() => {}
             }
-            errands.extend(blocked.place.errands());
+            tokens.extend(blocked.place.tokens());
         }
     }
 }

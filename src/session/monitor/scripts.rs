@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::MonitorQueue;
 use crate::route::INTERNAL_PREFIX;
-use crate::upstream::EarSink;
+use crate::upstream::MonitorSink;
 
 /// Passes on to one client the commands that users' scripts call on one shard.
 pub(super) struct Calls {
@@ -28,7 +28,7 @@ impl Calls {
     }
 }
 
-impl EarSink for Calls {
+impl MonitorSink for Calls {
     fn line(&self, line: &Bytes) {
         match Heard::of(line) {
             Some(Heard::Call) if self.of_user.get() => self.post.put(line),

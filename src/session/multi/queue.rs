@@ -17,7 +17,7 @@ pub(in crate::session) struct Queue {
     /// The size of the requests, for the limit.
     pub(super) bytes: usize,
     /// A command was refused, so EXEC will fail.
-    pub(super) spoiled: bool,
+    pub(super) is_aborted: bool,
     /// The database for the next queued command.
     pub(super) db: u32,
     /// The protocol version for the next command's reply.
@@ -59,7 +59,7 @@ impl Queue {
     }
 
     pub(super) fn new(db: u32, proto: Proto) -> Self {
-        Self { elements: Vec::new(), detached: 0, bytes: 0, spoiled: false, db, proto, flush: None, shown: Vec::new() }
+        Self { elements: Vec::new(), detached: 0, bytes: 0, is_aborted: false, db, proto, flush: None, shown: Vec::new() }
     }
 
     /// The commands that EXEC would run.
@@ -97,7 +97,7 @@ impl Queue {
         let first = self.routed().next()?.place;
         let is_plain = |element: &Element| matches!(element, Element::Single(routed) if routed.place == first && !routed.is_script());
         let writes = self.routed().any(Routed::writes) && !needs_own_conn(self.routed().map(|command| &command.request));
-        (!self.spoiled && writes && self.elements.iter().all(is_plain)).then_some(first)
+        (!self.is_aborted && writes && self.elements.iter().all(is_plain)).then_some(first)
     }
 
     /// The length of the replies to MULTI and to all queued commands together.
@@ -128,7 +128,7 @@ impl Queue {
 
     /// Makes EXEC fail.
     pub(in crate::session) fn flag_aborted(&mut self) {
-        self.spoiled = true;
+        self.is_aborted = true;
     }
 }
 

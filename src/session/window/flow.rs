@@ -149,8 +149,8 @@ impl Inner {
 
     /// Whether the entry at `index` is a read that may be repeated later. It must not see later writes of the session.
     pub(super) fn may_read_again(&self, index: usize) -> bool {
-        let Some(Entry { lane, place, .. }) = self.entries.get(index) else { return false };
-        !lane.changes() && !self.entries.range(index + 1..).any(|later| later.place == *place && later.lane.changes())
+        let Some(Entry { class, place, .. }) = self.entries.get(index) else { return false };
+        !class.changes() && !self.entries.range(index + 1..).any(|later| later.place == *place && later.class.changes())
     }
 }
 

@@ -127,7 +127,7 @@ impl Inner {
     fn counts_for(&mut self, index: usize, reply: &[u8]) -> bool {
         self.close(index);
         // An earlier request to the same participant is sent again, so this read came too early.
-        if self.again && !self.entries[index].lane.is_write() && self.is_behind_again(index) {
+        if self.again && !self.entries[index].class.is_write() && self.is_behind_again(index) {
             self.entries[index].state = State::Again;
             return false;
         }
@@ -154,7 +154,7 @@ impl Inner {
         for entry in self.entries.range_mut(index + 1..) {
             if let State::Done(reply) = &entry.state
                 && entry.place == place
-                && !entry.lane.is_write()
+                && !entry.class.is_write()
             {
                 self.held = self.held.saturating_sub(reply.len());
                 entry.state = State::Again;
@@ -166,11 +166,11 @@ impl Inner {
     #[inline]
     fn close(&mut self, index: usize) {
         self.open -= 1;
-        let Entry { place, lane, ref sent, .. } = self.entries[index];
+        let Entry { place, class, ref sent, .. } = self.entries[index];
         self.sent -= sent.as_ref().map_or(0, Sent::size);
-        self.writes -= usize::from(lane.is_write());
+        self.writes -= usize::from(class.is_write());
         if let Some(place) = place {
-            self.traffic.count(place, lane).remove();
+            self.traffic.count(place, class).remove();
         }
     }
 
@@ -221,7 +221,7 @@ impl ReplySink for Window {
             }
             Some(index) => {
                 let mut reply = Vec::new();
-                let changes = inner.entries[index].lane.changes();
+                let changes = inner.entries[index].class.changes();
                 let text = if changes { error_reply::REPLY_DROPPED } else { error_reply::REPLY_TOO_LARGE };
                 ReplyWriter::new(&mut reply, Proto::Resp2).error(text);
                 inner.done(index, &reply);
@@ -253,7 +253,7 @@ impl ReplySink for Window {
     fn failed(&self, ticket: u64, error: UpstreamError) {
         let mut inner = self.inner.borrow_mut();
         let Some(index) = inner.index(ticket) else { return };
-        let write = inner.entries[index].lane.changes() || matches!(inner.entries[index].state, State::Published { .. });
+        let write = inner.entries[index].class.changes() || matches!(inner.entries[index].state, State::Published { .. });
         if matches!(inner.entries[index].sent, Some(Sent::Transaction(_))) {
             inner.counts.count(if error == UpstreamError::MaybeApplied { Counter::OnePhaseUnknown } else { Counter::OnePhaseRefused });
         }

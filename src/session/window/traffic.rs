@@ -62,12 +62,12 @@ impl Count {
 }
 
 impl Traffic {
-    pub(super) fn count(&mut self, place: Place, lane: RequestClass) -> &mut Count {
+    pub(super) fn count(&mut self, place: Place, class: RequestClass) -> &mut Count {
         let number = match place.slot {
             Some(slot) => slot.index(),
             None => place.shard.index() + place.db as usize * 5,
         };
         let len = self.counts.len();
-        &mut self.counts[number % len][lane.index()]
+        &mut self.counts[number % len][class.index()]
     }
 }

@@ -66,9 +66,9 @@ pub(in crate::txn) async fn exec(
     let places: Vec<Place> = parts.keys().copied().collect();
     let awaited = match engine.latches.try_take(&wanted) {
         Ok(latched) => {
-            let lane = if joins { engine.lanes.try_enter(&places) } else { None };
-            if lane.is_some() || !joins {
-                return coordinator::exec(engine, &parts, proto, Admission { _latched: latched, lane }, Some(deadline), client).await;
+            let permit = if joins { engine.permits.try_enter(&places) } else { None };
+            if permit.is_some() || !joins {
+                return coordinator::exec(engine, &parts, proto, Admission { _latched: latched, permit }, Some(deadline), client).await;
             }
             engine.counts.count(Counter::LaneWaits);
             Awaited::Permit
@@ -89,19 +89,19 @@ pub(in crate::txn) async fn exec(
 /// What an admitted transaction holds. It is dropped when the transaction is over or has lasted for too long.
 pub(in crate::txn) struct Admission {
     _latched: LatchGuard,
-    lane: Option<Permit>,
+    permit: Option<Permit>,
 }
 
 impl Admission {
     /// Gives up the permit only.
     pub(in crate::txn) fn give_back_permit(&mut self) {
-        self.lane = None;
+        self.permit = None;
     }
 }
 
 impl From<LatchGuard> for Admission {
     fn from(latched: LatchGuard) -> Self {
-        Self { _latched: latched, lane: None }
+        Self { _latched: latched, permit: None }
     }
 }
 
@@ -167,9 +167,9 @@ impl Engine {
     async fn exec_together(self: &Rc<Self>, bound: GroupKey, parts: &Rc<Parts>, wanted: &LatchRequest, deadline: Instant) -> ClientOutcome {
         let (tell, mut told) = oneshot::channel();
         let joined = Instant::now();
-        let company = self.join(bound, GroupMember { parts: Rc::clone(parts), wanted: wanted.clone(), deadline, tell });
+        let group = self.join(bound, GroupMember { parts: Rc::clone(parts), wanted: wanted.clone(), deadline, tell });
         let result = match timeout_at(deadline, &mut told).await {
-            Err(_) if company.started.get().is_none() => {
+            Err(_) if group.started.get().is_none() => {
                 add_lock_time(joined.elapsed());
                 self.counts.count(Counter::LockTimeouts);
                 return Some(Err(ExecError::LockWait));
@@ -177,7 +177,7 @@ impl Engine {
             Err(_) => told.await,
             Ok(result) => result,
         };
-        add_lock_time(company.started.get().map_or(Duration::ZERO, |started| started - joined));
+        add_lock_time(group.started.get().map_or(Duration::ZERO, |started| started - joined));
         // The group's task ends without an answer only when the worker stops.
         match result.unwrap_or(Some(Err(ExecError::TxnUnknown))) {
             // Nothing was applied, and a member with time left tries again alone.
@@ -189,45 +189,46 @@ impl Engine {
     /// Adds `member` to the group that waits for the same, or to a new one.
     fn join(self: &Rc<Self>, bound: GroupKey, member: GroupMember) -> Rc<Group> {
         let mut groups = self.groups.borrow_mut();
-        if let Some(company) = groups.get(&bound)
-            && company.members.borrow().len() < COMPANY_MAX
+        if let Some(group) = groups.get(&bound)
+            && group.members.borrow().len() < GROUP_MAX
         {
-            company.members.borrow_mut().push(member);
-            return Rc::clone(company);
+            group.members.borrow_mut().push(member);
+            return Rc::clone(group);
         }
-        let company = Rc::new(Group { members: RefCell::new(vec![member]), started: Cell::default() });
-        groups.insert(bound.clone(), Rc::clone(&company));
-        let (engine, waiting) = (Rc::clone(self), Rc::clone(&company));
+        let group = Rc::new(Group { members: RefCell::new(vec![member]), started: Cell::default() });
+        groups.insert(bound.clone(), Rc::clone(&group));
+        let (engine, waiting) = (Rc::clone(self), Rc::clone(&group));
         self.tasks.borrow_mut().spawn_local(async move { engine.run_group(bound, waiting).await });
-        company
+        group
     }
 
     /// Waits until the group is admitted, carries out its commands and tells every member.
-    async fn run_group(self: Rc<Self>, bound: GroupKey, company: Rc<Group>) {
-        let (mut latched, mut lane) = match bound.awaited {
+    async fn run_group(self: Rc<Self>, bound: GroupKey, group: Rc<Group>) {
+        let (mut latched, mut permit) = match bound.awaited {
             Awaited::Latch(taken) => (self.latches.take(&taken.into()).await, None),
-            Awaited::Permit => (self.latches.nothing(), self.lanes.enter(&bound.places).await),
+            Awaited::Permit => (self.latches.nothing(), self.permits.enter(&bound.places).await),
         };
         // Let transactions that arrive now join: the larger the group, the less each member costs.
         yield_now().await;
         {
             let mut groups = self.groups.borrow_mut();
             // A group that was full has been replaced.
-            if groups.get(&bound).is_some_and(|open| Rc::ptr_eq(open, &company)) {
+            if groups.get(&bound).is_some_and(|open| Rc::ptr_eq(open, &group)) {
                 groups.remove(&bound);
             }
         }
-        company.started.set(Some(Instant::now()));
+        group.started.set(Some(Instant::now()));
         // Drop members whose client gave up, and run those alone whose other latches are taken.
         let (members, alone): (Vec<GroupMember>, Vec<GroupMember>) =
-            company.members.take().into_iter().partition(|member| !member.tell.is_closed() && latched.try_add(&member.wanted).is_ok());
+            group.members.take().into_iter().partition(|member| !member.tell.is_closed() && latched.try_add(&member.wanted).is_ok());
         alone.into_iter().for_each(|member| member.told(None));
         let Some(deadline) = members.iter().map(|member| member.deadline).min() else { return };
         if members.len() >= COMPANY_WIDE {
-            lane.iter_mut().for_each(Permit::widen);
+            permit.iter_mut().for_each(Permit::widen);
         }
         let deadline = (bound.awaited != Awaited::Permit).then_some(deadline);
-        let result = coordinator::exec(&self, &merged(&members), bound.proto, Admission { _latched: latched, lane }, deadline, None).await;
+        let result =
+            coordinator::exec(&self, &merged(&members), bound.proto, Admission { _latched: latched, permit }, deadline, None).await;
         let Ok(Executed::Replies(replies)) = result else {
             members.into_iter().for_each(|member| member.told(Some(result.clone())));
             return;
@@ -263,7 +264,7 @@ fn merged(members: &[GroupMember]) -> Parts {
 }
 
 /// A group's script must not block the shards for other clients for long.
-const COMPANY_MAX: usize = 64;
+const GROUP_MAX: usize = 64;
 
 /// A group of this size takes all free permits: other transactions had better wait for it.
 const COMPANY_WIDE: usize = 4;

@@ -24,7 +24,7 @@ use crate::txn::recovery;
 impl Engine {
     /// Waits until it is worth sending `batch` again, which has just met a lock. The first time it waits for the latches, which `latched`
     /// then keeps; later it waits for the lock.
-    pub(in crate::txn) async fn wait_in_line(&self, batch: &Batch, locked: Option<Locked>, tries: u32, latched: &mut Option<LatchGuard>) {
+    pub(in crate::txn) async fn wait_in_queue(&self, batch: &Batch, locked: Option<Locked>, tries: u32, latched: &mut Option<LatchGuard>) {
         match part::place(&self.upstreams.map(), &batch.participant) {
             Some(place) if latched.is_none() => {
                 self.counts.count(Counter::LockWaits);

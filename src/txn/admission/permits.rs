@@ -46,11 +46,11 @@ impl Permits {
 
     fn over(&self, places: &[Place]) -> Arc<Semaphore> {
         let mut all = self.0.borrow_mut();
-        if let Some(lanes) = all.get(places) {
-            return Arc::clone(lanes);
+        if let Some(permits) = all.get(places) {
+            return Arc::clone(permits);
         }
         // Drop unused semaphores: a permit, and a waiter for one, hold a reference.
-        all.retain(|_, lanes| Arc::strong_count(lanes) > 1);
+        all.retain(|_, permits| Arc::strong_count(permits) > 1);
         Arc::clone(all.entry(places.to_vec()).or_insert_with(|| Arc::new(Semaphore::new(PERMITS))))
     }
 }
@@ -70,49 +70,49 @@ mod tests {
 
     #[test]
     fn those_over_the_same_participants_have_so_many_and_no_more() {
-        let lanes = Permits::default();
-        let mut taken: Vec<Permit> = (0..PERMITS).filter_map(|_| lanes.try_enter(&[place(0), place(1)])).collect();
+        let permits = Permits::default();
+        let mut taken: Vec<Permit> = (0..PERMITS).filter_map(|_| permits.try_enter(&[place(0), place(1)])).collect();
         assert_eq!(taken.len(), PERMITS);
-        assert!(lanes.try_enter(&[place(0), place(1)]).is_none());
-        assert!(lanes.try_enter(&[place(0), place(2)]).is_some());
+        assert!(permits.try_enter(&[place(0), place(1)]).is_none());
+        assert!(permits.try_enter(&[place(0), place(2)]).is_some());
         taken.pop();
-        assert!(lanes.try_enter(&[place(0), place(1)]).is_some());
+        assert!(permits.try_enter(&[place(0), place(1)]).is_some());
     }
 
     #[test]
     fn a_company_leaves_no_lane_beside_it_until_it_is_over() {
-        let lanes = Permits::default();
-        let beside = lanes.try_enter(&[place(0), place(1)]);
-        let mut company = lanes.try_enter(&[place(0), place(1)]).unwrap();
+        let permits = Permits::default();
+        let beside = permits.try_enter(&[place(0), place(1)]);
+        let mut group = permits.try_enter(&[place(0), place(1)]).unwrap();
         drop(beside);
-        company.widen();
-        assert!(lanes.try_enter(&[place(0), place(1)]).is_none());
-        drop(company);
-        assert_eq!((0..=PERMITS).filter_map(|_| lanes.try_enter(&[place(0), place(1)])).map(std::mem::forget).count(), PERMITS);
+        group.widen();
+        assert!(permits.try_enter(&[place(0), place(1)]).is_none());
+        drop(group);
+        assert_eq!((0..=PERMITS).filter_map(|_| permits.try_enter(&[place(0), place(1)])).map(std::mem::forget).count(), PERMITS);
     }
 
     #[test]
     fn who_waits_is_not_overtaken() {
-        let lanes = Permits::default();
+        let permits = Permits::default();
         let places = [place(0), place(1)];
-        let mut taken: Vec<Permit> = (0..PERMITS).filter_map(|_| lanes.try_enter(&places)).collect();
-        let mut waiting = std::pin::pin!(lanes.enter(&places));
+        let mut taken: Vec<Permit> = (0..PERMITS).filter_map(|_| permits.try_enter(&places)).collect();
+        let mut waiting = std::pin::pin!(permits.enter(&places));
         let poll = |waiting: std::pin::Pin<&mut _>| futures::FutureExt::now_or_never(waiting);
         assert!(poll(waiting.as_mut()).is_none());
         taken.pop();
-        assert!(lanes.try_enter(&places).is_none());
+        assert!(permits.try_enter(&places).is_none());
         assert!(poll(waiting.as_mut()).flatten().is_some());
     }
 
     #[test]
     fn what_nobody_uses_is_forgotten() {
-        let lanes = Permits::default();
-        let kept = lanes.try_enter(&[place(0), place(1)]);
-        drop(lanes.try_enter(&[place(0), place(2)]));
-        drop(lanes.try_enter(&[place(1), place(2)]));
-        assert_eq!(lanes.0.borrow().len(), 2);
+        let permits = Permits::default();
+        let kept = permits.try_enter(&[place(0), place(1)]);
+        drop(permits.try_enter(&[place(0), place(2)]));
+        drop(permits.try_enter(&[place(1), place(2)]));
+        assert_eq!(permits.0.borrow().len(), 2);
         drop(kept);
-        drop(lanes.try_enter(&[place(0), place(3)]));
-        assert_eq!(lanes.0.borrow().len(), 1);
+        drop(permits.try_enter(&[place(0), place(3)]));
+        assert_eq!(permits.0.borrow().len(), 1);
     }
 }

@@ -113,20 +113,24 @@ impl QueueTurn {
 
 impl Engine {
     /// The hint that an EXEC with `watch` that writes `written` leaves for the session's next one.
-    pub fn habit<'a>(&self, watch: &Watch, written: impl Iterator<Item = (&'a Place, &'a [u8])>) -> ContentionHint {
+    pub fn contention_hint<'a>(&self, watch: &Watch, written: impl Iterator<Item = (&'a Place, &'a [u8])>) -> ContentionHint {
         let mut written: SmallVec<[(&Place, &[u8]); 8]> = written.collect();
         written.sort_unstable();
         let wrote = watch.keys().filter(|key| written.binary_search(key).is_ok());
-        ContentionHint { had_turn: watch.spot().is_some_and(QueueTicket::is_turn), ..ContentionHint::of_writing(&self.latches, wrote) }
+        ContentionHint { had_turn: watch.ticket().is_some_and(QueueTicket::is_turn), ..ContentionHint::of_writing(&self.latches, wrote) }
     }
 
     /// Queues for a turn to watch `keys`. `None` if it need not queue, or has waited for too long.
-    pub(in crate::txn) async fn stand_in_line(&self, keys: &[(Place, Vec<Bytes>)], habit: &ContentionHint) -> Option<QueueTicket> {
+    pub(in crate::txn) async fn queue_to_watch(
+        &self,
+        keys: &[(Place, Vec<Bytes>)],
+        contention_hint: &ContentionHint,
+    ) -> Option<QueueTicket> {
         if self.config.watch_turn.is_zero() {
             return None;
         }
-        let wanted = habit.wanted(&self.latches, keys);
-        let begins = habit.broken && wanted.is_exclusive();
+        let wanted = contention_hint.wanted(&self.latches, keys);
+        let begins = contention_hint.broken && wanted.is_exclusive();
         if !begins && !self.latches.is_any_held(&wanted) {
             return None;
         }
@@ -135,7 +139,7 @@ impl Engine {
             Err(_) => {
                 self.counts.count(Counter::LockWaits);
                 let turn = async {
-                    match habit.broken && habit.had_turn {
+                    match contention_hint.broken && contention_hint.had_turn {
                         true => self.latches.take_ahead(&wanted).await,
                         false => self.latches.take(&wanted).await,
                     }
@@ -149,11 +153,11 @@ impl Engine {
         Some(QueueTicket { turn, timer })
     }
 
-    /// Adds the queues of `keys` to `spot`, if they are free.
-    pub(in crate::txn) fn stand_in_line_too(&self, spot: &mut QueueTicket, keys: &[(Place, Vec<Bytes>)], habit: &ContentionHint) {
-        if let Some(latched) = &mut *spot.turn.latched.borrow_mut() {
+    /// Adds the queues of `keys` to `ticket`, if they are free.
+    pub(in crate::txn) fn queue_for_more(&self, ticket: &mut QueueTicket, keys: &[(Place, Vec<Bytes>)], contention_hint: &ContentionHint) {
+        if let Some(latched) = &mut *ticket.turn.latched.borrow_mut() {
             // A client that waits while others wait for it could cause a deadlock.
-            let _ = latched.try_add(&habit.wanted(&self.latches, keys));
+            let _ = latched.try_add(&contention_hint.wanted(&self.latches, keys));
         }
     }
 }

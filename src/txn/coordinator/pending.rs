@@ -34,23 +34,21 @@ impl PendingStep {
 }
 
 impl Driver {
-    /// Bundles those of `errands` from number `first` on that can travel together. Only a transaction with many participants does this.
-    pub(super) fn bundle(&self, errands: &mut VecDeque<PendingStep>, first: usize) {
-        if self.anchors.is_none() || errands.len() == first {
+    /// Bundles those of `queue` from number `first` on that can travel together. Only a transaction with many participants does this.
+    pub(super) fn bundle(&self, queue: &mut VecDeque<PendingStep>, first: usize) {
+        if self.anchors.is_none() || queue.len() == first {
             return;
         }
         let map = self.engine.upstreams.map();
         let mut shards: BTreeMap<(ShardId, Step), Vec<usize>> = BTreeMap::new();
-        for errand in errands.split_off(first) {
-            match errand {
-                PendingStep::Send(at, Step::Prepare, None) if self.order == Order::Ordered => {
-                    errands.push_back(self.prepare_from(at, &map))
-                }
+        for pending in queue.split_off(first) {
+            match pending {
+                PendingStep::Send(at, Step::Prepare, None) if self.order == Order::Ordered => queue.push_back(self.prepare_from(at, &map)),
                 PendingStep::Send(at, step, None) => match self.members[at].bundles_at(&map, step) {
                     Some(shard) => shards.entry((shard, step)).or_default().push(at),
-                    None => errands.push_back(errand),
+                    None => queue.push_back(pending),
                 },
-                _ => errands.push_back(errand),
+                _ => queue.push_back(pending),
             }
         }
         let mut bundles: Vec<_> = shards.iter().map(|((_, step), members)| (*step, members.chunks(STEPS_MAX))).collect();
@@ -58,7 +56,7 @@ impl Driver {
         while !bundles.is_empty() {
             bundles.retain_mut(|(step, chunks)| {
                 let next = chunks.next();
-                errands.extend(next.map(|members| PendingStep::Bundle(*step, members.to_vec())));
+                queue.extend(next.map(|members| PendingStep::Bundle(*step, members.to_vec())));
                 next.is_some()
             });
         }

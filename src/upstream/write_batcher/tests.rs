@@ -70,22 +70,22 @@ fn a_write_waits_for_those_whose_sockets_have_something() {
         let address = shard().to_string().parse().unwrap();
         let node = Node::new(address, None, Handshake::default(), UpstreamConfig::default(), Arc::new(WorkerMetrics::default()));
         let tail = [Request::new(&["WATCH", "gate"]), Request::new(&["EXISTS", "gate"])].map(|request| request.bytes().to_vec()).concat();
-        let (conn, ear) = (WriteBatcher::open(node.link(0, Proto::Resp2), tail.into()), Rc::new(Recorder::default()));
+        let (conn, recorder) = (WriteBatcher::open(node.link(0, Proto::Resp2), tail.into()), Rc::new(Recorder::default()));
         while !conn.is_ready() {
             tokio::task::yield_now().await;
         }
         let write = {
-            let (conn, ear) = (Rc::clone(&conn), Rc::clone(&ear));
-            move || conn.send(Rc::<Recorder>::clone(&ear), 0, 1, |out| out.extend_from_slice(Request::new(&["INCR", "key"]).bytes()))
+            let (conn, recorder) = (Rc::clone(&conn), Rc::clone(&recorder));
+            move || conn.send(Rc::<Recorder>::clone(&recorder), 0, 1, |out| out.extend_from_slice(Request::new(&["INCR", "key"]).bytes()))
         };
         beside(write.clone(), write).await;
         poll_fn(|cx| {
-            let mut told = ear.0.borrow_mut();
+            let mut told = recorder.0.borrow_mut();
             told.1 = Some(cx.waker().clone());
             if told.0.len() < 2 { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;
-        assert_eq!(ear.0.borrow().0, [":2\r\n", ":2\r\n"]);
+        assert_eq!(recorder.0.borrow().0, [":2\r\n", ":2\r\n"]);
         conn.close();
     });
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
-use super::{Errand, Family, Key, Line, PlaceInLine, Waiter, WaitingRoom};
+use super::{Family, Key, Line, PlaceInLine, Waiter, WaitingRoom, WakeToken};
 
 /// Ready when the clients have read that came before. The channel then closes; nothing is sent on it.
 pub(in crate::session) type Arrivals = oneshot::Receiver<()>;
@@ -35,9 +35,9 @@ impl WaitingRoom {
         waited_for(lines.by_client.values())
     }
 
-    /// Notes that a client comes to `lines`. If a stream is among them, returns the list for the errands of commands that let it read
+    /// Notes that a client comes to `lines`. If a stream is among them, returns the list for the tokens of commands that let it read
     /// first.
-    pub(super) fn arrive(&self, lines: &[Line]) -> Option<Vec<Errand>> {
+    pub(super) fn arrive(&self, lines: &[Line]) -> Option<Vec<WakeToken>> {
         lines.iter().any(|line| line.family == Family::Stream).then(|| {
             self.arriving.fetch_add(1, Ordering::Relaxed);
             Vec::new()
@@ -55,18 +55,18 @@ impl PlaceInLine {
 }
 
 impl Waiter {
-    fn arrival(&self) -> MutexGuard<'_, Option<Vec<Errand>>> {
+    fn arrival(&self) -> MutexGuard<'_, Option<Vec<WakeToken>>> {
         self.arrival.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 fn waited_for<'a>(waiters: impl Iterator<Item = &'a Arc<Waiter>>) -> Option<Arrivals> {
-    let (errand, done) = oneshot::channel();
-    let errand = Errand::new(errand);
+    let (token, done) = oneshot::channel();
+    let token = WakeToken::new(token);
     for waiter in waiters {
-        waiter.arrival().iter_mut().for_each(|errands| errands.push(Errand::clone(&errand)));
+        waiter.arrival().iter_mut().for_each(|tokens| tokens.push(WakeToken::clone(&token)));
     }
-    (Errand::strong_count(&errand) > 1).then_some(done)
+    (WakeToken::strong_count(&token) > 1).then_some(done)
 }
 
 #[cfg(test)]

@@ -6,14 +6,14 @@
 //!
 //! So a writer registers, before it writes, the keys to which it may bring something. A waiting client does the same before a move. A
 //! client that was served by a move adds the move's destination to all writes and moves that may have brought the element. When a writer
-//! has its answer, it hands its errand to the first client at each of its keys. The element is at one of these keys, or the first client
-//! there is just moving it on and takes the errand along.
+//! has its answer, it hands its token to the first client at each of its keys. The element is at one of these keys, or the first client
+//! there is just moving it on and takes the token along.
 //!
 //! A key too many costs one look. The keys are forgotten with the write, so a circle of moves ends like any other chain.
 
 use std::sync::Arc;
 
-use super::{Errand, Key, Line, Lines, WaitingRoom};
+use super::{Key, Line, Lines, WaitingRoom, WakeToken};
 
 /// A write, or a move by a waiting client, that is not answered yet.
 #[derive(Debug)]
@@ -34,12 +34,12 @@ impl WaitingRoom {
 }
 
 impl Underway {
-    /// The write was answered, and may have brought something to `keys` too. Hands `errand` to the clients that may have what it brought.
-    pub(in crate::session) fn arrive(self, keys: impl IntoIterator<Item = Key>, errand: Errand) {
+    /// The write was answered, and may have brought something to `keys` too. Hands `token` to the clients that may have what it brought.
+    pub(in crate::session) fn arrive(self, keys: impl IntoIterator<Item = Key>, token: WakeToken) {
         let mut lines = self.room.lock();
         let mut places = lines.underway.remove(&self.number).unwrap_or_default();
         add(&mut places, keys);
-        places.iter().for_each(|place| lines.hand(place, std::slice::from_ref(&errand)));
+        places.iter().for_each(|place| lines.hand(place, std::slice::from_ref(&token)));
     }
 }
 
@@ -50,16 +50,16 @@ impl Drop for Underway {
 }
 
 impl Lines {
-    /// A client has taken something from one of `lines`, and its move is over. Hands `errands` to the first clients where the element may
+    /// A client has taken something from one of `lines`, and its move is over. Hands `tokens` to the first clients where the element may
     /// be now.
-    pub(super) fn moved_on(&mut self, lines: &[Line], moving: &Underway, errands: &[Errand]) {
+    pub(super) fn moved_on(&mut self, lines: &[Line], moving: &Underway, tokens: &[WakeToken]) {
         let places = self.underway.remove(&moving.number).unwrap_or_default();
         for others in self.underway.values_mut() {
             if lines.iter().any(|line| others.iter().any(|(db, key)| (*db, key) == (line.db, &line.key))) {
                 add(others, places.iter().cloned());
             }
         }
-        places.iter().for_each(|place| self.hand(place, errands));
+        places.iter().for_each(|place| self.hand(place, tokens));
     }
 }
 
@@ -101,10 +101,10 @@ mod tests {
         let (one, other) = (to(&room, "b"), to(&room, "c"));
         second.leave(Some(&other), Vec::new());
         first.leave(Some(&one), Vec::new());
-        let (errand, mut done) = oneshot::channel();
-        write.arrive([], Arc::new(errand));
+        let (token, mut done) = oneshot::channel();
+        write.arrive([], Arc::new(token));
         assert_eq!(done.try_recv(), Err(TryRecvError::Empty));
-        assert_eq!(third.errands().len(), 1);
+        assert_eq!(third.tokens().len(), 1);
         assert_eq!(done.try_recv(), Err(TryRecvError::Closed));
         drop((first, second, third, one, other));
         must_be_empty(&room);
@@ -118,8 +118,8 @@ mod tests {
         let (one, other) = (to(&room, "b"), to(&room, "c"));
         second.leave(Some(&other), Vec::new());
         // The first client's move is not answered when the write is.
-        let (errand, mut done) = oneshot::channel();
-        write.arrive([], Arc::new(errand));
+        let (token, mut done) = oneshot::channel();
+        write.arrive([], Arc::new(token));
         first.leave(Some(&one), Vec::new());
         assert_eq!(done.try_recv(), Err(TryRecvError::Empty));
         drop(third);
@@ -135,10 +135,10 @@ mod tests {
         let write = to(&room, "a");
         let (one, other) = (to(&room, "b"), to(&room, "a"));
         first.leave(Some(&one), Vec::new());
-        let (errand, mut done) = oneshot::channel();
-        write.arrive([], Arc::new(errand));
+        let (token, mut done) = oneshot::channel();
+        write.arrive([], Arc::new(token));
         assert_eq!(done.try_recv(), Err(TryRecvError::Empty));
-        second.leave(Some(&other), second.errands());
+        second.leave(Some(&other), second.tokens());
         assert_eq!(done.try_recv(), Err(TryRecvError::Closed));
         drop((first, second, one, other));
         must_be_empty(&room);

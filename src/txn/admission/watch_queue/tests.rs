@@ -19,7 +19,7 @@ fn keys(keys: &[&'static str]) -> Vec<(Place, Vec<Bytes>)> {
 fn who_writes_what_it_watches_goes_alone_and_who_only_reads_it_goes_with_others() {
     let latches = Arc::new(Latches::default());
     let (writer, reader) = (lines(&latches, ["key"]), ContentionHint::default());
-    let of = |habit: &ContentionHint| habit.wanted(&latches, &keys(&["key"]));
+    let of = |contention_hint: &ContentionHint| contention_hint.wanted(&latches, &keys(&["key"]));
     let reading = [of(&reader), of(&reader)].map(|wanted| latches.try_take(&wanted).ok());
     assert!(reading.iter().all(Option::is_some) && latches.try_take(&of(&writer)).is_err());
     drop(reading);
@@ -32,9 +32,9 @@ fn who_writes_what_it_watches_goes_alone_and_who_only_reads_it_goes_with_others(
 #[test]
 fn habit_is_about_keys_and_not_about_the_client() {
     let latches = Latches::default();
-    let habit = lines(&latches, ["hot"]);
-    assert!(habit.wanted(&latches, &keys(&["cold", "hot"])).is_exclusive());
-    assert!(!habit.wanted(&latches, &keys(&["cold"])).is_exclusive());
+    let contention_hint = lines(&latches, ["hot"]);
+    assert!(contention_hint.wanted(&latches, &keys(&["cold", "hot"])).is_exclusive());
+    assert!(!contention_hint.wanted(&latches, &keys(&["cold"])).is_exclusive());
 }
 
 #[test]
