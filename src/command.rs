@@ -1,7 +1,7 @@
 //! What weft knows about commands: one table, and what follows from it.
 //!
-//! A request is looked up here once, by name. Everything decided about it later is a column of its row, never a match on its name
-//! elsewhere: where it goes, whether it needs a lock, whether it may run in a script. The table has every command of Redis 7.0 and of
+//! A request is looked up here once, by name. The columns of its row say where it goes, whether it needs a lock, and
+//! whether it may run in a script. The table has every command of Redis 7.0 and of
 //! Valkey 9. That includes those that weft refuses, because an unknown command and an unsupported one are different errors. weft learns any
 //! other command from the shards when a client first sends it.
 

@@ -25,7 +25,7 @@
 //!
 //! 1. A worker's listener accepts the client. Its `session` reads into the worker's buffer, and [`resp::RequestDecoder`] cuts out a
 //!    [`resp::Request`].
-//! 2. [`command::lookup`] finds its row. `session::dispatch` is the one match on how the row says it is handled.
+//! 2. [`command::lookup`] finds its row. `session::dispatch` chooses its path by the row.
 //! 3. [`route::route`] finds its keys and the participant that they share.
 //! 4. `session::forward` puts it on the shared connection to the shard, after the lock check that it needs, and notes it in the window.
 //! 5. [`upstream::SharedConn`] writes the buffered requests of all sessions of the worker, and hands each reply frame to its window.
@@ -76,6 +76,8 @@
 //! | what happens when a proxy dies? | `txn/recovery/resolve.rs`, `txn/recovery/sweeper.rs`, `txn/state/resolver.rs` |
 //! | what do operators see? | `txn/recovery/overview.rs`, `session/operator.rs`, `server/admin/console.rs` |
 //! | why does FLUSHDB never delete only part of a transaction? | `txn/flush.rs` |
+//! | why does an idle WATCH need no connection? | `txn/watch/parking.rs` |
+//! | how do writes reach a cluster's node? | `txn/protocol/runs.rs`; while their slot moves, `txn/migrating.rs` |
 //! | what works while a shard's memory is full? | `txn/full.rs` |
 //! | which keys are kept on one shard? | [`affinity`] |
 //! | how does a script find keys of other shards? | `txn/compute/shim.rs`, `txn/compute/lua/copies.lua` |

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `task` | reads and writes the socket; switches between the fast path and running one request exclusively |
 //! | `admission` | which requests run at all |
-//! | `dispatch` | the one match on how a command is handled |
+//! | `dispatch` | chooses the path of a command |
 //! | `window` | puts replies in order |
 //! | `forward` | sends plain commands to their shard, with the lock check that they need |
 //! | `multi` | MULTI to EXEC |
@@ -18,7 +18,7 @@
 //! | `budget` | how much memory all clients together may hold |
 //! | `placement` | which worker serves a client |
 //! | `client`, `registry`, `silence`, `local` | what needs no shard |
-//! | `users`, `permission` | who clients are, and what they may do |
+//! | `users`, `permission` | the users of clients, and what they may do |
 //! | `operator`, `console` | what operators ask, as clients and at the admin port |
 //! | `rescue` | the one place where an error becomes bytes |
 

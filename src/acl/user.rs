@@ -36,12 +36,12 @@ pub enum Sanitize {
 }
 
 impl User {
-    /// A user who is off and may do nothing.
+    /// A user that is off and may do nothing.
     pub fn new(name: Bytes) -> Self {
         Self { name, is_on: false, is_open: false, passwords: Vec::new(), sanitize: None, selectors: vec![Selector::none()] }
     }
 
-    /// The default user of a server without rules, who may do everything without a password.
+    /// The default user of a server without rules, which may do everything without a password.
     pub fn default_user() -> Self {
         let mut user = Self::new(Bytes::from_static(DEFAULT));
         for rule in ["+@all", "~*", "&*", "on", "nopass"] {

@@ -64,7 +64,7 @@ impl ClientState {
             created: now,
             profile: Mutex::new(profile),
             labels: Mutex::default(),
-            // The session first looks who the client is.
+            // The session first looks up the client's user.
             calls: AtomicU8::new(USER_CHANGED),
             account: Mutex::default(),
             session: AtomicWaker::new(),

@@ -1,4 +1,4 @@
-//! What the console at the admin port asks about clients and transactions, and who may ask.
+//! What the console at the admin port asks about clients and transactions, and which users may ask.
 //!
 //! The admin port has no connections to the shards. So a worker answers the questions that need one, with the replies that clients get.
 
@@ -90,7 +90,7 @@ pub enum OperatorRefusal {
     Denied(&'static str),
 }
 
-/// Who asks the admin port for something.
+/// The user that sends a request to the admin port.
 #[derive(Clone, Copy, Debug)]
 pub struct Operator<'a> {
     /// The user's name and password, if the request has them.

@@ -1,4 +1,4 @@
-//! Hot path: the one match on how a command is handled.
+//! Hot path: chooses the path of a command by its row.
 
 use super::client::ReplyMode;
 use super::{Mode, Pending, Session};

@@ -1,4 +1,4 @@
-//! The users that clients authenticate as, for all workers: who there is, who a client is, and what was denied.
+//! The users that clients authenticate as, for all workers: their rules, the user of each client, and what was denied.
 //!
 //! A client holds its [`Account`]. When users change, every session is told to look at its own again before it takes another request. So the
 //! change counts from the reply to ACL SETUSER on, and a client without rules pays nothing for it.

@@ -1,4 +1,4 @@
-//! Certificates and keys in PEM files, and what can be wrong with them, in words for the person who wrote the configuration.
+//! Certificates and keys in PEM files, and what can be wrong with them, in words for operators.
 
 use std::fmt::{self, Display, Formatter};
 use std::fs::File;

@@ -80,7 +80,7 @@ pub struct CrossShardCommand {
     pub is_monitored: bool,
     /// The script's questions about all keys, as the shim names them, and the answers.
     pub views: Vec<(Bytes, Rc<[Bytes]>)>,
-    /// Who calls the script, if that client may not do everything.
+    /// The caller of the script, if that client may not do everything.
     pub caller: Option<Arc<Caller>>,
 }
 

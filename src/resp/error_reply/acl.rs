@@ -27,9 +27,9 @@ pub const NO_RANDOMNESS: &str = "ERR the system gives no random numbers";
 pub const NOPERM_KEY: &str = "NOPERM this user has no permissions to access one of the keys used as arguments";
 /// A channel that the user may not access.
 pub const NOPERM_CHANNEL: &str = "NOPERM this user has no permissions to access one of the channels used as arguments";
-/// SORT BY a pattern by a user who may not read all keys.
+/// SORT BY a pattern by a user that may not read all keys.
 pub const SORT_BY: &str = "ERR BY option of SORT denied due to insufficient ACL permissions.";
-/// SORT GET by a user who may not read all keys.
+/// SORT GET by a user that may not read all keys.
 pub const SORT_GET: &str = "ERR GET option of SORT denied due to insufficient ACL permissions.";
 
 /// A script calls a command that its caller may not run.

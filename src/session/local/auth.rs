@@ -21,7 +21,7 @@ pub(super) fn auth(mut call: Call<'_>) -> LocalOutcome {
     if log_in(&mut call, user, password) { call.ok() } else { call.error(error_reply::WRONGPASS) }
 }
 
-/// Makes the client `user`, if `password` is right. Otherwise the client stays who it is, and the log gets an entry.
+/// Makes the client `user`, if `password` is right. Otherwise the client keeps its user, and the log gets an entry.
 fn log_in(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> bool {
     if let Some(account) = call.context.users.authenticate(user, password) {
         call.client.authenticated = true;

@@ -154,7 +154,7 @@ impl SandboxedScript {
         let for_shim = setting.argument(&["w", publishes, if self.is_checked { "l" } else { "" }].concat(), 0);
         let mut words: Vec<&[u8]> = vec![verb, name, call.arg(2)];
         words.extend((ARGUMENTS..ARGUMENTS + keys).map(|index| call.arg(index)));
-        // A caller who may do everything by now has no rights to check, and a script that asks for them denies everything.
+        // A caller that may do everything by now has no rights to check, and a script that asks for them denies everything.
         words.extend(self.is_checked.then(|| setting.caller.as_ref().map_or(&b"1:0"[..], |caller| &caller.rights[..])));
         words.push(&for_shim);
         words.extend(call.args_from(ARGUMENTS + keys));
