@@ -86,6 +86,9 @@ pub(crate) struct Stage {
     /// Let the kernel place the load generator too. By default the generator has a CPU of its own.
     #[arg(long)]
     pub(crate) anywhere: bool,
+    /// Put the proxies before a Redis Cluster of three nodes.
+    #[arg(long)]
+    pub(crate) cluster: bool,
 }
 
 /// Options of the sweeps.
@@ -151,7 +154,7 @@ impl CompareArgs {
         }
         Ok(Selection {
             workloads: narrow(WORKLOADS.iter(), |workload| self.wants(workload.name)),
-            targets: narrow(Target::ALL.into_iter(), |target| self.wants(target.name())),
+            targets: narrow(Target::ALL.into_iter().filter(|target| target.serves(self.stage.cluster)), |target| self.wants(target.name())),
         })
     }
 
@@ -200,7 +203,7 @@ mod tests {
     #[test]
     fn everything_is_measured_unless_narrowed() -> anyhow::Result<()> {
         let all = selection("")?;
-        assert_eq!((all.workloads.len(), all.targets.len()), (WORKLOADS.len(), Target::ALL.len()));
+        assert_eq!((all.workloads.len(), all.targets.len()), (WORKLOADS.len(), Target::ALL.len() - 1));
         Ok(())
     }
 
@@ -208,7 +211,7 @@ mod tests {
     fn naming_a_workload_leaves_all_targets() -> anyhow::Result<()> {
         let some = selection("get-p1,multi-2")?;
         assert_eq!(some.workloads.iter().map(|w| w.name).collect::<Vec<_>>(), ["get-p1", "multi-2"]);
-        assert_eq!(some.targets.len(), Target::ALL.len());
+        assert_eq!(some.targets.len(), Target::ALL.len() - 1);
         Ok(())
     }
 

@@ -24,6 +24,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use tempfile::TempDir;
+use weft::topology::Mode;
 
 use crate::args::{CostArgs, results_directory};
 use crate::cost::callgrind::Callgrind;
@@ -49,11 +50,11 @@ enum Work {
     /// A part of weft by itself; the argument is the number of operations.
     Alone(fn(u64) -> anyhow::Result<()>),
     /// A row of [`crate::workload::WORKLOADS`], run by one client through a whole weft.
-    Served(&'static str),
+    Served(&'static str, Mode),
 }
 
 /// The table of subjects, in the order in which they are counted and shown.
-pub(crate) const SUBJECTS: [Subject; 10] = [
+pub(crate) const SUBJECTS: [Subject; 13] = [
     alone("decode", "decoding a request, of 16 SETs that came together", alone::decode),
     alone("scan", "finding a reply's end, of 16 values that came together", alone::scan),
     alone("route", "routing a SET: its row, its key, its slot, its shard", alone::route),
@@ -64,6 +65,9 @@ pub(crate) const SUBJECTS: [Subject; 10] = [
     served("multi-1", "MULTI of two SETs on one shard", 1_000),
     served("multi-2", "MULTI of two SETs on two shards", 1_000),
     served("watch-2", "WATCH, read, write on two shards", 500),
+    in_cluster("cl-get", "get-p16", "GET in a cluster, pipelines of 16", 4_000),
+    in_cluster("cl-set", "set-p16", "SET in a cluster, pipelines of 16", 4_000),
+    in_cluster("cl-multi", "multi-2", "MULTI of two SETs on two nodes of a cluster", 500),
 ];
 
 /// Counts the selected subjects, then records the counts or compares them with the record.
@@ -128,8 +132,8 @@ impl Counter {
                 let (few, many) = (total(few)?, total(many)?);
                 many.saturating_sub(few) as f64
             }
-            Work::Served(workload) => {
-                let run = |operations| served::total(workload, operations, &self.callgrind, &path(operations));
+            Work::Served(workload, mode) => {
+                let run = |operations| served::total(workload, mode, operations, &self.callgrind, &path(operations));
                 let (few, many) = (run(few)?, run(many)?);
                 // The run with more operations may have taken less time.
                 let longer = (many.time.as_secs_f64() - few.time.as_secs_f64()).max(0.0);
@@ -154,7 +158,11 @@ const fn alone(name: &'static str, title: &'static str, work: fn(u64) -> anyhow:
 }
 
 const fn served(name: &'static str, title: &'static str, operations: u64) -> Subject {
-    Subject { name, title, work: Work::Served(name), operations }
+    Subject { name, title, work: Work::Served(name, Mode::Static), operations }
+}
+
+const fn in_cluster(name: &'static str, workload: &'static str, title: &'static str, operations: u64) -> Subject {
+    Subject { name, title, work: Work::Served(workload, Mode::Cluster), operations }
 }
 
 #[cfg(test)]
@@ -165,7 +173,7 @@ mod tests {
     #[test]
     fn what_is_served_is_a_workload_and_fills_whole_pipelines() {
         for subject in &SUBJECTS {
-            if let Work::Served(name) = subject.work {
+            if let Work::Served(name, _) = subject.work {
                 let pipeline = Workload::named(name).map(|workload| workload.pipeline as u64);
                 assert!(pipeline.is_some_and(|pipeline| subject.operations.is_multiple_of(pipeline)), "{name}");
             }

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use crate::args::Stage;
 use crate::client::Client;
+use crate::cluster;
 use crate::cpus::Side;
 use crate::keyspace::{self, Placement};
 use crate::process::{Server, free_address};
@@ -23,6 +24,8 @@ pub(crate) struct Fleet {
     deployments: HashMap<(Target, Behind, usize), Result<Deployment, String>>,
     /// The one server that all targets share.
     common: Server,
+    /// The nodes that all proxies share in a run before a cluster.
+    nodes: Vec<Server>,
     directory: TempDir,
 }
 
@@ -44,6 +47,8 @@ pub(crate) enum Behind {
     Common,
     /// This many servers of its own.
     OwnShards(usize),
+    /// The cluster that all proxies share.
+    Cluster,
 }
 
 impl Fleet {
@@ -52,17 +57,22 @@ impl Fleet {
         let directory = tempfile::Builder::new().prefix("weft-bench").tempdir()?;
         let common = stage.start_shard("common", directory.path())?;
         keyspace::fill(&mut Client::connect(common.address())?, stage.keys, stage.value_bytes)?;
-        Ok(Self { stage, deployments: HashMap::new(), common, directory })
+        let nodes = if stage.cluster { stage.start_cluster(directory.path())? } else { Vec::new() };
+        Ok(Self { stage, deployments: HashMap::new(), common, nodes, directory })
     }
 
     /// `target` before the servers of `behind`, as this many proxies. An error says why it does not run. `Direct` is always the common
     /// server.
     pub(crate) fn deployment(&mut self, target: Target, behind: Behind, proxies: usize) -> Result<&Deployment, String> {
-        let behind = if target.role() == Role::Direct { Behind::Common } else { behind };
+        let behind = match target.role() {
+            Role::Direct => Behind::Common,
+            _ if self.stage.cluster => Behind::Cluster,
+            _ => behind,
+        };
         let deployment = match self.deployments.entry((target, behind, proxies)) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let builder = Builder { stage: &self.stage, common: &self.common, directory: self.directory.path() };
+                let builder = Builder { stage: &self.stage, common: &self.common, nodes: &self.nodes, directory: self.directory.path() };
                 entry.insert(builder.build(target, behind, proxies).map_err(|error| format!("{error:#}")))
             }
         };
@@ -90,6 +100,7 @@ impl Deployment {
 struct Builder<'a> {
     stage: &'a Stage,
     common: &'a Server,
+    nodes: &'a [Server],
     directory: &'a Path,
 }
 
@@ -98,12 +109,12 @@ impl Builder<'_> {
         let directory = self.directory.join(format!("{}-{behind:?}-{proxies}", target.name()));
         fs::create_dir_all(&directory)?;
         let shards = match behind {
-            Behind::Common => Vec::new(),
+            Behind::Common | Behind::Cluster => Vec::new(),
             Behind::OwnShards(count) => {
                 (0..count).map(|index| self.stage.start_shard(&format!("shard-{index}"), &directory)).collect::<anyhow::Result<_>>()?
             }
         };
-        let servers: Vec<&Server> = if shards.is_empty() { vec![self.common] } else { shards.iter().collect() };
+        let servers: Vec<&Server> = if behind == Behind::Common { vec![self.common] } else { shards.iter().chain(self.nodes).collect() };
         let shard_processes = servers.iter().map(|shard| shard.id()).collect();
         let servers: Vec<SocketAddr> = servers.iter().map(|shard| shard.address()).collect();
 
@@ -120,12 +131,13 @@ impl Builder<'_> {
         let placement = match behind {
             Behind::Common => Placement::on_one_server(self.stage.keys),
             Behind::OwnShards(_) => self.fill_through(addresses[0], &servers)?,
+            Behind::Cluster => self.fill_through(addresses[0], &servers)?.in_slots(),
         };
         Ok(Deployment { addresses, placement, proxies: started, _shards: shards, shard_processes })
     }
 
     fn start_proxy(&self, target: Target, shards: &[SocketAddr], directory: &Path) -> anyhow::Result<Option<Server>> {
-        let site = Site { listen: free_address()?, shards, workers: self.stage.workers, directory };
+        let site = Site { listen: free_address()?, shards, is_cluster: self.stage.cluster, workers: self.stage.workers, directory };
         let Some(command) = target.proxy(&site)? else { return Ok(None) };
         Server::start(target.name(), self.stage.place(command), site.listen, directory).map(Some)
     }
@@ -141,6 +153,13 @@ impl Stage {
     fn start_shard(&self, name: &str, directory: &Path) -> anyhow::Result<Server> {
         let address = free_address()?;
         Server::start(name, self.place(target::shard(address, directory)?), address, directory)
+    }
+
+    fn start_cluster(&self, directory: &Path) -> anyhow::Result<Vec<Server>> {
+        let addresses = [free_address()?, free_address()?, free_address()?];
+        let start = |address| Server::start(&format!("node-{address}"), self.place(cluster::node(address, directory)?), address, directory);
+        let nodes = addresses.into_iter().map(start).collect::<anyhow::Result<_>>()?;
+        cluster::form(&addresses, &addresses).map(|()| nodes)
     }
 
     /// `command` bound to the CPUs of proxies and shards.

@@ -2,6 +2,7 @@
 
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
+use weft::slot::Slot;
 
 use crate::client::Client;
 use crate::load::random::Random;
@@ -31,20 +32,22 @@ pub(crate) fn key(id: u32) -> [u8; KEY_BYTES] {
 }
 
 /// The keys on each shard.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Placement {
     shards: Vec<Vec<u32>>,
+    /// In a cluster, pairs of keys that share a slot.
+    in_one_slot: Vec<[u32; 2]>,
 }
 
 impl Placement {
     /// All of `keys` keys on one shard.
     pub(crate) fn on_one_server(keys: u32) -> Self {
-        Self { shards: vec![(0..keys).collect()] }
+        Self { shards: vec![(0..keys).collect()], ..Self::default() }
     }
 
     /// Asks every shard which keys it holds. This works with any hash that a proxy may use.
     pub(crate) fn learn(shards: &mut [Client], keys: u32) -> anyhow::Result<Self> {
-        let mut placement = Self { shards: Vec::with_capacity(shards.len()) };
+        let mut placement = Self::default();
         for shard in shards {
             let names: Vec<String> = shard.call_as(&["KEYS", "key:*"])?;
             placement.shards.push(names.iter().filter_map(|name| name.strip_prefix("key:")?.parse().ok()).collect());
@@ -54,6 +57,13 @@ impl Placement {
             bail!("of {keys} keys the shards hold {:?}", placement.shards.iter().map(Vec::len).collect::<Vec<_>>());
         }
         Ok(placement)
+    }
+
+    /// The same in a cluster, where keys of "one shard" are keys of one slot.
+    pub(crate) fn in_slots(self) -> Self {
+        let mut keys: Vec<(Slot, u32)> = self.shards.iter().flatten().map(|id| (Slot::of(&key(*id)), *id)).collect();
+        keys.sort_unstable();
+        Self { in_one_slot: keys.windows(2).filter(|pair| pair[0].0 == pair[1].0).map(|pair| [pair[0].1, pair[1].1]).collect(), ..self }
     }
 
     /// Whether `draw` can choose its keys from this placement.
@@ -78,6 +88,9 @@ impl Placement {
 
     /// Two different keys, both on one shard or on two.
     fn pair(&self, draw: Draw, random: &mut Random) -> [u32; 2] {
+        if draw == Draw::SameShard && !self.in_one_slot.is_empty() {
+            return self.in_one_slot[random.below(self.in_one_slot.len())];
+        }
         if draw == Draw::HotPair {
             return [self.shards[0][0], self.shards[1][0]];
         }
@@ -139,7 +152,7 @@ mod tests {
 
     #[test]
     fn keys_are_drawn_from_the_shards_asked_for() {
-        let placement = Placement { shards: vec![(0..10).collect(), (10..13).collect(), (13..15).collect()] };
+        let placement = Placement { shards: vec![(0..10).collect(), (10..13).collect(), (13..15).collect()], ..Placement::default() };
         let shard_of = |id| placement.shards.iter().position(|shard| shard.contains(&id));
         let mut random = Random::new(1);
         let mut drawn = |draw| {
@@ -160,7 +173,7 @@ mod tests {
 
     #[test]
     fn connections_with_parts_of_their_own_never_meet() {
-        let placement = Placement { shards: vec![(0..40).collect(), (40..80).collect(), (80..120).collect()] };
+        let placement = Placement { shards: vec![(0..40).collect(), (40..80).collect(), (80..120).collect()], ..Placement::default() };
         let mut random = Random::new(1);
         let mut owner = [None; 120];
         for round in 0..400 {

@@ -11,7 +11,8 @@
 //!   to itself, and all measured processes share the others ([`cpus`]), unless `--anywhere` is given.
 //! - **The shards**: plain `redis-server` processes without persistence. For single commands, all proxies stand before the *same* server.
 //!   For transactions, every proxy stands before two servers of its own, since each proxy places keys its own way. The bench asks the
-//!   servers where a key lives instead of imitating a proxy's hash.
+//!   servers where a key lives instead of imitating a proxy's hash. With `--cluster`, all proxies stand before the same cluster of
+//!   three nodes, and `cluster.json` gets the figures.
 //! - **The proxies**: logs off, no TLS, two worker threads (`--workers`) for those that have threads; twemproxy has one by design. Each
 //!   `target/*.rs` explains its configuration.
 //!
@@ -39,6 +40,7 @@
 
 mod args;
 mod client;
+mod cluster;
 mod cost;
 mod cpus;
 mod fleet;
@@ -94,19 +96,20 @@ fn compare(args: &CompareArgs) -> anyhow::Result<()> {
     let results = run::run(args, &selection)?;
     print!("{}", table::render(&results));
     if let Some(directory) = args.output_directory() {
-        write(&results, &directory).with_context(|| format!("writing to {}", directory.display()))?;
+        write(&results, args.stage.cluster, &directory).with_context(|| format!("writing to {}", directory.display()))?;
         eprintln!("written to {}", directory.display());
     }
     Ok(())
 }
 
-fn write(results: &Results, directory: &std::path::Path) -> anyhow::Result<()> {
+fn write(results: &Results, is_cluster: bool, directory: &std::path::Path) -> anyhow::Result<()> {
+    let (name, plots) = if is_cluster { ("cluster.json", &[][..]) } else { ("latest.json", &Group::ALL[..]) };
     let samples = args::samples_directory();
     fs::create_dir_all(&samples)?;
-    fs::write(samples.join("latest.json"), results.to_json().to_string())?;
+    fs::write(samples.join(name), results.to_json().to_string())?;
     fs::create_dir_all(directory)?;
-    fs::write(directory.join("latest.json"), results.record())?;
-    for group in Group::ALL {
+    fs::write(directory.join(name), results.record())?;
+    for &group in plots {
         if let Some(svg) = plot::render(results, group) {
             fs::write(directory.join(format!("{}.svg", group.name())), svg)?;
         }

@@ -75,6 +75,10 @@ impl Server {
             // PING does not do here: some proxies answer it themselves before they have reached a shard.
             let answer = Client::connect(self.address).and_then(|mut client| client.call(&["GET", "ready"]));
             let Err(error) = answer else { return Ok(()) };
+            // A new node of a cluster has no slots yet.
+            if format!("{error:#}").contains("Hash slot not served") {
+                return Ok(());
+            }
             if let Some(status) = self.child.try_wait()? {
                 bail!("{status}: {}", last_line(log));
             }

@@ -226,7 +226,7 @@ pub(crate) mod tests {
         );
         let mut missing = Cell::new(&WORKLOADS[0], Target::Envoy);
         missing.add(Err("not installed".to_owned()));
-        let stage = Stage { keys: 10, value_bytes: 64, workers: 2, anywhere: false };
+        let stage = Stage { keys: 10, value_bytes: 64, workers: 2, anywhere: false, cluster: false };
         let window = Window { seconds: 1.0, warmup_seconds: 0.0, rounds: 2 };
         let settings = Settings { clients: 50, stage, window };
         Results { machine: Machine::default(), settings, cells: cells.into_iter().chain([missing]).collect() }

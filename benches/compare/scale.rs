@@ -9,6 +9,7 @@
 //!   process.
 //! - *others*: the longest latency of a PING or a GET of another client meanwhile; the median of the rounds. weft has one worker, so that
 //!   no client can run on another one.
+//! - *shards*: the same for clients that ask each shard directly. So much of the others' wait is the shards' own work.
 
 mod site;
 mod work;
@@ -54,6 +55,7 @@ struct Figures {
     #[serde(skip_serializing_if = "Option::is_none")]
     shard_memory_mb: Option<f64>,
     others_waited_ms: f64,
+    shards_took_ms: f64,
 }
 
 /// Measures the selected kinds of work and writes the figures.
@@ -95,19 +97,23 @@ fn measure(site: &Site, work: &work::Work, rounds: usize) -> anyhow::Result<Vec<
         for _ in 0..rounds {
             let mut client = Client::connect_patiently(server.address, PATIENCE)?;
             carry_out(server.address, &mut client, Act::Commands((work.fill)(size))).context("before it")?;
-            taken.push(others_waiting(server.address, || carry_out(server.address, &mut client, (work.act)(size)))?);
+            taken.push(others_waiting(server.address, &site.shard_addresses(), || {
+                carry_out(server.address, &mut client, (work.act)(size))
+            })?);
         }
-        let median = |of: fn(&(Duration, Duration)) -> Duration| {
-            let mut all: Vec<Duration> = taken.iter().map(of).collect();
+        let median = |figure: usize| {
+            let mut all: Vec<Duration> = taken.iter().map(|figures| figures[figure]).collect();
             all.sort_unstable();
             all[all.len() / 2].as_secs_f64() * 1000.0
         };
+        let [time_ms, others_waited_ms, shards_took_ms] = [0, 1, 2].map(median);
         let shard_memory_mb = site.shard_processes.iter().map(|shard| peak_mb(*shard)).collect::<anyhow::Result<Vec<_>>>()?;
         Ok(Figures {
-            time_ms: median(|(time, _)| *time),
+            time_ms,
             memory_mb: peak_mb(server.process)?,
             shard_memory_mb: shard_memory_mb.into_iter().reduce(f64::max),
-            others_waited_ms: median(|(_, waited)| *waited),
+            others_waited_ms,
+            shards_took_ms,
         })
     };
     work.sizes.iter().map(|size| at_size(size).with_context(|| format!("at {size}"))).collect()
@@ -117,21 +123,21 @@ fn peak_mb(process: u32) -> anyhow::Result<f64> {
     Ok(procfs::peak_memory(process)? as f64 / f64::from(1 << 20))
 }
 
-/// Returns how long `act` took, and the longest latency that other clients saw meanwhile.
-fn others_waiting(address: SocketAddr, act: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<(Duration, Duration)> {
-    let (is_ready, is_over) = (Barrier::new(3), AtomicBool::new(false));
+/// Returns how long `act` took, and the longest latencies meanwhile: of other clients, and of clients of the `shards` themselves.
+fn others_waiting(address: SocketAddr, shards: &[SocketAddr], act: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<[Duration; 3]> {
+    let asked: Vec<_> = [(address, "PING"), (address, "GET")].into_iter().chain(shards.iter().map(|shard| (*shard, "PING"))).collect();
+    let (is_ready, is_over) = (Barrier::new(1 + asked.len()), AtomicBool::new(false));
     thread::scope(|scope| {
-        let others = [&["PING"][..], &["GET"]].map(|words| scope.spawn(|| keep_asking(address, words, &is_ready, &is_over)));
+        let others: Vec<_> = asked.iter().map(|(at, word)| scope.spawn(|| keep_asking(*at, &[word], &is_ready, &is_over))).collect();
         is_ready.wait();
         let began = Instant::now();
         let acted = act();
         let took = began.elapsed();
         is_over.store(true, Ordering::Relaxed);
-        let mut longest = Duration::ZERO;
-        for other in others {
-            longest = longest.max(other.join().map_err(|_| anyhow::anyhow!("a client that asks has died"))??);
-        }
-        acted.map(|()| (took, longest))
+        let waits = others.into_iter().map(|other| other.join().map_err(|_| anyhow::anyhow!("a client that asks has died"))?);
+        let waits = waits.collect::<anyhow::Result<Vec<_>>>()?;
+        let longest = |waits: &[Duration]| waits.iter().copied().max().unwrap_or_default();
+        acted.map(|()| [took, longest(&waits[..2]), longest(&waits[2..])])
     })
 }
 
@@ -189,12 +195,13 @@ fn report(work: &work::Work, stand: Stand, figures: &anyhow::Result<Vec<Figures>
     for (size, of) in work.sizes.iter().zip(figures) {
         let shard = of.shard_memory_mb.map_or(String::new(), |memory| format!(", shard {memory:.0} MB"));
         eprintln!(
-            "{:<12}{:<9}{size:>6}: {:>9.1} ms, {:.0} MB{shard}, others waited {:.1} ms",
+            "{:<12}{:<9}{size:>6}: {:>9.1} ms, {:.0} MB{shard}, others waited {:.1} ms, {:.1} at the shards",
             work.name,
             stand.name(),
             of.time_ms,
             of.memory_mb,
-            of.others_waited_ms
+            of.others_waited_ms,
+            of.shards_took_ms
         );
     }
 }

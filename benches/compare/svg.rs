@@ -18,7 +18,7 @@ pub(crate) fn opening(width: f64, height: f64) -> String {
 pub(crate) fn colour(target: Target) -> &'static str {
     match target {
         Target::Direct => "#b8b8b8",
-        Target::Twemproxy => "#e0a458",
+        Target::Twemproxy | Target::Predixy => "#e0a458",
         Target::Envoy => "#b279a2",
         Target::WeftStrict => "#2f6f9f",
         Target::WeftRelaxed => "#7fb3d5",

@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     fn stage() -> Stage {
-        Stage { keys: 100_000, value_bytes: 64, workers: 2, anywhere: false }
+        Stage { keys: 100_000, value_bytes: 64, workers: 2, anywhere: false, cluster: false }
     }
 
     #[test]

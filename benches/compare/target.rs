@@ -1,6 +1,7 @@
 //! The targets of the comparison. A target knows its program and how to start it. Each file explains one program's configuration.
 
 mod envoy;
+mod predixy;
 mod redis_server;
 mod twemproxy;
 mod weft;
@@ -16,6 +17,7 @@ pub(crate) enum Target {
     Direct,
     Twemproxy,
     Envoy,
+    Predixy,
     WeftStrict,
     WeftRelaxed,
 }
@@ -33,13 +35,15 @@ pub(crate) enum Role {
 pub(crate) struct Site<'a> {
     pub(crate) listen: SocketAddr,
     pub(crate) shards: &'a [SocketAddr],
+    /// The shards are the nodes of a cluster.
+    pub(crate) is_cluster: bool,
     pub(crate) workers: usize,
     /// The directory for its configuration.
     pub(crate) directory: &'a Path,
 }
 
 impl Target {
-    pub(crate) const ALL: [Self; 5] = [Self::Direct, Self::Twemproxy, Self::Envoy, Self::WeftStrict, Self::WeftRelaxed];
+    pub(crate) const ALL: [Self; 6] = [Self::Direct, Self::Twemproxy, Self::Envoy, Self::Predixy, Self::WeftStrict, Self::WeftRelaxed];
 
     /// The name on the command line, in the table and in the JSON.
     pub(crate) fn name(self) -> &'static str {
@@ -47,15 +51,25 @@ impl Target {
             Self::Direct => "direct",
             Self::Twemproxy => "twemproxy",
             Self::Envoy => "envoy",
+            Self::Predixy => "predixy",
             Self::WeftStrict => "weft-strict",
             Self::WeftRelaxed => "weft-relaxed",
+        }
+    }
+
+    /// Whether it takes part in a run before a cluster, or before independent servers.
+    pub(crate) fn serves(self, is_cluster: bool) -> bool {
+        match self {
+            Self::Twemproxy => !is_cluster,
+            Self::Predixy => is_cluster && self.program().is_ok(),
+            Self::Direct | Self::Envoy | Self::WeftStrict | Self::WeftRelaxed => true,
         }
     }
 
     pub(crate) fn role(self) -> Role {
         match self {
             Self::Direct => Role::Direct,
-            Self::Twemproxy | Self::Envoy => Role::Peer,
+            Self::Twemproxy | Self::Envoy | Self::Predixy => Role::Peer,
             Self::WeftStrict | Self::WeftRelaxed => Role::Ours,
         }
     }
@@ -66,6 +80,7 @@ impl Target {
             Self::Direct => redis_server::program(),
             Self::Twemproxy => twemproxy::program(),
             Self::Envoy => envoy::program(),
+            Self::Predixy => predixy::program(),
             Self::WeftStrict | Self::WeftRelaxed => Ok(weft::program()),
         }
     }
@@ -76,8 +91,9 @@ impl Target {
             Self::Direct => Ok(None),
             Self::Twemproxy => twemproxy::command(site).map(Some),
             Self::Envoy => envoy::command(site).map(Some),
-            Self::WeftStrict => weft::command(site, "strict").map(Some),
-            Self::WeftRelaxed => weft::command(site, "relaxed").map(Some),
+            Self::Predixy => predixy::command(site).map(Some),
+            Self::WeftStrict => weft::command(site, "strict", "").map(Some),
+            Self::WeftRelaxed => weft::command(site, "relaxed", "").map(Some),
         }
     }
 
@@ -90,6 +106,11 @@ impl Target {
 /// The program that is measured as weft.
 pub(crate) fn weft_program() -> PathBuf {
     weft::program()
+}
+
+/// A strict weft with `more` lines in its configuration.
+pub(crate) fn weft_with(site: &Site<'_>, more: &str) -> anyhow::Result<Command> {
+    weft::command(site, "strict", more)
 }
 
 /// A plain server that listens on `address`.

@@ -15,8 +15,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use weft::topology::Mode;
 
 use crate::client::Client;
+use crate::cluster;
 use crate::cost::callgrind::{Callgrind, instructions};
 use crate::cost::relay::{self, Process, Turn, wait_until_asleep};
 use crate::keyspace::{self, Placement};
@@ -25,9 +27,11 @@ use crate::load::script::Script;
 use crate::operation::Operation;
 use crate::probe::must_succeed;
 use crate::process::{Server, free_address};
-use crate::target::{self, Site, Target};
+use crate::target::{self, Site};
 use crate::workload::Workload;
 
+/// A sweep that falls into one run and not into the other would count as work.
+const NO_SWEEP: &str = "sweep: {interval_ms: 3600000}\n";
 const KEYS: u32 = 100;
 const VALUE_BYTES: usize = 64;
 /// How long weft's records may stay after the last reply.
@@ -44,9 +48,9 @@ pub(super) struct Run {
 }
 
 /// Counts `operations` of `workload`.
-pub(super) fn total(workload: &str, operations: u64, callgrind: &Callgrind, path: &Path) -> anyhow::Result<Run> {
+pub(super) fn total(workload: &str, mode: Mode, operations: u64, callgrind: &Callgrind, path: &Path) -> anyhow::Result<Run> {
     let operation = Workload::named(workload).context("no such workload")?.operation();
-    run(callgrind, path, |stage| {
+    run(mode, callgrind, path, |stage| {
         let placement = Placement::learn(&mut stage.direct, KEYS)?;
         stage.load(&operation, &placement, operations)?;
         wait_for_records_to_end(&mut stage.direct)
@@ -55,8 +59,8 @@ pub(super) fn total(workload: &str, operations: u64, callgrind: &Callgrind, path
 
 /// The instructions that weft spends in one second without requests.
 pub(super) fn idle(callgrind: &Callgrind, path: &Path) -> anyhow::Result<f64> {
-    let none = run(callgrind, path, |_| Ok(()))?;
-    let some = run(callgrind, path, |_| {
+    let none = run(Mode::Static, callgrind, path, |_| Ok(()))?;
+    let some = run(Mode::Static, callgrind, path, |_| {
         thread::sleep(IDLE);
         Ok(())
     })?;
@@ -70,20 +74,25 @@ struct Stage {
     direct: Vec<Client>,
 }
 
-fn run(callgrind: &Callgrind, path: &Path, work: impl FnOnce(&mut Stage) -> anyhow::Result<()>) -> anyhow::Result<Run> {
+fn run(mode: Mode, callgrind: &Callgrind, path: &Path, work: impl FnOnce(&mut Stage) -> anyhow::Result<()>) -> anyhow::Result<Run> {
     let directory = tempfile::Builder::new().prefix("weft-cost").tempdir()?;
     let directory = directory.path();
+    let is_cluster = mode == Mode::Cluster;
+    let server = if is_cluster { cluster::node } else { target::shard };
     let shards = ["shard-0", "shard-1"].map(|name| {
         let address = free_address()?;
-        Server::start(name, target::shard(address, directory)?, address, directory)
+        Server::start(name, server(address, directory)?, address, directory)
     });
     let shards = shards.into_iter().collect::<anyhow::Result<Vec<Server>>>()?;
     let (process, turn) = (Process::default(), Turn::default());
     let relays = shards.iter().map(|shard| relay::start(&process, shard.address(), shard.id(), &turn));
     let relays = relays.collect::<anyhow::Result<Vec<SocketAddr>>>()?;
+    if is_cluster {
+        cluster::form(&shards.iter().map(Server::address).collect::<Vec<_>>(), &relays)?;
+    }
 
-    let site = Site { listen: free_address()?, shards: &relays, workers: 1, directory };
-    let weft = Target::WeftStrict.proxy(&site)?.context("weft is a proxy")?;
+    let site = Site { listen: free_address()?, shards: &relays, is_cluster, workers: 1, directory };
+    let weft = target::weft_with(&site, NO_SWEEP)?;
     let started = Instant::now();
     let weft = Server::start("weft", callgrind.command(&weft, path), site.listen, directory)?;
     process.store(weft.id(), Ordering::Relaxed);
@@ -127,7 +136,7 @@ fn wait_for_records_to_end(shards: &mut [Client]) -> anyhow::Result<()> {
     loop {
         let mut records = 0;
         for shard in &mut *shards {
-            records += shard.call_as::<Vec<String>>(&["KEYS", "__weft:t:*"])?.len();
+            records += shard.call_as::<Vec<String>>(&["KEYS", "__weft:*t:*"])?.len();
         }
         if records == 0 {
             return Ok(());

@@ -65,6 +65,11 @@ impl Site {
         Ok(Self { stand, shards: Some(shards), shard_processes: processes, directory })
     }
 
+    /// Where the shards are; empty without a proxy.
+    pub(super) fn shard_addresses(&self) -> Vec<SocketAddr> {
+        self.shards.iter().flat_map(Shards::ports).map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect()
+    }
+
     /// Starts a server, or a weft before empty shards.
     pub(super) fn serve(&self) -> anyhow::Result<Serving> {
         let address = free_address()?;

@@ -1,4 +1,4 @@
-//! weft as built with the bench, before a static topology. It has its defaults, except for the settings under comparison (isolation, worker
+//! weft as built with the bench. It has its defaults, except for the settings under comparison (isolation, worker
 //! threads) and the log, which is off for all targets. `WEFT_PROGRAM` selects another build.
 
 use std::fs;
@@ -11,9 +11,9 @@ pub(crate) fn program() -> PathBuf {
     std::env::var_os("WEFT_PROGRAM").map_or_else(|| env!("CARGO_BIN_EXE_weft").into(), PathBuf::from)
 }
 
-pub(crate) fn command(site: &Site<'_>, isolation: &str) -> anyhow::Result<Command> {
+pub(crate) fn command(site: &Site<'_>, isolation: &str, more: &str) -> anyhow::Result<Command> {
     let path = site.directory.join(format!("weft-{isolation}.yaml"));
-    fs::write(&path, configuration(site, isolation))?;
+    fs::write(&path, configuration(site, isolation) + more)?;
     let mut command = Command::new(program());
     command.arg("--config").arg(path);
     Ok(command)
@@ -22,10 +22,11 @@ pub(crate) fn command(site: &Site<'_>, isolation: &str) -> anyhow::Result<Comman
 fn configuration(site: &Site<'_>, isolation: &str) -> String {
     let shard = |(index, address)| format!("      - {{name: shard-{index}, address: \"{address}\"}}\n");
     let shards: String = site.shards.iter().enumerate().map(shard).collect();
-    format!(
-        "listen: \"{}\"\nworkers: {}\nisolation: {isolation}\nlog: {{level: error}}\ntopology:\n  static:\n    shards:\n{shards}",
-        site.listen, site.workers
-    )
+    let topology = match site.is_cluster {
+        true => format!("  cluster: {{seeds: [\"{}\"]}}\n", site.shards[0]),
+        false => format!("  static:\n    shards:\n{shards}"),
+    };
+    format!("listen: \"{}\"\nworkers: {}\nisolation: {isolation}\nlog: {{level: error}}\ntopology:\n{topology}", site.listen, site.workers)
 }
 
 #[cfg(test)]
@@ -40,7 +41,7 @@ mod tests {
     #[test]
     fn weft_understands_its_configuration() -> anyhow::Result<()> {
         let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let site = Site { listen: address(1), shards: &[address(2), address(3)], workers: 2, directory: Path::new("") };
+        let site = Site { listen: address(1), shards: &[address(2), address(3)], is_cluster: false, workers: 2, directory: Path::new("") };
         let config = Config::parse(&configuration(&site, "relaxed"), "bench")?;
         assert_eq!((config.isolation, config.listen.worker_count().get()), (Isolation::Relaxed, 2));
         assert!(matches!(config.topology, TopologyConfig::Static(topology) if topology.shards.len() == 2));
