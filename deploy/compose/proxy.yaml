@@ -4,4 +4,4 @@ listen: 0.0.0.0:6380
 password: sesame
 topology:
   cluster:
-    seeds: [redis-1:6379, redis-2:6379, redis-3:6379]
+    seeds: [redis-1:6379, redis-2:6379, redis-3:6379, replica-1:6379, replica-2:6379, replica-3:6379]
