@@ -23,6 +23,8 @@ debian_package() {
         tclsh) echo tcl ;;
         node) echo nodejs ;;
         php) echo php-cli ;;
+        chromedriver) echo chromium-driver ;;
+        dockerd) echo docker.io ;;
         *) echo "$1" ;;
     esac
 }
@@ -103,7 +105,7 @@ if ! install >"$log" 2>&1; then
     exit 1
 fi
 if have systemctl; then
-    for service in redis-server nutcracker; do
+    for service in redis-server nutcracker haproxy; do
         case " $missing " in *" $service "*) as_root systemctl --quiet disable "$service" || true ;; esac
     done
 fi
