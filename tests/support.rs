@@ -8,6 +8,7 @@
 mod certificates;
 mod client;
 mod clock;
+pub(crate) mod compose;
 mod fault_proxy;
 mod fleet;
 mod ports;

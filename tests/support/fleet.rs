@@ -3,12 +3,14 @@
 //!
 //! Starting them takes seconds, so tests that run at the same time share them. Each test uses its own [`Stage::keys`]. A test that changes
 //! a server's settings starts a [`Fleet`] for itself. The servers end with the last test that uses them.
+//!
+//! Under `make test-compose`, the shared fleet is that of `docker-compose.yml`.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 
-use super::{Args as _, Client, Flavor, Mode, Server, Shards, Weft, encode};
+use super::{Args as _, Client, Flavor, Mode, Server, Shards, Weft, compose, encode};
 
 /// Three shards, a weft before them, and a plain server.
 pub(crate) struct Fleet {
@@ -32,6 +34,14 @@ impl Fleet {
         let shards = Shards::start(mode, flavor, 3);
         let weft = Weft::start(&shards);
         Self { mode, flavor, shards, weft, alone: Server::start(flavor, &[]) }
+    }
+
+    /// The containers of `make test-compose`, before any failover.
+    fn of_compose() -> Self {
+        let server = |service| Server::at(compose::node(service));
+        let shards = Shards::formed(["redis-1", "redis-2", "redis-3"].map(server).into());
+        let weft = Weft::setup(&shards).running_at(compose::logged_in(compose::weft(1)));
+        Self { mode: Mode::Cluster, flavor: Flavor::Redis, shards, weft, alone: server("alone") }
     }
 }
 
@@ -177,6 +187,10 @@ impl Drop for Named<'_> {
 #[track_caller]
 fn shared() -> Arc<Vec<Fleet>> {
     static FLEETS: Mutex<Weak<Vec<Fleet>>> = Mutex::new(Weak::new());
+    static COMPOSE: LazyLock<Arc<Vec<Fleet>>> = LazyLock::new(|| Arc::new(vec![Fleet::of_compose()]));
+    if compose::project().is_some() {
+        return Arc::clone(&COMPOSE);
+    }
     let mut fleets = FLEETS.lock().unwrap_or_else(PoisonError::into_inner);
     fleets.upgrade().unwrap_or_else(|| {
         let started = std::thread::scope(|scope| {

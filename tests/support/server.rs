@@ -39,13 +39,14 @@ impl Flavor {
 
 /// A server without persistence, in a temporary folder.
 pub(crate) struct Server {
-    process: Process,
+    /// `None` in a container.
+    process: Option<Process>,
     flavor: Flavor,
     options: Vec<String>,
     clock: Option<Clock>,
     port: u16,
     /// Kept as long as the server may restart.
-    _reservation: Reservation,
+    _reservation: Option<Reservation>,
     folder: TempDir,
 }
 
@@ -62,16 +63,22 @@ impl Server {
         let options: Vec<String> = options.iter().map(|&option| option.to_owned()).collect();
         for _ in 0..PORTS_TRIED {
             let ((port, reservation), folder) = (reserved_port(), tempfile::tempdir().unwrap());
-            let process = spawn(flavor, &options, clock.as_ref(), port, folder.path());
+            let process = Some(spawn(flavor, &options, clock.as_ref(), port, folder.path()));
             let mut server =
-                Self { process, flavor, options: options.clone(), clock: clock.clone(), port, _reservation: reservation, folder };
+                Self { process, flavor, options: options.clone(), clock: clock.clone(), port, _reservation: Some(reservation), folder };
             if server.comes_up() {
                 return server;
             }
-            let log = server.process.log();
+            let log = server.process().log();
             assert!(log.contains("Address already in use"), "{flavor:?} does not start:\n{log}");
         }
         panic!("{PORTS_TRIED} ports were taken by others");
+    }
+
+    /// The server of a container, which is published at `address` on loopback.
+    pub(super) fn at(address: SocketAddr) -> Self {
+        let (port, folder) = (address.port(), tempfile::tempdir().unwrap());
+        Self { process: None, flavor: Flavor::Redis, options: Vec::new(), clock: None, port, _reservation: None, folder }
     }
 
     /// The address that it listens on.
@@ -92,7 +99,7 @@ impl Server {
 
     /// Its process: `kill`, `pause`, `resume`, `signal`, `log`.
     pub(crate) fn process(&mut self) -> &mut Process {
-        &mut self.process
+        self.process.as_mut().expect("this test has started the server")
     }
 
     /// Changes an option now, and for every later start.
@@ -105,9 +112,9 @@ impl Server {
     /// Kills and restarts it on the same port. It keeps only what its options make it store.
     #[track_caller]
     pub(crate) fn restart(&mut self) {
-        self.process.kill();
-        self.process = spawn(self.flavor, &self.options, self.clock.as_ref(), self.port, self.folder.path());
-        assert!(self.comes_up(), "it does not start again:\n{}", self.process.log());
+        self.process().kill();
+        self.process = Some(spawn(self.flavor, &self.options, self.clock.as_ref(), self.port, self.folder.path()));
+        assert!(self.comes_up(), "it does not start again:\n{}", self.process().log());
     }
 
     /// Checks that it answers on a new connection.
@@ -119,7 +126,7 @@ impl Server {
     /// Waits until it answers; `false` if it exits instead.
     fn comes_up(&mut self) -> bool {
         eventually_some(PATIENCE, "the server answers", || {
-            if self.process.exit_status().is_some() {
+            if self.process().exit_status().is_some() {
                 return Some(false);
             }
             Client::try_connect(self.address()).ok()?.answers().then_some(true)

@@ -101,6 +101,11 @@ impl Shards {
         (shards, ports)
     }
 
+    /// The primaries of a cluster that exists already, with slots as [`Self::slots`] says.
+    pub(super) fn formed(servers: Vec<Server>) -> Self {
+        Self { mode: Mode::Cluster, servers }
+    }
+
     #[track_caller]
     fn cluster_of(servers: Vec<Server>) -> Self {
         let shards = Self { mode: Mode::Cluster, servers };

@@ -15,11 +15,12 @@ use super::{Client, Clock, FaultProxy, PATIENCE, Process, Server, Shards, eventu
 
 /// A running proxy.
 pub(crate) struct Weft {
-    process: Process,
+    /// `None` in a container.
+    process: Option<Process>,
     address: SocketAddr,
     setup: Setup,
     /// Kept as long as the proxy may restart.
-    _reservation: Reservation,
+    _reservation: Option<Reservation>,
     folder: TempDir,
 }
 
@@ -37,7 +38,7 @@ impl Weft {
             topology: shards.topology(),
             settings: BTreeMap::new(),
             environment: Vec::new(),
-            memory_max: None,
+            limit: None,
             also_listening_on: None,
             hosts: None,
             takes_over: false,
@@ -75,29 +76,29 @@ impl Weft {
 
     /// Its process: `kill`, `pause`, `resume`, `signal`, `must_exit`, `log`.
     pub(crate) fn process(&mut self) -> &mut Process {
-        &mut self.process
+        self.process.as_mut().expect("this test has started the proxy")
     }
 
     /// Restarts it on the same port, after [`Process::kill`].
     #[track_caller]
     pub(crate) fn start_again(&mut self) {
-        assert!(self.process.exit_status().is_some(), "it has not ended");
-        self.process = self.setup.spawn(self.address, self.folder.path());
-        assert!(comes_up(&mut self.process, self.address), "it does not start again:\n{}", self.process.log());
+        assert!(self.process().exit_status().is_some(), "it has not ended");
+        self.process = Some(self.setup.spawn(self.address, self.folder.path()));
+        assert!(comes_up(self.address, self.process()), "it does not start again:\n{}", self.process().log());
     }
 
     /// Starts another weft at its address, which takes over from this one. Returns the process that served before.
     pub(crate) fn hand_over_to(&mut self, setup: Setup) -> Process {
         self.setup = Setup { takes_over: true, ..setup };
         let successor = self.setup.spawn(self.address, self.folder.path());
-        std::mem::replace(&mut self.process, successor)
+        std::mem::replace(self.process(), successor)
     }
 
     /// Sends SIGTERM, and returns its exit status.
     #[track_caller]
     pub(crate) fn terminate(&mut self) -> ExitStatus {
-        self.process.signal(Signal::TERM);
-        self.process.must_exit()
+        self.process().signal(Signal::TERM);
+        self.process().must_exit()
     }
 }
 
@@ -108,8 +109,8 @@ pub(crate) struct Setup {
     topology: String,
     settings: BTreeMap<String, Vec<String>>,
     environment: Vec<(String, String)>,
-    /// The limit of its private memory in bytes.
-    memory_max: Option<u64>,
+    /// An option of `ulimit`, and its value.
+    limit: Option<(char, u64)>,
     also_listening_on: Option<String>,
     hosts: Option<PathBuf>,
     takes_over: bool,
@@ -199,8 +200,13 @@ impl Setup {
 
     /// Limits its private memory to `bytes`; an allocation beyond that fails.
     pub(crate) fn within(mut self, bytes: u64) -> Self {
-        self.memory_max = Some(bytes);
+        self.limit = Some(('d', bytes / 1024));
         self
+    }
+
+    /// Lets it open only `count` descriptors.
+    pub(crate) fn with_descriptors(self, count: u64) -> Self {
+        Self { limit: Some(('n', count)), ..self }
     }
 
     /// Makes it use `clock`.
@@ -214,10 +220,10 @@ impl Setup {
     pub(crate) fn start(self) -> Weft {
         for _ in 0..PORTS_TRIED {
             let mut weft = self.clone().begin();
-            if comes_up(&mut weft.process, weft.address) {
+            if comes_up(weft.address, weft.process()) {
                 return weft;
             }
-            let log = weft.process.log();
+            let log = weft.process().log();
             assert!(log.contains("in use"), "weft does not start:\n{log}");
         }
         panic!("{PORTS_TRIED} ports were taken by others");
@@ -228,14 +234,19 @@ impl Setup {
         let ((port, reservation), folder) = (reserved_port(), tempfile::tempdir().unwrap());
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let process = self.spawn(address, folder.path());
-        Weft { process, address, setup: self, _reservation: reservation, folder }
+        Weft { process: Some(process), address, setup: self, _reservation: Some(reservation), folder }
+    }
+
+    /// The proxy of a container, which serves at `address` already.
+    pub(super) fn running_at(self, address: SocketAddr) -> Weft {
+        Weft { process: None, address, setup: self, _reservation: None, folder: tempfile::tempdir().unwrap() }
     }
 
     fn spawn(&self, address: SocketAddr, folder: &Path) -> Process {
         let path = folder.join("proxy.yaml");
         std::fs::write(&path, self.yaml(address)).unwrap();
         let mut stdin = Stdio::null();
-        let mut command = match (self.memory_max, &self.hosts) {
+        let mut command = match (self.limit, &self.hosts) {
             _ if let Some(socket) = &self.passed => {
                 stdin = socket.try_clone().unwrap().into();
                 let mut shell = Command::new("sh");
@@ -249,9 +260,9 @@ impl Setup {
                 shell.arg(hosts).arg(&self.program);
                 shell
             }
-            (Some(bytes), None) => {
+            (Some((option, value)), None) => {
                 let mut shell = Command::new("sh");
-                shell.args(["-c", "ulimit -d \"$0\" && exec \"$@\"", &(bytes / 1024).to_string()]).arg(&self.program);
+                shell.args(["-c", &format!("ulimit -{option} {value} && exec \"$0\" \"$@\"")]).arg(&self.program);
                 shell
             }
         };
@@ -291,7 +302,7 @@ pub(crate) fn binary() -> PathBuf {
 }
 
 /// Waits until it answers; `false` if it exits instead.
-fn comes_up(process: &mut Process, address: SocketAddr) -> bool {
+fn comes_up(address: SocketAddr, process: &mut Process) -> bool {
     eventually_some(PATIENCE, "weft answers a PING", || {
         if process.exit_status().is_some() {
             return Some(false);
