@@ -5,10 +5,12 @@
 
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 MINUTES := 4
-SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/redis_suite/*.sh fuzz/*.sh)
+# Debian has no package of ruff. If the machine lacks it, it is installed beside the build.
+RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
+SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/compose/*.sh tests/redis_suite/*.sh fuzz/*.sh)
 
 .DEFAULT_GOAL := help
-.PHONY: help run test redis-suite versions model soak bench sweep scale cost fuzz dist test-dist lint clean
+.PHONY: help run test test-compose test-console redis-suite versions model soak bench sweep scale cost fuzz dist image test-dist lint clean
 
 help: ## Print this list
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -26,6 +28,15 @@ test: ## Run every test; ARGS='name -- --nocapture' goes to cargo test
 	@deploy/need.sh cargo cc redis-server redis-cli
 	@tests/setup.sh $(ARGS)
 	cargo test $(ARGS)
+
+test-compose: export RUST_TEST_THREADS ?= 4
+test-compose: ## Run tests against the cluster of docker-compose.yml; BINARY=target/debug/weft puts that build in the image
+	@deploy/need.sh cargo cc redis-cli
+	@tests/compose/run.sh $(BINARY)
+
+test-console: ## Use the console in Chromium; leaves screenshots in target/tmp/console
+	@deploy/need.sh cargo cc redis-server python3 chromium chromedriver
+	cargo test --test main admin::browser -- --ignored
 
 redis-suite: ## Run Redis's own test suite through weft; ARGS='--static --only sort' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli python3 tclsh
@@ -72,17 +83,27 @@ dist: ## Build a Debian package and an archive in target/dist; BINARY=target/deb
 	$(if $(BINARY),,cargo build --release --locked --bin weft)
 	@deploy/package/build.sh $(or $(BINARY),$(TARGET_DIR)/release/weft) $(TARGET_DIR)/dist
 
+image: ## Build the container image weft; BINARY=target/debug/weft packs another build
+	@deploy/package/image.sh weft $(BINARY)
+
 test-dist: ## Install what `make dist` has built in scratch roots, and run it
 	@deploy/need.sh redis-server redis-cli
 	@deploy/package/test.sh $(TARGET_DIR)/dist
 
 lint: ## Check formatting, clippy, the documentation's links, the shell scripts and the Python programs
-	@deploy/need.sh cargo cc
+	@deploy/need.sh cargo cc shellcheck
 	cargo fmt --check
 	cargo clippy --all-targets -- --deny warnings
 	RUSTDOCFLAGS='--deny warnings' cargo doc --no-deps --document-private-items
-	@if command -v shellcheck >/dev/null; then echo shellcheck $(SCRIPTS); shellcheck $(SCRIPTS); else echo 'shellcheck is not installed: skipped'; fi
-	@if command -v ruff >/dev/null; then echo ruff check; ruff check; else echo 'ruff is not installed: skipped'; fi
+	shellcheck $(SCRIPTS)
+	@$(MAKE) --silent $(RUFF)
+	$(RUFF) check
+
+$(TARGET_DIR)/ruff/bin/ruff:
+	@deploy/need.sh python3 python3-venv
+	@echo installing ruff
+	python3 -m venv --clear $(TARGET_DIR)/ruff
+	$(TARGET_DIR)/ruff/bin/pip install --quiet --disable-pip-version-check ruff
 
 clean: ## Remove what was built and the tests' packages of Python and Node
 	cargo clean
