@@ -110,4 +110,4 @@ impl Search<'_> {
 
 /// The number of bits in a set of events.
 const EVENTS_MAX: usize = 128;
-const ASKED_MAX: usize = 20_000;
+const ASKED_MAX: usize = 80_000;
