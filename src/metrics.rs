@@ -21,7 +21,7 @@ pub use calls::Joined;
 use calls::{Calls, Tally};
 pub use hot_keys::HotKeySample;
 use hot_keys::{HotKeys, Readings};
-pub use latency::{Latency, ONE_IN};
+pub use latency::{Latency, ONE_IN, Timed};
 pub use process::ProcessUsage;
 pub use seldom::Seldom;
 use throughput::Gauge;
@@ -87,11 +87,11 @@ impl Metrics {
         lock(&self.workers).iter().map(|worker| lock(&worker.calls).joined).sum()
     }
 
-    /// How long commands took, by their names.
-    pub fn latencies(&self) -> BTreeMap<&'static str, Latency> {
+    /// The histograms of one family, by their names.
+    pub fn latencies(&self, timed: Timed) -> BTreeMap<&'static str, Latency> {
         let mut sums: BTreeMap<&'static str, Latency> = BTreeMap::new();
         for worker in lock(&self.workers).iter() {
-            lock(&worker.latencies).iter().for_each(|(name, latency)| sums.entry(*name).or_default().merge(latency));
+            lock(&worker.latencies[timed as usize]).iter().for_each(|(name, latency)| sums.entry(*name).or_default().merge(latency));
         }
         sums
     }
@@ -125,7 +125,7 @@ pub struct WorkerMetrics {
     /// Calls by the name of the command.
     calls: Mutex<Calls>,
     /// How long commands took, by their names.
-    latencies: Mutex<Vec<(&'static str, Latency)>>,
+    latencies: [Mutex<Vec<(&'static str, Latency)>>; 3],
     hot_keys: HotKeys,
 }
 
@@ -155,16 +155,16 @@ impl WorkerMetrics {
         lock(&self.calls).tried.add(name);
     }
 
-    /// Notes how long a call of the command `name` took. Only one call in [`ONE_IN`] may be noted.
-    pub fn time(&self, name: &'static str, took: Duration) {
-        let mut latencies = lock(&self.latencies);
+    /// Notes how long `name` took. Except of waits for locks, only one in [`ONE_IN`] may be noted.
+    pub fn time(&self, timed: Timed, name: &'static str, took: Duration) {
+        let mut latencies = lock(&self.latencies[timed as usize]);
         // By address, as in `Tally`.
         let known = latencies.iter().position(|(other, _)| std::ptr::eq(*other, name));
         let index = known.unwrap_or_else(|| {
             latencies.push((name, Latency::default()));
             latencies.len() - 1
         });
-        latencies[index].1.add(took);
+        latencies[index].1.add(took, timed.weight());
     }
 
     /// Whether [`note_key`](Self::note_key) is to be called for the requests that are timed.
@@ -196,7 +196,7 @@ impl Default for WorkerMetrics {
         Self {
             cells: [const { AtomicU64::new(0) }; Counter::COUNT],
             calls: Mutex::default(),
-            latencies: Mutex::default(),
+            latencies: Default::default(),
             hot_keys: HotKeys::default(),
         }
     }

@@ -250,6 +250,7 @@ struct Pending {
 /// This is not an `async fn`, because that would keep its arguments as long as it runs. An idle client costs mostly this future and the
 /// session.
 pub fn serve(context: Rc<Context>, client: ClientState, registration: Registration, stream: TcpStream) -> impl Future<Output = ()> {
+    tracing::debug!(client = client.id(), address = %client.peer().addr, "a client has connected");
     begin(context, client, registration, stream, SessionState::default())
 }
 

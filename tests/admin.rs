@@ -25,7 +25,7 @@ impl Administered {
     fn with(setup: Setup) -> Self {
         let (port, reservation) = reserved_port();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let setup = setup.set("admin", address);
+        let setup = setup.set("admin", port);
         Self { weft: setup.set("upstream.connect_timeout_ms", 200).start(), address, _reservation: reservation }
     }
 
@@ -97,6 +97,21 @@ fn latencies_are_told_by_command() {
     let sum = administered.metric("weft_command_duration_seconds_sum{command=\"get\"}");
     let slowest = administered.metric("weft_command_duration_seconds_bucket{command=\"get\",le=\"10\"}");
     assert!(sum > 0.0 && slowest == 3200.0, "{sum} {slowest}");
+}
+
+#[test]
+fn phases_and_waits_for_locks_are_timed() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let administered = Administered::with(Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 2000));
+    let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let mut client = administered.weft.client();
+    (0..64).for_each(|_| client.must_int(&format!("DEL {one} {other}"), 0));
+    let steps = ["prepare", "commit"].map(|phase| administered.metric(&format!("weft_txn_phase_seconds_count{{phase=\"{phase}\"}}")));
+    assert_eq!(steps, [128.0; 2]);
+    shards.lock(&one, "1-1-1-1", 9_999_999_999_999);
+    client.must_err(&format!("GET {one}"), "LOCKWAIT");
+    let waits = |part: &str| administered.metric(&format!("weft_lock_wait_seconds_{part}{{command=\"get\"}}"));
+    assert!(waits("count") == 1.0 && waits("sum") > 0.0);
 }
 
 /// Prometheus's own client reads what weft writes.

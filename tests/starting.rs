@@ -71,3 +71,14 @@ fn one_server_under_two_names_is_refused() {
     let log = weft.process().log();
     assert!(log.contains(&format!("{}: it is the same server as that of the shard `s0`", alias.address())), "{log}");
 }
+
+#[test]
+fn the_level_trace_shows_commands_and_steps_without_keys_or_values() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let mut weft = Weft::setup(&shards).set("log.level", "trace").start();
+    let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "secret"));
+    weft.client().must_int(&format!("MSETNX {one} secret {other} secret"), 1);
+    let lines = ["a client has connected", "command=\"msetnx\"", "participant=s0/0 step=\"prepare\"", "participant=s1/0 step=\"commit\""];
+    eventually(PATIENCE, "the log has all lines", || lines.iter().all(|line| weft.process().log().contains(line)));
+    assert!(!weft.process().log().contains("secret"));
+}

@@ -1,4 +1,4 @@
-//! How long commands take, as histograms.
+//! How long commands and their parts take, as histograms.
 //!
 //! Reading the clock twice would cost a fiftieth of a GET. So one command in [`ONE_IN`] is timed, and counts for as many.
 
@@ -30,6 +30,24 @@ const BOUNDS: [Duration; 16] = {
     ]
 };
 
+/// A family of histograms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Timed {
+    /// Commands, by their names.
+    Command,
+    /// The steps of transactions at one participant, by their names.
+    Phase,
+    /// The waits for locks, by the names of the commands. Each is timed.
+    LockWait,
+}
+
+impl Timed {
+    /// For how many a timed one counts.
+    pub(super) fn weight(self) -> u64 {
+        if self == Self::LockWait { 1 } else { ONE_IN }
+    }
+}
+
 /// How long the calls of one command took.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Latency {
@@ -38,10 +56,10 @@ pub struct Latency {
 }
 
 impl Latency {
-    /// Adds a call that was timed.
-    pub(super) fn add(&mut self, took: Duration) {
-        self.buckets[BOUNDS.partition_point(|bound| *bound < took)] += ONE_IN;
-        self.sum += took * ONE_IN as u32;
+    /// Adds a call that was timed, and counts for `weight` calls.
+    pub(super) fn add(&mut self, took: Duration, weight: u64) {
+        self.buckets[BOUNDS.partition_point(|bound| *bound < took)] += weight;
+        self.sum += took * weight as u32;
     }
 
     /// Adds the calls of `other`.
@@ -78,7 +96,7 @@ mod tests {
     fn a_call_counts_in_each_bucket_that_it_fits() {
         let mut latency = Latency::default();
         let ms = Duration::from_millis;
-        [ms(1), ms(2), ms(60_000)].into_iter().for_each(|took| latency.add(took));
+        [ms(1), ms(2), ms(60_000)].into_iter().for_each(|took| latency.add(took, ONE_IN));
         let at = |bound: Duration| latency.buckets().find(|(other, _)| *other == bound).map(|(_, count)| count / ONE_IN);
         assert_eq!([Duration::from_micros(500), ms(1), Duration::from_micros(2500), ms(10_000)].map(at), [0, 1, 2, 2].map(Some));
         assert_eq!((latency.count(), latency.sum()), (3 * ONE_IN, ms(60_003) * ONE_IN as u32));

@@ -3,7 +3,7 @@
 //! | path | answer |
 //! |---|---|
 //! | `/metrics` | all counters, in Prometheus's text format |
-//! | `/livez` | 200 while every worker runs; a process that fails this has to be restarted |
+//! | `/livez`, `/healthz` | 200 while every worker runs; a process that fails this has to be restarted |
 //! | `/readyz` | 200 while weft can serve clients, 503 with the reason while it cannot |
 //!
 //! | `/` | the console, a page for operators; see [`console`] |
@@ -88,7 +88,7 @@ async fn answer(shared: &Shared, console: &Arc<Console>, caller: Caller<'_>, met
             (StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD\n".to_owned())
         }
         "/metrics" => (StatusCode::OK, exposition::CONTENT_TYPE, exposition::text(shared)),
-        "/livez" => probe(liveness(shared)),
+        "/livez" | "/healthz" => probe(liveness(shared)),
         "/readyz" => probe(readiness(shared)),
         _ => match console::file(path) {
             Some((kind, text)) => (StatusCode::OK, kind, text.to_owned()),

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use tracing::level_filters::LevelFilter;
+
 use super::{Mode, Pending, Session, connection, pubsub, rescue};
 use crate::command::{self, CommandSpec, LookupError};
 use crate::metrics::Counter;
@@ -36,6 +38,9 @@ impl Session {
                 if self.context.monitors.is_any() {
                     self.show(spec, &request);
                 }
+                if LevelFilter::current() == LevelFilter::TRACE {
+                    self.trace(spec, &request);
+                }
                 return Some(Pending { spec, request });
             }
             Ok(_) => {}
@@ -47,6 +52,11 @@ impl Session {
             }
         }
         None
+    }
+
+    #[cold]
+    fn trace(&self, spec: &CommandSpec, request: &Request) {
+        tracing::trace!(client = self.client.id(), command = spec.name, bytes = request.bytes().len(), "a command has come");
     }
 
     /// Whether the client has subscriptions in RESP2, which leaves it few commands.

@@ -18,11 +18,11 @@ use super::window::Sent;
 use super::{Mode, Pending, Session, blocking, dispatch, pubsub, rescue, split};
 use crate::command::{self, CommandSpec, Handling, KeyError, KeyRef, Scope, SplitKind};
 use crate::config::MultiKey;
-use crate::metrics::ONE_IN;
+use crate::metrics::{ONE_IN, Timed};
 use crate::resp::{Request, error_reply};
 use crate::route::{self, Place, Route, RouteError, Routed};
 use crate::txn::watch::Watch;
-use crate::txn::{ExecError, Executed};
+use crate::txn::{ExecError, Executed, lock_time};
 use crate::upstream::give_way_after;
 
 impl Session {
@@ -45,8 +45,9 @@ impl Session {
         let (begun, sent) = (Instant::now(), pending.request.clone());
         let mut blocked = self.carry_out(pending).await;
         if fastrand::u64(..ONE_IN) == 0 {
-            self.context.counts.time(spec.name, begun.elapsed());
+            self.context.counts.time(Timed::Command, spec.name, begun.elapsed());
         }
+        self.note_lock_time(spec.name);
         // EXEC notes itself, with what was queued. Others may wait on purpose.
         if blocked.is_none() && !is_transaction && !command::waits_for_servers(spec) {
             self.note_time(begun, || Words::Command(sent));
@@ -120,7 +121,10 @@ impl Session {
                 self.command_again(request.clone()).await;
                 self.note_time(begun, || Words::Command(request));
             }
-            Sent::Transaction(queue) => drop(self.carry_out_queue(*queue).await),
+            Sent::Transaction(queue) => {
+                self.carry_out_queue(*queue).await;
+                self.note_lock_time("exec");
+            }
         }
         self.window.carried_out();
     }
@@ -130,12 +134,21 @@ impl Session {
             Ok(spec) => Pending { spec, request },
             Err(error) => return self.reply(|reply| rescue::lookup(reply, &error, &request)),
         };
-        let (turn, before) = (self.begin_turn(&pending), self.window.out_len());
+        let (turn, before, name) = (self.begin_turn(&pending), self.window.out_len(), pending.spec.name);
         match pending.spec.handling {
             Handling::PubSub => self.pubsub_alone(pending).await,
             _ => self.keyed_alone(pending).await,
         }
         self.end_turn(turn, before);
+        self.note_lock_time(name);
+    }
+
+    /// Counts how long the command `name`, which ends now, has waited for locks.
+    fn note_lock_time(&self, name: &'static str) {
+        let waited = lock_time();
+        if !waited.is_zero() {
+            self.context.counts.time(Timed::LockWait, name, waited);
+        }
     }
 
     /// Runs a command with keys. What only some commands need is boxed, so that the others do not reserve room for it.

@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -22,7 +23,7 @@ use super::protocol::{
 use super::state::Event;
 use super::watch::at_once::{Renewable, Voted};
 use super::watch::{Fate, Watching};
-use crate::metrics::Counter;
+use crate::metrics::{Counter, ONE_IN, Timed};
 use crate::resp::{EXEC, Frame, MULTI, Proto, elements};
 use crate::topology::SlotMap;
 use crate::upstream::{Node, ServerRun, UpstreamError, WatchedRecord};
@@ -138,6 +139,7 @@ impl ParticipantDriver {
     /// Sends `step` of the transaction that `terms` name, and waits for its answer.
     pub(super) async fn send(&self, engine: &Engine, terms: &Terms, at: usize, step: Step) -> Event {
         failpoint::hit(Moment::Before(Deed::Step(step)));
+        let begun = terms.tid.sequence.is_multiple_of(ONE_IN).then(Instant::now);
         let map = engine.upstreams.map();
         let (participant, commands) = (&self.batch.participant, &self.batch.commands);
         let event = match step {
@@ -172,6 +174,8 @@ impl ParticipantDriver {
             }
         };
         failpoint::hit(Moment::After(Deed::Step(step)));
+        begun.inspect(|begun| engine.counts.time(Timed::Phase, step.name(), begun.elapsed()));
+        tracing::trace!(tid = %terms.tid, %participant, step = step.name(), answered = event.is_ok(), "a step has ended");
         self.settled(engine, at, step, map, event).await
     }
 

@@ -69,6 +69,21 @@ pub enum Step {
     Unlock,
 }
 
+impl Step {
+    /// Its name in metrics and in the log.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Prepare => "prepare",
+            Self::Commit => "commit",
+            Self::Reapply => "reapply",
+            Self::Abort => "abort",
+            Self::Fence => "fence",
+            Self::Inspect => "inspect",
+            Self::Unlock => "unlock",
+        }
+    }
+}
+
 /// What every participant of a transaction is told alike.
 #[derive(Clone, Debug)]
 pub struct Terms {

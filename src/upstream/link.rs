@@ -86,6 +86,7 @@ async fn before_end<T>(pass: Option<&mut Pass>, making: impl Future<Output = io:
 pub(super) async fn connect(link: &Link) -> io::Result<Connected> {
     let connected = introduce(link).await;
     link.counts.count(if connected.is_ok() { Counter::UpstreamOpened } else { Counter::UpstreamFailed });
+    tracing::debug!(shard = %link.address, db = link.db, opened = connected.is_ok(), "a new connection to a shard");
     connected
 }
 

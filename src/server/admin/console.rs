@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use super::guard::{Caller, Refusal};
 use super::{exposition, readiness};
-use crate::metrics::Counter;
+use crate::metrics::{Counter, Timed};
 use crate::resp::Value;
 use crate::server::Shared;
 use crate::session::{self, Inquiry, OperatorRefusal, Question, ShardReport};
@@ -91,7 +91,7 @@ impl Console {
         let (identity, snapshot, readiness) = (&shared.identity, shared.metrics.snapshot(), readiness(shared));
         let counters = Counter::ALL.iter().map(|counter| (exposition::name(counter.metric(), counter.labels()), json!(snapshot[*counter])));
         let gauges = exposition::process_gauges(shared, &snapshot).map(|(name, _, value)| (name.to_owned(), json!(value)));
-        let latencies = shared.metrics.latencies().into_iter().map(|(command, latency)| {
+        let latencies = shared.metrics.latencies(Timed::Command).into_iter().map(|(command, latency)| {
             let buckets: Vec<_> = latency.buckets().map(|(bound, count)| json!([bound.as_secs_f64(), count])).collect();
             (command.to_owned(), json!({ "count": latency.count(), "buckets": buckets }))
         });

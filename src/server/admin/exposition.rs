@@ -6,7 +6,7 @@ use std::fmt::{Display, Write as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::config::Config;
-use crate::metrics::{Counter, ProcessUsage, Snapshot};
+use crate::metrics::{Counter, ProcessUsage, Snapshot, Timed};
 use crate::server::Shared;
 use crate::tls::Validity;
 
@@ -25,7 +25,7 @@ pub(super) fn text(shared: &Shared) -> String {
         }
         sample(&mut out, last, counter.labels(), snapshot[counter]);
     }
-    latencies(&mut out, shared);
+    [Timed::Command, Timed::Phase, Timed::LockWait].into_iter().for_each(|timed| latencies(&mut out, shared, timed));
     let (map, silent) = (shared.topology.current(), shared.topology.silent());
     head(&mut out, "weft_upstream_up", "gauge", "Whether the shard's primary has answered the last look at it.");
     for shard in map.shards() {
@@ -62,22 +62,34 @@ pub(super) fn process_gauges(shared: &Shared, snapshot: &Snapshot) -> impl Itera
     gauges.into_iter()
 }
 
-/// How long commands took, as a histogram for each that was timed.
-fn latencies(out: &mut String, shared: &Shared) {
-    let latencies = shared.metrics.latencies();
+/// The histograms of one family, as far as anything was timed.
+fn latencies(out: &mut String, shared: &Shared, timed: Timed) {
+    let latencies = shared.metrics.latencies(timed);
     if latencies.is_empty() {
         return;
     }
-    let name = "weft_command_duration_seconds";
-    head(out, name, "histogram", "How long commands took, from their dispatch to their reply. One in 32 is timed, and counts for 32.");
-    for (command, latency) in latencies {
-        let command = escaped(command);
+    let (name, label, help) = match timed {
+        Timed::Command => (
+            "weft_command_duration_seconds",
+            "command",
+            "How long commands took, from their dispatch to their reply. One in 32 is timed, and counts for 32.",
+        ),
+        Timed::Phase => (
+            "weft_txn_phase_seconds",
+            "phase",
+            "How long a step took at one participant. One transaction in 32 is timed, and counts for 32.",
+        ),
+        Timed::LockWait => ("weft_lock_wait_seconds", "command", "How long commands waited for other transactions, if they did."),
+    };
+    head(out, name, "histogram", help);
+    for (value, latency) in latencies {
+        let label = format!("{label}=\"{}\"", escaped(value));
         for (bound, count) in latency.buckets() {
-            sample(out, &format!("{name}_bucket"), &format!("command=\"{command}\",le=\"{}\"", bound.as_secs_f64()), count);
+            sample(out, &format!("{name}_bucket"), &format!("{label},le=\"{}\"", bound.as_secs_f64()), count);
         }
-        sample(out, &format!("{name}_bucket"), &format!("command=\"{command}\",le=\"+Inf\""), latency.count());
-        sample(out, &format!("{name}_sum"), &format!("command=\"{command}\""), latency.sum().as_secs_f64());
-        sample(out, &format!("{name}_count"), &format!("command=\"{command}\""), latency.count());
+        sample(out, &format!("{name}_bucket"), &format!("{label},le=\"+Inf\""), latency.count());
+        sample(out, &format!("{name}_sum"), &label, latency.sum().as_secs_f64());
+        sample(out, &format!("{name}_count"), &label, latency.count());
     }
 }
 

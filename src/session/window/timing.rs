@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use super::output::PIECE_BYTES_MIN;
 use super::{Inner, Sent, Window};
 use crate::command::{self, CommandSpec, Keys};
-use crate::metrics::{ONE_IN, WorkerMetrics};
+use crate::metrics::{ONE_IN, Timed, WorkerMetrics};
 use crate::resp::Request;
 use crate::session::client::ClientShared;
 use crate::session::slow_log::{Answered, SlowLog, Words};
@@ -54,7 +54,7 @@ impl Timing {
     fn end(&mut self, number: u64, counts: &WorkerMetrics) -> Option<Instant> {
         if let Some(index) = self.sampled.iter().position(|(other, ..)| *other == number) {
             let (_, name, begun) = self.sampled.swap_remove(index);
-            counts.time(name, begun.elapsed());
+            counts.time(Timed::Command, name, begun.elapsed());
             return Some(begun);
         }
         let index = self.watched.binary_search_by_key(&number, |(other, _)| *other).ok()?;
