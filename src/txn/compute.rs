@@ -191,6 +191,7 @@ impl Engine {
         let (writes, mut tries, mut rounds) = (watch.is_some() || steps.write(), 0, 0);
         loop {
             let commands = steps.commands(self)?;
+            give_way_after(commands.iter().map(|command| command.keys.len()).sum()).await;
             let items = items(&commands);
             give_way_after(items.len()).await;
             // Without keys there is nothing to hold.
@@ -290,6 +291,7 @@ impl Engine {
         let worked = done!(self.work(commands, items, tries, proto).await);
         steps.messages = worked.messages();
         let Some(replies) = steps.replies(self, &worked.replies, proto)? else { return Ok(Round::More) };
+        give_way_after(items.len()).await;
         self.within_bounds(worked.after.iter().flatten().flatten())?;
         Ok(Round::Done((stage(commands, items, &worked).await?, replies)))
     }
@@ -302,6 +304,7 @@ impl Engine {
         let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
         let node = self.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
         let script = home::Script::new(&participant, place.db, proto, commands, items).await;
+        give_way_after(items.len()).await;
         let replies = match commands.iter().any(CrossShardCommand::is_script) {
             false => call(&node.shared(place.db, proto), script.requests()).await,
             // A script may run for long and reply anything, so it gets a connection of its own. A lost call is not retried: a script that
@@ -330,7 +333,10 @@ impl Engine {
             self.follow(redirect, 0).await;
             return Ok(Round::Again);
         }
-        script.read(&replies).map(Round::Done)
+        give_way_after(replies.len()).await;
+        let worked = script.read(&replies);
+        give_way_after(replies.len()).await;
+        worked.map(Round::Done)
     }
 
     fn within_bounds<'a>(&self, copies: impl Iterator<Item = &'a Image>) -> Result<(), ExecError> {

@@ -49,7 +49,7 @@ use crate::metrics::Counter;
 use crate::resp::{Pieces, Proto, Request, Value, error_reply};
 use crate::route::{Place, Routed};
 use crate::topology::ShardId;
-use crate::upstream::{call, give_way};
+use crate::upstream::{call, give_way, give_way_after};
 
 /// A participant's answer to hold.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -123,8 +123,11 @@ impl Engine {
         let mut batches = keys.into_iter().map(batch).collect::<Result<Vec<(Place, Batch)>, ExecError>>()?;
         batches.sort_by_key(|(place, _)| *place);
         let batches: Rc<[(Place, Batch)]> = batches.into();
+        let count = batches.iter().map(|(_, batch)| batch.keys.len()).sum();
+        give_way_after(count).await;
         let wanted = self.latches.wanted_by(batches.iter().map(|(place, batch)| (place, &batch.keys[..])));
         let latched = self.turn(&wanted, deadline).await?;
+        give_way_after(count).await;
         for tries in 0.. {
             let mut hold = Hold::new(self, Rc::clone(&batches));
             let taken = if tries == 0 { hold.take_at_once().await } else { hold.take_in_order(deadline).await };
@@ -158,7 +161,10 @@ impl Engine {
     /// See [`ExecError`]; nothing is held then.
     pub async fn hold_keys(self: &Rc<Self>, keys: impl IntoIterator<Item = (Place, Bytes, bool)>) -> Result<Hold, ExecError> {
         let mut places: BTreeMap<Place, Vec<(Bytes, bool)>> = BTreeMap::new();
-        keys.into_iter().for_each(|(place, key, written)| places.entry(place).or_default().push((key, written)));
+        for (place, key, written) in keys {
+            give_way().await;
+            places.entry(place).or_default().push((key, written));
+        }
         let map = self.upstreams.map();
         let locks = places.into_iter().map(|(place, keys)| (place, part::locks(map.affinity(), keys))).collect();
         self.hold(locks, Instant::now() + self.config.lock_wait_timeout).await
@@ -237,12 +243,16 @@ impl Hold {
             give_way().await;
             let (positions, mut requests): (Vec<usize>, Vec<Request>) = share.into_iter().unzip();
             // Check the locks, too: where nothing will be prepared, no later step would notice a lost one.
-            requests.extend(self.locks_at(shard, db));
+            for look in self.locks_at(shard, db) {
+                give_way().await;
+                requests.push(look);
+            }
             let mut replies = call(&node.shared(db, Proto::Resp2), &requests).await.map_err(|_| ExecError::Unreachable)?;
             if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
                 engine.follow(redirect, 0).await;
                 return Ok(None);
             }
+            give_way_after(replies.len()).await;
             if !self.has_all(&replies.split_off(positions.len())) {
                 return Ok(None);
             }
@@ -295,6 +305,7 @@ impl Hold {
         let parts = part::divide(commands);
         let mut members = Vec::with_capacity(parts.len());
         for (place, part) in &parts {
+            give_way_after(part.commands.len()).await;
             // They are sorted by place.
             let Ok(at) = self.batches.binary_search_by_key(place, |(held, _)| *held) else { return Ok(None) };
             let held = &self.batches[at].1;

@@ -40,6 +40,7 @@ impl Engine {
         let (is_blind, dumps) = (commands.iter().any(tells_of_consumers), positions(&commands, "dump"));
         let deadline = Instant::now() + self.config.lock_wait_timeout;
         let mut latched = None;
+        give_way_after(count).await;
         let parts = divide(commands);
         give_way_after(count).await;
         let fits = by_shard(&parts).into_values().all(|keys| keys <= self.computing_max * KEYS_PER_CONNECTION_MAX);
@@ -77,6 +78,7 @@ impl Engine {
             let clean = join_all(open.iter_mut().map(|read| read.is_unchanged())).await;
             if clean.into_iter().all(|clean| clean) {
                 let replies = in_order(count, open.into_iter().flat_map(|read| read.replies));
+                give_way_after(count).await;
                 if dumps.iter().all(|dump| is_watchable(&replies[*dump])) {
                     return Ok(replies);
                 }

@@ -20,7 +20,12 @@ pub async fn give_way_after(steps: usize) {
     let steps = before + steps;
     TURN.set((steps % STEPS, since));
     if steps >= STEPS && since.is_none_or(|since| since.elapsed() >= TURN_MAX) {
-        tokio::task::yield_now().await;
+        if steps >= STEPS_LONG {
+            // Another client's GET needs several turns, and would wait for a long stretch before each of them.
+            Box::pin(tokio::time::sleep(ROUND_TRIP)).await;
+        } else {
+            tokio::task::yield_now().await;
+        }
         TURN.set((0, Some(Instant::now())));
     }
 }
@@ -30,3 +35,7 @@ const STEPS: usize = 16;
 
 /// How long others wait for long work.
 const TURN_MAX: Duration = Duration::from_millis(2);
+
+/// So many steps at once take several milliseconds. After them, others get the time for a whole command.
+const STEPS_LONG: usize = 16 * 1024;
+const ROUND_TRIP: Duration = Duration::from_millis(1);

@@ -113,13 +113,17 @@ impl ListenerConn {
 
     /// Moves bytes both ways. Ready when the connection has ended.
     fn poll(&self, listener: &impl Listens, stream: &mut ShardStream, read: &mut Read, cx: &mut Context<'_>) -> Poll<()> {
+        let mut heard = 0;
         loop {
             if self.is_closed() {
                 return Poll::Ready(());
             }
+            if heard >= TURN_BYTES && pin!(tokio::task::yield_now()).poll(cx).is_pending() {
+                break;
+            }
             read.input.reserve(READ_BYTES.max(read.scanner.needed().min(READ_BYTES_MAX)));
             match pin!(stream.read_buf(&mut read.input)).poll(cx) {
-                Poll::Ready(Ok(received)) if received > 0 => {}
+                Poll::Ready(Ok(received)) if received > 0 => heard += received,
                 Poll::Ready(_) => return Poll::Ready(()),
                 Poll::Pending => break,
             }
@@ -211,6 +215,9 @@ pub(super) async fn run(listener: Rc<impl Listens>, link: Link) {
 const QUIET_MAX: Duration = Duration::from_secs(1);
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+
+/// After so many bytes the worker serves its other sockets.
+const TURN_BYTES: usize = 128 * 1024;
 
 const READ_BYTES: usize = 8 * 1024;
 const READ_BYTES_MAX: usize = 1024 * 1024;

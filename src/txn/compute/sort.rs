@@ -28,6 +28,7 @@ use crate::txn::attempt::Attempt;
 use crate::txn::engine::{Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::one_phase;
+use crate::upstream::give_way_after;
 
 /// The result of one round.
 enum Progress {
@@ -61,7 +62,9 @@ impl Engine {
         let start = Instant::now();
         let mut wanted = BTreeSet::new();
         for round in 0.. {
+            give_way_after(wanted.len()).await;
             let reads = self.reads(&sort, &wanted, db)?;
+            give_way_after(wanted.len()).await;
             let progress = match sort.destination() {
                 None => self.sort_reading(&sort, reads, proto).await?,
                 Some(destination) => self.sort_storing(&sort, reads, destination, db, proto).await?,
@@ -126,7 +129,10 @@ impl Engine {
             true => self.batch(&reads.commands, Proto::Resp2).await?,
             false => self.snapshot(reads.commands.clone(), Proto::Resp2).await?,
         };
-        Ok(match self.arranged(sort, &reads, &replies)? {
+        give_way_after(replies.len()).await;
+        let arranged = self.arranged(sort, &reads, &replies)?;
+        give_way_after(arranged.as_ref().map_or_else(Vec::len, Vec::len)).await;
+        Ok(match arranged {
             Ok(values) => Progress::Done(array(&values, proto)),
             Err(lookups) => Progress::Wanting(lookups),
         })
