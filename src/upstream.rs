@@ -41,7 +41,7 @@ mod step_batcher;
 mod subscriber;
 mod write_batcher;
 
-pub use call::{call, call_armed, call_dedicated, call_noting, needs_own_conn};
+pub use call::{call, call_armed, call_dedicated, call_node, call_noting, needs_own_conn};
 pub use error::UpstreamError;
 pub use give_way::{give_way, give_way_after};
 pub use handshake::Handshake;

@@ -57,7 +57,7 @@ use crate::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{Place, Reach, Routed};
-use crate::upstream::{UpstreamError, call, give_way, give_way_after};
+use crate::upstream::{UpstreamError, call_node, give_way, give_way_after};
 
 /// A command whose keys may be on several participants.
 #[derive(Clone, Debug)]
@@ -306,7 +306,7 @@ impl Engine {
         let script = home::Script::new(&participant, place.db, proto, commands, items).await;
         give_way_after(items.len()).await;
         let replies = match commands.iter().any(CrossShardCommand::is_script) {
-            false => call(&node.shared(place.db, proto), script.requests()).await,
+            false => call_node(&node, place.db, proto, script.requests()).await,
             // A script may run for long and reply anything, so it gets a connection of its own. A lost call is not retried: a script that
             // did not end once would not end again.
             true => match node.lease(place.db, proto, self.config.lock_wait_timeout).await {

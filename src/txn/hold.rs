@@ -49,7 +49,7 @@ use crate::metrics::Counter;
 use crate::resp::{Pieces, Proto, Request, Value, error_reply};
 use crate::route::{Place, Routed};
 use crate::topology::ShardId;
-use crate::upstream::{call, give_way, give_way_after};
+use crate::upstream::{call_node, give_way, give_way_after};
 
 /// A participant's answer to hold.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -247,7 +247,7 @@ impl Hold {
                 give_way().await;
                 requests.push(look);
             }
-            let mut replies = call(&node.shared(db, Proto::Resp2), &requests).await.map_err(|_| ExecError::Unreachable)?;
+            let mut replies = call_node(&node, db, Proto::Resp2, &requests).await.map_err(|_| ExecError::Unreachable)?;
             if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
                 engine.follow(redirect, 0).await;
                 return Ok(None);
@@ -281,7 +281,7 @@ impl Hold {
         let shards: BTreeSet<(ShardId, u32)> = watch.places().map(|(place, _)| (place.shard, place.db)).collect();
         let held = shards.into_iter().map(async |(shard, db)| {
             let node = self.engine.upstreams.primary(shard)?;
-            call(&node.shared(db, Proto::Resp2), &self.locks_at(shard, db).collect::<Vec<_>>()).await.ok()
+            call_node(&node, db, Proto::Resp2, &self.locks_at(shard, db).collect::<Vec<_>>()).await.ok()
         });
         let (fate, held) = join(watch.ask(), join_all(held)).await;
         let has_all = held.iter().all(|replies| replies.as_ref().is_some_and(|replies| self.has_all(replies)));

@@ -76,6 +76,18 @@ pub async fn call_dedicated(
     leased.call(requests).await
 }
 
+/// Like [`call`], on the shared connection to `node`, or on a leased one if the requests [need that](needs_own_conn).
+///
+/// # Errors
+/// As [`call_dedicated`].
+pub async fn call_node(node: &Rc<Node>, db: u32, proto: Proto, requests: &[impl Frame]) -> Result<Vec<Bytes>, UpstreamError> {
+    if needs_own_conn(requests) {
+        Box::pin(call_dedicated(node, db, proto, requests, &mut None)).await
+    } else {
+        call(&node.shared(db, proto), requests).await
+    }
+}
+
 /// Sends `requests` in one batch with others and returns the reply frame of each. `None` means that nothing ran. `conn` must have just said
 /// that it is ready.
 ///

@@ -103,7 +103,7 @@ impl Session {
     /// Makes later commands of the client's host wait until `pending` is done, if it changes subscriptions. An UNSUBSCRIBE counts too,
     /// because the client may have sent a SUBSCRIBE behind it, which weft has not read yet.
     pub(super) fn go_ahead(&mut self, pending: &Pending) {
-        if self.subscribing.is_some() || !is_confirmed(pending.spec) {
+        if self.subscribing.is_some() || !is_confirmed(pending.spec) || pending.request.argc() > 1 + TOPICS_MAX {
             return;
         }
         let (kind, request) = (kind_of(pending.spec), &pending.request);
@@ -130,6 +130,9 @@ impl Session {
         async move { registry.precedence().over(host).await }
     }
 }
+
+/// No command waits for a SUBSCRIBE of more channels. A server reads such a request in parts, so later commands overtake it there too.
+const TOPICS_MAX: usize = 4096;
 
 /// How long others wait for a SUBSCRIBE.
 const WAIT_MAX: Duration = Duration::from_secs(1);
