@@ -23,6 +23,7 @@ use super::protocol::{Batch, LockKeys, Participant, Script, Terms, TxnId, TxnIds
 use super::recovery::Forgettable;
 use super::watch::Watch;
 use super::watch::lot::Lots;
+use super::watch::parking::Thinking;
 use crate::config::{Config, Current, TransactionConfig};
 use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
@@ -50,7 +51,8 @@ pub struct Engine {
     pub(super) permits: Permits,
     /// Groups of transactions that wait together for a group commit.
     pub(super) groups: Groups,
-    /// The connections that parked watches share.
+    /// The watches that may be parked, and the connections that parked ones share.
+    pub(super) thinking: Thinking,
     pub(super) lots: Lots,
     /// Committed transactions whose records will be deleted.
     pub(super) forgettable: RefCell<Forgettable>,
@@ -100,6 +102,7 @@ impl Engine {
             latches,
             permits: Permits::default(),
             groups: RefCell::default(),
+            thinking: Thinking::default(),
             lots: Lots::default(),
             forgettable: RefCell::default(),
             confirming: RefCell::default(),
@@ -128,6 +131,7 @@ impl Engine {
     /// Sets the time. To be called a few times a second.
     pub fn set_now(&self, now: Instant) {
         self.now.set(now);
+        self.park_due(now);
         let mut tasks = self.tasks.borrow_mut();
         while tasks.try_join_next().is_some() {}
     }
@@ -240,7 +244,7 @@ impl Engine {
         }
         let is_scripted = commands.iter().all(|command| !command.is_script() && part::reply_survives_lua(command, proto))
             && !needs_own_conn(commands.iter().map(|command| &command.request));
-        let mut parts = divide(commands.clone());
+        let mut parts = divide(commands);
         for (place, keys) in watch.places() {
             parts.entry(*place).or_default().watched.extend(keys.iter().cloned());
         }
@@ -248,7 +252,7 @@ impl Engine {
             && let Some(watching) = watch.take(*place)
         {
             let batch = self.batch_of_part(*place, part, proto)?;
-            let node = commands.iter().any(Routed::writes).then(|| self.upstreams.primary(place.shard)).flatten();
+            let node = part.commands.iter().any(|(_, command)| command.writes()).then(|| self.upstreams.primary(place.shard)).flatten();
             if node.is_some() {
                 self.refuse_unconfirmable(std::iter::once(place)).await?;
             }
@@ -264,14 +268,13 @@ impl Engine {
             return Ok(executed);
         }
         // Rare: boxed, so that not every EXEC reserves room for it.
-        Box::pin(self.exec_holding(commands, &parts, watch, proto, client)).await
+        Box::pin(self.exec_holding(parts, watch, proto, client)).await
     }
 
     /// Carries out EXEC by taking all locks first.
     async fn exec_holding(
         self: &Rc<Self>,
-        commands: Vec<Routed>,
-        parts: &Parts,
+        parts: Parts,
         watch: Watch,
         proto: Proto,
         client: Option<&Rc<PendingAcks>>,
@@ -279,6 +282,9 @@ impl Engine {
         let keys = parts.iter().map(|(place, part)| Ok((*place, self.batch_of_part(*place, part, proto)?.keys)));
         let keys = keys.collect::<Result<Vec<_>, ExecError>>()?;
         let hold = self.hold(keys, tokio::time::Instant::now() + self.config.lock_wait_timeout).await?;
+        let mut commands: Vec<_> = parts.into_values().flat_map(|part| part.commands).collect();
+        commands.sort_unstable_by_key(|(position, _)| *position);
+        let commands = commands.into_iter().map(|(_, command)| command).collect();
         let executed = hold.exec(commands, Some(watch), proto, client).await?;
         Ok(executed.unwrap_or_else(|| self.watch_lost()))
     }

@@ -23,7 +23,7 @@
 pub(super) mod at_once;
 mod at_one;
 pub(super) mod lot;
-mod parking;
+pub(super) mod parking;
 pub(super) mod shared;
 
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ use crate::upstream::{Leased, Upstreams};
 pub struct Watch {
     connections: Vec<Watching>,
     /// Connections that may be parked, and what is known of those that did not come back.
-    away: Vec<Away>,
+    away: Option<Rc<Away>>,
     fate: Fate,
     /// How many keys the client has watched.
     len: usize,
@@ -233,7 +233,7 @@ impl Engine {
     /// # Errors
     /// When a shard cannot be reached or a lock is held for too long. Earlier watches stay.
     pub async fn watch(
-        self: &Rc<Self>,
+        &self,
         watch: &mut Option<Watch>,
         keys: Keys,
         contention_hint: &ContentionHint,

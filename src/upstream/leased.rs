@@ -272,16 +272,19 @@ impl FramedStream {
     async fn exchange_after(&mut self, ignored: usize, check: Option<&Request>, requests: &[impl Frame]) -> io::Result<Answered> {
         let pieces = || check.into_iter().flat_map(Frame::pieces).chain(requests.iter().flat_map(Frame::pieces));
         let small = |piece: &&Bytes| piece.len() < LARGE_BYTES;
-        let mut out = BytesMut::with_capacity(pieces().filter(small).map(Bytes::len).sum());
+        let mut out = Vec::with_capacity(pieces().filter(small).map(Bytes::len).sum());
         for piece in pieces() {
             if small(&piece) {
                 out.extend_from_slice(piece);
             } else {
-                self.send(&out.split()).await?;
+                self.send(&out).await?;
+                out.clear();
                 self.send(piece).await?;
             }
         }
         self.send(&out).await?;
+        // Freed now, the next call gets the same memory while it is in the processor's cache.
+        drop(out);
         for _ in 0..ignored {
             self.reply(&mut Room::default()).await?;
         }

@@ -41,7 +41,12 @@ impl Part {
 pub fn divide(commands: Vec<Routed>) -> BTreeMap<Place, Part> {
     let mut parts: BTreeMap<Place, Part> = BTreeMap::new();
     for (position, command) in commands.into_iter().enumerate() {
-        parts.entry(command.place).or_default().commands.push((position, command));
+        // Most parts have one command, and a vector would begin with room for four.
+        parts
+            .entry(command.place)
+            .or_insert_with(|| Part { commands: Vec::with_capacity(1), ..Part::default() })
+            .commands
+            .push((position, command));
     }
     parts
 }

@@ -125,7 +125,18 @@ impl Script {
             }
             Self::PrepareWatched => prepare_watched!("#!lua\n"),
             Self::PrepareWatchedFull => prepare_watched!("#!lua flags=allow-oom\n"),
-            Self::Commit => source!("#!lua flags=allow-oom\n", "record", "run", "many", "release", "ledger", "finish", "commit"),
+            Self::Commit => source!(
+                "#!lua flags=allow-oom\n",
+                "ledger",
+                "finish",
+                "usual_commit",
+                "record",
+                "run",
+                "many",
+                "release",
+                "batch",
+                "commit"
+            ),
             Self::Reapply => {
                 source!(
                     "#!lua flags=allow-oom\n",
@@ -139,12 +150,13 @@ impl Script {
                     "release",
                     "ledger",
                     "finish",
+                    "batch",
                     "reapply"
                 )
             }
             Self::Prepares => source!("#!lua flags=allow-cross-slot-keys\n", "clock", "prepares"),
             Self::PreparesFull => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "prepares"),
-            Self::Commits => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "run", "ledger", "finish", "commits"),
+            Self::Commits => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "run", "ledger", "finish", "batch", "commits"),
             Self::Aborts => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "aborts"),
             Self::Forgets => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "record", "state", "forgets"),
             Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "run", "runs"),
@@ -293,14 +305,14 @@ use guarded;
 
 macro_rules! prepare {
     ($flags:literal) => {
-        source!($flags, "clock", "held", "many", "record", "state", "take", "stage", "owned", "obstacle", "prepare")
+        source!($flags, "usual_prepare", "clock", "held", "many", "record", "state", "take", "stage", "owned", "obstacle", "prepare")
     };
 }
 use prepare;
 
 macro_rules! prepare_watched {
     ($flags:literal) => {
-        source!($flags, "clock", "held", "many", "record", "state", "take", "stage", "obstacle", "preparewatched")
+        source!($flags, "usual_prepare", "clock", "held", "many", "record", "state", "take", "stage", "obstacle", "preparewatched")
     };
 }
 use prepare_watched;

@@ -1,18 +1,19 @@
 //! Watches of clients that think for long give their connections back.
 //!
-//! A worker leaves the first [`OWN_MAX`] watches at a node alone. Each further one goes to a task. If its client sends neither EXEC nor
-//! WATCH within [`THINKING`], the task *parks* the watch: it moves the keys to a connection that many watches [share](super::lot). Before
+//! A worker leaves the first [`OWN_MAX`] watches at a node alone. If the client of a further one sends neither EXEC nor
+//! WATCH within [`THINKING`], a task *parks* the watch: it moves the keys to a connection that many watches [share](super::lot). Before
 //! EXEC, it moves them back to a connection of the client's own.
 //!
 //! Each move watches the keys on the new connection first, and then asks the old one whether they have changed. So no write can fall
 //! between the two, and EXEC finds a watch that is as good as the first one.
 
-use std::rc::Rc;
-use std::time::Duration;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::{Rc, Weak};
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::timeout;
 
 use super::lot::{Parked, Parking};
 use super::{Fate, Watch, Watching, each};
@@ -20,18 +21,42 @@ use crate::resp::Request;
 use crate::topology::Mode;
 use crate::txn::engine::{Engine, Executed};
 
-/// A watch that a task has. Dropping this ends both.
+/// The connections of a watch that may be parked. Dropping this ends them and their tasks.
+#[derive(Default)]
 pub(super) struct Away {
-    recall: oneshot::Sender<()>,
-    task: JoinHandle<Result<Watching, Fate>>,
+    waiting: Cell<Vec<Watching>>,
+    tasks: Cell<Vec<Task>>,
 }
 
+struct Task {
+    recall: oneshot::Sender<()>,
+    result: JoinHandle<Result<Watching, Fate>>,
+}
+
+/// The watches of a worker that may be parked, and since when. Most end before that, so they get neither a timer nor a task.
+#[derive(Default)]
+pub(in crate::txn) struct Thinking(RefCell<VecDeque<(Instant, Weak<Away>)>>);
+
 impl Engine {
-    /// Hands the connections of `watch` to tasks, where their node has many.
-    pub(super) fn send_away(self: &Rc<Self>, watch: &mut Watch) {
-        for watching in watch.connections.extract_if(.., |watching| watching.leased.node().watching() > OWN_MAX) {
-            let (recall, recalled) = oneshot::channel();
-            watch.away.push(Away { recall, task: spawn_local(Rc::clone(self).keep(Box::new(watching), recalled)) });
+    /// Lets `watch` be parked, if one of its nodes has many.
+    pub(super) fn send_away(&self, watch: &mut Watch) {
+        if watch.connections.iter().any(|watching| watching.leased.node().watching() > OWN_MAX) {
+            let away = watch.away.insert(Rc::default());
+            away.waiting.set(std::mem::take(&mut watch.connections));
+            self.thinking.0.borrow_mut().push_back((self.now(), Rc::downgrade(away)));
+        }
+    }
+
+    /// Parks the watches whose clients have thought for long enough.
+    pub(in crate::txn) fn park_due(&self, now: Instant) {
+        let mut thinking = self.thinking.0.borrow_mut();
+        while let Some((_, away)) = thinking.pop_front_if(|(since, _)| *since + THINKING < now) {
+            let Some((away, this)) = away.upgrade().zip(self.this.upgrade()) else { continue };
+            let task = |watching| {
+                let (recall, recalled) = oneshot::channel();
+                Task { recall, result: spawn_local(Rc::clone(&this).park(watching, recalled)) }
+            };
+            away.tasks.set(away.waiting.take().into_iter().map(task).collect());
         }
     }
 
@@ -45,17 +70,14 @@ impl Engine {
         }
     }
 
-    /// Keeps `watching` until it is `recalled`.
-    async fn keep(self: Rc<Self>, watching: Box<Watching>, mut recalled: oneshot::Receiver<()>) -> Result<Watching, Fate> {
-        if timeout(THINKING, &mut recalled).await.is_ok() {
-            return Ok(*watching);
-        }
+    /// Parks `watching` until it is `recalled`.
+    async fn park(self: Rc<Self>, watching: Watching, recalled: oneshot::Receiver<()>) -> Result<Watching, Fate> {
         // Only a single static shard takes SWAPDB, which changes keys without an invalidation.
         let map = self.upstreams.map();
         if map.mode() == Mode::Static && map.ids().count() == 1 {
-            return Ok(*watching);
+            return Ok(watching);
         }
-        match Box::pin(self.lots.park(*watching)).await? {
+        match Box::pin(self.lots.park(watching)).await? {
             Parking::Refused(watching) => Ok(watching),
             Parking::Done(parked) => {
                 recalled.await.map_err(|_| Fate::Lost)?;
@@ -79,8 +101,10 @@ impl Engine {
 impl Watch {
     /// Takes the connections back from their tasks.
     pub(super) async fn recall(&mut self) {
+        let Some(away) = self.away.take() else { return };
+        self.connections = away.waiting.take();
         // A task that has ended already has its result.
-        let tasks: Vec<_> = self.away.drain(..).map(|Away { recall, task }| (recall.send(()), task)).collect();
+        let tasks: Vec<_> = away.tasks.take().into_iter().map(|Task { recall, result }| (recall.send(()), result)).collect();
         for (_, task) in tasks {
             match task.await.unwrap_or(Err(Fate::Lost)) {
                 Ok(watching) => self.connections.push(watching),

@@ -3,7 +3,7 @@
 -- changes nothing, unless it is told to run everything here.
 -- KEYS: the record, the locks that tid holds, x-locks first, the keys, the gate.
 -- ARGV: tid, the number of x-locks, the maximum size of the kept replies; one more argument to run everything here.
-local text, tid, exclusive = redis.call('GET', KEYS[1]) or '', ARGV[1], tonumber(ARGV[2])
+local tid, exclusive = ARGV[1], tonumber(ARGV[2])
 local state = STATES[string.sub(text, 1, 2)] or 'gone'
 if state == 'committed' then return committed(text) end
 if state ~= 'prepared' then return { state } end

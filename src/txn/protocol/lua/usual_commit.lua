@@ -1,0 +1,12 @@
+-- The usual commit: one plain command on one exclusive key, for a client of RESP2. It stands first for the same reason as the usual prepare.
+local text = redis.call('GET', KEYS[1]) or ''
+local length = #KEYS == 4 and ARGV[2] == '1' and string.match(text, '^2p.............200000001(........)')
+if length then
+  local at = 32 + length
+  local _, commands = cmsgpack.unpack_one(text, at)
+  if #commands == 1 and commands[1][1] == '.' then
+    local replies = { redis.pcall(unpack(commands[1], 2)) or false }
+    redis.call('DEL', KEYS[2])
+    return finish(KEYS[1], string.sub(text, 3, at), replies, ARGV[3], KEYS[4])
+  end
+end
