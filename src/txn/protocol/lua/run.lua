@@ -1,39 +1,39 @@
 -- Commands that should run natively ('n') run here only when a full memory allows no other way.
---
--- In RESP3 a null would end the array in their reply that contains it. So commands that answer nulls run in RESP2, and their other RESP3
--- types are restored.
-local with_nulls = ' bitfield geohash geopos hgetdel hgetex hmget mget sort sort_ro xread xreadgroup zmscore '
-local function doubles(value)
-  if type(value) == 'string' then return { double = tonumber(value) } end
-  for i, item in ipairs(type(value) == 'table' and value or {}) do value[i] = doubles(item) end
-  return value
-end
-local function run_in_resp2(name, args, first, last)
-  redis.setresp(2)
-  local reply, streams = redis.pcall(unpack(args, first, last)), {}
-  redis.setresp(3)
-  if type(reply) ~= 'table' or reply.err then return reply end
-  if name == 'zmscore' or name == 'geopos' then return doubles(reply) end
-  if string.sub(name, 1, 5) ~= 'xread' then return reply end
-  for _, stream in ipairs(reply) do streams[stream[1]] = stream[2] end
-  return { map = streams }
-end
--- Deletes more keys, or elements of one key, than Lua can pass on at once.
-local function delete_many(name, args, first, last)
-  local sum, fixed = 0, (name == 'del' or name == 'unlink') and first or first + 1
-  for from = fixed + 1, last, 4000 do
-    local part = { unpack(args, first, fixed) }
-    for at = from, math.min(from + 3999, last) do part[#part + 1] = args[at] end
-    local reply = redis.pcall(unpack(part))
-    if type(reply) ~= 'number' then return reply end
-    sum = sum + reply
-  end
-  return sum
-end
+-- Its helpers stand inside it, because Lua makes each outer function anew at each call of the script.
 local function run_native(args, first, last, proto)
+  -- In RESP3 a null would end the array in their reply that contains it. So commands that answer nulls run in RESP2, and their other
+  -- RESP3 types are restored.
+  local with_nulls = ' bitfield geohash geopos hgetdel hgetex hmget mget sort sort_ro xread xreadgroup zmscore '
+  local function doubles(value)
+    if type(value) == 'string' then return { double = tonumber(value) } end
+    for i, item in ipairs(type(value) == 'table' and value or {}) do value[i] = doubles(item) end
+    return value
+  end
+  local function run_in_resp2(name)
+    redis.setresp(2)
+    local reply, streams = redis.pcall(unpack(args, first, last)), {}
+    redis.setresp(3)
+    if type(reply) ~= 'table' or reply.err then return reply end
+    if name == 'zmscore' or name == 'geopos' then return doubles(reply) end
+    if string.sub(name, 1, 5) ~= 'xread' then return reply end
+    for _, stream in ipairs(reply) do streams[stream[1]] = stream[2] end
+    return { map = streams }
+  end
+  -- Deletes more keys, or elements of one key, than Lua can pass on at once.
+  local function delete_many(name)
+    local sum, fixed = 0, (name == 'del' or name == 'unlink') and first or first + 1
+    for from = fixed + 1, last, 4000 do
+      local part = { unpack(args, first, fixed) }
+      for at = from, math.min(from + 3999, last) do part[#part + 1] = args[at] end
+      local reply = redis.pcall(unpack(part))
+      if type(reply) ~= 'number' then return reply end
+      sum = sum + reply
+    end
+    return sum
+  end
   local name = string.lower(args[first])
-  if last - first >= 7900 then return delete_many(name, args, first, last) end
-  if proto == '3' and string.find(with_nulls, ' ' .. name .. ' ', 1, true) then return run_in_resp2(name, args, first, last) end
+  if last - first >= 7900 then return delete_many(name) end
+  if proto == '3' and string.find(with_nulls, ' ' .. name .. ' ', 1, true) then return run_in_resp2(name) end
   return redis.pcall(unpack(args, first, last))
 end
 
