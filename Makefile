@@ -58,9 +58,10 @@ soak: ## Check histories while everything breaks, half of MINUTES=n on each kind
 	@deploy/need.sh cargo cc redis-server redis-cli
 	WEFT_SOAK_MINUTES=$(MINUTES) cargo test --release --test main histories::run::soak -- --ignored --nocapture
 
-bench: ## Compare weft with direct Redis, twemproxy and Envoy; ARGS='--only get-p1' narrows it
+bench: ## Compare weft with direct Redis, twemproxy and Envoy, then before a cluster; ARGS='--cluster --only get-p1' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
 	cargo bench --bench compare -- $(ARGS)
+	$(if $(ARGS),,cargo bench --bench compare -- --cluster)
 
 sweep: ## The same from 1 to 1,000 clients, and so on for pipelines, values, shards, commands; ARGS='--only clients' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv

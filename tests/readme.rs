@@ -20,7 +20,8 @@ fn its_table_of_commands_is_the_command_table() {
 
 #[test]
 fn its_figures_are_those_of_the_last_measurement() {
-    must_show("bench", &figures());
+    must_show("bench", &figures("latest", ""));
+    must_show("cluster", &figures("cluster", "--cluster "));
     must_show("headline", &headline());
 }
 
@@ -226,11 +227,11 @@ fn commands() -> String {
 }
 
 /// The last results of `make bench`, in Markdown: operations in a second, and the proxy's processor time for each.
-fn figures() -> String {
-    let results: Value = serde_json::from_str(&read("benches/results/latest.json")).unwrap();
+fn figures(record: &str, option: &str) -> String {
+    let results: Value = serde_json::from_str(&read(&format!("benches/results/{record}.json"))).unwrap();
     let (machine, settings) = (&results["machine"], &results["settings"]);
     let mut table = format!(
-        "Taken {} on {} cores ({}), with {} clients and {}-byte values, by `make bench ARGS='--rounds {} --seconds {}'`.\n\
+        "Taken {} on {} cores ({}), with {} clients and {}-byte values, by `make bench ARGS='{option}--rounds {} --seconds {}'`.\n\
          Each cell has thousands of operations in a second, and in brackets the proxy's CPU time for each in µs. All are medians.\n\n| |",
         machine["date"].as_str().unwrap().split('T').next().unwrap(),
         machine["cores"],
@@ -333,6 +334,7 @@ fn scale() -> String {
         ("time in ms", "time_ms"),
         ("peak memory in MB, of the server or of weft", "memory_mb"),
         ("longest wait of another client in ms", "others_waited_ms"),
+        ("the same for a client that asks the shards directly", "shards_took_ms"),
     ] {
         text += &format!("\n| {title} | how many | plain server | weft, static shards | weft, a cluster |\n|---|---|---|---|---|\n");
         for row in results["rows"].as_array().unwrap() {
@@ -341,7 +343,13 @@ fn scale() -> String {
             for outcome in row["outcomes"].as_array().unwrap() {
                 let cell = |size: &Value| {
                     let value = size[figure].as_f64().unwrap();
-                    if value < 10.0 { format!("{value:.1}") } else { format!("{value:.0}") }
+                    if value == 0.0 {
+                        "—".to_owned()
+                    } else if value < 10.0 {
+                        format!("{value:.1}")
+                    } else {
+                        format!("{value:.0}")
+                    }
                 };
                 let cells = outcome["figures"].as_array().map(|sizes| all(sizes.iter().map(cell).collect()));
                 text += &format!(" {} |", cells.unwrap_or_else(|| outcome["failed"].as_str().unwrap().to_owned()));
