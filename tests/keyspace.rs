@@ -164,6 +164,50 @@ fn a_large_database_is_counted_without_wefts_own_keys() {
 }
 
 #[test]
+fn locks_without_a_record_are_not_counted() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let (here, there) = (shards.key_on(0, "k"), shards.key_on(1, "k"));
+        let mut dying = Weft::setup(&shards).set("transactions.lease_ms", 60_000).env("WEFT_FAILPOINT", "after-hold").start();
+        let mut client = dying.client();
+        client.must_int(&format!("SADD {there} a"), 1);
+        client.send(&format!("SINTERSTORE {here} {there}"));
+        client.must_be_closed();
+        dying.process().must_exit();
+
+        Weft::start(&shards).client().must_int("DBSIZE", 1);
+        assert!(!shards.internal_keys().is_empty(), "its locks were there all the time");
+    }
+}
+
+#[test]
+fn a_large_database_is_counted_when_locks_without_a_record_are_gone() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::setup(&shards).set("transactions.lease_ms", 60_000).start();
+    let (mut client, mut shard) = (weft.client(), shards.servers()[0].client());
+    shard.must_ok("DEBUG POPULATE 150000");
+    shard.must_int("HSET __weft:s:k 1-1-1-1 9999999999999", 1);
+    shard.must_int("SADD __weft:g 1-1-1-1", 1);
+    shard.must_ok("CONFIG RESETSTAT");
+    client.send("DBSIZE");
+    eventually(PATIENCE, "weft has counted once", || shard.call("INFO commandstats").text().unwrap().contains("cmdstat_dbsize"));
+    shard.call("DEL __weft:g __weft:s:k");
+    assert_eq!(client.receive(), Reply::from(150_000));
+}
+
+#[test]
+fn a_small_database_is_counted_where_keys_is_forbidden() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        shards.servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER default -keys"));
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        client.must_ok(&format!("MSET {} v {} v", shards.key_on(0, "k"), shards.key_on(1, "k")));
+        client.must_int("DBSIZE", 2);
+    }
+}
+
+#[test]
 fn a_transaction_may_ask_about_all_keys_but_not_drop_them() {
     let shards = Shards::fixed(Flavor::Redis, 2);
     let weft = Weft::start(&shards);

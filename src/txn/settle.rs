@@ -6,7 +6,7 @@
 //! a gate to be empty: under load it never is. A later transaction was not answered when the command began, so it may stand after the
 //! command.
 //!
-//! A transaction that only [holds](super::hold) its keys has no record and has not been answered, so nothing waits for it. A transaction
+//! A transaction that only [holds](super::hold) its keys has no record and has written nothing, so no read waits for it. A transaction
 //! whose lease is over is resolved.
 //!
 //! A static shard has a gate for each database. A node of a cluster has one for each of its slots, which are some thousands. One script
@@ -65,14 +65,7 @@ impl Engine {
     /// As [`settle`](Self::settle).
     pub async fn keyspaces(&self, db: Option<u32>) -> Result<Vec<String>, ExecError> {
         let deadline = Instant::now() + self.config.lock_wait_timeout;
-        let ask = async |shard| {
-            let Some(ground) = self.ground(shard, db) else { return Ok((String::new(), Vec::new())) };
-            let reply = self.call_ground(&ground, Script::Keyspace, &[]).await?;
-            let parts = elements(&reply).ok().flatten().unwrap_or_default();
-            let [text, found] = &parts[..] else { return Err(ExecError::Unreachable) };
-            let text = Value::parse(text).ok().and_then(|text| text.text().cloned()).ok_or(ExecError::Unreachable)?;
-            Ok((String::from_utf8_lossy(&text).into_owned(), self.standing(&ground, found).await?))
-        };
+        let ask = |shard| self.keyspace(shard, db);
         let (mut keyspaces, standing): (Vec<_>, Vec<_>) = try_join_all(self.upstreams.map().ids().map(ask)).await?.into_iter().unzip();
         let standing = standing.concat();
         if !standing.is_empty() {
@@ -81,6 +74,24 @@ impl Engine {
             keyspaces = try_join_all(self.upstreams.map().ids().map(ask)).await?.into_iter().map(|(text, _)| text).collect();
         }
         Ok(keyspaces)
+    }
+
+    /// INFO's keyspace section of `shard`, and the transactions that are prepared there. The count of a large database includes locks
+    /// without a record. They last for a few round trips, so this counts again for a short time.
+    async fn keyspace(&self, shard: ShardId, db: Option<u32>) -> Result<(String, Vec<Standing>), ExecError> {
+        let Some(ground) = self.ground(shard, db) else { return Ok((String::new(), Vec::new())) };
+        let (end, mut tries) = (Instant::now() + self.config.lease / COUNTINGS_PER_LEASE, 0);
+        loop {
+            let reply = self.call_ground(&ground, Script::Keyspace, &[]).await?;
+            let parts = elements(&reply).ok().flatten().unwrap_or_default();
+            let [text, found, exact] = &parts[..] else { return Err(ExecError::Unreachable) };
+            if exact == ":1\r\n" || Instant::now() >= end {
+                let text = Value::parse(text).ok().and_then(|text| text.text().cloned()).ok_or(ExecError::Unreachable)?;
+                return Ok((String::from_utf8_lossy(&text).into_owned(), self.standing(&ground, found).await?));
+            }
+            self.pause(tries).await;
+            tries += 1;
+        }
     }
 
     /// The participants of `shard` in database `db`, or in all; `None` if it has none.
@@ -194,6 +205,9 @@ impl Ground {
 }
 
 const NO_KEYS: [&[u8]; 0] = [];
+
+/// Counting again goes on for this part of a lease.
+const COUNTINGS_PER_LEASE: u32 = 20;
 
 /// One in so many checks also reads the record's age.
 const AGE_LOOKS: u32 = 8;

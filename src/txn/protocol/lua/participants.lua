@@ -9,13 +9,15 @@ local function each_participant(visit, all)
   for db = only or 0, only or math.huge do
     -- Also the first one: an earlier call has ended in the last database.
     if not only and redis.pcall('SELECT', db).err then return end
-    if all or redis.call('DBSIZE') > #ARGV[2] then
+    -- KEYS may be renamed.
+    local names = not all and redis.call('DBSIZE') <= #ARGV[2] and redis.pcall('KEYS', '__weft:*')
+    if not names or names.err then
       for prefix in string.gmatch(ARGV[2], '%S+') do
         if visit(prefix, db) then return end
       end
     else
       local met = {}
-      for _, key in ipairs(redis.call('KEYS', '__weft:*')) do
+      for _, key in ipairs(names) do
         local prefix = string.match(key, '^__weft:{%w+}') or '__weft:'
         if not met[prefix] and visit(prefix, db) then return end
         met[prefix] = true
