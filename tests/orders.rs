@@ -68,7 +68,9 @@ fn run(mode: Mode, time: Duration, findings_max: usize) -> Tally {
     let shards = Shards::start(mode, Flavor::Redis, SHARDS);
     let wefts: Vec<Weft> = (0..WEFTS).map(|_| Weft::start(&shards)).collect();
     let repeated = std::env::var("WEFT_ORDERS_SEED").ok().map(|text| text.parse::<u64>().expect("WEFT_ORDERS_SEED is a number"));
-    let (next, over) = (AtomicU64::new(fastrand::u64(..) >> 16), AtomicBool::new(false));
+    // The short runs always play the same programs, and a long run looks for new ones.
+    let first = if time.is_zero() { 1 } else { fastrand::u64(..) >> 16 };
+    let (next, over) = (AtomicU64::new(first), AtomicBool::new(false));
     let (tally, keyspace, names) = (Mutex::new(Tally::default()), RwLock::new(()), AtomicU64::new(0));
     println!("{mode:?}, first seed {}", repeated.unwrap_or(next.load(Ordering::Relaxed)));
     let stage = Stage { mode, shards: &shards, wefts: &wefts, keyspace: &keyspace, names: &names };
