@@ -99,7 +99,14 @@ fn a_coordinator_and_a_primary_that_die_together_leave_all_or_nothing() {
 #[test]
 fn what_replicas_have_not_got_when_the_primary_dies_is_applied_nowhere() {
     let mut servers = Replicated::start(3);
-    let weft = servers.setup().set("transactions.wait_timeout_ms", 4900).set("transactions.patience_ms", 60_000).start();
+    // The first attempt may wait twice for replicas. The time for another attempt must not end just then.
+    let weft = Weft::setup(&servers.shards)
+        .set("transactions.lease_ms", LEASE.as_millis())
+        .set("transactions.lock_wait_timeout_ms", 20_000)
+        .set("transactions.wait_replicas", 1)
+        .set("transactions.wait_timeout_ms", 4900)
+        .set("transactions.patience_ms", 60_000)
+        .start();
     let (keys, mut client) = (keys(&servers.shards, 2, "k"), weft.client());
     send_transaction(&mut client, increments(&keys));
     assert_eq!(client.receive(), integers([1, 1]));
