@@ -146,6 +146,8 @@ fn what_a_dead_proxy_left_decided_is_found_and_its_records_are_not() {
 fn a_large_database_is_counted_without_wefts_own_keys() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 2);
+        // On a busy machine, filling a node blocks it for seconds. The other node must not take it for dead.
+        shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET cluster-node-timeout 60000"));
         for server in shards.servers() {
             server.client().must_ok("DEBUG POPULATE 150000");
         }
