@@ -5,21 +5,23 @@
 //! the fast path: EXEC, a request that met a lock, a command over several participants. Everything in flight is answered first, then that
 //! request runs exclusively, and then the fast path goes on. So the order of replies needs no second mechanism.
 
+mod socket;
+
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use bytes::BytesMut;
 use futures::FutureExt as _;
 use rustix::net::{RecvFlags, recv};
-use tokio::io::{AsyncReadExt, Interest};
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
-use tokio::task::coop;
 
+use self::socket::{is_filled, poll_receive};
 use super::blocking::Blocked;
 use super::budget::FREE_BYTES;
 use super::dispatch::Step;
@@ -207,7 +209,7 @@ impl Downstream {
                 DispatchResult::Alone(pending) => return Poll::Ready(FastPathExit::Alone(pending)),
                 DispatchResult::Paused => return Poll::Ready(FastPathExit::Paused),
                 // Writing may have made room.
-                DispatchResult::Full if session.has_room(cx) => continue,
+                DispatchResult::Full if session.has_room(cx) || session.window.widen(|| is_filled(self.stream.as_ref())) => continue,
                 DispatchResult::Full if self.is_stuck(session) => return Poll::Ready(FastPathExit::Over),
                 DispatchResult::Full => {
                     session.window.list(&session.context.resting);
@@ -447,31 +449,6 @@ impl Downstream {
             self.reads = self.reads.wrapping_add(1);
         }
         read
-    }
-}
-
-/// Reads what has arrived. If there is nothing, the task of `cx` is woken when something arrives.
-///
-/// This does what [`TcpStream::poll_read`](tokio::io::AsyncRead) does, in two thirds of the instructions. A task that runs because input
-/// has arrived need not first register for it.
-fn poll_receive(stream: &TcpStream, into: &mut [u8], cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-    // A session that always has something to read must not starve the others.
-    let budget = ready!(coop::poll_proceed(cx));
-    loop {
-        let mut received = 0;
-        let read = stream.try_io(Interest::READABLE, || {
-            (received, _) = recv(stream, &mut *into, RecvFlags::empty())?;
-            // A read that does not fill the buffer has emptied the socket (epoll(7)). `WouldBlock` tells tokio so.
-            if received > 0 && received < into.len() { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
-        });
-        match read {
-            Err(error) if received == 0 && error.kind() == io::ErrorKind::WouldBlock => ready!(stream.poll_read_ready(cx))?,
-            Err(error) if received == 0 => return Poll::Ready(Err(error)),
-            Ok(()) | Err(_) => {
-                budget.made_progress();
-                return Poll::Ready(Ok(received));
-            }
-        }
     }
 }
 

@@ -11,7 +11,7 @@
 
 use std::rc::Rc;
 
-use super::{Entry, Inner};
+use super::{Entry, Inner, Window};
 use crate::session::budget::Claim;
 use crate::upstream::reply_room::ReplyRoom;
 
@@ -82,6 +82,13 @@ impl Flow {
         self.room = OUT_BYTES_HIGH.min(self.bytes_max);
     }
 
+    /// Makes room for a client that may be blocked in a write. Returns whether that is more room than before.
+    fn widen(&mut self) -> bool {
+        let before = self.room;
+        self.room = before.max(WRITER_BYTES.min(self.bytes_max));
+        self.room > before
+    }
+
     /// Notes that a small reply has come.
     pub(super) fn note_small(&mut self) {
         if self.expected > 0 {
@@ -137,6 +144,14 @@ impl Flow {
     }
 }
 
+impl Window {
+    /// Makes room if the client reads nothing and `is_writing` says that it is blocked in a write. Returns whether it did.
+    pub(in crate::session) fn widen(&self, is_writing: impl FnOnce() -> bool) -> bool {
+        let mut inner = self.inner.borrow_mut();
+        inner.out.len() >= inner.flow.room && is_writing() && inner.flow.widen()
+    }
+}
+
 impl Inner {
     /// Whether to drop the reply to the read at `index`, of `len` bytes, and to repeat the read later.
     pub(super) fn is_too_much(&mut self, index: usize, len: usize) -> bool {
@@ -157,7 +172,10 @@ impl Inner {
 /// While more than this is held for a client that reads, weft takes no further request from it.
 pub(super) const OUT_BYTES_HIGH: usize = 256 * 1024;
 
-/// The same while the replies to come would take more than this, if they are as large as the last ones.
+/// A client that has filled its socket gets this at once. It lasts about until the next check, which sees whether the client reads.
+const WRITER_BYTES: usize = 32 * 1024 * 1024;
+
+/// weft takes no request while the replies to come would take more than this, if they are as large as the last ones.
 const EXPECTED_BYTES_HIGH: usize = 16 * 1024 * 1024;
 
 /// After so many checks in a row without reading, a client at its limit is disconnected. That is ten seconds.

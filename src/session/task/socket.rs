@@ -1,0 +1,42 @@
+//! Hot path: reads from a client's socket.
+
+use std::io;
+use std::task::{Context, Poll, ready};
+
+use rustix::net::{RecvFlags, recv};
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+use tokio::task::coop;
+
+/// Reads what has arrived. If there is nothing, the task of `cx` is woken when something arrives.
+///
+/// This does what [`TcpStream::poll_read`](tokio::io::AsyncRead) does, in two thirds of the instructions. A task that runs because input
+/// has arrived need not first register for it.
+pub(super) fn poll_receive(stream: &TcpStream, into: &mut [u8], cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    // A session that always has something to read must not starve the others.
+    let budget = ready!(coop::poll_proceed(cx));
+    loop {
+        let mut received = 0;
+        let read = stream.try_io(Interest::READABLE, || {
+            (received, _) = recv(stream, &mut *into, RecvFlags::empty())?;
+            // A read that does not fill the buffer has emptied the socket (epoll(7)). `WouldBlock` tells tokio so.
+            if received > 0 && received < into.len() { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+        });
+        match read {
+            Err(error) if received == 0 && error.kind() == io::ErrorKind::WouldBlock => ready!(stream.poll_read_ready(cx))?,
+            Err(error) if received == 0 => return Poll::Ready(Err(error)),
+            Ok(()) | Err(_) => {
+                budget.made_progress();
+                return Poll::Ready(Ok(received));
+            }
+        }
+    }
+}
+
+/// Whether so much waits in the socket that the client may be blocked in a write.
+pub(super) fn is_filled(stream: &TcpStream) -> bool {
+    rustix::io::ioctl_fionread(stream).is_ok_and(|bytes| bytes >= FILLED_BYTES)
+}
+
+/// Half of what a new socket takes on Linux.
+const FILLED_BYTES: u64 = 32 * 1024;
