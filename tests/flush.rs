@@ -118,3 +118,30 @@ fn a_flush_of_one_database_leaves_the_others() {
     client.must_ok("FLUSHALL");
     client.must_int("DBSIZE", 0);
 }
+
+#[test]
+fn a_flush_breaks_no_watch_of_a_missing_key() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let patient = |_| Weft::setup(&shards).set("transactions.lease_ms", 60_000).set("transactions.lock_wait_timeout_ms", 60_000);
+        let (wefts, over) = ([0, 1].map(|number| patient(number).start()), AtomicBool::new(false));
+        thread::scope(|scope| {
+            for number in 0..8 {
+                let [here, there] = [0, 1].map(|shard| shards.key_on(shard, &format!("{number}-")));
+                let (over, mut client) = (&over, wefts[0].client());
+                scope.spawn(move || {
+                    while !over.load(Ordering::Relaxed) {
+                        client.must_ok(&format!("WATCH {here}"));
+                        client.must_ok("MULTI");
+                        client.must_queue(&format!("SET {there} v"));
+                        client.must_reply("EXEC", Reply::array([Reply::ok()]));
+                    }
+                });
+            }
+            let mut client = wefts[1].client();
+            let flushed = scope.spawn(move || (0..15).for_each(|_| client.must_ok("FLUSHDB"))).join();
+            over.store(true, Ordering::Relaxed);
+            flushed.unwrap();
+        });
+    }
+}

@@ -167,8 +167,9 @@ fn a_large_database_is_counted_without_wefts_own_keys() {
 
 #[test]
 fn locks_without_a_record_are_not_counted() {
-    for mode in Mode::ALL {
+    for (mode, others) in Mode::ALL.into_iter().flat_map(|mode| [(mode, 0), (mode, 25_000)]) {
         let shards = Shards::start(mode, Flavor::Redis, 2);
+        shards.servers().iter().for_each(|server| server.client().must_ok(&format!("DEBUG POPULATE {others}")));
         let (here, there) = (shards.key_on(0, "k"), shards.key_on(1, "k"));
         let mut dying = Weft::setup(&shards).set("transactions.lease_ms", 60_000).env("WEFT_FAILPOINT", "after-hold").start();
         let mut client = dying.client();
@@ -177,7 +178,7 @@ fn locks_without_a_record_are_not_counted() {
         client.must_be_closed();
         dying.process().must_exit();
 
-        Weft::start(&shards).client().must_int("DBSIZE", 1);
+        Weft::start(&shards).client().must_int("DBSIZE", 1 + 2 * others);
         assert!(!shards.internal_keys().is_empty(), "its locks were there all the time");
     }
 }

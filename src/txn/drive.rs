@@ -17,8 +17,8 @@ use super::engine::Engine;
 use super::failpoint::{self, Deed, Moment};
 use super::protocol::commit::Left;
 use super::protocol::{
-    Batch, Command, KeyLock, Kind, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, internal_keys,
-    memory, prepare, reapply, record, scriptless, unlock,
+    Batch, Command, KeyLock, Kind, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare,
+    reapply, record, scriptless, unlock,
 };
 use super::state::Event;
 use super::watch::at_once::{Renewable, Voted};
@@ -26,10 +26,11 @@ use super::watch::{Fate, Watching};
 use crate::metrics::{Counter, ONE_IN, Timed};
 use crate::resp::{EXEC, Frame, MULTI, Proto, elements};
 use crate::topology::SlotMap;
-use crate::upstream::{Node, ServerRun, UpstreamError, WatchedRecord};
+use crate::upstream::{Node, ServerRun, UpstreamError};
 
 pub(super) mod bundle;
 mod native;
+mod plain;
 
 /// A participant, as the driver of a state machine sees it.
 pub(super) struct ParticipantDriver {
@@ -301,29 +302,6 @@ impl ParticipantDriver {
         }
     }
 
-    /// Prepare without a script; `None` if nothing was prepared.
-    async fn prepare_plainly(&self, engine: &Engine, terms: &Terms, at: usize) -> Option<Result<Event, Event>> {
-        let (batch, tid) = (&self.batch, terms.tid);
-        let target = engine.target(&batch.participant, None)?;
-        let step_batcher = target.step_batcher()?;
-        let now_ms = step_batcher.now_ms().filter(|now_ms| now_ms.abs_diff(tid.start_ms) < scriptless::CLOCKS_APART_MS)?;
-        let about = scriptless::about(terms, batch, &self.run_id(engine), now_ms);
-        self.reached.replace(Some(Rc::clone(target.node())));
-        // A record that a script will commit is not watched: the script's write would break the watch for the other records.
-        let kept = scriptless::can_commit(terms, batch).then(|| step_batcher.keep(internal_keys::record(&batch.participant, tid)));
-        let write = |out: &mut Vec<u8>| scriptless::prepare(out, terms, batch, &about, now_ms + u64::from(terms.lease_ms));
-        let (answer, run) = step_batcher.prepare(kept.as_ref(), scriptless::prepare_requests(batch), write).await;
-        self.run.replace(run);
-        match answer {
-            Ok(Some(reply)) if reply.first().is_some_and(|reply| reply == ":1\r\n") => {
-                self.staged.replace(kept.map(|kept| scriptless::StagedScriptless { about, kept }));
-                Some(Ok(Event::Prepare(at, prepare::Answer::Found(State::Prepared))))
-            }
-            Ok(_) | Err(UpstreamError::NotSent) => None,
-            Err(UpstreamError::MaybeApplied) => Some(Err(Event::Lost(at, Step::Prepare))),
-        }
-    }
-
     /// Prepare on the connection that watches keys here; its EXEC consumes the watch. The transaction holds all keys, so EXEC answers nil
     /// only if a watched key has changed. `None`: no watched key has changed, and prepare did not run.
     async fn prepare_watching(
@@ -377,26 +355,12 @@ impl ParticipantDriver {
         self.eval(engine, terms.proto, at, Step::Abort, &request, read).await
     }
 
-    /// Carries out `step` without a script, by the `requests` that `write` appends, and returns the first `replies`; `None` if nothing ran.
-    async fn close(
-        &self,
-        kept: WatchedRecord,
-        (requests, replies): (usize, usize),
-        write: impl FnOnce(&mut Vec<u8>),
-        at: usize,
-        step: Step,
-    ) -> Option<Result<Vec<Bytes>, Event>> {
-        let (answer, run) = kept.close(requests, replies, write).await;
-        self.run.replace(run);
-        match answer {
-            Ok(replies) => replies.map(Ok),
-            Err(UpstreamError::NotSent) => None,
-            Err(UpstreamError::MaybeApplied) => Some(Err(Event::Lost(at, step))),
-        }
-    }
-
     async fn commit(&self, engine: &Engine, terms: &Terms, at: usize) -> Result<Event, Event> {
-        if let Some(staged) = self.staged.take() {
+        let staged = match self.is_adoptable(terms) {
+            true => self.adopt(engine, terms).await,
+            false => self.staged.take(),
+        };
+        if let Some(staged) = staged {
             let commands = &self.batch.commands;
             let replies = Command::staged_len(commands);
             let write = |out: &mut Vec<u8>| scriptless::commit(out, terms, &self.batch, &staged.about);

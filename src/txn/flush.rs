@@ -78,15 +78,14 @@ impl Engine {
                 lease = (CLOSINGS_PER_LEASE * closing.elapsed()).min(lease_max);
                 continue;
             }
-            with_holds = false;
+            let patience = if std::mem::take(&mut with_holds) { renewal } else { closing };
             failpoint::hit(Moment::After(Deed::Close));
             match self.outlast(standing, renewal.min(deadline)).await {
                 Ok(()) => {}
                 Err(ExecError::LockWait) => continue,
                 Err(error) => return Err(error),
             }
-            let command: Vec<&[u8]> = std::iter::once(tid).chain(request.args_from(0)).collect();
-            let replies = join_all(grounds.iter().map(|ground| self.call_ground(ground, Script::Flush, &command))).await;
+            let replies = join_all(grounds.iter().map(|ground| self.flush_ground(ground, tid, request, patience))).await;
             let replies: Vec<Bytes> = replies.into_iter().collect::<Result<_, _>>()?;
             if replies.iter().all(|reply| reply != NOT_CLOSED) {
                 return Ok(replies);
@@ -99,6 +98,18 @@ impl Engine {
         }
         self.counts.count(Counter::LockTimeouts);
         Err(if begun { ExecError::Unreachable } else { ExecError::LockWait })
+    }
+
+    /// Flushes one shard. Until `patience` it waits for shared locks, which an EXEC takes in place of its watch when it meets the door.
+    async fn flush_ground(&self, ground: &Ground, tid: &[u8], request: &Request, patience: Instant) -> Result<Bytes, ExecError> {
+        loop {
+            let waits = if Instant::now() < patience { b"1" } else { b"0" };
+            let command: Vec<&[u8]> = [tid, waits].into_iter().chain(request.args_from(0)).collect();
+            match self.call_ground(ground, Script::Flush, &command).await? {
+                reply if reply == ":0\r\n" => self.pause(1).await,
+                reply => return Ok(reply),
+            }
+        }
     }
 
     /// Waits until another flush is over, and until the transactions that waited for it have prepared.

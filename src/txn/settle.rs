@@ -77,7 +77,7 @@ impl Engine {
     }
 
     /// INFO's keyspace section of `shard`, and the transactions that are prepared there. The count of a large database includes locks
-    /// without a record. They last for a few round trips, so this counts again for a short time.
+    /// that neither a record nor the list of holds names. While there may be any, this counts again for a short time.
     async fn keyspace(&self, shard: ShardId, db: Option<u32>) -> Result<(String, Vec<Standing>), ExecError> {
         let Some(ground) = self.ground(shard, db) else { return Ok((String::new(), Vec::new())) };
         let (end, mut tries) = (Instant::now() + self.config.lease / COUNTINGS_PER_LEASE, 0);

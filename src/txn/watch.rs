@@ -26,7 +26,6 @@ pub(super) mod lot;
 pub(super) mod parking;
 pub(super) mod shared;
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -163,11 +162,11 @@ impl Watching {
         (self.shard, self.db) == (place.shard, place.db)
     }
 
-    /// Watches `keys` as well. If a transaction holds one of them, this watches none, and the error names that participant's batch.
+    /// Takes `keys` and watches them as well. If a transaction holds one of them, this watches none, and the error names that participant's batch.
     ///
     /// If the connection already watches other keys, their watch must survive whatever this finds. So it checks the locks first. A
     /// transaction that takes a lock after that check has begun after this WATCH, and what it writes is a change.
-    async fn add(&mut self, engine: &Engine, keys: &Keys, proto: Proto) -> Result<(), Obstacle> {
+    async fn add(&mut self, engine: &Engine, keys: &mut Keys, proto: Proto) -> Result<(), Obstacle> {
         let map = engine.upstreams.map();
         let look = |(place, names): &(Place, Vec<Bytes>)| {
             let mut look = Vec::with_capacity(LOOK_BYTES);
@@ -179,7 +178,7 @@ impl Watching {
         let requests: SmallVec<[Bytes; 2]> = keys.iter().map(look).chain(watch().take(if is_fresh { keys.len() } else { 0 })).collect();
         self.leased.set_watching(true);
         let found = self.call(&requests).await?;
-        if let Some((_, (place, names))) = found.iter().zip(keys).find(|(found, _)| found.as_ref() != b":0\r\n") {
+        if let Some((_, (place, names))) = found.iter().zip(&*keys).find(|(found, _)| found.as_ref() != b":0\r\n") {
             if is_fresh {
                 self.call(&[Request::new(&["UNWATCH"]).into_bytes()]).await?;
             }
@@ -189,7 +188,7 @@ impl Watching {
         if !is_fresh {
             self.call(&watch().collect::<Vec<_>>()).await?;
         }
-        self.keys.extend(keys.iter().cloned());
+        self.keys.append(keys);
         Ok(())
     }
 
@@ -260,17 +259,19 @@ impl Engine {
     async fn watch_all(&self, connections: &mut Vec<Watching>, mut keys: Keys, proto: Proto) -> Result<(), ExecError> {
         let start = Instant::now();
         for tries in 0.. {
-            let mut shards: BTreeMap<(ShardId, u32), Keys> = BTreeMap::new();
-            keys.drain(..).for_each(|(place, names)| shards.entry((place.shard, place.db)).or_default().push((place, names)));
-            let begun: Vec<_> = shards
-                .into_iter()
-                .map(|(shard, keys)| {
-                    let index = connections.iter().position(|watching| (watching.shard, watching.db) == shard);
-                    (shard, index.map(|index| connections.swap_remove(index)), keys)
-                })
-                .collect();
-            let watched = begun.into_iter().map(async |(shard, before, keys)| {
-                let (watching, result) = self.watch_at(shard, before, &keys, proto).await;
+            keys.sort_by_key(|(place, _)| (place.shard, place.db));
+            let mut begun: Vec<(_, _, Keys)> = Vec::with_capacity(2);
+            for (place, names) in keys.drain(..) {
+                match begun.last_mut() {
+                    Some((shard, _, keys)) if *shard == (place.shard, place.db) => keys.push((place, names)),
+                    _ => {
+                        let before = connections.iter().position(|watching| watching.is_at(place));
+                        begun.push(((place.shard, place.db), before.map(|index| connections.swap_remove(index)), vec![(place, names)]));
+                    }
+                }
+            }
+            let watched = begun.into_iter().map(async |(shard, before, mut keys)| {
+                let (watching, result) = self.watch_at(shard, before, &mut keys, proto).await;
                 (watching, result, keys)
             });
             let mut redirect = None;
@@ -306,7 +307,7 @@ impl Engine {
         &self,
         (shard, db): (ShardId, u32),
         mut watching: Option<Watching>,
-        keys: &Keys,
+        keys: &mut Keys,
         proto: Proto,
     ) -> (Option<Watching>, Result<(), Unwatched>) {
         let start = Instant::now();

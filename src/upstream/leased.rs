@@ -51,9 +51,18 @@ impl Leased {
     ///
     /// # Errors
     /// When the connection is already lost or gets lost. It stays lost, and so do its watches.
-    pub async fn call(&mut self, requests: &[impl Frame]) -> Result<Vec<Bytes>, UpstreamError> {
+    pub fn call<'a>(&'a mut self, requests: &'a [impl Frame]) -> impl Future<Output = Result<Vec<Bytes>, UpstreamError>> {
+        self.exchange(requests, true)
+    }
+
+    /// Like [`call`](Self::call), for requests that a replica refuses by itself.
+    pub fn write<'a>(&'a mut self, requests: &'a [impl Frame]) -> impl Future<Output = Result<Vec<Bytes>, UpstreamError>> {
+        self.exchange(requests, false)
+    }
+
+    async fn exchange(&mut self, requests: &[impl Frame], checks_role: bool) -> Result<Vec<Bytes>, UpstreamError> {
         let Some(mut conn) = self.seat.take() else { return Err(UpstreamError::NotSent) };
-        let answered = conn.call(self.node.role_check(), requests, &self.node).await;
+        let answered = conn.call(self.node.role_check().filter(|_| checks_role), requests, &self.node).await;
         if let Ok((role, replies)) = &answered
             && role.starts_with(READONLY)
         {

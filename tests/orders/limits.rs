@@ -1,4 +1,4 @@
-//! The four cases in which `docs/guarantees.md` lets WATCH differ from a single server. Every other EXEC has to be explained.
+//! The three cases in which `docs/guarantees.md` lets WATCH differ from a single server. Every other EXEC has to be explained.
 
 use super::event::Event;
 use crate::support::Reply;
@@ -18,10 +18,7 @@ pub(super) fn excuse(events: &mut [Event], keys: &[String]) {
         let commands = meanwhile.flat_map(|(_, event)| event.commands.iter().map(move |command| (event, command)));
         let mut commands = commands.filter(|(_, command)| command.iter().any(|word| watched.contains(word)));
         if exec.is_broken() {
-            // Only a flush has parts.
-            let meets_flush =
-                events.iter().any(|event| event.part_of.is_some() && exec.invoked <= event.completed && event.invoked <= exec.completed);
-            if meets_flush || commands.any(|(event, command)| UNWATCHED.contains(&command[0].as_str()) || exec.invoked <= event.completed) {
+            if commands.any(|(event, command)| UNWATCHED.contains(&command[0].as_str()) || exec.invoked <= event.completed) {
                 (events[last].commands, events[last].replies) = (vec![vec!["UNWATCH".to_owned()]], vec![Some(Reply::ok())]);
             }
         } else if commands.any(|(_, command)| ["ZADD", "LTRIM"].contains(&command[0].as_str())) {

@@ -13,7 +13,7 @@ fn hold_takes_the_locks_of_prepare_and_prepare_insists_on_them() {
         assert_eq!(shard.prepare_held(tid, &batch), Ok(prepare::Answer::Found(State::Gone)));
         for again in [false, true] {
             assert_eq!(shard.hold(tid, &batch, again), Ok(hold::Answer::Held));
-            shard.must_have_keys(&["__weft:g", "__weft:s:r", "__weft:x:w"]);
+            shard.must_have_keys(&["__weft:g", "__weft:h", "__weft:s:r", "__weft:x:w"]);
         }
         assert_eq!(shard.prepare_held(tid, &batch), Ok(prepare::Answer::Found(State::Prepared)));
         shard.must_commit(tid, &batch, &["+OK\r\n"]);

@@ -171,7 +171,7 @@ impl Command {
     }
 
     /// The count for `sets`, carried out as one MSET.
-    pub(super) fn joined_as_one(sets: &[Self]) -> Joined {
+    pub(in crate::txn) fn joined_as_one(sets: &[Self]) -> Joined {
         // The others are SETs, whose name is shorter.
         let msets = sets.iter().filter(|set| set.request.arg(0).len() == MSET.len()).count() as u64;
         Joined { sets: sets.len() as u64 - msets, msets, given: 1 }

@@ -4,11 +4,14 @@
 //! is unknown whether the commands ran, and they are never sent again.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::batch;
+use super::internal_keys::{EXCLUSIVE, SHARED, write};
 use super::memory;
-use super::{Batch, Command, KeyLock, LockMode, Locked, Participant, Refusal, Script, Terms, TxnId, answer, internal_keys};
-use crate::resp::{Proto, Request, elements};
+use super::script::SCRIPT_ARGS_MAX;
+use super::{Batch, Command, KeyLock, Kind, LockMode, Locked, Participant, Refusal, Script, Terms, TxnId, answer, internal_keys};
+use crate::resp::{Pieces, Proto, Request, elements};
 
 /// A participant's answer to a guarded batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,18 +75,46 @@ pub fn answer(frame: &Bytes, commands: &[Command]) -> Result<Answer, Refusal> {
 /// The same for the transaction of a client that watches the keys `watched`. If it is refused, the transaction takes shared locks on them.
 ///
 /// A refusal by the server consumes the watch. So this calls the script for a full memory at once, if the commands need no memory.
-pub fn watching(terms: &Terms, batch: &Batch, watched: &[Bytes]) -> Request {
-    let at = &batch.participant;
-    let mut declared = locks(at, &batch.keys);
-    let (count, name, lease) = (declared.len().to_string(), terms.tid.to_string(), terms.lease_ms.to_string());
-    declared.extend(batch.keys.iter().map(|lock| lock.key.clone()));
-    declared.extend(watched.iter().map(|key| internal_keys::exclusive_lock(at, key)));
-    declared.extend(watched.iter().map(|key| internal_keys::shared_lock(at, key)));
-    declared.push(internal_keys::gate(at));
-    let (shared, counts) = (watched.len().to_string(), argcs(&batch.commands));
-    let mut args = vec![name.as_bytes(), lease.as_bytes(), shared.as_bytes(), count.as_bytes(), batch::proto(terms.proto)];
-    push_commands(&mut args, &batch.commands, &counts);
-    watching_script(batch).call(&declared, &args)
+pub fn watching(terms: &Terms, batch: &Batch, watched: &[Bytes]) -> Pieces {
+    let Batch { participant: at, keys, commands } = batch;
+    let locks = keys.len() + keys.iter().filter(|lock| lock.is_exclusive()).count();
+    let mset = mset_argc(commands);
+    let args = mset.map_or_else(|| commands.iter().map(|command| 2 + command.request.argc()).sum(), |argc| 2 + argc);
+    let size = NAMES_BYTES * keys.len() + commands.iter().map(|command| command.request.bytes().len()).sum::<usize>();
+    let mut call = watching_script(batch).begin(locks + keys.len(), 3 + args, size);
+    keys.iter().for_each(|lock| write(&mut call, at, EXCLUSIVE, &lock.key));
+    keys.iter().filter(|lock| lock.is_exclusive()).for_each(|lock| write(&mut call, at, SHARED, &lock.key));
+    keys.iter().for_each(|lock| call.arg(&lock.key));
+
+    let mut watched: SmallVec<[&Bytes; 4]> = watched.iter().collect();
+    watched.sort_unstable();
+    let mut about = SmallVec::<[u8; 96]>::new();
+    for word in [terms.tid.name().as_bytes(), b" ", itoa::Buffer::new().format(terms.lease_ms).as_bytes(), b" "] {
+        about.extend_from_slice(word);
+    }
+    about.extend(keys.iter().map(|lock| if watched.binary_search(&&lock.key).is_ok() { b'w' } else { b'-' }));
+    call.arg(&about);
+    call.number(locks as u64);
+    call.arg(batch::proto(terms.proto));
+    if let Some(argc) = mset {
+        call.number(argc as u64);
+        call.arg(Kind::Set.letter());
+        call.arg(b"MSET");
+        commands.iter().flat_map(|command| command.request.args_from(1)).for_each(|arg| call.arg(arg));
+        return call.finish();
+    }
+    for command in commands {
+        call.number(command.request.argc() as u64);
+        call.arg(command.kind.letter());
+        command.request.args_from(0).for_each(|arg| call.arg(arg));
+    }
+    call.finish()
+}
+
+/// The number of words of the one MSET as which [`watching`] sends `commands`, if they are several SETs.
+pub(in crate::txn) fn mset_argc(commands: &[Command]) -> Option<usize> {
+    let argc = commands.iter().try_fold(1, |argc, command| (command.kind == Kind::Set).then(|| argc + command.request.argc() - 1));
+    argc.filter(|argc| commands.len() > 1 && *argc <= SCRIPT_ARGS_MAX)
 }
 
 /// The script that [`watching`] calls for `batch`.
@@ -111,7 +142,9 @@ pub fn watching_answer(frame: &Bytes, commands: &[Command]) -> Result<WatchingAn
     if let Some((locked, owners)) = answer::lock_and_owners(frame)? {
         return Ok(WatchingAnswer::Shared { locked, owners });
     }
-    match answer(frame, commands)? {
+    let sent = if mset_argc(commands).is_some() { &commands[..1] } else { commands };
+    match answer(frame, sent)? {
+        Answer::Done(replies) if sent.len() < commands.len() => Ok(WatchingAnswer::Done(vec![replies[0].clone(); commands.len()])),
         Answer::Done(replies) => Ok(WatchingAnswer::Done(replies)),
         Answer::Locked(locked) => Ok(WatchingAnswer::Shared { locked, owners: Vec::new() }),
     }
@@ -127,3 +160,6 @@ fn push_commands<'a>(args: &mut Vec<&'a [u8]>, commands: &'a [Command], counts: 
         args.extend(command.request.args_from(0));
     }
 }
+
+/// Room for the names of a usual key and of its locks.
+const NAMES_BYTES: usize = 192;

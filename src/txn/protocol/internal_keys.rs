@@ -87,6 +87,11 @@ pub fn ledger(participant: &Participant) -> Bytes {
     internal(participant, LEDGER, b"")
 }
 
+/// The list of holds: a hash from each transaction that has locks without a record to their names. DBSIZE uses it.
+pub fn holds(participant: &Participant) -> Bytes {
+    internal(participant, b"h", b"")
+}
+
 /// The door: while it exists, no transaction prepares here; see `flush`. It is the x-lock of a key that no client can name.
 pub fn door(participant: &Participant) -> Bytes {
     exclusive_lock(participant, &internal(participant, b"", b""))

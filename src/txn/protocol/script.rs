@@ -114,10 +114,10 @@ impl Script {
     /// The whole text.
     pub const fn text(self) -> &'static str {
         match self {
-            Self::Guarded => guarded!("#!lua\n", "plainly"),
-            Self::GuardedFull => guarded!("#!lua flags=allow-oom\n", "plainly"),
-            Self::Watching => guarded!("#!lua\n", "watching"),
-            Self::WatchingFull => guarded!("#!lua flags=allow-oom\n", "watching"),
+            Self::Guarded => guarded!("#!lua\n"),
+            Self::GuardedFull => guarded!("#!lua flags=allow-oom\n"),
+            Self::Watching => watching!("#!lua\n"),
+            Self::WatchingFull => watching!("#!lua flags=allow-oom\n"),
             Self::Prepare => prepare!("#!lua\n"),
             Self::PrepareFull => prepare!("#!lua flags=allow-oom\n"),
             Self::Hold => {
@@ -279,7 +279,7 @@ const HEAD_BYTES: usize = 96;
 const NAME_BYTES: usize = 32;
 
 /// How many arguments a command in a script may have: `unpack` puts them on Lua's stack, which holds 8,000 values.
-const SCRIPT_ARGS_MAX: usize = 7_900;
+pub(super) const SCRIPT_ARGS_MAX: usize = 7_900;
 
 /// Whether `request` is short enough for a script; otherwise it must run natively.
 pub fn fits_script(request: &Request) -> bool {
@@ -297,11 +297,18 @@ macro_rules! source {
 use source;
 
 macro_rules! guarded {
-    ($flags:literal, $refused:literal) => {
-        source!($flags, "clock", "held", "run", $refused, "guarded")
+    ($flags:literal) => {
+        source!($flags, "clock", "held", "run", "plainly", "guarded")
     };
 }
 use guarded;
+
+macro_rules! watching {
+    ($flags:literal) => {
+        source!($flags, "usual_watching", "clock", "held", "run", "share", "watching", "guarded")
+    };
+}
+use watching;
 
 macro_rules! prepare {
     ($flags:literal) => {
@@ -312,7 +319,7 @@ use prepare;
 
 macro_rules! prepare_watched {
     ($flags:literal) => {
-        source!($flags, "usual_prepare", "clock", "held", "many", "record", "state", "take", "stage", "obstacle", "preparewatched")
+        source!($flags, "usual_prepare", "clock", "held", "many", "record", "state", "take", "stage", "obstacle", "share", "preparewatched")
     };
 }
 use prepare_watched;

@@ -9,7 +9,7 @@
 //! | a committed one | `committed_age` | deleted, unless a participant is still prepared: then that one is resolved first |
 //! | an aborted one, a tombstone | `aborted_age` | deleted |
 //! | a lock without a record | `prepared_age` | deleted ([`unlock`]) |
-//! | a transaction without a record in the gate or in the ledger | `prepared_age` | removed |
+//! | a transaction without a record in the gate, the list of holds or the ledger | `prepared_age` | removed |
 //! | a closed record that is not in the ledger | `prepared_age` | entered |
 //! | a copy on which a server was to compute | `prepared_age` without use | deleted |
 //!
@@ -55,7 +55,9 @@ impl Engine {
                 } else if internal_keys::is_copy(&key) {
                     self.tend_copy(config, &key, &at).await;
                 } else if key == internal_keys::gate(&at) {
-                    self.tend_gate(config, &key, &at).await;
+                    self.tend_holders(config, [b"SMEMBERS", &key], &at).await;
+                } else if key == internal_keys::holds(&at) {
+                    self.tend_holders(config, [b"HKEYS", &key], &at).await;
                 } else if key == internal_keys::ledger(&at) {
                     self.tend_ledger(config, &key, &at).await;
                 }
@@ -94,10 +96,10 @@ impl Engine {
         Some(())
     }
 
-    /// Removes transactions from the gate that do not belong there. A proxy may have died between a refused prepare and the next step.
-    async fn tend_gate(&self, config: &SweepConfig, gate: &Bytes, at: &Participant) -> Option<()> {
+    /// Unlocks the old transactions that the command `list` names. A proxy may have died between a refused prepare and the next step.
+    async fn tend_holders(&self, config: &SweepConfig, list: [&[u8]; 2], at: &Participant) -> Option<()> {
         let target = self.target(at, None)?;
-        let reply = target.call(Proto::Resp2, &[Request::new(&[&b"SMEMBERS"[..], gate])]).await.ok()?.pop()?;
+        let reply = target.call(Proto::Resp2, &[Request::new(&list)]).await.ok()?.pop()?;
         for member in Value::parse(&reply).ok()?.items()?.iter().filter_map(Value::text) {
             let tid: Option<TxnId> = std::str::from_utf8(member).ok().and_then(|text| text.parse().ok());
             if let Some(tid) = tid.filter(|tid| self.is_older(*tid, config.prepared_age)) {

@@ -77,7 +77,7 @@ impl Renewable {
         let request = prepare::watched(terms, batch, run_id, |key| watched.binary_search(&key).is_ok());
         drop(watched);
         let requests: [&dyn Frame; 3] = [&MULTI, &request, &EXEC];
-        let replies = match watching.leased.call(&requests).await {
+        let replies = match watching.leased.write(&requests).await {
             Ok(replies) => replies,
             Err(UpstreamError::NotSent) => return Voted::Lost,
             Err(UpstreamError::MaybeApplied) => return Voted::Unknown,

@@ -10,13 +10,13 @@ use tokio::time::{Instant, timeout_at};
 use super::shared::Shared;
 use super::{Fate, Watching};
 use crate::metrics::Counter;
-use crate::resp::{Proto, Request};
+use crate::resp::{EXEC, Frame, MULTI, Pieces, Proto, Request};
 use crate::txn::attempt::Attempt;
 use crate::txn::engine::{Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::one_phase::{native_replies, refused};
 use crate::txn::protocol::guarded::{self, WatchingAnswer};
-use crate::txn::protocol::{Batch, Refused};
+use crate::txn::protocol::{Batch, Command, Refused};
 use crate::upstream::UpstreamError;
 
 impl Watching {
@@ -31,7 +31,12 @@ impl Watching {
                 Err(broken) => return Ok(broken),
             };
             let (locked, owners) = match answer {
-                WatchingAnswer::Done(replies) => return Ok(Executed::Replies(replies)),
+                WatchingAnswer::Done(replies) => {
+                    if guarded::mset_argc(&batch.commands).is_some() {
+                        engine.counts.count_joined(Command::joined_as_one(&batch.commands));
+                    }
+                    return Ok(Executed::Replies(replies));
+                }
                 WatchingAnswer::Shared { locked, owners } => (locked, owners),
             };
             // Locks are rare: boxed, so that not every EXEC reserves room for them.
@@ -62,23 +67,24 @@ impl Watching {
     async fn attempt(
         &mut self,
         engine: &Engine,
-        call: &Request,
+        call: &Pieces,
         batch: &Batch,
         proto: Proto,
     ) -> Result<Result<WatchingAnswer, Executed>, ExecError> {
-        let mut requests = vec![Request::new(&["MULTI"]), call.clone(), Request::new(&["EXEC"])];
         if std::mem::replace(&mut self.proto, proto) != proto {
-            // The client has changed its protocol version since WATCH. Poisoned, the connection goes to no other client.
-            requests.insert(0, Request::new(&["HELLO", if proto == Proto::Resp3 { "3" } else { "2" }]));
+            // The client has changed its protocol version since WATCH. Poisoned, the connection goes to no other client. If this call
+            // fails, so does the next one.
             self.leased.poison();
+            let _ = Box::pin(self.leased.call(&[Request::new(&["HELLO", if proto == Proto::Resp3 { "3" } else { "2" }])])).await;
         }
-        let replies = match self.leased.call(&requests).await {
+        let requests: [&dyn Frame; 3] = [&MULTI, call, &EXEC];
+        let replies = match self.leased.write(&requests).await {
             Ok(replies) => replies,
             Err(UpstreamError::MaybeApplied) => return Err(ExecError::OutcomeUnknown),
             Err(UpstreamError::NotSent) => return Ok(Err(engine.watch_lost())),
         };
         self.leased.set_watching(false);
-        let answer = match native_replies(&replies[requests.len() - 3..], 1) {
+        let answer = match native_replies(&replies, 1) {
             Attempt::Done(inner) => inner.into_iter().next().unwrap_or_default(),
             Attempt::Locked(_) => return Ok(Err(Executed::WatchBroken)),
             Attempt::Failed(error) => return Err(error),

@@ -1,7 +1,7 @@
 //! EXEC of a client that watches keys, if one participant has all its keys: `txn/watch/at_one.rs`.
 
 use super::client::LEASED;
-use super::exec::{End, Stage, Then, terms};
+use super::exec::{End, Stage, Then, frame, terms};
 use super::renewal::Renewal;
 use super::transaction::value;
 use super::world::World;
@@ -17,7 +17,7 @@ impl World {
         let server = self.places(scenario, client)[0];
         let watched = self.watched_at(client, server);
         let call = guarded::watching(&terms(self.entry(scenario, client)), &self.held(scenario, client, server), &watched);
-        self.send(server, client, LEASED, &[Request::new(&["MULTI"]), call, Request::new(&["EXEC"])]);
+        self.send(server, client, LEASED, &[Request::new(&["MULTI"]), frame(&call).remove(0), Request::new(&["EXEC"])]);
         self.clients[client].stage = Some(Stage::Once);
     }
 

@@ -40,7 +40,11 @@ impl Server {
         let mut replies = Vec::new();
         while let [argc, _letter, rest @ ..] = args {
             let (command, rest) = rest.split_at(parse(argc));
-            replies.push(self.carry_out(at, command));
+            let set = |pair: &[Bytes]| [Bytes::from("SET"), pair[0].clone(), pair[1].clone()];
+            replies.push(match command {
+                [name, pairs @ ..] if name == "MSET" => pairs.chunks(2).fold(Bytes::new(), |_, pair| self.carry_out(at, &set(pair))),
+                _ => self.carry_out(at, command),
+            });
             args = rest;
         }
         Ok(array(replies))
@@ -48,16 +52,16 @@ impl Server {
 
     /// `txn/protocol/lua/watching.lua`.
     fn watching(&mut self, at: usize, keys: &[Bytes], args: &[Bytes]) -> Bytes {
-        let (own, watched) = (owner(&args[0]), parse(&args[2]));
-        let (gate, locks) = keys.split_last().unwrap();
-        let (exclusive, shared) = locks[locks.len() - 2 * watched..].split_at(watched);
-        let other = match self.guarded(at, keys, &args[3..], Some(own)) {
+        let [own, _lease, letters] = Vec::from_iter(words(&args[0]))[..] else { panic!("{args:?}") };
+        let exclusive = Vec::from_iter(keys.iter().zip(letters.bytes()).filter(|(_, letter)| *letter == b'w').map(|(lock, _)| lock));
+        let other = match self.guarded(at, keys, &args[1..], Some(own)) {
             Ok(replies) => return replies,
             Err(other) => other,
         };
-        let owners = Vec::from_iter(exclusive.iter().filter_map(|lock| self.keys.get(lock)).map(|lock| owner(lock).to_owned()));
+        let owners = Vec::from_iter(exclusive.iter().filter_map(|lock| self.keys.get(*lock)).map(|lock| owner(lock).to_owned()));
         let tid: TxnId = own.parse().unwrap();
-        shared.iter().chain([gate]).for_each(|lock| self.add(lock.clone(), tid));
+        let shared = exclusive.iter().map(|lock| KeyLock { mode: LockMode::Shared, ..internal_keys::locked_by(lock).unwrap() });
+        self.take(tid, &Vec::from_iter(shared));
         Bytes::from(format!("-WEFTLOCKED {other} 1 {}\r\n", owners.join(" ")))
     }
 

@@ -1,7 +1,7 @@
 -- weft flush 2
 -- Carries out FLUSHDB or FLUSHALL, which also opens the doors. Answers nothing, and does nothing, unless tid has closed the doors and its
 -- lease lasts. It checks one participant, because all participants of a server are in the same state. ARGV: as in `participants.lua`, then
--- tid and the command.
+-- tid, 1 to answer 0 instead while a transaction has locks here, and the command.
 local is_closed = false
 each_participant(function(prefix)
   local owner = redis.pcall('GET', prefix .. 'x:' .. prefix)
@@ -10,4 +10,12 @@ each_participant(function(prefix)
   -- A slot that is at another node says nothing: try the next.
   return type(owner) ~= 'table'
 end, true)
-return is_closed and redis.pcall(unpack(ARGV, 4))
+if not is_closed then return false end
+local is_held = false
+if ARGV[4] == '1' then
+  each_participant(function(prefix)
+    is_held = redis.pcall('EXISTS', prefix .. 'h') == 1
+    return is_held
+  end, true)
+end
+return is_held and 0 or redis.pcall(unpack(ARGV, 5))

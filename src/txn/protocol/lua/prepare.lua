@@ -12,4 +12,5 @@ local refusal, now = obstacle(count, exclusive, ARGV[6])
 -- A prepare without a script may have been refused before, and have left tid in the gate.
 if refusal and not ARGV[6] and refusal[1] ~= 'prepared' then redis.call('SREM', KEYS[#KEYS], ARGV[1]) end
 if refusal then return refusal end
+if ARGV[6] then redis.pcall('HDEL', string.sub(KEYS[#KEYS], 1, -2) .. 'h', ARGV[1]) end
 return stage(count, exclusive, now)

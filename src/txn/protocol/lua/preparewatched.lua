@@ -9,13 +9,4 @@ if not refusal then return stage(count, exclusive, now) end
 -- A flush has closed the participant: here its door counts as a lock like any other.
 if refusal[1] == 'gone' then refusal = held(KEYS[0], ARGV[1]) end
 if not refusal.err then return refusal end
-local deadline = string.format('%d', clock() + ARGV[3])
-for i = 1, count do
-  if string.sub(ARGV[6], i, i) == 'w' then
-    local owner = redis.call('TYPE', KEYS[1 + i]).ok == 'string' and string.match(redis.call('GET', KEYS[1 + i]), '^%S+')
-    if owner then refusal.err = refusal.err .. ' ' .. owner end
-    redis.call('HSET', KEYS[1 + count + i], ARGV[1], deadline)
-  end
-end
-redis.call('SADD', KEYS[#KEYS], ARGV[1])
-return refusal
+return share(refusal, ARGV[1], ARGV[3], ARGV[6], 1)

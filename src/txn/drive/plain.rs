@@ -1,0 +1,75 @@
+//! Sends steps as [plain commands](scriptless), through the step batcher of a static shard.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::ParticipantDriver;
+use crate::txn::engine::Engine;
+use crate::txn::protocol::{State, Step, Terms, internal_keys, prepare, scriptless};
+use crate::txn::state::Event;
+use crate::upstream::{UpstreamError, WatchedRecord};
+
+impl ParticipantDriver {
+    /// Prepare without a script; `None` if nothing was prepared.
+    pub(super) async fn prepare_plainly(&self, engine: &Engine, terms: &Terms, at: usize) -> Option<Result<Event, Event>> {
+        let (batch, tid) = (&self.batch, terms.tid);
+        let target = engine.target(&batch.participant, None)?;
+        let step_batcher = target.step_batcher()?;
+        let now_ms = step_batcher.now_ms().filter(|now_ms| now_ms.abs_diff(tid.start_ms) < scriptless::CLOCKS_APART_MS)?;
+        let about = scriptless::about(terms, batch, &self.run_id(engine), now_ms);
+        self.reached.replace(Some(Rc::clone(target.node())));
+        // A record that a script will commit is not watched: the script's write would break the watch for the other records.
+        let kept = scriptless::can_commit(terms, batch).then(|| step_batcher.keep(internal_keys::record(&batch.participant, tid)));
+        let write = |out: &mut Vec<u8>| scriptless::prepare(out, terms, batch, &about, now_ms + u64::from(terms.lease_ms));
+        let (answer, run) = step_batcher.prepare(kept.as_ref(), scriptless::prepare_requests(batch), write).await;
+        self.run.replace(run);
+        match answer {
+            Ok(Some(reply)) if reply.first().is_some_and(|reply| reply == ":1\r\n") => {
+                self.staged.replace(kept.map(|kept| scriptless::StagedScriptless { about, kept }));
+                Some(Ok(Event::Prepare(at, prepare::Answer::Found(State::Prepared))))
+            }
+            Ok(_) | Err(UpstreamError::NotSent) => None,
+            Err(UpstreamError::MaybeApplied) => Some(Err(Event::Lost(at, Step::Prepare))),
+        }
+    }
+
+    /// Carries out `step` without a script, by the `requests` that `write` appends, and returns the first `replies`; `None` if nothing ran.
+    pub(super) async fn close(
+        &self,
+        kept: WatchedRecord,
+        (requests, replies): (usize, usize),
+        write: impl FnOnce(&mut Vec<u8>),
+        at: usize,
+        step: Step,
+    ) -> Option<Result<Vec<Bytes>, Event>> {
+        let (answer, run) = kept.close(requests, replies, write).await;
+        self.run.replace(run);
+        match answer {
+            Ok(replies) => replies.map(Ok),
+            Err(UpstreamError::NotSent) => None,
+            Err(UpstreamError::MaybeApplied) => Some(Err(Event::Lost(at, step))),
+        }
+    }
+
+    /// Whether to commit without a script, although prepare was one on the watching connection. That takes one more round trip, which pays
+    /// only if the steps of several clients share it.
+    pub(super) fn is_adoptable(&self, terms: &Terms) -> bool {
+        self.renewable.is_some()
+            && self.tries.get() == 0
+            && self.reached.borrow().as_ref().is_some_and(|node| node.watching() >= WATCHERS_MIN)
+            && scriptless::fits(&self.batch)
+            && scriptless::can_commit(terms, &self.batch)
+    }
+
+    /// Lets the step batcher watch the prepared record.
+    pub(super) async fn adopt(&self, engine: &Engine, terms: &Terms) -> Option<scriptless::StagedScriptless> {
+        let step_batcher = engine.target(&self.batch.participant, None)?.step_batcher()?;
+        let about = scriptless::about(terms, &self.batch, &self.run_id(engine), step_batcher.now_ms()?);
+        let kept = step_batcher.adopt(internal_keys::record(&self.batch.participant, terms.tid)).await?;
+        Some(scriptless::StagedScriptless { about, kept })
+    }
+}
+
+/// With so many watching clients at a node, their commits usually leave together.
+const WATCHERS_MIN: usize = 8;
