@@ -70,6 +70,7 @@
 //! | question | place |
 //! |---|---|
 //! | how is a command handled? | `command/columns.rs`, then `session/dispatch.rs` |
+//! | how does it reach its shard, with which lock check? | `txn/protocol/path.rs` |
 //! | why is a transaction atomic? | [`txn`], the header |
 //! | what happens when a primary dies? | `txn/durable.rs` |
 //! | what happens when a static shard has another server? | `topology/primaries.rs` |

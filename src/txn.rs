@@ -114,8 +114,8 @@ pub use engine::{Engine, Executed};
 pub use error::ExecError;
 pub use protocol::{
     Batch, Command, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms, TxnId, TxnIds,
-    abort, commit, fence, fits_script, forget, gate, guarded, internal_keys, lock, parse_participants, part, participants_text, prepare,
-    reapply, runs, unlock,
+    abort, commit, fence, fits_script, forget, gate, guarded, internal_keys, lock, parse_participants, part, participants_text, path,
+    prepare, reapply, runs, unlock,
 };
 pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, TxnView};
 pub use snapshot::KEYS_PER_CONNECTION;

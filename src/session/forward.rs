@@ -1,20 +1,6 @@
-//! Hot path: sends plain commands to a shard, with the lock check that they need (protocol §7).
+//! Hot path: puts plain commands on the connection that their [`Path`] needs.
 //!
-//! | command | strict | relaxed |
-//! |---|---|---|
-//! | read of one key, static shard | the command, after one check of the gate for all reads that leave together | the command |
-//! | read of one key | `EXISTS` of its lock and its group's, then the command; adjacent in the pipeline | the command |
-//! | read after writes of its session, static shard | in a batch, like those writes | the command |
-//! | read directly after a write in a run | in that run | the command |
-//! | read of several keys of one participant | `MULTI, EXISTS locks, command, EXEC` | the command |
-//! | write, static shard | batched with other sessions' writes, under a WATCH on the gate | the command; SETs sent together as one MSET |
-//! | write whose reply survives Lua | with its lock check, in one script for all writes that leave to the node together | the command |
-//! | other writes | exclusively, natively on a leased connection | the command |
-//!
-//! The first row that applies is used. A request of more than a megabyte goes on a connection of its own.
-//!
-//! The rows with the [gate] work only while the gate is free. Where transactions over several shards keep it closed, the rows below them
-//! apply. These cost no more than they would without a gate.
+//! A request of more than a megabyte runs exclusively, on a connection of its own.
 //!
 //! Writes that the client pipelines to one participant go as one run. All or nothing of a run takes effect. So the order
 //! of these writes needs no waiting between them.
@@ -29,8 +15,9 @@ use super::window::{RequestClass, Shape, Window};
 use super::{Pending, Session, rescue};
 use crate::command::{self, KeyError};
 use crate::route::{self, Located, Place, RouteError, Routed};
-use crate::topology::{Mode, SlotMap};
-use crate::txn::{gate, lock, part, runs};
+use crate::topology::SlotMap;
+use crate::txn::path::{Connections, Duty, Path};
+use crate::txn::{gate, runs};
 use crate::upstream::{ConnIndex, ReplySink, SharedConn, UpstreamError, WriteBatcher, needs_own_conn};
 
 /// Writes that were dispatched since the session's task woke up. They are sent before it pauses, as one run for each participant.
@@ -75,8 +62,7 @@ impl Session {
     }
 
     fn send(&mut self, routed: Routed, map: &SlotMap) -> Step {
-        let (mode, affinity) = (map.mode(), map.affinity());
-        let (place, write, strict) = (routed.place, routed.writes(), self.context.is_strict());
+        let (place, write) = (routed.place, routed.writes());
         if write && (self.context.serves(&routed) || self.context.is_preceded(&routed)) {
             return Step::Alone(routed.into());
         }
@@ -87,81 +73,45 @@ impl Session {
         if needs_own_conn([&routed.request]) {
             return Step::Alone(routed.into());
         }
-        if strict && write {
-            if mode == Mode::Static
-                && self.window.may_arm(place)
-                && !self.runs.has(place)
-                && let Some(armed) = self.armed(place)
-            {
-                return self.arm(&armed, routed, RequestClass::Armed);
+        let duty = if self.context.is_strict() { Duty::Strict } else { Duty::Relaxed };
+        let (proto, in_flight) = (self.client.proto(), self.window.in_flight(place, write));
+        let mut to = Towards { session: self, place, batcher: None, shared: None };
+        let path = Path::choose(std::iter::once(&routed), duty, proto, in_flight, &mut to);
+        match (path, to.batcher, to.shared) {
+            (None, ..) => Step::Stalled(routed.into()),
+            (Some(Path::Batched), Some(batcher), _) => {
+                self.arm(&batcher, routed, if write { RequestClass::Armed } else { RequestClass::ArmedRead })
             }
-            return if part::reply_survives_lua(&routed, self.client.proto()) { self.join_run(routed) } else { Step::Alone(routed.into()) };
-        }
-        // Without lock checks, only a cluster's redirects make weft send a request again after later ones. And only EXEC uses another
-        // connection.
-        let in_order = !strict && mode == Mode::Static && !self.window.is_armed(place);
-        if !in_order && !self.window.may_send(place, write) {
-            // A read after its session's own writes goes in their batch. Otherwise it would have to wait until they are answered.
-            let follows = strict && self.window.is_armed(place) && self.window.may_arm(place) && self.window.expected() == 0;
-            let armed = if follows { self.armed(place) } else { None };
-            return match armed {
-                Some(armed) => self.arm(&armed, routed, RequestClass::ArmedRead),
-                None if self.may_read_in_run(&routed) => self.join_run(routed),
-                None => Step::Stalled(routed.into()),
-            };
-        }
-        let Some(node) = self.context.upstreams.primary(place.shard) else {
-            self.reply(|reply| rescue::upstream(reply, UpstreamError::NotSent, false));
-            return Step::Sent;
-        };
-        let conn = node.shared(place.db, self.client.proto());
-        let write_checks =
-            |routed: &Routed, out: &mut Vec<u8>| lock::write_exists(out, place.slot, affinity.with_groups(routed.key_names()));
-        match routed.keys.len() {
-            1 if strict && mode == Mode::Static && conn.trusts_gate() => {
-                self.transmit(&conn, Shape::Bare, routed, |routed, sink, ticket, _| {
-                    conn.send_gated(sink, ticket, gate::look().bytes(), |out| out.extend_from_slice(routed.request.bytes()))
-                })
+            (Some(Path::Scripted), ..) => self.join_run(routed),
+            (Some(Path::Native | Path::Batched), ..) => Step::Alone(routed.into()),
+            (Some(path), _, conn) => {
+                match conn.or_else(|| self.shared(place)) {
+                    Some(conn) => self.transmit(&conn, path, routed, if write { RequestClass::Write } else { RequestClass::Read }, map),
+                    None => self.reply(|reply| rescue::upstream(reply, UpstreamError::NotSent, false)),
+                }
+                Step::Sent
             }
-            1 if strict => self.transmit(&conn, Shape::Checked, routed, |routed, sink, ticket, frames| {
-                conn.send(sink, ticket, frames, |out| {
-                    write_checks(routed, out);
-                    out.extend_from_slice(routed.request.bytes());
-                })
-            }),
-            2.. if strict => self.transmit(&conn, Shape::Atomic, routed, |routed, sink, ticket, frames| {
-                conn.send(sink, ticket, frames, |out| {
-                    out.extend_from_slice(MULTI);
-                    write_checks(routed, out);
-                    out.extend_from_slice(routed.request.bytes());
-                    out.extend_from_slice(EXEC);
-                })
-            }),
-            _ if mode == Mode::Static && command::is_plain_set(routed.spec, &routed.request) => {
-                self.transmit(&conn, Shape::Bare, routed, |routed, sink, ticket, _| {
-                    conn.send_set(sink, ticket, routed.request.behind_name())
-                });
-            }
-            _ => self.transmit(&conn, Shape::Bare, routed, |routed, sink, ticket, frames| {
-                conn.send(sink, ticket, frames, |out| out.extend_from_slice(routed.request.bytes()))
-            }),
         }
-        Step::Sent
     }
 
-    /// Puts `routed` on `conn` by calling `send` with the sink, ticket and number of frames of the reply. Then adds it to the window.
-    fn transmit(
-        &mut self,
-        conn: &Rc<SharedConn>,
-        shape: Shape,
-        routed: Routed,
-        send: impl FnOnce(&Routed, Rc<dyn ReplySink>, u64, u32) -> bool,
-    ) {
-        let class = if routed.writes() { RequestClass::Write } else { RequestClass::Read };
+    /// The shared connection to `place`.
+    fn shared(&self, place: Place) -> Option<Rc<SharedConn>> {
+        Some(self.context.upstreams.primary(place.shard)?.shared(place.db, self.client.proto()))
+    }
+
+    /// Puts `routed` on `conn`, and adds it to the window.
+    fn transmit(&mut self, conn: &Rc<SharedConn>, path: Path, routed: Routed, class: RequestClass, map: &SlotMap) {
         let (ticket, is_quick) = (self.window.next(), self.context.slow_log.is_quick([&routed]));
-        let is_open = send(&routed, Rc::<Window>::clone(&self.window), ticket, shape.frames());
+        let sink = Rc::<Window>::clone(&self.window);
+        let is_open = match path {
+            Path::Gated => conn.send_gated(sink, ticket, gate::look().bytes(), |out| Path::Gated.write(out, map.affinity(), &routed)),
+            Path::Plain if routed.place.slot.is_none() && command::is_plain_set(routed.spec, &routed.request) => {
+                conn.send_set(sink, ticket, routed.request.behind_name())
+            }
+            _ => conn.send(sink, ticket, path.frames(), |out| path.write(out, map.affinity(), &routed)),
+        };
         // The window keeps the request itself, which costs less than a copy. No frame can come before that.
-        self.window.push(shape, routed.place, class, routed.request);
+        self.window.push(Shape::Command(path), routed.place, class, routed.request);
         if !is_quick {
             self.window.time(ticket, Instant::now());
         }
@@ -192,7 +142,7 @@ impl Session {
         } else {
             armed.send(sink, ticket, 1, |out| out.extend_from_slice(routed.request.bytes()));
         }
-        self.window.push(Shape::Bare, routed.place, class, routed.request);
+        self.window.push(Shape::Command(Path::Batched), routed.place, class, routed.request);
         if !is_quick {
             self.window.time(ticket, Instant::now());
         }
@@ -200,22 +150,12 @@ impl Session {
         Step::Sent
     }
 
-    /// Whether `read` may join a run. The replies of a run arrive at once, however large, so each write takes only one read along.
-    fn may_read_in_run(&self, read: &Routed) -> bool {
-        let last = self.runs.0.iter().rfind(|run| run.place == read.place).and_then(|run| run.commands.last());
-        last.is_some_and(Routed::writes) && self.window.expected() == 0 && part::reply_survives_lua(read, self.client.proto())
-    }
-
     /// Adds a command to the run for its participant.
     fn join_run(&mut self, routed: Routed) -> Step {
         let place = routed.place;
         let open = self.runs.0.iter().position(|run| run.place == place);
-        let full = open.is_some_and(|run| self.runs.0[run].commands.len() >= RUN_COMMANDS_MAX);
-        if full || (open.is_none() && !self.window.may_send(place, true)) {
-            return Step::Stalled(routed.into());
-        }
         let class = if routed.writes() { RequestClass::Write } else { RequestClass::RunRead };
-        let ticket = self.window.push(Shape::Bare, place, class, routed.request.clone());
+        let ticket = self.window.push(Shape::Command(Path::Scripted), place, class, routed.request.clone());
         if !self.context.slow_log.is_quick([&routed]) {
             self.window.time(ticket, Instant::now());
         }
@@ -253,9 +193,39 @@ impl Session {
     }
 }
 
-impl WriteRuns {
-    fn has(&self, place: Place) -> bool {
-        self.0.iter().any(|run| run.place == place)
+/// A session's connections to one participant. It keeps those that choosing a path has looked up.
+struct Towards<'a> {
+    session: &'a mut Session,
+    place: Place,
+    batcher: Option<Rc<WriteBatcher>>,
+    shared: Option<Rc<SharedConn>>,
+}
+
+impl Towards<'_> {
+    fn open_run(&self) -> Option<&WriteRun> {
+        self.session.runs.0.iter().rfind(|run| run.place == self.place).filter(|run| run.commands.len() < RUN_COMMANDS_MAX)
+    }
+}
+
+impl Connections for Towards<'_> {
+    fn is_batcher_ready(&mut self) -> bool {
+        self.batcher = self.session.armed(self.place);
+        self.batcher.is_some()
+    }
+
+    fn trusts_gate(&mut self) -> bool {
+        self.shared = self.session.shared(self.place);
+        self.shared.as_ref().is_some_and(|conn| conn.trusts_gate())
+    }
+
+    fn has_open_run(&mut self) -> bool {
+        self.open_run().is_some()
+    }
+
+    /// In a run, each write takes only one read along.
+    fn takes_read(&mut self, path: Path) -> bool {
+        let follows_write = || self.open_run().and_then(|run| run.commands.last()).is_some_and(Routed::writes);
+        self.session.window.expected() == 0 && (path == Path::Batched || follows_write())
     }
 }
 
@@ -273,9 +243,6 @@ fn pick_conn(connection: impl Fn(ConnIndex) -> Rc<WriteBatcher>) -> ConnIndex {
     };
     other.filter(|other| connection(*other).is_ready()).unwrap_or_default()
 }
-
-const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
-const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
 impl From<Routed> for Pending {
     fn from(routed: Routed) -> Self {

@@ -26,7 +26,7 @@ use crate::command::{self, CommandSpec, Flags, Handling, KeyError, Scope, Sort, 
 use crate::metrics::Counter;
 use crate::resp::{ReplyWriter, Request, error_reply};
 use crate::route::{self, Located, Place, RouteError, Routed};
-use crate::txn::part::reply_survives_lua;
+use crate::txn::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::watch::Watch;
 use crate::txn::{ExecError, Executed, PendingAcks};
 use crate::upstream::{ReplySink, WriteBatcher};
@@ -75,35 +75,34 @@ impl Session {
         let Mode::Multi(queue) = &self.mode else { return false };
         let alone =
             self.window.len() == 0 && self.watch.is_none() && self.client.profile.tracking.is_none() && !self.client.reply_mode.mutes();
-        let Some(place) = queue.place_of_write().filter(|_| alone && self.context.is_undisturbed()) else { return false };
-        if place.slot.is_none()
-            && let Some(armed) = self.armed(place)
-        {
-            let Some(queue) = self.leave_multi() else { return false };
-            self.exec_armed(place, &armed, queue);
-            return true;
+        let Some(place) = queue.only_place().filter(|_| alone && self.context.is_undisturbed()) else { return false };
+        let Mode::Multi(queue) = std::mem::replace(&mut self.mode, Mode::Plain) else { return false };
+        let (proto, mut batcher) = (self.client.proto(), None);
+        let is_ready = || {
+            batcher = self.armed(place);
+            batcher.is_some()
+        };
+        match (Path::choose(queue.routed(), Duty::Atomic, proto, InFlight::default(), &mut Batcher(is_ready)), batcher) {
+            (Some(Path::Batched), Some(batcher)) => self.exec_armed(place, &batcher, queue),
+            // A script can meet locks. In relaxed isolation on static shards, the requests after it would not wait for that.
+            (Some(Path::Scripted), _) if self.context.is_strict() || place.slot.is_some() => self.exec_scripted(place, queue),
+            _ => {
+                self.mode = Mode::Multi(queue);
+                return false;
+            }
         }
-        self.exec_scripted(place)
+        self.client.profile.queued = None;
+        true
     }
 
-    /// Sends the queue as a guarded script, if its replies survive Lua. Returns whether it did.
-    fn exec_scripted(&mut self, place: Place) -> bool {
-        let proto = self.client.proto();
-        // A script can meet locks. In relaxed isolation on static shards, the requests after it would not wait for that.
-        let waits = self.context.is_strict() || place.slot.is_some();
-        let Mode::Multi(queue) = &self.mode else { return false };
-        if !waits || !queue.routed().all(|command| reply_survives_lua(command, proto)) {
-            return false;
-        }
+    fn exec_scripted(&mut self, place: Place, queue: Box<Queue>) {
         let commands: Vec<Routed> = queue.routed().cloned().collect();
-        let Some(queue) = self.leave_multi() else { return false };
         let is_quick = self.context.slow_log.is_quick(queue.routed());
         let ticket = self.window.push(Shape::Exec(commands.len() as u32), place, RequestClass::Write, queue);
         if !is_quick {
             self.window.time(ticket, Instant::now());
         }
         self.send_run(place, &[ticket], &commands);
-        true
     }
 
     fn exec_armed(&mut self, place: Place, armed: &WriteBatcher, queue: Box<Queue>) {

@@ -179,7 +179,7 @@ impl Session {
         let shape = Shape::Published { excess: context.hub.census().excess_receivers(&topic) };
         let ticket = self.window.push(shape, place, RequestClass::Read, request.clone());
         let sink: Rc<dyn ReplySink> = Rc::<Window>::clone(&self.window);
-        node.shared(0, self.client.proto()).send(sink, ticket, shape.frames(), |out| out.extend_from_slice(request.bytes()));
+        node.shared(0, self.client.proto()).send(sink, ticket, 1, |out| out.extend_from_slice(request.bytes()));
         Step::Sent
     }
 

@@ -84,9 +84,3 @@ pub(super) fn count(counts: &WorkerMetrics, reply: &[u8]) {
         counts.count_error(text.trim_ascii_end());
     }
 }
-
-/// Whether `frame` says that the command did not run because its slot is on another node.
-#[inline]
-pub(super) fn is_redirect(frame: &[u8]) -> bool {
-    frame.first() == Some(&b'-') && crate::txn::Redirect::parse(frame).is_some()
-}

@@ -39,6 +39,7 @@ use crate::metrics::{ONE_IN, WorkerMetrics};
 use crate::resp::Request;
 use crate::route::Place;
 use crate::tls::TlsSession;
+use crate::txn::path::{InFlight, Path, Reader};
 
 /// What is in flight for one session, and what can be written to its client. The session and the connections share it.
 pub(super) struct Window {
@@ -137,16 +138,10 @@ impl From<Box<Queue>> for Sent {
 }
 
 enum State {
-    /// The next frame is the reply.
-    Reply,
+    /// The frames of a command and its lock check are to come.
+    Sent(Reader),
     /// The next frame is the reply to PUBLISH, to which `excess` is added. A message that may have been published is not published again.
     Published { excess: i64 },
-    /// The next frame answers EXISTS on the lock. The one after it is the reply.
-    Check,
-    /// The lock check has found a lock or failed. The reply that follows is dropped.
-    Refused,
-    /// `MULTI, EXISTS, command, EXEC`: how many of the four frames have come, and the error with which the command was not queued.
-    Atomic { seen: u8, error: Option<Bytes> },
     /// EXEC, at the head of the window. One frame comes for each of `commands`. `seen` of them have come and gone to the client.
     Exec { commands: u32, seen: u32 },
     /// Complete.
@@ -158,31 +153,15 @@ enum State {
 /// Which frames will answer a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
-    /// Only the reply.
-    Bare,
+    /// Those of a command on this path.
+    Command(Path),
     /// A number of receivers, to which `excess` is added.
     Published {
         /// How many more receivers there are.
         excess: i64,
     },
-    /// A lock check and the reply.
-    Checked,
-    /// A transaction of a lock check and the command.
-    Atomic,
     /// A reply for each of so many commands, which EXEC has run. Nothing else may be in flight before it.
     Exec(u32),
-}
-
-impl Shape {
-    /// How many reply frames come.
-    pub(super) fn frames(self) -> u32 {
-        match self {
-            Self::Bare | Self::Published { .. } => 1,
-            Self::Checked => 2,
-            Self::Atomic => 4,
-            Self::Exec(commands) => commands,
-        }
-    }
 }
 
 impl Window {
@@ -219,10 +198,8 @@ impl Window {
     pub(super) fn push(&self, shape: Shape, place: Place, class: RequestClass, sent: impl Into<Sent>) -> u64 {
         let (mut inner, sent) = (self.inner.borrow_mut(), sent.into());
         let state = match shape {
-            Shape::Bare => State::Reply,
+            Shape::Command(path) => State::Sent(path.reader()),
             Shape::Published { excess } => State::Published { excess },
-            Shape::Checked => State::Check,
-            Shape::Atomic => State::Atomic { seen: 0, error: None },
             Shape::Exec(commands) => State::Exec { commands, seen: 0 },
         };
         inner.open += 1;
@@ -291,34 +268,20 @@ impl Window {
         }
     }
 
-    /// Whether a request to `place` may be sent now.
-    ///
-    /// If one of two requests to a participant is a write, a session never has them in flight separately (protocol §7). The first could
-    /// meet a lock, and be sent again after the second.
-    pub(super) fn may_send(&self, place: Place, write: bool) -> bool {
+    /// What may be in flight to `place`, as far as it concerns a read or a `write`.
+    #[inline]
+    pub(super) fn in_flight(&self, place: Place, write: bool) -> InFlight {
         let Inner { traffic, entries, .. } = &mut *self.inner.borrow_mut();
-        let is_free = traffic.count(place, RequestClass::Armed).is_zero()
-            && traffic.count(place, RequestClass::Write).is_zero()
-            && (!write || traffic.count(place, RequestClass::Read).is_zero());
+        let mut has = |class| !traffic.count(place, class).is_zero();
+        let counted = InFlight { reads: has(RequestClass::Read), writes: has(RequestClass::Write), batched: has(RequestClass::Armed) };
         // Many slots share a counter, so most pipelines would have to wait for nothing.
         let is_in_the_way = |entry: &Entry| {
             entry.place.is_some_and(|other| other.slot == place.slot)
                 && (write || entry.class.is_write())
                 && !matches!(entry.state, State::Done(_))
         };
-        is_free || (place.slot.is_some() && entries.len() <= SEARCHED_MAX && !entries.iter().any(is_in_the_way))
-    }
-
-    /// Whether a write batcher has requests of this session to `place` in flight.
-    pub(super) fn is_armed(&self, place: Place) -> bool {
-        !self.inner.borrow_mut().traffic.count(place, RequestClass::Armed).is_zero()
-    }
-
-    /// Whether a write to `place` may go to the write batcher now. It may follow other requests there. The batcher sends a batch only after
-    /// the one before it has run, or hands both back.
-    pub(super) fn may_arm(&self, place: Place) -> bool {
-        let traffic = &mut self.inner.borrow_mut().traffic;
-        traffic.count(place, RequestClass::Write).is_zero() && traffic.count(place, RequestClass::Read).is_zero()
+        let may_err = place.slot.is_some() && (counted.writes || write && counted.reads) && entries.len() <= SEARCHED_MAX;
+        if may_err && !entries.iter().any(is_in_the_way) { InFlight::default() } else { counted }
     }
 
     /// Whether one more request may be sent. At most `entries_max` may be in flight. Requests that have to be sent again go before all

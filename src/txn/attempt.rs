@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::engine::Engine;
 use super::error::ExecError;
+pub use super::protocol::path::Redirect;
 use super::protocol::{Batch, Locked, Participant, Script, gate, part, scriptless};
 use crate::metrics::Counter;
 use crate::resp::{Frame, Proto};
@@ -37,33 +38,6 @@ impl<T> Attempt<T> {
             Self::Locked(locked) => Attempt::Locked(locked),
             Self::Redirected(redirect) => Attempt::Redirected(redirect),
             Self::Failed(error) => Attempt::Failed(error),
-        }
-    }
-}
-
-/// What a node answered instead of carrying out a command.
-pub enum Redirect {
-    /// Another node owns the slot, or no node does at the moment, or the server is a replica now: refresh the topology.
-    Refresh,
-    /// This command, and only this one, goes to the node that imports the slot.
-    Ask(String),
-    /// Some of the keys have moved already, and some have not.
-    TryAgain,
-}
-
-impl Redirect {
-    /// Parses `frame` as a redirect, if it is one.
-    pub fn parse(frame: &[u8]) -> Option<Self> {
-        let text = frame.strip_prefix(b"-")?;
-        if text.starts_with(b"MOVED ") || text.starts_with(b"CLUSTERDOWN") || text.starts_with(b"READONLY") {
-            Some(Self::Refresh)
-        } else if text.starts_with(b"TRYAGAIN") {
-            Some(Self::TryAgain)
-        } else if text.starts_with(b"ASK ") {
-            let address = text.split(|byte| *byte == b' ').nth(2)?;
-            Some(Self::Ask(String::from_utf8_lossy(address).trim_end().to_owned()))
-        } else {
-            None
         }
     }
 }

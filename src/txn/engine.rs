@@ -18,7 +18,8 @@ use super::durable::Confirmation;
 use super::early_ack::PendingAcks;
 use super::error::ExecError;
 use super::one_phase;
-use super::protocol::part::{self, ExecPath, Part, divide};
+use super::protocol::part::{self, Part, divide};
+use super::protocol::path::{Batcher, Duty, InFlight, Path};
 use super::protocol::{Batch, LockKeys, Participant, Script, Terms, TxnId, TxnIds};
 use super::recovery::Forgettable;
 use super::watch::Watch;
@@ -30,7 +31,7 @@ use crate::node_addr::NodeAddr;
 use crate::resp::{Limits, Proto, Request};
 use crate::route::{Place, Routed};
 use crate::topology::{ShardId, Topology};
-use crate::upstream::{Node, UpstreamError, Upstreams, needs_own_conn};
+use crate::upstream::{Node, UpstreamError, Upstreams};
 
 /// Carries out transactions, and the commands that must respect them.
 pub struct Engine {
@@ -150,11 +151,13 @@ impl Engine {
     /// See [`ExecError`].
     pub async fn single(&self, command: Routed, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
         let write = command.writes();
-        if command.is_script() || (strict && (write || command.keys.len() > 1)) {
+        let duty = if strict { Duty::Strict } else { Duty::Relaxed };
+        let path = Path::choose([&command].into_iter(), duty, proto, InFlight::default(), &mut Batcher(|| false));
+        if !matches!(path, Some(Path::Plain | Path::Checked)) {
             return self.batch(&[command], proto).await.map(|mut replies| replies.pop().unwrap_or_default());
         }
         let batch = self.batch_of(command.place, std::iter::once(&command), &[], proto)?;
-        if strict && !command.keys.is_empty() {
+        if path == Some(Path::Checked) {
             // Check the key's lock and its group's lock one by one, then read the key. While a slot moves key by key, the three may be on
             // different nodes, and no node answers for several. A transaction that takes a lock after its check prepares after the read
             // began. So the read may stand before it in the order.
@@ -177,25 +180,31 @@ impl Engine {
     async fn batch_at(&self, commands: &[Routed], proto: Proto, confirms: bool) -> Result<(Vec<Bytes>, Option<Rc<Node>>), ExecError> {
         let Some(first) = commands.first() else { return Ok((Vec::new(), None)) };
         let batch = self.batch_of(first.place, commands.iter(), &[], proto)?;
-        let way = ExecPath::of(commands.iter(), proto);
-        let apart = needs_own_conn(commands.iter().map(|command| &command.request));
         // In a slot that moves, a second command may find its key elsewhere after the first has run.
         let may_migrate = commands.len() == 1 && !confirms;
-        let may_arm = way != ExecPath::Read && !apart && !commands.iter().any(Routed::is_script);
         self.persist(&batch, async |target| {
-            let attempt = match way {
-                _ if may_arm && let Some(attempt) = one_phase::armed(&target, proto, &batch).await => attempt,
-                ExecPath::Read => one_phase::read(&target, proto, &batch, self.config.lock_wait_timeout).await,
-                ExecPath::Scripted => match one_phase::scripted(&target, proto, &batch).await {
+            let choose = |may_batch: bool| {
+                let mut batcher = Batcher(|| may_batch && target.armed(proto).is_some_and(|batcher| batcher.is_ready()));
+                Path::choose(commands.iter(), Duty::Atomic, proto, InFlight::default(), &mut batcher)
+            };
+            let done = |attempt: Attempt<_>| attempt.map(|replies| (replies, Some(Rc::clone(target.node()))));
+            let path = match choose(true) {
+                Some(Path::Batched) if let Some(attempt) = one_phase::armed(&target, proto, &batch).await => return done(attempt),
+                Some(Path::Batched) => choose(false),
+                path => path,
+            };
+            let attempt = match path {
+                Some(Path::Atomic) => one_phase::read(&target, proto, &batch, self.config.lock_wait_timeout).await,
+                Some(Path::Scripted) => match one_phase::scripted(&target, proto, &batch).await {
                     Attempt::Redirected(Redirect::TryAgain | Redirect::Ask(_)) if may_migrate => {
                         Box::pin(self.write_migrating(first, &batch, proto)).await
                     }
                     attempt => attempt,
                 },
                 // Rare: boxed, so that not every transaction reserves room for it.
-                ExecPath::Native => Box::pin(one_phase::native(&target, proto, &batch, self.config.lock_wait_timeout)).await,
+                _ => Box::pin(one_phase::native(&target, proto, &batch, self.config.lock_wait_timeout)).await,
             };
-            attempt.map(|replies| (replies, Some(Rc::clone(target.node()))))
+            done(attempt)
         })
         .await
     }
@@ -242,13 +251,12 @@ impl Engine {
         if watch.is_lost(&self.upstreams) {
             return self.counted(Ok(self.watch_lost()));
         }
-        let is_scripted = commands.iter().all(|command| !command.is_script() && part::reply_survives_lua(command, proto))
-            && !needs_own_conn(commands.iter().map(|command| &command.request));
+        let path = Path::choose(commands.iter(), Duty::Watched, proto, InFlight::default(), &mut Batcher(|| false));
         let mut parts = divide(commands);
         for (place, keys) in watch.places() {
             parts.entry(*place).or_default().watched.extend(keys.iter().cloned());
         }
-        if let Some((place, part)) = parts.first_key_value().filter(|_| is_scripted && parts.len() == 1)
+        if let Some((place, part)) = parts.first_key_value().filter(|_| path == Some(Path::Scripted) && parts.len() == 1)
             && let Some(watching) = watch.take(*place)
         {
             let batch = self.batch_of_part(*place, part, proto)?;

@@ -1,14 +1,6 @@
 //! One participant, one phase (protocol §3): lock check and commands in one atomic step, without a record.
 //!
-//! There are four ways:
-//!
-//! - Writes to a static shard join those of other sessions in the [write batcher](crate::upstream::WriteBatcher), while the participant's
-//!   [gate](super::protocol::gate) is empty.
-//! - Reads go as `MULTI, EXISTS locks, commands, EXEC` on a shared connection. While the server is out of memory, they use a WATCH on a
-//!   leased one.
-//! - Other writes go as one guarded script, if all their replies survive Lua.
-//! - Everything else runs natively on a leased connection: `WATCH` and check the locks, then `MULTI, commands, EXEC`. The server refuses
-//!   that EXEC if a lock has appeared in between.
+//! These functions carry out the [paths](super::protocol::path) that need more than a session's window: a wait, or a leased connection.
 
 use std::time::Duration;
 

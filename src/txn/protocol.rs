@@ -33,6 +33,7 @@ pub mod lock;
 pub(super) mod memory;
 pub(super) mod migration_guard;
 pub mod part;
+pub mod path;
 pub mod prepare;
 pub mod reapply;
 pub mod runs;

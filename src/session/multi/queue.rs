@@ -7,7 +7,6 @@ use crate::session::monitor::Shown;
 use crate::session::{Pending, pause, split};
 use crate::topology::ShardId;
 use crate::txn::compute::CrossShardCommand;
-use crate::upstream::needs_own_conn;
 
 /// What was queued since MULTI.
 pub(in crate::session) struct Queue {
@@ -88,16 +87,15 @@ impl Queue {
     }
 
     /// The commands for participants.
-    pub(super) fn routed(&self) -> impl Iterator<Item = &Routed> {
+    pub(super) fn routed(&self) -> impl Iterator<Item = &Routed> + Clone {
         self.elements.iter().flat_map(Element::commands)
     }
 
-    /// The participant that has all keys. `None` unless the transaction writes and consists only of plain commands.
-    pub(super) fn place_of_write(&self) -> Option<Place> {
+    /// The participant that has all keys. `None` unless the transaction consists only of commands for it.
+    pub(super) fn only_place(&self) -> Option<Place> {
         let first = self.routed().next()?.place;
-        let is_plain = |element: &Element| matches!(element, Element::Single(routed) if routed.place == first && !routed.is_script());
-        let writes = self.routed().any(Routed::writes) && !needs_own_conn(self.routed().map(|command| &command.request));
-        (!self.is_aborted && writes && self.elements.iter().all(is_plain)).then_some(first)
+        let is_plain = |element: &Element| matches!(element, Element::Single(routed) if routed.place == first);
+        (!self.is_aborted && self.elements.iter().all(is_plain)).then_some(first)
     }
 
     /// The length of the replies to MULTI and to all queued commands together.

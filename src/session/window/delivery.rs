@@ -154,7 +154,8 @@ mod tests {
                 let (window, task) = (Window::new(Metrics::default().worker()), Arc::<Task>::default());
                 window.inner.borrow_mut().client = Some(stream.into_split().1);
                 let place = Place { slot: None, shard: ShardId::new(0), db: 0 };
-                let read = |_| window.push(Shape::Bare, place, RequestClass::Read, Request::new(&["GET", "k"]));
+                let read =
+                    |_| window.push(Shape::Command(crate::txn::path::Path::Plain), place, RequestClass::Read, Request::new(&["GET", "k"]));
                 let tickets = (0..reads).map(read).collect();
                 let mut scene = Self { window, tickets, task, client, socket };
                 scene.task_runs();

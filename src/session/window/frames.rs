@@ -10,6 +10,7 @@ use super::{Entry, Inner, Sent, State, Window};
 use crate::metrics::Counter;
 use crate::resp::{Proto, ReplyWriter, error_reply};
 use crate::session::{pubsub, rescue};
+use crate::txn::path::{Verdict, is_redirect};
 use crate::upstream::reply_room::ReplyRoom;
 use crate::upstream::{ReplySink, UpstreamError};
 
@@ -21,42 +22,21 @@ impl Inner {
 
     /// Handles a frame for the entry at `index`.
     fn frame(&mut self, index: usize, frame: &[u8]) {
-        let refused = rescue::is_redirect(frame);
-        let entry = &mut self.entries[index];
-        match &mut entry.state {
-            State::Reply if refused => self.send_again(index),
-            State::Reply => self.done(index, frame),
-            State::Published { .. } if refused => self.send_again(index),
+        match &mut self.entries[index].state {
+            State::Sent(reader) => match reader.read(frame) {
+                None => {}
+                Some(Verdict::Done(start)) => self.done(index, &frame[start..]),
+                Some(Verdict::Failed(error)) => self.done(index, &error),
+                Some(Verdict::Locked | Verdict::Redirected) => self.send_again(index),
+            },
+            State::Published { .. } if is_redirect(frame) => self.send_again(index),
             State::Published { excess } => {
                 let reply = pubsub::add(frame, *excess);
                 self.done(index, &reply);
             }
-            State::Check => entry.state = if frame == b":0\r\n" { State::Reply } else { State::Refused },
-            State::Refused => self.send_again(index),
-            State::Atomic { seen, error } => {
-                *seen += 1;
-                match *seen {
-                    1..4 if refused => *error = Some(Bytes::new()),
-                    1..4 if frame.first() == Some(&b'-') => *error = Some(Bytes::copy_from_slice(frame)),
-                    1..4 => {}
-                    _ => self.finish_atomic(index, frame),
-                }
-            }
             State::Exec { .. } => self.element(index, frame, |out| out.end().extend_from_slice(frame)),
             // Not possible, because the connection counts the frames.
             State::Done(_) | State::Again => {}
-        }
-    }
-
-    fn finish_atomic(&mut self, index: usize, frame: &[u8]) {
-        let State::Atomic { error, .. } = &mut self.entries[index].state else { return };
-        match error.take() {
-            // While its memory is full, a server takes no command after MULTI. The read is then repeated in another way.
-            Some(error) if !error.is_empty() && !error.starts_with(b"-OOM") => self.done(index, &error),
-            _ => match frame.strip_prefix(UNLOCKED) {
-                Some(reply) => self.done(index, reply),
-                None => self.send_again(index),
-            },
         }
     }
 
@@ -65,8 +45,9 @@ impl Inner {
         // The session's task has to count what the client holds.
         self.resting = false;
         match &self.entries[index].state {
-            State::Reply => self.done_large(index, frame),
-            State::Atomic { seen: 3, error: None } if frame.starts_with(UNLOCKED) => self.done_large(index, frame.slice(UNLOCKED.len()..)),
+            State::Sent(reader) if let Some(Verdict::Done(start)) = reader.clone().read(&frame) => {
+                self.done_large(index, frame.slice(start..))
+            }
             State::Exec { .. } => self.element(index, &frame.clone(), |out| out.append(frame)),
             _ => self.frame(index, &frame),
         }
@@ -120,7 +101,7 @@ impl Inner {
 
     /// Whether the next frame for the entry may be dropped, because the request can be repeated.
     fn may_do_without(&self, index: usize) -> bool {
-        matches!(self.entries[index].state, State::Reply | State::Atomic { seen: 3, error: None }) && self.may_read_again(index)
+        matches!(&self.entries[index].state, State::Sent(reader) if reader.awaits_reply()) && self.may_read_again(index)
     }
 
     /// Whether the client gets `reply`, which is the last frame for the entry.
@@ -267,6 +248,3 @@ impl ReplySink for Window {
         inner.wake();
     }
 }
-
-/// The start of EXEC's reply for a read of several keys, if none of them was locked.
-const UNLOCKED: &[u8] = b"*2\r\n:0\r\n";

@@ -87,7 +87,7 @@ mod tests {
 
     fn read(window: &Window) -> u64 {
         let place = Place { slot: None, shard: ShardId::new(0), db: 0 };
-        window.push(Shape::Checked, place, RequestClass::Read, Request::new(&["GET", "k"]))
+        window.push(Shape::Command(crate::txn::path::Path::Checked), place, RequestClass::Read, Request::new(&["GET", "k"]))
     }
 
     fn tell(window: &Window, text: &'static str) {

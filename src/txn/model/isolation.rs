@@ -11,7 +11,7 @@
 //! There are two participants, with keys *a* and *b* at one of them and *c* at the other. The servers are small models of Redis that run
 //! the requests weft sends:
 //!
-//! - Requests, and the reading of their replies, come from `txn::lock`, `txn::one_phase` and `txn::part`.
+//! - The choice of a path, the requests and the reading of their replies come from `txn::path`, `txn::one_phase` and `txn::part`.
 //! - The steps between them, which await replies in production, are modelled in `client`, with the name of the file that they follow.
 //! - Transactions are the state machines of `txn::state`. A transaction that computes holds its keys first (`exec`). So does one that
 //!   watches keys, after an attempt without that (`at_one`, `at_once`) has met a lock (`renewal`).

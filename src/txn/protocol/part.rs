@@ -11,7 +11,6 @@ use crate::command::{self, Access, ScriptReply};
 use crate::resp::Proto;
 use crate::route::{Place, Reach, Routed};
 use crate::topology::SlotMap;
-use crate::upstream::needs_own_conn;
 
 /// One participant's share of a transaction.
 #[derive(Clone, Debug, Default)]
@@ -122,31 +121,6 @@ fn strongest(mut locks: Vec<KeyLock>) -> Vec<KeyLock> {
     locks.sort_unstable_by(|one, other| one.key.cmp(&other.key).then(other.mode.cmp(&one.mode)));
     locks.dedup_by(|later, first| later.key == first.key);
     locks
-}
-
-/// How commands are carried out at their participant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExecPath {
-    /// They only read: in a native transaction that first checks the locks.
-    Read,
-    /// By a script.
-    Scripted,
-    /// Natively, on a connection that watches the locks or the record.
-    Native,
-}
-
-impl ExecPath {
-    /// The cheapest path on which every reply to `commands` is what the server would give to a client of `proto`.
-    pub fn of<'a>(commands: impl Iterator<Item = &'a Routed> + Clone, proto: Proto) -> Self {
-        match () {
-            () if commands.clone().any(Routed::is_script) => Self::Native,
-            () if !commands.clone().any(Routed::writes) => Self::Read,
-            // A script would copy them in the server's memory.
-            () if needs_own_conn(commands.clone().map(|routed| &routed.request)) => Self::Native,
-            () if commands.clone().all(|routed| reply_survives_lua(routed, proto)) => Self::Scripted,
-            () => Self::Native,
-        }
-    }
 }
 
 /// Whether a script can carry out `routed` with the reply that the server would give to a client of `proto`.

@@ -8,17 +8,20 @@
 
 use std::collections::BTreeMap;
 
-use super::exec::Stage;
+use super::exec::{Stage, frame};
 use super::renewal::Renewal;
 use super::transaction::{value, values};
 use super::window::Window;
-use super::world::{BEHIND, World, batch, home, participant, share};
+use super::world::{BEHIND, World, home, routed, share};
 use super::{IN_VAIN, Key, Mutant, Op, Scenario};
+use crate::affinity::Affinity;
 use crate::resp::{Proto, Request};
+use crate::route::Routed;
 use crate::txn::attempt::Attempt;
-use crate::txn::one_phase::{checked_replies, checked_transaction, guarded_answer, guarded_request, native_replies, transaction};
+use crate::txn::one_phase::{guarded_answer, guarded_request, native_replies, transaction};
 use crate::txn::protocol::lock::named;
-use crate::txn::protocol::{Batch, KeyLock, LockKeys, LockMode};
+use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path, Verdict};
+use crate::txn::protocol::{Batch, LockKeys};
 
 /// How far a client is in its program.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -226,7 +229,7 @@ impl World {
             }
             let pair = [replies[server].next(), replies[server].next()].map(Option::unwrap_or_default);
             let [found, reply] = if scenario.has(Mutant::ReadBeforeCheck) { [&pair[1], &pair[0]] } else { [&pair[0], &pair[1]] };
-            let free = found.as_ref() == b":0\r\n" || scenario.has(Mutant::UncheckedRead);
+            let free = judge(Path::Checked, &[found.clone(), reply.clone()]).is_some() || scenario.has(Mutant::UncheckedRead);
             if !free || locked[server] && !scenario.has(Mutant::LaterReadsStay) {
                 locked[server] = true;
                 self.send(server, client, SHARED, &plain_read(scenario, key));
@@ -245,41 +248,47 @@ impl World {
 
     fn read_many(&mut self, scenario: &Scenario, client: usize, keys: &'static [Key]) -> Course {
         let replies = self.take(home(keys[0]), client, SHARED);
-        let attempt = match &replies[..] {
-            [found, values] if found.as_ref() == b":0\r\n" => Attempt::Done(vec![values.clone()]),
-            [_, _] => Attempt::Locked(None),
-            _ => checked_replies(&replies, &many(keys)),
-        };
-        if let Attempt::Done(replies) = attempt {
-            return Course::Done(keys.iter().copied().zip(values(&replies[0])).collect());
+        if let Some(reply) = judge(path_of_many(scenario, keys), &replies) {
+            return Course::Done(keys.iter().copied().zip(values(&reply)).collect());
         }
         self.send(home(keys[0]), client, SHARED, &read_many(scenario, keys));
         Course::Goes
     }
 }
 
-/// The lock check `EXISTS lock`, then the command. (A test beside the hot form of the check keeps both equal.)
+/// The lock check `EXISTS lock`, then the command.
 pub(super) fn plain_read(scenario: &Scenario, key: Key) -> Vec<Request> {
-    let lock = KeyLock { key: key.as_bytes().into(), mode: LockMode::Shared };
-    let mut requests = vec![LockKeys::of(&participant(home(key)), &[lock]).exists(), Request::new(&["GET", key])];
+    let mut requests = written(Path::Checked, &routed(home(key), &Request::new(&["GET", key])));
     if scenario.has(Mutant::ReadBeforeCheck) {
         requests.reverse();
     }
     requests
 }
 
-fn many(keys: &[Key]) -> Batch {
-    let words: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().copied()).collect();
-    batch(home(keys[0]), &[Request::new(&words)], &[])
+fn many(keys: &[Key]) -> Routed {
+    routed(home(keys[0]), &Request::new(&[&["MGET"], keys].concat()))
+}
+
+fn path_of_many(scenario: &Scenario, keys: &[Key]) -> Path {
+    let path = Path::choose([many(keys)].iter(), Duty::Strict, Proto::Resp2, InFlight::default(), &mut Batcher(|| false));
+    if scenario.has(Mutant::CheckThenRead) { Path::Checked } else { path.unwrap() }
 }
 
 fn read_many(scenario: &Scenario, keys: &[Key]) -> Vec<Request> {
-    let batch = many(keys);
-    let mut requests = checked_transaction(&LockKeys::against(&batch), &batch);
-    if scenario.has(Mutant::CheckThenRead) {
-        requests.retain(|request| !matches!(request.arg(0), b"MULTI" | b"EXEC"));
-    }
-    requests
+    written(path_of_many(scenario, keys), &many(keys))
+}
+
+/// The requests that weft writes for `command`.
+fn written(path: Path, command: &Routed) -> Vec<Request> {
+    let mut out = Vec::new();
+    path.write(&mut out, &Affinity::default(), command);
+    frame(&bytes::Bytes::from(out))
+}
+
+/// The reply that weft reads from `frames`; `None` if it sends the command again.
+fn judge(path: Path, frames: &[bytes::Bytes]) -> Option<bytes::Bytes> {
+    let mut reader = path.reader();
+    frames.iter().find_map(|frame| if let Verdict::Done(start) = reader.read(frame)? { Some(frame.slice(start..)) } else { None })
 }
 
 /// Writes of one participant: txn/one_phase.rs.

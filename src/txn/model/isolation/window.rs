@@ -10,12 +10,13 @@ use bytes::Bytes;
 use super::client::{SHARED, server_of, whole};
 use super::pool::PoolMember;
 use super::transaction::value;
-use super::world::World;
+use super::world::{World, routed};
 use super::{Mutant, Op, Scenario};
 use crate::resp::Proto;
 use crate::txn::attempt::Attempt;
 use crate::txn::one_phase::{guarded_answer, guarded_request};
 use crate::txn::protocol::LockKeys;
+use crate::txn::protocol::path::{Connections, Duty, InFlight, Path};
 
 /// The commands of a pipeline that were sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -71,20 +72,29 @@ impl World {
         self.piped(scenario, member.client)[member.index]
     }
 
-    /// As `Session::send`: how `client` may send its next command now.
+    /// How `client` may send its next command now.
     pub(super) fn way(&self, scenario: &Scenario, client: usize) -> Option<Way> {
         let (ops, window) = (self.piped(scenario, client), &self.clients[client].window);
         let op = *ops.get(window.entries.len()).filter(|_| !window.again && !window.has(|_, entry| entry == Entry::Again))?;
-        let is_free = |ways: &[Way]| {
-            let in_flight =
-                |index: usize, entry| server_of(ops[index]) == server_of(op) && ways.iter().any(|way| entry == Entry::Sent(*way));
-            scenario.has(Mutant::NothingWaits) || !window.has(in_flight)
+        let has = |way| {
+            !scenario.has(Mutant::NothingWaits)
+                && window.has(|index, entry| server_of(ops[index]) == server_of(op) && entry == Entry::Sent(way))
         };
-        match op {
-            Op::Reads(_) => is_free(&[Way::Armed, Way::Scripted]).then_some(Way::Gated),
-            _ if self.pools[server_of(op)].is_ready() && is_free(&[Way::Gated, Way::Scripted]) => Some(Way::Armed),
-            _ => is_free(&[Way::Gated, Way::Armed, Way::Scripted]).then_some(Way::Scripted),
-        }
+        self.choose(op, InFlight { reads: has(Way::Gated), writes: has(Way::Scripted), batched: has(Way::Armed) }, true)
+    }
+
+    /// Asks weft's own machine for the path of `op`.
+    fn choose(&self, op: Op, in_flight: InFlight, trusts_gate: bool) -> Option<Way> {
+        let server = server_of(op);
+        let commands = Vec::from_iter(op.requests(server).iter().map(|request| routed(server, request)));
+        let mut known = Known { is_batcher_ready: self.pools[server].is_ready(), trusts_gate };
+        Path::choose(commands.iter(), Duty::Strict, Proto::Resp2, in_flight, &mut known).map(|path| match path {
+            Path::Gated => Way::Gated,
+            Path::Checked => Way::Check,
+            Path::Batched => Way::Armed,
+            Path::Scripted => Way::Scripted,
+            other => panic!("{other:?} for {op:?}"),
+        })
     }
 
     /// The client sends its next command.
@@ -199,11 +209,23 @@ impl World {
         window.again = first.is_some();
         let Some(index) = first else { return };
         let member = PoolMember { client, index };
-        let way = match self.command(scenario, member) {
-            Op::Reads(_) => Way::Check,
-            op if self.pools[server_of(op)].is_ready() => Way::Armed,
-            _ => Way::Scripted,
-        };
+        let way = self.choose(self.command(scenario, member), InFlight::default(), false).unwrap();
         self.dispatch(scenario, member, way);
+    }
+}
+
+/// What a client knows of a pool.
+struct Known {
+    is_batcher_ready: bool,
+    trusts_gate: bool,
+}
+
+impl Connections for Known {
+    fn is_batcher_ready(&mut self) -> bool {
+        self.is_batcher_ready
+    }
+
+    fn trusts_gate(&mut self) -> bool {
+        self.trusts_gate
     }
 }

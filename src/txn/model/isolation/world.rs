@@ -12,7 +12,7 @@ use super::{A, B, C, IN_VAIN, Key, Op, Scenario};
 use crate::affinity::Affinity;
 use crate::command::{self, Keys};
 use crate::resp::{Proto, Request};
-use crate::route::{Place, Reach, Routed};
+use crate::route::{Place, Routed};
 use crate::topology::ShardId;
 use crate::txn::protocol::{Batch, KeyLock, LockMode, Participant, State, TxnId, part};
 use crate::txn::state::Resolver;
@@ -240,18 +240,7 @@ pub(super) fn tid(transaction: usize) -> TxnId {
 
 /// The batch of these commands and watched keys at a server.
 pub(super) fn batch(server: usize, requests: &[Request], watched: &[Key]) -> Batch {
-    let routed = Vec::from_iter(requests.iter().map(|request| {
-        let spec = command::lookup(request).unwrap();
-        let mut keys = Keys::new();
-        command::keys(spec, request, &mut keys).unwrap();
-        Routed {
-            spec,
-            request: request.clone(),
-            place: Place { slot: None, shard: ShardId::new(server as u16), db: 0 },
-            keys,
-            reach: Reach::Keys,
-        }
-    }));
+    let routed = Vec::from_iter(requests.iter().map(|request| routed(server, request)));
     let watched = Vec::from_iter(watched.iter().map(|key| key.as_bytes().into()));
     part::batch(participant(server), &Affinity::default(), routed.iter(), &watched, Proto::Resp2)
 }
@@ -262,4 +251,11 @@ pub(super) fn share(op: &Op, watched: &[Key], server: usize, unshared: bool) -> 
     let mut batch = batch(server, &op.requests(server), &watched);
     batch.keys.retain(|lock| !unshared || lock.mode != LockMode::Shared);
     batch
+}
+
+/// `request` as a command for `server`.
+pub(super) fn routed(server: usize, request: &Request) -> Routed {
+    let (spec, mut keys) = (command::lookup(request).unwrap(), Keys::new());
+    command::keys(spec, request, &mut keys).unwrap();
+    Routed::new(spec, request.clone(), Place { slot: None, shard: ShardId::new(server as u16), db: 0 }, keys)
 }
