@@ -35,7 +35,6 @@ pub use secret::{Credentials, Login, Secret};
 use serde::Deserialize;
 pub use shards::{SentinelConfig, StaticConfig, StaticShard};
 
-use crate::affinity::Rule;
 use crate::node_addr::NodeAddr;
 use crate::tls::{ClientTls, ServerTls};
 

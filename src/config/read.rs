@@ -1,6 +1,7 @@
 //! From the raw file to the typed configuration: fills in defaults and checks what YAML cannot. The bounds of a key are next to it.
 
-use std::collections::HashSet;
+mod topology;
+
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
@@ -8,15 +9,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::error::ConfigError;
-use super::raw::{
-    self, RawCluster, RawConfig, RawLimits, RawListen, RawLog, RawMultiKey, RawSentinel, RawShard, RawSlots, RawStatic, RawSweep,
-    RawTopology, RawTransactions, RawUpstream,
-};
+use super::raw::{self, RawConfig, RawLimits, RawListen, RawLog, RawMultiKey, RawSweep, RawTransactions, RawUpstream};
 use super::secret::{self, Origin};
-use super::slots::{self, Flaw};
 use super::value::{self, Loose, Text};
 use super::*;
-use crate::affinity;
 
 /// Reads `text` and the password files that it names.
 pub(super) fn config(text: &str, file: &str) -> Result<Config, ConfigError> {
@@ -98,176 +94,6 @@ impl Reader<'_> {
             Ok(Endpoint::Unix(path)) => Ok(Some(path)),
             _ => Err(self.fail("hand_over", "not the path of a unix socket".into(), "write it as /run/weft/hand-over.sock".into())),
         }
-    }
-
-    fn affinity(&self, raw: &RawConfig) -> Result<Vec<Rule>, ConfigError> {
-        let texts = raw.affinity.as_deref().unwrap_or_default();
-        if !texts.is_empty() && raw.topology.as_ref().is_some_and(|topology| topology.cluster.is_some()) {
-            let problem = "a Redis Cluster says itself where keys live".into();
-            return Err(self.fail("affinity", problem, "remove the rules, and use hash tags in the keys".into()));
-        }
-        if texts.len() > AFFINITY_RULES_MAX {
-            let problem = format!("{} rules are named", texts.len());
-            return Err(self.fail("affinity", problem, format!("keep {AFFINITY_RULES_MAX}")));
-        }
-        let rules = texts.iter().enumerate().map(|(index, text)| {
-            let key = format!("affinity[{index}]");
-            if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
-                let presets: Vec<&str> = affinity::PRESETS.iter().map(|(name, _)| *name).collect();
-                let remedy = || format!("name one of {}, or write a rule such as \"app:{{user}}:*\"", presets.join(", "));
-                return Rule::preset(text).ok_or_else(|| self.fail(&key, "not a preset".into(), remedy()));
-            }
-            let rule = text.parse::<Rule>().map_err(|error| {
-                self.fail(&key, format!("not a rule: {error}"), "write literal text and one capture, as \"app:{user}:*\"".into())
-            });
-            rule.map(|rule| vec![rule])
-        });
-        Ok(rules.collect::<Result<Vec<_>, _>>()?.concat())
-    }
-
-    fn topology(&self, raw: RawTopology, affinity: Vec<Rule>) -> Result<TopologyConfig, ConfigError> {
-        match (raw.cluster, raw.fixed) {
-            (Some(cluster), None) => self.cluster(cluster).map(TopologyConfig::Cluster),
-            (None, Some(fixed)) => self.fixed(fixed, affinity).map(TopologyConfig::Static),
-            (None, None) => {
-                let remedy = "name a Redis Cluster under `topology.cluster`, or single servers under `topology.static`";
-                Err(self.fail("topology", "no shards are named".into(), remedy.into()))
-            }
-            (Some(_), Some(_)) => Err(self.fail("topology", "both `cluster` and `static` are given".into(), "keep one of the two".into())),
-        }
-    }
-
-    fn cluster(&self, raw: RawCluster) -> Result<ClusterConfig, ConfigError> {
-        let key = "topology.cluster.seeds";
-        let seeds = raw.seeds.unwrap_or_default();
-        if seeds.is_empty() {
-            return Err(self.fail(key, "no node is named".into(), "name at least one, as [127.0.0.1:7001]".into()));
-        }
-        let seeds = seeds.iter().enumerate().map(|(index, text)| self.address(&format!("{key}[{index}]"), text));
-        Ok(ClusterConfig {
-            seeds: seeds.collect::<Result<_, _>>()?,
-            refresh_interval: self.millis(
-                "topology.cluster.refresh_interval_ms",
-                raw.refresh_interval_ms,
-                100..=600_000,
-                ClusterConfig::REFRESH_INTERVAL,
-            )?,
-        })
-    }
-
-    fn fixed(&self, raw: RawStatic, affinity: Vec<Rule>) -> Result<StaticConfig, ConfigError> {
-        let key = "topology.static.shards";
-        let databases = self.size("topology.static.databases", raw.databases, 1..=16384, StaticConfig::DATABASES.into())?;
-        let raw = raw.shards.unwrap_or_default();
-        if raw.is_empty() || raw.len() > SHARDS_MAX {
-            let problem = format!("{} shards are named", raw.len());
-            return Err(self.fail(key, problem, format!("name 1 to {SHARDS_MAX}, as - {{name: a, address: 127.0.0.1:7001}}")));
-        }
-        let shards = raw.iter().enumerate().map(|(index, shard)| self.shard(&format!("{key}[{index}]"), shard));
-        let shards: Vec<StaticShard> = shards.collect::<Result<_, _>>()?;
-        self.must_be_unique(key, "name", shards.iter().map(|shard| shard.name.clone()))?;
-        self.must_be_unique(
-            key,
-            "address",
-            shards.iter().map(|shard| match &shard.sentinel {
-                Some(sentinel) => format!("{} of {}", sentinel.master, shard.address),
-                None => shard.address.to_string(),
-            }),
-        )?;
-        self.must_cover(key, &shards)?;
-        Ok(StaticConfig { databases: u16::try_from(databases).unwrap_or(u16::MAX), shards, affinity })
-    }
-
-    fn shard(&self, key: &str, raw: &RawShard) -> Result<StaticShard, ConfigError> {
-        let missing =
-            |what: &str| self.fail(key, format!("a shard without {what}"), "write it as {name: a, address: 127.0.0.1:7001}".into());
-        let Text(name) = raw.name.clone().ok_or_else(|| missing("a name"))?;
-        let allowed = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
-        if name.is_empty() || name.len() > 64 || !name.chars().all(allowed) {
-            let problem = "not a name".into();
-            return Err(self.fail(&format!("{key}.name"), problem, "use 1 to 64 letters, digits, `_`, `.` or `-`".into()));
-        }
-        let sentinel = raw.sentinel.as_ref().map(|sentinel| self.sentinel(&format!("{key}.sentinel"), sentinel)).transpose()?;
-        let address = match (raw.address.as_deref(), &sentinel) {
-            (Some(address), None) => self.address(&format!("{key}.address"), address)?,
-            (None, Some(SentinelConfig { sentinels, .. })) if let Some(first) = sentinels.first() => first.clone(),
-            (Some(_), Some(_)) => {
-                let problem = "both `address` and `sentinel` are given".into();
-                return Err(self.fail(key, problem, "keep one of the two: the sentinels name the address".into()));
-            }
-            _ => return Err(missing("an address")),
-        };
-        let mut slots = Vec::new();
-        for (index, range) in raw.slots.iter().flatten().enumerate() {
-            let text = match range {
-                RawSlots::One(slot) => slot.to_string(),
-                RawSlots::Range(text) => text.clone(),
-            };
-            slots.push(slots::range(&text).ok_or_else(|| {
-                let problem = "not a slot or a range of slots".into();
-                self.fail(&format!("{key}.slots[{index}]"), problem, "write numbers from 0 to 16383, as 7 or \"0-5460\"".into())
-            })?);
-        }
-        slots.sort_unstable_by_key(|range| *range.start());
-        Ok(StaticShard { name, address, sentinel, slots })
-    }
-
-    fn sentinel(&self, key: &str, raw: &RawSentinel) -> Result<SentinelConfig, ConfigError> {
-        let example = "write it as {master: mymaster, sentinels: [10.0.0.1:26379, 10.0.0.2:26379]}";
-        let master = raw.master.as_deref().unwrap_or_default();
-        if master.is_empty() || master.contains(|c: char| c.is_whitespace() || c.is_control()) {
-            return Err(self.fail(&format!("{key}.master"), "not the name of a primary".into(), example.into()));
-        }
-        let texts = raw.sentinels.as_deref().unwrap_or_default();
-        if texts.is_empty() {
-            return Err(self.fail(&format!("{key}.sentinels"), "no sentinel is named".into(), example.into()));
-        }
-        let sentinels = texts.iter().enumerate().map(|(index, text)| self.address(&format!("{key}.sentinels[{index}]"), text));
-        let password = self.password(&format!("{key}."), raw.password.as_ref(), raw.password_file.as_deref())?;
-        if raw.username.is_some() && password.is_none() {
-            return Err(self.fail(&format!("{key}.username"), "a user without a password".into(), "set `password` beside it".into()));
-        }
-        let username = raw.username.as_ref().map(|Text(name)| name.clone());
-        Ok(SentinelConfig {
-            master: master.to_owned(),
-            sentinels: sentinels.collect::<Result<_, _>>()?,
-            credentials: password.map(|password| Login { username, password }).into(),
-        })
-    }
-
-    fn must_be_unique(&self, key: &str, what: &str, values: impl Iterator<Item = String>) -> Result<(), ConfigError> {
-        let mut seen = HashSet::new();
-        for (index, value) in values.enumerate() {
-            if seen.contains(&value) {
-                let key = format!("{key}[{index}].{what}");
-                return Err(self.fail(&key, format!("`{value}` is another shard's {what}"), format!("give each shard its own {what}")));
-            }
-            seen.insert(value);
-        }
-        Ok(())
-    }
-
-    /// Checks that either all shards name their slots or none does, and that together they have every slot once.
-    fn must_cover(&self, key: &str, shards: &[StaticShard]) -> Result<(), ConfigError> {
-        let without = shards.iter().position(|shard| shard.slots.is_empty());
-        let Some(without) = without else {
-            let ranges: Vec<_> = shards.iter().map(|shard| shard.slots.clone()).collect();
-            return slots::cover(&ranges).map_err(|flaw| match flaw {
-                Flaw::Twice(slot, shard) => {
-                    let problem = format!("slot {slot} is another shard's too");
-                    self.fail(&format!("{key}[{shard}].slots"), problem, "give each slot to one shard".into())
-                }
-                Flaw::Missing(range) => {
-                    let problem = format!("no shard has the slots {}-{}", range.start(), range.end());
-                    self.fail(key, problem, "give each slot from 0 to 16383 to one shard, or remove every `slots`".into())
-                }
-            });
-        };
-        if shards.iter().all(|shard| shard.slots.is_empty()) {
-            return Ok(());
-        }
-        let problem = "this shard names no slots, others do".into();
-        Err(self.fail(&format!("{key}[{without}]"), problem, "name the slots of every shard, or of none".into()))
     }
 
     fn upstream(&self, raw: RawUpstream) -> Result<UpstreamConfig, ConfigError> {
@@ -492,9 +318,3 @@ fn log(raw: &RawLog) -> LogConfig {
     let default = LogConfig::default();
     LogConfig { level: given(raw.level, default.level), format: given(raw.format, default.format) }
 }
-
-/// Each key is compared with each rule.
-const AFFINITY_RULES_MAX: usize = 64;
-
-/// The specification of Redis Cluster recommends no more nodes.
-const SHARDS_MAX: usize = 1000;
