@@ -33,6 +33,7 @@ use crate::slot::Slot;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Affinity {
     rules: Arc<[Rule]>,
+    ignores_tags: bool,
 }
 
 /// One rule; see the [module](self).
@@ -51,13 +52,23 @@ pub struct Rule {
 impl Affinity {
     /// Groups by `rules` and hash tags.
     pub fn new(rules: Vec<Rule>) -> Self {
-        Self { rules: rules.into() }
+        Self { rules: rules.into(), ignores_tags: false }
+    }
+
+    /// No groups at all, for a placement that separates keys with the same hash tag.
+    pub fn none() -> Self {
+        Self { ignores_tags: true, ..Self::default() }
+    }
+
+    /// Whether a hash tag makes a group.
+    pub fn has_tags(&self) -> bool {
+        !self.ignores_tags
     }
 
     /// The group of `key`, a piece of it.
     #[inline]
     pub fn group<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
-        self.by_rule(key).or_else(|| tagged(key))
+        self.by_rule(key).or_else(|| tagged(key).filter(|_| self.has_tags()))
     }
 
     /// The slot of `key`: that of its group, if it has one. There is no search for a hash tag, because the slot of the key is that of the

@@ -30,8 +30,14 @@ enum Command {
     /// Check a configuration and print what it means, defaults included
     Check {
         /// The file to check
-        #[arg(long, value_name = "FILE")]
-        config: PathBuf,
+        #[arg(long, value_name = "FILE", required_unless_present = "import")]
+        config: Option<PathBuf>,
+        /// Print the configuration with which weft takes the place of the twemproxy of this file
+        #[arg(long, value_name = "FILE", conflicts_with = "config")]
+        import: Option<PathBuf>,
+        /// The pool to import, if the file has several
+        #[arg(long, value_name = "NAME", requires = "import")]
+        pool: Option<String>,
     },
     /// Start real shards in a temporary folder and serve before them
     Dev(DevArgs),
@@ -69,16 +75,12 @@ impl Cli {
     /// Runs the command. A [`ConfigError`] among the causes means that nothing was started.
     pub fn run(self) -> anyhow::Result<()> {
         match (self.command, self.config) {
-            (Some(Command::Check { config }), _) => {
+            (Some(Command::Check { import: Some(file), pool, .. }), _) => print(&crate::config::import(&file, pool.as_deref())?),
+            (Some(Command::Check { config: Some(config), .. }), _) => {
                 let running = Running::new(Config::load(&config)?, Some(&config), |_| {});
                 crate::server::check(&running)?;
                 running.current().check_certificates(&config)?;
-                let understood = running.current().to_string();
-                match std::io::stdout().write_all(understood.as_bytes()) {
-                    // The reader of the output has closed it.
-                    Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-                    written => Ok(written?),
-                }
+                print(&running.current().to_string())
             }
             (Some(Command::Dev(args)), _) => crate::dev::run(&args.into()),
             (None, Some(path)) => {
@@ -91,8 +93,16 @@ impl Cli {
                 let set_log_level = crate::telemetry::init(&config.log);
                 crate::server::run(Running::new(config, Some(&path), set_log_level), self.take_over)
             }
-            (None, None) => anyhow::bail!("nothing to do; see weft --help"),
+            (None | Some(Command::Check { .. }), _) => anyhow::bail!("nothing to do; see weft --help"),
         }
+    }
+}
+
+fn print(text: &str) -> anyhow::Result<()> {
+    match std::io::stdout().write_all(text.as_bytes()) {
+        // The reader of the output has closed it.
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+        written => Ok(written?),
     }
 }
 

@@ -9,6 +9,7 @@
 
 mod endpoint;
 mod error;
+mod import;
 mod log;
 mod raw;
 mod read;
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 pub use endpoint::Endpoint;
 pub use error::ConfigError;
+pub use import::import;
 pub use log::{LogConfig, LogFormat, LogLevel};
 pub use running::{Current, Reloaded, Running};
 pub use secret::{Credentials, Login, Secret};

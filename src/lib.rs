@@ -18,6 +18,7 @@
 //! | shards | [`topology`] | which shard has which slot, learnt from a cluster or configured |
 //! | commands | [`command`] (pure) | one table, a row for each command |
 //! | ground | [`resp`], [`slot`], [`affinity`], [`node_addr`], [`glob`] (pure) | bytes, hash slots, groups of keys, addresses, patterns |
+//! | | [`ring`] (pure) | where twemproxy puts keys |
 //! | | [`transport`] | opens connections to the shards |
 //! | | [`config`], [`metrics`], [`tls`] | settings; counters; certificates |
 //!
@@ -110,6 +111,7 @@ pub mod glob;
 pub mod metrics;
 pub mod node_addr;
 pub mod resp;
+pub mod ring;
 pub mod route;
 pub mod server;
 pub mod session;

@@ -27,8 +27,7 @@ impl Place {
     /// The place of `key` in database `db`; `None` while its slot has no owner. All code that locates a key uses this.
     #[inline]
     pub fn of(map: &SlotMap, db: u32, key: &[u8]) -> Option<Self> {
-        let slot = map.affinity().slot(key);
-        let shard = map.owner(slot)?;
+        let (slot, shard) = map.locate(key)?;
         Some(match map.mode() {
             Mode::Static => Self { slot: None, shard, db },
             Mode::Cluster => Self { slot: Some(slot), shard, db: 0 },

@@ -149,7 +149,7 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
     let shared = Shared {
         placement: Arc::new(Placement::new(config.listen.spread, workers)),
         budget: Arc::new(Budget::new(allowance::clients_bytes_max(config.limits.clients_bytes_max), allowance::client_bytes_max())),
-        scripts: Arc::new(Scripts::new(&config.topology)),
+        scripts: Arc::new(Scripts::new(&topology.current())),
         registry,
         users,
         waiting: Arc::default(),

@@ -56,4 +56,5 @@ mod support_works;
 mod tidy;
 mod tls;
 mod tracking;
+mod twemproxy;
 mod users;

@@ -1,4 +1,4 @@
-//! The file as it is written: a mirror of `proxy.yaml` in which every key is optional. This is the only place that knows YAML.
+//! The file as it is written: a mirror of `proxy.yaml` in which every key is optional.
 //!
 //! Serde finds errors of shape (unknown keys, wrong types), and [`parse`] rewords its texts. `read` checks the rest and uses [`line_of`] to
 //! find the line of a key. That is a second pass over the text, which follows the key's path and stops there.
@@ -14,6 +14,7 @@ use super::text::misleading;
 use super::tls::YesNo;
 use super::value::{Loose, Text};
 use super::{Isolation, LogFormat, LogLevel, MultiKey, Secret, Spread, WaitFsync};
+use crate::ring::{Distribution, Hash};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -60,6 +61,9 @@ pub(super) struct RawCluster {
 #[serde(deny_unknown_fields)]
 pub(super) struct RawStatic {
     pub(super) databases: Option<Loose<u64>>,
+    pub(super) distribution: Option<Loose<Distribution>>,
+    pub(super) hash: Option<Loose<Hash>>,
+    pub(super) hash_tag: Option<String>,
     pub(super) shards: Option<Vec<RawShard>>,
 }
 
@@ -70,6 +74,8 @@ pub(super) struct RawShard {
     pub(super) address: Option<Text>,
     pub(super) sentinel: Option<RawSentinel>,
     pub(super) slots: Option<Vec<RawSlots>>,
+    pub(super) weight: Option<Loose<u64>>,
+    pub(super) server_name: Option<Text>,
 }
 
 #[derive(Debug, Default, Deserialize)]

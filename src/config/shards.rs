@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use super::{Credentials, TopologyConfig};
 use crate::affinity::Rule;
 use crate::node_addr::NodeAddr;
+use crate::ring::Pool;
 
 /// Independent servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,6 +16,8 @@ pub struct StaticConfig {
     pub shards: Vec<StaticShard>,
     /// Rules for keys that are kept on one shard. The first rule that fits applies. A preset is here as its rules.
     pub affinity: Vec<Rule>,
+    /// Places keys as twemproxy does, not by their slots. Its servers are `shards`.
+    pub pool: Option<Pool>,
 }
 
 impl StaticConfig {

@@ -52,12 +52,21 @@ impl Display for ClusterConfig {
 
 impl Display for StaticConfig {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        writeln!(f, "  static:\n    databases: {}\n    shards:", self.databases)?;
-        for shard in &self.shards {
+        writeln!(f, "  static:\n    databases: {}", self.databases)?;
+        writeln!(f, "    distribution: {}", self.pool.as_ref().map_or_else(|| "slots".to_owned(), |pool| word(pool.distribution)))?;
+        if let Some(pool) = &self.pool {
+            writeln!(f, "    hash: {}", word(pool.hash))?;
+            pool.hash_tag.iter().try_for_each(|tag| writeln!(f, "    hash_tag: {:?}", String::from_utf8_lossy(tag)))?;
+        }
+        writeln!(f, "    shards:")?;
+        for (index, shard) in self.shards.iter().enumerate() {
             write!(f, "      - {{name: {}, ", shard.name)?;
             match &shard.sentinel {
                 Some(sentinel) => sentinel.fmt(f)?,
                 None => write!(f, "address: \"{}\"", shard.address)?,
+            }
+            if let Some((name, weight)) = self.pool.as_ref().and_then(|pool| pool.servers.get(index)) {
+                write!(f, ", server_name: {name:?}, weight: {weight}")?;
             }
             if !shard.slots.is_empty() {
                 let ranges: Vec<String> = shard.slots.iter().map(|range| format!("{}-{}", range.start(), range.end())).collect();

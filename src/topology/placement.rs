@@ -17,7 +17,11 @@ pub fn place(config: &StaticConfig) -> SlotMap {
         let slots = if evenly { share(index, count).into_iter().collect() } else { shard.slots.clone() };
         (Shard { name: shard.name.clone(), address: shard.address.clone(), replicas: Vec::new() }, slots)
     });
-    SlotMap::new(Mode::Static, shards.collect()).with_affinity(Affinity::new(config.affinity.clone()))
+    let map = SlotMap::new(Mode::Static, shards.collect());
+    match &config.pool {
+        Some(pool) => map.with_pool(pool, 0),
+        None => map.with_affinity(Affinity::new(config.affinity.clone())),
+    }
 }
 
 /// The slots of shard `index` when `count` shards divide them evenly; none if there are more shards than slots.

@@ -3,10 +3,12 @@
 
 use std::fmt;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use super::tenure::Tenure;
 use crate::affinity::Affinity;
 use crate::node_addr::NodeAddr;
+use crate::ring::{Pool, Ring};
 use crate::slot::{SLOT_COUNT, Slot};
 
 /// The number of a shard in one [`SlotMap`]. All maps of the static topology have the same numbers. In a cluster the number may change from
@@ -67,6 +69,8 @@ pub struct SlotMap {
     affinity: Affinity,
     /// What says which server is the primary of each static shard; `None` in a cluster.
     tenures: Box<[Option<Tenure>]>,
+    /// Places the keys of the slots from this one on. The owners of those slots only carry channels.
+    ring: Option<(u16, Arc<Ring>)>,
 }
 
 impl SlotMap {
@@ -90,6 +94,7 @@ impl SlotMap {
             blocks,
             affinity: Affinity::default(),
             tenures,
+            ring: None,
         }
     }
 
@@ -101,6 +106,33 @@ impl SlotMap {
     /// The same map with keys grouped by `affinity`.
     pub fn with_affinity(self, affinity: Affinity) -> Self {
         Self { affinity, ..self }
+    }
+
+    /// The same map where `pool` places the keys of the slots from `first` on.
+    pub fn with_pool(self, pool: &Pool, first: u16) -> Self {
+        let affinity = if pool.keeps_tags_together() { Affinity::default() } else { Affinity::none() };
+        Self { affinity, ring: Some((first, Arc::new(Ring::new(pool.clone())))), ..self }
+    }
+
+    /// The slot of `key`, and the shard that has the key.
+    #[inline]
+    pub fn locate(&self, key: &[u8]) -> Option<(Slot, ShardId)> {
+        let slot = self.affinity.slot(key);
+        match (self.owner(slot)?, &self.ring) {
+            (_, Some((first, ring))) if slot.index() >= usize::from(*first) => Some((slot, ShardId(ring.server(key)?))),
+            (owner, _) => Some((slot, owner)),
+        }
+    }
+
+    /// Whether every key is at the owner of the slot that a cluster would compute.
+    pub fn is_by_slots(&self) -> bool {
+        self.ring.is_none() && !self.affinity.has_rules()
+    }
+
+    /// Whether one static shard has all keys.
+    pub fn is_one_server(&self) -> bool {
+        let has_one_owner = self.blocks.iter().all(|owner| *owner < MIXED && *owner == self.blocks[0]);
+        self.mode == Mode::Static && has_one_owner && (self.ring.is_none() || self.shards.len() == 1)
     }
 
     /// The same map with another primary of the static shard `id`: its address, and the tenure that says which server that is.
@@ -192,7 +224,7 @@ impl SlotMap {
     /// Whether `other` is equal except for its epoch.
     pub fn agrees_with(&self, other: &Self) -> bool {
         let is_placed_alike = self.mode == other.mode && self.owners == other.owners && self.affinity == other.affinity;
-        is_placed_alike && self.shards == other.shards && self.tenures == other.tenures
+        is_placed_alike && self.ring == other.ring && self.shards == other.shards && self.tenures == other.tenures
     }
 }
 

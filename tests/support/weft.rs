@@ -118,6 +118,11 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
+    /// With this value of `topology`, in one line or indented.
+    pub(crate) fn before(self, topology: &str) -> Self {
+        Self { topology: topology.to_owned(), ..self }
+    }
+
     /// Uses another build of weft.
     pub(crate) fn of(self, program: PathBuf) -> Self {
         Self { program, ..self }

@@ -2,12 +2,13 @@
 
 use std::collections::HashSet;
 
-use super::Reader;
+use super::{Reader, given};
 use crate::affinity::{self, Rule};
 use crate::config::raw::{RawCluster, RawConfig, RawSentinel, RawShard, RawSlots, RawStatic, RawTopology};
 use crate::config::slots::{self, Flaw};
 use crate::config::value::Text;
 use crate::config::{ClusterConfig, ConfigError, Login, SentinelConfig, StaticConfig, StaticShard, TopologyConfig};
+use crate::ring::{Distribution, Hash, Pool};
 
 impl Reader<'_> {
     pub(super) fn affinity(&self, raw: &RawConfig) -> Result<Vec<Rule>, ConfigError> {
@@ -68,6 +69,7 @@ impl Reader<'_> {
     fn fixed(&self, raw: RawStatic, affinity: Vec<Rule>) -> Result<StaticConfig, ConfigError> {
         let key = "topology.static.shards";
         let databases = self.size("topology.static.databases", raw.databases, 1..=16384, StaticConfig::DATABASES.into())?;
+        let pool = self.pool(&raw, !affinity.is_empty())?;
         let raw = raw.shards.unwrap_or_default();
         if raw.is_empty() || raw.len() > SHARDS_MAX {
             let problem = format!("{} shards are named", raw.len());
@@ -85,7 +87,33 @@ impl Reader<'_> {
             }),
         )?;
         self.must_cover(key, &shards)?;
-        Ok(StaticConfig { databases: u16::try_from(databases).unwrap_or(u16::MAX), shards, affinity })
+        Ok(StaticConfig { databases: u16::try_from(databases).unwrap_or(u16::MAX), shards, affinity, pool })
+    }
+
+    fn pool(&self, raw: &RawStatic, has_rules: bool) -> Result<Option<Pool>, ConfigError> {
+        let (distribution, shards) = (given(raw.distribution, Distribution::Slots), raw.shards.as_deref().unwrap_or_default());
+        let of_shard = |index: usize, key: &str| format!("topology.static.shards[{index}].{key}");
+        let find = |key: &str, has: fn(&RawShard) -> bool| shards.iter().position(has).map(|index| of_shard(index, key));
+        if distribution == Distribution::Slots {
+            let idle = (raw.hash.map(|_| "hash").or(raw.hash_tag.as_ref().map(|_| "hash_tag")).map(|key| format!("topology.static.{key}")))
+                .or_else(|| find("weight", |shard| shard.weight.is_some()))
+                .or_else(|| find("server_name", |shard| shard.server_name.is_some()));
+            let remedy = "remove it, or set `topology.static.distribution` to ketama or modula";
+            return idle.map_or(Ok(None), |key| Err(self.fail(&key, "it has no effect on slots".into(), remedy.into())));
+        }
+        if let Some(key) = find("slots", |shard| shard.slots.is_some()).or_else(|| has_rules.then(|| "affinity".to_owned())) {
+            return Err(self.fail(&key, "`distribution` says where keys live".into(), "keep one of the two".into()));
+        }
+        let hash_tag = raw.hash_tag.as_ref().map(|tag| tag.as_bytes().try_into()).transpose();
+        let hash_tag =
+            hash_tag.map_err(|_| self.fail("topology.static.hash_tag", "not two characters".into(), "write it as \"{}\"".into()))?;
+        let server = |(index, shard): (usize, &RawShard)| {
+            let name = shard.server_name.as_deref().or(shard.name.as_deref()).unwrap_or_default();
+            Ok((name.to_owned(), self.size(&of_shard(index, "weight"), shard.weight, 1..=u16::MAX.into(), 1)? as u16))
+        };
+        let servers: Vec<(String, u16)> = shards.iter().enumerate().map(server).collect::<Result<_, ConfigError>>()?;
+        self.must_be_unique("topology.static.shards", "server_name", servers.iter().map(|(name, _)| name.clone()))?;
+        Ok(Some(Pool { distribution, hash: given(raw.hash, Hash::Fnv1a_64), hash_tag, servers }))
     }
 
     fn shard(&self, key: &str, raw: &RawShard) -> Result<StaticShard, ConfigError> {

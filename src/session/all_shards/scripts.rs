@@ -9,16 +9,14 @@
 //! clients have loaded through other proxies in a store that all proxies share ([`texts`](super::texts)).
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
 
-use crate::affinity::Affinity;
 use crate::command;
-use crate::config::TopologyConfig;
 use crate::resp::Request;
 use crate::session::running_scripts::Running;
-use crate::topology::Mode;
+use crate::topology::SlotMap;
 use crate::txn::compute::CrossShardCommand;
 use crate::txn::compute::shim::{Sandbox, SandboxedScript, keys_of};
 use crate::txn::compute::source::Source;
@@ -29,7 +27,7 @@ use crate::txn::internal_keys;
 pub struct Scripts {
     inner: Mutex<Inner>,
     /// Restricts scripts to their keys. `None` where no script needs that.
-    holder: Option<Sandbox>,
+    holder: RwLock<Option<Sandbox>>,
     /// Before a single server: hides weft's own keys from scripts that may find them.
     alone: Sandbox,
     /// The scripts that are running now.
@@ -63,20 +61,30 @@ pub(in crate::session) enum Called {
 }
 
 impl Scripts {
-    /// For the shards of `topology`. On a single server every key is where the script runs. A cluster of one node may grow, so it gets a
-    /// sandbox.
-    pub fn new(topology: &TopologyConfig) -> Self {
-        let holder = match topology {
-            TopologyConfig::Static(fixed) if fixed.shards.len() == 1 => None,
-            TopologyConfig::Static(fixed) => Some(Sandbox::new(&Affinity::new(fixed.affinity.clone()), Mode::Static)),
-            TopologyConfig::Cluster(_) => Some(Sandbox::new(&Affinity::default(), Mode::Cluster)),
-        };
-        Self { inner: Mutex::default(), holder, alone: Sandbox::alone(), running: Running::default() }
+    /// For the shards of `map`.
+    pub fn new(map: &SlotMap) -> Self {
+        let this = Self { inner: Mutex::default(), holder: RwLock::default(), alone: Sandbox::alone(), running: Running::default() };
+        this.follow(map);
+        this
+    }
+
+    /// Chooses the sandbox for `map`. On a single server every key is where the script runs. A cluster of one node may grow at any moment.
+    pub fn follow(&self, map: &SlotMap) {
+        let wanted = (!map.is_one_server()).then(|| Sandbox::new(map.affinity(), map.mode()));
+        let mut holder = self.holder.write().unwrap_or_else(PoisonError::into_inner);
+        if *holder != wanted {
+            let mut inner = self.lock();
+            (*holder, inner.held, inner.held_bytes) = (wanted, HashMap::new(), 0);
+        }
+    }
+
+    fn holder(&self) -> Option<Sandbox> {
+        self.holder.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Whether scripts may need a sandbox.
     pub(in crate::session) fn are_held(&self) -> bool {
-        self.holder.is_some()
+        self.holder().is_some()
     }
 
     /// How to call the script of `request`, whose command is `name`. If `is_checked`, its caller may not do everything.
@@ -85,7 +93,7 @@ impl Scripts {
         if !name.starts_with("eval") || keys_of(request).is_none() {
             return Called::AsItIs;
         }
-        let Some(holder) = &self.holder else { return self.called_alone(name, request, is_checked) };
+        let Some(holder) = &self.holder() else { return self.called_alone(name, request, is_checked) };
         let source = match name {
             "eval" | "eval_ro" => request.arg_bytes(1),
             _ => match self.body(request.arg(1)) {
@@ -112,13 +120,14 @@ impl Scripts {
 
     /// Whether the function that `request` calls needs a sandbox. A server refuses a request whose keys are declared wrongly.
     pub(in crate::session) fn holds(&self, request: &Request, is_checked: bool) -> bool {
-        (self.holder.is_some() || is_checked) && keys_of(request).is_some()
+        (self.holder().is_some() || is_checked) && keys_of(request).is_some()
     }
 
     /// How to call `source`.
     pub(in crate::session) fn called_as(&self, source: &Source, is_checked: bool) -> Called {
         let needs = if source.is_function() { |_: &[u8]| true } else { uses_other_keys };
-        let holder = self.holder.as_ref().or(is_checked.then_some(&self.alone));
+        let holder = self.holder();
+        let holder = holder.as_ref().or(is_checked.then_some(&self.alone));
         holder.and_then(|holder| self.held(holder, source, None, needs, is_checked)).map_or(Called::AsItIs, Called::SandboxedScript)
     }
 
@@ -252,13 +261,12 @@ const SCRIPTS_BYTES_MAX: usize = 16 * 1024 * 1024;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::ClusterConfig;
+    use crate::topology::Mode;
 
     const ONE: &[u8] = b"e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
 
     fn in_a_cluster() -> Scripts {
-        let config = ClusterConfig { seeds: Vec::new(), refresh_interval: ClusterConfig::REFRESH_INTERVAL };
-        Scripts::new(&TopologyConfig::Cluster(config))
+        Scripts::new(&SlotMap::new(Mode::Cluster, Vec::new()))
     }
 
     #[test]

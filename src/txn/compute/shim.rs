@@ -48,7 +48,7 @@ use crate::txn::ExecError;
 use crate::txn::protocol::{Participant, internal_keys};
 
 /// The shim that confines scripts to their declared keys and groups, ready to go before them. The second one also checks their callers' rights.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sandbox([Bytes; 2]);
 
 /// A client that may not do everything, as the caller of scripts.
@@ -72,7 +72,7 @@ impl Sandbox {
             Mode::Cluster => include_str!("lua/refuse_by_tag.lua"),
         };
         let head = include_str!("lua/declared.lua").replace("@refusal@", refusal).replace("@patterns@", &patterns.join(", "));
-        let head = head.replace("@undo@", include_str!("lua/undo.lua"));
+        let head = head.replace("@tags@", &affinity.has_tags().to_string()).replace("@undo@", include_str!("lua/undo.lua"));
         Self([false, true].map(|is_checked| line(&head, error_reply::SCRIPT_COMMAND_HERE, is_checked).into()))
     }
 

@@ -106,7 +106,7 @@ impl Engine {
         let here = |slot: Slot| map.owner(slot) == Some(place.shard);
         let together = || {
             // With affinity rules, a pattern's keys may belong to groups that the pattern does not show.
-            let told = !map.affinity().has_rules() && sort.patterns().all(|pattern| pattern.slot().is_some_and(here));
+            let told = map.is_by_slots() && sort.patterns().all(|pattern| pattern.slot().is_some_and(here));
             told && names().all(|name| here(map.affinity().slot(name)))
         };
         if map.mode() == Mode::Cluster || !(map.ids().count() == 1 || together()) {

@@ -6,7 +6,7 @@ local function group_of(name)
     local group = match(name, patterns[index])
     if group then return group end
   end
-  local open = find(name, '{', 1, true)
+  local open = @tags@ and find(name, '{', 1, true)
   local close = open and find(name, '}', open + 1, true)
   return close and close > open + 1 and sub(name, open, close)
 end
