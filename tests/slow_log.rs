@@ -87,6 +87,8 @@ fn a_command_says_what_it_waited_for() {
     client.must_nil(&format!("GET {}", keys[0]));
     client.must_ok("SLOWLOG RESET");
     let mut direct = shards.servers()[0].client();
+    // A connection that the server has yet to accept could come after the GET.
+    assert!(direct.answers());
     direct.send("DEBUG SLEEP 0.6");
     client.must_nil(&format!("GET {}", keys[0]));
     direct.must_receive("+OK\r\n");
