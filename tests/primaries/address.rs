@@ -42,7 +42,6 @@ fn a_write_is_not_repeated_if_a_replica_became_the_primary_just_before_it() {
     let address = FaultProxy::start(server.address());
     let weft = Weft::setup(&shards).through(&address, server).start();
     let mut client = weft.client();
-    client.must_ok(&format!("WATCH {key}"));
     // The check of the role is refused, and the MULTI behind it runs.
     address.mangle(|replies| match replies.strip_prefix(b":0\r\n") {
         Some(rest) if rest.starts_with(b"+OK\r\n+QUEUED") => [b"-READONLY a replica\r\n", rest].concat(),
@@ -50,6 +49,8 @@ fn a_write_is_not_repeated_if_a_replica_became_the_primary_just_before_it() {
     });
     client.must_ok("MULTI");
     client.must_queue(&format!("INCR {key}"));
+    // A script makes the transaction run natively.
+    client.must_queue(&["EVAL", "return 1", "1", &key]);
     client.must_err("EXEC", "UNKNOWN");
     server.client().must_bulk(&format!("GET {key}"), "1");
 }
