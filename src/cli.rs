@@ -1,15 +1,18 @@
 //! The command line.
 
+mod reshard;
+
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::config::{Config, ConfigError, Running};
 use crate::dev::DevOptions;
-use crate::topology::Mode;
+use crate::reshard::{Order, Pace};
+use crate::topology::{Disagreement, Mode, UnfitShards};
 
 /// A Redis proxy whose MULTI/EXEC is atomic and isolated across shards.
 #[derive(Debug, Parser)]
@@ -32,6 +35,9 @@ enum Command {
         /// The file to check
         #[arg(long, value_name = "FILE", required_unless_present = "import")]
         config: Option<PathBuf>,
+        /// Ask the static shards whether they agree with the file, and print their layout instead
+        #[arg(long, conflicts_with = "import")]
+        shards: bool,
         /// Print the configuration with which weft takes the place of the twemproxy of this file
         #[arg(long, value_name = "FILE", conflicts_with = "config")]
         import: Option<PathBuf>,
@@ -41,6 +47,8 @@ enum Command {
     },
     /// Start real shards in a temporary folder and serve before them
     Dev(DevArgs),
+    /// Add static shards, remove them or change their shares, while clients work
+    Reshard(reshard::ReshardArgs),
 }
 
 #[derive(Debug, Args)]
@@ -76,13 +84,22 @@ impl Cli {
     pub fn run(self) -> anyhow::Result<()> {
         match (self.command, self.config) {
             (Some(Command::Check { import: Some(file), pool, .. }), _) => print(&crate::config::import(&file, pool.as_deref())?),
-            (Some(Command::Check { config: Some(config), .. }), _) => {
+            (Some(Command::Check { config: Some(config), shards, .. }), _) => {
                 let running = Running::new(Config::load(&config)?, Some(&config), |_| {});
                 crate::server::check(&running)?;
                 running.current().check_certificates(&config)?;
+                if shards {
+                    return crate::reshard::run(running.current(), Order::Status, Pace::default())
+                        .map_err(located(running.current(), &config));
+                }
                 print(&running.current().to_string())
             }
             (Some(Command::Dev(args)), _) => crate::dev::run(&args.into()),
+            (Some(Command::Reshard(args)), _) => {
+                let path = args.config.clone();
+                let config = Running::new(Config::load(&path)?, Some(&path), |_| {}).current();
+                args.run(config).map_err(located(config, &path))
+            }
             (None, Some(path)) => {
                 let config = Config::load(&path)?;
                 if self.take_over && config.hand_over.is_none() {
@@ -91,10 +108,20 @@ impl Cli {
                     return Err(ConfigError::new(&path.display().to_string(), None, "hand_over", problem, remedy).into());
                 }
                 let set_log_level = crate::telemetry::init(&config.log);
-                crate::server::run(Running::new(config, Some(&path), set_log_level), self.take_over)
+                let running = Running::new(config, Some(&path), set_log_level);
+                let located = located(running.current(), &path);
+                crate::server::run(running, self.take_over).map_err(located)
             }
             (None | Some(Command::Check { .. }), _) => anyhow::bail!("nothing to do; see weft --help"),
         }
+    }
+}
+
+/// Turns a disagreement with the shards into an error at its line of `config`, which was read from `path`.
+fn located(config: &Config, path: &Path) -> impl FnOnce(anyhow::Error) -> anyhow::Error {
+    |error| match error.downcast_ref().and_then(UnfitShards::disagreement).cloned() {
+        Some(Disagreement { shard, problem, remedy }) => config.error_at_shard(path, &shard, problem, remedy).into(),
+        None => error,
     }
 }
 

@@ -90,6 +90,15 @@ impl Config {
         Self::parse(&text, &name)
     }
 
+    /// An error about the static shard `name` of this configuration, which was read from `path`.
+    pub fn error_at_shard(&self, path: &Path, name: &str, problem: String, remedy: String) -> ConfigError {
+        let shards = if let TopologyConfig::Static(fixed) = &self.topology { &fixed.shards[..] } else { &[] };
+        let index = shards.iter().position(|shard| shard.name == name).map(|index| format!("[{index}]"));
+        let key = format!("topology.static.shards{}", index.unwrap_or_default());
+        let line = std::fs::read(path).ok().and_then(|bytes| raw::line_of(&text::decode(&bytes).ok()?, &key));
+        ConfigError::new(&path.display().to_string(), line, &key, problem, remedy)
+    }
+
     /// Parses and checks `text`. Errors call the file `name`.
     pub fn parse(text: &str, name: &str) -> Result<Self, ConfigError> {
         read::config(text, name)

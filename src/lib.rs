@@ -9,7 +9,7 @@
 //!
 //! | layer | modules | |
 //! |---|---|---|
-//! | process | [`cli`], [`server`], [`dev`], [`telemetry`] | threads, listeners, signals; `weft dev`; logging |
+//! | process | [`cli`], [`server`], [`dev`], [`reshard`], [`telemetry`] | threads, listeners, signals; `weft dev`; `weft reshard`; logging |
 //! | client side | [`session`] | one task for each client: order of replies, MULTI, commands that weft answers itself |
 //! | transactions | [`txn`] | the commit protocol: state machines (pure), scripts, locks, recovery |
 //! | Redis side | [`upstream`] | shared and leased connections of a worker |
@@ -42,6 +42,7 @@
 //!   16384 parts of the keyspace.
 //! - **Participant**: the scope in which Redis itself runs several keys atomically, a slot of a cluster or a database of a static shard.
 //!   **Place**: a participant and the shard that has it now.
+//! - **Layout**: which static shard has which keys, as the shards store it. **Switch**: the moment at which slots get another shard.
 //! - **Tenure**: the time in which one server is the primary of a static shard.
 //! - **Shared** connections carry the requests of all sessions. **Leased** ones belong to one transaction or script for a while.
 //!
@@ -75,6 +76,7 @@
 //! | why is a transaction atomic? | [`txn`], the header |
 //! | what happens when a primary dies? | `txn/durable.rs` |
 //! | what happens when a static shard has another server? | `topology/primaries.rs` |
+//! | how are static shards added while clients work? | `reshard/step.rs`, `topology/follower.rs`, `session/barrier.rs` |
 //! | what happens when a proxy dies? | `txn/recovery/resolve.rs`, `txn/recovery/sweeper.rs`, `txn/state/resolver.rs` |
 //! | what do operators see? | `txn/recovery/overview.rs`, `session/operator.rs`, `server/admin/console.rs` |
 //! | why does FLUSHDB never delete only part of a transaction? | `txn/flush.rs` |
@@ -110,6 +112,7 @@ pub mod dev;
 pub mod glob;
 pub mod metrics;
 pub mod node_addr;
+pub mod reshard;
 pub mod resp;
 pub mod ring;
 pub mod route;

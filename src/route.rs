@@ -189,5 +189,10 @@ pub fn is_internal(key: &[u8]) -> bool {
     key.starts_with(INTERNAL_PREFIX)
 }
 
+/// Whether clients must not see that `shard` has `key`: it is weft's own, or a copy that a reshard has made.
+pub fn is_hidden(map: &SlotMap, shard: ShardId, key: &[u8]) -> bool {
+    is_internal(key) || map.is_copy(shard, key)
+}
+
 /// The prefix of all of weft's own keys.
 pub const INTERNAL_PREFIX: &[u8] = b"__weft:";

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `task` | reads and writes the socket; switches between the fast path and running one request exclusively |
 //! | `admission` | which requests run at all |
+//! | `barrier` | holds them back while keys change their shard |
 //! | `dispatch` | chooses the path of a command |
 //! | `window` | puts replies in order |
 //! | `forward` | sends plain commands to their shard, with the lock check that they need |
@@ -24,6 +25,7 @@
 
 mod admission;
 mod all_shards;
+mod barrier;
 mod blocking;
 mod budget;
 mod client;
@@ -68,6 +70,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 pub use all_shards::Scripts;
+pub use barrier::Barrier;
 pub use blocking::alarm::Alarm;
 pub use blocking::lines::{Release, WaitingRoom};
 pub use budget::{Budget, CommonRoom};
@@ -115,6 +118,8 @@ pub struct Context {
     pub running: Arc<config::Running>,
     /// Connections to the shards.
     pub upstreams: Rc<Upstreams>,
+    /// Holds commands back while keys change their shard.
+    pub barrier: Barrier,
     /// Runs transactions.
     pub engine: Rc<Engine>,
     /// The clients of all workers.
@@ -273,6 +278,7 @@ fn begin(
 ) -> impl Future<Output = ()> {
     let SessionState { input, decoder, stalled, contention_hint, writes, tls } = state;
     let window = Window::new(Arc::clone(&context.counts));
+    context.barrier.add(&window);
     window.log_slow_requests(&context.slow_log, client.shared());
     let subscriptions = Subscriptions::new(Rc::clone(&context.hub), Rc::clone(&window));
     subscriptions.set_proto(client.proto());

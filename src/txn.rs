@@ -118,4 +118,5 @@ pub use protocol::{
     prepare, reapply, runs, unlock,
 };
 pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, TxnView};
+pub use settle::sizes;
 pub use snapshot::KEYS_PER_CONNECTION;

@@ -42,6 +42,7 @@ mod proxy_protocol;
 mod pubsub;
 mod python;
 mod readme;
+mod reshard;
 mod rq;
 mod script_reply;
 mod scripts;

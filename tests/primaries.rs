@@ -130,5 +130,5 @@ fn is_primary(server: &Server) -> bool {
 
 /// How many connections weft has to `server` for its clients' commands.
 fn connections(server: &Server) -> usize {
-    server.client().call("CLIENT LIST").text().unwrap().matches(" name=weft ").count()
+    server.client().call("CLIENT LIST").text().unwrap().matches(" name=weft-").count()
 }

@@ -55,7 +55,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     ("server", &["session", "txn", "upstream", "transport", "topology", "resp", "config", "metrics", "tls"]),
     ("dev", &["server", "telemetry", "topology", "node_addr", "slot", "config"]),
-    ("cli", &["dev", "server", "telemetry", "topology", "config"]),
+    ("reshard", &["txn", "upstream", "route", "topology", "resp", "config", "metrics"]),
+    ("cli", &["dev", "reshard", "node_addr", "server", "telemetry", "topology", "config"]),
 ];
 
 /// Files, and folders of files, that contain only plain functions over values.
@@ -74,6 +75,8 @@ const PURE: &[&str] = &[
     "src/acl/",
     "src/topology/slot_map.rs",
     "src/topology/placement.rs",
+    "src/topology/layout.rs",
+    "src/topology/layout/",
     "src/topology/discovery.rs",
     "src/route.rs",
     "src/route/",

@@ -85,3 +85,21 @@ fn what_cannot_be_imported_is_named_with_its_line() {
     assert!(open.contains("\nlisten: 127.0.0.1:22121\n"), "{open}");
     assert!(protected.starts_with("listen: \"0.0.0.0:22121\"\npassword: \"123\"\n"), "{protected}");
 }
+
+#[test]
+fn a_reshard_leads_to_slots() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let weft = take_over(&shards, "", ["a", "b", "c"]);
+    let (mut client, mut run) = (weft.client(), crate::reshard::begin(weft.folder(), "--to-slots --hold-ms 5000"));
+    let size = client.call("DBSIZE");
+    eventually_some(10 * PATIENCE, "the keys have moved", || {
+        must_find_all(&mut client, "some in slots");
+        client.must_reply("DBSIZE", size.clone());
+        run.exit_status()
+    });
+    run.must_succeed(PATIENCE);
+    let map = crate::reshard::layout_at(&shards.servers()[0]).unwrap().map(&[]);
+    let mut servers: Vec<Client> = shards.servers().iter().map(|server| server.client()).collect();
+    keys().iter().for_each(|key| servers[map.owner(weft::slot::Slot::of(key)).unwrap().index()].must_bulk(&[b"GET", &key[..]], "v"));
+    client.must_reply("DBSIZE", size);
+}

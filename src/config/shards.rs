@@ -23,6 +23,11 @@ pub struct StaticConfig {
 impl StaticConfig {
     /// The default number of databases: that of Redis.
     pub const DATABASES: u16 = 16;
+
+    /// The credentials for sentinels of a shard that the file does not list: those of the first shard that has sentinels.
+    pub fn sentinel_credentials(&self) -> Credentials {
+        self.shards.iter().find_map(|shard| shard.sentinel.as_ref()).map(|sentinel| sentinel.credentials.clone()).unwrap_or_default()
+    }
 }
 
 /// One server and the slots it was given.
@@ -37,6 +42,13 @@ pub struct StaticShard {
     /// Ascending and disjoint. Either every shard names its slots and they cover the keyspace exactly once, or none does and it is
     /// divided evenly.
     pub slots: Vec<RangeInclusive<u16>>,
+}
+
+impl StaticShard {
+    /// Whether a shard may be called `name`.
+    pub fn is_name(name: &str) -> bool {
+        (1..=64).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+    }
 }
 
 /// Redis Sentinel, which names a shard's primary.

@@ -24,8 +24,8 @@ use super::{Shared, Stop};
 use crate::config::{Current, Endpoint, Isolation, TopologyConfig};
 use crate::metrics::{Counter, Seldom};
 use crate::session::{
-    self, ActiveClients, Alarm, ClientState, CommonRoom, Context, Databases, Hub, IdleBuffers, LocalSettings, MigratingClient, Peer,
-    Question, Registration, Tracker,
+    self, ActiveClients, Alarm, Barrier, ClientState, CommonRoom, Context, Databases, Hub, IdleBuffers, LocalSettings, MigratingClient,
+    Peer, Question, Registration, Tracker,
 };
 use crate::transport::keep_alive;
 use crate::txn::{Engine, Script, TxnIds, gate};
@@ -44,7 +44,10 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
     let listeners = Listeners::new(sockets)?;
     reply_room::set_for_others(Rc::new(CommonRoom(Arc::clone(&shared.budget))));
     let mut stop = shared.stop.clone();
+    shared.topology.report_drained(index, 0);
     let context = context(index, &shared);
+    context.barrier.follow(context.upstreams.map().moves());
+    context.scripts.follow(&context.upstreams.map());
     let handshakes = Rc::new(Handshakes::new(shared.config, Arc::clone(&shared.counts[index]), shared.stop.clone()));
     let mut sessions = JoinSet::new();
     tokio::select! {
@@ -52,7 +55,7 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
         () = context.tracker.deliver() => {}
         () = housekeeping(index, &context, &shared.pulses[index]) => {}
         () = forget(&context) => {}
-        () = follow_topology(&context) => {}
+        () = follow_topology(index, &context) => {}
         () = follow_config(&context) => {}
         () = session::answer_questions(&context, questions) => {}
         // One is enough for all workers.
@@ -73,6 +76,8 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         credentials: upstream.credentials.clone(),
         preload: Script::ALL.map(Script::load).into(),
         role_check: (!may_be_stale).then(|| gate::look().clone()),
+        register: shared.topology.register().cloned(),
+        ..Handshake::default()
     };
     let upstreams = Upstreams::new(shared.topology.current(), handshake, upstream.clone(), Arc::clone(&shared.counts[index]));
     let ids = TxnIds::new(shared.identity.proxy_id(), index as u32);
@@ -99,6 +104,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         running: Arc::clone(&shared.running),
         upstreams,
         engine,
+        barrier: Barrier::default(),
         registry: Arc::clone(&shared.registry),
         users: Arc::clone(&shared.users),
         placement: Arc::clone(&shared.placement),
@@ -341,13 +347,29 @@ async fn follow_config(context: &Context) {
     }
 }
 
-async fn follow_topology(context: &Context) {
+async fn follow_topology(index: usize, context: &Context) {
     loop {
-        let map = context.topology.changed_since(context.upstreams.map().epoch()).await;
+        let before = context.upstreams.map();
+        let map = tokio::select! {
+            biased;
+            map = context.topology.changed_since(before.epoch()) => map,
+            () = context.barrier.drained(), if before.moves().hold.is_some() => {
+                context.topology.report_drained(index, before.epoch());
+                context.topology.changed_since(before.epoch()).await
+            }
+        };
+        context.barrier.follow(map.moves());
+        if map.moves().placement != before.moves().placement {
+            context.scripts.follow(&map);
+        }
+        let is_held = map.moves().hold.is_some();
         context.upstreams.apply(map);
         context.hub.follow_topology();
         context.tracker.follow_topology();
-        context.alarm.follow_topology();
+        // This makes all blocked clients look again, which a drain would have to wait for.
+        if !is_held {
+            context.alarm.follow_topology();
+        }
     }
 }
 

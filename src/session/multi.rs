@@ -75,6 +75,7 @@ impl Session {
         let Mode::Multi(queue) = &self.mode else { return false };
         let alone =
             self.window.len() == 0 && self.watch.is_none() && self.client.profile.tracking.is_none() && !self.client.reply_mode.mutes();
+        let alone = alone && queue.placement == self.context.barrier.placement();
         let Some(place) = queue.only_place().filter(|_| alone && self.context.is_undisturbed()) else { return false };
         let Mode::Multi(queue) = std::mem::replace(&mut self.mode, Mode::Plain) else { return false };
         let (proto, mut batcher) = (self.client.proto(), None);
@@ -125,7 +126,7 @@ impl Session {
         if matches!(self.mode, Mode::Multi(_)) {
             return self.refuse(error_reply::NESTED_MULTI);
         }
-        self.mode = Mode::Multi(Box::new(Queue::new(self.client.profile.db, self.client.proto())));
+        self.mode = Mode::Multi(Box::new(Queue::new(self.client.profile.db, self.client.proto(), self.context.barrier.placement())));
         self.client.profile.queued = Some(Queued { commands: 0, bytes: 0 });
         self.ok()
     }
@@ -228,22 +229,29 @@ impl Session {
         if let Some(flush) = queue.flush {
             return Err(error_reply::flush_beside_others(flush));
         }
+        let db = queue.db;
+        self.routed_element(pending, db)
+    }
+
+    /// The element for `pending`, which has keys in database `db`.
+    fn routed_element(&self, pending: Pending, db: u32) -> Result<Element, String> {
+        let Pending { spec, request } = &pending;
         let map = self.context.upstreams.map();
-        match (route::locate(&map, queue.db, spec, request), spec.handling) {
+        match (route::locate(&map, db, spec, request), spec.handling) {
             (Ok(Located::One(place, keys)), _) => Ok(Element::Single(Routed::new(spec, pending.request, place, keys))),
             (Ok(Located::Several(keys)), Handling::Split(kind)) if kind != SplitKind::PairsIfAbsent => {
                 let plan = split::divide(kind, spec, request, &keys);
                 Ok(plan.map_or_else(|| Element::Wrong(error_reply::wrong_arity(spec.name)), Element::Split))
             }
             (Ok(Located::Several(_)), Handling::Learnt(_)) => Err(error_reply::learnt_over_shards(spec.name)),
-            (Ok(Located::Several(keys)), _) => self.context.spread(spec, request, queue.db, &keys).map(Element::spread_over),
-            (Err(RouteError::Keys(KeyError::OtherDatabase)), _) => match self.context.spread_over_databases(spec, request, queue.db) {
+            (Ok(Located::Several(keys)), _) => self.context.spread(spec, request, db, &keys).map(Element::spread_over),
+            (Err(RouteError::Keys(KeyError::OtherDatabase)), _) => match self.context.spread_over_databases(spec, request, db) {
                 Ok(spread) => Ok(Element::spread_over(spread)),
                 // A server reports wrong arguments when it runs the command.
                 Err(text) => Ok(Element::Wrong(text)),
             },
             (Err(RouteError::Keys(KeyError::Pattern | KeyError::Get)), _) => match Sort::parse(spec, request) {
-                Ok(_) => self.context.spread_sort(spec, request, queue.db).map(Element::spread_over),
+                Ok(_) => self.context.spread_sort(spec, request, db).map(Element::spread_over),
                 Err(text) => Ok(Element::Wrong(text.to_owned())),
             },
             (Err(RouteError::Keys(error)), _) if rescue::is_the_shards_to_tell(error) => {
@@ -252,6 +260,17 @@ impl Session {
             }
             (Err(error), _) => Err(rescue::route(&error, spec)),
         }
+    }
+
+    /// Routes the commands of `queue` again if keys have changed their shard since MULTI.
+    fn reroute(&self, queue: &mut Queue) -> Result<(), String> {
+        if queue.placement != self.context.barrier.placement() {
+            for element in &mut queue.elements {
+                let Some((pending, db)) = element.unrouted() else { continue };
+                *element = self.routed_element(pending, db)?;
+            }
+        }
+        Ok(())
     }
 
     /// Runs EXEC.
@@ -263,9 +282,13 @@ impl Session {
     }
 
     /// Runs the queued commands and answers EXEC. Returns whether the commands ran.
-    pub(super) async fn carry_out_queue(&mut self, queue: Queue) -> bool {
+    pub(super) async fn carry_out_queue(&mut self, mut queue: Queue) -> bool {
         let (begun, mut watch) = (Instant::now(), self.watch.take());
         let context = Rc::clone(&self.context);
+        if let Err(text) = self.reroute(&mut queue) {
+            self.reply_aloud(|reply| reply.error(&error_reply::exec_abort(&text)));
+            return false;
+        }
         if let Some(busy) = self.busy(queue.elements.iter().flat_map(Element::shards)).await {
             self.reply_aloud(|reply| rescue::transaction(reply, &ExecError::Refused(busy)));
             return false;

@@ -18,6 +18,15 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    /// The request that was split.
+    pub(super) fn whole(&self) -> Request {
+        let mut parts: Vec<_> = self.commands.iter().map(|command| command.request.args_from(1)).collect();
+        let mut words: Vec<&[u8]> = self.commands.iter().take(1).map(|command| command.spec.name.as_bytes()).collect();
+        let width = if matches!(self.kind, SplitKind::Pairs | SplitKind::PairsIfAbsent) { 2 } else { 1 };
+        self.origin.iter().for_each(|part| words.extend(parts[*part].by_ref().take(width)));
+        Request::new(&words)
+    }
+
     /// Whether it may change anything.
     pub(super) fn writes(&self) -> bool {
         self.commands.iter().any(Routed::writes)

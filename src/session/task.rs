@@ -115,8 +115,10 @@ pub(super) async fn run(
         match poll_fn(|cx| downstream.poll(&mut session, cx)).await {
             FastPathExit::Alone(pending) => {
                 let room = session.claim.begin(session.running(&pending));
+                let running = session.context.barrier.pass(pending.spec);
                 let blocked = with_lock_time(reply_room::within(room, Box::pin(session.alone(pending)))).await;
                 session.claim.end();
+                drop(running);
                 if let Some(blocked) = blocked
                     && !Box::pin(downstream.wait_while_blocked(&mut session, blocked)).await
                 {
@@ -134,6 +136,7 @@ pub(super) async fn run(
                     if !poll_fn(|cx| downstream.poll_room(&mut session, cx)).await {
                         return;
                     }
+                    let _running = session.context.barrier.enter().await;
                     let Some(sent) = session.window.take_again() else { break };
                     let room = session.claim.begin(sent.running());
                     with_lock_time(reply_room::within(room, Box::pin(session.again(sent)))).await;
@@ -254,6 +257,7 @@ impl Downstream {
                 () = poll_fn(|cx| self.poll_gone(session, cx)) => break false,
                 () = blocked.rest(next) => {}
             }
+            let _running = session.context.barrier.enter().await;
             // Boxed, so that waiting costs little: very many clients may wait.
             if Box::pin(session.attempt_again(&mut blocked)).await {
                 break true;
@@ -356,7 +360,7 @@ impl Downstream {
                 session.stalled = Some(Box::new(pending));
                 return DispatchResult::Paused;
             }
-            if session.must_settle(&pending, cx) {
+            if session.must_settle(&pending, cx) || session.is_held(&pending, cx) {
                 session.stalled = Some(Box::new(pending));
                 return DispatchResult::Blocked;
             }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::Context;
 use crate::resp::{Proto, Request, Value};
 use crate::route;
-use crate::topology::ShardId;
-use crate::txn::ExecError;
+use crate::topology::{ShardId, SlotMap};
+use crate::txn::{ExecError, sizes};
 
 impl Context {
     /// The answer to the question `name` about database `db`. The shim puts a command, a type and a pattern into `name`.
@@ -17,7 +17,11 @@ impl Context {
         let words: Vec<&[u8]> = name.splitn(3, |byte| *byte == b' ').collect();
         let [command, kind, pattern] = words[..] else { return Err(ExecError::Unreachable) };
         let request = match command {
-            b"dbsize" => Request::new(&["EVAL", SIZE, "0"]),
+            b"dbsize" => {
+                let keyspaces = self.engine.keyspaces(Some(db)).await?;
+                let counts = keyspaces.iter().flat_map(|keyspace| sizes(keyspace)).filter(|(other, _)| *other == db);
+                return Ok(vec![counts.map(|(_, count)| count).sum::<i64>().to_string().into()]);
+            }
             b"randomkey" => Request::new(&["EVAL", SAMPLE, "0"]),
             _ if kind.is_empty() => Request::new(&[&b"KEYS"[..], pattern]),
             _ => return self.scan_all(db, kind, pattern).await,
@@ -26,11 +30,8 @@ impl Context {
         let told = |reply: &Bytes| Value::parse(reply).ok().filter(|value| value.error().is_none());
         let replies = replies.iter().map(|reply| told(reply).ok_or_else(|| ExecError::Refused(reply.clone())));
         let replies = replies.collect::<Result<Vec<Value>, ExecError>>()?;
-        if command == b"dbsize" {
-            let size: i64 = replies.iter().filter_map(Value::integer).sum();
-            return Ok(vec![size.to_string().into()]);
-        }
-        let mut names: Vec<Bytes> = replies.iter().flat_map(users_own).collect();
+        let map = self.upstreams.map();
+        let mut names: Vec<Bytes> = map.ids().zip(&replies).flat_map(|(shard, names)| users_own(&map, shard, names)).collect();
         if command == b"randomkey" {
             fastrand::shuffle(&mut names);
         }
@@ -47,7 +48,7 @@ impl Context {
                 let reply = self.engine.one_shard(shard, &request, db, Proto::Resp2).await?;
                 let page = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
                 let Some([next, found]) = page.items() else { return Err(ExecError::Refused(reply)) };
-                names.extend(users_own(found));
+                names.extend(users_own(&self.upstreams.map(), shard, found));
                 cursor = next.text().cloned().ok_or(ExecError::Unreachable)?;
                 if cursor == "0" {
                     break;
@@ -61,14 +62,9 @@ impl Context {
     }
 }
 
-fn users_own(names: &Value) -> impl Iterator<Item = Bytes> {
-    names.items().unwrap_or_default().iter().filter_map(|name| name.text().cloned()).filter(|name| !route::is_internal(name))
+fn users_own(map: &SlotMap, shard: ShardId, names: &Value) -> impl Iterator<Item = Bytes> {
+    names.items().unwrap_or_default().iter().filter_map(|name| name.text().cloned()).filter(move |name| !route::is_hidden(map, shard, name))
 }
-
-/// A shard's number of keys. weft's own are only subtracted while there are few keys, because KEYS looks at each.
-const SIZE: &str = "#!lua flags=no-writes\n\
-    local keys = redis.call('DBSIZE')\n\
-    return keys > 20000 and keys or keys - #redis.call('KEYS', '__weft:*')";
 
 /// Some keys of a shard.
 const SAMPLE: &str = "#!lua flags=no-writes\n\

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use super::register::Disagreement;
 use super::slot_map::Mode;
 
 /// A server's report about itself.
@@ -87,6 +88,8 @@ pub enum Unfit {
     Replica,
     #[error("it is the same server as that of the shard `{0}`; each shard needs a server of its own")]
     SameAs(String),
+    #[error("{0}")]
+    Layout(Disagreement),
 }
 
 /// The oldest server weft works with: the first with `#!lua` flags, sharded pub/sub and `CLUSTER SHARDS`.

@@ -13,8 +13,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::discovery::{self, DiscoveryError};
 use super::facts::{ServerFacts, Unfit};
+use super::sentinels::Sentinels;
 use super::slot_map::{Mode, SlotMap};
-use crate::config::UpstreamConfig;
+use crate::config::{StaticShard, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::transport::{Dialled, dial, dial_server};
 
@@ -56,6 +57,9 @@ pub enum AskError {
     /// The sentinels answer, and do not know the name.
     #[error("`{0}` has no address")]
     NoMaster(String),
+    /// The shard is between two primaries.
+    #[error("it has no primary at the moment")]
+    NoPrimary,
     /// `INFO` reports no version.
     #[error("it does not answer INFO as Redis does")]
     NotRedis,
@@ -70,7 +74,7 @@ impl AskError {
         match self {
             Self::Unfit(_) | Self::NotRedis | Self::Sentinels(..) | Self::NoMaster(_) => true,
             Self::Redis(error) => error.kind() == ErrorKind::AuthenticationFailed || matches!(error.code(), Some("NOAUTH" | "NOPERM")),
-            Self::TimedOut(_) | Self::Discovery(_) | Self::Unresolved(_) | Self::Nameless => false,
+            Self::TimedOut(_) | Self::Discovery(_) | Self::Unresolved(_) | Self::Nameless | Self::NoPrimary => false,
         }
     }
 }
@@ -131,13 +135,42 @@ impl Inquiry {
 ///
 /// # Errors
 /// It gives no answer, or is not a primary that weft can use.
-pub(super) async fn ask_server(upstream: &UpstreamConfig, address: &NodeAddr, server: SocketAddr) -> Result<ServerFacts, AskError> {
+pub(super) async fn ask_server(
+    upstream: &UpstreamConfig,
+    address: &NodeAddr,
+    server: SocketAddr,
+) -> Result<(MultiplexedConnection, ServerFacts), AskError> {
     let asked = async {
         let connection = begin(upstream, dial_server(server, address, upstream).await).await?;
         ask_one(upstream, Mode::Static, Some(connection), address, Question::Facts).await
     };
-    let (_, answer) = timeout(upstream.connect_timeout, asked).await.map_err(|_| AskError::TimedOut(upstream.connect_timeout))??;
-    Ok(answer.facts)
+    let (connection, answer) =
+        timeout(upstream.connect_timeout, asked).await.map_err(|_| AskError::TimedOut(upstream.connect_timeout))??;
+    Ok((connection, answer.facts))
+}
+
+/// A connection to the server that is the primary of the static shard `name` in `map`.
+///
+/// # Errors
+/// It gives no answer, or is another server.
+pub async fn connect_primary(upstream: &UpstreamConfig, map: &SlotMap, name: &str) -> Result<MultiplexedConnection, AskError> {
+    let found = map.shard_named(name).and_then(|id| Some((&map.shard(id)?.address, map.tenure(id)?, map.tenure(id)?.server()?)));
+    let (address, tenure, server) = found.ok_or(AskError::NoPrimary)?;
+    let (connection, facts) = ask_server(upstream, address, server).await.inspect_err(|_| tenure.doubt())?;
+    tenure.is_of(&facts.run_id).then_some(connection).ok_or(AskError::NoPrimary)
+}
+
+/// A connection to the primary of `shard`, which no map needs to have.
+///
+/// # Errors
+/// It gives no answer, or is not a primary that weft can use.
+pub async fn connect_shard(upstream: &UpstreamConfig, shard: &StaticShard) -> Result<(MultiplexedConnection, ServerFacts), AskError> {
+    let address = match &shard.sentinel {
+        Some(config) => Sentinels::new(config, upstream, &Default::default()).primary(true).await?,
+        None => shard.address.clone(),
+    };
+    let (connection, answer) = ask_one(upstream, Mode::Static, None, &address, Question::Facts).await?;
+    Ok((connection, answer.facts))
 }
 
 async fn ask_one(

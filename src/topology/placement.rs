@@ -4,24 +4,14 @@
 
 use std::ops::RangeInclusive;
 
-use super::slot_map::{Mode, Shard, SlotMap};
-use crate::affinity::Affinity;
+use super::layout::Layout;
+use super::slot_map::SlotMap;
 use crate::config::StaticConfig;
 use crate::slot::SLOT_COUNT;
 
-/// The map that `config` describes. It never changes while weft runs.
+/// The map that `config` describes.
 pub fn place(config: &StaticConfig) -> SlotMap {
-    let count = config.shards.len();
-    let evenly = config.shards.iter().all(|shard| shard.slots.is_empty());
-    let shards = config.shards.iter().enumerate().map(|(index, shard)| {
-        let slots = if evenly { share(index, count).into_iter().collect() } else { shard.slots.clone() };
-        (Shard { name: shard.name.clone(), address: shard.address.clone(), replicas: Vec::new() }, slots)
-    });
-    let map = SlotMap::new(Mode::Static, shards.collect());
-    match &config.pool {
-        Some(pool) => map.with_pool(pool, 0),
-        None => map.with_affinity(Affinity::new(config.affinity.clone())),
-    }
+    Layout::of(config).map(&config.affinity)
 }
 
 /// The slots of shard `index` when `count` shards divide them evenly; none if there are more shards than slots.
@@ -37,7 +27,7 @@ mod tests {
 
     use super::*;
     use crate::config::{Config, TopologyConfig};
-    use crate::topology::ShardId;
+    use crate::topology::{Mode, ShardId};
 
     fn placed(shards: &str) -> SlotMap {
         let text = format!("topology: {{static: {{shards: [{shards}]}}}}");

@@ -9,7 +9,7 @@
 //! | the same run of the same server, a primary | stay |
 //! | no answer | stay; clients are told that the shard is unavailable |
 //! | another server, or a restarted one, that is a primary | end, then lead to that server |
-//! | a replica | end; until there is a primary, clients wait |
+//! | a replica, or the server of another shard | end; until there is a primary, clients wait |
 //!
 //! With [`Sentinels`], these name the address. When they name another one, connections to the old server end at once, whatever it says about
 //! itself: what it still acknowledges will be lost.
@@ -29,15 +29,16 @@ use tracing::{info, warn};
 use super::facts::{ServerFacts, Unfit};
 use super::inquiry::{AskError, ask_server};
 use super::published::Published;
+use super::register::Register;
 use super::sentinels::Sentinels;
-use super::slot_map::ShardId;
+use super::slot_map::SlotMap;
 use super::tenure::Tenure;
 use crate::config::{StaticShard, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 
 /// The search for the primary of one shard.
 pub(super) struct Primary {
-    id: ShardId,
+    register: Arc<Register>,
     name: String,
     upstream: UpstreamConfig,
     published: Arc<Published>,
@@ -65,10 +66,11 @@ struct Search {
 }
 
 impl Primary {
-    /// The search for the primary of `shard`, whose number is `id`. `wake` tells it of hints.
-    pub(super) fn new(id: ShardId, shard: &StaticShard, upstream: &UpstreamConfig, published: &Arc<Published>, wake: &Arc<Notify>) -> Self {
-        let this = Self {
-            id,
+    /// The search for the primary of `shard`.
+    pub(super) fn new(shard: &StaticShard, upstream: &UpstreamConfig, published: &Arc<Published>, register: &Arc<Register>) -> Self {
+        let wake = &Arc::default();
+        Self {
+            register: Arc::clone(register),
             name: shard.name.clone(),
             upstream: upstream.clone(),
             published: Arc::clone(published),
@@ -77,9 +79,12 @@ impl Primary {
             sentinels: shard.sentinel.as_ref().map(|config| Sentinels::new(config, upstream, wake)),
             tenure: Tenure::new(None, None, Arc::clone(wake)),
             left: None,
-        };
-        this.publish();
-        this
+        }
+    }
+
+    /// `map` with the server that this search has found.
+    pub(super) fn enter(&self, map: SlotMap) -> SlotMap {
+        map.with_primary(&self.name, self.address.clone(), self.tenure.clone())
     }
 
     /// Goes on until the task is aborted.
@@ -113,7 +118,7 @@ impl Primary {
         let next = match &found {
             Ok((server, facts)) => Some(Successor { server: *server, run: Some(facts.run_id.clone()) }),
             // It may come back. Until then clients hear at once that it is away.
-            Err(error) if !is_replica(error) => {
+            Err(error) if !matches!(error, AskError::Unfit(Unfit::Replica | Unfit::Layout(_))) => {
                 let present = self.tenure.server().filter(|present| servers.contains(present));
                 present.or(servers.first().copied()).map(|server| Successor { server, run: None })
             }
@@ -162,7 +167,7 @@ impl Primary {
             Some(next) => {
                 info!(shard = self.name, %server, next = %next.server, "the shard has another server, or its server has restarted")
             }
-            None => warn!(shard = self.name, %server, "the shard's server is a replica now; clients wait for a primary"),
+            None => warn!(shard = self.name, %server, "the shard's server is a replica now, or has other keys; clients wait for a primary"),
         }
         let vacant = Tenure::new(None, None, Arc::clone(&self.wake));
         let left = std::mem::replace(&mut self.tenure, vacant);
@@ -186,7 +191,7 @@ impl Primary {
     }
 
     fn publish(&self) {
-        self.published.change_map(|map| map.clone().with_primary(self.id, self.address.clone(), self.tenure.clone()));
+        self.published.change_map(|map| self.enter(map.clone()));
     }
 
     /// Looks for a primary where the shard's address leads. `is_named`: that is the address of the present server, or has been.
@@ -205,7 +210,11 @@ impl Primary {
             }
         }
         for (at, server) in servers.iter().enumerate() {
-            match ask_server(&self.upstream, &self.address, *server).await {
+            let asked = async {
+                let (mut connection, facts) = ask_server(&self.upstream, &self.address, *server).await?;
+                timeout(limit, self.register.compare(&self.name, &mut connection)).await.unwrap_or(Ok(())).map(|()| facts)
+            };
+            match asked.await {
                 Ok(facts) => return Search { found: Ok((*server, facts)), servers },
                 // What the present server says about itself counts most.
                 Err(error) if at == 0 || present == Some(*server) => failure = error,

@@ -20,6 +20,8 @@ pub(super) struct Published {
     pub(super) facts: watch::Sender<Arc<Facts>>,
     /// Nodes without a usable answer when they were last asked, so that each failure is logged once.
     pub(super) silent: watch::Sender<HashSet<NodeAddr>>,
+    /// For each worker, the epoch of the last map under whose hold it has drained.
+    pub(super) drained: watch::Sender<BTreeMap<usize, u64>>,
 }
 
 impl Published {
@@ -28,6 +30,7 @@ impl Published {
         Arc::new(Self {
             map: watch::Sender::new(Arc::new(map.with_epoch(1))),
             facts: watch::Sender::default(),
+            drained: watch::Sender::default(),
             silent: watch::Sender::default(),
         })
     }

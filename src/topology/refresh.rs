@@ -8,22 +8,23 @@
 //! wins, then the one that covers most slots, then the one that most nodes share. While no node answers, the last map stays, because its
 //! shards may still serve. It also stays while only nodes without a cluster answer, such as a seed that was removed from it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::facts::Unfit;
+use super::follower::Follower;
 use super::inquiry::{Answer, AskError, Inquiry, Question, View};
 use super::placement;
-use super::primaries::Primary;
 use super::published::{Facts, Published};
+use super::register::{Disagreement, Register};
 use super::slot_map::{Mode, SlotMap};
+use super::tenure::Tenure;
 use crate::config::{ClusterConfig, StaticConfig, TopologyConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::slot::SLOT_COUNT;
@@ -34,8 +35,10 @@ pub struct Topology {
     map: watch::Receiver<Arc<SlotMap>>,
     facts: watch::Receiver<Arc<Facts>>,
     silent: watch::Receiver<HashSet<NodeAddr>>,
-    /// Each task waits on one of them between rounds.
-    wake: Arc<[Arc<Notify>]>,
+    drained: watch::Sender<BTreeMap<usize, u64>>,
+    register: Option<Arc<Register>>,
+    /// The task of a cluster waits on it between rounds.
+    wake: Arc<Notify>,
     _tasks: Arc<JoinSet<()>>,
 }
 
@@ -43,6 +46,15 @@ pub struct Topology {
 #[derive(Debug, thiserror::Error)]
 #[error("unfit shards: {}", list(.0))]
 pub struct UnfitShards(Vec<(NodeAddr, AskError)>);
+
+impl UnfitShards {
+    /// The first place where the file contradicts the layout at the shards.
+    pub fn disagreement(&self) -> Option<&Disagreement> {
+        self.0
+            .iter()
+            .find_map(|(_, error)| if let AskError::Unfit(Unfit::Layout(disagreement)) = error { Some(disagreement) } else { None })
+    }
+}
 
 impl Topology {
     /// Learns the first map, and starts tasks on the current runtime that keep it up to date.
@@ -55,27 +67,33 @@ impl Topology {
     /// A static shard, or each of the seeds, is a server that weft cannot use.
     pub async fn start(config: &TopologyConfig, upstream: &UpstreamConfig) -> Result<Self, UnfitShards> {
         match config {
-            TopologyConfig::Static(fixed) => Self::follow_primaries(fixed, upstream).await,
+            TopologyConfig::Static(fixed) => Self::follow_primaries(fixed, upstream, true).await,
             TopologyConfig::Cluster(cluster) => Self::follow_cluster(cluster, upstream).await,
         }
     }
 
-    async fn follow_primaries(config: &StaticConfig, upstream: &UpstreamConfig) -> Result<Self, UnfitShards> {
-        let map = placement::place(config);
-        let wake: Arc<[Arc<Notify>]> = config.shards.iter().map(|_| Arc::default()).collect();
-        let ids = map.ids();
-        let published = Published::new(map);
-        let shards = ids.zip(&config.shards).zip(&*wake);
-        let mut primaries: Vec<Primary> = shards.map(|((id, shard), wake)| Primary::new(id, shard, upstream, &published, wake)).collect();
-        let failed = join_all(primaries.iter_mut().map(|primary| primary.look(true))).await.into_iter().filter_map(Result::err);
-        let unfit: Vec<_> = failed.filter(|(_, error)| error.is_lasting()).chain(named_twice(&published)).collect();
+    /// Like [`start`](Self::start), but writes no layout to the shards.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub async fn observe(config: &StaticConfig, upstream: &UpstreamConfig) -> Result<Self, UnfitShards> {
+        Self::follow_primaries(config, upstream, false).await
+    }
+
+    async fn follow_primaries(config: &StaticConfig, upstream: &UpstreamConfig, spreads: bool) -> Result<Self, UnfitShards> {
+        let (register, published) = (Register::new(config), Published::new(placement::place(config)));
+        let mut follower = Follower::new(Arc::clone(&register), Arc::clone(&published), upstream.clone());
+        let unfit: Vec<_> = follower.survey().await.into_iter().chain(named_twice(&published)).collect();
         if !unfit.is_empty() {
             return Err(UnfitShards(unfit));
         }
+        if spreads {
+            follower.spread().await;
+        }
         published.begin();
         let mut tasks = JoinSet::new();
-        primaries.into_iter().for_each(|primary| drop(tasks.spawn(primary.follow())));
-        Ok(Self::of(&published, wake, tasks))
+        tasks.spawn(follower.run());
+        Ok(Self { register: Some(register), ..Self::of(&published, Arc::default(), tasks) })
     }
 
     async fn follow_cluster(config: &ClusterConfig, upstream: &UpstreamConfig) -> Result<Self, UnfitShards> {
@@ -89,12 +107,20 @@ impl Topology {
         control.first_rounds(upstream.connect_timeout).await?;
         let (wake, mut tasks) = (Arc::new(Notify::new()), JoinSet::new());
         tasks.spawn(control.run(Arc::clone(&wake)));
-        Ok(Self::of(&published, Arc::new([wake]), tasks))
+        Ok(Self::of(&published, wake, tasks))
     }
 
-    fn of(published: &Published, wake: Arc<[Arc<Notify>]>, tasks: JoinSet<()>) -> Self {
-        let Published { map, facts, silent } = published;
-        Self { map: map.subscribe(), facts: facts.subscribe(), silent: silent.subscribe(), wake, _tasks: Arc::new(tasks) }
+    fn of(published: &Published, wake: Arc<Notify>, tasks: JoinSet<()>) -> Self {
+        let Published { map, facts, silent, drained } = published;
+        Self {
+            map: map.subscribe(),
+            facts: facts.subscribe(),
+            silent: silent.subscribe(),
+            drained: drained.clone(),
+            register: None,
+            wake,
+            _tasks: Arc::new(tasks),
+        }
     }
 
     /// The newest map.
@@ -118,7 +144,19 @@ impl Topology {
 
     /// Reports a hint that the topology has changed. Cheap, callable from any thread and for every hint.
     pub fn request_refresh(&self) {
-        self.wake.iter().for_each(|wake| wake.notify_one());
+        self.wake.notify_one();
+        let map = self.map.borrow();
+        map.ids().filter_map(|id| map.tenure(id)).for_each(Tenure::doubt);
+    }
+
+    /// What this process knows of the layout of static shards.
+    pub fn register(&self) -> Option<&Arc<Register>> {
+        self.register.as_ref()
+    }
+
+    /// Reports that `worker` has drained under the hold of the map of `epoch`. A worker reports epoch 0 before it takes its first map.
+    pub fn report_drained(&self, worker: usize, epoch: u64) {
+        self.drained.send_modify(|workers| *workers.entry(worker).or_default() = epoch);
     }
 
     /// The primaries' reports about themselves.

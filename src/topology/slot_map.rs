@@ -11,8 +11,7 @@ use crate::node_addr::NodeAddr;
 use crate::ring::{Pool, Ring};
 use crate::slot::{SLOT_COUNT, Slot};
 
-/// The number of a shard in one [`SlotMap`]. All maps of the static topology have the same numbers. In a cluster the number may change from
-/// one epoch to the next; the shard's name does not.
+/// The number of a shard in one [`SlotMap`]. The number may change from one epoch to the next; the shard's name does not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(u16);
 
@@ -71,6 +70,29 @@ pub struct SlotMap {
     tenures: Box<[Option<Tenure>]>,
     /// Places the keys of the slots from this one on. The owners of those slots only carry channels.
     ring: Option<(u16, Arc<Ring>)>,
+    moves: Moves,
+}
+
+/// What workers have to know of a reshard of static shards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Moves {
+    /// Grows whenever a key gets another [`ShardId`] in this process. That happens only while no command runs.
+    pub placement: u64,
+    /// How often keys have changed their shard. All proxies have the same number.
+    pub switches: u64,
+    /// Shards may have copies of each other's keys.
+    pub has_copies: bool,
+    /// What must not begin now.
+    pub hold: Option<Hold>,
+}
+
+/// What workers hold back before keys change their shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// New commands. Running ones may wait for blocked clients and for WATCH loops, so those go on.
+    New,
+    /// Everything.
+    All,
 }
 
 impl SlotMap {
@@ -95,6 +117,7 @@ impl SlotMap {
             affinity: Affinity::default(),
             tenures,
             ring: None,
+            moves: Moves::default(),
         }
     }
 
@@ -112,6 +135,21 @@ impl SlotMap {
     pub fn with_pool(self, pool: &Pool, first: u16) -> Self {
         let affinity = if pool.keeps_tags_together() { Affinity::default() } else { Affinity::none() };
         Self { affinity, ring: Some((first, Arc::new(Ring::new(pool.clone())))), ..self }
+    }
+
+    /// The same map with other `moves`.
+    pub fn with_moves(self, moves: Moves) -> Self {
+        Self { moves, ..self }
+    }
+
+    /// The state of a reshard.
+    pub fn moves(&self) -> Moves {
+        self.moves
+    }
+
+    /// Whether `key` at `shard` is only a copy that a reshard has made or left.
+    pub fn is_copy(&self, shard: ShardId, key: &[u8]) -> bool {
+        self.moves.has_copies && self.locate(key).is_none_or(|(_, owner)| owner != shard)
     }
 
     /// The slot of `key`, and the shard that has the key.
@@ -135,10 +173,10 @@ impl SlotMap {
         self.mode == Mode::Static && has_one_owner && (self.ring.is_none() || self.shards.len() == 1)
     }
 
-    /// The same map with another primary of the static shard `id`: its address, and the tenure that says which server that is.
-    pub fn with_primary(mut self, id: ShardId, address: NodeAddr, tenure: Tenure) -> Self {
-        if let Some(shard) = self.shards.get_mut(id.index()) {
-            shard.address = address;
+    /// The same map with another primary of the static shard `name`: its address, and the tenure that says which server that is.
+    pub fn with_primary(mut self, name: &str, address: NodeAddr, tenure: Tenure) -> Self {
+        if let Some(id) = self.shard_named(name) {
+            self.shards[id.index()].address = address;
             self.tenures[id.index()] = Some(tenure);
         }
         self
@@ -223,8 +261,17 @@ impl SlotMap {
 
     /// Whether `other` is equal except for its epoch.
     pub fn agrees_with(&self, other: &Self) -> bool {
-        let is_placed_alike = self.mode == other.mode && self.owners == other.owners && self.affinity == other.affinity;
-        is_placed_alike && self.ring == other.ring && self.shards == other.shards && self.tenures == other.tenures
+        self.places_like(other) && self.shards == other.shards && self.tenures == other.tenures && self.moves == other.moves
+    }
+
+    /// Whether `other` has the same shards under the same numbers, with the same keys.
+    pub fn places_like(&self, other: &Self) -> bool {
+        let is_named_alike = self.shards.iter().map(|shard| &shard.name).eq(other.shards.iter().map(|shard| &shard.name));
+        is_named_alike
+            && self.mode == other.mode
+            && self.owners == other.owners
+            && self.affinity == other.affinity
+            && self.ring == other.ring
     }
 }
 

@@ -230,7 +230,8 @@ impl Driver {
             {
                 let size = pending.members().len();
                 under_way += size;
-                steps.push(self.carry_out(pending, machine.is_voting()).map(move |results| (size, results)));
+                // Once the client has its answer, a reshard may move the keys.
+                steps.push(self.carry_out(pending, machine.is_voting() && tell.is_some()).map(move |results| (size, results)));
             }
             let results = tokio::select! {
                 biased;

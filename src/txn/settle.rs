@@ -26,6 +26,7 @@ use super::protocol::{Batch, Participant, Script, State, TxnId, gate, internal_k
 use super::{one_phase, recovery};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, elements};
+use crate::route::is_hidden;
 use crate::slot::Slot;
 use crate::topology::{Mode, ShardId};
 
@@ -87,11 +88,27 @@ impl Engine {
             let [text, found, exact] = &parts[..] else { return Err(ExecError::Unreachable) };
             if exact == ":1\r\n" || Instant::now() >= end {
                 let text = Value::parse(text).ok().and_then(|text| text.text().cloned()).ok_or(ExecError::Unreachable)?;
-                return Ok((String::from_utf8_lossy(&text).into_owned(), self.standing(&ground, found).await?));
+                let mut text = String::from_utf8_lossy(&text).into_owned();
+                if self.upstreams.map().moves().has_copies {
+                    text = Box::pin(self.without_copies(shard, &text)).await?;
+                }
+                return Ok((text, self.standing(&ground, found).await?));
             }
             self.pause(tries).await;
             tries += 1;
         }
+    }
+
+    /// The `keyspace` section of `shard` without the copies of a reshard, as far as a database is small enough to list its keys.
+    async fn without_copies(&self, shard: ShardId, keyspace: &str) -> Result<String, ExecError> {
+        let (map, mut text) = (self.upstreams.map(), keyspace.to_owned());
+        for (db, count) in sizes(keyspace).filter(|(_, count)| *count <= LISTED_MAX) {
+            let names = Value::parse(&self.one_shard(shard, &Request::new(&["KEYS", "*"]), db, Proto::Resp2).await?);
+            let Ok(Value::Array(names)) = names else { continue };
+            let own = names.iter().filter_map(Value::text).filter(|name| !is_hidden(&map, shard, name)).count();
+            text = text.replace(&format!("db{db}:keys={count},"), &format!("db{db}:keys={own},"));
+        }
+        Ok(text)
     }
 
     /// The participants of `shard` in database `db`, or in all; `None` if it has none.
@@ -203,6 +220,15 @@ impl Ground {
         }
     }
 }
+
+/// The databases in INFO's `keyspace` section, each with the number of its keys.
+pub fn sizes(keyspace: &str) -> impl Iterator<Item = (u32, i64)> {
+    let lines = keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
+    lines.filter_map(|(db, rest)| Some((db.parse().ok()?, rest.split(',').next()?.parse().ok()?)))
+}
+
+/// Listing more keys would block a server for too long.
+const LISTED_MAX: i64 = 20_000;
 
 const NO_KEYS: [&[u8]; 0] = [];
 

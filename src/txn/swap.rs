@@ -68,15 +68,20 @@ impl Engine {
         if seen.chunks_exact(LOOK).any(|replies| replies[LOOK - 1].as_ref() != b":0\r\n") {
             return Ok(None);
         }
-        let swap = [Request::new(&["MULTI"]), request.clone(), Request::new(&["EXEC"])];
+        let swap = [
+            Request::new(&["MULTI"]),
+            request.clone(),
+            Request::new(&[b"EVAL", KEEP_LAYOUT, b"0", request.arg(1), request.arg(2)]),
+            Request::new(&["EXEC"]),
+        ];
         let attempt = match leased.call(&swap).await {
-            Ok(replies) => one_phase::native_replies(&replies, 1),
+            Ok(replies) => one_phase::native_replies(&replies, 2),
             Err(error) => one_phase::lost(error, true),
         };
         match attempt {
-            Attempt::Done(mut replies) => {
+            Attempt::Done(replies) => {
                 leased.set_watching(false);
-                Ok(replies.pop())
+                Ok(replies.into_iter().next())
             }
             Attempt::Locked(_) => {
                 leased.set_watching(false);
@@ -96,3 +101,9 @@ fn looks(databases: u16) -> Vec<Request> {
 
 /// The number of requests for each database.
 const LOOK: usize = 3;
+
+/// Brings the layout back to database 0.
+const KEEP_LAYOUT: &[u8] = b"for _, db in ipairs(ARGV) do
+  local layout = db ~= '0' and redis.pcall('SELECT', db).ok and redis.call('GETDEL', '__weft:m')
+  if layout then redis.call('SELECT', 0) return redis.call('SET', '__weft:m', layout) end
+end";

@@ -53,6 +53,8 @@ pub struct Watch {
     /// Connections that may be parked, and what is known of those that did not come back.
     away: Option<Rc<Away>>,
     fate: Fate,
+    /// The [placement](crate::topology::Moves::placement) by which the keys were routed.
+    placement: u64,
     /// How many keys the client has watched.
     len: usize,
     /// Its place in the queue of clients that contend for the keys.
@@ -119,6 +121,16 @@ impl Watch {
             node.is_none_or(|node| !Rc::ptr_eq(&node, watching.leased.node()))
         };
         self.connections.iter().any(replaced) || self.places().any(|(place, _)| moved(place))
+    }
+
+    /// Gives the watch up if a reshard has moved one of its keys.
+    fn follow(&mut self, upstreams: &Upstreams) {
+        let map = upstreams.map();
+        if std::mem::replace(&mut self.placement, map.moves().placement) != self.placement
+            && (self.is_lost(upstreams) || self.keys().any(|(place, key)| Place::of(&map, place.db, key) != Some(*place)))
+        {
+            (self.fate, self.connections) = (self.fate.max(Fate::Lost), Vec::new());
+        }
     }
 
     /// Takes the connection that watches at the shard and database of `place`.
@@ -240,6 +252,7 @@ impl Engine {
     ) -> Result<(), ExecError> {
         let held = watch.get_or_insert_default();
         held.recall().await;
+        held.follow(&self.upstreams);
         let count = |watch: &Watch| watch.places().map(|(_, keys)| keys.len()).sum::<usize>();
         let before = count(held);
         let is_queued = held.ticket.is_some();

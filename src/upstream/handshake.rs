@@ -2,11 +2,14 @@
 //! last request asks which run of the server this is, and whether it is a primary.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::config::Credentials;
-use crate::resp::{Proto, Request};
+use crate::resp::{Proto, Request, Value};
+use crate::topology::Register;
+use crate::topology::layout::Head;
 
 /// How to introduce a connection; the same for all connections of a worker.
 #[derive(Clone, Debug, Default)]
@@ -18,14 +21,17 @@ pub struct Handshake {
     /// A request that only a primary does not refuse with `READONLY`, and that changes nothing. It goes before what could otherwise be
     /// answered by a replica. Without it, a server that becomes a replica answers reads until that is noticed.
     pub role_check: Option<Request>,
+    /// With static shards: what names the connection, and judges the layout that its server has.
+    pub register: Option<Arc<Register>>,
+    /// The name of the server's shard.
+    pub shard: Rc<str>,
 }
 
 impl Handshake {
     /// The requests to send on a connection that will speak `proto` and use database `db`.
     ///
-    /// The returned number says how many of them, from the first, must succeed. The others only have to be answered. The last asks which
-    /// [`ServerRun`](super::ServerRun) this is, and whether it is a primary.
-    pub(super) fn requests(&self, proto: Proto, db: u32) -> (Vec<Request>, usize) {
+    /// The last asks which [`ServerRun`](super::ServerRun) this is, and whether it is a primary.
+    pub(super) fn requests(&self, proto: Proto, db: u32) -> Vec<Request> {
         let mut requests = Vec::new();
         if let Some(login) = self.credentials.login() {
             let user = login.username.as_deref().unwrap_or("default");
@@ -34,14 +40,26 @@ impl Handshake {
         if proto == Proto::Resp3 {
             requests.push(Request::new(&["HELLO", "3"]));
         }
+        // In this order, `weft reshard` either finds the connection by its name, or the connection finds the fence.
+        requests.push(Request::new(&["CLIENT", "SETNAME", self.register.as_ref().map_or("weft", |register| register.name())]));
+        requests.extend(self.register.iter().map(|_| Request::new(&Head::READ)));
         if db != 0 {
             requests.push(Request::new(&["SELECT", &db.to_string()]));
         }
-        let required = requests.len();
-        requests.push(Request::new(&["CLIENT", "SETNAME", "weft"]));
         requests.extend(self.preload.iter().cloned());
         requests.push(Request::new(&["INFO", "server", "replication"]));
-        (requests, required)
+        requests
+    }
+
+    /// Why the connection must not be used, if `request` of the handshake has got `reply`.
+    pub(super) fn refusal(&self, request: &Request, reply: &Bytes) -> Option<String> {
+        match request.arg(0) {
+            b"AUTH" | b"HELLO" | b"SELECT" => error_text(reply),
+            b"GETRANGE" if !self.register.as_ref()?.admits(&self.shard, Value::parse(reply).ok()?.text()?) => {
+                Some("the server has another layout than this proxy".to_owned())
+            }
+            _ => None,
+        }
     }
 }
 

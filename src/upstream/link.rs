@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use rustix::io::Errno;
 
-use super::handshake::{Handshake, error_text};
+use super::handshake::Handshake;
 use super::leased::FramedStream;
 use super::pulse::Pulse;
 use super::server_run::{self, ServerRun};
@@ -118,9 +118,10 @@ pub(super) fn is_passing(error: &io::Error) -> bool {
 
 /// Sends the handshake of a new connection. Returns which run of the server answered.
 pub(super) async fn greet(wire: &mut FramedStream, link: &Link) -> io::Result<Option<ServerRun>> {
-    let (requests, required) = link.handshake.requests(link.proto, link.db);
+    let requests = link.handshake.requests(link.proto, link.db);
     let replies = wire.exchange(&requests).await?;
-    if let Some(text) = replies.iter().take(required).find_map(error_text) {
+    if let Some(text) = requests.iter().zip(&replies).find_map(|(request, reply)| link.handshake.refusal(request, reply)) {
+        link.tenure.iter().for_each(Tenure::doubt);
         return Err(io::Error::other(text));
     }
     let Some(info) = replies.last() else { return Ok(None) };

@@ -92,7 +92,8 @@ impl Upstreams {
                 match before.iter().find(|node| *node.address() == shard.address && node.tenure() == tenure) {
                     Some(node) => Rc::clone(node),
                     None => {
-                        let (handshake, config) = (self.handshake.clone(), self.config.clone());
+                        let (handshake, config) =
+                            (Handshake { shard: shard.name.as_str().into(), ..self.handshake.clone() }, self.config.clone());
                         Node::new(shard.address.clone(), tenure.cloned(), handshake, config, Arc::clone(&self.counts))
                     }
                 }

@@ -120,8 +120,7 @@ impl Reader<'_> {
         let missing =
             |what: &str| self.fail(key, format!("a shard without {what}"), "write it as {name: a, address: 127.0.0.1:7001}".into());
         let Text(name) = raw.name.clone().ok_or_else(|| missing("a name"))?;
-        let allowed = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
-        if name.is_empty() || name.len() > 64 || !name.chars().all(allowed) {
+        if !StaticShard::is_name(&name) {
             let problem = "not a name".into();
             return Err(self.fail(&format!("{key}.name"), problem, "use 1 to 64 letters, digits, `_`, `.` or `-`".into()));
         }

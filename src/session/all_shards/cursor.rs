@@ -4,7 +4,8 @@
 //! cursor has as many bits as the server's hash table, and 14 more in a cluster, where each slot has a table. So the remaining 50 bits
 //! suffice for tables of 2^36 keys. A cursor that does not fit is refused, not truncated. 0 begins a scan, and 0 ends it.
 //!
-//! A cursor does not record the topology under which it was made. The shards of a cluster are numbered by their slots, so a failover
+//! Static shards need only 10 of the 14 bits. The others count the switches of `weft reshard`. After a switch a scan begins again, because
+//! keys may have moved to a shard that it has passed. The shards of a cluster are numbered by their slots, so a failover
 //! changes nothing. When slots move during a scan, the scan may miss keys that move with them, as with any client that scans a cluster.
 
 use std::str;
@@ -34,6 +35,17 @@ impl Cursor {
         }
     }
 
+    /// The cursor for a client, after so many `switches`.
+    pub(super) fn marked(self, switches: u64) -> Self {
+        if self == Self::default() { self } else { Self { shard: self.shard | mark(switches), ..self } }
+    }
+
+    /// Where a client's cursor continues, after so many `switches`.
+    pub(super) fn under(self, switches: u64) -> Self {
+        let shard = self.shard ^ mark(switches);
+        if switches > 0 && shard >> STATIC_BITS != 0 { Self::default() } else { Self { shard, ..self } }
+    }
+
     /// The number for the client. `None` if it does not fit.
     pub(super) fn number(self) -> Option<u64> {
         let fits = self.position <= u64::MAX >> SHARD_BITS && self.shard as u64 <= SHARD_MASK;
@@ -41,6 +53,11 @@ impl Cursor {
     }
 }
 
+fn mark(switches: u64) -> usize {
+    (switches << STATIC_BITS & SHARD_MASK) as usize
+}
+
+const STATIC_BITS: u32 = 10;
 const SHARD_BITS: u32 = 14;
 const SHARD_MASK: u64 = (1 << SHARD_BITS) - 1;
 

@@ -7,7 +7,7 @@
 //! **DBSIZE and INFO** subtract weft's own keys. Each shard counts these in the same step, by the gates and ledgers of its participants
 //! ([`Engine::keyspaces`](crate::txn::Engine::keyspaces)). The result may include a few of weft's keys in three cases:
 //!
-//! - while a transaction has locked keys and has not yet said what it will do with them;
+//! - copies, while `weft reshard` moves the keys of a large database;
 //! - while a slot moves key by key;
 //! - while a weft version without ledgers serves the same shards.
 //!
@@ -24,8 +24,8 @@ use crate::command::Survey;
 use crate::resp::{ReplyWriter, Request, Value, elements, error_reply};
 use crate::route;
 use crate::session::Session;
-use crate::topology::ShardId;
-use crate::txn::ExecError;
+use crate::topology::{ShardId, SlotMap};
+use crate::txn::{ExecError, sizes};
 
 impl Session {
     /// The reply to a command about all keys.
@@ -59,8 +59,8 @@ impl Session {
         if let Some(error) = replies.iter().find(|reply| route::is_error(reply)) {
             return Ok(error.clone());
         }
-        let mut names: Vec<Bytes> = Vec::new();
-        replies.iter().for_each(|reply| names.extend(users_own(reply)));
+        let map = self.context.upstreams.map();
+        let names: Vec<Bytes> = map.ids().zip(&replies).flat_map(|(shard, reply)| users_own(&map, shard, reply)).collect();
         Ok(self.write_names(Vec::new(), &names))
     }
 
@@ -74,7 +74,8 @@ impl Session {
             }
             let Some(shard) = pick(&sizes, fastrand::i64(0..total)) else { break };
             let name = engine.one_shard(shard, &Request::new(&["EVAL", RANDOM, "0"]), db, proto).await?;
-            if !matches!(Value::parse(&name), Ok(Value::Null)) {
+            let is_copy = |name: &Bytes| self.context.upstreams.map().is_copy(shard, name);
+            if Value::parse(&name).is_ok_and(|name| !matches!(name, Value::Null) && !name.text().is_some_and(is_copy)) {
                 return Ok(name);
             }
         }
@@ -83,7 +84,8 @@ impl Session {
 
     async fn scan(&self, request: &Request) -> Result<Bytes, ExecError> {
         let Some(cursor) = Cursor::parse(request.arg(1)) else { return error(error_reply::INVALID_CURSOR) };
-        let shards: Vec<ShardId> = self.context.upstreams.map().ids().collect();
+        let map = self.context.upstreams.map();
+        let (cursor, shards) = (cursor.under(map.moves().switches), map.ids().collect::<Vec<ShardId>>());
         let Some(&shard) = shards.get(cursor.shard) else { return Ok(self.page(Cursor::default(), &[])) };
         let position = cursor.position.to_string();
         let mut words: Vec<&[u8]> = vec![b"SCAN", position.as_bytes()];
@@ -95,8 +97,8 @@ impl Session {
         let parts = elements(&reply).ok().flatten().unwrap_or_default();
         let [next, names] = &parts[..] else { return Err(ExecError::Unreachable) };
         let next = Value::parse(next).ok().and_then(|next| std::str::from_utf8(next.text()?).ok()?.parse().ok());
-        let next = cursor.advance(next.ok_or(ExecError::Unreachable)?, shards.len());
-        let names: Vec<Bytes> = users_own(names).collect();
+        let next = cursor.advance(next.ok_or(ExecError::Unreachable)?, shards.len()).marked(map.moves().switches);
+        let names: Vec<Bytes> = users_own(&map, shard, names).collect();
         if next.number().is_none() { error(error_reply::CURSOR_TOO_WIDE) } else { Ok(self.page(next, &names)) }
     }
 
@@ -125,9 +127,7 @@ impl Session {
 
 /// How many keys database `db` has, according to INFO's keyspace section.
 fn size(keyspace: &str, db: u32) -> i64 {
-    let head = format!("db{db}:keys=");
-    let keys = keyspace.lines().find_map(|line| line.strip_prefix(&head)?.split(',').next()?.parse().ok());
-    keys.unwrap_or(0)
+    sizes(keyspace).find(|(other, _)| *other == db).map_or(0, |(_, count)| count)
 }
 
 const RANDOM: &str = "#!lua flags=no-writes\n\
@@ -139,7 +139,7 @@ const RANDOM: &str = "#!lua flags=no-writes\n\
 
 /// How many shards RANDOMKEY picks before it answers that there is no key. That many fail only if the last key has just gone, or if nearly
 /// all keys are weft's.
-const RANDOM_ATTEMPTS_MAX: usize = 8;
+const RANDOM_ATTEMPTS_MAX: usize = 32;
 
 /// The shard that has key `number`, if the keys are numbered shard by shard.
 fn pick(sizes: &[i64], mut number: i64) -> Option<ShardId> {
@@ -152,14 +152,11 @@ fn pick(sizes: &[i64], mut number: i64) -> Option<ShardId> {
     None
 }
 
-/// The frames of those names in `reply` that are not weft's.
-fn users_own(reply: &Bytes) -> impl Iterator<Item = Bytes> {
-    elements(reply).ok().flatten().unwrap_or_default().into_iter().filter(|name| !is_internal(name))
-}
-
-/// Whether the bulk string in `frame` is one of weft's keys.
-fn is_internal(frame: &[u8]) -> bool {
-    memchr::memchr(b'\n', frame).is_some_and(|end| route::is_internal(&frame[end + 1..]))
+/// The frames of those names in the `reply` of `shard` that clients may see.
+fn users_own(map: &SlotMap, shard: ShardId, reply: &Bytes) -> impl Iterator<Item = Bytes> {
+    let name = |frame: &Bytes| Some(frame.slice_ref(frame[memchr::memchr(b'\n', frame)? + 1..].strip_suffix(b"\r\n")?));
+    let frames = elements(reply).ok().flatten().unwrap_or_default().into_iter();
+    frames.filter(move |frame| name(frame).is_some_and(|name| !route::is_hidden(map, shard, &name)))
 }
 
 #[cfg(test)]
@@ -176,7 +173,7 @@ mod tests {
     #[test]
     fn weft_keeps_its_own_names_to_itself() {
         let reply = Bytes::from_static(b"*4\r\n$1\r\na\r\n$9\r\n__weft:xy\r\n$6\r\n__weft\r\n$10\r\na__weft:xy\r\n");
-        let names: Vec<Bytes> = users_own(&reply).collect();
+        let names: Vec<Bytes> = users_own(&SlotMap::new(crate::topology::Mode::Static, Vec::new()), ShardId::new(0), &reply).collect();
         assert_eq!(names, [&b"$1\r\na\r\n"[..], b"$6\r\n__weft\r\n", b"$10\r\na__weft:xy\r\n"]);
     }
 }

@@ -21,6 +21,8 @@ pub(in crate::session) struct Queue {
     pub(super) db: u32,
     /// The protocol version for the next command's reply.
     pub(super) proto: Proto,
+    /// The [placement](crate::topology::Moves::placement) at MULTI.
+    pub(super) placement: u64,
     /// The name of a queued FLUSHDB or FLUSHALL.
     pub(super) flush: Option<&'static str>,
     /// What was queued while a client monitored.
@@ -57,8 +59,8 @@ impl Queue {
         })
     }
 
-    pub(super) fn new(db: u32, proto: Proto) -> Self {
-        Self { elements: Vec::new(), detached: 0, bytes: 0, is_aborted: false, db, proto, flush: None, shown: Vec::new() }
+    pub(super) fn new(db: u32, proto: Proto, placement: u64) -> Self {
+        Self { elements: Vec::new(), detached: 0, bytes: 0, is_aborted: false, db, proto, placement, flush: None, shown: Vec::new() }
     }
 
     /// The commands that EXEC would run.
@@ -135,6 +137,17 @@ impl Element {
         Self::CrossShardCommand(Box::new(spread))
     }
 
+    /// The command and its database, if it was routed.
+    pub(super) fn unrouted(&self) -> Option<(Pending, u32)> {
+        let (spec, request, db) = match (self, self.commands()) {
+            (Self::CrossShardCommand(spread), _) => (spread.spec, spread.request.clone(), spread.db),
+            (Self::Split(plan), [first, ..]) => (first.spec, plan.whole(), first.place.db),
+            (_, [only]) => (only.spec, only.request.clone(), only.place.db),
+            _ => return None,
+        };
+        Some((Pending { spec, request }, db))
+    }
+
     /// The requests that it consists of.
     pub(super) fn requests(&self) -> impl Iterator<Item = (&'static CommandSpec, &Request)> {
         let other = match self {
@@ -207,7 +220,7 @@ mod tests {
     #[test]
     fn what_waits_for_exec_leaves_the_buffer_it_was_read_into_once() {
         let mut read = BytesMut::from("*1\r\n$4\r\nPING\r\n*1\r\n$4\r\nPING\r\n");
-        let mut queue = Queue::new(0, Proto::Resp2);
+        let mut queue = Queue::new(0, Proto::Resp2, 0);
         let mut enqueue = |queue: &mut Queue| {
             let request = RequestDecoder::new().decode(&mut read, &Limits::UNAUTHENTICATED).unwrap().unwrap();
             queue.elements.push(Element::Local(Pending { spec: command::lookup(&request).unwrap(), request }));

@@ -20,9 +20,10 @@ use bytes::Bytes;
 use super::notification;
 use super::subscriber_counts::SubscriberCounts;
 use crate::resp::{Proto, elements};
+use crate::route::is_hidden;
 use crate::session::window::Window;
 use crate::slot::Slot;
-use crate::topology::Topology;
+use crate::topology::{SlotMap, Topology};
 use crate::upstream::{MessageSink, Subscriber, Topic, TopicKind, Upstreams};
 
 /// All subscriptions of one worker's clients.
@@ -186,13 +187,15 @@ fn may_be_notified(topic: &Topic) -> bool {
 impl Entry {
     /// Whether clients get a message that `from` received on a topic of keyspace notifications. Only the shard with the key sends a
     /// notification. All other messages are taken from the post.
-    fn believes(&self, from: &Subscriber, frame: &Bytes) -> bool {
+    fn believes(&self, map: &SlotMap, from: &Subscriber, frame: &Bytes) -> bool {
         let parts = elements(frame).ok().flatten().unwrap_or_default();
         let text = |part: &Bytes| memchr::memchr(b'\n', part).map(|start| part.slice(start + 1..part.len() - 2));
         let [.., channel, message] = &parts[..] else { return false };
         let (Some(channel), Some(message)) = (text(channel), text(message)) else { return false };
         if notification::is_channel(&channel) {
-            return !notification::is_of_internal_key(&channel, &message);
+            // Such a topic has a home at each shard, in their order.
+            let shard = map.ids().zip(&self.homes).find(|(_, home)| std::ptr::eq(Rc::as_ptr(home), from));
+            return shard.is_some_and(|(shard, _)| notification::key(&channel, &message).is_none_or(|key| !is_hidden(map, shard, key)));
         }
         self.post.as_ref().is_none_or(|post| std::ptr::eq(Rc::as_ptr(post), from))
     }
@@ -200,7 +203,7 @@ impl Entry {
 
 impl MessageSink for Hub {
     fn message(&self, from: &Subscriber, topic: &Topic, frame: &Bytes) {
-        let is_heard = |entry: &&Entry| !may_be_notified(topic) || entry.believes(from, frame);
+        let is_heard = |entry: &&Entry| !may_be_notified(topic) || entry.believes(&self.upstreams.map(), from, frame);
         if let Some(entry) = self.entries.borrow().get(topic).filter(is_heard) {
             for listener in &entry.listeners {
                 listener.window.message(listener.proto.get(), frame, self.output_bytes_max);

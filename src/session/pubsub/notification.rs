@@ -3,8 +3,6 @@
 //! Each server sends notifications about its own keys, on channels that no client publishes on. Their names begin with `__keyspace@`,
 //! `__keyevent@` or a similar prefix for the fields of a hash.
 
-use crate::route::is_internal;
-
 /// Whether `channel` is one of keyspace notifications.
 pub(super) fn is_channel(channel: &[u8]) -> bool {
     PREFIXES.iter().any(|prefix| channel.starts_with(prefix))
@@ -17,11 +15,11 @@ pub(super) fn may_match(pattern: &[u8]) -> bool {
     is_channel(literal) || (wildcard.is_some() && PREFIXES.iter().any(|prefix| prefix.starts_with(literal)))
 }
 
-/// Whether the notification `text` on `channel` is about one of weft's own keys.
-pub(super) fn is_of_internal_key(channel: &[u8], text: &[u8]) -> bool {
-    let Some(end) = memchr::memmem::find(channel, b"__:") else { return false };
+/// The key that the notification `text` on `channel` is about.
+pub(super) fn key<'a>(channel: &'a [u8], text: &'a [u8]) -> Option<&'a [u8]> {
+    let end = memchr::memmem::find(channel, b"__:")?;
     let rest = &channel[end + 3..];
-    is_internal(match channel.split(|byte| *byte == b'@').next() {
+    Some(match channel.split(|byte| *byte == b'@').next() {
         Some(b"__keyevent") => text,
         // The key's length precedes it.
         Some(b"__subkeyevent") => behind(text, b':'),
@@ -62,7 +60,9 @@ mod tests {
             ("__subkeyspaceitem@0__:{}\nf", "hset"),
             ("__subkeyspaceevent@0__:hset|{}", "1:f"),
         ] {
-            let is_internal = |key| is_of_internal_key(channel.replace("{}", key).as_bytes(), text.replace("{}", key).as_bytes());
+            let is_internal = |key| {
+                super::key(channel.replace("{}", key).as_bytes(), text.replace("{}", key).as_bytes()).is_some_and(crate::route::is_internal)
+            };
             assert!(is_internal("__weft:t:1"), "{channel}");
             assert!(!is_internal("my__weft:key"), "{channel}");
         }

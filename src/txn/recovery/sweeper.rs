@@ -167,7 +167,10 @@ impl Engine {
 
     /// Whether no participant of `tid`, which is committed at `home`, is still prepared. If one is, this resolves the transaction.
     async fn is_over(&self, tid: TxnId, home: &Participant, record: &Record) -> Option<bool> {
-        for participant in record.staged.as_ref()?.participants.iter().filter(|participant| *participant != home) {
+        // A shard has finished all of its transactions before it was removed.
+        let removed = self.topology.register().map(|register| register.layout().removed.clone()).unwrap_or_default();
+        let is_removed = |at: &Participant| matches!(at, Participant::Shard { name, .. } if removed.iter().any(|gone| **gone == **name));
+        for participant in record.staged.as_ref()?.participants.iter().filter(|at| *at != home && !is_removed(at)) {
             if self.inspect(tid, participant).await?.state == State::Prepared {
                 recovery::resolve(self, tid, home, Vec::new()).await;
                 return Some(false);

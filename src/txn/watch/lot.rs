@@ -182,8 +182,13 @@ fn keyspace() -> Request {
 /// Whether no database but `db` has keys, by the reply to [`keyspace`].
 fn has_only(db: u32, reply: &[u8]) -> bool {
     let own = format!("db{db}:");
-    reply.split(|byte| *byte == b'\n').all(|line| !line.starts_with(b"db") || line.starts_with(own.as_bytes()))
+    reply
+        .split(|byte| *byte == b'\n')
+        .all(|line| !line.starts_with(b"db") || line.starts_with(own.as_bytes()) || line.starts_with(ONLY_LAYOUT))
 }
 
 /// A server compares each key of a WATCH with all that the connection watches already.
 const KEYS_MAX: usize = 256;
+
+/// A static shard always has its layout in database 0.
+const ONLY_LAYOUT: &[u8] = b"db0:keys=1,";

@@ -63,6 +63,7 @@ impl Engine {
     /// Gives `watch` a connection to each of its shards again. Returns the result of EXEC if the watch is known to be broken.
     pub async fn recall(&self, watch: &mut Watch) -> Option<Executed> {
         watch.recall().await;
+        watch.follow(&self.upstreams);
         match watch.fate {
             Fate::Unchanged => None,
             Fate::Changed => Some(Executed::WatchBroken),

@@ -18,4 +18,10 @@ if ARGV[4] == '1' then
     return is_held
   end, true)
 end
-return is_held and 0 or redis.pcall(unpack(ARGV, 5))
+if is_held then return 0 end
+-- A static shard keeps its layout.
+if ARGV[1] == '' then redis.call('SELECT', 0) end
+local layout = ARGV[2] == '__weft:' and redis.call('GET', '__weft:m')
+local reply = redis.pcall(unpack(ARGV, 5))
+if layout then redis.call('SET', '__weft:m', layout) end
+return reply

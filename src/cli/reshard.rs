@@ -1,0 +1,85 @@
+//! The arguments of `weft reshard`.
+
+use std::path::PathBuf;
+
+use clap::{ArgGroup, Args, value_parser};
+
+use crate::config::{Config, Credentials, SentinelConfig, StaticShard, TopologyConfig};
+use crate::node_addr::NodeAddr;
+use crate::reshard::{Order, Pace};
+use crate::topology::layout::Change;
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("change").multiple(true)), group(ArgGroup::new("control").conflicts_with("change")))]
+#[command(group(ArgGroup::new("order").required(true).multiple(true)))]
+pub(super) struct ReshardArgs {
+    /// The file with which the proxies serve
+    #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
+    pub(super) config: PathBuf,
+    /// Give an empty server its share of the keys; with Sentinel, NAME=MASTER@SENTINEL,SENTINEL
+    #[arg(long, value_name = "NAME=HOST:PORT", value_parser = shard, groups = ["change", "order"])]
+    add: Vec<StaticShard>,
+    /// Give the keys of a shard to the others
+    #[arg(long, value_name = "NAME", groups = ["change", "order"])]
+    remove: Vec<String>,
+    /// Divide the slots in these proportions; a shard that is not named has 1
+    #[arg(long, value_name = "NAME=WEIGHT,...", value_delimiter = ',', value_parser = weight, groups = ["change", "order"])]
+    weights: Vec<(String, u16)>,
+    /// Go from twemproxy's placement to slots; every other change does that too
+    #[arg(long, groups = ["change", "order"])]
+    to_slots: bool,
+    /// Print the layout, and how far a change is
+    #[arg(long, groups = ["control", "order"])]
+    status: bool,
+    /// Stop the run that moves keys, wherever it was started
+    #[arg(long, groups = ["control", "order"])]
+    pause: bool,
+    /// Go on with a change that was paused or interrupted
+    #[arg(long, groups = ["control", "order"])]
+    resume: bool,
+    /// End a change with the slots where they are now
+    #[arg(long, groups = ["control", "order"])]
+    cancel: bool,
+    /// Delete the layout at the shards, so that the next proxy places keys as its file says. Moves no key
+    #[arg(long, groups = ["control", "order"])]
+    forget: bool,
+    /// Copy or delete at most so many keys in a second [default: 0, no limit]
+    #[arg(long, value_name = "KEYS")]
+    rate: Option<u64>,
+    /// Give a switch up, and try it again, if it holds clients for longer [default: 1000]
+    #[arg(long, value_name = "MS", value_parser = value_parser!(u64).range(50..=60_000))]
+    hold_ms: Option<u64>,
+}
+
+impl ReshardArgs {
+    pub(super) fn run(mut self, config: &'static Config) -> anyhow::Result<()> {
+        if let TopologyConfig::Static(file) = &config.topology {
+            let sentinels = self.add.iter_mut().filter_map(|shard| shard.sentinel.as_mut());
+            sentinels.for_each(|sentinel| sentinel.credentials = file.sentinel_credentials());
+        }
+        let order = match () {
+            () if self.status => Order::Status,
+            () if self.pause => Order::Pause,
+            () if self.resume => Order::Resume,
+            () if self.cancel => Order::Cancel,
+            () if self.forget => Order::Forget,
+            () => Order::Begin(Change { add: self.add, remove: self.remove, weights: self.weights }),
+        };
+        crate::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms })
+    }
+}
+
+fn shard(text: &str) -> Result<StaticShard, &'static str> {
+    let wrong = "write it as d=10.0.0.4:6379, with a name of letters, digits, `_`, `.` or `-`";
+    let (name, server) = text.split_once('=').filter(|(name, _)| StaticShard::is_name(name)).ok_or(wrong)?;
+    let (master, addresses) = server.split_once('@').map_or((None, server), |(master, sentinels)| (Some(master.to_owned()), sentinels));
+    let sentinels: Vec<NodeAddr> = addresses.split(',').map(str::parse).collect::<Result<_, _>>().map_err(|_| wrong)?;
+    let address = sentinels.first().filter(|_| master.is_some() || sentinels.len() == 1).ok_or(wrong)?.clone();
+    let sentinel = master.map(|master| SentinelConfig { master, sentinels, credentials: Credentials::default() });
+    Ok(StaticShard { name: name.to_owned(), address, sentinel, slots: Vec::new() })
+}
+
+fn weight(text: &str) -> Result<(String, u16), &'static str> {
+    let parsed = text.split_once('=').and_then(|(name, weight)| Some((name.to_owned(), weight.parse().ok()?)));
+    parsed.filter(|(_, weight)| *weight > 0).ok_or("write it as a=2,b=1, with weights from 1 to 65535")
+}

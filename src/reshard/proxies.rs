@@ -1,0 +1,91 @@
+//! The proxies before the shards, as CLIENT LIST shows them: waiting until they obey an epoch, and cutting off those that do not.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use redis::aio::MultiplexedConnection;
+use tokio::time::{Instant, sleep};
+
+use super::fleet::Fleet;
+use super::{Lasting, say};
+use crate::topology::layout::Layout;
+
+/// Proxies, by the names of their connections.
+pub(super) type Proxies = HashSet<String>;
+
+/// A line of CLIENT LIST.
+pub(super) struct Connection {
+    id: String,
+    pub(super) address: String,
+    /// The proxy that has it: see [`Register::name`](crate::topology::Register::name).
+    pub(super) process: Option<String>,
+    /// The epoch that it reports.
+    obeyed: u64,
+}
+
+pub(super) async fn connections(server: &mut MultiplexedConnection) -> Result<Vec<Connection>> {
+    let list: Vec<u8> = redis::cmd("CLIENT").arg("LIST").query_async(server).await?;
+    let connection = |line: &str| {
+        let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name)).unwrap_or_default();
+        let words: Vec<&str> = field("name=").split('-').collect();
+        let is_proxy = words[0] == "weft" && words.get(1).is_none_or(|process| process.len() == 16);
+        Connection {
+            id: field("id=").to_owned(),
+            address: field("addr=").to_owned(),
+            process: is_proxy.then(|| words[..words.len().min(3)].join("-")),
+            obeyed: words.get(3).and_then(|epoch| epoch.parse().ok()).unwrap_or(0),
+        }
+    };
+    Ok(String::from_utf8_lossy(&list).lines().map(connection).collect())
+}
+
+/// The connections of other proxies to `shard`.
+///
+/// # Errors
+/// If one of these would look for keys in the wrong place afterwards.
+async fn others(fleet: &Fleet, shard: &str) -> Result<Vec<(String, Connection)>> {
+    let (own, mut others) = (fleet.register.name(), Vec::new());
+    for mut connection in connections(&mut fleet.control(shard).await?).await? {
+        let Some(process) = connection.process.take().filter(|process| process != own) else { continue };
+        let unfit = |why| Lasting(format!("the weft at {} {why}", connection.address));
+        ensure!(process != "weft", unfit("is of a version that knows no layout; upgrade it first"));
+        ensure!(process.rsplit('-').next() == own.rsplit('-').next(), unfit("has other `affinity` rules than this file"));
+        others.push((process, connection));
+    }
+    Ok(others)
+}
+
+/// The proxies that have a connection to any shard.
+pub(super) async fn all(fleet: &Fleet) -> Result<Proxies> {
+    let mut all = Proxies::new();
+    for member in &fleet.layout().members {
+        all.extend(others(fleet, &member.name).await?.into_iter().map(|(process, _)| process));
+    }
+    Ok(all)
+}
+
+/// Waits until `expected` obey `layout`, for `patience` at most. Returns all proxies that do.
+pub(super) async fn obeying(fleet: &Fleet, layout: &Layout, expected: &Proxies, patience: Duration) -> Result<Proxies> {
+    let (start, mut obeying) = (Instant::now(), Proxies::new());
+    loop {
+        let reports = others(fleet, layout.decider()).await?.into_iter();
+        obeying.extend(reports.filter(|(_, connection)| connection.obeyed == layout.epoch).map(|(process, _)| process));
+        if expected.is_subset(&obeying) || start.elapsed() >= patience {
+            return Ok(obeying);
+        }
+        sleep(start.elapsed() / 10).await;
+    }
+}
+
+/// Ends the connections to `shard` of all proxies but the `drained` ones. The shard's layout must be fenced already.
+pub(super) async fn cut_off(fleet: &Fleet, shard: &str, drained: &Proxies) -> Result<()> {
+    let mut told = Proxies::new();
+    for (process, connection) in others(fleet, shard).await?.into_iter().filter(|(process, _)| !drained.contains(process)) {
+        redis::cmd("CLIENT").arg(&["KILL", "ID", &connection.id]).exec_async(&mut fleet.control(shard).await?).await?;
+        if told.insert(process) {
+            say(&format!("the weft at {} does not answer; it is cut off from `{shard}` until it has the new layout", connection.address));
+        }
+    }
+    Ok(())
+}

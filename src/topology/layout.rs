@@ -1,0 +1,195 @@
+//! The layout: which static shard has which keys, as data that every shard stores (protocol §11).
+//!
+//! The first weft writes what its file says, as epoch 1. From then on the shards are right, and only `weft reshard` changes the layout. Each
+//! change is a higher epoch, and the layout before it names the one shard that decides it. Every other copy only spreads the news.
+
+mod plan;
+mod stored;
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::plan::Change;
+pub use self::stored::{Head, KEY, STORE};
+use super::placement::share;
+use super::slot_map::{Mode, Shard, SlotMap};
+use crate::affinity::{Affinity, Rule};
+use crate::config::{StaticConfig, StaticShard};
+use crate::node_addr::NodeAddr;
+use crate::ring::Pool;
+
+/// Slots, as ascending ranges.
+pub type Ranges = Vec<RangeInclusive<u16>>;
+
+/// Where keys are, and where they are going.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layout {
+    /// A digest of the first placement. Layouts of different origins have nothing to do with each other.
+    pub origin: u64,
+    /// Grows with each change.
+    pub epoch: u64,
+    /// The epoch at which proxies drained for the last switch. A proxy that obeys no such epoch may look for keys in the wrong place.
+    pub drained: u64,
+    /// How often keys have changed their shard, or shards their position.
+    pub switches: u64,
+    /// The shards, in the order in which transactions lock them.
+    pub members: Vec<Member>,
+    /// The names of former members. Files may still list them.
+    pub removed: Vec<String>,
+    /// twemproxy's placement on the first members, for the keys of the slots from this one on.
+    pub pool: Option<(Pool, u16)>,
+    /// The change that is under way.
+    pub reshard: Option<Reshard>,
+}
+
+/// One shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// What its server is known by, whatever its name and address. For the first members it is their first slot.
+    pub id: u64,
+    /// Its name.
+    pub name: String,
+    /// Its server, or the first of its sentinels. A file that lists the shard overrides it.
+    pub address: NodeAddr,
+    /// The name that sentinels have for it, and the sentinels.
+    pub sentinel: Option<(String, Vec<NodeAddr>)>,
+    /// Its slots now.
+    pub slots: Ranges,
+    /// Its slots when the reshard is over.
+    pub goal: Ranges,
+}
+
+/// A change that is under way.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reshard {
+    /// The one attempt of a `weft reshard` that may copy and delete keys; 0 while the change is paused.
+    pub mover: u64,
+    /// No further step begins.
+    pub is_cancelled: bool,
+    /// How many slots move in all.
+    pub slots: usize,
+    /// How many keys have moved.
+    pub keys: u64,
+    /// The most keys to copy or delete in a second.
+    pub rate: Option<u64>,
+    /// How long a switch may hold clients up.
+    pub hold_ms: u64,
+    /// The slots that move now.
+    pub step: Option<Step>,
+}
+
+/// Slots whose keys change their shards at one moment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Step {
+    /// The slots.
+    pub slots: Ranges,
+    /// The shards that their keys come from.
+    pub sources: Vec<String>,
+    /// The shards that they go to.
+    pub targets: Vec<String>,
+    /// How far it is.
+    pub phase: Phase,
+}
+
+/// The phases of a [`Step`], in their order. From `Draining` and `Fenced` it may go back to `Copying`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// Clients work at the sources, while the targets get copies.
+    Copying,
+    /// Each proxy holds new commands back, and reports when the others have ended.
+    Draining,
+    /// A proxy that has not drained gets no connection.
+    Fenced,
+    /// Clients go on, while the keys are deleted where they do not belong.
+    Cleaning,
+}
+
+impl Member {
+    /// `shard` with `slots`.
+    pub fn new(id: u64, shard: &StaticShard, slots: Ranges) -> Self {
+        let sentinel = shard.sentinel.as_ref().map(|sentinel| (sentinel.master.clone(), sentinel.sentinels.clone()));
+        Self { id, name: shard.name.clone(), address: shard.address.clone(), sentinel, goal: slots.clone(), slots }
+    }
+}
+
+impl Layout {
+    /// The first layout, as `config` describes it.
+    pub fn of(config: &StaticConfig) -> Self {
+        let member = |(index, shard): (usize, &StaticShard)| {
+            let even = share(index, config.shards.len()).filter(|_| shard.slots.is_empty());
+            let slots = ranges(shard.slots.iter().cloned().chain(even).flatten());
+            Member::new(slots.first().map_or(0, |range| (*range.start()).into()), shard, slots)
+        };
+        let members: Vec<Member> = config.shards.iter().enumerate().map(member).collect();
+        let mut placement: Vec<String> = members.iter().map(|member| ranges_text(&member.slots)).collect();
+        placement.sort_unstable();
+        let origin = digest(&serde_json::json!([placement, config.pool]).to_string());
+        let pool = config.pool.clone().map(|pool| (pool, 0));
+        Self { origin, epoch: 1, drained: 0, switches: 0, members, removed: Vec::new(), pool, reshard: None }
+    }
+
+    /// The map, where `rules` group the keys.
+    pub fn map(&self, rules: &[Rule]) -> SlotMap {
+        let shard = |member: &Member| Shard { name: member.name.clone(), address: member.address.clone(), replicas: Vec::new() };
+        let map = SlotMap::new(Mode::Static, self.members.iter().map(|member| (shard(member), member.slots.clone())).collect());
+        match &self.pool {
+            Some((pool, first)) => map.with_pool(pool, *first),
+            None => map.with_affinity(Affinity::new(rules.to_vec())),
+        }
+    }
+
+    /// The member called `name`.
+    pub fn member(&self, name: &str) -> Option<&Member> {
+        self.members.iter().find(|member| member.name == name)
+    }
+
+    /// The slots that move now.
+    pub fn step(&self) -> Option<&Step> {
+        self.reshard.as_ref()?.step.as_ref()
+    }
+
+    /// See [`Reshard::mover`].
+    pub fn mover(&self) -> u64 {
+        self.reshard.as_ref().map_or(0, |reshard| reshard.mover)
+    }
+
+    /// Whether proxies hold their clients back.
+    pub fn is_switching(&self) -> bool {
+        self.step().is_some_and(|step| matches!(step.phase, Phase::Draining | Phase::Fenced))
+    }
+
+    /// The least epoch that a proxy must obey to get a connection.
+    pub fn fence(&self) -> u64 {
+        if self.step().is_some_and(|step| step.phase == Phase::Fenced) { self.epoch - 1 } else { self.drained }
+    }
+
+    /// The name of the shard that decides what follows this layout. If a source is down, its slots are unavailable anyway.
+    pub fn decider(&self) -> &str {
+        let first = || self.members.iter().find(|member| !member.slots.is_empty()).map(|member| &member.name);
+        self.step().and_then(|step| step.sources.first()).or_else(first).map_or("", String::as_str)
+    }
+}
+
+/// Ascending `slots` as ranges.
+fn ranges(slots: impl IntoIterator<Item = u16>) -> Ranges {
+    let mut ranges = Ranges::new();
+    for slot in slots {
+        match ranges.last_mut() {
+            Some(last) if *last.end() + 1 == slot => *last = *last.start()..=slot,
+            _ => ranges.push(slot..=slot),
+        }
+    }
+    ranges
+}
+
+/// `ranges` as `proxy.yaml` has them.
+pub fn ranges_text(ranges: &Ranges) -> String {
+    format!("[{}]", ranges.iter().map(|range| format!("{}-{}", range.start(), range.end())).collect::<Vec<_>>().join(", "))
+}
+
+/// 48 bits of SHA-1, which Lua's numbers hold.
+pub(super) fn digest(text: &str) -> u64 {
+    sha1_smol::Sha1::from(text).digest().bytes()[..6].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))
+}

@@ -1,0 +1,170 @@
+//! What this process knows of the [layout](super::layout), and whether each server is the shard that the file takes it for.
+//!
+//! A file agrees with a layout that was never resharded if it gives each server the same keys. After a reshard the file only says where the
+//! servers are. So a proxy that restarts with the file of before serves. It must not list a shard that the layout has never had.
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use redis::aio::MultiplexedConnection;
+use tokio::sync::watch;
+
+use super::facts::Unfit;
+use super::inquiry::AskError;
+use super::layout::{self, Head, KEY, Layout, Member, STORE, ranges_text};
+use crate::config::{SentinelConfig, StaticConfig, StaticShard};
+
+/// The newest layout that this process has seen, and the newest that it obeys.
+#[derive(Debug)]
+pub struct Register {
+    pub(super) file: StaticConfig,
+    pub(super) known: watch::Sender<Arc<Layout>>,
+    /// No command runs that was routed by an older layout, or that the layout of this epoch forbids.
+    pub(super) obeyed: watch::Sender<u64>,
+    /// Whether the process may write the layout to servers that lack it.
+    pub(super) spreads: AtomicBool,
+    /// The shards that have not been seen without a layout. It is empty too once any shard has confirmed the known one.
+    unconfirmed: Mutex<HashSet<String>>,
+    name: String,
+}
+
+/// How the file contradicts the shards.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{problem}; {remedy}")]
+pub struct Disagreement {
+    /// The shard of the file that it is about.
+    pub shard: String,
+    /// What is wrong.
+    pub problem: String,
+    /// What to do.
+    pub remedy: String,
+}
+
+impl Register {
+    pub(super) fn new(file: &StaticConfig) -> Arc<Self> {
+        let rules: Vec<String> = file.affinity.iter().map(ToString::to_string).collect();
+        Arc::new(Self {
+            file: file.clone(),
+            known: watch::Sender::new(Arc::new(Layout::of(file))),
+            obeyed: watch::Sender::new(0),
+            spreads: AtomicBool::new(false),
+            unconfirmed: Mutex::new(file.shards.iter().map(|shard| shard.name.clone()).collect()),
+            name: format!("weft-{:016x}-{:x}", getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)), layout::digest(&rules.join(" "))),
+        })
+    }
+
+    /// The name of this process's connections: `weft-<process>-<digest of the affinity rules>`.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The newest layout that this process has seen.
+    pub fn layout(&self) -> Arc<Layout> {
+        Arc::clone(&self.known.borrow())
+    }
+
+    /// Returns when this process obeys `epoch`.
+    pub async fn obeys(&self, epoch: u64) {
+        // `self` holds the sender.
+        let _ = self.obeyed.subscribe().wait_for(|obeyed| *obeyed >= epoch).await;
+    }
+
+    /// How to reach `member`.
+    pub(super) fn shard(&self, member: &Member) -> StaticShard {
+        let credentials = self.file.sentinel_credentials();
+        let sentinel = member.sentinel.clone().map(|(master, sentinels)| SentinelConfig { master, sentinels, credentials });
+        let stored = StaticShard { name: member.name.clone(), address: member.address.clone(), sentinel, slots: Vec::new() };
+        self.file.shards.iter().find(|shard| shard.name == member.name).cloned().unwrap_or(stored)
+    }
+
+    /// Whether a new connection to `shard` may be used, whose server has a layout that begins with `stored`.
+    pub fn admits(&self, shard: &str, stored: &[u8]) -> bool {
+        stored.is_empty()
+            || Head::parse(stored).is_some_and(|head| head.fence <= *self.obeyed.borrow() && fits(&self.layout(), shard, head))
+    }
+
+    /// Compares layouts with the server of `shard`. The side with the older one gets the newer one.
+    ///
+    /// A server that refuses to tell is taken for what the file says. It may be loading its data, or running a script.
+    pub(super) async fn compare(&self, shard: &str, server: &mut MultiplexedConnection) -> Result<(), AskError> {
+        let stored: Vec<u8> = match redis::cmd(Head::READ[0]).arg(&Head::READ[1..]).query_async(server).await {
+            Err(error) if error.code().is_some() => return Ok(()),
+            stored => stored?,
+        };
+        let (head, known) = (Head::parse(&stored), self.layout());
+        if stored.is_empty() {
+            self.unconfirmed().remove(shard);
+        } else if head.is_some_and(|head| head.epoch <= known.epoch && fits(&known, shard, head)) {
+            self.unconfirmed().clear();
+        } else {
+            let stored: Option<Vec<u8>> = redis::cmd("GET").arg(KEY).query_async(server).await?;
+            return stored.map_or(Ok(()), |stored| self.learn(shard, &stored));
+        }
+        let is_behind = head.is_none_or(|head| head.epoch < known.epoch);
+        if is_behind && self.spreads.load(Ordering::Relaxed) && self.unconfirmed().is_empty() {
+            match self.store(shard, known.epoch - 1, &known, server).await {
+                Err(AskError::Redis(_)) => {}
+                stored => return stored.map(drop),
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores `layout` at the server of `shard`, unless that has an epoch above `base`. Returns whether the server has `layout` now.
+    pub async fn store(&self, shard: &str, base: u64, layout: &Layout, server: &mut MultiplexedConnection) -> Result<bool, AskError> {
+        let text = layout.text(layout.member(shard).map_or(Head::REMOVED, |member| member.id));
+        let stored: Vec<u8> = redis::cmd("EVAL").arg(STORE).arg(1).arg(KEY).arg(base).arg(&text).query_async(server).await?;
+        self.learn(shard, &stored).map(|()| stored == text.as_bytes())
+    }
+
+    /// Takes in what the server of `shard` has stored.
+    fn learn(&self, shard: &str, stored: &[u8]) -> Result<(), AskError> {
+        let refuse = |shard: &str, problem: String, remedy: &str| {
+            Err(Unfit::Layout(Disagreement { shard: shard.into(), problem, remedy: remedy.into() }).into())
+        };
+        let (Some(head), Some(theirs)) = (Head::parse(stored), Layout::parse(stored)) else {
+            return refuse(shard, format!("its server has `{KEY}` in an unknown format"), "use the version of weft that has written it");
+        };
+        let known = self.layout();
+        let is_news = theirs.epoch > known.epoch && (theirs.origin == known.origin || !self.unconfirmed().is_empty());
+        let is_new = |listed: &&StaticShard| theirs.member(&listed.name).is_none() && !theirs.removed.contains(&listed.name);
+        if let Some(new) = self.file.shards.iter().find(is_new).filter(|_| is_news || theirs.members.len() < known.members.len())
+            && (is_news || theirs.origin != known.origin)
+        {
+            let remedy = format!("take it out of the file, and run `weft reshard --add {}={}`", new.name, new.address);
+            return refuse(&new.name, format!("the layout at the shards has no shard `{}`: {}", new.name, summary(&theirs)), &remedy);
+        }
+        if !fits(if is_news { &theirs } else { &known }, shard, head) {
+            let name = theirs.members.iter().find(|member| member.id == head.member).map_or("?", |member| &member.name);
+            return refuse(
+                shard,
+                format!("its server is shard `{name}` of a layout that places keys otherwise: {}", summary(&theirs)),
+                REMEDY,
+            );
+        }
+        self.unconfirmed().clear();
+        if is_news {
+            self.known.send_replace(Arc::new(theirs));
+        }
+        Ok(())
+    }
+
+    fn unconfirmed(&self) -> std::sync::MutexGuard<'_, HashSet<String>> {
+        self.unconfirmed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whether a server with `head` may be `shard` of `layout`.
+fn fits(layout: &Layout, shard: &str, head: Head) -> bool {
+    head.origin == layout.origin && layout.member(shard).is_none_or(|member| member.id == head.member)
+}
+
+fn summary(layout: &Layout) -> String {
+    let slots = |member: &Member| if layout.pool.is_some() { String::new() } else { format!(" with {}", ranges_text(&member.slots)) };
+    let members = layout.members.iter().map(|member| format!("{} at {}{}", member.name, member.address, slots(member)));
+    members.chain(layout.pool.iter().map(|(pool, _)| serde_json::json!(pool).to_string())).collect::<Vec<_>>().join(", ")
+}
+
+const REMEDY: &str =
+    "list the shards as before, and change them with `weft reshard`; if their data does not matter, run `weft reshard --forget`";
