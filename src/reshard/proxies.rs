@@ -22,6 +22,7 @@ pub(super) struct Connection {
     pub(super) process: Option<String>,
     /// The epoch that it reports.
     obeyed: u64,
+    is_unnamed: bool,
 }
 
 pub(super) async fn connections(server: &mut MultiplexedConnection) -> Result<Vec<Connection>> {
@@ -34,6 +35,7 @@ pub(super) async fn connections(server: &mut MultiplexedConnection) -> Result<Ve
             id: field("id=").to_owned(),
             address: field("addr=").to_owned(),
             process: is_proxy.then(|| words[..words.len().min(3)].join("-")),
+            is_unnamed: words == [""],
             obeyed: words.get(3).and_then(|epoch| epoch.parse().ok()).unwrap_or(0),
         }
     };
@@ -80,12 +82,21 @@ pub(super) async fn obeying(fleet: &Fleet, layout: &Layout, expected: &Proxies, 
 
 /// Ends the connections to `shard` of all proxies but the `drained` ones. The shard's layout must be fenced already.
 pub(super) async fn cut_off(fleet: &Fleet, shard: &str, drained: &Proxies) -> Result<()> {
-    let mut told = Proxies::new();
-    for (process, connection) in others(fleet, shard).await?.into_iter().filter(|(process, _)| !drained.contains(process)) {
-        redis::cmd("CLIENT").arg(&["KILL", "ID", &connection.id]).exec_async(&mut fleet.control(shard).await?).await?;
-        if told.insert(process) {
+    let (mut server, mut hosts) = (fleet.control(shard).await?, HashSet::new());
+    let host = |connection: &Connection| connection.address.rsplit_once(':').unwrap_or_default().0.to_owned();
+    let mut kills = redis::pipe();
+    for (_, connection) in others(fleet, shard).await?.into_iter().filter(|(process, _)| !drained.contains(process)) {
+        kills.cmd("CLIENT").arg(&["KILL", "ID", &connection.id]);
+        if hosts.insert(host(&connection)) {
             say(&format!("the weft at {} does not answer; it is cut off from `{shard}` until it has the new layout", connection.address));
         }
     }
-    Ok(())
+    if hosts.is_empty() {
+        return Ok(());
+    }
+    // A server that runs a long script refuses to name a connection.
+    for unnamed in connections(&mut server).await?.iter().filter(|one| one.is_unnamed && hosts.contains(&host(one))) {
+        kills.cmd("CLIENT").arg(&["KILL", "ID", &unnamed.id, "TYPE", "normal"]);
+    }
+    Ok(kills.exec_async(&mut server).await?)
 }

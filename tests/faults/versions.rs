@@ -135,3 +135,41 @@ fn sum(client: &mut Client, accounts: &[String]) -> i64 {
 fn number(reply: &Reply) -> i64 {
     reply.text().and_then(|text| text.parse().ok()).unwrap_or_else(|| panic!("{reply:?}"))
 }
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn the_earlier_version_hides_the_layout_and_serves_what_a_reshard_prints() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let [[ours, theirs], _] = either_first(&shards);
+    let (ours, earlier) = (ours.start(), theirs.clone().start());
+    let mut client = earlier.client();
+    client.must_int("DBSIZE", 0);
+    client.must_reply("KEYS *", Reply::Array(Vec::new()));
+    client.must_ok("FLUSHALL");
+    eventually(PATIENCE, "the layout is back", || shards.servers().iter().all(|server| crate::reshard::layout_at(server).is_some()));
+    (0..300).for_each(|number| client.must_ok(&format!("SET k{number} v")));
+    let mut refused = crate::reshard::begin(ours.folder(), "--remove s1");
+    assert!(!refused.must_exit().success() && refused.log().contains("upgrade it first"), "{}", refused.log());
+
+    drop(earlier);
+    let listed = crate::reshard::must_reshard(&ours, "--remove s1").split_once("shards:").unwrap().1.replace('\n', "\n    ");
+    let earlier = theirs.before(&format!("\n  static:\n    shards:{listed}")).start();
+    let mut client = earlier.client();
+    (0..300).for_each(|number| client.must_bulk(&format!("GET k{number}"), "v"));
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn the_earlier_version_takes_listed_holds_away() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let ([[ours, theirs], _], keys) = (either_first(&shards), keys(&shards, 2, "k"));
+        let (mut doomed, earlier) = (ours.clone().env("WEFT_FAILPOINT", "after-hold:2").start(), theirs.start());
+        doomed.client().send(&format!("SUNIONSTORE {} {}", keys[0], keys[1]));
+        doomed.process().must_exit();
+        keys.iter().for_each(|key| earlier.client().must_int(&format!("SADD {key} a"), 1));
+        let ours = ours.set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
+        [&earlier, &ours].into_iter().for_each(|weft| weft.client().must_int("DBSIZE", 2));
+        eventually(PATIENCE, "the list is gone", || !shards.internal_keys().iter().any(|(_, name)| kind(name) == 'h'));
+    }
+}

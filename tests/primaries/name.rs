@@ -27,7 +27,7 @@ fn times(lines: &[String]) -> impl Iterator<Item = f64> {
     let is_work = |line: &&String| {
         ["INCR", "GET", "EVALSHA", "EXEC", "WATCH", "EXISTS", "HDEL", "blpop"].iter().any(|name| line.contains(&format!("\"{name}\"")))
     };
-    lines.iter().filter(is_work).map(|line| line.split(' ').next().unwrap().parse().unwrap())
+    lines.iter().filter(is_work).filter(|line| !line.contains("__weft:m")).map(|line| line.split(' ').next().unwrap().parse().unwrap())
 }
 
 #[test]

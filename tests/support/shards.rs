@@ -239,7 +239,10 @@ impl Shards {
     pub(crate) fn internal_keys(&self) -> Vec<(usize, String)> {
         let stays =
             |name: &str| ["l:loaded", "l:run", "}r"].iter().any(|end| name.ends_with(end)) || ["__weft:r", "__weft:m"].contains(&name);
-        self.keys_like("__weft:*").into_iter().filter(|(_, name)| !stays(name)).collect()
+        let mut keys: Vec<_> = self.keys_like("__weft:*").into_iter().filter(|(_, name)| !stays(name)).collect();
+        // The order of KEYS changes while a server rehashes.
+        keys.sort();
+        keys
     }
 
     /// The keys of clients, with the index of their shard.

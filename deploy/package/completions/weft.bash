@@ -25,6 +25,9 @@ _weft() {
             weft,help)
                 cmd="weft__subcmd__help"
                 ;;
+            weft,reshard)
+                cmd="weft__subcmd__reshard"
+                ;;
             weft__subcmd__help,check)
                 cmd="weft__subcmd__help__subcmd__check"
                 ;;
@@ -34,6 +37,9 @@ _weft() {
             weft__subcmd__help,help)
                 cmd="weft__subcmd__help__subcmd__help"
                 ;;
+            weft__subcmd__help,reshard)
+                cmd="weft__subcmd__help__subcmd__reshard"
+                ;;
             *)
                 ;;
         esac
@@ -41,7 +47,7 @@ _weft() {
 
     case "${cmd}" in
         weft)
-            opts="-h -V --config --take-over --help --version check dev help"
+            opts="-h -V --config --take-over --help --version check dev reshard help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -59,13 +65,21 @@ _weft() {
             return 0
             ;;
         weft__subcmd__check)
-            opts="-h --config --help"
+            opts="-h --config --shards --import --pool --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
                 --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --import)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --pool)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -111,7 +125,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__help)
-            opts="check dev help"
+            opts="check dev reshard help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -159,6 +173,58 @@ _weft() {
                 return 0
             fi
             case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        weft__subcmd__help__subcmd__reshard)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        weft__subcmd__reshard)
+            opts="-h --config --add --remove --weights --to-slots --status --pause --resume --cancel --forget --rate --hold-ms --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --add)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --remove)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --weights)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --rate)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --hold-ms)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 *)
                     COMPREPLY=()
                     ;;

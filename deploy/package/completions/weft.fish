@@ -30,8 +30,12 @@ complete -c weft -n "__fish_weft_needs_command" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_needs_command" -s V -l version -d 'Print version'
 complete -c weft -n "__fish_weft_needs_command" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
 complete -c weft -n "__fish_weft_needs_command" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
+complete -c weft -n "__fish_weft_needs_command" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
 complete -c weft -n "__fish_weft_needs_command" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c weft -n "__fish_weft_using_subcommand check" -l config -d 'The file to check' -r -F
+complete -c weft -n "__fish_weft_using_subcommand check" -l import -d 'Print the configuration with which weft takes the place of the twemproxy of this file' -r -F
+complete -c weft -n "__fish_weft_using_subcommand check" -l pool -d 'The pool to import, if the file has several' -r
+complete -c weft -n "__fish_weft_using_subcommand check" -l shards -d 'Ask the static shards whether they agree with the file, and print their layout instead'
 complete -c weft -n "__fish_weft_using_subcommand check" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand dev" -l shards -d 'How many shards' -r
 complete -c weft -n "__fish_weft_using_subcommand dev" -l mode -d 'Single servers, or a Redis Cluster' -r -f -a "static\t''
@@ -41,6 +45,20 @@ complete -c weft -n "__fish_weft_using_subcommand dev" -l workers -d 'How many w
 complete -c weft -n "__fish_weft_using_subcommand dev" -l server -d 'The server to run [default: redis-server or valkey-server from PATH]' -r -F
 complete -c weft -n "__fish_weft_using_subcommand dev" -l demo -d 'Move money between accounts on different shards, then go on serving'
 complete -c weft -n "__fish_weft_using_subcommand dev" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev help" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev help" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l config -d 'The file with which the proxies serve' -r -F
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l add -d 'Give an empty server its share of the keys; with Sentinel, NAME=MASTER@SENTINEL,SENTINEL' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l remove -d 'Give the keys of a shard to the others' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l weights -d 'Divide the slots in these proportions; a shard that is not named has 1' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l rate -d 'Copy or delete at most so many keys in a second [default: 0, no limit]' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l hold-ms -d 'Give a switch up, and try it again, if it holds clients for longer [default: 1000]' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l to-slots -d 'Go from twemproxy\'s placement to slots; every other change does that too'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l status -d 'Print the layout, and how far a change is'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l pause -d 'Stop the run that moves keys, wherever it was started'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l resume -d 'Go on with a change that was paused or interrupted'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l cancel -d 'End a change with the slots where they are now'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l forget -d 'Delete the layout at the shards, so that the next proxy places keys as its file says. Moves no key'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard help" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard help" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard help" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
