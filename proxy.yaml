@@ -32,6 +32,10 @@ spread: packed
 # strict: every history is strictly serializable, plain commands included.
 # relaxed: transactions stay atomic and isolated from each other, plain commands may see a part of one.
 isolation: strict
+# Where the reads of relaxed clients go, and those of clients that have sent READONLY: primary, replicas, or the nearest of them.
+read_from: primary
+# A replica answers only if it has all that its primary had so long ago, and all that the client has read or written.
+replica_lag_ms_max: 1000
 
 # Exactly one of `cluster` and `static`.
 topology:
@@ -40,7 +44,7 @@ topology:
   #   seeds: [127.0.0.1:7001, 127.0.0.1:7002]
   #   # Redirects trigger a refresh at once; the interval bounds how long an unnoticed change lasts.
   #   refresh_interval_ms: 5000
-  # Servers that know nothing of each other. Never change the order or the slots while there is data in them.
+  # Servers that know nothing of each other. They store which has which slots; `weft reshard` changes that.
   static:
     # How many databases SELECT offers; every server must have as many.
     databases: 16

@@ -13,6 +13,7 @@ mod import;
 mod log;
 mod raw;
 mod read;
+mod replicas;
 mod running;
 mod secret;
 mod shards;
@@ -32,6 +33,7 @@ pub use endpoint::Endpoint;
 pub use error::ConfigError;
 pub use import::import;
 pub use log::{LogConfig, LogFormat, LogLevel};
+pub use replicas::{ReadFrom, ReplicaConfig};
 pub use running::{Current, Reloaded, Running};
 pub use secret::{Credentials, Login, Secret};
 use serde::Deserialize;
@@ -51,6 +53,8 @@ pub struct Config {
     pub hand_over: Option<String>,
     /// How far plain commands respect transactions.
     pub isolation: Isolation,
+    /// Reading from replicas.
+    pub replicas: ReplicaConfig,
     /// The shards, or where to learn of them.
     pub topology: TopologyConfig,
     /// Connections to the shards.
@@ -73,6 +77,7 @@ impl Config {
             admin: None,
             hand_over: None,
             isolation: Isolation::Strict,
+            replicas: ReplicaConfig::default(),
             topology,
             upstream: UpstreamConfig::default(),
             transactions: TransactionConfig::default(),

@@ -77,6 +77,7 @@
 //! | what happens when a primary dies? | `txn/durable.rs` |
 //! | what happens when a static shard has another server? | `topology/primaries.rs` |
 //! | how are static shards added while clients work? | `reshard/step.rs`, `topology/follower.rs`, `session/barrier.rs` |
+//! | when does a replica answer a read? | `session/replica_reads.rs`, `upstream/replicas.rs` |
 //! | what happens when a proxy dies? | `txn/recovery/resolve.rs`, `txn/recovery/sweeper.rs`, `txn/state/resolver.rs` |
 //! | what do operators see? | `txn/recovery/overview.rs`, `session/operator.rs`, `server/admin/console.rs` |
 //! | why does FLUSHDB never delete only part of a transaction? | `txn/flush.rs` |

@@ -8,6 +8,7 @@
 //! | `dispatch` | chooses the path of a command |
 //! | `window` | puts replies in order |
 //! | `forward` | sends plain commands to their shard, with the lock check that they need |
+//! | `replica_reads` | sends reads to replicas instead |
 //! | `multi` | MULTI to EXEC |
 //! | `run_exclusive` | runs requests that have to wait for shards |
 //! | `blocking` | commands that wait until a key is written |
@@ -44,6 +45,7 @@ mod permission;
 mod placement;
 mod pubsub;
 mod registry;
+mod replica_reads;
 mod rescue;
 mod run_exclusive;
 mod running_scripts;
@@ -92,13 +94,13 @@ pub use users::Users;
 pub use window::IdleBuffers;
 
 use crate::command::{CommandSpec, Handling, MultiKeyClass};
-use crate::config::{self, Config, Current, Isolation, MultiKey};
+use crate::config::{self, Config, Current, Isolation, MultiKey, ReadFrom};
 use crate::metrics::{Metrics, Seldom, WorkerMetrics};
 use crate::resp::{Limits, ReplyWriter, Request, error_reply};
 use crate::topology::Topology;
 use crate::txn::watch::Watch;
 use crate::txn::{ContentionHint, Engine, PendingAcks};
-use crate::upstream::{ConnIndex, SharedConn, Upstreams};
+use crate::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 
 use budget::{Claim, Running};
 use forward::WriteRuns;
@@ -107,6 +109,7 @@ use multi::Queue;
 use placement::SessionState;
 use pubsub::Subscriptions;
 use pubsub::precedence::Subscribing;
+use replica_reads::ReplicaReads;
 use tracking::Tracked;
 use window::{Room, Window};
 
@@ -118,6 +121,8 @@ pub struct Context {
     pub running: Arc<config::Running>,
     /// Connections to the shards.
     pub upstreams: Rc<Upstreams>,
+    /// Connections to their replicas.
+    pub replicas: Replicas,
     /// Holds commands back while keys change their shard.
     pub barrier: Barrier,
     /// Runs transactions.
@@ -205,6 +210,8 @@ struct Session {
     /// A request that could not be sent yet. The session does not look at the requests behind it.
     stalled: Option<Box<Pending>>,
     mode: Mode,
+    /// Set if reads may go to replicas.
+    replica_reads: Option<Box<ReplicaReads>>,
     /// Set while the client is in MONITOR.
     monitoring: Option<Box<Watching>>,
     /// The worker that the client is to migrate to.
@@ -276,7 +283,7 @@ fn begin(
     stream: TcpStream,
     state: SessionState,
 ) -> impl Future<Output = ()> {
-    let SessionState { input, decoder, stalled, contention_hint, writes, tls } = state;
+    let SessionState { input, decoder, stalled, contention_hint, writes, tls, has_past } = state;
     let window = Window::new(Arc::clone(&context.counts));
     context.barrier.add(&window);
     window.log_slow_requests(&context.slow_log, client.shared());
@@ -286,6 +293,7 @@ fn begin(
     let session = Box::new(Session {
         tracked: Tracked::new(Rc::clone(&context.tracker), client.id(), Rc::clone(subscriptions.listener())),
         subscriptions,
+        replica_reads: (context.config.replicas.read_from != ReadFrom::Primary).then(|| ReplicaReads::new(has_past)),
         claim: Rc::new(Claim::new(Arc::clone(&context.budget), Arc::clone(client.shared()))),
         context,
         client,

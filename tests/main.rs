@@ -42,6 +42,7 @@ mod proxy_protocol;
 mod pubsub;
 mod python;
 mod readme;
+mod replicas;
 mod reshard;
 mod rq;
 mod script_reply;

@@ -22,6 +22,10 @@ pub(super) fn config(text: &str, file: &str) -> Result<Config, ConfigError> {
     let affinity = read.affinity(&raw)?;
     Ok(Config {
         isolation: given(raw.isolation, Isolation::Strict),
+        replicas: ReplicaConfig {
+            read_from: given(raw.read_from, ReadFrom::Primary),
+            lag_max: read.millis("replica_lag_ms_max", raw.replica_lag_ms_max, 20..=600_000, ReplicaConfig::default().lag_max)?,
+        },
         listen: read.listen(&raw)?,
         admin: read.admin(&raw)?,
         hand_over: read.hand_over(&raw)?,

@@ -29,7 +29,7 @@ use crate::session::{
 };
 use crate::transport::keep_alive;
 use crate::txn::{Engine, Script, TxnIds, gate};
-use crate::upstream::{Handshake, Upstreams, reply_room};
+use crate::upstream::{Handshake, Replicas, Upstreams, reply_room};
 
 /// Runs worker `index` until the process stops. If it gets `questions`, it answers them.
 ///
@@ -100,6 +100,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         ),
         hub: Hub::new(Rc::clone(&upstreams), shared.topology.clone(), Arc::clone(&shared.census), output_bytes_max),
         alarm: Alarm::new(Rc::clone(&upstreams), Arc::clone(&shared.waiting)),
+        replicas: Replicas::new(Rc::clone(&upstreams), shared.config.replicas),
         config: Current::new(shared.config),
         running: Arc::clone(&shared.running),
         upstreams,
@@ -295,6 +296,7 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
         }
         context.budget.check_timeouts(now);
         context.upstreams.check_timeouts(now);
+        context.replicas.check_timeouts(now);
         if context.upstreams.take_doubt() {
             context.topology.request_refresh();
         }
@@ -364,6 +366,7 @@ async fn follow_topology(index: usize, context: &Context) {
         }
         let is_held = map.moves().hold.is_some();
         context.upstreams.apply(map);
+        context.replicas.follow_topology();
         context.hub.follow_topology();
         context.tracker.follow_topology();
         // This makes all blocked clients look again, which a drain would have to wait for.

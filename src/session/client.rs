@@ -41,6 +41,8 @@ pub struct ClientState {
     pub(super) is_free: bool,
     /// Whether the client wants replies.
     pub reply_mode: ReplyMode,
+    /// Whether its last word was READONLY or READWRITE, if it has sent either.
+    pub(super) reads_replicas: Option<bool>,
     /// The registry holds the other reference.
     shared: Arc<ClientShared>,
     /// What `CLIENT LIST` shows and commands change.
@@ -74,6 +76,7 @@ impl ClientState {
             profile: Noted { value: profile, changed: false },
             authenticated,
             is_free: false,
+            reads_replicas: None,
             account: None,
             reply_mode: ReplyMode::On,
             labels: Labels::default(),
@@ -171,6 +174,7 @@ impl ClientState {
         self.authenticated = authenticated;
         self.is_free = false;
         self.reply_mode = ReplyMode::On;
+        self.reads_replicas = None;
         self.tracked_prefixes.clear();
         self.set_label(Label::Name, Bytes::new());
     }

@@ -53,7 +53,7 @@ impl Session {
             Handling::Local if changes_the_connection(pending.spec.name) && !self.window.is_settled() => Step::Stalled(pending),
             Handling::Local => self.local(pending),
             Handling::Later(_) => self.refuse(&error_reply::not_supported(pending.spec.name)),
-            Handling::Disabled(text) => self.refuse(text),
+            Handling::Disabled(text) => self.set_read_mode(pending.spec.name).unwrap_or_else(|| self.refuse(text)),
             Handling::Refused(reason) => self.refuse(&error_reply::refused(pending.spec.name, reason)),
         }
     }

@@ -73,6 +73,11 @@ impl Session {
         if needs_own_conn([&routed.request]) {
             return Step::Alone(routed.into());
         }
+        if self.replica_reads.is_some()
+            && let Some(step) = self.send_to_replica(&routed, map)
+        {
+            return step;
+        }
         let duty = if self.context.is_strict() { Duty::Strict } else { Duty::Relaxed };
         let (proto, in_flight) = (self.client.proto(), self.window.in_flight(place, write));
         let mut to = Towards { session: self, place, batcher: None, shared: None };
@@ -100,7 +105,7 @@ impl Session {
     }
 
     /// Puts `routed` on `conn`, and adds it to the window.
-    fn transmit(&mut self, conn: &Rc<SharedConn>, path: Path, routed: Routed, class: RequestClass, map: &SlotMap) {
+    pub(super) fn transmit(&mut self, conn: &Rc<SharedConn>, path: Path, routed: Routed, class: RequestClass, map: &SlotMap) {
         let (ticket, is_quick) = (self.window.next(), self.context.slow_log.is_quick([&routed]));
         let sink = Rc::<Window>::clone(&self.window);
         let is_open = match path {

@@ -93,6 +93,7 @@ impl Session {
             }
         }
         self.client.profile.queued = None;
+        self.leave_replicas();
         true
     }
 

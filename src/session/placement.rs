@@ -71,6 +71,8 @@ pub struct MigratingClient {
 /// The session's state that migrates with the client.
 #[derive(Default)]
 pub(super) struct SessionState {
+    /// Whether a worker has served the client before.
+    pub(super) has_past: bool,
     pub(super) input: BytesMut,
     pub(super) decoder: RequestDecoder,
     pub(super) stalled: Option<Box<Pending>>,
@@ -220,7 +222,7 @@ impl Session {
             client,
             registration,
             stream,
-            state: SessionState { input, decoder, stalled, contention_hint, writes, tls: None },
+            state: SessionState { input, decoder, stalled, contention_hint, writes, tls: None, has_past: true },
         }
     }
 }

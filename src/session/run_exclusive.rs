@@ -30,6 +30,9 @@ impl Session {
     ///
     /// If the client has to wait in a blocking command, this returns [`Blocked`], which the session's task then handles.
     pub(super) async fn alone(&mut self, mut pending: Pending) -> Option<Blocked> {
+        if self.replica_reads.is_some() {
+            pending = Box::pin(self.choose_replica(pending)).await?;
+        }
         if pending.spec.name.is_empty() {
             pending = Box::pin(self.learn(pending.request)).await?;
         }
@@ -115,6 +118,7 @@ impl Session {
 
     /// Runs a request from the window again.
     pub(super) async fn again(&mut self, sent: Sent) {
+        self.leave_replicas();
         match sent {
             Sent::Command(request) => {
                 let begun = Instant::now();

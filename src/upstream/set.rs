@@ -9,7 +9,9 @@ use super::handshake::Handshake;
 use super::node::Node;
 use crate::config::UpstreamConfig;
 use crate::metrics::WorkerMetrics;
-use crate::topology::{ShardId, SlotMap};
+use crate::node_addr::NodeAddr;
+use crate::resp::Request;
+use crate::topology::{Mode, ShardId, SlotMap};
 
 /// The worker's nodes and the slot map that names them. Both change together, between two polls of the event loop.
 pub struct Upstreams {
@@ -73,6 +75,13 @@ impl Upstreams {
         let mut candidates = primaries.iter().filter(|node| node.address().port() == port);
         let named = candidates.clone().find(|node| node.address().is_at(host));
         named.or_else(|| candidates.next().filter(|_| candidates.next().is_none())).cloned()
+    }
+
+    /// A node for the replica at `address`. The caller closes it, and checks its time-outs.
+    pub(super) fn replica(&self, address: NodeAddr) -> Rc<Node> {
+        let preload = (self.map.borrow().mode() == Mode::Cluster).then(|| Request::new(&["READONLY"]));
+        let handshake = Handshake { preload: preload.into_iter().collect(), role_check: None, ..self.handshake.clone() };
+        Node::new(address, None, handshake, self.config.clone(), Arc::clone(&self.counts))
     }
 
     /// The number of maps applied.

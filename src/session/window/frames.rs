@@ -10,7 +10,7 @@ use super::{Entry, Inner, Sent, State, Window};
 use crate::metrics::Counter;
 use crate::resp::{Proto, ReplyWriter, error_reply};
 use crate::session::{pubsub, rescue};
-use crate::txn::path::{Verdict, is_redirect};
+use crate::txn::path::{Reader, Verdict, is_redirect};
 use crate::upstream::reply_room::ReplyRoom;
 use crate::upstream::{ReplySink, UpstreamError};
 
@@ -238,7 +238,8 @@ impl ReplySink for Window {
         if matches!(inner.entries[index].sent, Some(Sent::Transaction(_))) {
             inner.counts.count(if error == UpstreamError::MaybeApplied { Counter::OnePhaseUnknown } else { Counter::OnePhaseRefused });
         }
-        if error == UpstreamError::MaybeApplied && !write && inner.may_read_again(index) {
+        let is_replicas = matches!(inner.entries[index].state, State::Sent(Reader::Replica));
+        if is_replicas || error == UpstreamError::MaybeApplied && !write && inner.may_read_again(index) {
             inner.send_again(index);
         } else {
             let mut reply = Vec::new();

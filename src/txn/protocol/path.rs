@@ -31,6 +31,8 @@ use crate::upstream::needs_own_conn;
 pub enum Path {
     /// The command alone.
     Plain,
+    /// The same to a replica. A session takes this path before it asks for another.
+    Replica,
     /// The command, after one check of the [gate](super::gate) for all reads that leave together.
     Gated,
     /// `EXISTS` of the locks, then the command, adjacent in the pipeline.
@@ -164,13 +166,14 @@ impl Path {
         match self {
             Self::Checked => 2,
             Self::Atomic => 4,
-            Self::Plain | Self::Gated | Self::Batched | Self::Scripted | Self::Native => 1,
+            Self::Plain | Self::Replica | Self::Gated | Self::Batched | Self::Scripted | Self::Native => 1,
         }
     }
 
     /// The reader of these frames.
     pub fn reader(self) -> Reader {
         match self {
+            Self::Replica => Reader::Replica,
             Self::Checked => Reader::Check,
             Self::Atomic => Reader::Atomic { queued: 0, error: None },
             Self::Plain | Self::Gated | Self::Batched | Self::Scripted | Self::Native => Reader::Reply,
@@ -183,6 +186,8 @@ impl Path {
 pub enum Reader {
     /// The next frame is the reply.
     Reply,
+    /// The same from a replica. Any error may be about the replica itself, so the primary is asked then.
+    Replica,
     /// The next frame answers the lock check.
     Check,
     /// The lock check has found a lock or failed, so the next frame is void.
@@ -215,6 +220,7 @@ impl Reader {
     pub fn read(&mut self, frame: &[u8]) -> Option<Verdict> {
         match self {
             Self::Reply => return Some(if is_redirect(frame) { Verdict::Redirected } else { Verdict::Done(0) }),
+            Self::Replica => return Some(if frame.starts_with(b"-") { Verdict::Redirected } else { Verdict::Done(0) }),
             Self::Check => *self = if frame == b":0\r\n" { Self::Reply } else { Self::Void },
             Self::Void => return Some(Verdict::Locked),
             Self::Atomic { queued: queued @ ..3, error } => {
@@ -235,7 +241,7 @@ impl Reader {
 
     /// Whether the next frame may contain the reply.
     pub fn awaits_reply(&self) -> bool {
-        matches!(self, Self::Reply | Self::Atomic { queued: 3, error: None })
+        matches!(self, Self::Reply | Self::Replica | Self::Atomic { queued: 3, error: None })
     }
 }
 
