@@ -28,7 +28,7 @@ use super::early_ack::{Early, PendingAcks};
 use super::engine::{COMMANDS_AT_ONCE, Engine, Executed};
 use super::error::ExecError;
 use super::protocol::part::Part;
-use super::protocol::{Locked, State, Step, Terms, TxnId, participants_text};
+use super::protocol::{Locked, Refusal, State, Step, Terms, TxnId, participants_text};
 use super::snapshot::in_order;
 use super::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
 use crate::metrics::Counter;
@@ -93,11 +93,11 @@ pub(super) async fn exec(
             // The next attempt waits, at the participant that has the lock.
             Reason::Locked(_) => {}
             Reason::Resolved => engine.pause(tries).await,
-            // A slot that moves key by key takes no prepare until it has moved.
-            Reason::Refused(refusal) if refusal.text.starts_with(b"TRYAGAIN") => {
+            Reason::Refused(refusal) if is_moving(&refusal) => {
                 if is_over {
                     return Err(ExecError::Unreachable);
                 }
+                engine.topology.request_refresh();
                 engine.pause(tries).await;
             }
             Reason::Refused(refusal) => return Err(ExecError::Refused([b"-", &refusal.text[..], b"\r\n"].concat().into())),
@@ -133,8 +133,8 @@ pub(super) async fn exec_held(
         Outcome::Pending | Outcome::Decided => Err(ExecError::TxnPending),
         Outcome::Unknown => Err(ExecError::TxnUnknown),
         Outcome::Aborted(Reason::WatchBroken) => Ok(Some(Executed::WatchBroken)),
-        // The slot has begun to move key by key since the keys were held. The caller holds them again when it has moved.
-        Outcome::Aborted(Reason::Refused(refusal)) if refusal.text.starts_with(b"TRYAGAIN") => {
+        // The caller holds the keys again when they have arrived.
+        Outcome::Aborted(Reason::Refused(refusal)) if is_moving(&refusal) => {
             engine.pause(0).await;
             Ok(None)
         }
@@ -180,6 +180,11 @@ fn attempt(
     let driver = Driver { engine: Rc::clone(engine), terms, members, order, anchors };
     engine.tasks.borrow_mut().spawn_local(part_of_command(driver.run(tell, early)));
     told
+}
+
+/// Whether a server has refused prepare because its slot moves key by key, or because it has become a replica.
+fn is_moving(refusal: &Refusal) -> bool {
+    refusal.text.starts_with(b"TRYAGAIN") || refusal.text.starts_with(b"READONLY")
 }
 
 /// The counter for an attempt's outcome.

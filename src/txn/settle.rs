@@ -130,6 +130,10 @@ impl Engine {
         let db = ground.db.map(|db| db.to_string()).unwrap_or_default();
         let args = [&[db.as_bytes(), &ground.prefixes], args].concat();
         let reply = target.eval(Proto::Resp2, script, &script.call(&NO_KEYS, &args)).await.map_err(|_| ExecError::Unreachable)?;
+        if reply.starts_with(b"-READONLY") {
+            self.topology.request_refresh();
+            return Err(ExecError::Unreachable);
+        }
         if reply.first() == Some(&b'-') { Err(ExecError::Refused(reply)) } else { Ok(reply) }
     }
 

@@ -204,6 +204,8 @@ fn refused_at_prepare(mode: Mode) {
         let (wire, mut client) = held_at(mode, Script::Prepare, |setup| setup);
         let relent = begin(&wire.shards);
         wire.proxy.release();
+        // A replica is no primary: the transaction waits for one, in vain.
+        let code = if *code == "READONLY" { "UNAVAILABLE" } else { code };
         let aborted = format!("EXECABORT Transaction discarded because of: {code}");
         let reply = client.receive();
         assert!(matches!(&reply, Reply::Error(text) if text.starts_with(&aborted)), "{code}: {reply:?}");

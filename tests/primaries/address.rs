@@ -54,3 +54,16 @@ fn a_write_is_not_repeated_if_a_replica_became_the_primary_just_before_it() {
     client.must_err("EXEC", "UNKNOWN");
     server.client().must_bulk(&format!("GET {key}"), "1");
 }
+
+#[test]
+fn a_transaction_that_a_replica_refuses_to_prepare_waits_for_the_next_primary() {
+    let (shards, next) = (Shards::start(Mode::Static, Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+    let (address, keys) = (FaultProxy::start(shards.servers()[1].address()), [0, 1].map(|shard| shards.key_on(shard, "k")));
+    let weft = Weft::setup(&shards).through(&address, &shards.servers()[1]).start();
+    let mut client = weft.client();
+    client.must_nil(&format!("GET {}", keys[1]));
+    shards.servers()[1].client().must_ok(&format!("REPLICAOF 127.0.0.1 {}", next.address().port()));
+    address.lead_to(next.address());
+    client.must_ok(&format!("MSET {} v {} v", keys[0], keys[1]));
+    client.must_bulk(&format!("GET {}", keys[1]), "v");
+}

@@ -7,7 +7,7 @@ use super::*;
 use crate::support::{Flavor, Mode, Process, free_port};
 
 /// A sentinel on `port` that watches `primary` under the name `shard`. Its file is in `folder`.
-fn start_sentinel(primary: &Server, port: u16, folder: &Path) -> Process {
+pub(crate) fn start_sentinel(primary: &Server, port: u16, folder: &Path) -> Process {
     let file = folder.join("sentinel.conf");
     let watch = format!("sentinel monitor shard 127.0.0.1 {} 1", primary.address().port());
     let text = format!(
