@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::{Flavor, Mode, Reply, Shards, Weft};
+use crate::support::{Fault, FaultProxy, Flavor, Mode, Reply, Shards, Way, Weft};
 
 #[test]
 fn no_flush_takes_a_part_of_a_transaction_or_fails_one() {
@@ -143,5 +143,31 @@ fn a_flush_breaks_no_watch_of_a_missing_key() {
             over.store(true, Ordering::Relaxed);
             flushed.unwrap();
         });
+    }
+}
+
+#[test]
+fn a_coordinator_whose_commit_comes_after_a_flush_repairs_nothing() {
+    for (mode, flush) in [(Mode::Static, "FLUSHALL"), (Mode::Static, "FLUSHDB"), (Mode::Cluster, "FLUSHALL")] {
+        let mut shards = Shards::start(mode, Flavor::Redis, 2);
+        let wires: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
+        if mode == Mode::Cluster {
+            shards.announce(&wires);
+        }
+        let setup = Weft::setup(&shards).set("transactions.patience_ms", 60_000).set("upstream.reply_timeout_ms", 60_000);
+        let (stalled, other) = (setup.clone().through(&wires[1], &shards.servers()[1]).start(), setup.start());
+        let mut client = stalled.client();
+        client.must_ok("MULTI");
+        (0..2).for_each(|shard| client.must_queue(&format!("INCR {}", shards.key_on(shard, "k"))));
+        wires[1].set(Way::Requests, weft::txn::Script::Commit.sha1(), Fault::Hold);
+        client.send("EXEC");
+        wires[1].must_spring();
+        other.client().must_bulk(&format!("GET {}", shards.key_on(1, "k")), "1");
+        other.client().must_ok(flush);
+        wires[1].release();
+        let reply = client.receive();
+        assert_eq!(shards.client_keys(), []);
+        assert!(matches!(&reply, Reply::Error(text) if text.starts_with("TXNPENDING")), "{reply:?}");
+        client.must_int("DBSIZE", 0);
     }
 }

@@ -43,6 +43,8 @@ pub(super) struct ParticipantDriver {
     eager: Cell<bool>,
     /// The transaction holds the keys already.
     is_held: bool,
+    /// The transaction is another coordinator's.
+    is_foreign: bool,
     /// Send prepare by the script that runs although memory is full.
     full: Cell<bool>,
     /// The record that was prepared without a script, until a step closes it.
@@ -72,6 +74,7 @@ impl ParticipantDriver {
             renewable: None,
             eager: Cell::new(false),
             is_held: false,
+            is_foreign: false,
             full: Cell::new(false),
             staged: RefCell::default(),
             ask: RefCell::default(),
@@ -103,7 +106,7 @@ impl ParticipantDriver {
 
     /// A participant of another proxy's transaction, whose commands are not known.
     pub(super) fn unknown(participant: Participant, keys: Vec<KeyLock>) -> Self {
-        Self::new(Batch { participant, keys, commands: Vec::new() })
+        Self { is_foreign: true, ..Self::new(Batch { participant, keys, commands: Vec::new() }) }
     }
 
     /// Whether every reply to its commands can only be `OK`.
@@ -356,6 +359,12 @@ impl ParticipantDriver {
     }
 
     async fn commit(&self, engine: &Engine, terms: &Terms, at: usize) -> Result<Event, Event> {
+        if self.is_foreign
+            && let Some(target) = engine.target(&self.batch.participant, None)
+        {
+            // Commit must not depend on this: a full server refuses it.
+            let _ = Box::pin(target.call(Proto::Resp2, &[commit::resolving(terms.tid, &self.batch.participant)])).await;
+        }
         let staged = match self.is_adoptable(terms) {
             true => self.adopt(engine, terms).await,
             false => self.staged.take(),

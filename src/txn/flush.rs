@@ -19,6 +19,7 @@
 //! | one flush follows another | between them the doors stay open long enough for waiting transactions to prepare |
 //! | draining takes long | the doors get a new lease |
 //! | closing takes half of the lease, as some thousand slots do on a busy node | the flush closes the doors again, with a longer lease |
+//! | a coordinator stalls, and its transaction is resolved | the flush keeps those records, so that the coordinator repairs nothing |
 //! | this proxy dies | the doors do not count when their lease is over; the next prepare deletes them |
 //! | a shard is unreachable, or refuses | the flush opens the doors of the others, and the client is told |
 //! | the lease was over when a shard was to flush | the flush repeats everything until all shards have flushed |

@@ -237,8 +237,9 @@ impl Shards {
     /// weft's internal keys on the shards, each with the index of its shard. There are none when no transaction is in progress. The texts
     /// of scripts are left out, and so are ledgers, which exist wherever a closed record does.
     pub(crate) fn internal_keys(&self) -> Vec<(usize, String)> {
-        let stays =
-            |name: &str| ["l:loaded", "l:run", "}r"].iter().any(|end| name.ends_with(end)) || ["__weft:r", "__weft:m"].contains(&name);
+        let stays = |name: &str| {
+            ["l:loaded", "l:run", "}r", "}k"].iter().any(|end| name.ends_with(end)) || ["__weft:r", "__weft:k", "__weft:m"].contains(&name)
+        };
         let mut keys: Vec<_> = self.keys_like("__weft:*").into_iter().filter(|(_, name)| !stays(name)).collect();
         // The order of KEYS changes while a server rehashes.
         keys.sort();

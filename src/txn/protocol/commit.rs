@@ -92,6 +92,11 @@ pub fn listing(tid: TxnId, participant: &Participant) -> Request {
     Request::new(&[b"SADD", &internal_keys::ledger(participant)[..], tid.name().as_bytes()])
 }
 
+/// What a resolver sends before commit, so that a flush keeps the record for the coordinator.
+pub fn resolving(tid: TxnId, participant: &Participant) -> Request {
+    Request::new(&[b"SADD", &internal_keys::resolved(participant)[..], tid.name().as_bytes()])
+}
+
 impl State {
     /// The state with the client's replies, if the batch had `commands`. If the replies do not match the commands, it has none.
     pub(in crate::txn) fn restored(self, commands: &[Command]) -> Self {

@@ -92,6 +92,11 @@ pub fn holds(participant: &Participant) -> Bytes {
     internal(participant, b"h", b"")
 }
 
+/// The set of the transactions that resolvers have committed here. A flush keeps their records.
+pub fn resolved(participant: &Participant) -> Bytes {
+    internal(participant, b"k", b"")
+}
+
 /// The door: while it exists, no transaction prepares here; see `flush`. It is the x-lock of a key that no client can name.
 pub fn door(participant: &Participant) -> Bytes {
     exclusive_lock(participant, &internal(participant, b"", b""))

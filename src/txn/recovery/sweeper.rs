@@ -58,7 +58,7 @@ impl Engine {
                     self.tend_holders(config, [b"SMEMBERS", &key], &at).await;
                 } else if key == internal_keys::holds(&at) {
                     self.tend_holders(config, [b"HKEYS", &key], &at).await;
-                } else if key == internal_keys::ledger(&at) {
+                } else if key == internal_keys::ledger(&at) || key == internal_keys::resolved(&at) {
                     self.tend_ledger(config, &key, &at).await;
                 }
             }
@@ -110,7 +110,7 @@ impl Engine {
         Some(())
     }
 
-    /// Removes transactions from the ledger whose records are gone: a weft version without a ledger has deleted them.
+    /// Removes transactions whose records are gone from the set of resolved ones, or from the ledger: an older weft has deleted them.
     async fn tend_ledger(&self, config: &SweepConfig, ledger: &Bytes, at: &Participant) -> Option<()> {
         let mut cursor = Bytes::from_static(b"0");
         loop {

@@ -11,17 +11,30 @@ each_participant(function(prefix)
   return type(owner) ~= 'table'
 end, true)
 if not is_closed then return false end
-local is_held = false
-if ARGV[4] == '1' then
-  each_participant(function(prefix)
-    is_held = redis.pcall('EXISTS', prefix .. 'h') == 1
-    return is_held
-  end, true)
-end
+-- What stays: the layout of a static shard, and the records that resolvers have committed, without their replies. A stalled coordinator
+-- would take a missing record for a lost one.
+local is_held, kept = false, {}
+each_participant(function(prefix, db)
+  local found = redis.pcall('EXISTS', prefix .. 'h', prefix .. 'm', prefix .. 'k')
+  if found == 0 or type(found) == 'table' then return end
+  is_held = ARGV[4] == '1' and redis.call('EXISTS', prefix .. 'h') == 1
+  local layout = redis.call('GET', prefix .. 'm')
+  if layout then kept[#kept + 1] = { db, 'SET', prefix .. 'm', layout } end
+  for _, tid in ipairs(redis.call('SMEMBERS', prefix .. 'k')) do
+    local record = prefix .. 't:' .. tid
+    local length = string.match(redis.call('GETRANGE', record, 0, 31), '^2c.*(........)$')
+    if length then
+      kept[#kept + 1] = { db, 'SET', record, redis.call('GETRANGE', record, 0, 31 + length) }
+      kept[#kept + 1] = { db, 'SADD', prefix .. 'k', tid }
+      kept[#kept + 1] = { db, 'SADD', prefix .. 'r', tid }
+    end
+  end
+  return is_held
+end, true)
 if is_held then return 0 end
--- A static shard keeps its layout.
-if ARGV[1] == '' then redis.call('SELECT', 0) end
-local layout = ARGV[2] == '__weft:' and redis.call('GET', '__weft:m')
 local reply = redis.pcall(unpack(ARGV, 5))
-if layout then redis.call('SET', '__weft:m', layout) end
+for _, write in ipairs(kept) do
+  if ARGV[1] == '' then redis.call('SELECT', write[1]) end
+  redis.call(unpack(write, 2))
+end
 return reply
