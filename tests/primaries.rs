@@ -5,7 +5,7 @@
 
 mod address;
 mod name;
-mod sentinel;
+pub(crate) mod sentinel;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

@@ -12,6 +12,7 @@ mod faults;
 mod judge;
 mod keys;
 mod locks;
+mod moves;
 mod terms;
 mod told;
 mod workload;
@@ -34,6 +35,7 @@ use client::{QUEUES, Scene, create_group};
 use faults::{Death, Fault};
 use judge::Judge;
 use keys::Keys;
+use moves::Move;
 use terms::Terms;
 use workload::OFTEN;
 use world::World;
@@ -52,10 +54,30 @@ fn histories_over_a_cluster_are_strictly_serializable_whatever_dies() {
 #[test]
 fn histories_with_relaxed_isolation_are_not_strictly_serializable() {
     let (round, time) = (Duration::from_secs(1), 5 * PATIENCE);
-    let terms = Terms { isolation: "relaxed", faults: Vec::new(), flush_every: u64::MAX, round, time, ..Terms::short(Mode::Static) };
+    let terms = Terms {
+        isolation: "relaxed",
+        faults: Vec::new(),
+        reshards: false,
+        flush_every: u64::MAX,
+        round,
+        time,
+        ..Terms::short(Mode::Static)
+    };
     let account = run(&terms);
     assert!(!account.anomalies.is_empty(), "\n{account}");
     assert!(account.surprises.is_empty() && account.unresolved.is_empty(), "\n{account}");
+}
+
+/// One short round of `make soak`'s moves, on each kind of shards.
+#[test]
+#[ignore = "failovers take minutes, and make soak has them too"]
+fn histories_are_strictly_serializable_whatever_moves() {
+    for mode in Mode::ALL {
+        must_hold(
+            &run(&Terms { moves: true, faults: vec![faults::Kind::WeftPaused], record_age: Duration::from_secs(20), ..Terms::short(mode) }),
+            50,
+        );
+    }
 }
 
 /// `make soak`: runs for `WEFT_SOAK_MINUTES`, one half for each mode. Writes its results to `benches/results/soak.json`.
@@ -114,6 +136,7 @@ fn round(world: &mut World, terms: &Terms, rng: &mut Rng, account: &mut Account)
             scope.spawn(move || client::flush_now_and_then(scene, terms.flush_every, slots, rng))
         };
         afflict(world, terms, rng, &scene, account);
+        move_keys(world, terms, rng, &scene, account);
         let before: Vec<u64> = progress.iter().map(|count| count.load(Ordering::Relaxed)).collect();
         eventually(3 * PATIENCE, "every client gets on when nothing is broken any more", || {
             progress.iter().zip(&before).all(|(count, before)| count.load(Ordering::Relaxed) > *before)
@@ -170,6 +193,30 @@ fn afflict(world: &mut World, terms: &Terms, rng: &mut Rng, scene: &Scene<'_>, a
         account.timeline.push(format!("  {:.3} to {:.3} s: {what}", start.as_secs_f64(), began.elapsed().as_secs_f64()));
     }
     eventually(3 * PATIENCE, "the shards are in agreement", || world.shards.agree());
+}
+
+/// Gives keys other servers: first among faults, then in each way by itself.
+fn move_keys(world: &mut World, terms: &Terms, rng: &mut Rng, scene: &Scene<'_>, account: &mut Account) {
+    let note =
+        |account: &mut Account, what: &str| account.timeline.push(format!("  from {:.3} s: {what}", scene.began.elapsed().as_secs_f64()));
+    if terms.reshards {
+        let mut disturb = |world: &mut World, rng: &mut Rng| {
+            let fault = Fault::plan(*rng.choice(&terms.faults).unwrap(), rng, world.links(), terms.fault_time, String::new());
+            note(account, &format!("{fault} during a reshard"));
+            *account.faults.entry(fault.kind).or_default() += u64::from(fault.begin(world));
+            std::thread::sleep(fault.time());
+            fault.end(world);
+        };
+        moves::reshard(world, rng, Some(&mut disturb));
+    }
+    for kind in Move::all(terms.mode).into_iter().filter(|_| terms.moves) {
+        note(account, kind.name());
+        let waits = kind.happen(world, &scene.keys.name(scene.keys.pick(rng, 1)[0]), rng);
+        let (count, longest) = account.moves.entry(kind.name()).or_insert_with(|| (0, waits.clone()));
+        *count += 1;
+        longest.iter_mut().zip(waits).for_each(|(longest, wait)| *longest = longest.max(wait));
+        eventually(3 * PATIENCE, "the shards are in agreement", || world.shards.agree());
+    }
 }
 
 /// Causes a fault while everything else works. If it may leave locks behind, it lasts until they are gone.

@@ -25,6 +25,8 @@ pub(super) struct Account {
     /// How often EXEC answered nil, without those after which a watch may have been lost.
     pub(super) nils: usize,
     pub(super) faults: BTreeMap<faults::Kind, u64>,
+    /// How often each kind of move happened, and the longest waits in seconds: through weft, and with redis-py's cluster client.
+    pub(super) moves: BTreeMap<&'static str, (u64, Vec<f64>)>,
     /// The faults of this round, each with its start and end.
     pub(super) timeline: Vec<String>,
     /// Replies that no strictly serializable store could have given.
@@ -51,6 +53,7 @@ impl Account {
             across_shards: 0,
             nils: 0,
             faults: BTreeMap::new(),
+            moves: BTreeMap::new(),
             timeline: Vec::new(),
             anomalies: Vec::new(),
             surprises: Vec::new(),
@@ -118,6 +121,7 @@ impl Account {
             "transactions_across_shards": self.across_shards,
             "nils_judged": self.nils,
             "faults": faults,
+            "moves": self.moves,
             "anomalies": self.anomalies,
             "surprises": self.surprises,
             "unresolved": self.unresolved,

@@ -23,6 +23,9 @@ pub(super) struct Terms {
     pub(super) flush_every: u64,
     /// The kinds of faults.
     pub(super) faults: Vec<faults::Kind>,
+    /// Whether each round has a reshard among faults, and whether it has every kind of [move](super::moves).
+    pub(super) reshards: bool,
+    pub(super) moves: bool,
     /// The shortest and the longest duration of a fault.
     pub(super) fault_time: (Duration, Duration),
     pub(super) isolation: &'static str,
@@ -44,6 +47,8 @@ impl Terms {
             answered_min: 1_000,
             flush_every: 900,
             faults: faults::Kind::all(mode),
+            reshards: mode == Mode::Static,
+            moves: false,
             isolation: "strict",
             fault_time: (Duration::from_millis(50), Duration::from_millis(600)),
             lease: Duration::from_millis(400),
@@ -55,6 +60,7 @@ impl Terms {
     pub(super) fn long(mode: Mode, time: Duration) -> Self {
         Self {
             clients: 16,
+            moves: true,
             time,
             round: Duration::from_secs(100),
             answered_min: 5_000,
