@@ -105,6 +105,7 @@ impl Session {
     }
 
     /// Puts `routed` on `conn`, and adds it to the window.
+    #[inline(always)]
     pub(super) fn transmit(&mut self, conn: &Rc<SharedConn>, path: Path, routed: Routed, class: RequestClass, map: &SlotMap) {
         let (ticket, is_quick) = (self.window.next(), self.context.slow_log.is_quick([&routed]));
         let sink = Rc::<Window>::clone(&self.window);

@@ -83,7 +83,7 @@ impl Session {
             batcher = self.armed(place);
             batcher.is_some()
         };
-        match (Path::choose(queue.routed(), Duty::Atomic, proto, InFlight::default(), &mut Batcher(is_ready)), batcher) {
+        match (Path::choose(queue.singles(), Duty::Atomic, proto, InFlight::default(), &mut Batcher(is_ready)), batcher) {
             (Some(Path::Batched), Some(batcher)) => self.exec_armed(place, &batcher, queue),
             // A script can meet locks. In relaxed isolation on static shards, the requests after it would not wait for that.
             (Some(Path::Scripted), _) if self.context.is_strict() || place.slot.is_some() => self.exec_scripted(place, queue),
@@ -98,8 +98,8 @@ impl Session {
     }
 
     fn exec_scripted(&mut self, place: Place, queue: Box<Queue>) {
-        let commands: Vec<Routed> = queue.routed().cloned().collect();
-        let is_quick = self.context.slow_log.is_quick(queue.routed());
+        let commands: Vec<Routed> = queue.singles().cloned().collect();
+        let is_quick = self.context.slow_log.is_quick(queue.singles());
         let ticket = self.window.push(Shape::Exec(commands.len() as u32), place, RequestClass::Write, queue);
         if !is_quick {
             self.window.time(ticket, Instant::now());
@@ -110,12 +110,12 @@ impl Session {
     fn exec_armed(&mut self, place: Place, armed: &WriteBatcher, queue: Box<Queue>) {
         let (commands, sink): (_, Rc<dyn ReplySink>) = (queue.elements.len() as u32, Rc::<Window>::clone(&self.window));
         let ticket = self.window.next();
-        if queue.routed().all(|command| command::is_plain_set(command.spec, &command.request)) {
-            armed.send_sets(sink, ticket, commands, |out| queue.routed().for_each(|set| out.extend_from_slice(set.request.behind_name())));
+        if queue.singles().all(|command| command::is_plain_set(command.spec, &command.request)) {
+            armed.send_sets(sink, ticket, commands, |out| queue.singles().for_each(|set| out.extend_from_slice(set.request.behind_name())));
         } else {
-            armed.send(sink, ticket, commands, |out| queue.routed().for_each(|command| out.extend_from_slice(command.request.bytes())));
+            armed.send(sink, ticket, commands, |out| queue.singles().for_each(|command| out.extend_from_slice(command.request.bytes())));
         }
-        let is_quick = self.context.slow_log.is_quick(queue.routed());
+        let is_quick = self.context.slow_log.is_quick(queue.singles());
         self.window.push(Shape::Exec(commands), place, RequestClass::Armed, queue);
         if !is_quick {
             self.window.time(ticket, Instant::now());
@@ -235,6 +235,7 @@ impl Session {
     }
 
     /// The element for `pending`, which has keys in database `db`.
+    #[inline(always)]
     fn routed_element(&self, pending: Pending, db: u32) -> Result<Element, String> {
         let Pending { spec, request } = &pending;
         let map = self.context.upstreams.map();

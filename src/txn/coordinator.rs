@@ -178,7 +178,8 @@ fn attempt(
     let (tell, told) = oneshot::channel();
     let anchors = Anchors::of(&members, order, &engine.upstreams.map());
     let driver = Driver { engine: Rc::clone(engine), terms, members, order, anchors };
-    engine.tasks.borrow_mut().spawn_local(part_of_command(driver.run(tell, early)));
+    // Boxed, because spawning moves a future several times.
+    engine.tasks.borrow_mut().spawn_local(part_of_command(Box::pin(driver.run(tell, early))));
     told
 }
 

@@ -89,13 +89,18 @@ impl Queue {
     }
 
     /// The commands for participants.
-    pub(super) fn routed(&self) -> impl Iterator<Item = &Routed> + Clone {
+    fn routed(&self) -> impl Iterator<Item = &Routed> {
         self.elements.iter().flat_map(Element::commands)
+    }
+
+    /// The same, and faster, if there is an [`only_place`](Self::only_place).
+    pub(super) fn singles(&self) -> impl Iterator<Item = &Routed> + Clone {
+        self.elements.iter().filter_map(|element| if let Element::Single(routed) = element { Some(routed) } else { None })
     }
 
     /// The participant that has all keys. `None` unless the transaction consists only of commands for it.
     pub(super) fn only_place(&self) -> Option<Place> {
-        let first = self.routed().next()?.place;
+        let first = self.singles().next()?.place;
         let is_plain = |element: &Element| matches!(element, Element::Single(routed) if routed.place == first);
         (!self.is_aborted && self.elements.iter().all(is_plain)).then_some(first)
     }

@@ -106,7 +106,7 @@ impl<F: FnMut() -> bool> Connections for Batcher<F> {
 impl Path {
     /// The cheapest path on which every reply is what the server would give to a client of `proto`. `None`: something `in_flight` has to be
     /// answered first.
-    #[inline]
+    #[inline(always)]
     pub fn choose<'a>(
         commands: impl Iterator<Item = &'a Routed> + Clone,
         duty: Duty,
@@ -114,12 +114,13 @@ impl Path {
         in_flight: InFlight,
         connections: &mut impl Connections,
     ) -> Option<Self> {
-        let first = commands.clone().next();
-        let has_gate = first.is_some_and(|command| command.place.slot.is_none());
-        let (writes, survives_lua) = (commands.clone().any(Routed::writes), || commands.clone().all(|one| reply_survives_lua(one, proto)));
+        let (mut last, mut writes, mut has_script) = (None, false, false);
+        commands.clone().for_each(|one| (last, writes, has_script) = (Some(one), writes || one.writes(), has_script || one.is_script()));
+        let has_gate = last.is_some_and(|command| command.place.slot.is_none());
+        let survives_lua = || commands.clone().all(|one| reply_survives_lua(one, proto));
         let is_clear = !(in_flight.batched || in_flight.writes || writes && in_flight.reads);
         let may_batch = has_gate && !in_flight.writes && !in_flight.reads;
-        if commands.clone().any(Routed::is_script) {
+        if has_script {
             Some(Self::Native)
         } else if duty == Duty::Relaxed {
             // Without lock checks, only a cluster's redirects and the batcher give a request back after later ones have run.
@@ -133,7 +134,7 @@ impl Path {
                 () => Some(Self::Native),
             }
         } else if is_clear {
-            Some(match first.filter(|_| duty == Duty::Strict).map(|command| command.keys.len()) {
+            Some(match last.filter(|_| duty == Duty::Strict).map(|command| command.keys.len()) {
                 Some(0) => Self::Plain,
                 Some(1) if has_gate && connections.trusts_gate() => Self::Gated,
                 Some(1) => Self::Checked,
@@ -147,7 +148,7 @@ impl Path {
     }
 
     /// Appends `command`, with the lock check if it has one of its own on this path.
-    #[inline]
+    #[inline(always)]
     pub fn write(self, out: &mut Vec<u8>, affinity: &Affinity, command: &Routed) {
         if self == Self::Atomic {
             out.extend_from_slice(&MULTI);
