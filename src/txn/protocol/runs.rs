@@ -2,17 +2,18 @@
 //!
 //! A *run* is what one session sends to one participant at once. The script does for each run what guarded does: it checks the same locks,
 //! and runs all commands or none. So a call is a sequence of guarded steps with nothing in between, which is one of the schedules that the
-//! isolation model explores. Each run has a check of its own: nothing stands for a whole node, and no proxy's slot map matters.
+//! isolation model explores. Each run has a check of its own: nothing stands for a whole node, and no proxy's slot map matters. A lone SET
+//! checks the [gate](super::gate) of its slot first, and its own locks only if that exists.
 //!
 //! Calling a script costs a server more than a SET with its check. This way the writes that leave together share that cost.
 
 use std::sync::LazyLock;
 
-use super::internal_keys::{EXCLUSIVE, SHARED};
+use super::internal_keys::{EXCLUSIVE, GATE, SHARED};
 use super::lock::write_name;
 use super::{Kind, Script, batch, part};
 use crate::affinity::Affinity;
-use crate::command::Access;
+use crate::command::{Access, is_plain_set};
 use crate::resp::Proto;
 use crate::route::Routed;
 use crate::upstream::RunScript;
@@ -34,6 +35,15 @@ pub fn is_wide(command: &Routed, proto: Proto) -> bool {
 /// Appends the arguments for the run of `commands`, and returns their number.
 pub fn write(out: &mut Vec<u8>, affinity: &Affinity, commands: &[Routed], proto: Proto) -> usize {
     let Some(first) = commands.first() else { return 0 };
+    if commands.len() == 1
+        && first.place.slot.is_some()
+        && is_plain_set(first.spec, &first.request)
+        && affinity.group(first.request.arg(1)).is_none()
+    {
+        write_name(out, first.place.slot, GATE, b"");
+        out.extend_from_slice(first.request.behind_name());
+        return 3;
+    }
     let mut count = 0;
     locks(affinity, commands, |_, _| count += 1);
     let is_short = count == 2 && commands.len() == 1 && !is_wide(first, proto);
@@ -98,7 +108,7 @@ mod tests {
         for mode in [Mode::Static, Mode::Cluster] {
             let shard = Shard { name: "a".into(), address: "h:1".parse().unwrap(), replicas: vec![] };
             let map = SlotMap::new(mode, vec![(shard, vec![0..=16383])]);
-            for run in ["SET a 1", "INCR a", "SET {t} 1", "SUNIONSTORE {t}a {t}b {t}a", "SET {t}a 1;GET {t}b;DEL t"] {
+            for run in ["SET a 1 NX", "INCR a", "SET {t} 1", "SUNIONSTORE {t}a {t}b {t}a", "SET {t}a 1;GET {t}b;DEL t"] {
                 let routed = |text: &str| {
                     let request = Request::new(&text.split(' ').collect::<Vec<_>>());
                     let Ok(Route::One(routed)) = route(&map, 0, command::lookup(&request).unwrap(), &request) else { unreachable!() };

@@ -4,8 +4,8 @@
 -- is elsewhere, or moves key by key, the server refuses the EXISTS of its locks, which has the same result.
 -- ARGV: the RESP version, then the runs. A run is the number of its locks, the locks, the number of its commands, and for each command the
 -- number of its arguments, its kind and its arguments. The usual run has two locks and one plain command. It is shorter: minus the number of
--- arguments, the locks, the arguments.
-local args, call, unpack, type = ARGV, redis.pcall, unpack, type
+-- arguments, the locks, the arguments. In a cluster, a SET without options and group is shorter still: the gate of its slot, key and value.
+local args, call, unpack, type, tonumber = ARGV, redis.pcall, unpack, type, tonumber
 local proto, again, replies, count = args[1], { ok = 'WEFTAGAIN' }, {}, 0
 
 -- A server checks the user's right only to declared keys before a script runs. guarded declares them, and gets the server's own refusal.
@@ -38,8 +38,18 @@ end
 local function all_runs()
   local at, last = 2, #args
   while at <= last do
-    local head = args[at] + 0
-    if head > 0 then
+    local head = tonumber(args[at])
+    if not head then
+      local reply, gate, key = again, args[at], args[at + 1]
+      local prefix = call('EXISTS', gate) ~= 0 and string.sub(gate, 1, -2)
+      if not prefix or call('EXISTS', prefix .. 'x:' .. key, prefix .. 's:' .. key) == 0 then
+        -- Only a refusal makes a SET fail.
+        reply = call('SET', key, args[at + 2])
+        if reply.err then reply = again end
+      end
+      count = count + 1
+      replies[count], at = reply, at + 3
+    elseif head > 0 then
       at = long_run(at, head)
     else
       local reply, behind = again, at + 3 - head
