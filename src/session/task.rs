@@ -12,7 +12,7 @@ use std::io;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use futures::FutureExt as _;
@@ -42,6 +42,8 @@ pub(super) struct Downstream {
     is_tls: bool,
     /// How often something was read.
     reads: u32,
+    /// The last read brought much, so the next one gets a buffer of its own.
+    sends_much: bool,
     /// The client will send nothing more.
     ended: bool,
 }
@@ -109,8 +111,16 @@ pub(super) async fn run(
     let (is_tls, (stream, client)) = (tls.is_some(), stream.into_split());
     let output_bytes_max = session.context.config.limits.client_output_bytes_max;
     session.window.enter(client, tls, output_bytes_max, Rc::clone(&session.claim));
-    let mut downstream =
-        Downstream { stream, _way_out: WayOut(Rc::clone(&session.window)), input, decoder, is_tls, reads: 0, ended: false };
+    let mut downstream = Downstream {
+        stream,
+        _way_out: WayOut(Rc::clone(&session.window)),
+        input,
+        decoder,
+        is_tls,
+        reads: 0,
+        sends_much: false,
+        ended: false,
+    };
     loop {
         match poll_fn(|cx| downstream.poll(&mut session, cx)).await {
             FastPathExit::Alone(pending) => {
@@ -411,6 +421,9 @@ impl Downstream {
         if self.is_tls {
             return self.poll_read_tls(session, cx);
         }
+        if self.sends_much {
+            return self.poll_read_much(session, cx);
+        }
         let mut scratch = session.context.scratch.take();
         if scratch.len() < READ_BYTES {
             scratch = BytesMut::zeroed(SCRATCH_BYTES);
@@ -419,10 +432,24 @@ impl Downstream {
         if let Poll::Ready(Ok(received)) = read {
             session.context.counts.add(Counter::BytesRead, received as u64);
             self.reads = self.reads.wrapping_add(1);
-            self.input = scratch.split_to(received);
+            (self.input, self.sends_much) = (scratch.split_to(received), received >= READ_BYTES);
         }
         session.context.scratch.replace(scratch);
         read
+    }
+
+    /// Does the same with a new buffer. In the scratch buffer, large requests would often be cut at its end, and have to be copied.
+    #[cold]
+    fn poll_read_much(&mut self, session: &Session, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        self.input = BytesMut::new();
+        ready!(self.stream.as_ref().poll_read_ready(cx))?;
+        let mut input = BytesMut::with_capacity(SCRATCH_BYTES);
+        let received = ready!(pin!(self.stream.read_buf(&mut input)).poll(cx))?;
+        session.context.counts.add(Counter::BytesRead, received as u64);
+        (self.sends_much, self.reads) = (received >= READ_BYTES, self.reads.wrapping_add(1));
+        // A client that goes on with small requests must not keep the large buffer.
+        self.input = if self.sends_much { input } else { BytesMut::from(&input[..]) };
+        Poll::Ready(Ok(received))
     }
 
     /// Does the same for a client that speaks TLS. The scratch buffer contains what it sent, and `input` gets what that means.

@@ -139,7 +139,8 @@ impl Batch {
             out.extend_from_slice(&bytes[start..*end]);
             start = *end;
         }
-        if bytes.capacity() > KEPT_BYTES {
+        // Batches of large values would grow theirs anew each time.
+        if bytes.capacity() > (8 * bytes.len()).clamp(KEPT_BYTES, 4 * BYTES_MAX) {
             return Vec::new();
         }
         bytes.clear();
@@ -196,7 +197,7 @@ pub(super) const FIRST: usize = 16;
 pub(super) const COMMANDS_MAX: usize = 128;
 pub(super) const BYTES_MAX: usize = 256 * 1024;
 
-/// A larger buffer is not kept for the next batch.
+/// A larger buffer is kept for the next batch only while batches need it.
 pub(super) const KEPT_BYTES: usize = 16 * 1024;
 
 #[cfg(test)]
