@@ -111,6 +111,38 @@ impl Copier {
         Ok(())
     }
 
+    /// Returns when the targets that rely on snapshots have the copies in one. Otherwise a crash would take keys that were safe at the source.
+    pub(super) async fn save(&mut self) -> Result<()> {
+        for target in self.step.targets.iter().filter_map(|name| self.before.shard_named(name)).collect::<Vec<_>>() {
+            let server = self.server(target)?;
+            // Managed services refuse CONFIG, and have replicas instead.
+            let points = server.call(&["CONFIG", "GET", "save"]).await.ok().and_then(|save| save.pairs()?.first()?.1.text().cloned());
+            if points.is_some_and(|points| !points.is_empty()) && server.first.contains("aof_enabled:0") {
+                self.await_snapshot(target).await?;
+                // The server may have begun one by itself just now.
+                self.server(target)?.call(&["BGSAVE"]).await.or_else(|error| match error.to_string().contains("already in progress") {
+                    true => Ok(Value::Null),
+                    false => Err(error),
+                })?;
+                let is_saved = self.await_snapshot(target).await?.contains("rdb_last_bgsave_status:ok");
+                ensure!(is_saved, Lasting(format!("`{}` cannot save a snapshot", self.server(target)?.name)));
+            }
+        }
+        Ok(())
+    }
+
+    /// The INFO of `shard` as soon as it writes no snapshot.
+    async fn await_snapshot(&mut self, shard: ShardId) -> Result<String> {
+        loop {
+            let info = self.server(shard)?.info().await?;
+            if !info.contains("rdb_bgsave_in_progress:1") {
+                return Ok(info);
+            }
+            self.hear().await?;
+            sleep_until(Instant::now() + BURST).await;
+        }
+    }
+
     /// Copies changed keys again, as long as that makes them fewer.
     pub(super) async fn catch_up(&mut self) -> Result<()> {
         self.replicate().await?;
@@ -296,7 +328,7 @@ impl Server {
 
     /// Its INFO. Notes the databases that have keys.
     async fn info(&mut self) -> Result<String> {
-        let info = self.conn.call(&[Request::new(&["INFO", "keyspace", "commandstats", "replication"])]).await;
+        let info = self.conn.call(&[Request::new(&["INFO", "keyspace", "commandstats", "persistence", "replication"])]).await;
         let info = String::from_utf8_lossy(&info.unwrap_or_default().concat()).into_owned();
         ensure!(info.contains("cmdstat_") && info.contains("# Keyspace"), "`{}` does not answer INFO", self.name);
         self.databases.extend(crate::txn::sizes(&info).map(|(db, _)| db));
@@ -310,8 +342,10 @@ fn have_run(before: &str, after: &str, commands: &[&str]) -> bool {
     before.lines().filter(counts).collect::<BTreeSet<_>>() != after.lines().filter(counts).collect()
 }
 
-/// The beginnings of the names of commands that change keys without naming them to trackers. Resetting the counts may hide such a command.
+/// The beginnings of the names of commands that change keys without naming them to trackers.
 const UNTRACKED: [&str; 7] = ["xreadgroup", "xack", "xclaim", "xautoclaim", "xgroup", "xsetid", "xdelex"];
+
+/// The same for whole databases. Resetting the counts may hide such a command.
 const EMPTYING: [&str; 3] = ["flush", "swapdb", "config|resetstat"];
 
 /// Errors that an operator has to remedy.

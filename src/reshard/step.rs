@@ -14,7 +14,7 @@ use super::proxies::{self, Proxies};
 use super::{Lasting, progress, say};
 use crate::topology::layout::{Layout, Phase, Step, ranges_text};
 
-/// Carries out the present step, and decides what follows it. Does nothing unless the layout names `mover`.
+/// Carries out the present step, and decides what follows it. Fails unless the layout names `mover`.
 pub(super) async fn carry_out(fleet: &Fleet, mover: u64) -> Result<()> {
     let mut layout = own(fleet, mover)?;
     fleet.spread(&layout).await?;
@@ -27,10 +27,11 @@ pub(super) async fn carry_out(fleet: &Fleet, mover: u64) -> Result<()> {
             say(&format!("moving {} from {} to {}", ranges_text(&step.slots), step.sources.join(", "), step.targets.join(", ")));
             copier.purge(&layout, &step.targets).await?;
             copier.copy_all().await?;
+            copier.save().await?;
             layout = change_over(fleet, mover, &step, &mut copier).await?;
             fleet.spread(&layout).await?;
             attentive(fleet, &layout).await?;
-            // A replica must not get the deletions before those of all other shards have the switch.
+            // No failover may take the switch back once the old keys are deleted.
             copier.replicate().await?;
             untidy = step.sources;
         }

@@ -149,7 +149,8 @@ impl SlotMap {
 
     /// Whether `key` at `shard` is only a copy that a reshard has made or left.
     pub fn is_copy(&self, shard: ShardId, key: &[u8]) -> bool {
-        self.moves.has_copies && self.locate(key).is_none_or(|(_, owner)| owner != shard)
+        // A server that restarts from an old snapshot has them again.
+        (self.moves.has_copies || self.moves.switches > 0) && self.locate(key).is_none_or(|(_, owner)| owner != shard)
     }
 
     /// The slot of `key`, and the shard that has the key.

@@ -142,3 +142,41 @@ fn a_decided_transaction_of_a_dead_weft_moves_whole() {
     must_reshard(&weft, &add(&new));
     weft.client().must_reply(&format!("MGET {here} {there}"), Reply::array(["v", "v"]));
 }
+
+#[test]
+fn servers_that_restart_from_their_snapshots_show_each_key_once() {
+    let saving = ["--save", "3600 1"];
+    let (mut shards, mut new) = (Shards::fixed_with(Flavor::Redis, 2, &saving), Server::start(Flavor::Redis, &saving));
+    let weft = Weft::start(&shards);
+    fill(&mut weft.client());
+    must_be_filled(&mut weft.client());
+    shards.servers()[0].client().must_ok("SAVE");
+    must_reshard(&weft, &add(&new));
+    for server in [&mut new, shards.server(0)] {
+        server.process().kill();
+        server.restart();
+    }
+    must_be_filled(&mut Weft::start(&shards).client());
+}
+
+#[test]
+fn a_reshard_goes_on_at_the_replica_that_replaces_its_source() {
+    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--repl-diskless-sync-delay", "0"]);
+    let (old, new) = (&shards.servers()[0], Server::start(Flavor::Redis, &[]));
+    let (next, address) = (Server::start(Flavor::Redis, &[]), FaultProxy::start(old.address()));
+    next.client().must_ok(&format!("REPLICAOF 127.0.0.1 {}", old.address().port()));
+    let weft = Weft::setup(&shards).through(&address, old).start();
+    fill(&mut weft.client());
+    eventually(PATIENCE, "the replica follows", || count(&next) > 0 && old.client().call("WAIT 1 100") == 1.into());
+    address.set_after(1, Way::Requests, "PEXPIRETIME", Fault::Hold);
+    let mut run = begin(weft.folder(), &format!("{} --hold-ms 5000", add(&new)));
+    address.must_spring();
+    let copied = new.client().call("KEYS k:*").items().unwrap()[0].text().unwrap();
+    old.client().must_ok("FAILOVER");
+    eventually(PATIENCE, "the replica is the primary", || next.client().call(&format!("SET {copied} changed")) == Reply::ok());
+    address.lead_to(next.address());
+    address.release();
+    run.must_succeed(10 * PATIENCE);
+    weft.client().must_bulk(&format!("SET {copied} {copied} GET"), "changed");
+    must_be_filled(&mut weft.client());
+}
