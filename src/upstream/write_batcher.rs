@@ -164,7 +164,8 @@ impl WriteBatcher {
         let mut state = self.state.borrow_mut();
         match state.phase {
             _ if state.closed => false,
-            Phase::Flying => state.flying.commands() > 0,
+            // The replies to its tail may come in a later read than those to its commands.
+            Phase::Flying => state.replies > 0 && state.verdict == Verdict::CarriedOut,
             Phase::Armed { losses } if losses == self.conn.losses() => true,
             Phase::Unarmed | Phase::Armed { .. } => {
                 if state.avoid.0 > 0 {
