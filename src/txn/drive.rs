@@ -320,7 +320,7 @@ impl ParticipantDriver {
             engine.watch_lost();
             Some(Err(Event::WatchBroken(at)))
         };
-        let replies = match watching.leased.call(&requests).await {
+        let replies = match watching.leased.write(&requests).await {
             Ok(replies) => replies,
             Err(UpstreamError::NotSent) => return lost(),
             Err(UpstreamError::MaybeApplied) => return Some(Err(Event::Lost(at, Step::Prepare))),

@@ -236,15 +236,14 @@ impl Engine {
         // Keep the ticket until the end: the next client in the WATCH queue is admitted then.
         let ticket = watch.take_ticket();
         ticket.iter().for_each(|ticket| ticket.prolong(self.config.lease));
-        self.exec_watching(commands, watch, ticket.is_some(), proto, client).await
+        self.exec_watching(commands, watch, proto, client).await
     }
 
-    /// Carries out EXEC if no key of `watch` has changed. `is_contested`: other clients compete for the keys.
+    /// Carries out EXEC if no key of `watch` has changed.
     async fn exec_watching(
         self: &Rc<Self>,
         commands: Vec<Routed>,
         mut watch: Watch,
-        is_contested: bool,
         proto: Proto,
         client: Option<&Rc<PendingAcks>>,
     ) -> Result<Executed, ExecError> {
@@ -268,8 +267,7 @@ impl Engine {
             return self.counted(self.confirmed(executed, node, &batch.participant).await);
         }
         // Anchors prepare last, so the watch of an anchor would be left over when another participant refuses.
-        if !is_contested
-            && parts.len() <= NAMED_MAX
+        if parts.len() <= NAMED_MAX
             && watch.is_apart()
             && let Some(executed) = self.exec_at_once(&parts, &mut watch, proto, client).await?
         {

@@ -13,7 +13,7 @@
 //! (`at_one`), and two phases otherwise (`at_once`). If a lock does block, the watch is renewed before anything can change the keys
 //! (`shared`).
 //!
-//! After that, and wherever other clients are known to contend for the keys, the locks come first. EXEC [holds](super::hold) all keys,
+//! After that, the locks come first. EXEC [holds](super::hold) all keys,
 //! which may take several attempts, and only then checks the watches. The first prepare at each shard runs inside `MULTI … EXEC` on the
 //! watching connection. Nil there means that a watched key has changed, because no lock can block any more.
 //!

@@ -149,7 +149,7 @@ struct Scenario {
     by_gate: bool,
     /// Whether clients of transactions that only write are answered as soon as the transaction is decided.
     early: bool,
-    /// Whether an EXEC that watches keys of several participants prepares at once, as it does unless clients contend for the keys. Otherwise
+    /// Whether an EXEC that watches keys of several participants prepares at once, as it usually does. Otherwise
     /// it takes its locks first.
     at_once: bool,
     /// Whether leases end: locks without a record may be taken away at any time.

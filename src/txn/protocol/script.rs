@@ -121,7 +121,19 @@ impl Script {
             Self::Prepare => prepare!("#!lua\n"),
             Self::PrepareFull => prepare!("#!lua flags=allow-oom\n"),
             Self::Hold => {
-                source!("#!lua flags=allow-oom\n", "clock", "held", "many", "record", "state", "take", "owned", "obstacle", "hold")
+                source!(
+                    "#!lua flags=allow-oom\n",
+                    "usual_hold",
+                    "clock",
+                    "held",
+                    "many",
+                    "record",
+                    "state",
+                    "take",
+                    "owned",
+                    "obstacle",
+                    "hold"
+                )
             }
             Self::PrepareWatched => prepare_watched!("#!lua\n"),
             Self::PrepareWatchedFull => prepare_watched!("#!lua flags=allow-oom\n"),
@@ -312,7 +324,21 @@ use watching;
 
 macro_rules! prepare {
     ($flags:literal) => {
-        source!($flags, "usual_prepare", "clock", "held", "many", "record", "state", "take", "stage", "owned", "obstacle", "prepare")
+        source!(
+            $flags,
+            "usual_prepare",
+            "usual_held",
+            "clock",
+            "held",
+            "many",
+            "record",
+            "state",
+            "take",
+            "stage",
+            "owned",
+            "obstacle",
+            "prepare"
+        )
     };
 }
 use prepare;

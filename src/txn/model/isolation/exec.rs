@@ -1,7 +1,7 @@
 //! EXEC, and transactions that compute under locks: which path they take, and what the client is told.
 //!
 //! This follows `txn/engine.rs` and `txn/hold.rs`. It concerns transactions over several participants that compute, or whose client watches
-//! keys. If the client watches keys, the first attempt prepares at once (`at_once`), unless clients are known to contend for the keys.
+//! keys. If the client watches keys, the first attempt prepares at once (`at_once`), unless one connection watches several slots.
 //! Otherwise, and after such an attempt, a transaction takes these steps:
 //!
 //! 1. It holds all of its keys.
