@@ -10,7 +10,7 @@ RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
 SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/compose/*.sh tests/redis_suite/*.sh fuzz/*.sh)
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-compose test-console redis-suite versions model soak bench sweep scale cost fuzz dist image test-dist lint clean
+.PHONY: help run test test-compose test-console redis-suite versions model soak bench sweep scale bench-reshard cost fuzz dist image test-dist lint clean
 
 help: ## Print this list
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -56,6 +56,7 @@ model: ## Explore the larger worlds of the models of the commit protocol; prints
 
 soak: ## Check histories while everything breaks, half of MINUTES=n on each kind of shards
 	@deploy/need.sh cargo cc redis-server redis-cli
+	@tests/setup.sh --test main histories::run::soak -- --ignored
 	WEFT_SOAK_MINUTES=$(MINUTES) cargo test --release --test main histories::run::soak -- --ignored --nocapture
 
 bench: ## Compare weft with direct Redis, twemproxy and Envoy, then before a cluster; ARGS='--cluster --only get-p1' narrows it
@@ -70,6 +71,10 @@ sweep: ## The same from 1 to 1,000 clients, and so on for pipelines, values, sha
 scale: ## Time and memory of large commands, long pipelines and many waiting clients beside a plain server's; ARGS='--only mset' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench --bench compare -- scale $(ARGS)
+
+bench-reshard: ## Move ten million keys to a fourth shard at full load; needs 8 GB, and ARGS='--keys 4000000' a tenth
+	@deploy/need.sh cargo cc redis-server redis-cli
+	cargo bench --bench compare -- reshard $(ARGS)
 
 cost: ## Count weft's instructions for each operation and hold them against the record; ARGS=--record records them
 	@deploy/need.sh cargo cc redis-server redis-cli valgrind

@@ -32,6 +32,8 @@ pub(crate) enum Job {
     Sweep(SweepArgs),
     /// Time and memory of single kinds of work as they grow, beside a plain server.
     Scale(ScaleArgs),
+    /// Adds a fourth shard at full load.
+    Reshard(ReshardArgs),
     /// Counts weft's instructions for each operation and compares them with the recorded counts.
     Cost(CostArgs),
 }
@@ -107,6 +109,17 @@ pub(crate) struct SweepArgs {
     pub(crate) only: Vec<String>,
     /// Where the figures and the plots go.
     #[arg(long, default_value_os_t = results_directory())]
+    pub(crate) out: PathBuf,
+}
+
+/// Options of `reshard`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct ReshardArgs {
+    /// How many keys the three shards have. A quarter of them moves.
+    #[arg(long, default_value_t = 40_000_000)]
+    pub(crate) keys: u32,
+    /// Where the figures go.
+    #[arg(long, default_value = "benches/results")]
     pub(crate) out: PathBuf,
 }
 

@@ -90,7 +90,7 @@ const STOLEN_SHARE_MAX: f64 = 0.02;
 const TRIES: usize = 5;
 
 /// Runs `order` in a child process.
-fn once(order: &Order) -> anyhow::Result<Outcome> {
+pub(crate) fn once(order: &Order) -> anyhow::Result<Outcome> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg(CHILD_ARGUMENT);
     let mut command = if order.anywhere { command } else { Side::Generator.bind(command) };

@@ -52,6 +52,7 @@ mod plot;
 mod probe;
 mod process;
 mod procfs;
+mod reshard;
 mod results;
 mod run;
 mod scale;
@@ -82,6 +83,7 @@ fn main() -> anyhow::Result<ExitCode> {
     match &args.job {
         Some(Job::Sweep(args)) => sweep::run(args).map(|()| ExitCode::SUCCESS),
         Some(Job::Scale(args)) => scale::run(args).map(|()| ExitCode::SUCCESS),
+        Some(Job::Reshard(args)) => reshard::run(args).map(|()| ExitCode::SUCCESS),
         Some(Job::Cost(args)) => cost::run(args),
         None => compare(&args.compare).map(|()| ExitCode::SUCCESS),
     }
