@@ -1,4 +1,4 @@
-//! What this process knows of the [layout](super::layout), and whether each server is the shard that the file takes it for.
+//! What this process knows of the [layout], and whether each server is the shard that the file takes it for.
 //!
 //! A file agrees with a layout that was never resharded if it gives each server the same keys. After a reshard the file only says where the
 //! servers are. So a proxy that restarts with the file of before serves. It must not list a shard that the layout has never had.
