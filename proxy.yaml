@@ -48,8 +48,8 @@ topology:
   static:
     # How many databases SELECT offers; every server must have as many.
     databases: 16
-    # slots, or as twemproxy places keys: ketama or modula. These take its `hash` (fnv1a_64) and `hash_tag` (none), and for each shard
-    # `weight` (1) and `server_name` (its name). `weft check --import nutcracker.yml` writes all of that.
+    # slots, or as twemproxy places keys: ketama or modula. These take its `hash: fnv1a_64` and `hash_tag: "{}"` (none by default), and for
+    # each shard `weight: 1` and `server_name: a` (by default its name). `weft check --import nutcracker.yml` writes all of that.
     distribution: slots
     # The 16384 slots are divided evenly in this order, or as the shards say (all of them): `slots: ["0-5460", 5461]`.
     # The name of an address may move to another server: weft follows. If Redis Sentinel watches over a server, it names the address:
