@@ -21,23 +21,26 @@ fn left_prepared() -> (Shards, Server, Weft, Vec<String>) {
     (shards, replica, survivor, keys)
 }
 
+/// `left` are the kinds of weft's own keys that stay at `replica`, sorted. Only a resolver's commit leaves `k`.
 #[track_caller]
-fn must_be_committed(survivor: &Weft, replica: &Server, keys: &[String]) {
+fn must_be_committed(survivor: &Weft, replica: &Server, keys: &[String], left: &[char]) {
     let mut client = survivor.client();
     for key in keys.iter().rev() {
         eventually(PATIENCE, "the transaction is committed", || client.call(&format!("GET {key}")) == Reply::from("1"));
     }
     client.must_int(&format!("INCR {}", keys[1]), 2);
     let names = replica.client().call("KEYS *");
-    let kinds: Vec<String> = names.items().unwrap().iter().filter_map(Reply::text).filter(|name| name.starts_with("__weft:")).collect();
-    assert!(kinds.len() == 2 && kinds.iter().all(|name| ['t', 'r'].contains(&kind(name))), "{kinds:?}");
+    let own = names.items().unwrap().iter().filter_map(Reply::text).filter(|name| name.starts_with("__weft:"));
+    let mut kinds: Vec<char> = own.map(|name| kind(&name)).collect();
+    kinds.sort_unstable();
+    assert_eq!(kinds, left, "{names:?}");
 }
 
 #[test]
 fn a_prepared_transaction_survives_a_failover() {
     let (_shards, replica, survivor, keys) = left_prepared();
     replica.client().must_ok("CLUSTER FAILOVER");
-    must_be_committed(&survivor, &replica, &keys);
+    must_be_committed(&survivor, &replica, &keys, &['k', 'r', 't']);
 }
 
 #[test]
@@ -45,7 +48,7 @@ fn a_prepared_transaction_survives_the_death_of_a_primary() {
     let (mut shards, replica, survivor, keys) = left_prepared();
     shards.server(1).process().kill();
     replica.client().must_ok("CLUSTER FAILOVER TAKEOVER");
-    must_be_committed(&survivor, &replica, &keys);
+    must_be_committed(&survivor, &replica, &keys, &['k', 'r', 't']);
 }
 
 /// The replica has nothing of the transaction. weft sent the commit to the primary, which died without a reply, so weft cannot know whether
@@ -81,7 +84,7 @@ fn a_part_that_a_failover_lost_in_the_middle_of_commit_is_applied_again() {
     assert_eq!(replica.client().call("KEYS __weft:*"), Reply::Array(Vec::new()));
     replica.client().must_ok("CLUSTER FAILOVER TAKEOVER");
     assert_eq!(client.receive(), integers([1, 1]));
-    must_be_committed(&weft, &replica, &keys);
+    must_be_committed(&weft, &replica, &keys, &['r', 't']);
     let counters = client.call("INFO weft").text().unwrap();
     assert!(counters.contains("txn_reapplied:1\r\n") && counters.contains("txn_torn:0\r\n"), "{counters}");
 }
