@@ -183,7 +183,7 @@ fn attempt(
     told
 }
 
-/// Whether a server has refused prepare because its slot moves key by key, or because it has become a replica.
+/// Whether prepare was refused because its slot moves key by key, or because the shard's primary changes.
 fn is_moving(refusal: &Refusal) -> bool {
     refusal.text.starts_with(b"TRYAGAIN") || refusal.text.starts_with(b"READONLY")
 }

@@ -243,6 +243,10 @@ impl ParticipantDriver {
         match result {
             Ok(reply) => read(&reply).map_err(|refusal| self.refused(engine, at, step, refusal)),
             Err(UpstreamError::MaybeApplied) => Err(Event::Lost(at, step)),
+            // The shard has another server, which the next attempt reaches.
+            Err(UpstreamError::NotSent) if target.node().is_closed() => {
+                Err(Event::Refused(at, step, Refusal { kind: Refused::Later, text: Bytes::from_static(b"TRYAGAIN") }))
+            }
             Err(UpstreamError::NotSent) => Err(unreachable(at, step)),
         }
     }

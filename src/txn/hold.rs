@@ -49,7 +49,7 @@ use crate::metrics::Counter;
 use crate::resp::{Pieces, Proto, Request, Value, error_reply};
 use crate::route::{Place, Routed};
 use crate::topology::ShardId;
-use crate::upstream::{call_node, give_way, give_way_after};
+use crate::upstream::{UpstreamError, call_node, give_way, give_way_after};
 
 /// A participant's answer to hold.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -383,7 +383,11 @@ async fn take(engine: &Engine, terms: &Terms, batch: &Batch) -> Result<(), Obsta
     loop {
         failpoint::hit(Moment::Before(Deed::Hold));
         let reply = match engine.target(&batch.participant, ask.take()) {
-            Some(target) => target.eval(Proto::Resp2, Script::Hold, &request).await,
+            Some(target) => match target.eval(Proto::Resp2, Script::Hold, &request).await {
+                // The shard has another server.
+                Err(UpstreamError::NotSent) if target.node().is_closed() => Ok(Bytes::from_static(b"-TRYAGAIN")),
+                reply => reply,
+            },
             None => Ok(Bytes::from_static(b"-CLUSTERDOWN")),
         };
         failpoint::hit(Moment::After(Deed::Hold));
