@@ -145,6 +145,7 @@ impl Stage<'_> {
             tally.nils += record.nils;
             tally.times = [tally.times[0] + played, tally.times[1] + began.elapsed() - played];
             tally.given_up += usize::from(matches!(verdict, Verdict::GivenUp));
+            record.refused.iter().for_each(|refusal| println!("seed {seed}: {refusal}"));
             tally.refused.extend(record.refused);
         }
         let Verdict::Unexplained { order, next } = verdict else { return None };

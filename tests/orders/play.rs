@@ -114,12 +114,12 @@ impl Record {
         if let Turn::Transaction(_) = turn {
             let answer = replies.last().cloned().unwrap_or(Reply::Nil);
             self.nils += usize::from(answer == Reply::Nil);
-            let is_refused = self.is_refused(&answer);
+            let is_refused = self.is_refused(&sent, &answer);
             self.events.push(if is_refused { event(vec![vec!["UNWATCH".to_owned()]], vec![Reply::ok()]) } else { event(sent, replies) });
             return;
         }
         for (command, reply) in sent.into_iter().zip(replies) {
-            if self.is_refused(&reply) {
+            if self.is_refused(&command, &reply) {
                 continue;
             }
             let number = self.events.len();
@@ -147,11 +147,11 @@ impl Record {
     }
 
     /// Whether `reply` says that nothing was applied; records it if so.
-    fn is_refused(&mut self, reply: &Reply) -> bool {
+    fn is_refused(&mut self, sent: &impl std::fmt::Debug, reply: &Reply) -> bool {
         let Reply::Error(text) = reply else { return false };
         let is_refused = text.starts_with("LOCKWAIT") || text.starts_with("UNAVAILABLE");
         if is_refused {
-            self.refused.push(text.clone());
+            self.refused.push(format!("{sent:?}: {text}"));
         }
         is_refused
     }
