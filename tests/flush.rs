@@ -75,6 +75,22 @@ fn a_proxy_that_dies_before_its_flush_does_not_keep_others_out_for_long() {
     }
 }
 
+/// A door at the second shard alone is that of a flush which has already emptied the first.
+#[test]
+fn a_flush_waits_for_another_ones_door_only_until_its_lease_ends() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let close = "return redis.call('SET', KEYS[1], string.format('1-0-1-1 %d', redis.call('TIME')[1] * 1000 + 1500))";
+    for (shard, server) in shards.servers().iter().enumerate() {
+        client.must_ok(&format!("SET {} v", shards.key_on(shard, "k")));
+        server.client().must_ok(&["EVAL", close, "1", "__weft:x:__weft:"]);
+        client.must_ok("FLUSHDB");
+        client.must_int("DBSIZE", 0);
+        assert!(shards.internal_keys().is_empty());
+    }
+}
+
 #[test]
 fn closing_a_cluster_may_take_longer_than_the_lease() {
     // One node has all slots, and a gate for each.

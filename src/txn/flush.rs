@@ -70,7 +70,7 @@ impl Engine {
             let closing = Instant::now();
             let Some(standing) = self.close(grounds, tid, lease, with_holds).await? else {
                 self.counts.count(Counter::LockWaits);
-                self.wait_for_flush(grounds, deadline).await?;
+                self.wait_for_flush(grounds, deadline.min(Instant::now() + CLOSING_INTERVAL)).await?;
                 continue;
             };
             let renewal = closing + lease / 2;
@@ -149,6 +149,10 @@ impl Engine {
 
 /// A longer lease covers this many times the duration of the last closing.
 const CLOSINGS_PER_LEASE: u32 = 4;
+
+/// A waiting flush tries to close this often, because the first shard's door may never open. It may be a dead proxy's door. It may also be
+/// this flush's own, if the other flush was still at a later shard.
+const CLOSING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Longer than the pause between two tries of a transaction that has met a door.
 const COURTESY: Duration = Duration::from_millis(50);
