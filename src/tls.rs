@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-use tokio_rustls::rustls::crypto::{CryptoProvider, aws_lc_rs};
+use tokio_rustls::rustls::crypto::CryptoProvider;
 
 pub use client::{ClientSettings, ClientTls, ShardName};
 pub use files::{Flaw, Identity, Part};
@@ -164,8 +164,13 @@ impl<S: Settings + fmt::Debug> fmt::Debug for Tls<S> {
     }
 }
 
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(aws_lc_rs::default_provider())
+/// The ciphers. A build without them blames the setting `part`.
+fn provider(part: Part) -> Result<Arc<CryptoProvider>, Flaw> {
+    let provider = cfg_select! {
+        feature = "tls" => Some(tokio_rustls::rustls::crypto::aws_lc_rs::default_provider()),
+        _ => None,
+    };
+    provider.map(Arc::new).ok_or_else(|| Flaw::new(part, "this weft was built without TLS", "build it with `cargo build`"))
 }
 
 /// The first byte of a TLS connection, and of no request or reply of Redis.

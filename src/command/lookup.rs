@@ -52,7 +52,7 @@ pub fn named(name: &[u8]) -> Option<&'static CommandSpec> {
 
 /// The position of `spec` in [`all`]. `None` for a learnt command.
 pub fn index_of(spec: &'static CommandSpec) -> Option<usize> {
-    static PLACES: LazyLock<HashMap<usize, usize, ahash::RandomState>> =
+    static PLACES: LazyLock<HashMap<usize, usize, foldhash::fast::RandomState>> =
         LazyLock::new(|| all().enumerate().map(|(index, spec)| (std::ptr::from_ref(spec).addr(), index)).collect());
     PLACES.get(&std::ptr::from_ref(spec).addr()).copied()
 }

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use ahash::HashMap;
+use foldhash::HashMap;
 
 use super::client::ReplyMode;
 use super::dispatch::Step;

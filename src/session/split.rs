@@ -1,7 +1,7 @@
 //! Splits a command whose keys are on several participants into one or more for each, and merges their replies.
 
-use ahash::HashMap;
 use bytes::Bytes;
+use foldhash::HashMap;
 
 use crate::command::{CommandSpec, KeyRef, Keys, SplitKind};
 use crate::resp::{Proto, ReplyWriter, Request, Value, elements};

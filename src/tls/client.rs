@@ -66,9 +66,11 @@ impl Settings for ClientSettings {
                 authorities(path)?
             }
         };
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build().map_err(|error| fail(&error))?;
-        let builder =
-            ClientConfig::builder_with_provider(provider()).with_protocol_versions(DEFAULT_VERSIONS).map_err(|error| fail(&error))?;
+        let verifier =
+            WebPkiServerVerifier::builder_with_provider(roots, provider(Part::Authorities)?).build().map_err(|error| fail(&error))?;
+        let builder = ClientConfig::builder_with_provider(provider(Part::Authorities)?)
+            .with_protocol_versions(DEFAULT_VERSIONS)
+            .map_err(|error| fail(&error))?;
         let builder = match self.server_name {
             ShardName::Any => builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyName(verifier))),
             ShardName::Host | ShardName::Fixed(_) => builder.with_webpki_verifier(verifier),

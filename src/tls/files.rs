@@ -89,7 +89,7 @@ impl Identity {
             }
             _ => damaged(Part::Key),
         })?;
-        let key = provider().key_provider.load_private_key(key).map_err(|_| {
+        let key = provider(Part::Key)?.key_provider.load_private_key(key).map_err(|_| {
             Flaw::new(
                 Part::Key,
                 "the private key is damaged or of an unknown kind",

@@ -104,7 +104,7 @@ impl Settings for ServerSettings {
 
     fn load(&self) -> Result<Loaded<ServerConfig>, Flaw> {
         let (key, validity) = self.identity.load()?;
-        let builder = ServerConfig::builder_with_provider(provider())
+        let builder = ServerConfig::builder_with_provider(provider(Part::Certificate)?)
             .with_protocol_versions(self.protocols.versions())
             .map_err(|error| Flaw::new(Part::Certificate, error.to_string(), "name other versions in `tls_protocols`"))?;
         let builder = match (self.auth_clients, &self.ca_cert_file) {
@@ -114,7 +114,7 @@ impl Settings for ServerSettings {
                 return Err(Flaw::new(Part::Authorities, "it is needed to check the certificates of clients", remedy));
             }
             (whether, Some(path)) => {
-                let verifier = WebPkiClientVerifier::builder_with_provider(authorities(path)?, provider());
+                let verifier = WebPkiClientVerifier::builder_with_provider(authorities(path)?, provider(Part::Certificate)?);
                 let verifier = if whether == AuthClients::Optional { verifier.allow_unauthenticated() } else { verifier };
                 builder.with_client_cert_verifier(
                     verifier.build().map_err(|error| Flaw::new(Part::Authorities, error.to_string(), "name another file"))?,

@@ -94,7 +94,7 @@ mod tests {
     use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 
     use super::*;
-    use crate::tls::provider;
+    use crate::tls::{Part, provider};
 
     /// A client and its session after their handshake. The client's first request came with the end of it.
     fn connected() -> (ClientConnection, TlsSession) {
@@ -102,10 +102,10 @@ mod tests {
         let certificate = CertificateParams::new(vec!["weft".to_owned()]).unwrap().self_signed(&key).unwrap().der().clone();
         let mut roots = RootCertStore::empty();
         roots.add(certificate.clone()).unwrap();
-        let config = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
+        let config = ServerConfig::builder_with_provider(provider(Part::Key).unwrap()).with_safe_default_protocol_versions().unwrap();
         let config = config.with_no_client_auth().with_single_cert(vec![certificate], PrivateKeyDer::Pkcs8(key.serialize_der().into()));
         let mut server = ServerConnection::new(Arc::new(config.unwrap())).unwrap();
-        let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
+        let config = ClientConfig::builder_with_provider(provider(Part::Key).unwrap()).with_safe_default_protocol_versions().unwrap();
         let config = config.with_root_certificates(roots).with_no_client_auth();
         let mut client = ClientConnection::new(Arc::new(config), "weft".try_into().unwrap()).unwrap();
         client.writer().write_all(b"PING\r\n").unwrap();

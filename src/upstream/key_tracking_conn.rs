@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use ahash::HashMap;
 use bytes::Bytes;
+use foldhash::HashMap;
 
 use super::link::Link;
 use super::listener_conn::{self, ListenerConn, Listens};

@@ -271,7 +271,7 @@ async fn with_tokio(client: &redis::Client, [x, y, z]: [&str; 3]) -> RedisResult
     let (mut waiter, keys) = (other, [y, z]);
     let mut pushing = r;
     pushing.del(&keys).await?;
-    let (popped, pushed) = futures::join!(waiter.blpop(&keys, 20.0), pushing.rpush(z, "a"));
+    let (popped, pushed) = tokio::join!(waiter.blpop(&keys, 20.0), pushing.rpush(z, "a"));
     assert_eq!((popped?, pushed?), (Some([z.to_owned(), "a".to_owned()]), 1));
     assert_eq!(Script::new(INCREMENT).key(z).arg(5).invoke_async::<i64>(&mut pushing).await?, 5);
     Ok(())

@@ -27,8 +27,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ahash::HashMap;
 use bytes::Bytes;
+use foldhash::HashMap;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};

@@ -19,9 +19,11 @@
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
+use std::hash::BuildHasher as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ahash::{HashMap, RandomState};
+use foldhash::HashMap;
+use foldhash::quality::RandomState;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
@@ -74,7 +76,7 @@ pub(in crate::txn) struct LatchGuard {
 
 impl Default for Latches {
     fn default() -> Self {
-        Self { numbers: RandomState::new(), stripes: (0..SHELVES).map(|_| Mutex::default()).collect() }
+        Self { numbers: RandomState::default(), stripes: (0..SHELVES).map(|_| Mutex::default()).collect() }
     }
 }
 
