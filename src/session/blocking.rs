@@ -11,8 +11,8 @@
 //! only a hint, but many times cheaper. When a client's time-out is over, it gets a last try without that hint.
 //!
 //! **Which client tries.** Of the clients of this process that wait for the same key, the one that came first: see [`lines`]. A writer's
-//! reply waits until the clients have tried that the write may serve. So the writer finds what it would find in Redis. It waits at most
-//! [`SERVING_MAX`], because those clients may also wait for keys of other shards, one of which may hang.
+//! reply waits until the clients have tried that the write may serve. So the writer finds what it would find in Redis ([`wake`]). It waits at
+//! most [`SERVING_MAX`], because those clients may also wait for keys of other shards, one of which may hang.
 //!
 //! A client that disconnects stops waiting. Only what a try was fetching at that moment is lost, as Redis loses what was on its way to the
 //! client. If the outcome of a try is unknown, the waiting ends with an error that says so. Another try could take a second element in
@@ -22,22 +22,22 @@ pub(super) mod alarm;
 mod form;
 pub(super) mod lines;
 mod take;
+pub(super) mod wake;
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join, join_all, try_join_all};
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::form::{Form, Operation, is_nothing};
-use self::lines::{Family, Line, PlaceInLine, Release, Underway, WakeToken};
+use self::lines::{Family, Line, PlaceInLine, Release, WakeToken};
 use super::tracking::Touched;
 use super::{Context, Pending, Session, rescue};
-use crate::command::{self, Access, Categories, Handling, KeyRef};
+use crate::command::{self, Handling};
 use crate::resp::{Proto, Request, Value, error_reply};
-use crate::route::{self, Place, Route, RouteError, Routed};
+use crate::route::{self, Route, RouteError, Routed};
 use crate::txn::ExecError;
 
 /// A client that waits.
@@ -284,50 +284,6 @@ impl Session {
 }
 
 impl Context {
-    /// Wakes the clients that wait for the keys that `routed` writes.
-    pub(super) fn signal_key_ready(&self, routed: &Routed) {
-        if !self.waiting.is_empty() {
-            brought(routed).for_each(|(db, key)| self.waiting.signal_key_ready(db, &key));
-        }
-    }
-
-    /// Whether a client waits to take away what `routed` may bring.
-    pub(super) fn serves(&self, routed: &Routed) -> bool {
-        !self.waiting.is_empty() && brought(routed).any(|(db, key)| self.waiting.awaits(db, &key))
-    }
-
-    /// Whether `routed` may delete a stream that another client came to before, and has not read yet.
-    pub(super) fn is_preceded(&self, routed: &Routed) -> bool {
-        self.waiting.has_arrivals() && self.waiting.arrivals(taken(routed)).is_some()
-    }
-
-    /// Before a write to `keys` that may delete streams, waits until earlier clients of these streams have read them.
-    pub(super) async fn await_first_reads(&self, keys: impl Iterator<Item = (u32, Bytes)>) {
-        wait_for(self.waiting.arrivals(keys)).await;
-    }
-
-    /// Does the same before a command that may delete all streams.
-    pub(super) async fn let_all_look(&self) {
-        wait_for(self.waiting.arrivals_anywhere()).await;
-    }
-
-    /// Notes that `keys` are about to be written, if any client waits for anything.
-    pub(super) fn set_out(&self, keys: impl Iterator<Item = (u32, Bytes)>) -> Option<Underway> {
-        (!self.waiting.is_empty()).then(|| self.waiting.set_out(keys))
-    }
-
-    /// After the write `underway`, wakes the clients that wait for `keys`. Returns when all clients have tried that the write may serve.
-    pub(super) async fn serve(&self, underway: Option<Underway>, keys: impl Iterator<Item = (u32, Bytes)>) {
-        if self.waiting.is_empty() {
-            return;
-        }
-        let keys: Vec<_> = keys.collect();
-        keys.iter().for_each(|(db, key)| self.waiting.signal_key_ready(*db, key));
-        let (token, done) = oneshot::channel();
-        underway.unwrap_or_else(|| self.waiting.set_out([])).arrive(keys, WakeToken::new(token));
-        wait_for(Some(done)).await;
-    }
-
     /// Whether the client's streams have changed since the last look. There is no lock check, so this is only a hint.
     async fn have_changed(&self, blocked: &mut Blocked, db: u32) -> bool {
         let looks = blocked.form.keys.iter().map(async |key| {
@@ -389,38 +345,6 @@ impl Context {
         result
     }
 }
-
-/// Waits until the clients have tried that a write concerns. Nothing is ever sent on `done`: it closes when they have.
-async fn wait_for(done: Option<oneshot::Receiver<()>>) {
-    if let Some(done) = done {
-        let _ = tokio::time::timeout(SERVING_MAX, done).await;
-    }
-}
-
-/// The keys, with their databases, where `routed` may delete a stream or its groups. Of the commands for streams, only XGROUP DESTROY does
-/// that.
-pub(super) fn taken(routed: &Routed) -> impl Iterator<Item = (u32, Bytes)> {
-    let takes = !routed.spec.own_categories.intersects(Categories::STREAM) || routed.spec.name == "xgroup|destroy";
-    let written = routed.keys.iter().filter(move |key| takes && key.access == Access::Write);
-    written.map(|key| (routed.place.db, routed.request.arg_bytes(key.index as usize)))
-}
-
-/// The keys, with their databases, to which `routed` may bring what a client waits for.
-pub(super) fn brought(routed: &Routed) -> impl Iterator<Item = (u32, Bytes)> {
-    let brings = routed.spec.own_categories.intersects(WAITED_FOR);
-    let written = routed.keys.iter().filter(move |key| brings && key.access == Access::Write);
-    written.map(|key| (routed.place.db, routed.request.arg_bytes(key.index as usize)))
-}
-
-/// The keys that a command over several participants may write, with their databases.
-pub(super) fn written(request: &Request, keys: &[(KeyRef, Place)]) -> impl Iterator<Item = (u32, Bytes)> {
-    let written = keys.iter().filter(|(key, _)| key.access == Access::Write);
-    written.map(|(key, place)| (place.db, request.arg_bytes(key.index as usize)))
-}
-
-/// The categories of commands that can bring what a client waits for.
-const WAITED_FOR: Categories =
-    Categories::LIST.union(Categories::SORTEDSET).union(Categories::STREAM).union(Categories::KEYSPACE).union(Categories::SCRIPTING);
 
 /// The reply when a client's time-out is over.
 fn null(proto: Proto) -> Bytes {

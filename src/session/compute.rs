@@ -13,11 +13,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::running_scripts::Guard;
 use super::script::{is_function, is_loaded_by};
-use super::{Context, Session, blocking, local};
+use super::{Context, Session, local};
 use crate::command::{self, Access, CommandSpec, KeyRef, Keys};
 use crate::config::MultiKey;
 use crate::resp::{Proto, Request, error_reply};
@@ -49,16 +47,10 @@ impl Session {
     /// Runs a SORT whose patterns may match keys on any shard.
     pub(super) async fn sort_alone(&mut self, spec: &'static CommandSpec, request: &Request) {
         let (context, db) = (Rc::clone(&self.context), self.client.profile.db);
-        if context.multi_key(spec) == MultiKey::Reject {
-            return self.reply(|reply| reply.error(error_reply::CROSSSLOT));
-        }
-        let mut keys = Keys::new();
-        // Ignore the error. It says that there are other keys, which SORT only reads.
-        let _ = command::keys(spec, request, &mut keys);
-        let stored = || keys.iter().filter(|key| key.access == Access::Write).map(|key| (db, request.arg_bytes(key.index as usize)));
-        let underway = context.set_out(stored());
-        let result = context.engine.sort(spec, request, db, self.client.proto()).await;
-        context.serve(underway, stored()).await;
+        let result = match context.spread_sort(spec, request, db) {
+            Ok(mut sort) => context.writing(&mut sort, async |_| context.engine.sort(spec, request, db, self.client.proto()).await).await,
+            Err(text) => Err(ExecError::Rejected(text)),
+        };
         self.deliver(result);
     }
 }
@@ -80,10 +72,20 @@ impl Context {
             command.caller = caller.clone().filter(|_| command.is_script());
         }
         let _running = self.running(&commands);
-        let underway = self.set_out(written(&commands));
+        self.writing(&mut commands, async |commands| self.compute_finding_keys(commands, watch, proto, caller.as_deref()).await).await
+    }
+
+    /// Runs `commands` again and again, until their scripts have all keys that they use.
+    async fn compute_finding_keys(
+        &self,
+        commands: &mut [CrossShardCommand],
+        watch: &mut Option<Watch>,
+        proto: Proto,
+        caller: Option<&Caller>,
+    ) -> Result<Executed, ExecError> {
         let computed = loop {
-            self.allow_guesses(&mut commands);
-            match self.engine.compute(commands.clone(), watch, proto).await {
+            self.allow_guesses(commands);
+            match self.engine.compute(commands.to_vec(), watch, proto).await {
                 Err(ExecError::Undeclared(lacking)) => {
                     for (at, notes) in lacking {
                         self.give(commands.get_mut(at).ok_or(ExecError::Unreachable)?, notes).await?;
@@ -94,7 +96,7 @@ impl Context {
         };
         let executed = match computed {
             Ok((Executed::Replies(replies), messages)) => {
-                self.pass_on(messages, caller.as_deref()).await;
+                self.pass_on(messages, caller).await;
                 Ok(Executed::Replies(replies))
             }
             Ok((executed, _)) => Ok(executed),
@@ -106,9 +108,6 @@ impl Context {
                 self.scripts.settle(command);
                 self.note_script(command.spec.name, &command.request).await;
             }
-        }
-        if matches!(executed, Ok(Executed::Replies(_)) | Err(ExecError::Unconfirmed)) {
-            self.serve(underway, written(&commands)).await;
         }
         executed
     }
@@ -197,7 +196,7 @@ impl Context {
         })
     }
 
-    /// The same for a SORT with patterns inside a transaction.
+    /// The same for a SORT with patterns.
     pub(super) fn spread_sort(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Result<CrossShardCommand, String> {
         let map = self.upstreams.map();
         let mut keys = Keys::new();
@@ -253,11 +252,6 @@ impl Context {
         }
         Ok(found)
     }
-}
-
-/// The keys that `commands` may write, with their databases.
-fn written(commands: &[CrossShardCommand]) -> impl Iterator<Item = (u32, Bytes)> {
-    commands.iter().flat_map(|command| blocking::written(&command.request, &command.keys))
 }
 
 /// The place of the client's key `name` in database `db`, or the error to answer with.

@@ -63,14 +63,7 @@ impl Session {
 
     fn send(&mut self, routed: Routed, map: &SlotMap) -> Step {
         let (place, write) = (routed.place, routed.writes());
-        if write && (self.context.serves(&routed) || self.context.is_preceded(&routed)) {
-            return Step::Alone(routed.into());
-        }
-        if write {
-            // This may signal before the write runs. A client that is woken too early looks again after a moment.
-            self.context.signal_key_ready(&routed);
-        }
-        if needs_own_conn([&routed.request]) {
+        if write && !self.context.lets_pass(&routed) || needs_own_conn([&routed.request]) {
             return Step::Alone(routed.into());
         }
         if self.replica_reads.is_some()

@@ -21,7 +21,7 @@ use super::dispatch::Step;
 use super::script::Brought;
 use super::slow_log::Words;
 use super::window::{RequestClass, Shape, Window};
-use super::{Mode, Pending, Session, blocking, local, pubsub, rescue, split};
+use super::{Mode, Pending, Session, local, pubsub, rescue, split};
 use crate::command::{self, CommandSpec, Flags, Handling, KeyError, Scope, Sort, SplitKind};
 use crate::metrics::Counter;
 use crate::resp::{ReplyWriter, Request, error_reply};
@@ -373,14 +373,12 @@ impl Session {
                 executed => return executed,
             }
         }
-        context.await_first_reads(queued().flat_map(blocking::taken)).await;
-        let underway = context.set_out(queued().flat_map(blocking::brought));
-        let mut executed = context.engine.exec(commands, watch, self.client.proto(), unsettled.as_ref()).await;
+        let exec = async |_: &mut _| context.engine.exec(commands, watch, self.client.proto(), unsettled.as_ref()).await;
+        let mut executed = context.writing(&mut &*queue, exec).await;
         if let (Ok(Executed::Replies(replies)), Some(brought)) = (&mut executed, &brought) {
             Box::pin(context.pass_on(brought.read(replies), self.caller().as_deref())).await;
         }
         if matches!(executed, Ok(Executed::Replies(_)) | Err(ExecError::Unconfirmed)) {
-            context.serve(underway, queued().flat_map(blocking::brought)).await;
             for command in queued().filter(|command| command.is_script()) {
                 Box::pin(context.note_script(command.spec.name, &command.request)).await;
             }

@@ -15,7 +15,7 @@ use super::dispatch::Step;
 use super::slow_log::Words;
 use super::tracking::TrackedCall;
 use super::window::Sent;
-use super::{Mode, Pending, Session, blocking, dispatch, pubsub, rescue, split};
+use super::{Mode, Pending, Session, dispatch, pubsub, rescue, split};
 use crate::command::{self, CommandSpec, Handling, KeyError, KeyRef, Scope, SplitKind};
 use crate::config::MultiKey;
 use crate::metrics::{ONE_IN, Timed};
@@ -87,7 +87,8 @@ impl Session {
             }
             return None;
         }
-        if self.client.reply_mode != ReplyMode::On || matches!(self.mode, Mode::Multi(_)) {
+        // The fast path dispatches no muted command.
+        if self.client.reply_mode != ReplyMode::On {
             match self.dispatch_aloud(pending) {
                 Step::Sent => {
                     self.settle().await;
@@ -164,7 +165,6 @@ impl Session {
             (Ok(Route::One(routed)), Handling::Script) => return Box::pin(self.script_alone(routed)).await,
             (Ok(Route::One(routed)), _) => Some(routed),
             (Ok(Route::Several(keys)), Handling::Split(kind)) => {
-                context.await_first_reads(blocking::written(&request, &keys)).await;
                 give_way_after(keys.len()).await;
                 return match split::divide(kind, spec, &request, &keys) {
                     Some(plan) => self.split(plan, kind, spec).await,
@@ -172,9 +172,12 @@ impl Session {
                 };
             }
             (Ok(Route::Several(keys)), Handling::Move) => {
-                let underway = context.set_out(blocking::written(&request, &keys));
-                let result = Box::pin(context.transfer(&request, &keys, proto)).await;
-                context.serve(underway, blocking::written(&request, &keys)).await;
+                let result = match context.spread(spec, &request, self.client.profile.db, &keys) {
+                    Ok(mut moving) => {
+                        Box::pin(context.writing(&mut moving, async |_| context.transfer(&request, &keys, proto).await)).await
+                    }
+                    Err(text) => Err(ExecError::Rejected(text)),
+                };
                 return self.deliver(result);
             }
             (Ok(Route::Several(keys)), _) if matches!(spec.name, "xread" | "xreadgroup") => {
@@ -194,12 +197,8 @@ impl Session {
             (Err(error), _) => return self.reply(|reply| reply.error(&rescue::route(&error, spec))),
         };
         let result = match routed {
-            Some(routed) => {
-                context.await_first_reads(blocking::taken(&routed)).await;
-                let underway = context.set_out(blocking::brought(&routed));
-                let result = context.engine.single(routed.clone(), proto, strict).await;
-                context.serve(underway, blocking::brought(&routed)).await;
-                result
+            Some(mut routed) => {
+                context.writing(&mut routed, async |routed| context.engine.single(routed.clone(), proto, strict).await).await
             }
             None => Err(ExecError::Unreachable),
         };
@@ -214,33 +213,32 @@ impl Session {
     }
 
     /// Runs a command that is split over several participants.
-    async fn split(&mut self, plan: split::Plan, kind: SplitKind, spec: &'static CommandSpec) {
-        let engine = Rc::clone(&self.context.engine);
-        let proto = self.client.proto();
-        let commands = plan.commands.clone();
+    async fn split(&mut self, mut plan: split::Plan, kind: SplitKind, spec: &'static CommandSpec) {
+        let context = Rc::clone(&self.context);
+        match context.writing(&mut plan.commands, async |parts| self.run_parts(parts.clone(), kind, spec).await).await {
+            Ok(Some(replies)) => self.window.reply_in_pieces(split::merge(&plan, &replies, self.client.proto())),
+            Ok(None) => self.reply(|reply| reply.integer(0)),
+            Err(error) => self.deliver(Err(error)),
+        }
+    }
+
+    /// The replies to the parts of a command of `spec`. `None`: MSETNX has found one of its keys.
+    async fn run_parts(&mut self, commands: Vec<Routed>, kind: SplitKind, spec: &CommandSpec) -> Result<Option<Vec<Bytes>>, ExecError> {
+        let (engine, proto) = (Rc::clone(&self.context.engine), self.client.proto());
         give_way_after(commands.len()).await;
-        let result = match self.context.multi_key(spec) {
-            MultiKey::Reject => return self.reply(|reply| reply.error(error_reply::CROSSSLOT)),
-            MultiKey::Split if kind != SplitKind::PairsIfAbsent => engine.scatter(commands, proto).await,
-            MultiKey::Split | MultiKey::Atomic if !spec.is_write() => engine.snapshot(commands, proto).await,
+        match self.context.multi_key(spec) {
+            MultiKey::Reject => Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
+            MultiKey::Split if kind != SplitKind::PairsIfAbsent => engine.scatter(commands, proto).await.map(Some),
+            MultiKey::Split | MultiKey::Atomic if !spec.is_write() => engine.snapshot(commands, proto).await.map(Some),
             MultiKey::Split | MultiKey::Atomic if kind == SplitKind::PairsIfAbsent => {
                 let keys = commands.iter().flat_map(Routed::written).map(|(place, key)| (*place, Bytes::copy_from_slice(key))).collect();
-                match engine.exec_if_absent(commands, keys, proto).await {
-                    Ok(Some(replies)) => Ok(replies),
-                    Ok(None) => return self.reply(|reply| reply.integer(0)),
-                    Err(error) => Err(error),
-                }
+                engine.exec_if_absent(commands, keys, proto).await
             }
-            MultiKey::Split | MultiKey::Atomic => match engine.exec(commands, None, proto, self.unsettled().as_ref()).await {
-                Ok(Executed::Replies(replies)) => Ok(replies),
+            MultiKey::Split | MultiKey::Atomic => match engine.exec(commands, None, proto, self.unsettled().as_ref()).await? {
+                Executed::Replies(replies) => Ok(Some(replies)),
                 // Nothing is watched.
-                Ok(Executed::WatchBroken) => Err(ExecError::Unreachable),
-                Err(error) => Err(error),
+                Executed::WatchBroken => Err(ExecError::Unreachable),
             },
-        };
-        match result {
-            Ok(replies) => self.window.reply_in_pieces(split::merge(&plan, &replies, proto)),
-            Err(error) => self.deliver(Err(error)),
         }
     }
 

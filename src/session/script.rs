@@ -16,15 +16,12 @@
 //! shown that it finds everything where its keys are. If one has not, the whole transaction runs on copies, if that is possible.
 
 use std::collections::BTreeSet;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
 
 use super::all_shards::Called;
-use super::blocking;
-use super::blocking::lines::Underway;
 use super::multi::Queue;
 use super::rescue;
 use super::{Context, Session};
@@ -32,26 +29,37 @@ use crate::command::{self, CommandSpec, Handling};
 use crate::resp::{Proto, Request, Value};
 use crate::route::{self, Place, Reach, Route, Routed};
 use crate::topology::ShardId;
+use crate::txn::compute::CrossShardCommand;
 use crate::txn::compute::notes::Notes;
 use crate::txn::compute::shim::{self, Remedy, SandboxedScript, Setting, Token};
 use crate::txn::compute::source::{self, Source};
 use crate::txn::{ExecError, part};
 
+/// How a script has ended at the participant of its declared keys.
+enum Ended {
+    Answered(Bytes),
+    /// It has changed nothing, and has to run on copies of its keys.
+    NeedsCopies(Box<CrossShardCommand>),
+}
+
 impl Session {
     /// Runs a script.
-    pub(super) async fn script_alone(&mut self, routed: Routed) {
-        let context = Rc::clone(&self.context);
-        context.await_first_reads(blocking::taken(&routed)).await;
-        let underway = context.set_out(blocking::brought(&routed));
-        let result = match context.called(&routed, !self.client.is_free).await {
-            Ok(Called::SandboxedScript(held)) => return self.held_script(routed, &held, underway).await,
-            Ok(Called::AsItIs) => self.script(routed.clone()).await,
-            Ok(Called::Literally) => self.script(Routed { reach: Reach::Keys, ..routed.clone() }).await,
-            Ok(Called::Unknown) => context.engine.single(as_unknown(routed.clone()), self.client.proto(), context.is_strict()).await,
-            Err(error) => Err(error),
-        };
-        context.serve(underway, blocking::brought(&routed)).await;
-        self.deliver(result);
+    pub(super) async fn script_alone(&mut self, mut routed: Routed) {
+        match self.context.writing(&mut routed, async |routed| self.script_at_one(routed).await).await {
+            Ok(Ended::Answered(reply)) => self.deliver(Ok(reply)),
+            Ok(Ended::NeedsCopies(command)) => self.compute_alone(Ok(*command)).await,
+            Err(error) => self.deliver(Err(error)),
+        }
+    }
+
+    async fn script_at_one(&self, routed: &mut Routed) -> Result<Ended, ExecError> {
+        let context = &self.context;
+        Ok(Ended::Answered(match context.called(routed, !self.client.is_free).await? {
+            Called::SandboxedScript(held) => return self.held_script(routed, &held).await,
+            Called::AsItIs => self.script(routed.clone()).await?,
+            Called::Literally => self.script(Routed { reach: Reach::Keys, ..routed.clone() }).await?,
+            Called::Unknown => context.engine.single(as_unknown(routed.clone()), self.client.proto(), context.is_strict()).await?,
+        }))
     }
 
     /// Calls a script. If the shard has lost it, nothing has run, so weft loads it and calls it again. It asks the shard whether that is
@@ -86,15 +94,12 @@ impl Session {
     }
 
     /// Runs a script in a sandbox that allows its keys, and those that it turns out to need.
-    async fn held_script(&mut self, mut routed: Routed, held: &SandboxedScript, underway: Option<Underway>) {
-        let context = Rc::clone(&self.context);
+    async fn held_script(&self, routed: &mut Routed, held: &SandboxedScript) -> Result<Ended, ExecError> {
+        let context = &self.context;
         let (declared, limit) = (routed.keys.len(), context.undeclared_keys_max());
         loop {
             let (hidden, token) = (routed.keys.len() - declared, Token::random());
-            let (reply, messages) = match self.run_held(&routed, held, hidden, token).await {
-                Ok(ran) => ran,
-                Err(error) => return self.deliver(Err(error)),
-            };
+            let (reply, messages) = self.run_held(routed, held, hidden, token).await?;
             let (reply, remedy) = held.read(&reply, token);
             held.settle(remedy.is_none());
             let may_help = |remedy: &Remedy| match remedy {
@@ -106,23 +111,22 @@ impl Session {
                     context.note_script(routed.spec.name, &routed.request).await;
                 }
                 context.pass_on(messages, self.caller().as_deref()).await;
-                context.serve(underway, blocking::brought(&routed)).await;
-                return self.deliver(Ok(reply));
+                return Ok(Ended::Answered(reply));
             };
             let more = if let Remedy::Key(key) = remedy { vec![key] } else { Vec::new() };
             let (spec, request) = (routed.spec, shim::with_hidden(&routed.request, routed.keys.len(), &more));
             let map = context.upstreams.map();
             let keys = match route::route(&map, self.client.profile.db, spec, &request) {
                 Ok(Route::One(next)) if more.iter().any(|key| map.affinity().group(key).is_some()) => {
-                    routed = next;
+                    *routed = next;
                     continue;
                 }
                 Ok(Route::One(next)) => next.keys.iter().map(|key| (*key, next.place)).collect(),
                 Ok(Route::Several(keys)) => keys,
-                Err(error) => return self.reply(|reply| reply.error(&rescue::route(&error, spec))),
+                Err(error) => return Err(ExecError::Rejected(rescue::route(&error, spec))),
             };
-            let spread = context.spread(spec, &request, self.client.profile.db, &keys);
-            return self.compute_alone(spread.map(|spread| spread.hiding(hidden + more.len()))).await;
+            let spread = context.spread(spec, &request, self.client.profile.db, &keys).map_err(ExecError::Rejected)?;
+            return Ok(Ended::NeedsCopies(Box::new(spread.hiding(hidden + more.len()))));
         }
     }
 

@@ -103,7 +103,8 @@ pub(super) struct TrackedCall {
 impl Session {
     /// Dispatches a request of a client that uses CLIENT TRACKING.
     pub(super) fn dispatch_tracked(&mut self, pending: Pending, terms: TrackingOptions) -> Step {
-        if matches!(self.mode, Mode::Multi(_)) && !acts_at_once(pending.spec.name) {
+        // This client's EXEC runs exclusively, and its keys are noted then.
+        if matches!(self.mode, Mode::Multi(_)) && (pending.spec.name == "exec" || !acts_at_once(pending.spec.name)) {
             return self.dispatch_aloud(pending);
         }
         let touched = self.touched(&pending);

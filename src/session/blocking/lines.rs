@@ -19,7 +19,7 @@
 mod arrival;
 mod underway;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -66,7 +66,7 @@ struct Lines {
     by_key: HashMap<Line, VecDeque<Arc<Waiter>>>,
     by_client: HashMap<u64, Arc<Waiter>>,
     /// For each write or move in flight, by its number: the keys to which it may have brought something.
-    underway: HashMap<u64, Vec<Key>>,
+    underway: HashMap<u64, HashSet<Key>>,
     /// The number of the next write or move.
     set_out: u64,
 }

@@ -1,8 +1,11 @@
 //! The commands that MULTI queues.
 
+use bytes::Bytes;
+
 use crate::command::CommandSpec;
 use crate::resp::{Proto, Request};
 use crate::route::{Place, Routed};
+use crate::session::blocking::wake::{Effect, Writer};
 use crate::session::monitor::Shown;
 use crate::session::{Pending, pause, split};
 use crate::topology::ShardId;
@@ -134,6 +137,12 @@ impl Queue {
     /// Makes EXEC fail.
     pub(in crate::session) fn flag_aborted(&mut self) {
         self.is_aborted = true;
+    }
+}
+
+impl Writer for &Queue {
+    fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)> {
+        self.routed().flat_map(move |command| command.affected(effect))
     }
 }
 

@@ -38,7 +38,7 @@ impl Underway {
     pub(in crate::session) fn arrive(self, keys: impl IntoIterator<Item = Key>, token: WakeToken) {
         let mut lines = self.room.lock();
         let mut places = lines.underway.remove(&self.number).unwrap_or_default();
-        add(&mut places, keys);
+        places.extend(keys);
         places.iter().for_each(|place| lines.hand(place, std::slice::from_ref(&token)));
     }
 }
@@ -55,19 +55,11 @@ impl Lines {
     pub(super) fn moved_on(&mut self, lines: &[Line], moving: &Underway, tokens: &[WakeToken]) {
         let places = self.underway.remove(&moving.number).unwrap_or_default();
         for others in self.underway.values_mut() {
-            if lines.iter().any(|line| others.iter().any(|(db, key)| (*db, key) == (line.db, &line.key))) {
-                add(others, places.iter().cloned());
+            if lines.iter().any(|line| others.contains(&(line.db, line.key.clone()))) {
+                others.extend(places.iter().cloned());
             }
         }
         places.iter().for_each(|place| self.hand(place, tokens));
-    }
-}
-
-fn add(places: &mut Vec<Key>, more: impl IntoIterator<Item = Key>) {
-    for place in more {
-        if !places.contains(&place) {
-            places.push(place);
-        }
     }
 }
 

@@ -1,0 +1,113 @@
+//! What a write owes to the clients that wait for its keys.
+//!
+//! Every write that runs exclusively passes [`Context::writing`]. A write stays on the fast path only if
+//! [`Context::lets_pass`] finds that it has to wait for no client.
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::SERVING_MAX;
+use super::lines::{Underway, WakeToken};
+use crate::command::{Access, Categories};
+use crate::route::Routed;
+use crate::session::Context;
+use crate::txn::compute::CrossShardCommand;
+
+/// What a write may do to a key that clients wait for.
+#[derive(Clone, Copy)]
+pub(in crate::session) enum Effect {
+    /// Delete a stream or its groups.
+    Takes,
+    /// Bring what a client waits for.
+    Brings,
+}
+
+/// Commands that may write keys.
+pub(in crate::session) trait Writer {
+    /// The keys on which they may have `effect`, with their databases.
+    fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)>;
+}
+
+impl Context {
+    /// Runs `write`, which carries out `writer`. A script may add keys to `writer` meanwhile.
+    ///
+    /// Before, clients that came earlier read the streams that it may delete. Afterwards, all clients try that it may serve.
+    pub(in crate::session) async fn writing<W: Writer, T>(&self, writer: &mut W, write: impl AsyncFnOnce(&mut W) -> T) -> T {
+        if self.waiting.has_arrivals() {
+            wait_for(self.waiting.arrivals(writer.affected(Effect::Takes))).await;
+        }
+        let underway = (!self.waiting.is_empty()).then(|| self.waiting.set_out(writer.affected(Effect::Brings)));
+        let result = write(writer).await;
+        if !self.waiting.is_empty() {
+            wait_for(Some(self.serve(underway, writer.affected(Effect::Brings).collect()))).await;
+        }
+        result
+    }
+
+    /// Whether `routed` has to wait for no client. If so, this wakes the clients that only read its keys. One that is woken before the
+    /// write has run looks again after a moment.
+    #[inline]
+    pub(in crate::session) fn lets_pass(&self, routed: &Routed) -> bool {
+        let serves = !self.waiting.is_empty() && routed.affected(Effect::Brings).any(|(db, key)| self.waiting.awaits(db, &key));
+        if serves || self.waiting.has_arrivals() && self.waiting.arrivals(routed.affected(Effect::Takes)).is_some() {
+            return false;
+        }
+        self.signal_key_ready(routed);
+        true
+    }
+
+    /// Wakes the clients that wait for the keys that `routed` writes, and does not wait for them.
+    pub(in crate::session) fn signal_key_ready(&self, routed: &Routed) {
+        if !self.waiting.is_empty() {
+            routed.affected(Effect::Brings).for_each(|(db, key)| self.waiting.signal_key_ready(db, &key));
+        }
+    }
+
+    /// Before a command that may delete all streams, waits until their earlier clients have read them.
+    pub(in crate::session) async fn let_all_look(&self) {
+        wait_for(self.waiting.arrivals_anywhere()).await;
+    }
+
+    /// Wakes the clients that wait for `keys`, after the write `underway`.
+    fn serve(&self, underway: Option<Underway>, keys: Vec<(u32, Bytes)>) -> oneshot::Receiver<()> {
+        keys.iter().for_each(|(db, key)| self.waiting.signal_key_ready(*db, key));
+        let (token, done) = oneshot::channel();
+        underway.unwrap_or_else(|| self.waiting.set_out([])).arrive(keys, WakeToken::new(token));
+        done
+    }
+}
+
+/// Waits until the clients have tried that a write concerns. Nothing is ever sent on `done`: it closes when they have.
+async fn wait_for(done: Option<oneshot::Receiver<()>>) {
+    if let Some(done) = done {
+        let _ = tokio::time::timeout(SERVING_MAX, done).await;
+    }
+}
+
+impl Writer for Routed {
+    fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)> {
+        let may = match effect {
+            Effect::Takes => !self.spec.own_categories.intersects(Categories::STREAM) || self.spec.name == "xgroup|destroy",
+            Effect::Brings => self.spec.own_categories.intersects(WAITED_FOR),
+        };
+        let written = self.keys.iter().filter(move |key| may && key.access == Access::Write);
+        written.map(|key| (self.place.db, self.request.arg_bytes(key.index as usize)))
+    }
+}
+
+impl Writer for CrossShardCommand {
+    fn affected(&self, _: Effect) -> impl Iterator<Item = (u32, Bytes)> {
+        let written = self.keys.iter().filter(|(key, _)| key.access == Access::Write);
+        written.map(|(key, place)| (place.db, self.request.arg_bytes(key.index as usize)))
+    }
+}
+
+impl<W: Writer> Writer for Vec<W> {
+    fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)> {
+        self.iter().flat_map(move |writer| writer.affected(effect))
+    }
+}
+
+/// The categories of commands that can bring what a client waits for.
+const WAITED_FOR: Categories =
+    Categories::LIST.union(Categories::SORTEDSET).union(Categories::STREAM).union(Categories::KEYSPACE).union(Categories::SCRIPTING);
