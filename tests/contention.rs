@@ -172,8 +172,18 @@ impl Held {
 
     /// Starts the transaction before `shards`, on keys that begin with `prefix`.
     fn over(shards: &Rc<Shards>, prefix: &str, settings: &[(&str, u64)]) -> Self {
-        let keys = [0, 1].map(|shard| shards.key_on(shard, prefix));
+        Self::through(shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect(), shards, prefix, settings)
+    }
+
+    fn in_cluster(settings: &[(&str, u64)]) -> Self {
+        let mut shards = Shards::cluster(Flavor::Redis, 2);
         let proxies: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
+        shards.announce(&proxies);
+        Self::through(proxies, &Rc::new(shards), "k", settings)
+    }
+
+    fn through(proxies: Vec<FaultProxy>, shards: &Rc<Shards>, prefix: &str, settings: &[(&str, u64)]) -> Self {
+        let keys = [0, 1].map(|shard| shards.key_on(shard, prefix));
         let mut setup = Weft::setup(shards);
         for (server, proxy) in shards.servers().iter().zip(&proxies) {
             setup = setup.through(proxy, server);

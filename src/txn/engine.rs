@@ -48,7 +48,7 @@ pub struct Engine {
     pub(super) resolving: RefCell<HashSet<TxnId>>,
     /// Shared by all workers.
     pub(super) latches: Arc<Latches>,
-    /// Limits how many transactions over the same participants run at once.
+    /// Limits how many transactions over the same shards run at once.
     pub(super) permits: Permits,
     /// Groups of transactions that wait together for a group commit.
     pub(super) groups: Groups,

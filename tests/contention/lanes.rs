@@ -1,9 +1,12 @@
 //! Transactions over the same shards without a common key. Many concurrent ones form a group, and none of them waits for another's lock.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use weft::txn::Script;
+
 use super::{Held, PATIENT, counted, exec, is_record, must_have_no_locks, send_exec};
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, eventually};
+use crate::support::{Client, Fault, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
 /// All clients are on one worker, so that the test knows which transactions form a group.
 fn one_worker() -> Vec<(&'static str, u64)> {
@@ -70,4 +73,50 @@ fn who_meets_a_lock_at_a_shard_holds_up_none_of_its_company() {
     theirs.release();
     assert_eq!(clients[2].receive(), Reply::array([2, 2]));
     must_have_no_locks(&shards);
+}
+
+#[test]
+fn transactions_over_different_slots_of_the_same_nodes_go_together() {
+    let mut held = Held::in_cluster(&one_worker());
+    let all = (0..40).map(|index| held.own(&format!("own{index}:")).iter().map(|incr| format!("INCRBY{} {index}", &incr[4..])).collect());
+    let clients = held.many(&all.collect::<Vec<_>>());
+    held.release();
+    clients.into_iter().zip(0..).for_each(|(mut client, index)| assert_eq!(client.receive(), Reply::array([index, index])));
+    // The owner, the transaction that did not wait, a group of 64 slots, and the rest.
+    let names = held.shards.internal_keys();
+    let transactions: BTreeSet<_> = names.iter().filter_map(|(_, name)| Some(name.split_once("}t:")?.1)).collect();
+    assert!(transactions.len() <= 4, "{transactions:?}");
+    must_have_no_locks(&held.shards);
+}
+
+#[test]
+fn another_proxy_finishes_a_group_that_one_node_has_committed() {
+    let mut held = Held::in_cluster(&one_worker());
+    let all: Vec<Vec<String>> = (0..10).map(|index| held.own(&format!("own{index}:"))).collect();
+    let _clients = held.many(&all);
+    held.proxies[0].release();
+    held.proxies[0].set(Way::Requests, Script::Commits.sha1(), Fault::Hold);
+    held.proxies[1].release();
+    held.proxies[0].must_spring();
+    let read = |client: &mut Client, increment: &String| client.call(&increment.replace("INCR", "GET"));
+    let mut node = held.shards.servers()[1].client();
+    eventually(PATIENCE, "one node has committed", || all.iter().all(|own| read(&mut node, &own[1]) == "1".into()));
+    held.weft.process().kill();
+    let other = Weft::start(&held.shards);
+    let mut client = other.client();
+    let (_, lock) = held.shards.internal_keys().into_iter().find(|(_, name)| name.contains("}x:")).unwrap();
+    let owner = held.shards.servers()[0].client().call(&["GET", &lock]).text().unwrap();
+    assert_eq!(client.call(&["WEFT", "TXN", "RESOLVE", owner.split(' ').next().unwrap()]).text().as_deref(), Some("committed"));
+    all.iter().flatten().for_each(|increment| assert_eq!(read(&mut client, increment), "1".into()));
+}
+
+#[test]
+fn a_full_shard_refuses_only_the_members_that_need_memory() {
+    for mut held in [Held::start(&one_worker()), Held::in_cluster(&one_worker())] {
+        let mut writers = [held.waiter(&held.increments()), held.waiter(&held.keys.each_ref().map(|key| format!("DEL {key}")))];
+        held.shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET maxmemory 1"));
+        held.release();
+        assert!(matches!(writers[0].receive(), Reply::Error(text) if text.contains("OOM")));
+        assert_eq!(writers[1].receive(), Reply::array([1, 1]));
+    }
 }

@@ -3,7 +3,7 @@
 //!
 //! A transaction holds its keys for two round trips. A queue that admits one at a time would limit a hot key to a few thousand writes a
 //! second, however many clients there are. So a transaction that finds a latch taken joins the group of its worker that waits for the same
-//! latch, over the same participants. If there is none, it starts one. When the group is admitted, its commands become one transaction, in
+//! latch, over the same shards. If there is none, it starts one. When the group is admitted, its commands become one transaction, in
 //! order of arrival. That transaction is prepared and committed once, and each client gets its share of the replies. The longer the queue,
 //! the larger the groups, so the work for each write of a hot key falls as its load grows. Transactions whose keys are free but that find
 //! no free permit form groups in the same way. So the work for each client falls as there are more of them.
@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::HashMap;
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
@@ -39,6 +40,7 @@ use super::permits::Permit;
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Place;
+use crate::txn::anchor::NAMED_MAX;
 use crate::txn::coordinator::{self, Parts};
 use crate::txn::early_ack::PendingAcks;
 use crate::txn::engine::{COMMANDS_AT_ONCE, Engine, Executed};
@@ -63,7 +65,7 @@ pub(in crate::txn) async fn exec(
     let deadline = Instant::now() + engine.config.lock_wait_timeout;
     let wanted = engine.latches.wanted(&parts);
     let joins = wanted.len() <= MEMBER_KEYS_MAX && joins(&parts, proto);
-    let places: Vec<Place> = parts.keys().copied().collect();
+    let places = databases(&parts);
     let awaited = match engine.latches.try_take(&wanted) {
         Ok(latched) => {
             let permit = if joins { engine.permits.try_enter(&places) } else { None };
@@ -105,6 +107,17 @@ impl From<LatchGuard> for Admission {
     }
 }
 
+/// Places without their slots, in order.
+type Databases = SmallVec<[Place; 4]>;
+
+/// The shards and databases of `parts`. The slots of a node count as one, because their steps travel together.
+fn databases(parts: &Parts) -> Databases {
+    let mut places: Databases = parts.keys().map(|place| Place { slot: None, ..*place }).collect();
+    places.sort_unstable();
+    places.dedup();
+    places
+}
+
 /// Whether `parts` may join a group.
 fn joins(parts: &Parts, proto: Proto) -> bool {
     let bytes: usize = commands_of(parts).map(|command| command.request.bytes().len()).sum();
@@ -124,7 +137,7 @@ pub(in crate::txn) type Groups = RefCell<HashMap<GroupKey, Rc<Group>>>;
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(in crate::txn) struct GroupKey {
     awaited: Awaited,
-    places: Vec<Place>,
+    places: Databases,
     proto: Proto,
 }
 
@@ -139,8 +152,27 @@ enum Awaited {
 #[derive(Default)]
 pub(in crate::txn) struct Group {
     members: RefCell<Vec<GroupMember>>,
+    /// The participants of all members, in order.
+    places: RefCell<Vec<Place>>,
     /// When the group has started: from then on no transaction joins or leaves.
     started: Cell<Option<Instant>>,
+}
+
+impl Group {
+    /// Whether `member` may join. A group that needs [anchors](crate::txn::anchor) would take a third round trip.
+    fn has_room(&self, member: &GroupMember) -> bool {
+        self.members.borrow().len() < GROUP_MAX && self.places.borrow().len() + member.parts.len() <= NAMED_MAX
+    }
+
+    fn add(&self, member: GroupMember) {
+        let mut places = self.places.borrow_mut();
+        for place in member.parts.keys() {
+            if let Err(at) = places.binary_search(place) {
+                places.insert(at, *place);
+            }
+        }
+        self.members.borrow_mut().push(member);
+    }
 }
 
 /// One transaction of a group.
@@ -182,6 +214,8 @@ impl Engine {
         match result.unwrap_or(Some(Err(ExecError::TxnUnknown))) {
             // Nothing was applied, and a member with time left tries again alone.
             Some(Err(ExecError::LockWait | ExecError::Unreachable)) if Instant::now() < deadline => None,
+            // A shard may have refused the commands of another member: those that need memory, for example.
+            Some(Err(ExecError::Refused(_))) => None,
             result => result,
         }
     }
@@ -190,12 +224,13 @@ impl Engine {
     fn join(self: &Rc<Self>, bound: GroupKey, member: GroupMember) -> Rc<Group> {
         let mut groups = self.groups.borrow_mut();
         if let Some(group) = groups.get(&bound)
-            && group.members.borrow().len() < GROUP_MAX
+            && group.has_room(&member)
         {
-            group.members.borrow_mut().push(member);
+            group.add(member);
             return Rc::clone(group);
         }
-        let group = Rc::new(Group { members: RefCell::new(vec![member]), started: Cell::default() });
+        let group = Rc::<Group>::default();
+        group.add(member);
         groups.insert(bound.clone(), Rc::clone(&group));
         let (engine, waiting) = (Rc::clone(self), Rc::clone(&group));
         self.tasks.borrow_mut().spawn_local(async move { engine.run_group(bound, waiting).await });

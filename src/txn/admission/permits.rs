@@ -1,4 +1,4 @@
-//! Permits: how many transactions over the same participants a worker runs at once before the next ones form a group.
+//! Permits: how many transactions over the same shards a worker runs at once before the next ones form a group.
 //!
 //! Most of what a transaction costs a shard is the call of a script, and the creation and deletion of a record. While few transactions run,
 //! waiting gains nothing. With many clients, the transactions that arrive while all permits are taken become one transaction when the next
@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::route::Place;
 
-/// The permits of one worker, by participants.
+/// The permits of one worker, by shards and databases.
 #[derive(Default)]
 pub(in crate::txn) struct Permits(RefCell<HashMap<Vec<Place>, Arc<Semaphore>>>);
 

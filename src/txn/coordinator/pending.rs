@@ -34,9 +34,9 @@ impl PendingStep {
 }
 
 impl Driver {
-    /// Bundles those of `queue` from number `first` on that can travel together. Only a transaction with many participants does this.
+    /// Bundles those of `queue` from number `first` on that can travel together.
     pub(super) fn bundle(&self, queue: &mut VecDeque<PendingStep>, first: usize) {
-        if self.anchors.is_none() || queue.len() == first {
+        if self.members.len() < MEMBERS_MIN || queue.len() == first {
             return;
         }
         let map = self.engine.upstreams.map();
@@ -63,10 +63,10 @@ impl Driver {
     }
 
     /// An ordered attempt prepares one participant after the other. Those that follow number `at` at the same shard are prepared in the
-    /// same request, in their order. The anchor is prepared alone, after all others.
+    /// same request, in their order. An anchor is prepared alone, after all others.
     fn prepare_from(&self, at: usize, map: &SlotMap) -> PendingStep {
         let joins = |next: &usize| {
-            let is_anchor = self.anchors.as_ref().is_none_or(|anchors| anchors.are()[*next]);
+            let is_anchor = self.anchors.as_ref().is_some_and(|anchors| anchors.are()[*next]);
             self.members[*next].bundles_at(map, Step::Prepare).filter(|_| !is_anchor)
         };
         let shard = joins(&at);
@@ -77,3 +77,6 @@ impl Driver {
         if members.len() < 2 { PendingStep::Send(at, Step::Prepare, None) } else { PendingStep::Bundle(Step::Prepare, members) }
     }
 }
+
+/// With fewer participants, a shard seldom has two of them.
+const MEMBERS_MIN: usize = 4;

@@ -83,7 +83,11 @@ pub(in crate::txn) async fn send(engine: &Engine, step: Step, order: Order, memb
     let in_order = step == Step::Prepare && order == Order::Ordered;
     let target = engine.target(&first.batch.participant, None);
     let answers = match &target {
-        Some(target) => call(engine, target, step, in_order, members).await,
+        Some(target) => match call(engine, target, step, in_order, members).await {
+            // The shard has another server, which each step finds alone.
+            Err(UpstreamError::NotSent) if target.node().is_closed() => Ok(Vec::new()),
+            answers => answers,
+        },
         None => Err(UpstreamError::NotSent),
     };
     members.iter().for_each(|_| failpoint::hit(Moment::After(Deed::Step(step))));
