@@ -164,7 +164,9 @@ fn a_flush_breaks_no_watch_of_a_missing_key() {
 
 #[test]
 fn a_coordinator_whose_commit_comes_after_a_flush_repairs_nothing() {
-    for (mode, flush) in [(Mode::Static, "FLUSHALL"), (Mode::Static, "FLUSHDB"), (Mode::Cluster, "FLUSHALL")] {
+    for (mode, flush, maxmemory) in
+        [(Mode::Static, "FLUSHALL", 0), (Mode::Static, "FLUSHDB", 0), (Mode::Cluster, "FLUSHALL", 0), (Mode::Static, "FLUSHALL", 1)]
+    {
         let mut shards = Shards::start(mode, Flavor::Redis, 2);
         let wires: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
         if mode == Mode::Cluster {
@@ -178,6 +180,7 @@ fn a_coordinator_whose_commit_comes_after_a_flush_repairs_nothing() {
         wires[1].set(Way::Requests, weft::txn::Script::Commit.sha1(), Fault::Hold);
         client.send("EXEC");
         wires[1].must_spring();
+        shards.servers()[1].client().must_ok(&format!("CONFIG SET maxmemory {maxmemory}"));
         other.client().must_bulk(&format!("GET {}", shards.key_on(1, "k")), "1");
         other.client().must_ok(flush);
         wires[1].release();

@@ -366,8 +366,8 @@ impl ParticipantDriver {
         if self.is_foreign
             && let Some(target) = engine.target(&self.batch.participant, None)
         {
-            // Commit must not depend on this: a full server refuses it.
-            let _ = Box::pin(target.call(Proto::Resp2, &[commit::resolving(terms.tid, &self.batch.participant)])).await;
+            // Commit must not depend on this: a node refuses it while the slot moves key by key.
+            let _ = Box::pin(target.eval(Proto::Resp2, Script::Resolving, &commit::resolving(terms.tid, &self.batch.participant))).await;
         }
         let staged = match self.is_adoptable(terms) {
             true => self.adopt(engine, terms).await,

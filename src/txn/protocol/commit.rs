@@ -94,7 +94,7 @@ pub fn listing(tid: TxnId, participant: &Participant) -> Request {
 
 /// What a resolver sends before commit, so that a flush keeps the record for the coordinator.
 pub fn resolving(tid: TxnId, participant: &Participant) -> Request {
-    Request::new(&[b"SADD", &internal_keys::resolved(participant)[..], tid.name().as_bytes()])
+    Script::Resolving.call(&[internal_keys::resolved(participant)], &[tid.name().as_bytes()])
 }
 
 impl State {

@@ -75,11 +75,13 @@ pub enum Script {
     Runs,
     /// One command in a slot that moves key by key.
     Migrating,
+    /// Makes flushes keep a record.
+    Resolving,
 }
 
 impl Script {
     /// Every script. They are loaded at each node when a connection to it is made.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -109,6 +111,7 @@ impl Script {
         Self::Forgets,
         Self::Runs,
         Self::Migrating,
+        Self::Resolving,
     ];
 
     /// The whole text.
@@ -173,6 +176,7 @@ impl Script {
             Self::Forgets => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "record", "state", "forgets"),
             Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "run", "runs"),
             Self::Migrating => source!("#!lua\n", "run", "migrating"),
+            Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
             Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),
             Self::Fence => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "fence"),
             Self::Inspect => source!("#!lua flags=no-writes\n", "clock", "record", "state", "describe", "inspect"),
@@ -298,7 +302,7 @@ pub fn fits_script(request: &Request) -> bool {
     request.argc() <= SCRIPT_ARGS_MAX
 }
 
-static DIGESTS: LazyLock<[String; 29]> =
+static DIGESTS: LazyLock<[String; 30]> =
     LazyLock::new(|| Script::ALL.map(|script| sha1_smol::Sha1::from(script.text()).digest().to_string()));
 
 macro_rules! source {
