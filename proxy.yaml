@@ -87,6 +87,9 @@ upstream:
   # Connections that native batches and users' scripts hold for themselves, for each worker and shard. Clients that WATCH have others, one for
   # each shard whose keys they watch, as they would without weft.
   leased_connections_max: 64
+  # With so many requests of a worker in flight to a cluster's node, the node reports locks (CLIENT TRACKING), and reads need no check of
+  # their own. 0: never.
+  track_locks_from: 64
   # Bytes of requests that wait to be sent on one connection; above it, clients wait. 64 MiB.
   pending_bytes_max: 67108864
 

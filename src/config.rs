@@ -225,6 +225,8 @@ pub struct UpstreamConfig {
     pub reply_timeout: Duration,
     /// Leased connections (native batches, users' scripts) of one worker to one shard. Those of clients that watch keys do not count.
     pub leased_connections_max: usize,
+    /// With so many requests in flight to a cluster's node, a worker has the node report locks instead of checking them. 0: never.
+    pub track_locks_from: usize,
     /// Bytes of requests that wait to be sent on one connection. Above it, sessions wait.
     pub pending_bytes_max: usize,
 }
@@ -240,6 +242,7 @@ impl Default for UpstreamConfig {
             reply_timeout: Duration::from_secs(5),
             // Far above what transactions hold at once, far below a server's maxclients of 10000 with many workers.
             leased_connections_max: 64,
+            track_locks_from: 64,
             // Enough for one batch of large values. A shard that falls further behind must slow its clients down.
             pending_bytes_max: 64 * MIB,
         }

@@ -2,7 +2,8 @@
 //!
 //! Every worker has its own connections. They fall into these kinds:
 //!
-//! - **Shared**: one for each database and RESP version in use at a node. It pipelines the requests of all sessions of the worker.
+//! - **Shared**: one for each database and RESP version in use at a node. It pipelines the requests of all sessions of the worker. A
+//!   busy node of a cluster gets one more, for reads of [`FreeSlots`].
 //! - **Leased**: a pool for each node. One transaction or script holds a connection at a time, because it carries state (WATCH, MULTI) that
 //!   must not mix with other clients' requests. A very large request also gets one, so that no other request waits behind it.
 //! - **Batchers**: [`WriteBatcher`] sends the writes of all sessions in batches under a WATCH, and [`StepBatcher`] does the same for steps
@@ -22,6 +23,7 @@ mod batch;
 mod call;
 mod error;
 mod flush_delay;
+mod free_slots;
 mod give_way;
 mod handshake;
 mod invalidation_conn;
@@ -44,6 +46,7 @@ mod write_batcher;
 
 pub use call::{call, call_armed, call_dedicated, call_node, call_noting, needs_own_conn};
 pub use error::UpstreamError;
+pub use free_slots::FreeSlots;
 pub use give_way::{give_way, give_way_after};
 pub use handshake::Handshake;
 pub use invalidation_conn::{InvalidationConn, InvalidationSink};

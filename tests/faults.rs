@@ -27,6 +27,7 @@ mod resolvers;
 mod runs;
 mod slots;
 mod sweep;
+mod tracked;
 mod versions;
 mod wire;
 

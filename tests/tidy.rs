@@ -80,6 +80,7 @@ const PURE: &[&str] = &[
     "src/topology/discovery.rs",
     "src/route.rs",
     "src/route/",
+    "src/upstream/free_slots.rs",
     "src/txn/state.rs",
     "src/txn/state/",
     "tests/histories/checker.rs",

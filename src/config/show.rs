@@ -102,6 +102,7 @@ impl Display for UpstreamConfig {
         writeln!(f, "  connect_timeout_ms: {}", self.connect_timeout.as_millis())?;
         writeln!(f, "  reply_timeout_ms: {}", self.reply_timeout.as_millis())?;
         writeln!(f, "  leased_connections_max: {}", self.leased_connections_max)?;
+        writeln!(f, "  track_locks_from: {}", self.track_locks_from)?;
         writeln!(f, "  pending_bytes_max: {}", self.pending_bytes_max)
     }
 }

@@ -72,9 +72,14 @@ impl Session {
             return step;
         }
         let duty = if self.context.is_strict() { Duty::Strict } else { Duty::Relaxed };
-        let (proto, in_flight) = (self.client.proto(), self.window.in_flight(place, write));
+        let (proto, mut in_flight) = (self.client.proto(), self.window.in_flight(place));
         let mut to = Towards { session: self, place, batcher: None, shared: None };
-        let path = Path::choose(std::iter::once(&routed), duty, proto, in_flight, &mut to);
+        let path = loop {
+            match Path::choose(std::iter::once(&routed), duty, proto, in_flight, &mut to) {
+                None if to.session.window.narrow(place, &mut in_flight) => {}
+                path => break path,
+            }
+        };
         match (path, to.batcher, to.shared) {
             (None, ..) => Step::Stalled(routed.into()),
             (Some(Path::Batched), Some(batcher), _) => {
@@ -83,8 +88,9 @@ impl Session {
             (Some(Path::Scripted), ..) => self.join_run(routed),
             (Some(Path::Native | Path::Batched), ..) => Step::Alone(routed.into()),
             (Some(path), _, conn) => {
+                let read = if path == Path::Tracked { RequestClass::TrackedRead } else { RequestClass::Read };
                 match conn.or_else(|| self.shared(place)) {
-                    Some(conn) => self.transmit(&conn, path, routed, if write { RequestClass::Write } else { RequestClass::Read }, map),
+                    Some(conn) => self.transmit(&conn, path, routed, if write { RequestClass::Write } else { read }, map),
                     None => self.reply(|reply| rescue::upstream(reply, UpstreamError::NotSent, false)),
                 }
                 Step::Sent
@@ -104,6 +110,9 @@ impl Session {
         let sink = Rc::<Window>::clone(&self.window);
         let is_open = match path {
             Path::Gated => conn.send_gated(sink, ticket, gate::look().bytes(), |out| Path::Gated.write(out, map.affinity(), &routed)),
+            Path::Tracked if let Some(slot) = routed.place.slot => {
+                conn.send_tracked(sink, ticket, slot, self.client.proto(), routed.request.bytes())
+            }
             Path::Plain if routed.place.slot.is_none() && command::is_plain_set(routed.spec, &routed.request) => {
                 conn.send_set(sink, ticket, routed.request.behind_name())
             }
@@ -215,6 +224,13 @@ impl Connections for Towards<'_> {
     fn trusts_gate(&mut self) -> bool {
         self.shared = self.session.shared(self.place);
         self.shared.as_ref().is_some_and(|conn| conn.trusts_gate())
+    }
+
+    #[inline]
+    fn is_slot_free(&mut self) -> bool {
+        let node = self.session.context.upstreams.primary(self.place.shard);
+        self.shared = node.zip(self.place.slot).and_then(|(node, slot)| node.tracked(slot, gate::of_slot));
+        self.shared.is_some()
     }
 
     fn has_open_run(&mut self) -> bool {

@@ -268,20 +268,29 @@ impl Window {
         }
     }
 
-    /// What may be in flight to `place`, as far as it concerns a read or a `write`.
+    /// What may be in flight to `place`.
     #[inline]
-    pub(super) fn in_flight(&self, place: Place, write: bool) -> InFlight {
-        let Inner { traffic, entries, .. } = &mut *self.inner.borrow_mut();
-        let mut has = |class| !traffic.count(place, class).is_zero();
-        let counted = InFlight { reads: has(RequestClass::Read), writes: has(RequestClass::Write), batched: has(RequestClass::Armed) };
-        // Many slots share a counter, so most pipelines would have to wait for nothing.
-        let is_in_the_way = |entry: &Entry| {
-            entry.place.is_some_and(|other| other.slot == place.slot)
-                && (write || entry.class.is_write())
-                && !matches!(entry.state, State::Done(_))
-        };
-        let may_err = place.slot.is_some() && (counted.writes || write && counted.reads) && entries.len() <= SEARCHED_MAX;
-        if may_err && !entries.iter().any(is_in_the_way) { InFlight::default() } else { counted }
+    pub(super) fn in_flight(&self, place: Place) -> InFlight {
+        self.inner.borrow().traffic.in_flight(place)
+    }
+
+    /// Makes `in_flight` exact if `place` is a slot, and returns whether that has changed it. Many slots share a counter, so most pipelines
+    /// would wait for nothing.
+    pub(super) fn narrow(&self, place: Place, in_flight: &mut InFlight) -> bool {
+        let (entries, mut exact) = (&self.inner.borrow().entries, InFlight::default());
+        if place.slot.is_none() || entries.len() > SEARCHED_MAX {
+            return false;
+        }
+        for entry in entries.iter().filter(|entry| entry.place.is_some_and(|other| other.slot == place.slot)) {
+            match entry.class {
+                _ if matches!(entry.state, State::Done(_)) => {}
+                RequestClass::Read => exact.reads = true,
+                RequestClass::TrackedRead => exact.tracked = true,
+                RequestClass::Write | RequestClass::RunRead => exact.writes = true,
+                RequestClass::Armed | RequestClass::ArmedRead => exact.batched = true,
+            }
+        }
+        std::mem::replace(in_flight, exact) != exact
     }
 
     /// Whether one more request may be sent. At most `entries_max` may be in flight. Requests that have to be sent again go before all

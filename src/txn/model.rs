@@ -43,6 +43,7 @@ mod invariants;
 mod isolation;
 mod shard;
 mod symmetry;
+mod tracked;
 mod world;
 
 use stateright::DiscoveryClassification::Counterexample;

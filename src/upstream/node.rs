@@ -1,6 +1,6 @@
 //! One server: its shared connections, its batchers and listeners, and its pool of leased connections.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,6 +27,7 @@ use crate::config::UpstreamConfig;
 use crate::metrics::{Seldom, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Proto, Request};
+use crate::slot::Slot;
 use crate::topology::Tenure;
 
 /// A server of the topology, as one worker sees it.
@@ -37,6 +38,8 @@ pub struct Node {
     config: UpstreamConfig,
     counts: Arc<WorkerMetrics>,
     shared: RefCell<SmallVec<[Shared; 2]>>,
+    /// The connection for reads without a lock check.
+    tracked: OnceCell<Rc<SharedConn>>,
     armed: RefCell<SmallVec<[Armed; 2]>>,
     step_batchers: RefCell<Vec<(u32, Rc<StepBatcher>)>>,
     #[expect(clippy::vec_box, reason = "a connection keeps its box when it is leased again")]
@@ -92,6 +95,7 @@ impl Node {
             config,
             counts,
             shared: RefCell::default(),
+            tracked: OnceCell::new(),
             armed: RefCell::default(),
             step_batchers: RefCell::default(),
             idle: RefCell::default(),
@@ -156,6 +160,27 @@ impl Node {
         let conn = SharedConn::open(self.link(db, proto), FlushPolicy::Coalesce);
         shared.push((db, proto, Rc::clone(&conn)));
         conn
+    }
+
+    /// The connection on which a read of `slot` will probably need no lock check. Without one, a busy node is asked to track the slot's
+    /// `gate`, for later reads.
+    #[inline]
+    pub fn tracked(&self, slot: Slot, gate: fn(Slot) -> Bytes) -> Option<Rc<SharedConn>> {
+        let tracked = self.tracked.get();
+        if tracked.is_some_and(|conn| conn.is_free(slot)) {
+            return tracked.cloned();
+        }
+        let in_flight: usize = self.shared.borrow().iter().map(|(.., conn)| conn).chain(tracked).map(|conn| conn.in_flight()).sum();
+        if (1..=in_flight + 1).contains(&self.config.track_locks_from) {
+            self.tracked.get_or_init(|| self.open_tracked()).track(slot, gate);
+        }
+        None
+    }
+
+    fn open_tracked(&self) -> Rc<SharedConn> {
+        let mut link = self.link(0, Proto::Resp3);
+        link.handshake.preload = Rc::new([SharedConn::tracking_on()]);
+        SharedConn::open(link, FlushPolicy::Coalesce)
     }
 
     /// The write batcher `index` for database `db`. `tail` sets the watch on the gate and checks it.
@@ -325,6 +350,7 @@ impl Node {
     pub fn check_timeouts(&self, now: Instant) {
         let is_lost = |since| self.is_lost(since, now);
         self.shared.borrow().iter().for_each(|(.., conn)| conn.check_timeouts(now, is_lost));
+        self.tracked.get().inspect(|conn| conn.check_timeouts(now, is_lost));
         self.armed.borrow().iter().for_each(|(.., armed)| armed.conn().check_timeouts(now, is_lost));
         self.step_batchers.borrow().iter().for_each(|(_, step_batcher)| step_batcher.conn().conn().check_timeouts(now, is_lost));
         self.subscriber.borrow().iter().for_each(|subscriber| subscriber.check_timeouts(now, is_lost));
@@ -346,6 +372,7 @@ impl Node {
     pub fn close(&self) {
         self.closed.set(true);
         let mut last: Vec<Rc<SharedConn>> = self.shared.borrow_mut().drain(..).map(|(.., conn)| conn).collect();
+        last.extend(self.tracked.get().cloned());
         last.iter().for_each(|conn| conn.close());
         for batcher in self.armed.borrow_mut().drain(..).map(|(.., conn)| conn) {
             batcher.close();

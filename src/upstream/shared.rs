@@ -34,6 +34,7 @@ pub(super) use self::input::LARGE_FRAME_BYTES;
 pub use self::runs::RunScript;
 use self::runs::Runs;
 pub use self::sink::ReplySink;
+use self::tracked::Tracked;
 use self::trust::Trust;
 pub(super) use self::trust::{DOUBT, IDLE};
 use super::batch::Batch;
@@ -42,7 +43,8 @@ use super::flush_delay::FlushDelay;
 use super::link::Link;
 use super::server_run::ServerRun;
 use crate::metrics::WorkerMetrics;
-use crate::resp::{Request, SendBuffer};
+use crate::resp::{Proto, Request, SendBuffer};
+use crate::slot::Slot;
 use crate::topology::Tenure;
 use crate::transport::ShardStream;
 
@@ -55,6 +57,7 @@ mod sink;
 mod task;
 #[cfg(test)]
 pub(super) mod tests;
+mod tracked;
 mod trust;
 
 /// When a connection sends its buffered requests.
@@ -90,6 +93,7 @@ struct State {
     /// How often the connection was lost. State that lived in it (a watch) is gone when this has changed.
     losses: u64,
     gate: Gate,
+    tracked: Tracked,
     /// The number of buffered requests, and whether they wait for more.
     gathered: usize,
     flush_delay: FlushDelay,
@@ -124,14 +128,23 @@ struct Pending {
 enum Due {
     /// A check of the gate.
     Gate,
-    /// The request sent with `ticket`. If it is `gated`, its reply counts only if the gate was free.
-    Frame { sink: Rc<dyn ReplySink>, ticket: u64, gated: bool },
+    /// The request sent with `ticket`.
+    Frame { sink: Rc<dyn ReplySink>, ticket: u64, condition: Condition },
     /// The same, sent to a server that had become a replica.
     Doubtful { sink: Rc<dyn ReplySink>, ticket: u64, is_told: bool },
     /// SETs that were merged.
     Sets(Box<Batch>),
     /// A PING.
     Life,
+}
+
+/// What must hold when a reply arrives, so that it counts.
+#[derive(Clone, Copy)]
+enum Condition {
+    None,
+    FreeGate,
+    /// With the protocol version of the client.
+    FreeSlot(Slot, Proto),
 }
 
 impl SharedConn {
@@ -151,6 +164,7 @@ impl SharedConn {
                 pending: VecDeque::new(),
                 losses: 0,
                 gate: Gate::default(),
+                tracked: Tracked::default(),
                 waker: None,
                 gathered: 0,
                 flush_delay: FlushDelay::new(),
@@ -176,7 +190,7 @@ impl SharedConn {
             if let Some(check) = &self.role_check {
                 state.check_gate(check.bytes());
             }
-            state.append(Due::Frame { sink, ticket, gated: false }, frames, write);
+            state.append(Due::Frame { sink, ticket, condition: Condition::None }, frames, write);
         })
     }
 
@@ -195,7 +209,7 @@ impl SharedConn {
     pub fn send_gated(&self, sink: Rc<dyn ReplySink>, ticket: u64, check: &[u8], write: impl FnOnce(&mut Vec<u8>)) -> bool {
         self.gather(sink, ticket, |state, sink| {
             state.check_gate(check);
-            state.append(Due::Frame { sink, ticket, gated: true }, 1, write);
+            state.append(Due::Frame { sink, ticket, condition: Condition::FreeGate }, 1, write);
         })
     }
 
@@ -289,6 +303,7 @@ impl SharedConn {
     /// Must be called regularly.
     pub fn check_timeouts(&self, now: Instant, is_lost: impl FnOnce(Instant) -> bool) {
         let mut state = self.state.borrow_mut();
+        state.tracked.tick(now);
         let ((answered, since), mut late) = (state.seen, Vec::new());
         match since {
             _ if state.pending.is_empty() => {
@@ -323,6 +338,7 @@ impl SharedConn {
             (state.trust, state.idle) = (Trust::Fresh, None);
             state.losses += 1;
             state.gate.forget();
+            state.tracked.slots.invalidate(None);
             (std::mem::take(&mut state.pending), written, std::mem::take(&mut state.room))
         };
         let closed = self.state.borrow().closed;

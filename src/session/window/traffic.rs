@@ -1,12 +1,15 @@
 //! Hot path: what a session has in flight, counted by participant.
 
 use crate::route::Place;
+use crate::txn::path::InFlight;
 
 /// The class of a request, which decides about its order with others to the same participant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::session) enum RequestClass {
     /// It changes nothing.
     Read,
+    /// The same on the connection that tracks gates.
+    TrackedRead,
     /// It may change something.
     Write,
     /// It changes nothing, and keeps its place in a run of writes.
@@ -20,7 +23,7 @@ pub(in crate::session) enum RequestClass {
 impl RequestClass {
     /// Whether it is ordered like a write.
     pub(in crate::session) fn is_write(self) -> bool {
-        self != Self::Read
+        !matches!(self, Self::Read | Self::TrackedRead)
     }
 
     /// Whether it may change something.
@@ -34,6 +37,7 @@ impl RequestClass {
             Self::Read => 0,
             Self::Write | Self::RunRead => 1,
             Self::Armed | Self::ArmedRead => 2,
+            Self::TrackedRead => 3,
         }
     }
 }
@@ -41,7 +45,7 @@ impl RequestClass {
 /// How many requests are in flight to each participant, by a hash of it. Two participants with the same hash only wait unnecessarily.
 #[derive(Default)]
 pub(super) struct Traffic {
-    counts: [[Count; 3]; 32],
+    counts: [[Count; 4]; ROWS],
 }
 
 #[derive(Clone, Copy, Default)]
@@ -56,18 +60,26 @@ impl Count {
         self.0 -= 1;
     }
 
-    pub(super) fn is_zero(self) -> bool {
-        self.0 == 0
+    fn is_any(self) -> bool {
+        self.0 > 0
     }
 }
 
 impl Traffic {
     pub(super) fn count(&mut self, place: Place, class: RequestClass) -> &mut Count {
-        let number = match place.slot {
-            Some(slot) => slot.index(),
-            None => place.shard.index() + place.db as usize * 5,
-        };
-        let len = self.counts.len();
-        &mut self.counts[number % len][class.index()]
+        &mut self.counts[Self::row(place)][class.index()]
+    }
+
+    /// What may be in flight to `place`.
+    #[inline]
+    pub(super) fn in_flight(&self, place: Place) -> InFlight {
+        let [reads, writes, batched, tracked] = self.counts[Self::row(place)];
+        InFlight { reads: reads.is_any(), writes: writes.is_any(), batched: batched.is_any(), tracked: tracked.is_any() }
+    }
+
+    fn row(place: Place) -> usize {
+        place.slot.map_or(place.shard.index() + place.db as usize * 5, |slot| slot.index()) % ROWS
     }
 }
+
+const ROWS: usize = 32;

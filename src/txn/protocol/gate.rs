@@ -2,7 +2,8 @@
 //!
 //! prepare adds the transaction to this set in the step that takes its locks. commit and abort remove it in the step that releases them. So
 //! while the gate does not exist, no transaction holds a lock here, and a WATCH on it notices every new lock. Two things become cheap where
-//! many commands go to one participant, that is, on static shards. In a cluster every slot has its own gate, so it pays off for neither.
+//! many commands go to one participant, that is, on static shards. In a cluster every slot has its own gate, and a busy node
+//! reports their changes instead ([`FreeSlots`](crate::upstream::FreeSlots)).
 //!
 //! - **Reads of one key** that are sent together share one check of the gate, which replaces the check of each key's lock. The argument is
 //!   that of protocol §7. Each read was requested before the shard answered the check. A transaction that takes a lock after the check
@@ -24,6 +25,7 @@ use bytes::Bytes;
 
 use super::{Participant, TxnId, internal_keys};
 use crate::resp::Request;
+use crate::slot::Slot;
 
 /// Looks at a static shard's gate: `:0` says that no lock is held, and that the server is a primary.
 ///
@@ -46,6 +48,11 @@ pub fn exists() -> Request {
 /// `WATCH` of a static shard's gate.
 pub fn watch() -> Request {
     Request::new(&[b"WATCH", &static_gate()[..]])
+}
+
+/// The name of the gate of `slot`.
+pub fn of_slot(slot: Slot) -> Bytes {
+    internal_keys::gate(&Participant::Slot(slot))
 }
 
 /// Whether `tid` is in the gate of `participant`: `:1` says that none of its locks there was taken away.

@@ -11,6 +11,7 @@
 //! | writes whose replies survive Lua; anything of that kind after WATCH | [`Scripted`](Path::Scripted) |
 //! | other writes | [`Native`](Path::Native) |
 //! | a read behind writes of its session | their path |
+//! | a read of a slot for which its node has reported no lock | [`Tracked`](Path::Tracked) |
 //! | a read of one key | [`Gated`](Path::Gated) while the gate is free, else [`Checked`](Path::Checked) |
 //! | reads of several keys | [`Atomic`](Path::Atomic) |
 //!
@@ -22,6 +23,7 @@ use bytes::Bytes;
 use super::lock::write_exists;
 use super::part::reply_survives_lua;
 use crate::affinity::Affinity;
+use crate::command::differs_in_null_only;
 use crate::resp::{EXEC, MULTI, Proto};
 use crate::route::Routed;
 use crate::upstream::needs_own_conn;
@@ -35,6 +37,8 @@ pub enum Path {
     Replica,
     /// The command, after one check of the [gate](super::gate) for all reads that leave together.
     Gated,
+    /// The command, on a connection that knows the [free slots](crate::upstream::FreeSlots) of a node.
+    Tracked,
     /// `EXISTS` of the locks, then the command, adjacent in the pipeline.
     Checked,
     /// `MULTI, EXISTS locks, commands, EXEC`.
@@ -61,7 +65,7 @@ pub enum Duty {
 }
 
 /// What a session has in flight to a participant.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InFlight {
     /// Reads that are not among writes.
     pub reads: bool,
@@ -69,6 +73,8 @@ pub struct InFlight {
     pub writes: bool,
     /// Requests in the write batcher, which keeps their order.
     pub batched: bool,
+    /// Reads on [`Path::Tracked`], which other reads could overtake.
+    pub tracked: bool,
 }
 
 /// What a driver knows of its connections. An answer may cost something, so [`Path::choose`] asks only what it needs.
@@ -80,6 +86,11 @@ pub trait Connections {
 
     /// Whether a check of the gate will probably find it free.
     fn trusts_gate(&mut self) -> bool {
+        false
+    }
+
+    /// Whether the node tracks the gate of the slot, and has reported no lock.
+    fn is_slot_free(&mut self) -> bool {
         false
     }
 
@@ -118,7 +129,7 @@ impl Path {
         commands.clone().for_each(|one| (last, writes, has_script) = (Some(one), writes || one.writes(), has_script || one.is_script()));
         let has_gate = last.is_some_and(|command| command.place.slot.is_none());
         let survives_lua = || commands.clone().all(|one| reply_survives_lua(one, proto));
-        let is_clear = !(in_flight.batched || in_flight.writes || writes && in_flight.reads);
+        let is_clear = !(in_flight.batched || in_flight.writes || writes && (in_flight.reads || in_flight.tracked));
         let may_batch = has_gate && !in_flight.writes && !in_flight.reads;
         if has_script {
             Some(Self::Native)
@@ -134,7 +145,11 @@ impl Path {
                 () => Some(Self::Native),
             }
         } else if is_clear {
-            Some(match last.filter(|_| duty == Duty::Strict).map(|command| command.keys.len()) {
+            let only = last.filter(|_| duty == Duty::Strict);
+            let fits_resp3 = || proto == Proto::Resp3 || only.is_some_and(|command| differs_in_null_only(command.spec));
+            Some(match only.map(|command| command.keys.len()) {
+                Some(1..) if !has_gate && !in_flight.reads && fits_resp3() && connections.is_slot_free() => Self::Tracked,
+                _ if in_flight.tracked => return None,
                 Some(0) => Self::Plain,
                 Some(1) if has_gate && connections.trusts_gate() => Self::Gated,
                 Some(1) => Self::Checked,
@@ -167,7 +182,7 @@ impl Path {
         match self {
             Self::Checked => 2,
             Self::Atomic => 4,
-            Self::Plain | Self::Replica | Self::Gated | Self::Batched | Self::Scripted | Self::Native => 1,
+            Self::Plain | Self::Replica | Self::Gated | Self::Tracked | Self::Batched | Self::Scripted | Self::Native => 1,
         }
     }
 
@@ -177,7 +192,7 @@ impl Path {
             Self::Replica => Reader::Replica,
             Self::Checked => Reader::Check,
             Self::Atomic => Reader::Atomic { queued: 0, error: None },
-            Self::Plain | Self::Gated | Self::Batched | Self::Scripted | Self::Native => Reader::Reply,
+            Self::Plain | Self::Gated | Self::Tracked | Self::Batched | Self::Scripted | Self::Native => Reader::Reply,
         }
     }
 }

@@ -8,8 +8,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 
 use super::large_reply::LargeReply;
-use super::{Due, ReplySink, SharedConn, State};
-use crate::resp::{ReplyError, ReplyScanner};
+use super::{Condition, Due, ReplySink, SharedConn, State};
+use crate::resp::{Proto, ReplyError, ReplyScanner};
 use crate::topology::Tenure;
 use crate::transport::ShardStream;
 use crate::upstream::UpstreamError;
@@ -114,7 +114,9 @@ impl SharedConn {
         drop(rest);
         // The sink counts what it keeps.
         input.large = None;
-        if frame.bytes().first() != Some(&b'>') {
+        if frame.bytes().first() == Some(&b'>') {
+            self.pushed(frame.bytes());
+        } else {
             let sink = self.hand_on(frame)?;
             input.given_to(sink);
         }
@@ -140,6 +142,7 @@ impl SharedConn {
                 Err(error) => return Err(error.into()),
             };
             if input.buf[done] == b'>' {
+                self.pushed(&input.buf[done..done + len]);
                 done += len;
             } else {
                 let sink = self.hand_on(Frame::Small(&input.buf[done..done + len]))?;
@@ -153,11 +156,11 @@ impl SharedConn {
 
     /// Delivers `frame` to its sink, if it has one.
     #[inline(always)]
-    fn hand_on(&self, frame: Frame<'_>) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
+    fn hand_on(&self, mut frame: Frame<'_>) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
         let (sink, ticket, counts) = {
             let mut state = self.state.borrow_mut();
             state.answered += 1;
-            let State { pending, gate, .. } = &mut *state;
+            let State { pending, gate, tracked, .. } = &mut *state;
             let entry = pending.front_mut().ok_or(Desync)?;
             let whose = match &mut entry.due {
                 Due::Sets(sets) => {
@@ -200,7 +203,19 @@ impl SharedConn {
                     state.lives();
                     return Ok(None);
                 }
-                Due::Frame { sink, ticket, gated } => Some((Rc::clone(sink), *ticket, !*gated || gate.is_free())),
+                Due::Frame { sink, ticket, condition } => {
+                    let counts = match *condition {
+                        Condition::None => true,
+                        Condition::FreeGate => gate.is_free(),
+                        Condition::FreeSlot(slot, proto) => {
+                            if proto == Proto::Resp2 && frame.bytes() == b"_\r\n" {
+                                frame = Frame::Small(b"$-1\r\n");
+                            }
+                            tracked.slots.is_free(slot)
+                        }
+                    };
+                    Some((Rc::clone(sink), *ticket, counts))
+                }
             };
             entry.frames -= 1;
             if entry.frames == 0 {

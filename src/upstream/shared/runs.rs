@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{Due, LARGE_FRAME_BYTES, ReplySink, SharedConn, State};
+use super::{Condition, Due, LARGE_FRAME_BYTES, ReplySink, SharedConn, State};
 use crate::resp::{ReplyScanner, Request};
 use crate::upstream::UpstreamError;
 use crate::upstream::batch::{BYTES_MAX, COMMANDS_MAX, FIRST, KEPT_BYTES, array_of};
@@ -104,7 +104,7 @@ impl State {
         let (mut bytes, args, loads) = (std::mem::take(&mut runs.bytes), std::mem::take(&mut runs.args), runs.is_forgotten.take());
         let call =
             Call { commands: runs.commands.drain(..).collect(), is_loading: Cell::new(loads), is_forgotten: Rc::clone(&runs.is_forgotten) };
-        self.append(Due::Frame { sink: Rc::new(call), ticket: 0, gated: false }, 1 + u32::from(loads), |out| {
+        self.append(Due::Frame { sink: Rc::new(call), ticket: 0, condition: Condition::None }, 1 + u32::from(loads), |out| {
             if loads {
                 out.extend_from_slice(script.load.bytes());
             }

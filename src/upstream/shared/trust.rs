@@ -14,7 +14,7 @@ use futures::future::{Either, select};
 use tokio::io::AsyncWrite;
 
 use super::input::Input;
-use super::{Due, FlushPolicy, Pending, SharedConn, State};
+use super::{Due, FlushPolicy, Pending, SharedConn, State, Tracked};
 use crate::topology::Pass;
 use crate::transport::ShardStream;
 use crate::upstream::link::{Link, connect};
@@ -120,6 +120,7 @@ impl SharedConn {
         let mut state = self.state.borrow_mut();
         state.seen = (state.answered, None);
         (state.trust, state.idle, state.stalled, state.run) = (Trust::Fresh, None, false, run);
+        state.tracked = Tracked::default();
     }
 }
 

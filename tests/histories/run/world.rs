@@ -65,6 +65,8 @@ impl World {
         let mut setups: Vec<Setup> = (0..WEFTS).map(|weft| terms.setup(wired(setup(weft), &shards, &links, weft))).collect();
         // The second weft keeps no replies, so it commits everything without scripts.
         setups[1] = setups[1].clone().set("transactions.kept_reply_bytes_max", 0);
+        // In a cluster, the reads of the first weft rely on reports of locks however few they are.
+        setups[0] = setups[0].clone().set("upstream.track_locks_from", 1);
         // The clients of the last weft move between its workers.
         setups[WEFTS - 1] = setups[WEFTS - 1].clone().env("WEFT_ROVING", "1");
         let wefts: Vec<Weft> = setups.iter().map(|setup| setup.clone().start()).collect();

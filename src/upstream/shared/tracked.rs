@@ -1,0 +1,120 @@
+//! Hot path: reads without a lock check, on a connection to which a cluster's node reports its locks ([`FreeSlots`]).
+//!
+//! Only RESP3 carries reports and replies in one order. Clients of RESP2 share the connection for commands whose replies hardly differ.
+
+use std::cell::Cell;
+use std::rc::{Rc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::{Condition, Due, ReplySink, SharedConn};
+use crate::resp::{EXEC, MULTI, Proto, Request, Value};
+use crate::slot::Slot;
+use crate::upstream::{FreeSlots, UpstreamError};
+
+/// What lives as long as one socket does.
+#[derive(Default)]
+pub(super) struct Tracked {
+    pub(super) slots: FreeSlots,
+    /// The node tracks nothing for this connection.
+    is_refused: bool,
+    rest_ends: Option<Instant>,
+}
+
+/// Takes the frames that answer a question for a gate.
+struct Question {
+    conn: Weak<SharedConn>,
+    slot: Slot,
+    left: Cell<u32>,
+    is_tracked: Cell<bool>,
+}
+
+impl SharedConn {
+    /// What a connection has to send first, so that it can [track](Self::track) gates.
+    pub(in crate::upstream) fn tracking_on() -> Request {
+        Request::new(&["CLIENT", "TRACKING", "ON", "OPTIN"])
+    }
+
+    /// How many requests wait for their replies.
+    pub(in crate::upstream) fn in_flight(&self) -> usize {
+        self.state.borrow().pending.len()
+    }
+
+    /// Whether the node has reported no lock in `slot` so far.
+    #[inline]
+    pub(in crate::upstream) fn is_free(&self, slot: Slot) -> bool {
+        self.state.borrow().tracked.slots.is_free(slot)
+    }
+
+    /// Asks for the `gate` of `slot`, unless that was done lately.
+    pub(in crate::upstream) fn track(self: &Rc<Self>, slot: Slot, gate: fn(Slot) -> Bytes) {
+        let Some(is_first) = self.state.borrow_mut().tracked.ask(slot) else { return };
+        let (gate, mut requests) = (gate(slot), Vec::new());
+        // A node remembers closed connections until the key changes, and a gate may never do so.
+        if is_first && fastrand::u32(..CLOSED_KEPT) == 0 {
+            let change = |name: &[u8]| Request::new(&[name, &gate, b""]).into_bytes();
+            requests.extend([MULTI.clone(), change(b"SADD"), change(b"SREM"), EXEC.clone()]);
+        }
+        requests.extend([Request::new(&["CLIENT", "CACHING", "YES"]), Request::new(&[b"EXISTS", &gate[..]])].map(Request::into_bytes));
+        let frames = requests.len() as u32;
+        let question = Question { conn: Rc::downgrade(self), slot, left: Cell::new(frames), is_tracked: Cell::new(false) };
+        self.send(Rc::new(question), 0, frames, |out| requests.iter().for_each(|request| out.extend_from_slice(request)));
+    }
+
+    /// Sends `read` for a client of `proto`. If `slot` may have had a lock when it ran, `sink` gets [`gated`](ReplySink::gated).
+    pub fn send_tracked(&self, sink: Rc<dyn ReplySink>, ticket: u64, slot: Slot, proto: Proto, read: &[u8]) -> bool {
+        self.gather(sink, ticket, |state, sink| {
+            state.append(Due::Frame { sink, ticket, condition: Condition::FreeSlot(slot, proto) }, 1, |out| out.extend_from_slice(read));
+        })
+    }
+
+    /// Takes in a push. One that names no keys follows a flush.
+    #[cold]
+    pub(super) fn pushed(&self, frame: &[u8]) {
+        let slots = &mut self.state.borrow_mut().tracked.slots;
+        match &Value::parse(&Bytes::copy_from_slice(frame)) {
+            Ok(Value::Push(parts)) if let Some(Value::Array(gates)) = parts.get(1) => {
+                gates.iter().for_each(|gate| slots.invalidate(gate.text().map(|name| Slot::of(name))));
+            }
+            _ => slots.invalidate(None),
+        }
+    }
+}
+
+impl Tracked {
+    fn ask(&mut self, slot: Slot) -> Option<bool> {
+        if self.is_refused { None } else { self.slots.ask(slot) }
+    }
+
+    /// Must be called regularly.
+    pub(super) fn tick(&mut self, now: Instant) {
+        if self.rest_ends.is_none_or(|end| end <= now) {
+            self.slots.end_rest();
+            self.rest_ends = Some(now + REST);
+        }
+    }
+}
+
+impl ReplySink for Question {
+    fn frame(&self, _ticket: u64, frame: &[u8]) {
+        let Some(conn) = self.conn.upgrade() else { return };
+        let tracked = &mut conn.state.borrow_mut().tracked;
+        match self.left.replace(self.left.get() - 1) {
+            2 if frame == b"+OK\r\n" => self.is_tracked.set(true),
+            2 => tracked.is_refused |= !frame.starts_with(b"-BUSY"),
+            1 if self.is_tracked.get() && frame == b":0\r\n" => tracked.slots.found_free(self.slot),
+            _ => {}
+        }
+    }
+
+    fn failed(&self, _ticket: u64, _error: UpstreamError) {}
+
+    fn gated(&self, _ticket: u64) {}
+}
+
+/// A slot is asked for once in this time at most. That also bounds how often a transaction makes reads of other keys run twice.
+const REST: Duration = Duration::from_secs(1);
+
+/// How many closed connections a node remembers for a gate, on average.
+const CLOSED_KEPT: u32 = 16;
