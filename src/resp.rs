@@ -34,7 +34,7 @@ mod send_buffer;
 pub use decoder::RequestDecoder;
 pub use encode::{Proto, Reply as ReplyWriter};
 pub use error::{ProtocolError, ReplyError};
-pub use frame::{EXEC, Frame, FrameWriter, MULTI, Pieces};
+pub use frame::{EXEC, Frame, FrameWriter, MULTI, Pieces, to_owned_frame};
 pub use limits::Limits;
 pub use reply::{Value, elements};
 pub use request::Request;

@@ -59,7 +59,7 @@ pub use replica_wait_conn::ReplicaWaitConn;
 pub use replicas::{Pin, Replicas};
 pub use server_run::ServerRun;
 pub use set::Upstreams;
-pub use shared::{ReplySink, RunScript, SharedConn};
+pub use shared::{Coding, ReplySink, RunScript, SharedConn};
 pub use step_batcher::{Names, StepBatcher, WatchedRecord};
 pub use subscriber::{MessageSink, Subscriber, Topic, TopicKind};
 pub use write_batcher::WriteBatcher;

@@ -30,6 +30,16 @@ pub static MULTI: Bytes = Bytes::from_static(b"*1\r\n$5\r\nMULTI\r\n");
 /// `EXEC`.
 pub static EXEC: Bytes = Bytes::from_static(b"*1\r\n$4\r\nEXEC\r\n");
 
+/// A copy of `reply`. Most replies to writes are one of two, which need no memory.
+#[inline]
+pub fn to_owned_frame(reply: &[u8]) -> Bytes {
+    match reply {
+        b"+OK\r\n" => Bytes::from_static(b"+OK\r\n"),
+        b":1\r\n" => Bytes::from_static(b":1\r\n"),
+        _ => Bytes::copy_from_slice(reply),
+    }
+}
+
 /// A request that is encoded already.
 impl Frame for Bytes {
     fn pieces(&self) -> &[Bytes] {

@@ -195,7 +195,7 @@ impl Session {
             return members.iter().for_each(|member| self.window.failed(*member, UpstreamError::NotSent));
         };
         let (conn, sink): (_, Rc<dyn ReplySink>) = (node.shared(place.db, proto), Rc::<Window>::clone(&self.window));
-        let tickets = members.iter().cycle().zip(commands).map(|(ticket, command)| (*ticket, runs::is_wide(command, proto)));
+        let tickets = members.iter().cycle().zip(commands).map(|(ticket, command)| (*ticket, runs::coding(command, proto)));
         conn.send_run(runs::script(proto), &sink, tickets, |out| runs::write(out, map.affinity(), commands, proto));
         self.note_sent(&conn);
     }

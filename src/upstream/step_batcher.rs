@@ -35,7 +35,7 @@ use super::link::Link;
 use super::server_run::ServerRun;
 use super::shared::{ReplySink, SharedConn};
 use super::write_batcher::{Guard, WriteBatcher};
-use crate::resp::FrameWriter;
+use crate::resp::{FrameWriter, to_owned_frame};
 
 /// The connection of a worker to one database; cheap to share inside its worker.
 pub struct StepBatcher {
@@ -200,7 +200,7 @@ impl ReplySink for Step {
     fn frame(&self, _ticket: u64, frame: &[u8]) {
         let mut state = self.state.borrow_mut();
         if state.replies.len() < state.wanted {
-            state.replies.push(usual_or_copied(frame));
+            state.replies.push(to_owned_frame(frame));
         }
         state.left -= 1;
         if state.left == 0 {
@@ -279,11 +279,6 @@ impl Guard for Watch {
             }
         }
     }
-}
-
-/// Nearly all replies to steps are one of these two, which need no memory.
-fn usual_or_copied(frame: &[u8]) -> Bytes {
-    [&b":1\r\n"[..], b"+OK\r\n"].into_iter().find(|usual| *usual == frame).map_or_else(|| Bytes::copy_from_slice(frame), Bytes::from_static)
 }
 
 /// The reply to TIME in milliseconds since 1970.

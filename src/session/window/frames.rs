@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::output::Output;
 use super::{Entry, Inner, Sent, State, Window};
 use crate::metrics::Counter;
-use crate::resp::{Proto, ReplyWriter, error_reply};
+use crate::resp::{Proto, ReplyWriter, error_reply, to_owned_frame};
 use crate::session::{pubsub, rescue};
 use crate::txn::path::{Reader, Verdict, is_redirect};
 use crate::upstream::reply_room::ReplyRoom;
@@ -84,7 +84,7 @@ impl Inner {
             self.base += 1;
             self.advance();
         } else {
-            self.keep(index, Bytes::copy_from_slice(reply));
+            self.keep(index, to_owned_frame(reply));
         }
     }
 

@@ -16,7 +16,7 @@ use crate::affinity::Affinity;
 use crate::command::{Access, is_plain_set};
 use crate::resp::Proto;
 use crate::route::Routed;
-use crate::upstream::RunScript;
+use crate::upstream::{Coding, RunScript};
 
 /// How to call the script for clients of `proto`.
 pub fn script(proto: Proto) -> &'static RunScript {
@@ -27,9 +27,13 @@ pub fn script(proto: Proto) -> &'static RunScript {
     &SCRIPTS[usize::from(proto == Proto::Resp3)]
 }
 
-/// Whether the script may answer the integer reply of `command` as a string.
-pub fn is_wide(command: &Routed, proto: Proto) -> bool {
-    matches!(part::kind(command, proto), Kind::WideInteger(_))
+/// How the script may write the reply of `command`.
+pub fn coding(command: &Routed, proto: Proto) -> Coding {
+    match () {
+        () if is_plain_set(command.spec, &command.request) => Coding::OneForOk,
+        () if matches!(part::kind(command, proto), Kind::WideInteger(_)) => Coding::StringForInteger,
+        () => Coding::AsItIs,
+    }
 }
 
 /// Appends the arguments for the run of `commands`, and returns their number.
@@ -46,7 +50,7 @@ pub fn write(out: &mut Vec<u8>, affinity: &Affinity, commands: &[Routed], proto:
     }
     let mut count = 0;
     locks(affinity, commands, |_, _| count += 1);
-    let is_short = count == 2 && commands.len() == 1 && !is_wide(first, proto);
+    let is_short = count == 2 && commands.len() == 1 && coding(first, proto) != Coding::StringForInteger;
     number(out, if is_short { -(first.request.argc() as i64) } else { count as i64 });
     locks(affinity, commands, |kind, key| write_name(out, first.place.slot, kind, key));
     if is_short {

@@ -46,8 +46,18 @@ pub(super) struct Runs {
 struct Command {
     sink: Rc<dyn ReplySink>,
     ticket: u64,
-    /// A string stands for an integer that Lua cannot hold.
-    is_wide: bool,
+    coding: Coding,
+}
+
+/// What the script may answer in place of a command's reply.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Coding {
+    /// Nothing.
+    AsItIs,
+    /// A string for an integer that Lua cannot hold.
+    StringForInteger,
+    /// The number 1 for `OK`.
+    OneForOk,
 }
 
 /// A call in flight.
@@ -60,15 +70,15 @@ struct Call {
 
 impl SharedConn {
     /// Sends the run whose arguments `write` appends and counts. `commands` has for each of its commands the ticket with which `sink` gets
-    /// the reply, and whether that may be a wide integer.
+    /// the reply, and the coding of that reply.
     pub fn send_run(
         &self,
         script: &'static RunScript,
         sink: &Rc<dyn ReplySink>,
-        commands: impl Iterator<Item = (u64, bool)>,
+        commands: impl Iterator<Item = (u64, Coding)>,
         write: impl FnOnce(&mut Vec<u8>) -> usize,
     ) {
-        let commands = commands.map(|(ticket, is_wide)| Command { sink: Rc::clone(sink), ticket, is_wide });
+        let commands = commands.map(|(ticket, coding)| Command { sink: Rc::clone(sink), ticket, coding });
         if self.state.borrow().closed {
             return senders(&commands.collect::<Vec<_>>()).for_each(|sender| sender.sink.gated(sender.ticket));
         }
@@ -136,14 +146,15 @@ impl Call {
             None => return self.failed(0, UpstreamError::MaybeApplied),
         };
         let mut scanner = ReplyScanner::new();
-        for (at, Command { sink, ticket, is_wide }) in self.commands.chunk_by(is_same_sender).flat_map(|of_one| of_one.iter().enumerate()) {
+        for (at, Command { sink, ticket, coding }) in self.commands.chunk_by(is_same_sender).flat_map(|of_one| of_one.iter().enumerate()) {
             // The connection has scanned the whole array, so each reply is complete.
             let reply;
             (reply, replies) = replies.split_at(scanner.scan(replies).ok().flatten().unwrap_or_default());
             match (reply, whole) {
                 (AGAIN, _) if at == 0 => sink.gated(*ticket),
                 (AGAIN, _) => {}
-                ([b'$', ..], _) if *is_wide => {
+                (b":1\r\n", _) if *coding == Coding::OneForOk => sink.frame(*ticket, b"+OK\r\n"),
+                ([b'$', ..], _) if *coding == Coding::StringForInteger => {
                     sink.frame(*ticket, &[b":", reply.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default()].concat());
                 }
                 (_, Some(whole)) if reply.len() >= LARGE_FRAME_BYTES => sink.large_frame(*ticket, whole.slice_ref(reply)),

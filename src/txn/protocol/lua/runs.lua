@@ -5,7 +5,8 @@
 -- ARGV: the RESP version, then the runs. A run is the number of its locks, the locks, the number of its commands, and for each command the
 -- number of its arguments, its kind and its arguments. The usual run has two locks and one plain command. It is shorter: minus the number of
 -- arguments, the locks, the arguments. In a cluster, a SET without options and group is shorter still: the gate of its slot, key and value.
-local args, call, unpack, type, tonumber = ARGV, redis.pcall, unpack, type, tonumber
+-- Its reply is 1, which a server writes faster than OK.
+local args, call, unpack, type = ARGV, redis.pcall, unpack, type
 local proto, again, replies, count = args[1], { ok = 'WEFTAGAIN' }, {}, 0
 
 -- A server checks the user's right only to declared keys before a script runs. guarded declares them, and gets the server's own refusal.
@@ -38,17 +39,16 @@ end
 local function all_runs()
   local at, last = 2, #args
   while at <= last do
-    local head = tonumber(args[at])
+    local gate = args[at]
+    -- A gate's name is longer than any of the numbers.
+    local head = #gate < 11 and gate + 0
     if not head then
-      local reply, gate, key = again, args[at], args[at + 1]
+      local key = args[at + 1]
       local prefix = call('EXISTS', gate) ~= 0 and string.sub(gate, 1, -2)
-      if not prefix or call('EXISTS', prefix .. 'x:' .. key, prefix .. 's:' .. key) == 0 then
-        -- Only a refusal makes a SET fail.
-        reply = call('SET', key, args[at + 2])
-        if reply.err then reply = again end
-      end
+      local is_free = not prefix or call('EXISTS', prefix .. 'x:' .. key, prefix .. 's:' .. key) == 0
       count = count + 1
-      replies[count], at = reply, at + 3
+      -- Only a refusal makes a SET fail.
+      replies[count], at = is_free and not call('SET', key, args[at + 2]).err or again, at + 3
     elseif head > 0 then
       at = long_run(at, head)
     else
