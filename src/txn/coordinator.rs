@@ -45,6 +45,8 @@ pub(super) type Parts = BTreeMap<Place, Part>;
 /// Carries out `parts` on all their participants or on none, while `turn` admits them. [`Executed::WatchBroken`] says that a key exists
 /// that must not.
 ///
+/// `order` is that of the first attempt, and afterwards that of the last one.
+///
 /// It waits for locks of others until `deadline`. Without a deadline there is one attempt; where another would follow, it returns an error
 /// that says that nothing was applied. A `client` may be answered [early](super::early_ack).
 pub(super) async fn exec(
@@ -52,11 +54,11 @@ pub(super) async fn exec(
     parts: &Parts,
     proto: Proto,
     turn: Admission,
+    order: &mut Order,
     deadline: Option<Instant>,
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Executed, ExecError> {
     let mut turn = Some(turn);
-    let mut order = Order::Parallel;
     let mut tries = 0;
     loop {
         engine.refuse_unconfirmable(parts.keys()).await?;
@@ -66,12 +68,14 @@ pub(super) async fn exec(
                 yield_now().await;
             }
             let batch = engine.batch_of_part(*place, part, proto)?;
-            members.push(if order == Order::Parallel { ParticipantDriver::eager(batch) } else { ParticipantDriver::new(batch) });
+            // Ordered attempts that want the same keys wait for each other at their first participant.
+            let is_probably_free = *order == Order::Parallel || tries == 0 && !members.is_empty();
+            members.push(if is_probably_free { ParticipantDriver::eager(batch) } else { ParticipantDriver::new(batch) });
         }
         // Acknowledge early only in parallel attempts: ordered ones may block on locks.
-        let early = client.filter(|_| order == Order::Parallel).and_then(|client| Early::of(client, &members));
+        let early = client.filter(|_| *order == Order::Parallel).and_then(|client| Early::of(client, &members));
         let tid = engine.ids.borrow_mut().next(engine.unix_ms());
-        let (outcome, confirmed) = within_lease(engine, &mut turn, attempt(engine, tid, members, order, proto, early.clone())).await;
+        let (outcome, confirmed) = within_lease(engine, &mut turn, attempt(engine, tid, members, *order, proto, early.clone())).await;
         if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
             return Ok(early.tell(turn, parts.values().map(|part| part.commands.len()).sum()));
         }
@@ -104,7 +108,7 @@ pub(super) async fn exec(
             Reason::ClockApart => return Err(ExecError::Rejected(error_reply::CLOCK_APART.to_owned())),
             Reason::AllLost => return Err(ExecError::Rejected(error_reply::TXN_LOST.to_owned())),
         }
-        order = Order::Ordered;
+        *order = Order::Ordered;
         tries += 1;
     }
 }

@@ -52,6 +52,7 @@ pub struct Engine {
     pub(super) permits: Permits,
     /// Groups of transactions that wait together for a group commit.
     pub(super) groups: Groups,
+    pub(super) contended: group_commit::Contended,
     /// The watches that may be parked, and the connections that parked ones share.
     pub(super) thinking: Thinking,
     pub(super) lots: Lots,
@@ -103,6 +104,7 @@ impl Engine {
             latches,
             permits: Permits::default(),
             groups: RefCell::default(),
+            contended: RefCell::default(),
             thinking: Thinking::default(),
             lots: Lots::default(),
             forgettable: RefCell::default(),
@@ -133,6 +135,7 @@ impl Engine {
     pub fn set_now(&self, now: Instant) {
         self.now.set(now);
         self.park_due(now);
+        self.contended.take();
         let mut tasks = self.tasks.borrow_mut();
         while tasks.try_join_next().is_some() {}
     }

@@ -25,6 +25,7 @@ use super::error::ExecError;
 use super::one_phase::refused;
 use super::protocol::part::{Part, divide};
 use super::protocol::{Batch, LockKeys};
+use super::state::Order;
 use crate::resp::{Proto, Request, Value};
 use crate::route::{Place, Routed};
 use crate::topology::ShardId;
@@ -90,7 +91,7 @@ impl Engine {
             Some(latched) => latched,
             None => self.turn(&wanted, deadline).await?,
         };
-        match coordinator::exec(self, &parts, proto, latched.into(), Some(deadline), None).await? {
+        match coordinator::exec(self, &parts, proto, latched.into(), &mut Order::Parallel, Some(deadline), None).await? {
             Executed::Replies(replies) => Ok(replies),
             Executed::WatchBroken => Err(ExecError::LockWait),
         }

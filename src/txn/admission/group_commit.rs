@@ -12,6 +12,9 @@
 //! order. A member whose other keys are not free runs alone and waits for its latches one by one. So do the members of a group that waited
 //! for a permit only, when one of them meets a lock at a shard: that lock concerns one of them, not all.
 //!
+//! While another proxy wants the same key, a parallel attempt would mostly be aborted. So the groups of such a [`Contended`] latch begin with
+//! an ordered one, and a transaction joins them even if the latch is free.
+//!
 //! A group stays strictly serializable. All its members are waiting when it starts, and none is answered before it ends, so any order
 //! between them respects real time. Every shard carries out the same order, because a batch runs as a whole. The outcome is the same for
 //! all members: applied, not applied, or not known. An error of a single command stays the reply of that command.
@@ -28,7 +31,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
@@ -46,6 +49,7 @@ use crate::txn::early_ack::PendingAcks;
 use crate::txn::engine::{COMMANDS_AT_ONCE, Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::protocol::part::reply_survives_lua;
+use crate::txn::state::Order;
 
 /// Carries out `parts` on all their participants or on none, once admitted. [`Executed::WatchBroken`] says that a key exists that must not.
 /// A `client` may be answered [early](crate::txn::early_ack).
@@ -66,11 +70,13 @@ pub(in crate::txn) async fn exec(
     let wanted = engine.latches.wanted(&parts);
     let joins = wanted.len() <= MEMBER_KEYS_MAX && joins(&parts, proto);
     let places = databases(&parts);
-    let awaited = match engine.latches.try_take(&wanted) {
+    let contended = if joins { wanted.first_among(&engine.contended.borrow()) } else { None };
+    let awaited = match contended.map_or_else(|| engine.latches.try_take(&wanted), Err) {
         Ok(latched) => {
             let permit = if joins { engine.permits.try_enter(&places) } else { None };
             if permit.is_some() || !joins {
-                return coordinator::exec(engine, &parts, proto, Admission { _latched: latched, permit }, Some(deadline), client).await;
+                let turn = Admission { _latched: latched, permit };
+                return coordinator::exec(engine, &parts, proto, turn, &mut Order::Parallel, Some(deadline), client).await;
             }
             engine.counts.count(Counter::LaneWaits);
             Awaited::Permit
@@ -85,7 +91,7 @@ pub(in crate::txn) async fn exec(
         return result;
     }
     let latched = engine.turn(&wanted, deadline).await?;
-    coordinator::exec(engine, &parts, proto, latched.into(), Some(deadline), client).await
+    coordinator::exec(engine, &parts, proto, latched.into(), &mut Order::Parallel, Some(deadline), client).await
 }
 
 /// What an admitted transaction holds. It is dropped when the transaction is over or has lasted for too long.
@@ -132,6 +138,9 @@ fn commands_of(parts: &Parts) -> impl Iterator<Item = &crate::route::Routed> {
 
 /// The groups that wait in one worker and can still be joined.
 pub(in crate::txn) type Groups = RefCell<HashMap<GroupKey, Rc<Group>>>;
+
+/// The latches whose groups have met another proxy's lock since the last tick.
+pub(in crate::txn) type Contended = RefCell<HashSet<Want>>;
 
 /// What all members of a group have in common.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -261,9 +270,12 @@ impl Engine {
         if members.len() >= COMPANY_WIDE {
             permit.iter_mut().for_each(Permit::widen);
         }
-        let deadline = (bound.awaited != Awaited::Permit).then_some(deadline);
-        let result =
-            coordinator::exec(&self, &merged(&members), bound.proto, Admission { _latched: latched, permit }, deadline, None).await;
+        let (parts, turn) = (merged(&members), Admission { _latched: latched, permit });
+        let latch = if let Awaited::Latch(latch) = bound.awaited { Some(latch) } else { None };
+        let first = if latch.is_some_and(|latch| self.contended.borrow().contains(&latch)) { Order::Ordered } else { Order::Parallel };
+        let mut last = first;
+        let result = coordinator::exec(&self, &parts, bound.proto, turn, &mut last, latch.map(|_| deadline), None).await;
+        self.contended.borrow_mut().extend(latch.filter(|_| last != first));
         let Ok(Executed::Replies(replies)) = result else {
             members.into_iter().for_each(|member| member.told(Some(result.clone())));
             return;

@@ -22,8 +22,8 @@ use std::collections::hash_map::Entry;
 use std::hash::BuildHasher as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use foldhash::HashMap;
 use foldhash::quality::RandomState;
+use foldhash::{HashMap, HashSet};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
@@ -258,6 +258,11 @@ impl LatchRequest {
     /// The number of latches.
     pub(in crate::txn) fn len(&self) -> usize {
         self.0.len()
+    }
+
+    /// The first of them that is among `others`.
+    pub(in crate::txn) fn first_among(&self, others: &HashSet<Want>) -> Option<Want> {
+        self.0.iter().copied().find(|want| others.contains(want))
     }
 
     /// Whether one of them is wanted exclusively.

@@ -146,7 +146,7 @@ impl Command {
     pub(super) fn write_mset(sets: &[Self], more: usize, out: &mut FrameWriter) {
         out.begin(1 + sets.iter().map(Self::words).sum::<usize>() + 2 * more);
         out.arg(MSET);
-        sets.iter().flat_map(|set| set.request.args_from(1)).for_each(|arg| out.arg(arg));
+        sets.iter().for_each(|set| out.copy(set.request.behind_name()));
     }
 
     /// The number of staged commands that `commands` become.
