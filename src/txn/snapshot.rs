@@ -26,7 +26,7 @@ use super::one_phase::refused;
 use super::protocol::part::{Part, divide};
 use super::protocol::{Batch, LockKeys};
 use super::state::Order;
-use crate::resp::{Proto, Request, Value};
+use crate::resp::{EXEC, MULTI, Proto, Value};
 use crate::route::{Place, Routed};
 use crate::topology::ShardId;
 use crate::upstream::{Leased, give_way, give_way_after, reply_room};
@@ -100,11 +100,8 @@ impl Engine {
     /// Watches, checks and reads at the participants of one share. With `lightly`, any transaction there may break the watch.
     async fn begin(&self, share: &Share<'_>, lightly: bool, proto: Proto) -> Result<Begun, ExecError> {
         give_way().await;
-        let batches: Vec<Batch> = share
-            .iter()
-            .map(|(place, commands)| self.batch_of(*place, commands.iter().map(|(_, command)| command), &[], proto))
-            .collect::<Result<_, _>>()?;
-        let locks: Vec<LockKeys> = batches.iter().map(if lightly { LockKeys::lightly } else { LockKeys::against }).collect();
+        // All shares are under way at once, so each keeps only its requests.
+        let batch = |place, commands: &[(usize, Routed)]| self.batch_of(place, commands.iter().map(|(_, command)| command), &[], proto);
         let Some((place, _)) = share.first() else { return Err(ExecError::Unreachable) };
         let Some(node) = self.upstreams.primary(place.shard) else { return Err(ExecError::Unreachable) };
         let mut leased = match node.lease(place.db, proto, self.config.lock_wait_timeout).await {
@@ -114,10 +111,15 @@ impl Engine {
             Err(_) => return Err(ExecError::Unreachable),
         };
         leased.set_watching(true);
-        let mut requests = Vec::new();
-        for (batch, locks) in batches.iter().zip(&locks) {
-            requests.extend([locks.watch_with_data(), locks.exists()]);
-            requests.extend(batch.commands.iter().map(|command| command.request.clone()));
+        let mut requests = Vec::with_capacity(share.iter().map(|(_, commands)| 2 + commands.len()).sum());
+        let mut checks = Vec::with_capacity(share.len() + 2);
+        for (place, commands) in share {
+            let batch = batch(*place, commands)?;
+            let locks = if lightly { LockKeys::lightly(&batch) } else { LockKeys::against(&batch) };
+            let check = locks.exists().into_bytes();
+            requests.extend([locks.watch_with_data().into_bytes(), check.clone()]);
+            requests.extend(batch.commands.into_iter().map(|command| command.request.into_bytes()));
+            checks.push(check);
         }
         let Ok(replies) = leased.call(&requests).await else { return Ok(Begun::Again) };
         give_way().await;
@@ -126,7 +128,7 @@ impl Engine {
             return Ok(Begun::Again);
         }
         let (mut frames, mut read) = (replies.into_iter(), Vec::new());
-        for ((_, commands), batch) in share.iter().zip(batches) {
+        for (place, commands) in share {
             let (watched, found) = (frames.next().unwrap_or_default(), frames.next().unwrap_or_default());
             if watched.first() == Some(&b'-') {
                 return match refused::<()>(watched) {
@@ -135,16 +137,16 @@ impl Engine {
                 };
             }
             if found.as_ref() != b":0\r\n" {
-                return Ok(Begun::Locked(batch));
+                return batch(*place, commands).map(Begun::Locked);
             }
             read.extend(commands.iter().map(|(position, _)| *position).zip(frames.by_ref()));
         }
-        Ok(Begun::Read(Box::new(Open { leased, locks, replies: read })))
+        Ok(Begun::Read(Box::new(Open { leased, checks, replies: read })))
     }
 }
 
 /// The reads of one connection: commands with their positions, by participant. In a cluster one command may name a thousand slots.
-type Share<'a> = Vec<(Place, Vec<&'a (usize, Routed)>)>;
+type Share<'a> = Vec<(Place, &'a [(usize, Routed)])>;
 
 /// How many keys `parts` read at each shard and database.
 fn by_shard(parts: &BTreeMap<Place, Part>) -> BTreeMap<(ShardId, u32), usize> {
@@ -161,7 +163,7 @@ fn by_connection(parts: &BTreeMap<Place, Part>, connections_max: usize) -> BTree
     let mut shares: BTreeMap<_, (Vec<Share<'_>>, usize)> = BTreeMap::new();
     for (place, part) in parts {
         let shard = (place.shard, place.db);
-        for command in &part.commands {
+        for (at, command) in part.commands.iter().enumerate() {
             let (shares, room) = shares.entry(shard).or_default();
             if *room == 0 || shares.is_empty() {
                 shares.push(Vec::new());
@@ -170,8 +172,8 @@ fn by_connection(parts: &BTreeMap<Place, Part>, connections_max: usize) -> BTree
             *room = room.saturating_sub(command.1.keys.len());
             let Some(share) = shares.last_mut() else { continue };
             match share.last_mut() {
-                Some((last, commands)) if last == place => commands.push(command),
-                _ => share.push((*place, vec![command])),
+                Some((last, commands)) if last == place => *commands = &part.commands[at - commands.len()..=at],
+                _ => share.push((*place, std::slice::from_ref(command))),
             }
         }
     }
@@ -189,8 +191,8 @@ enum Begun {
 /// A connection that has read its share and still watches what it read.
 struct Open {
     leased: Leased,
-    /// The locks of each participant.
-    locks: Vec<LockKeys>,
+    /// The lock check of each participant.
+    checks: Vec<Bytes>,
     /// The replies, each with the position of its command.
     replies: Vec<(usize, Bytes)>,
 }
@@ -200,8 +202,8 @@ impl Open {
     /// answers with a redirect. They stand before MULTI, because a server that is out of memory accepts no command after it.
     async fn is_unchanged(&mut self) -> bool {
         give_way().await;
-        let mut requests: Vec<Request> = self.locks.iter().map(LockKeys::exists).collect();
-        requests.extend([Request::new(&["MULTI"]), Request::new(&["EXEC"])]);
+        let mut requests = std::mem::take(&mut self.checks);
+        requests.extend([MULTI.clone(), EXEC.clone()]);
         let replies = self.leased.call(&requests).await.unwrap_or_default();
         self.leased.set_watching(false);
         let [checks @ .., _, executed] = &replies[..] else { return false };
@@ -249,6 +251,7 @@ const KEYS_PER_CONNECTION_MAX: usize = 1024;
 mod tests {
     use super::*;
     use crate::command::{Access, KeyRef, Keys, lookup};
+    use crate::resp::Request;
     use crate::route::Reach;
 
     #[test]

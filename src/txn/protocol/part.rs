@@ -84,7 +84,7 @@ pub fn batch<'a>(
     watched: &[Bytes],
     proto: Proto,
 ) -> Batch {
-    let mut keys = Vec::new();
+    let mut keys = Vec::with_capacity(commands.size_hint().0 + watched.len());
     let mut hold = |key: Bytes, mode: LockMode, as_group: LockMode| keys.extend(with_group(affinity, key, mode, as_group));
     watched.iter().for_each(|key| hold(key.clone(), LockMode::Shared, LockMode::Shared));
     let commands = commands
