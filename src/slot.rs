@@ -39,7 +39,8 @@ impl Slot {
 
     /// A short string without braces whose slot is this one. It is the same in every weft process of every version.
     pub fn tag(self) -> &'static str {
-        &TAGS[self.index()]
+        let (text, starts) = &*TAGS;
+        &text[usize::from(starts[self.index()])..usize::from(starts[self.index() + 1])]
     }
 }
 
@@ -75,7 +76,9 @@ const CRC: crc::Crc<u16, crc::Table<16>> = crc::Crc::<u16, crc::Table<16>>::new(
 
 /// For each slot the first string of `ALPHABET` in it, shortest first, then in the alphabet's order. Another order or alphabet would move
 /// every internal key: it is part of the protocol between weft processes.
-static TAGS: LazyLock<Vec<Box<str>>> = LazyLock::new(|| {
+///
+/// All tags are one text, with the start of each beside it, so that they stay in the processor's cache.
+static TAGS: LazyLock<(String, Vec<u16>)> = LazyLock::new(|| {
     const ALPHABET: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyz";
     let mut tags: Vec<Option<Box<str>>> = vec![None; SLOT_COUNT as usize];
     let mut missing = tags.len();
@@ -99,7 +102,12 @@ static TAGS: LazyLock<Vec<Box<str>>> = LazyLock::new(|| {
             missing -= 1;
         }
     }
-    tags.into_iter().flatten().collect()
+    let (mut text, mut starts) = (String::new(), vec![0]);
+    for tag in tags.into_iter().flatten() {
+        text.push_str(&tag);
+        starts.push(text.len() as u16);
+    }
+    (text, starts)
 });
 
 #[cfg(test)]

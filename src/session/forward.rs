@@ -183,8 +183,8 @@ impl Session {
         if self.runs.0.is_empty() {
             return;
         }
-        for WriteRun { place, members, commands } in std::mem::take(&mut self.runs).0 {
-            self.send_run(place, &members, &commands);
+        for WriteRun { place, members, commands } in &std::mem::take(&mut self.runs).0 {
+            self.send_run(*place, members, commands);
         }
     }
 
