@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn everything_is_measured_unless_narrowed() -> anyhow::Result<()> {
         let all = selection("")?;
-        assert_eq!((all.workloads.len(), all.targets.len()), (WORKLOADS.len(), Target::ALL.len() - 1));
+        assert_eq!((all.workloads.len(), all.targets.len()), (WORKLOADS.len(), Target::ALL.len() - 2));
         Ok(())
     }
 
@@ -224,7 +224,7 @@ mod tests {
     fn naming_a_workload_leaves_all_targets() -> anyhow::Result<()> {
         let some = selection("get-p1,multi-2")?;
         assert_eq!(some.workloads.iter().map(|w| w.name).collect::<Vec<_>>(), ["get-p1", "multi-2"]);
-        assert_eq!(some.targets.len(), Target::ALL.len() - 1);
+        assert_eq!(some.targets.len(), Target::ALL.len() - 2);
         Ok(())
     }
 

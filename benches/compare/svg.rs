@@ -21,6 +21,7 @@ pub(crate) fn colour(target: Target) -> &'static str {
         Target::Twemproxy | Target::Predixy => "#e0a458",
         Target::Envoy => "#b279a2",
         Target::WeftStrict => "#2f6f9f",
+        Target::Earlier => "#9b8fb8",
         Target::WeftRelaxed => "#7fb3d5",
     }
 }

@@ -18,6 +18,8 @@ pub(crate) enum Target {
     Twemproxy,
     Envoy,
     Predixy,
+    /// Another build of weft, strict.
+    Earlier,
     WeftStrict,
     WeftRelaxed,
 }
@@ -43,7 +45,8 @@ pub(crate) struct Site<'a> {
 }
 
 impl Target {
-    pub(crate) const ALL: [Self; 6] = [Self::Direct, Self::Twemproxy, Self::Envoy, Self::Predixy, Self::WeftStrict, Self::WeftRelaxed];
+    pub(crate) const ALL: [Self; 7] =
+        [Self::Direct, Self::Twemproxy, Self::Envoy, Self::Predixy, Self::Earlier, Self::WeftStrict, Self::WeftRelaxed];
 
     /// The name on the command line, in the table and in the JSON.
     pub(crate) fn name(self) -> &'static str {
@@ -52,6 +55,7 @@ impl Target {
             Self::Twemproxy => "twemproxy",
             Self::Envoy => "envoy",
             Self::Predixy => "predixy",
+            Self::Earlier => "earlier",
             Self::WeftStrict => "weft-strict",
             Self::WeftRelaxed => "weft-relaxed",
         }
@@ -62,6 +66,7 @@ impl Target {
         match self {
             Self::Twemproxy => !is_cluster,
             Self::Predixy => is_cluster && self.program().is_ok(),
+            Self::Earlier => self.program().is_ok(),
             Self::Direct | Self::Envoy | Self::WeftStrict | Self::WeftRelaxed => true,
         }
     }
@@ -69,7 +74,7 @@ impl Target {
     pub(crate) fn role(self) -> Role {
         match self {
             Self::Direct => Role::Direct,
-            Self::Twemproxy | Self::Envoy | Self::Predixy => Role::Peer,
+            Self::Twemproxy | Self::Envoy | Self::Predixy | Self::Earlier => Role::Peer,
             Self::WeftStrict | Self::WeftRelaxed => Role::Ours,
         }
     }
@@ -81,6 +86,7 @@ impl Target {
             Self::Twemproxy => twemproxy::program(),
             Self::Envoy => envoy::program(),
             Self::Predixy => predixy::program(),
+            Self::Earlier => weft::earlier(),
             Self::WeftStrict | Self::WeftRelaxed => Ok(weft::program()),
         }
     }
@@ -92,8 +98,8 @@ impl Target {
             Self::Twemproxy => twemproxy::command(site).map(Some),
             Self::Envoy => envoy::command(site).map(Some),
             Self::Predixy => predixy::command(site).map(Some),
-            Self::WeftStrict => weft::command(site, "strict", "").map(Some),
-            Self::WeftRelaxed => weft::command(site, "relaxed", "").map(Some),
+            Self::Earlier | Self::WeftStrict => weft::command(self.program()?, site, "strict", "").map(Some),
+            Self::WeftRelaxed => weft::command(weft::program(), site, "relaxed", "").map(Some),
         }
     }
 
@@ -110,7 +116,7 @@ pub(crate) fn weft_program() -> PathBuf {
 
 /// A strict weft with `more` lines in its configuration.
 pub(crate) fn weft_with(site: &Site<'_>, more: &str) -> anyhow::Result<Command> {
-    weft::command(site, "strict", more)
+    weft::command(weft::program(), site, "strict", more)
 }
 
 /// A plain server that listens on `address`.

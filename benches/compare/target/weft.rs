@@ -1,9 +1,11 @@
 //! weft as built with the bench. It has its defaults, except for the settings under comparison (isolation, worker
-//! threads) and the log, which is off for all targets. `WEFT_PROGRAM` selects another build.
+//! threads) and the log, which is off for all targets. `WEFT_PROGRAM` selects another build. `WEFT_EARLIER` adds one as a peer.
 
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+
+use anyhow::Context;
 
 use crate::target::Site;
 
@@ -11,10 +13,14 @@ pub(crate) fn program() -> PathBuf {
     std::env::var_os("WEFT_PROGRAM").map_or_else(|| env!("CARGO_BIN_EXE_weft").into(), PathBuf::from)
 }
 
-pub(crate) fn command(site: &Site<'_>, isolation: &str, more: &str) -> anyhow::Result<Command> {
+pub(crate) fn earlier() -> anyhow::Result<PathBuf> {
+    std::env::var_os("WEFT_EARLIER").map(PathBuf::from).context("set WEFT_EARLIER to another build of weft")
+}
+
+pub(crate) fn command(program: PathBuf, site: &Site<'_>, isolation: &str, more: &str) -> anyhow::Result<Command> {
     let path = site.directory.join(format!("weft-{isolation}.yaml"));
     fs::write(&path, configuration(site, isolation) + more)?;
-    let mut command = Command::new(program());
+    let mut command = Command::new(program);
     command.arg("--config").arg(path);
     Ok(command)
 }
