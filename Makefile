@@ -15,11 +15,12 @@ SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deplo
 help: ## Print this list
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
 
-# A build without optimisation takes a fraction of the time that a release takes, and `make test` goes on from it. The same with a release:
+# A build without optimisation, TLS and line numbers takes a fraction of the time that a release takes. `make test` reuses most of its
+# packages. The same with a release:
 #   cargo build --release && target/release/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
 run: ## Start three shards and weft before them, show a transfer across shards, serve until Ctrl-C
 	@deploy/need.sh cargo cc redis-server redis-cli
-	cargo build --bin weft
+	CARGO_INCREMENTAL=0 cargo build --bin weft --no-default-features --config profile.dev.package.weft.debug=false
 	@exec $(TARGET_DIR)/debug/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
 
 # Tests wait for servers and time-outs more than for a processor.
