@@ -76,21 +76,21 @@
 //! | why is a transaction atomic? | [`txn`], the header |
 //! | what happens when a primary dies? | `txn/durable.rs` |
 //! | what happens when a static shard has another server? | `topology/primaries.rs` |
-//! | how are static shards added while clients work? | `reshard/step.rs`, `topology/follower.rs`, `session/barrier.rs` |
-//! | when does a replica answer a read? | `session/replica_reads.rs`, `upstream/replicas.rs` |
+//! | how are static shards added while clients work? | `reshard/step.rs`, `topology/follower.rs`, `session/admission/barrier.rs` |
+//! | when does a replica answer a read? | `session/forward/replica_reads.rs`, `upstream/replicas.rs` |
 //! | what happens when a proxy dies? | `txn/recovery/resolve.rs`, `txn/recovery/sweeper.rs`, `txn/state/resolver.rs` |
 //! | what do operators see? | `txn/recovery/overview.rs`, `session/operator.rs`, `server/admin/console.rs` |
-//! | why does FLUSHDB never delete only part of a transaction? | `txn/flush.rs` |
+//! | why does FLUSHDB never delete only part of a transaction? | `txn/keyspace/flush.rs` |
 //! | why does an idle WATCH need no connection? | `txn/watch/parking.rs` |
-//! | how do writes reach a cluster's node? | `txn/protocol/runs.rs`; while their slot moves, `txn/migrating.rs` |
-//! | what works while a shard's memory is full? | `txn/full.rs` |
+//! | how do writes reach a cluster's node? | `txn/protocol/runs.rs`; while their slot moves, `txn/one_phase/migrating.rs` |
+//! | what works while a shard's memory is full? | `txn/one_phase/full.rs` |
 //! | which keys are kept on one shard? | [`affinity`] |
 //! | how does a script find keys of other shards? | `txn/compute/shim.rs`, `txn/compute/lua/copies.lua` |
 //! | what keeps a script to its keys? | `session/script.rs`, `txn/compute/shim.rs`, `txn/compute/lua/declared.lua` |
 //! | how does a function run where scripts are sandboxed? | `txn/compute/source.rs`, `txn/compute/lua/function.lua` |
 //! | what runs at the shards? | `txn/protocol/lua/`, put together by `txn/protocol/script.rs` |
 //! | which keys are weft's own? | [`txn::internal_keys`] |
-//! | how are replies of several shards merged? | `route/merge.rs`, `session/split.rs` |
+//! | how are replies of several shards merged? | `route/merge.rs`, `session/cross_shard/split.rs` |
 //! | where does an error text come from? | [`resp::error_reply`], chosen in `session/rescue.rs` |
 //! | which worker serves a client? | `session/placement.rs` |
 //! | what is the default of a setting? | [`config`] |

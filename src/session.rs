@@ -1,64 +1,58 @@
 //! One client's connection: its state, its requests in flight and its transaction.
 //!
+//! A request passes these modules, from top to bottom:
+//!
 //! | module | what it does |
 //! |---|---|
-//! | `task` | reads and writes the socket; switches between the fast path and running one request exclusively |
-//! | `admission` | which requests run at all |
-//! | `barrier` | holds them back while keys change their shard |
+//! | `task` | reads the socket; switches between the fast path and running one request exclusively |
+//! | `admission`, `permission` | which requests run at all, and when; what the client's user may do |
 //! | `dispatch` | chooses the path of a command |
-//! | `window` | puts replies in order |
-//! | `forward` | sends plain commands to their shard, with the lock check that they need |
-//! | `replica_reads` | sends reads to replicas instead |
-//! | `multi` | MULTI to EXEC |
-//! | `run_exclusive` | runs requests that have to wait for shards |
-//! | `blocking` | commands that wait until a key is written |
-//! | `pubsub` | channels |
-//! | `transfer`, `streams` | commands over several participants |
-//! | `all_shards` | commands that concern all shards |
-//! | `tracking` | tells clients about changes to keys that they have read |
-//! | `monitor`, `slow_log` | MONITOR; SLOWLOG |
-//! | `budget` | how much memory all clients together may hold |
-//! | `placement` | which worker serves a client |
-//! | `client`, `registry`, `silence`, `local` | what needs no shard |
-//! | `users`, `permission` | the users of clients, and what they may do |
-//! | `operator`, `console` | what operators ask, as clients and at the admin port |
+//! | `forward` | sends plain commands to their shard or a replica, with the lock check that they need |
+//! | `run_exclusive` | runs the other requests, which have to wait for shards |
+//! | `window` | puts replies in order, and writes them |
 //! | `rescue` | the one place where an error becomes bytes |
+//!
+//! Each of these has one kind of commands:
+//!
+//! | module | commands |
+//! |---|---|
+//! | `multi` | MULTI to EXEC |
+//! | `cross_shard`, `all_shards` | those over several participants; those that concern all shards |
+//! | `script` | EVAL, FCALL |
+//! | `blocking` | those that wait until a key is written |
+//! | `pubsub`, `tracking`, `monitor` | channels; CLIENT TRACKING; MONITOR |
+//! | `local`, `connection` | those that need no shard: the pure part, and the rest |
+//! | `operator` | WEFT, SLOWLOG, and the questions of the console |
+//!
+//! These concern all clients of the process:
+//!
+//! | module | what it knows |
+//! |---|---|
+//! | `client` | the state of each, and the list of all |
+//! | `budget` | how much memory they may hold together |
+//! | `placement` | which worker serves each |
 
 mod admission;
 mod all_shards;
-mod barrier;
 mod blocking;
 mod budget;
 mod client;
-mod compute;
 mod connection;
-mod console;
+mod cross_shard;
 mod dispatch;
 mod forward;
-mod learnt;
 pub mod local;
 mod monitor;
 mod multi;
 mod operator;
-mod pause;
 mod permission;
 mod placement;
 mod pubsub;
-mod registry;
-mod replica_reads;
 mod rescue;
 mod run_exclusive;
-mod running_scripts;
 mod script;
-mod silence;
-mod slow_log;
-mod split;
-mod streams;
 mod task;
 mod tracking;
-mod transfer;
-mod users;
-mod views;
 mod window;
 
 use std::cell::RefCell;
@@ -71,26 +65,26 @@ use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
+pub use admission::barrier::Barrier;
 pub use all_shards::Scripts;
-pub use barrier::Barrier;
 pub use blocking::alarm::Alarm;
 pub use blocking::lines::{Release, WaitingRoom};
 pub use budget::{Budget, CommonRoom};
+pub use client::registry::{ClientRegistry, Registration};
 pub use client::{ClientState, Peer, PeerAddr};
-pub use console::{Operator, OperatorRefusal, Question, ShardReport, answer_questions, clients};
 pub use local::info::ServerIdentity;
 pub use local::weft::Inquiry;
 pub use local::{Databases, LocalSettings};
 pub use monitor::Monitors;
+pub use operator::console::{Operator, OperatorRefusal, Question, ShardReport, answer_questions, clients};
+pub use operator::slow_log::SlowLog;
+pub use permission::users::Users;
 pub use placement::{ActiveClients, MigratingClient, Placement};
 pub use pubsub::hub::Hub;
 pub use pubsub::subscriber_counts::SubscriberCounts;
-pub use registry::{ClientRegistry, Registration};
-pub use slow_log::SlowLog;
 pub use tracking::invalidation_queue::InvalidationQueue;
 pub use tracking::totals::TrackingTotals;
 pub use tracking::tracker::Tracker;
-pub use users::Users;
 pub use window::IdleBuffers;
 
 use crate::command::{CommandSpec, Handling, MultiKeyClass};
@@ -102,14 +96,15 @@ use crate::txn::watch::Watch;
 use crate::txn::{ContentionHint, Engine, PendingAcks};
 use crate::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 
+use admission::pause;
 use budget::{Claim, Running};
 use forward::WriteRuns;
+use forward::replica_reads::ReplicaReads;
 use monitor::Watching;
 use multi::Queue;
 use placement::SessionState;
 use pubsub::Subscriptions;
 use pubsub::precedence::Subscribing;
-use replica_reads::ReplicaReads;
 use tracking::Tracked;
 use window::{Room, Window};
 

@@ -74,30 +74,23 @@
 //! - `admission`: which transaction waits for which inside this process.
 //! - `recovery`: finishing the transactions of other proxies.
 //! - [`watch`], [`hold`]: WATCH, and locks ahead of the transaction. [`compute`]: commands and scripts over shards.
-//! - `settle`: waiting until prepared transactions are finished, for commands about all keys. `flush`: FLUSHDB between transactions.
-//! - `full`: the steps that run although a server's memory is full. `anchor`: which records name which participants. `early_ack`: answers
-//!   before commit. `durable`: waiting for replicas and files.
+//! - `keyspace`: KEYS, FLUSHDB and other commands about all keys.
+//! - `attempt`: retries after locks and redirects. `durable`: waiting for replicas and files.
 
 mod admission;
-mod anchor;
 mod attempt;
 mod coordinator;
 mod drive;
 mod durable;
-mod early_ack;
 mod engine;
 mod error;
 mod failpoint;
-mod flush;
-mod full;
-mod migrating;
+mod keyspace;
 #[cfg(test)]
 mod model;
 mod one_phase;
 mod recovery;
-mod settle;
 mod snapshot;
-mod swap;
 
 pub mod compute;
 pub mod hold;
@@ -108,15 +101,15 @@ pub mod watch;
 pub use admission::lock_time::{lock_time, with_lock_time};
 pub use admission::{ContentionHint, Latches};
 pub use attempt::Redirect;
+pub use coordinator::early_ack::PendingAcks;
 pub use durable::trace;
-pub use early_ack::PendingAcks;
 pub use engine::{Engine, Executed};
 pub use error::ExecError;
+pub use keyspace::settle::sizes;
 pub use protocol::{
     Batch, Command, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms, TxnId, TxnIds,
     abort, commit, fence, fits_script, forget, gate, guarded, internal_keys, lock, parse_participants, part, participants_text, path,
     prepare, reapply, runs, unlock,
 };
 pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, TxnView};
-pub use settle::sizes;
 pub use snapshot::KEYS_PER_CONNECTION;

@@ -1,5 +1,9 @@
 //! Hot path: decides whether a request runs, and answers those that do not: unknown commands, wrong arguments, lacking rights.
 
+pub(super) mod barrier;
+pub(super) mod learnt;
+pub(super) mod pause;
+
 use std::time::Instant;
 
 use tracing::level_filters::LevelFilter;

@@ -17,16 +17,18 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::task::AtomicWaker;
 
+use super::permission::users::Account;
 use super::tracking::invalidation_queue::InvalidationQueue;
 use super::tracking::options::TrackingOptions;
-use super::users::Account;
 use crate::acl;
 use crate::resp::Proto;
 use crate::upstream::TopicKind;
 
 mod line;
 mod peer;
+pub(super) mod registry;
 mod reply_mode;
+pub(super) mod silence;
 
 pub use peer::{Peer, PeerAddr};
 pub(super) use reply_mode::ReplyMode;

@@ -5,6 +5,8 @@
 //! Writes that the client pipelines to one participant go as one run. All or nothing of a run takes effect. So the order
 //! of these writes needs no waiting between them.
 
+pub(super) mod replica_reads;
+
 use std::rc::Rc;
 use std::time::Instant;
 

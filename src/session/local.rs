@@ -23,10 +23,10 @@ use std::time::{Duration, Instant};
 use self::info::Sections;
 use super::WaitingRoom;
 use super::client::ClientState;
-use super::registry::ClientRegistry;
-use super::slow_log::SlowLog;
+use super::client::registry::ClientRegistry;
+use super::operator::slow_log::SlowLog;
+use super::permission::users::Users;
 use super::tracking::options::TrackingRequest;
-use super::users::Users;
 use crate::command::{CommandSpec, Flags};
 use crate::resp::{Proto, ReplyWriter, Request};
 

@@ -2,6 +2,9 @@
 //!
 //! They show names of settings, commands and keys, but never values.
 
+pub(super) mod console;
+pub(super) mod slow_log;
+
 use std::rc::Rc;
 use std::sync::Arc;
 

@@ -11,11 +11,12 @@ use bytes::Bytes;
 
 use super::blocking::Blocked;
 use super::client::ReplyMode;
+use super::cross_shard::split;
 use super::dispatch::Step;
-use super::slow_log::Words;
+use super::operator::slow_log::Words;
 use super::tracking::TrackedCall;
 use super::window::Sent;
-use super::{Mode, Pending, Session, dispatch, pubsub, rescue, split};
+use super::{Mode, Pending, Session, dispatch, pubsub, rescue};
 use crate::command::{self, CommandSpec, Handling, KeyError, KeyRef, Scope, SplitKind};
 use crate::config::MultiKey;
 use crate::metrics::{ONE_IN, Timed};

@@ -15,6 +15,9 @@
 //! In a transaction, a script cannot start again: the other commands have run, and the refusal is its reply. So a script must first have
 //! shown that it finds everything where its keys are. If one has not, the whole transaction runs on copies, if that is possible.
 
+pub(super) mod running_scripts;
+pub(super) mod views;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -19,12 +19,12 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
+use self::anchor::Anchors;
+use self::early_ack::{Early, PendingAcks};
 use super::admission::lock_time::part_of_command;
 use super::admission::{Admission, LockWaitBudget};
-use super::anchor::Anchors;
 use super::drive::bundle::{self, StepResult};
 use super::drive::{ParticipantDriver, unreachable};
-use super::early_ack::{Early, PendingAcks};
 use super::engine::{COMMANDS_AT_ONCE, Engine, Executed};
 use super::error::ExecError;
 use super::protocol::part::Part;
@@ -35,6 +35,8 @@ use crate::metrics::Counter;
 use crate::resp::{Proto, error_reply};
 use crate::route::Place;
 
+pub(super) mod anchor;
+pub(super) mod early_ack;
 mod pending;
 
 use pending::PendingStep;
@@ -48,7 +50,7 @@ pub(super) type Parts = BTreeMap<Place, Part>;
 /// `order` is that of the first attempt, and afterwards that of the last one.
 ///
 /// It waits for locks of others until `deadline`. Without a deadline there is one attempt; where another would follow, it returns an error
-/// that says that nothing was applied. A `client` may be answered [early](super::early_ack).
+/// that says that nothing was applied. A `client` may be answered [early](self::early_ack).
 pub(super) async fn exec(
     engine: &Rc<Engine>,
     parts: &Parts,
@@ -114,7 +116,7 @@ pub(super) async fn exec(
 }
 
 /// Carries out `parts`, while `turn` admits them. The transaction `tid` holds the keys of `members` at their participants. `None`: another
-/// transaction took the keys away, and nothing was applied. A `client` may be answered [early](super::early_ack).
+/// transaction took the keys away, and nothing was applied. A `client` may be answered [early](self::early_ack).
 pub(super) async fn exec_held(
     engine: &Rc<Engine>,
     tid: TxnId,

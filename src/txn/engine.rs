@@ -11,11 +11,11 @@ use futures::future::{join_all, try_join_all};
 use tokio::task::{JoinSet, yield_now};
 
 use super::admission::{Groups, Latches, Permits, group_commit};
-use super::anchor::NAMED_MAX;
 use super::attempt::{Attempt, Redirect};
 use super::coordinator::Parts;
+use super::coordinator::anchor::NAMED_MAX;
+use super::coordinator::early_ack::PendingAcks;
 use super::durable::Confirmation;
-use super::early_ack::PendingAcks;
 use super::error::ExecError;
 use super::one_phase;
 use super::protocol::part::{self, Part, divide};

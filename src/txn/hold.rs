@@ -32,9 +32,9 @@ use tokio::time::Instant;
 
 use super::admission::LatchGuard;
 use super::attempt::Redirect;
+use super::coordinator::early_ack::PendingAcks;
 use super::coordinator::{self, STEPS_AT_ONCE};
 use super::drive::ParticipantDriver;
-use super::early_ack::PendingAcks;
 use super::engine::{Engine, Executed};
 use super::error::ExecError;
 use super::failpoint::{self, Deed, Moment};

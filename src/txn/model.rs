@@ -67,7 +67,7 @@ struct Spec {
     lone_locks: bool,
     /// Whether transactions after the first prepare in order, and wait for locks.
     ordered: bool,
-    /// How many participants are [anchors](super::anchor). With 0, each record names all participants.
+    /// How many participants are [anchors](super::coordinator::anchor). With 0, each record names all participants.
     anchors: usize,
     /// Whether resolvers are of a version without anchors, which uses only the record that it met first.
     older: bool,

@@ -2,13 +2,15 @@
 //!
 //! These functions carry out the [paths](super::protocol::path) that need more than a session's window: a wait, or a leased connection.
 
+pub(super) mod full;
+pub(super) mod migrating;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::attempt::{Attempt, Redirect, Target};
 use super::error::ExecError;
-use super::full;
 use super::protocol::{Batch, LockKeys, Refused, Script, guarded, memory, migration_guard};
 use crate::resp::{Proto, Request, elements};
 use crate::upstream::{Leased, UpstreamError, call_armed};

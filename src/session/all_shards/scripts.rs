@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::command;
 use crate::resp::Request;
-use crate::session::running_scripts::Running;
+use crate::session::script::running_scripts::Running;
 use crate::topology::SlotMap;
 use crate::txn::compute::CrossShardCommand;
 use crate::txn::compute::shim::{Sandbox, SandboxedScript, keys_of};

@@ -7,7 +7,7 @@ use super::{Call, LocalOutcome, integer};
 use crate::acl::{self, DEFAULT, Entry, Reason};
 use crate::resp::{Proto, Request, error_reply};
 use crate::session::client::Label;
-use crate::session::users::Users;
+use crate::session::permission::users::Users;
 
 /// `AUTH [username] password`. After a wrong password, a client that was authenticated remains so.
 pub(super) fn auth(mut call: Call<'_>) -> LocalOutcome {

@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::{Call, LocalOutcome, integer};
 use crate::resp::{ReplyWriter, Request, error_reply};
+use crate::session::admission::pause::Held;
 use crate::session::blocking::lines::Release;
+use crate::session::client::registry::{ClientFilter, ClientKind, KillTarget};
 use crate::session::client::{Label, ReplyMode};
-use crate::session::pause::Held;
-use crate::session::registry::{ClientFilter, ClientKind, KillTarget};
+use crate::session::permission::users::Users;
 use crate::session::tracking::options::{self, TrackingRequest};
-use crate::session::users::Users;
 
 /// `CLIENT ID`.
 pub(super) fn id(mut call: Call<'_>) -> LocalOutcome {

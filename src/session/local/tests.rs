@@ -8,8 +8,8 @@ use super::*;
 use crate::command;
 use crate::config::{ClusterConfig, Config, Credentials, TopologyConfig};
 use crate::resp::error_reply;
+use crate::session::client::registry::Registration;
 use crate::session::client::{Peer, PeerAddr, Queued, ReplyMode, Subscriptions};
-use crate::session::registry::Registration;
 
 /// A server and one connection to it.
 struct Connection {

@@ -5,9 +5,11 @@ use bytes::Bytes;
 use crate::command::CommandSpec;
 use crate::resp::{Proto, Request};
 use crate::route::{Place, Routed};
+use crate::session::Pending;
+use crate::session::admission::pause;
 use crate::session::blocking::wake::{Effect, Writer};
+use crate::session::cross_shard::split;
 use crate::session::monitor::Shown;
-use crate::session::{Pending, pause, split};
 use crate::topology::ShardId;
 use crate::txn::compute::CrossShardCommand;
 

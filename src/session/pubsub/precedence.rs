@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{is_confirmed, kind_of};
 use crate::command::Handling;
-use crate::session::registry::ClientRegistry;
+use crate::session::client::registry::ClientRegistry;
 use crate::session::{Pending, Session};
 use crate::upstream::Topic;
 

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use bytes::{Buf, Bytes};
 
 use crate::resp::SendBuffer;
-use crate::session::slow_log::Answered;
+use crate::session::operator::slow_log::Answered;
 
 /// Bytes that wait to be written to a client.
 #[derive(Default)]

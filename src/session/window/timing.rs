@@ -14,7 +14,7 @@ use crate::command::{self, CommandSpec, Keys};
 use crate::metrics::{ONE_IN, Timed, WorkerMetrics};
 use crate::resp::Request;
 use crate::session::client::ClientShared;
-use crate::session::slow_log::{Answered, SlowLog, Words};
+use crate::session::operator::slow_log::{Answered, SlowLog, Words};
 
 /// The requests that are timed.
 #[derive(Default)]

@@ -12,8 +12,8 @@
 //! order. A member whose other keys are not free runs alone and waits for its latches one by one. So do the members of a group that waited
 //! for a permit only, when one of them meets a lock at a shard: that lock concerns one of them, not all.
 //!
-//! While another proxy wants the same key, a parallel attempt would mostly be aborted. So the groups of such a [`Contended`] latch begin with
-//! an ordered one, and a transaction joins them even if the latch is free.
+//! While another proxy wants the same key, a parallel attempt would mostly be aborted. So the groups of such a [`Contended`] latch begin
+//! with an ordered one, and a transaction joins them even if the latch is free.
 //!
 //! A group stays strictly serializable. All its members are waiting when it starts, and none is answered before it ends, so any order
 //! between them respects real time. Every shard carries out the same order, because a batch runs as a whole. The outcome is the same for
@@ -43,16 +43,16 @@ use super::permits::Permit;
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Place;
-use crate::txn::anchor::NAMED_MAX;
+use crate::txn::coordinator::anchor::NAMED_MAX;
+use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::coordinator::{self, Parts};
-use crate::txn::early_ack::PendingAcks;
 use crate::txn::engine::{COMMANDS_AT_ONCE, Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::protocol::part::reply_survives_lua;
 use crate::txn::state::Order;
 
 /// Carries out `parts` on all their participants or on none, once admitted. [`Executed::WatchBroken`] says that a key exists that must not.
-/// A `client` may be answered [early](crate::txn::early_ack).
+/// A `client` may be answered [early](crate::txn::coordinator::early_ack).
 ///
 /// # Errors
 /// See [`ExecError`].
@@ -168,7 +168,7 @@ pub(in crate::txn) struct Group {
 }
 
 impl Group {
-    /// Whether `member` may join. A group that needs [anchors](crate::txn::anchor) would take a third round trip.
+    /// Whether `member` may join. A group that needs [anchors](crate::txn::coordinator::anchor) would take a third round trip.
     fn has_room(&self, member: &GroupMember) -> bool {
         self.members.borrow().len() < GROUP_MAX && self.places.borrow().len() + member.parts.len() <= NAMED_MAX
     }

@@ -41,7 +41,7 @@ fn request_by(script: Script, participant: &Participant, keys: &[KeyLock], comma
     script.call(&declared, &args)
 }
 
-/// The request that runs `command`, over `keys`, if its slot is in the move that `mark` names; see `txn/migrating.rs`.
+/// The request that runs `command`, over `keys`, if its slot is in the move that `mark` names; see `txn/one_phase/migrating.rs`.
 pub(in crate::txn) fn migrating(at: &Participant, keys: &[&[u8]], command: &Command, mark: &[u8], proto: Proto) -> Request {
     let absent = [internal_keys::replication_probe(at), internal_keys::shared_lock(at, internal_keys::PREFIX)];
     let mut args = vec![mark, &absent[0], &absent[1], batch::proto(proto), command.kind.letter()];

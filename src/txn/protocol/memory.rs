@@ -1,4 +1,4 @@
-//! Which commands a server carries out although its memory is full: those without the flag DENYOOM. `txn/full.rs` explains how.
+//! Which commands a server carries out although its memory is full: those without the flag DENYOOM. `txn/one_phase/full.rs` explains how.
 
 use super::batch::{Batch, Kind};
 use super::script::fits_script;

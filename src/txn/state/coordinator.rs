@@ -63,7 +63,7 @@ enum Evidence {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct ParticipantState {
     stand: Stand,
-    /// It is prepared after all participants that are not anchors: see [`anchor`](crate::txn::anchor).
+    /// It is prepared after all participants that are not anchors: see [`anchor`](crate::txn::coordinator::anchor).
     is_anchor: bool,
     /// A commit or reapply went unanswered, so a missing record does not prove a missing effect.
     unanswered: bool,

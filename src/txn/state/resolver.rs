@@ -139,7 +139,8 @@ impl Resolver {
         self.fence_others(participants, actions);
     }
 
-    /// Fences those of `participants` that are new: an [anchor](crate::txn::anchor) names more participants than the record that led to it.
+    /// Fences those of `participants` that are new: an [anchor](crate::txn::coordinator::anchor) names more participants than the record
+    /// that led to it.
     fn fence_others(&mut self, participants: Vec<Participant>, actions: &mut Actions) {
         if participants.len() <= self.members.len() {
             return;

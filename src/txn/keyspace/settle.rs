@@ -1,12 +1,12 @@
 //! Waits until prepared transactions are finished, for commands that read whole shards.
 //!
 //! KEYS, DBSIZE and similar commands respect no locks. A client may have been told of a transaction that is not applied yet
-//! ([`early_ack`](super::early_ack)). But then it is prepared at every participant, so their [gates](super::protocol::gate) contain its
-//! name. A command that reads all keys therefore reads the names first, and runs when those transactions are finished. It does not wait for
-//! a gate to be empty: under load it never is. A later transaction was not answered when the command began, so it may stand after the
-//! command.
+//! ([`early_ack`](crate::txn::coordinator::early_ack)). But then it is prepared at every participant, so their
+//! [gates](crate::txn::protocol::gate) contain its name. A command that reads all keys therefore reads the names first, and runs when those
+//! transactions are finished. It does not wait for a gate to be empty: under load it never is. A later transaction was not answered when
+//! the command began, so it may stand after the command.
 //!
-//! A transaction that only [holds](super::hold) its keys has no record and has written nothing, so no read waits for it. A transaction
+//! A transaction that only [holds](crate::txn::hold) its keys has no record and has written nothing, so no read waits for it. A transaction
 //! whose lease is over is resolved.
 //!
 //! A static shard has a gate for each database. A node of a cluster has one for each of its slots, which are some thousands. One script
@@ -19,22 +19,22 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
-use super::attempt::{Attempt, Target};
-use super::engine::Engine;
-use super::error::ExecError;
-use super::protocol::{Batch, Participant, Script, State, TxnId, gate, internal_keys};
-use super::{one_phase, recovery};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, elements};
 use crate::route::is_hidden;
 use crate::slot::Slot;
 use crate::topology::{Mode, ShardId};
+use crate::txn::attempt::{Attempt, Target};
+use crate::txn::engine::Engine;
+use crate::txn::error::ExecError;
+use crate::txn::protocol::{Batch, Participant, Script, State, TxnId, gate, internal_keys};
+use crate::txn::{one_phase, recovery};
 
 /// A transaction that is prepared at a participant.
-pub(super) type Standing = (Participant, TxnId);
+pub(in crate::txn) type Standing = (Participant, TxnId);
 
 /// The participants of one shard, as the scripts' arguments name them.
-pub(super) struct Ground {
+pub(in crate::txn) struct Ground {
     /// One of the participants.
     first: Participant,
     /// The database; `None` for all.
@@ -112,7 +112,7 @@ impl Engine {
     }
 
     /// The participants of `shard` in database `db`, or in all; `None` if it has none.
-    pub(super) fn ground(&self, shard: ShardId, db: Option<u32>) -> Option<Ground> {
+    pub(in crate::txn) fn ground(&self, shard: ShardId, db: Option<u32>) -> Option<Ground> {
         let map = self.upstreams.map();
         let name = map.shard(shard)?.name.as_str().into();
         if map.mode() == Mode::Static {
@@ -125,7 +125,7 @@ impl Engine {
     }
 
     /// Runs `script` over all of `ground`, with `args` after the participants.
-    pub(super) async fn call_ground(&self, ground: &Ground, script: Script, args: &[&[u8]]) -> Result<Bytes, ExecError> {
+    pub(in crate::txn) async fn call_ground(&self, ground: &Ground, script: Script, args: &[&[u8]]) -> Result<Bytes, ExecError> {
         let target: Target = self.target(&ground.first, None).ok_or(ExecError::Unreachable)?;
         let db = ground.db.map(|db| db.to_string()).unwrap_or_default();
         let args = [&[db.as_bytes(), &ground.prefixes], args].concat();
@@ -139,7 +139,7 @@ impl Engine {
 
     /// The transactions that a script has found at the participants of `ground`. Participants that the server does not have are asked for
     /// at their own nodes.
-    pub(super) async fn standing(&self, ground: &Ground, reply: &Bytes) -> Result<Vec<Standing>, ExecError> {
+    pub(in crate::txn) async fn standing(&self, ground: &Ground, reply: &Bytes) -> Result<Vec<Standing>, ExecError> {
         let reply = Value::parse(reply).map_err(|_| ExecError::Unreachable)?;
         let (mut standing, mut elsewhere) = (Vec::new(), Vec::new());
         for found in reply.items().unwrap_or_default().iter().filter_map(Value::text) {
@@ -171,7 +171,7 @@ impl Engine {
     ///
     /// # Errors
     /// [`ExecError::LockWait`] at the deadline, or the error of a shard that does not answer.
-    pub(super) async fn outlast(&self, standing: Vec<Standing>, deadline: Instant) -> Result<(), ExecError> {
+    pub(in crate::txn) async fn outlast(&self, standing: Vec<Standing>, deadline: Instant) -> Result<(), ExecError> {
         try_join_all(standing.iter().map(|(at, tid)| self.outlast_one(at, *tid, deadline))).await.map(drop)
     }
 
@@ -200,7 +200,7 @@ impl Engine {
     }
 
     /// The reply to `request`, which reads at `at`.
-    pub(super) async fn read_at(&self, at: &Participant, request: &Request) -> Result<Bytes, ExecError> {
+    pub(in crate::txn) async fn read_at(&self, at: &Participant, request: &Request) -> Result<Bytes, ExecError> {
         let batch = Batch { participant: at.clone(), keys: Vec::new(), commands: Vec::new() };
         self.persist(&batch, async |target| match one_phase::unguarded(&target, Proto::Resp2, request, false).await {
             Attempt::Done(error) if error.first() == Some(&b'-') => Attempt::Failed(ExecError::Refused(error)),
@@ -212,7 +212,7 @@ impl Engine {
 
 impl Ground {
     /// One of the participants.
-    pub(super) fn first(&self) -> &Participant {
+    pub(in crate::txn) fn first(&self) -> &Participant {
         &self.first
     }
 

@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::Context;
 use crate::command::{self, KeyRef, Keys};
 use crate::config::MultiKey;
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{Place, Reach, Routed};
+use crate::session::Context;
 use crate::txn::{ExecError, Executed};
 
 /// What to move, from where to where.
@@ -25,7 +25,7 @@ struct Transfer {
 impl Context {
     /// Moves an element according to `request` (LMOVE or RPOPLPUSH), whose `keys` are at different places. Returns the reply as a whole
     /// frame.
-    pub(super) async fn transfer(&self, request: &Request, keys: &[(KeyRef, Place)], proto: Proto) -> Result<Bytes, ExecError> {
+    pub(in crate::session) async fn transfer(&self, request: &Request, keys: &[(KeyRef, Place)], proto: Proto) -> Result<Bytes, ExecError> {
         if self.config.transactions.multi_key.computed == MultiKey::Reject {
             return Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned()));
         }

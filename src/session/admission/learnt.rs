@@ -11,15 +11,15 @@ use std::rc::Rc;
 
 use futures::future::join_all;
 
-use super::{Context, Pending, Session};
 use crate::command::{self, Flags, Handling, Scope};
 use crate::resp::{Proto, Request, Value, error_reply};
+use crate::session::{Context, Pending, Session};
 use crate::topology::Mode;
 use crate::txn::ExecError;
 
 impl Session {
     /// Asks a shard about the command of `request`, and looks it up again. If no shard knows the command, the client gets the error here.
-    pub(super) async fn learn(&mut self, request: Request) -> Option<Pending> {
+    pub(in crate::session) async fn learn(&mut self, request: Request) -> Option<Pending> {
         let context = Rc::clone(&self.context);
         let question = command::lookup(&request).err().and_then(|error| command::question(&request, error));
         context.learn_all(question).await;
@@ -27,7 +27,7 @@ impl Session {
     }
 
     /// Runs a command that names no keys.
-    pub(super) async fn learnt_alone(&mut self, pending: Pending) {
+    pub(in crate::session) async fn learnt_alone(&mut self, pending: Pending) {
         let Pending { spec, request } = &pending;
         let (context, proto, db) = (Rc::clone(&self.context), self.client.proto(), self.client.profile.db);
         let map = context.upstreams.map();
@@ -52,7 +52,7 @@ impl Session {
 
 impl Context {
     /// Sends `questions` about commands to a shard. A command that it does not describe stays unknown.
-    pub(super) async fn learn_all(&self, questions: impl IntoIterator<Item = Request>) {
+    pub(in crate::session) async fn learn_all(&self, questions: impl IntoIterator<Item = Request>) {
         let ask = async |question: Request| self.engine.any_shard(&question, Proto::Resp2).await.ok();
         for answer in join_all(questions.into_iter().map(ask)).await.into_iter().flatten() {
             if let Ok(answer) = Value::parse(&answer) {

@@ -7,19 +7,19 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 
-use super::client::ReplyMode;
-use super::dispatch::Step;
-use super::window::RequestClass;
-use super::{Pending, Session};
 use crate::command::Handling;
 use crate::route::{self, Located, Routed};
+use crate::session::client::ReplyMode;
+use crate::session::dispatch::Step;
+use crate::session::window::RequestClass;
+use crate::session::{Pending, Session};
 use crate::topology::{ShardId, SlotMap};
 use crate::txn::path::Path;
 use crate::upstream::Pin;
 
 /// Where one client reads.
 #[derive(Default)]
-pub(super) struct ReplicaReads {
+pub(in crate::session) struct ReplicaReads {
     /// The shards that it has used.
     stays: HashMap<ShardId, Stay>,
     /// Whether it may have used others.
@@ -38,7 +38,7 @@ enum Stay {
 
 impl ReplicaReads {
     /// For a client that `has_past` at another worker.
-    pub(super) fn new(has_past: bool) -> Box<Self> {
+    pub(in crate::session) fn new(has_past: bool) -> Box<Self> {
         Box::new(Self { has_past, ..Self::default() })
     }
 
@@ -50,14 +50,14 @@ impl ReplicaReads {
 
 impl Session {
     /// Notes that the client does something at any of the primaries.
-    pub(super) fn leave_replicas(&mut self) {
+    pub(in crate::session) fn leave_replicas(&mut self) {
         if let Some(reads) = &mut self.replica_reads {
             reads.leave(Instant::now());
         }
     }
 
     /// READONLY and READWRITE. `None` for other commands, and if all reads go to primaries.
-    pub(super) fn set_read_mode(&mut self, name: &str) -> Option<Step> {
+    pub(in crate::session) fn set_read_mode(&mut self, name: &str) -> Option<Step> {
         self.replica_reads.as_ref().filter(|_| matches!(name, "readonly" | "readwrite"))?;
         self.client.reads_replicas = Some(name == "readonly");
         self.reply(|reply| reply.simple("OK"));
@@ -66,7 +66,7 @@ impl Session {
 
     /// Sends `routed` to a replica, or makes it wait. `None` if it is to go to the primary now.
     #[cold]
-    pub(super) fn send_to_replica(&mut self, routed: &Routed, map: &SlotMap) -> Option<Step> {
+    pub(in crate::session) fn send_to_replica(&mut self, routed: &Routed, map: &SlotMap) -> Option<Step> {
         let (place, now, version) = (routed.place, Instant::now(), self.context.upstreams.version());
         // WATCH and invalidations are those of the primary. A cursor belongs to one server.
         let is_wanted = self.client.reads_replicas.unwrap_or(!self.context.is_strict())
@@ -104,7 +104,7 @@ impl Session {
     }
 
     /// Chooses a replica if `pending` waits for that, and puts it back to be dispatched. Otherwise returns it, to run exclusively.
-    pub(super) async fn choose_replica(&mut self, pending: Pending) -> Option<Pending> {
+    pub(in crate::session) async fn choose_replica(&mut self, pending: Pending) -> Option<Pending> {
         let Some(reads) = &mut self.replica_reads else { return Some(pending) };
         let located = std::mem::take(&mut reads.is_choosing)
             .then(|| route::locate(&self.context.upstreams.map(), self.client.profile.db, pending.spec, &pending.request));

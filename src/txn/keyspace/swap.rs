@@ -16,14 +16,14 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::attempt::Attempt;
-use super::engine::Engine;
-use super::error::ExecError;
-use super::one_phase;
-use super::protocol::gate;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, error_reply};
 use crate::topology::{Mode, ShardId};
+use crate::txn::attempt::Attempt;
+use crate::txn::engine::Engine;
+use crate::txn::error::ExecError;
+use crate::txn::one_phase;
+use crate::txn::protocol::gate;
 
 impl Engine {
     /// Carries out `request`, a SWAPDB, if one shard has all data, in its first `databases` databases.

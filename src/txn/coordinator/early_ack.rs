@@ -11,7 +11,7 @@
 //! - **The client itself** waits for its commits before it sends anything but another such transaction ([`PendingAcks`]): meeting its own
 //!   locks would cost more.
 //! - **Commands over the whole keyspace** (KEYS, FLUSHALL …) respect no locks. They wait until all prepared transactions are finished
-//!   ([`settle`](super::settle)).
+//!   ([`settle`](crate::txn::keyspace::settle)).
 //!
 //! The latches of the transaction's keys are held as long as its locks.
 
@@ -21,9 +21,9 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 
-use super::admission::Admission;
-use super::drive::ParticipantDriver;
-use super::engine::Executed;
+use crate::txn::admission::Admission;
+use crate::txn::drive::ParticipantDriver;
+use crate::txn::engine::Executed;
 
 /// How many transactions of a client are unfinished and may be acknowledged early, or were.
 #[derive(Default)]
@@ -49,14 +49,14 @@ impl PendingAcks {
 }
 
 /// A transaction that may be acknowledged early. It lasts until its driver and its client's task have dropped this.
-pub(super) struct Early {
+pub(in crate::txn) struct Early {
     client: Rc<PendingAcks>,
     turn: RefCell<Option<Admission>>,
 }
 
 impl Early {
     /// For a transaction of `members`; `None` if its replies are not known in advance.
-    pub(super) fn of(client: &Rc<PendingAcks>, members: &[ParticipantDriver]) -> Option<Rc<Self>> {
+    pub(in crate::txn) fn of(client: &Rc<PendingAcks>, members: &[ParticipantDriver]) -> Option<Rc<Self>> {
         if !members.iter().all(ParticipantDriver::answers_ok) {
             return None;
         }
@@ -65,7 +65,7 @@ impl Early {
     }
 
     /// The replies for all `commands`. `turn` is kept until the commands are carried out.
-    pub(super) fn tell(&self, turn: Option<Admission>, commands: usize) -> Executed {
+    pub(in crate::txn) fn tell(&self, turn: Option<Admission>, commands: usize) -> Executed {
         self.turn.replace(turn);
         Executed::Replies(vec![Bytes::from_static(b"+OK\r\n"); commands])
     }

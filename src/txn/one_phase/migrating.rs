@@ -9,17 +9,17 @@
 
 use bytes::Bytes;
 
-use super::attempt::{Attempt, Redirect};
-use super::engine::Engine;
-use super::one_phase::{guarded_answer, lost, refused};
-use super::protocol::{Batch, LockKeys, Participant, Script, guarded};
 use crate::resp::{Proto, Request};
 use crate::route::Routed;
+use crate::txn::attempt::{Attempt, Redirect};
+use crate::txn::engine::Engine;
+use crate::txn::one_phase::{guarded_answer, lost, refused};
+use crate::txn::protocol::{Batch, LockKeys, Participant, Script, guarded};
 use crate::upstream::UpstreamError;
 
 impl Engine {
     /// Carries out `batch`, which consists of `write`.
-    pub(super) async fn write_migrating(&self, write: &Routed, batch: &Batch, proto: Proto) -> Attempt<Vec<Bytes>> {
+    pub(in crate::txn) async fn write_migrating(&self, write: &Routed, batch: &Batch, proto: Proto) -> Attempt<Vec<Bytes>> {
         let (at, keys) = (&batch.participant, write.key_names().collect::<Vec<_>>());
         let request = |mark: &[u8]| guarded::migrating(at, &keys, &batch.commands[0], mark, proto);
         let mark = match self.call_where_keys_are(at, &request(b""), proto).await {

@@ -12,13 +12,13 @@ use futures::{StreamExt as _, stream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::local::weft::Inquiry;
-use super::registry::{ClientFilter, ClientRegistry};
-use super::users::Users;
-use super::{Context, operator};
 use crate::acl::{self, Entry, Reason};
 use crate::command;
 use crate::resp::{Proto, ReplyWriter, Request, Value};
+use crate::session::client::registry::{ClientFilter, ClientRegistry};
+use crate::session::local::weft::Inquiry;
+use crate::session::permission::users::Users;
+use crate::session::{Context, operator};
 use crate::topology::ShardId;
 
 /// A question to a worker, and where the answer goes.

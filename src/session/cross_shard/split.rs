@@ -9,17 +9,17 @@ use crate::route::{Place, Reach, Routed};
 use crate::txn::KEYS_PER_CONNECTION;
 
 /// A command that is split over participants.
-pub(super) struct Plan {
+pub(in crate::session) struct Plan {
     kind: SplitKind,
     /// At least one command for each participant.
-    pub(super) commands: Vec<Routed>,
+    pub(in crate::session) commands: Vec<Routed>,
     /// For each key of the original, which of `commands` has it. The keys of each command are in the original's order.
     origin: Vec<usize>,
 }
 
 impl Plan {
     /// The request that was split.
-    pub(super) fn whole(&self) -> Request {
+    pub(in crate::session) fn whole(&self) -> Request {
         let mut parts: Vec<_> = self.commands.iter().map(|command| command.request.args_from(1)).collect();
         let mut words: Vec<&[u8]> = self.commands.iter().take(1).map(|command| command.spec.name.as_bytes()).collect();
         let width = if matches!(self.kind, SplitKind::Pairs | SplitKind::PairsIfAbsent) { 2 } else { 1 };
@@ -28,7 +28,7 @@ impl Plan {
     }
 
     /// Whether it may change anything.
-    pub(super) fn writes(&self) -> bool {
+    pub(in crate::session) fn writes(&self) -> bool {
         self.commands.iter().any(Routed::writes)
     }
 }
@@ -37,7 +37,7 @@ impl Plan {
 ///
 /// Many keys at one place become several commands, so that none keeps a shard for long. MSETNX becomes MSETs, and the caller checks the
 /// condition.
-pub(super) fn divide(kind: SplitKind, spec: &'static CommandSpec, request: &Request, keys: &[(KeyRef, Place)]) -> Option<Plan> {
+pub(in crate::session) fn divide(kind: SplitKind, spec: &'static CommandSpec, request: &Request, keys: &[(KeyRef, Place)]) -> Option<Plan> {
     let pairs = matches!(kind, SplitKind::Pairs | SplitKind::PairsIfAbsent);
     if pairs && request.argc().is_multiple_of(2) {
         return None;
@@ -65,7 +65,7 @@ pub(super) fn divide(kind: SplitKind, spec: &'static CommandSpec, request: &Requ
 }
 
 /// Merges the replies of `plan`'s commands into one, in pieces. If there is an error among them, it is the reply.
-pub(super) fn merge(plan: &Plan, replies: &[Bytes], proto: Proto) -> Vec<Bytes> {
+pub(in crate::session) fn merge(plan: &Plan, replies: &[Bytes], proto: Proto) -> Vec<Bytes> {
     if let Some(error) = replies.iter().find(|reply| reply.first() == Some(&b'-')) {
         return vec![error.clone()];
     }

@@ -8,9 +8,9 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::window::Window;
-use super::{Pending, Session};
 use crate::command::{self, CommandSpec, Handling};
+use crate::session::window::Window;
+use crate::session::{Pending, Session};
 use crate::topology::{Hold, Moves};
 
 /// The barrier of one worker.
@@ -25,7 +25,7 @@ pub struct Barrier {
 }
 
 /// Keys keep their shards as long as this exists.
-pub(super) type Running = Rc<()>;
+pub(in crate::session) type Running = Rc<()>;
 
 impl Barrier {
     /// Opens or closes as the worker's new map says.
@@ -35,7 +35,7 @@ impl Barrier {
     }
 
     /// See [`Moves::placement`].
-    pub(super) fn placement(&self) -> u64 {
+    pub(in crate::session) fn placement(&self) -> u64 {
         self.moves.get().placement
     }
 
@@ -47,7 +47,7 @@ impl Barrier {
         }
     }
 
-    pub(super) fn add(&self, window: &Rc<Window>) {
+    pub(in crate::session) fn add(&self, window: &Rc<Window>) {
         let mut windows = self.windows.borrow_mut();
         if windows.len() == windows.capacity() {
             windows.retain(|window| window.strong_count() > 0);
@@ -58,12 +58,12 @@ impl Barrier {
     }
 
     /// For a command of `spec` that was not held back just now.
-    pub(super) fn pass(&self, spec: &CommandSpec) -> Option<Running> {
+    pub(in crate::session) fn pass(&self, spec: &CommandSpec) -> Option<Running> {
         is_routed(spec).then(|| Rc::clone(&self.running))
     }
 
     /// For a command that is tried again.
-    pub(super) async fn enter(&self) -> Running {
+    pub(in crate::session) async fn enter(&self) -> Running {
         poll_fn(|cx| if self.holds(false, cx) { Poll::Pending } else { Poll::Ready(Rc::clone(&self.running)) }).await
     }
 
@@ -79,7 +79,7 @@ impl Barrier {
 impl Session {
     /// Whether `pending` has to wait at the barrier. The session's task is woken when that may have changed.
     #[inline]
-    pub(super) fn is_held(&self, pending: &Pending, cx: &Context<'_>) -> bool {
+    pub(in crate::session) fn is_held(&self, pending: &Pending, cx: &Context<'_>) -> bool {
         let barrier = &self.context.barrier;
         barrier.moves.get().hold.is_some() && is_routed(pending.spec) && barrier.holds(self.watch.is_none(), cx)
     }

@@ -6,8 +6,9 @@
 //! 1. **close**: a lock at every participant, the *door*, prevents other transactions from preparing. prepare and hold check the door in
 //!    the same step as their keys' locks. A transaction that meets a closed door releases its locks elsewhere and starts again, so it and
 //!    the flush never wait for each other.
-//! 2. **drain**: transactions that are already prepared are finished, as [`settle`](super::settle) describes. The flush also waits for
-//!    transactions that [hold](super::hold) keys, for half a lease at most. A longer hold finds its locks gone, and starts again.
+//! 2. **drain**: transactions that are already prepared are finished, as [`settle`](crate::txn::keyspace::settle) describes. The flush also
+//!    waits for transactions that [hold](crate::txn::hold) keys, for half a lease at most. A longer hold finds its locks gone, and starts
+//!    again.
 //! 3. **flush**: each shard deletes all keys, the doors among them.
 //!
 //! A transaction that was answered before the flush began was prepared by then: it is applied, and then deleted. A transaction that
@@ -34,13 +35,13 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::engine::Engine;
-use super::error::ExecError;
-use super::failpoint::{self, Deed, Moment};
-use super::protocol::{Script, internal_keys};
-use super::settle::{Ground, Standing};
 use crate::metrics::Counter;
 use crate::resp::Request;
+use crate::txn::engine::Engine;
+use crate::txn::error::ExecError;
+use crate::txn::failpoint::{self, Deed, Moment};
+use crate::txn::keyspace::settle::{Ground, Standing};
+use crate::txn::protocol::{Script, internal_keys};
 
 impl Engine {
     /// Carries out `request`, a FLUSHDB of database `db`, or a FLUSHALL if `db` is `None`. Returns the reply of each shard.

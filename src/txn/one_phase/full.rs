@@ -5,24 +5,30 @@
 //! or the other. So weft first sends a request as always. If a server refuses it for its memory, and no command has DENYOOM, weft sends it
 //! again. Then it uses a twin of the script that has the flag. While memory is not full that costs nothing.
 //!
-//! Commands that normally run natively use the script, too. `protocol/lua/run.lua` restores most of what Lua changes in their replies. Two
-//! differences remain: a null deep in a reply may be of another kind, and in RESP3 the entries of a map may have another order.
+//! Commands that normally run natively use the script, too. `txn/protocol/lua/run.lua` restores most of what Lua changes in their replies.
+//! Two differences remain: a null deep in a reply may be of another kind, and in RESP3 the entries of a map may have another order.
 //!
 //! A script cannot call a user's script. That one runs by itself, after a check of the locks ([`Guard`]), and the server decides about it.
 
 use bytes::Bytes;
 
-use super::attempt::{Attempt, Target};
-use super::compute::guard::Guard;
-use super::error::ExecError;
-use super::one_phase::{guarded_answer, lost, not_queued};
-use super::protocol::{Batch, Script, guarded, memory};
 use crate::command::{self, Handling};
 use crate::resp::Proto;
+use crate::txn::attempt::{Attempt, Target};
+use crate::txn::compute::guard::Guard;
+use crate::txn::error::ExecError;
+use crate::txn::one_phase::{guarded_answer, lost, not_queued};
+use crate::txn::protocol::{Batch, Script, guarded, memory};
 use crate::upstream::Leased;
 
 /// Carries out `batch` after the server did not queue it, with the error `refusal`, because its memory is full.
-pub(super) async fn unqueued(target: &Target, mut leased: Leased, proto: Proto, batch: &Batch, refusal: &Bytes) -> Attempt<Vec<Bytes>> {
+pub(in crate::txn) async fn unqueued(
+    target: &Target,
+    mut leased: Leased,
+    proto: Proto,
+    batch: &Batch,
+    refusal: &Bytes,
+) -> Attempt<Vec<Bytes>> {
     match &batch.commands[..] {
         _ if memory::needs_no_memory(batch) => {
             drop(leased);
@@ -46,7 +52,7 @@ pub(super) async fn unqueued(target: &Target, mut leased: Leased, proto: Proto, 
 }
 
 /// Carries out `batch`, which needs no memory, in one step.
-pub(super) async fn scripted(target: &Target, proto: Proto, batch: &Batch) -> Attempt<Vec<Bytes>> {
+pub(in crate::txn) async fn scripted(target: &Target, proto: Proto, batch: &Batch) -> Attempt<Vec<Bytes>> {
     let request = guarded::request_though_full(&batch.participant, &batch.keys, &batch.commands, proto);
     match target.eval(proto, Script::GuardedFull, &request).await {
         Ok(reply) => guarded_answer(&reply, batch),

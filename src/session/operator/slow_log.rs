@@ -19,13 +19,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use super::Session;
-use super::client::ClientShared;
-use super::monitor::is_secret;
-use super::multi::Queue;
 use crate::command::{Flags, is_plain_set};
 use crate::resp::{ReplyWriter, Request};
 use crate::route::Routed;
+use crate::session::Session;
+use crate::session::client::ClientShared;
+use crate::session::monitor::is_secret;
+use crate::session::multi::Queue;
 use crate::txn::lock_time;
 
 /// The slow log of the process.
@@ -72,19 +72,19 @@ impl Default for SlowLog {
 
 impl SlowLog {
     /// How often the parameters were set.
-    pub(super) fn changes(&self) -> u32 {
+    pub(in crate::session) fn changes(&self) -> u32 {
         self.changes.load(Ordering::Acquire)
     }
 
     /// Takes over what a shard has answered, unless a client has set the parameters since there were `changes`.
-    pub(super) fn follow<'a>(&self, changes: u32, parameters: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
+    pub(in crate::session) fn follow<'a>(&self, changes: u32, parameters: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
         if self.changes() == changes {
             self.configure(parameters);
         }
     }
 
     /// Takes over what a client has set.
-    pub(super) fn set<'a>(&self, parameters: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
+    pub(in crate::session) fn set<'a>(&self, parameters: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
         self.changes.fetch_add(1, Ordering::AcqRel);
         self.configure(parameters);
     }
@@ -108,7 +108,7 @@ impl SlowLog {
 
     /// Whether `commands` are so fast by themselves that a sample of their times must do.
     #[inline]
-    pub(super) fn is_quick<'a>(&self, commands: impl IntoIterator<Item = &'a Routed>) -> bool {
+    pub(in crate::session) fn is_quick<'a>(&self, commands: impl IntoIterator<Item = &'a Routed>) -> bool {
         let quick = Flags::from_bits_retain(self.quick.load(Ordering::Relaxed));
         let is_quick =
             |command: &Routed| command.spec.flags.intersects(quick) || !quick.is_empty() && is_plain_set(command.spec, &command.request);
@@ -116,17 +116,17 @@ impl SlowLog {
     }
 
     /// How many entries there are.
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::session) fn len(&self) -> usize {
         self.lock().entries.len()
     }
 
     /// Removes all entries. Their numbers are not used again.
-    pub(super) fn reset(&self) {
+    pub(in crate::session) fn reset(&self) {
         self.lock().entries.clear();
     }
 
     /// Writes the reply to SLOWLOG GET with the `count` newest entries.
-    pub(super) fn write(&self, reply: &mut ReplyWriter<'_>, count: usize) {
+    pub(in crate::session) fn write(&self, reply: &mut ReplyWriter<'_>, count: usize) {
         let log = self.lock();
         reply.array(count.min(log.entries.len()));
         for entry in log.entries.iter().take(count) {
@@ -142,7 +142,7 @@ impl SlowLog {
     }
 
     /// Whether a command that took so long is logged.
-    pub(super) fn is_slow(&self, took: Duration) -> bool {
+    pub(in crate::session) fn is_slow(&self, took: Duration) -> bool {
         let slower_than = self.slower_than.load(Ordering::Relaxed);
         slower_than >= 0 && micros(took) >= slower_than
     }
@@ -165,7 +165,7 @@ impl SlowLog {
 
 /// What a client has sent, kept until its time is known.
 #[derive(Clone, Debug)]
-pub(super) enum Words {
+pub(in crate::session) enum Words {
     Command(Request),
     /// MULTI, the queued commands and EXEC, already cut.
     Transaction(Vec<Bytes>),
@@ -173,7 +173,7 @@ pub(super) enum Words {
 
 impl Words {
     /// What the client has sent from MULTI to EXEC.
-    pub(super) fn transaction(queue: &Queue) -> Self {
+    pub(in crate::session) fn transaction(queue: &Queue) -> Self {
         let (multi, exec) = (Request::new(&["MULTI"]), Request::new(&["EXEC"]));
         let queued: Vec<&Request> = queue.commands().map(|(_, request)| request).collect();
         Self::Transaction(cut([&multi].into_iter().chain(queued.iter().copied()).chain([&exec])))
@@ -182,7 +182,7 @@ impl Words {
 
 impl Session {
     /// Logs the command that began at `begun` and has its reply now, if it is slow. A large reply still has to go to the client.
-    pub(super) fn note_time(&self, begun: Instant, words: impl FnOnce() -> Words) {
+    pub(in crate::session) fn note_time(&self, begun: Instant, words: impl FnOnce() -> Words) {
         let log = &self.context.slow_log;
         if log.is_slow(begun.elapsed()) || self.window.with_out(|out| out.has_large()) {
             let answered = Answered::new(log, self.client.shared(), words(), begun, lock_time());
@@ -193,7 +193,7 @@ impl Session {
 
 /// A command that was answered. It is logged, if it was slow, when this is dropped: as soon as the client has taken the reply.
 #[derive(Debug)]
-pub(super) struct Answered {
+pub(in crate::session) struct Answered {
     log: Arc<SlowLog>,
     client: Arc<ClientShared>,
     words: Words,
@@ -204,7 +204,13 @@ pub(super) struct Answered {
 
 impl Answered {
     /// A command of `client` that began at `begun` and is answered now. It has waited `for_locks`.
-    pub(super) fn new(log: &Arc<SlowLog>, client: &Arc<ClientShared>, words: Words, begun: Instant, for_locks: Duration) -> Self {
+    pub(in crate::session) fn new(
+        log: &Arc<SlowLog>,
+        client: &Arc<ClientShared>,
+        words: Words,
+        begun: Instant,
+        for_locks: Duration,
+    ) -> Self {
         Self { log: Arc::clone(log), client: Arc::clone(client), words, begun, answered: Instant::now(), for_locks }
     }
 }
@@ -230,7 +236,7 @@ impl Drop for Answered {
 }
 
 /// The arguments of `requests` one after the other, as Redis cuts them for its log.
-pub(super) fn cut<'a>(requests: impl Iterator<Item = &'a Request> + Clone) -> Vec<Bytes> {
+pub(in crate::session) fn cut<'a>(requests: impl Iterator<Item = &'a Request> + Clone) -> Vec<Bytes> {
     let count: usize = requests.clone().map(Request::argc).sum();
     let shown = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
     let args = requests.flat_map(|request| (0..request.argc()).map(move |index| (request, index))).take(shown);

@@ -13,13 +13,13 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::running_scripts::Guard;
-use super::script::{is_function, is_loaded_by};
-use super::{Context, Session, local};
 use crate::command::{self, Access, CommandSpec, KeyRef, Keys};
 use crate::config::MultiKey;
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{self, Place};
+use crate::session::script::running_scripts::Guard;
+use crate::session::script::{is_function, is_loaded_by};
+use crate::session::{Context, Session, local};
 use crate::topology::{ShardId, SlotMap};
 use crate::txn::compute::CrossShardCommand;
 use crate::txn::compute::notes::Notes;
@@ -30,7 +30,7 @@ use crate::txn::{ExecError, Executed};
 
 impl Session {
     /// Runs a command, or answers why it cannot run.
-    pub(super) async fn compute_alone(&mut self, spread: Result<CrossShardCommand, String>) {
+    pub(in crate::session) async fn compute_alone(&mut self, spread: Result<CrossShardCommand, String>) {
         let context = Rc::clone(&self.context);
         let result = match spread {
             Ok(spread) => context.compute(vec![spread], &mut None, self.client.proto(), self.caller()).await,
@@ -45,7 +45,7 @@ impl Session {
     }
 
     /// Runs a SORT whose patterns may match keys on any shard.
-    pub(super) async fn sort_alone(&mut self, spec: &'static CommandSpec, request: &Request) {
+    pub(in crate::session) async fn sort_alone(&mut self, spec: &'static CommandSpec, request: &Request) {
         let (context, db) = (Rc::clone(&self.context), self.client.profile.db);
         let result = match context.spread_sort(spec, request, db) {
             Ok(mut sort) => context.writing(&mut sort, async |_| context.engine.sort(spec, request, db, self.client.proto()).await).await,
@@ -58,7 +58,7 @@ impl Session {
 impl Context {
     /// Runs `commands` as one transaction, and wakes the clients that wait for the keys that they write. Scripts are held to the rights of
     /// `caller`.
-    pub(super) async fn compute(
+    pub(in crate::session) async fn compute(
         &self,
         commands: Vec<CrossShardCommand>,
         watch: &mut Option<Watch>,
@@ -113,7 +113,7 @@ impl Context {
     }
 
     /// The text of the script or function that `command` calls.
-    pub(super) async fn source(&self, command: &CrossShardCommand) -> Result<Option<Source>, ExecError> {
+    pub(in crate::session) async fn source(&self, command: &CrossShardCommand) -> Result<Option<Source>, ExecError> {
         Ok(match command.spec.name {
             "eval" | "eval_ro" => Some(Source::script(command.request.arg_bytes(1))),
             "evalsha" | "evalsha_ro" => self.script_text(command.request.arg(1)).await?.map(Source::script),
@@ -134,7 +134,7 @@ impl Context {
     }
 
     /// How many keys scripts may use that they do not declare.
-    pub(super) fn undeclared_keys_max(&self) -> usize {
+    pub(in crate::session) fn undeclared_keys_max(&self) -> usize {
         match self.config.transactions.multi_key.scripts {
             MultiKey::Reject => 0,
             MultiKey::Atomic | MultiKey::Split => self.config.transactions.undeclared_keys_max,
@@ -172,7 +172,7 @@ impl Context {
     }
 
     /// The cross-shard command for `request`, sent to database `db`, whose `keys` are at the given places. Or the error to answer with.
-    pub(super) fn spread(
+    pub(in crate::session) fn spread(
         &self,
         spec: &'static CommandSpec,
         request: &Request,
@@ -197,7 +197,12 @@ impl Context {
     }
 
     /// The same for a SORT with patterns.
-    pub(super) fn spread_sort(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Result<CrossShardCommand, String> {
+    pub(in crate::session) fn spread_sort(
+        &self,
+        spec: &'static CommandSpec,
+        request: &Request,
+        db: u32,
+    ) -> Result<CrossShardCommand, String> {
         let map = self.upstreams.map();
         let mut keys = Keys::new();
         // Ignore the error. It says that there are other keys, which are not known yet.
@@ -208,7 +213,7 @@ impl Context {
     }
 
     /// The same for a COPY or MOVE sent to database `db` that names another database.
-    pub(super) fn spread_over_databases(
+    pub(in crate::session) fn spread_over_databases(
         &self,
         spec: &'static CommandSpec,
         request: &Request,

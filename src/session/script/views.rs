@@ -5,15 +5,15 @@
 
 use bytes::Bytes;
 
-use super::Context;
 use crate::resp::{Proto, Request, Value};
 use crate::route;
+use crate::session::Context;
 use crate::topology::{ShardId, SlotMap};
 use crate::txn::{ExecError, sizes};
 
 impl Context {
     /// The answer to the question `name` about database `db`. The shim puts a command, a type and a pattern into `name`.
-    pub(super) async fn view(&self, db: u32, name: &[u8]) -> Result<Vec<Bytes>, ExecError> {
+    pub(in crate::session) async fn view(&self, db: u32, name: &[u8]) -> Result<Vec<Bytes>, ExecError> {
         let words: Vec<&[u8]> = name.splitn(3, |byte| *byte == b' ').collect();
         let [command, kind, pattern] = words[..] else { return Err(ExecError::Unreachable) };
         let request = match command {

@@ -11,16 +11,16 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::Context;
 use crate::command::{self, Access, CommandSpec, KeyRef, Keys};
 use crate::config::MultiKey;
 use crate::resp::{Proto, ReplyWriter, Request, elements, error_reply};
 use crate::route::{Place, Reach, Routed};
+use crate::session::Context;
 use crate::txn::{ExecError, Executed, KEYS_PER_CONNECTION};
 
 impl Context {
     /// Reads the streams `keys` of `request`, which are at the given places.
-    pub(super) async fn read_streams(
+    pub(in crate::session) async fn read_streams(
         &self,
         spec: &'static CommandSpec,
         request: &Request,

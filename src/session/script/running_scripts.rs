@@ -19,10 +19,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::{Context, Pending, Session};
 use crate::command::{CommandSpec, Flags};
 use crate::resp::{Proto, ReplyWriter, Request, elements, error_reply};
 use crate::route::{self, Route};
+use crate::session::{Context, Pending, Session};
 use crate::topology::ShardId;
 use crate::txn::ExecError;
 
@@ -52,7 +52,7 @@ const PING_PATIENCE: Duration = Duration::from_millis(50);
 
 impl Running {
     /// Notes that a script, or a function as a script, runs on `shard` until the returned guard is dropped.
-    pub(super) fn begin(&self, shard: ShardId, names_keys: bool, function: Option<&Request>) -> Guard<'_> {
+    pub(in crate::session) fn begin(&self, shard: ShardId, names_keys: bool, function: Option<&Request>) -> Guard<'_> {
         let since = Instant::now();
         self.lock().push(Call { shard, names_keys, function: function.cloned(), since, busy: None });
         self.count.fetch_add(1, Ordering::Relaxed);
@@ -60,7 +60,7 @@ impl Running {
     }
 
     /// Whether any script runs.
-    pub(super) fn is_any(&self) -> bool {
+    pub(in crate::session) fn is_any(&self) -> bool {
         self.count.load(Ordering::Relaxed) > 0
     }
 
@@ -101,7 +101,7 @@ impl Running {
 }
 
 /// A running script.
-pub(super) struct Guard<'a> {
+pub(in crate::session) struct Guard<'a> {
     running: &'a Running,
     shard: ShardId,
     since: Instant,
@@ -119,7 +119,7 @@ impl Drop for Guard<'_> {
 
 impl Context {
     /// The replies of all shards to SCRIPT KILL or FUNCTION KILL. What a shard takes for a script may be a function to the client.
-    pub(super) async fn kill(&self, spec: &CommandSpec, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+    pub(in crate::session) async fn kill(&self, spec: &CommandSpec, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
         let (script, wanted) = (Request::new(&["SCRIPT", "KILL"]), Request::new(&spec.name.split('|').collect::<Vec<_>>()));
         let map = self.upstreams.map();
         let killed = map.ids().map(async |shard| match (self.scripts.running.has_function(shard), spec.name) {
@@ -132,7 +132,7 @@ impl Context {
 
     /// The replies to FUNCTION STATS. A shard where a function runs as a script answers that it is busy. Another shard tells everything
     /// except that function.
-    pub(super) async fn function_stats(&self, request: &Request, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+    pub(in crate::session) async fn function_stats(&self, request: &Request, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
         let replies = self.engine.every_shard(request, 0, proto).await?;
         let engines = replies.iter().filter_map(|reply| elements(reply).ok().flatten()).find_map(|parts| parts.into_iter().nth(3));
         let (Some((call, since)), Some(engines)) = (self.scripts.running.long_function(), engines) else { return Ok(replies) };
@@ -156,7 +156,7 @@ impl Context {
 
 impl Session {
     /// A shard's `BUSY` error, if a script on any shard is overdue. It is the reply to PING then.
-    pub(super) async fn busy_anywhere(&self) -> Option<Bytes> {
+    pub(in crate::session) async fn busy_anywhere(&self) -> Option<Bytes> {
         let map = self.context.upstreams.map();
         let busy = tokio::time::timeout(PING_PATIENCE, self.busy(map.ids())).await;
         // If a shard has not answered yet, its last answer stands.
@@ -164,7 +164,7 @@ impl Session {
     }
 
     /// The same for a command that is to be queued.
-    pub(super) async fn busy_with(&self, Pending { spec, request }: &Pending) -> Option<Bytes> {
+    pub(in crate::session) async fn busy_with(&self, Pending { spec, request }: &Pending) -> Option<Bytes> {
         if spec.flags.contains(Flags::ALLOW_BUSY) {
             return None;
         }
@@ -177,7 +177,7 @@ impl Session {
     }
 
     /// The same for a transaction on `shards`.
-    pub(super) async fn busy(&self, shards: impl IntoIterator<Item = ShardId>) -> Option<Bytes> {
+    pub(in crate::session) async fn busy(&self, shards: impl IntoIterator<Item = ShardId>) -> Option<Bytes> {
         let running = &self.context.scripts.running;
         if !running.is_any() {
             return None;

@@ -5,7 +5,7 @@
 //! with more than [`NAMED_MAX`] participants has a few *anchors*. Their records name all participants. Every other record names itself and
 //! the anchors.
 //!
-//! That is enough because anchors are prepared last, after all other participants ([`Coordinator`](super::state::Coordinator)):
+//! That is enough because anchors are prepared last, after all other participants ([`Coordinator`](crate::txn::state::Coordinator)):
 //!
 //! - The participants that a record names are all prepared only if every participant is. A proxy that finds them all prepared may commit.
 //! - An anchor without a record prevents the commit for ever, once a fence has left its tombstone there.
@@ -19,13 +19,13 @@
 
 use bytes::Bytes;
 
-use super::drive::ParticipantDriver;
-use super::protocol::{Participant, Terms, part, participants_text};
-use super::state::Order;
 use crate::topology::SlotMap;
+use crate::txn::drive::ParticipantDriver;
+use crate::txn::protocol::{Participant, Terms, part, participants_text};
+use crate::txn::state::Order;
 
 /// The anchors of a transaction that has more participants than its records name.
-pub(super) struct Anchors {
+pub(in crate::txn) struct Anchors {
     /// For each participant of the transaction, whether it is an anchor.
     are: Vec<bool>,
     /// Their names, as records hold them.
@@ -34,7 +34,7 @@ pub(super) struct Anchors {
 
 impl Anchors {
     /// The anchors of a transaction of `members`; `None` if every record names all participants.
-    pub(super) fn of(members: &[ParticipantDriver], order: Order, map: &SlotMap) -> Option<Self> {
+    pub(in crate::txn) fn of(members: &[ParticipantDriver], order: Order, map: &SlotMap) -> Option<Self> {
         let count = if order == Order::Parallel { ANCHORS_MAX } else { 1 };
         let participants = members.iter().map(|member| &member.batch.participant);
         (members.len() > NAMED_MAX).then(|| Self::among(participants, count, map))
@@ -58,12 +58,12 @@ impl Anchors {
     }
 
     /// For each member whether it is an anchor.
-    pub(super) fn are(&self) -> &[bool] {
+    pub(in crate::txn) fn are(&self) -> &[bool] {
         &self.are
     }
 
     /// `terms` as member number `at`, which is `participant`, gets them.
-    pub(super) fn terms_at(&self, terms: &Terms, at: usize, participant: &Participant) -> Terms {
+    pub(in crate::txn) fn terms_at(&self, terms: &Terms, at: usize, participant: &Participant) -> Terms {
         let mut terms = terms.clone();
         if !self.are[at] {
             terms.participants = Bytes::from(format!("{} {participant}", self.names));
@@ -73,7 +73,7 @@ impl Anchors {
 }
 
 /// Up to this many participants, every record names all.
-pub(super) const NAMED_MAX: usize = 64;
+pub(in crate::txn) const NAMED_MAX: usize = 64;
 
 /// So many shards would have to fail together with the coordinator before a part of a committed transaction is lost.
 const ANCHORS_MAX: usize = 3;
