@@ -23,7 +23,7 @@
 //!
 //! The model leaves out:
 //!
-//! - clusters, where slots move and no gate is relied on
+//! - clusters, where slots move; `model::tracked` has the reads that rely on a gate there
 //! - blocking commands and flushes
 //! - further attempts of an EXEC that watches nothing and met a lock, or of one that computes and lost its locks
 //! - the third try of a snapshot, which is an EXEC that reads
