@@ -216,10 +216,12 @@ mod tests {
     /// A client may connect as soon as the first socket listens.
     #[test]
     fn no_connection_is_reset_while_the_sockets_are_opened() {
-        let free = bind_ip((Ipv4Addr::LOCALHOST, 0).into(), 1, false).unwrap();
-        let address = free[0].local_addr().unwrap().as_socket().unwrap();
-        drop(free);
+        let any = (Ipv4Addr::LOCALHOST, 0).into();
         for _ in 0..50 {
+            // A socket that does not listen keeps the port from outgoing connections, and lets others bind it.
+            let reserved = socket(any, false).unwrap();
+            reserved.bind(&any.into()).unwrap();
+            let address = reserved.local_addr().unwrap().as_socket().unwrap();
             let client = std::thread::spawn(move || std::iter::repeat_with(|| TcpStream::connect(address)).find_map(Result::ok).unwrap());
             let sockets = bind_ip(address, 32, false).unwrap();
             let client = client.join().unwrap();
