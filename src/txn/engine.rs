@@ -52,7 +52,7 @@ pub struct Engine {
     pub(super) permits: Permits,
     /// Groups of transactions that wait together for a group commit.
     pub(super) groups: Groups,
-    pub(super) contended: group_commit::Contended,
+    pub(super) recent: RefCell<group_commit::Recent>,
     /// The watches that may be parked, and the connections that parked ones share.
     pub(super) thinking: Thinking,
     pub(super) lots: Lots,
@@ -104,7 +104,7 @@ impl Engine {
             latches,
             permits: Permits::default(),
             groups: RefCell::default(),
-            contended: RefCell::default(),
+            recent: RefCell::default(),
             thinking: Thinking::default(),
             lots: Lots::default(),
             forgettable: RefCell::default(),
@@ -135,7 +135,7 @@ impl Engine {
     pub fn set_now(&self, now: Instant) {
         self.now.set(now);
         self.park_due(now);
-        self.contended.take();
+        self.recent.take();
         let mut tasks = self.tasks.borrow_mut();
         while tasks.try_join_next().is_some() {}
     }

@@ -12,7 +12,7 @@
 //! order. A member whose other keys are not free runs alone and waits for its latches one by one. So do the members of a group that waited
 //! for a permit only, when one of them meets a lock at a shard: that lock concerns one of them, not all.
 //!
-//! While another proxy wants the same key, a parallel attempt would mostly be aborted. So the groups of such a [`Contended`] latch begin
+//! While another proxy wants the same key, a parallel attempt would mostly be aborted. So the groups of such a latch ([`Recent`]) begin
 //! with an ordered one, and a transaction joins them even if the latch is free.
 //!
 //! A group stays strictly serializable. All its members are waiting when it starts, and none is answered before it ends, so any order
@@ -70,10 +70,10 @@ pub(in crate::txn) async fn exec(
     let wanted = engine.latches.wanted(&parts);
     let joins = wanted.len() <= MEMBER_KEYS_MAX && joins(&parts, proto);
     let places = databases(&parts);
-    let contended = if joins { wanted.first_among(&engine.contended.borrow()) } else { None };
+    let contended = if joins { wanted.first_among(&engine.recent.borrow().contended) } else { None };
     let awaited = match contended.map_or_else(|| engine.latches.try_take(&wanted), Err) {
         Ok(latched) => {
-            let permit = if joins { engine.permits.try_enter(&places) } else { None };
+            let permit = if joins && !engine.recent.borrow().crowded.contains(&places) { engine.permits.try_enter(&places) } else { None };
             if permit.is_some() || !joins {
                 let turn = Admission { _latched: latched, permit };
                 return coordinator::exec(engine, &parts, proto, turn, &mut Order::Parallel, Some(deadline), client).await;
@@ -139,8 +139,14 @@ fn commands_of(parts: &Parts) -> impl Iterator<Item = &crate::route::Routed> {
 /// The groups that wait in one worker and can still be joined.
 pub(in crate::txn) type Groups = RefCell<HashMap<GroupKey, Rc<Group>>>;
 
-/// The latches whose groups have met another proxy's lock since the last tick.
-pub(in crate::txn) type Contended = RefCell<HashSet<Want>>;
+/// What the groups of a worker have found since the last tick.
+#[derive(Default)]
+pub(in crate::txn) struct Recent {
+    /// The latches whose groups have met another proxy's lock.
+    contended: HashSet<Want>,
+    /// The shards whose last group was large. Its clients come back together, and the first ones would each take a permit for themselves.
+    crowded: HashSet<Databases>,
+}
 
 /// What all members of a group have in common.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -253,7 +259,10 @@ impl Engine {
             Awaited::Permit => (self.latches.nothing(), self.permits.enter(&bound.places).await),
         };
         // Let transactions that arrive now join: the larger the group, the less each member costs.
-        yield_now().await;
+        let mut before = 0;
+        while std::mem::replace(&mut before, group.members.borrow().len()) < before {
+            yield_now().await;
+        }
         {
             let mut groups = self.groups.borrow_mut();
             // A group that was full has been replaced.
@@ -267,15 +276,21 @@ impl Engine {
             group.members.take().into_iter().partition(|member| !member.tell.is_closed() && latched.try_add(&member.wanted).is_ok());
         alone.into_iter().for_each(|member| member.told(None));
         let Some(deadline) = members.iter().map(|member| member.deadline).min() else { return };
-        if members.len() >= COMPANY_WIDE {
-            permit.iter_mut().for_each(Permit::widen);
+        match &mut permit {
+            Some(permit) if members.len() >= COMPANY_WIDE => {
+                permit.widen();
+                self.recent.borrow_mut().crowded.insert(bound.places);
+            }
+            Some(_) => drop(self.recent.borrow_mut().crowded.remove(&bound.places)),
+            None => {}
         }
         let (parts, turn) = (merged(&members), Admission { _latched: latched, permit });
         let latch = if let Awaited::Latch(latch) = bound.awaited { Some(latch) } else { None };
-        let first = if latch.is_some_and(|latch| self.contended.borrow().contains(&latch)) { Order::Ordered } else { Order::Parallel };
+        let first =
+            if latch.is_some_and(|latch| self.recent.borrow().contended.contains(&latch)) { Order::Ordered } else { Order::Parallel };
         let mut last = first;
         let result = coordinator::exec(&self, &parts, bound.proto, turn, &mut last, latch.map(|_| deadline), None).await;
-        self.contended.borrow_mut().extend(latch.filter(|_| last != first));
+        self.recent.borrow_mut().contended.extend(latch.filter(|_| last != first));
         let Ok(Executed::Replies(replies)) = result else {
             members.into_iter().for_each(|member| member.told(Some(result.clone())));
             return;
