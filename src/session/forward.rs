@@ -91,7 +91,8 @@ impl Session {
             (Some(Path::Native | Path::Batched), ..) => Step::Alone(routed.into()),
             (Some(path), _, conn) => {
                 let read = if path == Path::Tracked { RequestClass::TrackedRead } else { RequestClass::Read };
-                match conn.or_else(|| self.shared(place)) {
+                // In a cluster, choosing has looked up only the connection for tracked reads.
+                match conn.filter(|_| place.slot.is_none() || path == Path::Tracked).or_else(|| self.shared(place)) {
                     Some(conn) => self.transmit(&conn, path, routed, if write { RequestClass::Write } else { read }, map),
                     None => self.reply(|reply| rescue::upstream(reply, UpstreamError::NotSent, false)),
                 }

@@ -145,3 +145,28 @@ fn a_node_that_refuses_to_track_gets_a_check_with_each_read() {
     shards.lock(&key, OWNER, FOR_EVER);
     client.must_err(&["GET", &key], "LOCKWAIT");
 }
+
+#[test]
+fn one_long_pipeline_makes_a_node_track_its_slots_and_short_ones_do_not() {
+    let shards = Shards::cluster(Flavor::Redis, 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let reads: Vec<Vec<u8>> = (0..2_000).map(|number| encode(&["STRLEN", &shards.key_on(0, &format!("k{number}:"))])).collect();
+    let mut send = |pipeline: &[Vec<u8>]| {
+        client.send_raw(pipeline.concat());
+        pipeline.iter().for_each(|_| assert_eq!(client.receive(), Reply::Integer(0)));
+    };
+    reads.chunks(16).for_each(&mut send);
+    assert_eq!(counted(&shards, "tracking_clients:"), 0);
+    send(&reads);
+    eventually(PATIENCE, "most slots are tracked", || counted(&shards, "tracking_total_keys:") > 1_000);
+}
+
+#[test]
+fn a_read_behind_a_checked_one_keeps_its_place_and_its_protocol() {
+    let shards = Shards::cluster(Flavor::Redis, 2);
+    let (_weft, mut client, key) = start(&shards);
+    must_become_unchecked(&shards, &mut client, &key);
+    client.send_raw([encode(&["HGETALL", &key]), encode(&["GET", &key])].concat());
+    client.must_receive("*0\r\n$-1\r\n");
+}

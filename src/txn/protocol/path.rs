@@ -148,7 +148,8 @@ impl Path {
             let only = last.filter(|_| duty == Duty::Strict);
             let fits_resp3 = || proto == Proto::Resp3 || only.is_some_and(|command| differs_in_null_only(command.spec));
             Some(match only.map(|command| command.keys.len()) {
-                Some(1..) if !has_gate && !in_flight.reads && fits_resp3() && connections.is_slot_free() => Self::Tracked,
+                // Asking makes a busy node track the slot, and a long pipeline nearly always has reads in flight.
+                Some(1..) if !has_gate && fits_resp3() && connections.is_slot_free() && !in_flight.reads => Self::Tracked,
                 _ if in_flight.tracked => return None,
                 Some(0) => Self::Plain,
                 Some(1) if has_gate && connections.trusts_gate() => Self::Gated,
