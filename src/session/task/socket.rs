@@ -12,6 +12,7 @@ use tokio::task::coop;
 ///
 /// This does what [`TcpStream::poll_read`](tokio::io::AsyncRead) does, in two thirds of the instructions. A task that runs because input
 /// has arrived need not first register for it.
+#[inline(always)]
 pub(super) fn poll_receive(stream: &TcpStream, into: &mut [u8], cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
     // A session that always has something to read must not starve the others.
     let budget = ready!(coop::poll_proceed(cx));

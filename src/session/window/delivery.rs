@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use bytes::BytesMut;
+use rustix::net::{SendFlags, send};
 use tokio::io::AsyncWrite;
 use tokio::net::tcp::OwnedWriteHalf;
 
@@ -61,7 +62,9 @@ impl Inner {
     /// Writes the output to the client if the session rests and everything is answered. Wakes the session's task if anything is left to do.
     pub(super) fn deliver(&mut self) {
         let all_answered = self.entries.is_empty() && self.behind.is_empty() && !self.again;
-        if !(self.resting && all_answered && self.write(|client, bytes| client.try_write(bytes)).is_ok() && self.out.is_empty()) {
+        // The runtime need not know of this write: if the socket is full, the task writes again.
+        let write = |client: &mut OwnedWriteHalf, bytes: &[u8]| Ok(send(client.as_ref(), bytes, SendFlags::empty())?);
+        if !(self.resting && all_answered && self.write(write).is_ok() && self.out.is_empty()) {
             self.wake();
         }
     }
