@@ -2,6 +2,9 @@
 
 mod merge;
 
+use std::cmp::Ordering;
+use std::hash::{Hash, Hasher};
+
 use smallvec::SmallVec;
 
 pub use merge::{is_error, merge};
@@ -13,7 +16,10 @@ use crate::topology::{Mode, ShardId, SlotMap};
 
 /// A participant and the shard that holds it under the current slot map. A participant is a slot of a cluster, or a database of a static
 /// shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+///
+/// Two places are equal if they are the same participant. A slot may move between two commands of a transaction, which has only one record
+/// there.
+#[derive(Clone, Copy, Debug, Eq)]
 pub struct Place {
     /// The slot in cluster mode. With static servers the whole database is one participant.
     pub slot: Option<Slot>,
@@ -40,6 +46,39 @@ impl Place {
     pub fn followed(self, map: &SlotMap) -> Self {
         let shard = self.slot.and_then(|slot| map.owner(slot)).unwrap_or(self.shard);
         Self { shard, ..self }
+    }
+
+    /// The participant as a number, in the order in which ordered attempts take their locks.
+    #[inline]
+    fn participant(self) -> u64 {
+        (self.slot.map_or(self.shard.index(), Slot::index) as u64) << 32 | u64::from(self.db)
+    }
+}
+
+impl PartialEq for Place {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        self.participant() == other.participant()
+    }
+}
+
+impl Ord for Place {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.participant().cmp(&other.participant())
+    }
+}
+
+impl PartialOrd for Place {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Hash for Place {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.participant().hash(state);
     }
 }
 

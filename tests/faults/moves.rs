@@ -285,3 +285,24 @@ fn a_write_to_a_moving_slot_respects_a_lock_on_the_other_node_that_was_taken_aft
     target.must_int(&format!("DEL {}", shards.lock_of(key)), 1);
     assert_eq!(client.receive(), Reply::Integer(2));
 }
+
+#[test]
+fn a_slot_that_moves_between_two_queued_commands_gets_both() {
+    let (shards, weft, keys) = settled();
+    let (other, tag) = (&keys[0], &keys[1]);
+    let ends = [None, Some(format!("SET {other} 1")), Some(format!("INCR {other}")), Some(format!("COPY {other} {{{tag}}}copy"))];
+    let mut clients: Vec<Client> = ends.iter().map(|_| weft.client()).collect();
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.must_ok("MULTI");
+        client.must_queue(&format!("SET {{{tag}}}before{number} 1"));
+    }
+    move_away(&shards, tag);
+    // The redirect brings the new map.
+    weft.client().must_nil(&format!("GET {tag}"));
+    for (number, (client, end)) in clients.iter_mut().zip(&ends).enumerate() {
+        client.must_queue(&format!("SET {{{tag}}}after{number} 2"));
+        end.iter().for_each(|command| client.must_queue(command));
+        assert_eq!(client.call("EXEC").items().unwrap()[..2], [Reply::ok(), Reply::ok()]);
+        client.must_reply(&format!("MGET {{{tag}}}before{number} {{{tag}}}after{number}"), Reply::array(["1", "2"]));
+    }
+}
