@@ -65,9 +65,10 @@ fn an_mset_is_told_as_soon_as_all_are_prepared() {
 fn whoever_asks_next_waits_for_what_was_told() {
     for mode in Mode::ALL {
         let wire = Wire::start(mode);
+        // Starting a weft may take longer than the lease.
+        let other = setup(&wire.shards).start();
         let client = told_before_it_is_done(&wire);
         let second = &wire.keys[1];
-        let other = setup(&wire.shards).start();
         let mut asking = vec![
             (client, format!("GET {second}"), Reply::from("1")),
             (wire.weft.client(), format!("GET {second}"), "1".into()),
