@@ -100,7 +100,7 @@ fn verdicts(results: &Results) -> String {
     for cell in &results.cells {
         let ratios = VERDICTS.map(|(_, figure)| results.versus_best_peer(cell, figure).map(ratio));
         if ratios.iter().any(Option::is_some) {
-            let label = format!("{:<19}{:<14}", cell.workload.name, cell.target.name());
+            let label = format!("{:<9} {:<14}", cell.workload.name, cell.target.name());
             rows.push(Row { label, contents: ratios.map(Option::unwrap_or_default).into() });
         }
     }
