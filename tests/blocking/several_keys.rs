@@ -88,8 +88,8 @@ fn a_client_whose_time_is_over_lets_those_look_who_came_before() {
     proxy.set(Way::Replies, "$-1\r\n", Fault::Hold);
     first.send(&format!("BLPOP {a} 0"));
     proxy.must_spring();
-    second.send(&format!("BLPOP {a} 0.1"));
     writer.must_int(&format!("RPUSH {a} 1 2"), 2);
+    second.send(&format!("BLPOP {a} 0.1"));
     second.must_stay_silent(QUIET);
     proxy.release();
     assert_eq!([first.receive(), second.receive()], ["1", "2"].map(|element| Reply::array([&a, element])));
