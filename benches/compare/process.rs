@@ -14,7 +14,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::client::Client;
 
 /// How long a server may take until it answers a request.
-const READY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Long enough for a start under valgrind on a busy machine.
+const READY_TIMEOUT: Duration = Duration::from_secs(90);
 const READY_POLL: Duration = Duration::from_millis(20);
 /// How long a server may take to end after SIGTERM.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
