@@ -85,6 +85,11 @@ pub struct CrossShardCommand {
 }
 
 impl CrossShardCommand {
+    /// `request` in database `db`, before anything is known of a script that it calls.
+    pub fn new(spec: &'static CommandSpec, request: Request, db: u32, keys: Vec<(KeyRef, Place)>) -> Self {
+        Self { spec, request, db, keys, source: None, hidden: 0, guesses_max: 0, is_monitored: false, views: Vec::new(), caller: None }
+    }
+
     /// Whether it may change data. PFCOUNT writes its cached count to a single key only; of several keys it makes a temporary union.
     pub fn writes(&self) -> bool {
         self.spec.is_write() || (self.is_script() && !self.spec.flags.contains(Flags::READONLY))
@@ -105,42 +110,17 @@ impl CrossShardCommand {
         let written = self.keys.iter().filter(|(key, _)| key.access == Access::Write && self.writes());
         written.map(|(key, place)| (place, self.request.arg(key.index as usize)))
     }
-}
 
-impl CrossShardCommand {
     /// A change of the protocol version, for the replies to the commands after it.
     pub fn hello(request: &Request, spec: &'static CommandSpec) -> Self {
         // Without credentials: those on this connection are weft's.
-        Self {
-            spec,
-            request: Request::new(&[b"HELLO", request.arg(1)]),
-            db: 0,
-            keys: Vec::new(),
-            source: None,
-            hidden: 0,
-            guesses_max: 0,
-            is_monitored: false,
-            views: Vec::new(),
-            caller: None,
-        }
+        Self::new(spec, Request::new(&[b"HELLO", request.arg(1)]), 0, Vec::new())
     }
 }
 
 impl From<Routed> for CrossShardCommand {
     fn from(routed: Routed) -> Self {
-        let keys = routed.keys.iter().map(|key| (*key, routed.place)).collect();
-        Self {
-            spec: routed.spec,
-            request: routed.request,
-            db: routed.place.db,
-            keys,
-            source: None,
-            hidden: 0,
-            guesses_max: 0,
-            is_monitored: false,
-            views: Vec::new(),
-            caller: None,
-        }
+        Self::new(routed.spec, routed.request, routed.place.db, routed.keys.iter().map(|key| (*key, routed.place)).collect())
     }
 }
 

@@ -182,18 +182,7 @@ impl Context {
         if self.multi_key(spec) == MultiKey::Reject {
             return Err(error_reply::CROSSSLOT.to_owned());
         }
-        Ok(CrossShardCommand {
-            spec,
-            request: request.clone(),
-            db,
-            keys: keys.to_vec(),
-            source: None,
-            hidden: 0,
-            guesses_max: 0,
-            is_monitored: false,
-            views: Vec::new(),
-            caller: None,
-        })
+        Ok(CrossShardCommand::new(spec, request.clone(), db, keys.to_vec()))
     }
 
     /// The same for a SORT with patterns.
