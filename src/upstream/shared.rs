@@ -28,7 +28,7 @@ use std::time::Instant;
 
 use tokio::io::AsyncWrite;
 
-use self::gate::Gate;
+pub use self::gate::Gate;
 use self::input::Input;
 pub(super) use self::input::LARGE_FRAME_BYTES;
 use self::runs::Runs;

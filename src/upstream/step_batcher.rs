@@ -34,7 +34,8 @@ use super::error::UpstreamError;
 use super::link::Link;
 use super::server_run::ServerRun;
 use super::shared::{ReplySink, SharedConn};
-use super::write_batcher::{Guard, WriteBatcher};
+use super::write_batcher::WriteBatcher;
+use super::write_batcher::arming::Guard;
 use crate::resp::{FrameWriter, to_owned_frame};
 
 /// The connection of a worker to one database; cheap to share inside its worker.

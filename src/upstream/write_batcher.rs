@@ -25,10 +25,11 @@
 //!
 //! This is not used on a node of a cluster. There a participant is a slot, and all writes of one EXEC would have to be in one slot.
 
+pub mod arming;
 #[cfg(test)]
 mod tests;
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -38,42 +39,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::batch::{Batch, array_of};
+use self::arming::{Arming, GateGuard, Guard, Heard};
+use super::batch::Batch;
 use super::error::UpstreamError;
 use super::flush_delay::FlushDelay;
 use super::link::Link;
 use super::reply_room::ReplyRoom;
 use super::shared::{FlushPolicy, ReplySink, SharedConn};
 use crate::metrics::WorkerMetrics;
-
-/// What an armed connection watches, and how it knows that no lock is in the way.
-pub(super) trait Guard {
-    /// Appends the tail of a batch whose commands were sent with `tickets`: requests that set the watch and then check.
-    fn write(&self, tickets: &mut dyn Iterator<Item = u64>, out: &mut Vec<u8>);
-
-    /// The number of requests in a tail.
-    fn requests(&self) -> usize;
-
-    /// Whether the answer to request number `index` of the last written tail allows the next batch.
-    fn is_free(&self, index: usize, frame: &[u8]) -> bool;
-}
-
-/// The usual guard: `WATCH gate, EXISTS gate`.
-struct GateGuard(Bytes);
-
-impl Guard for GateGuard {
-    fn write(&self, _tickets: &mut dyn Iterator<Item = u64>, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.0);
-    }
-
-    fn requests(&self) -> usize {
-        2
-    }
-
-    fn is_free(&self, index: usize, frame: &[u8]) -> bool {
-        index == 0 || frame == b":0\r\n"
-    }
-}
 
 /// A connection for the writes of a worker to one participant; cheap to share inside its worker.
 pub struct WriteBatcher {
@@ -84,16 +57,9 @@ pub struct WriteBatcher {
 }
 
 struct State {
-    phase: Phase,
+    arming: Arming,
     /// The batch in flight: sent, and not completely answered.
     flying: Batch,
-    /// How many replies its commands will have, and how many frames of the whole batch have come.
-    replies: usize,
-    seen: usize,
-    /// Whether all answers to its tail so far allow the next batch.
-    free: bool,
-    /// Whether the server runs the batch in flight.
-    verdict: Verdict,
     /// The next batches. Only the last one still grows.
     gathered: VecDeque<Batch>,
     /// The buffer of the batch that was sent last.
@@ -104,27 +70,6 @@ struct State {
     /// Wakes the task that sends.
     waker: Option<Waker>,
     closed: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    /// The gate is not watched, or was not free.
-    Unarmed,
-    /// A batch is in flight. It may be an empty one whose tail arms the connection.
-    Flying,
-    /// The gate is watched and was free. This holds while the connection's number of losses equals `losses`.
-    Armed { losses: u64 },
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Verdict {
-    /// It does, as far as is known.
-    CarriedOut,
-    /// EXEC answered nil or an error: nothing ran. Writes buffered behind the batch may belong to the same sessions and must not overtake
-    /// it.
-    NotRun,
-    /// MULTI was not accepted. The writes behind it may have run, each by itself.
-    Unsafe,
 }
 
 impl WriteBatcher {
@@ -140,12 +85,8 @@ impl WriteBatcher {
             conn: SharedConn::open(link, FlushPolicy::Immediate),
             guard,
             state: RefCell::new(State {
-                phase: Phase::Unarmed,
+                arming: Arming::Unarmed,
                 flying: Batch::default(),
-                replies: 0,
-                seen: 0,
-                free: false,
-                verdict: Verdict::CarriedOut,
                 gathered: VecDeque::new(),
                 spare: Vec::new(),
                 avoid: (0, 0),
@@ -162,28 +103,22 @@ impl WriteBatcher {
     /// Whether it accepts writes now. If it is not armed it arms itself for later writes.
     pub fn is_ready(&self) -> bool {
         let mut state = self.state.borrow_mut();
-        match state.phase {
-            _ if state.closed => false,
-            // The replies to its tail may come in a later read than those to its commands.
-            Phase::Flying => state.replies > 0 && state.verdict == Verdict::CarriedOut,
-            Phase::Armed { losses } if losses == self.conn.losses() => true,
-            Phase::Unarmed | Phase::Armed { .. } => {
-                if state.avoid.0 > 0 {
-                    state.avoid.0 -= 1;
-                } else if state.gathered.is_empty() {
-                    state.phase = Phase::Unarmed;
-                    state.gathered.push_back(Batch::default());
-                    state.wake();
-                }
-                false
+        let is_ready = state.arming.accepts(self.conn.losses());
+        if !is_ready && !state.arming.is_flying() {
+            if state.avoid.0 > 0 {
+                state.avoid.0 -= 1;
+            } else if state.gathered.is_empty() {
+                state.gathered.push_back(Batch::default());
+                state.wake();
             }
         }
+        is_ready && !state.closed
     }
 
     /// The number of commands in flight; `None` if no batch is.
     pub fn flying(&self) -> Option<usize> {
         let state = self.state.borrow();
-        (state.phase == Phase::Flying).then(|| state.flying.commands())
+        state.arming.is_flying().then(|| state.flying.commands())
     }
 
     /// The number of commands that wait for the batch in flight.
@@ -212,7 +147,7 @@ impl WriteBatcher {
         let before = batch.size();
         push(batch);
         self.conn.note_behind(batch.size() - before);
-        if state.phase != Phase::Flying {
+        if !state.arming.is_flying() {
             state.wake();
         }
     }
@@ -245,14 +180,12 @@ impl WriteBatcher {
             self.give_back(gathered);
             return Poll::Ready(());
         }
-        if state.phase == Phase::Flying {
+        if state.arming.is_flying() {
             return Poll::Pending;
         }
         let Some(front) = state.gathered.front() else { return Poll::Pending };
         let commands = front.commands();
-        let armed = matches!(state.phase, Phase::Armed { losses } if losses == self.conn.losses());
-        if !armed && commands > 0 {
-            state.phase = Phase::Unarmed;
+        if commands > 0 && !state.arming.accepts(self.conn.losses()) {
             let gathered = std::mem::take(&mut state.gathered);
             drop(state);
             self.give_back(gathered);
@@ -264,20 +197,17 @@ impl WriteBatcher {
             return Poll::Pending;
         }
         let Some(batch) = state.gathered.pop_front() else { return Poll::Pending };
-        let (size, replies) = (batch.size(), batch.replies());
-        state.phase = Phase::Flying;
-        (state.seen, state.replies, state.free) = (0, replies, true);
-        state.verdict = Verdict::CarriedOut;
+        let (size, frames) = (batch.size(), state.arming.send(batch.replies(), &*self.guard));
         state.flying = batch;
         drop(state);
         let sink: Rc<dyn ReplySink> = Rc::<Self>::clone(self);
         self.conn.forget_behind(size);
-        self.conn.send(sink, 0, (2 + replies + self.guard.requests()) as u32, |out| {
-            out.extend_from_slice(MULTI);
+        self.conn.send(sink, 0, frames as u32, |out| {
             let State { flying, spare, .. } = &mut *self.state.borrow_mut();
-            *spare = flying.write(out);
-            out.extend_from_slice(EXEC);
-            self.guard.write(&mut flying.tickets(), out);
+            Arming::write(out, &*self.guard, |out| {
+                *spare = flying.write(out);
+                flying.tickets()
+            });
         });
         Poll::Pending
     }
@@ -300,7 +230,7 @@ impl ReplySink for WriteBatcher {
     fn dropped(&self, _ticket: u64, len: usize) {
         let batch = {
             let mut state = self.state.borrow_mut();
-            state.seen += 1;
+            state.arming.skip();
             std::mem::take(&mut state.flying)
         };
         batch.dropped(len);
@@ -338,42 +268,23 @@ impl WriteBatcher {
     /// Takes in the next frame of the batch in flight. `whole` is the same frame, if it is large.
     fn take_in(&self, frame: &[u8], whole: Option<&Bytes>) {
         let mut state = self.state.borrow_mut();
-        let (at, count) = (state.seen, state.replies);
-        state.seen += 1;
-        if at == 0 {
-            if frame != b"+OK\r\n" {
-                state.verdict = Verdict::Unsafe;
+        // The senders may send again at once, so the state must not be borrowed then.
+        let landed = |mut state: RefMut<'_, State>| std::mem::take(&mut state.flying);
+        match state.arming.read(frame, &*self.guard, self.conn.losses()) {
+            Heard::Nothing => {}
+            Heard::Ran(replies) => {
+                self.counts.count_joined(state.flying.joined());
+                landed(state).deliver(replies, whole);
             }
-        } else if at == count + 1 {
-            let batch = std::mem::take(&mut state.flying);
-            let replies = array_of(count, frame);
-            // An empty batch only sets the watch. It does not matter that the watch before it was broken.
-            if state.verdict == Verdict::CarriedOut && replies.is_none() && (count > 0 || !is_nil(frame)) {
-                state.verdict = Verdict::NotRun;
-            }
-            let verdict = state.verdict;
-            drop(state);
-            match (verdict, replies) {
-                (Verdict::CarriedOut, Some(replies)) => {
-                    self.counts.count_joined(batch.joined());
-                    batch.deliver(replies, whole);
-                }
-                (Verdict::Unsafe, _) => batch.fail(UpstreamError::MaybeApplied),
-                _ => batch.give_back(),
-            }
-        } else if at > count + 1 {
-            let index = at - count - 2;
-            state.free &= self.guard.is_free(index, frame);
-            if index + 1 < self.guard.requests() {
-                return;
-            }
-            if state.free && state.verdict == Verdict::CarriedOut {
-                state.phase = Phase::Armed { losses: self.conn.losses() };
+            Heard::NotRun => landed(state).give_back(),
+            Heard::Unknown => landed(state).fail(UpstreamError::MaybeApplied),
+            Heard::Armed => {
                 state.avoid = (0, 0);
                 if !state.gathered.is_empty() {
                     state.wake();
                 }
-            } else {
+            }
+            Heard::Unarmed => {
                 let gathered = state.disarm();
                 drop(state);
                 self.give_back(gathered);
@@ -393,17 +304,10 @@ impl State {
     fn disarm(&mut self) -> VecDeque<Batch> {
         let next = self.avoid.1.clamp(AVOID.0, AVOID.1);
         self.avoid = (next, next * 2);
-        self.phase = Phase::Unarmed;
+        self.arming = Arming::Unarmed;
         std::mem::take(&mut self.gathered)
     }
 }
 
-fn is_nil(frame: &[u8]) -> bool {
-    frame == b"*-1\r\n" || frame == b"_\r\n"
-}
-
 /// How many writes avoid a gate that was closed: at first, and at most.
 const AVOID: (u32, u32) = (16, 1024);
-
-const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
-const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";

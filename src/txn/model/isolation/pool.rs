@@ -1,8 +1,7 @@
 //! The connections of a worker on which clients share a gate check or a watch on the gate.
 //!
-//! There is one worker, with two connections to each server. The model follows `upstream/shared.rs` and `upstream/write_batcher.rs`, step
-//! by step where the steps matter. A read is requested, its bytes leave, the server runs it, and the reply is received. Other events may
-//! come between any two of these. The requests that check the gate are those of `txn::gate`.
+//! There is one worker, with two connections to each server. They drive weft's own [`Gate`] and [`Arming`]. A read is requested, its bytes
+//! leave, the server runs it, and the reply is received. Other events may come between any two of these.
 //!
 //! The time for which weft avoids a closed gate does not matter here. Reads always rely on the gate, and a connection may arm itself at any
 //! time. A batch takes effect when it runs, and its clients hear of it at once. A later reply would be equivalent to sending the following
@@ -21,8 +20,10 @@ use bytes::{Bytes, BytesMut};
 use super::server::Server;
 use super::world::{Act, World, home};
 use super::{Mutant, Op, Scenario};
-use crate::resp::{Limits, Request, RequestDecoder, elements};
+use crate::resp::{Limits, Request, RequestDecoder};
 use crate::txn::protocol::gate;
+use crate::upstream::Gate;
+use crate::upstream::arming::{Arming, GateGuard, Guard, Heard};
 
 /// The connections to one server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -33,7 +34,6 @@ pub(super) struct Pool {
     losses: usize,
 }
 
-/// As `upstream/shared.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Reads {
     /// Its index among the server's connections.
@@ -42,8 +42,9 @@ struct Reads {
     out: Vec<Due>,
     /// Requests that were sent and whose replies were not received.
     pending: VecDeque<Due>,
-    /// Whether the last answered check found the gate free.
-    free: bool,
+    /// How many requests were sent. The gate takes these numbers for offsets.
+    written: usize,
+    gate: Gate,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -53,24 +54,36 @@ enum Due {
     Read(PoolMember),
 }
 
-/// As `upstream/write_batcher.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Writes {
     connection: usize,
-    phase: Phase,
+    arming: Arming,
     /// The batch in flight; a mutant has several.
     flying: VecDeque<Vec<PoolMember>>,
-    /// Whether the last batch was refused.
-    refused: bool,
     gathered: Vec<PoolMember>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Phase {
-    Unarmed,
-    /// A batch or its tail is in flight.
-    Flying,
-    Armed,
+/// weft's guard, with what mutants do to it.
+impl Guard for Scenario {
+    fn write(&self, tickets: &mut dyn Iterator<Item = u64>, out: &mut Vec<u8>) {
+        match () {
+            () if self.has(Mutant::CheckBeforeWatch) => out.extend([gate::exists(), gate::watch()].map(Request::into_bytes).concat()),
+            () if self.has(Mutant::GateUnwatched) => out.extend(gate::exists().bytes().repeat(2)),
+            () => guard().write(tickets, out),
+        }
+    }
+
+    fn requests(&self) -> usize {
+        guard().requests()
+    }
+
+    fn is_free(&self, index: usize, frame: &[u8]) -> bool {
+        guard().is_free(index ^ usize::from(self.has(Mutant::CheckBeforeWatch)), frame) || self.has(Mutant::ArmedWhateverFound)
+    }
+}
+
+fn guard() -> GateGuard {
+    GateGuard(gate::watch_and_look().clone())
 }
 
 /// A command that a client pipelines, by its index in the pipeline.
@@ -86,35 +99,30 @@ impl Pool {
     /// A pool whose connections are `first` and the next one.
     pub(super) fn new(first: usize) -> Self {
         Self {
-            reads: Reads { connection: first, out: Vec::new(), pending: VecDeque::new(), free: false },
-            writes: Writes { connection: first + 1, phase: Phase::Unarmed, flying: VecDeque::new(), refused: false, gathered: Vec::new() },
+            reads: Reads { connection: first, out: Vec::new(), pending: VecDeque::new(), written: 0, gate: Gate::default() },
+            writes: Writes { connection: first + 1, arming: Arming::Unarmed, flying: VecDeque::new(), gathered: Vec::new() },
             losses: 0,
         }
     }
 
-    /// As `SharedConn::send_gated`: puts the read behind a check that was not sent yet, or behind a new one.
+    /// Buffers a read, behind a check if the gate asks for one.
     pub(super) fn ask_read(&mut self, scenario: &Scenario, member: PoolMember) {
         let reads = &mut self.reads;
-        let looks = |mut dues: std::slice::Iter<Due>| dues.any(|due| *due == Due::Look);
-        let covered = looks(reads.out.iter())
-            || scenario.has(Mutant::LookUntilAnswered) && reads.pending.contains(&Due::Look)
-            || scenario.has(Mutant::LookForGood) && reads.free;
-        if !covered {
+        let written = match () {
+            () if scenario.has(Mutant::LookUntilAnswered) => reads.written - reads.pending.len(),
+            () if scenario.has(Mutant::LookForGood) && reads.gate.is_free() => 0,
+            () => reads.written,
+        };
+        if reads.gate.needs_check(written as u64, (reads.written + reads.out.len()) as u64) {
             reads.out.push(Due::Look);
         }
         reads.out.push(Due::Read(member));
     }
 
-    /// As `WriteBatcher::is_ready`.
     pub(super) fn is_ready(&self) -> bool {
-        match self.writes.phase {
-            Phase::Unarmed => false,
-            Phase::Flying => self.writes.flying.iter().any(|members| !members.is_empty()),
-            Phase::Armed => true,
-        }
+        self.writes.arming.accepts(self.losses as u64)
     }
 
-    /// As `WriteBatcher::send`.
     pub(super) fn ask_write(&mut self, member: PoolMember) {
         self.writes.gathered.push(member);
     }
@@ -124,21 +132,21 @@ impl World {
     pub(super) fn possible_in_pools(&self, scenario: &Scenario, acts: &mut Vec<Act>) {
         let asking = (0..self.clients.len()).filter(|client| self.way(scenario, *client).is_some());
         acts.extend(asking.map(|client| Act::Ask { client }));
-        for (server, Pool { reads, writes, losses }) in self.pools.iter().enumerate() {
+        for (server, pool @ Pool { reads, writes, losses }) in self.pools.iter().enumerate() {
             if !reads.out.is_empty() {
                 acts.push(Act::SendReads { server });
             }
             if !self.servers[server].connections[reads.connection].replies.is_empty() {
                 acts.push(Act::Receive { server });
             }
-            if match writes.phase {
-                Phase::Unarmed => self.will_write(scenario, server),
-                Phase::Flying => scenario.has(Mutant::BatchUnderBatch) && !writes.gathered.is_empty(),
-                Phase::Armed => !writes.gathered.is_empty(),
+            let is_wanted = !writes.gathered.is_empty();
+            if match writes.arming.is_flying() {
+                true => is_wanted && scenario.has(Mutant::BatchUnderBatch),
+                false => is_wanted || !pool.is_ready() && self.will_write(scenario, server),
             } {
                 acts.push(Act::SendBatch { server });
             }
-            if *losses < scenario.losses && writes.phase != Phase::Unarmed {
+            if *losses < scenario.losses && writes.arming != Arming::Unarmed {
                 acts.push(Act::Lose { server });
             }
         }
@@ -166,10 +174,8 @@ impl World {
             if at.is_idle() {
                 at.unwatch();
             }
-        } else if let [_, .., executed] = &replies[..] {
-            self.executed_batch(scenario, server, executed);
-        } else if replies[0].starts_with(b":") {
-            self.looked_behind_batch(scenario, server, &replies[0]);
+        } else {
+            replies.iter().for_each(|frame| self.hear(scenario, server, frame));
         }
         self.settle_all(scenario);
     }
@@ -177,7 +183,6 @@ impl World {
 
 /// Reads.
 impl World {
-    /// As `SharedConn::poll_write`.
     pub(super) fn send_reads(&mut self, scenario: &Scenario, server: usize) {
         let mut out = std::mem::take(&mut self.pools[server].reads.out);
         if scenario.has(Mutant::ReadBeforeCheck) {
@@ -190,11 +195,11 @@ impl World {
             };
             let reads = &mut self.pools[server].reads;
             reads.pending.push_back(due);
+            reads.written += 1;
             self.servers[server].connections[reads.connection].send(&requests);
         }
     }
 
-    /// As `SharedConn::deliver`.
     pub(super) fn receive(&mut self, scenario: &Scenario, server: usize) {
         let reads = &mut self.pools[server].reads;
         let replies = &mut self.servers[server].connections[reads.connection].replies;
@@ -211,8 +216,10 @@ impl World {
         for reply in received {
             let reads = &mut self.pools[server].reads;
             match reads.pending.pop_front() {
-                Some(Due::Look) => reads.free = reply.as_ref() == b":0\r\n",
-                Some(Due::Read(member)) if reads.free || scenario.has(Mutant::UncheckedRead) => self.done(scenario, member, Some(&reply)),
+                Some(Due::Look) => reads.gate.answered(&reply),
+                Some(Due::Read(member)) if reads.gate.is_free() || scenario.has(Mutant::UncheckedRead) => {
+                    self.done(scenario, member, Some(&reply))
+                }
                 Some(Due::Read(member)) => self.send_again(scenario, member),
                 None => panic!("{reply:?} was not asked for"),
             }
@@ -223,49 +230,51 @@ impl World {
 
 /// Writes.
 impl World {
-    /// As `WriteBatcher::poll_send`.
     pub(super) fn send_batch(&mut self, scenario: &Scenario, server: usize) {
-        let members = std::mem::take(&mut self.pools[server].writes.gathered);
-        let commands = members.iter().flat_map(|member| self.command(scenario, *member).requests(server));
-        let mut tail = requests(gate::watch_and_look());
-        if scenario.has(Mutant::CheckBeforeWatch) {
-            tail.reverse();
-        }
-        tail.retain(|request| request.arg(0) != b"WATCH" || !scenario.has(Mutant::GateUnwatched));
-        let around = |word: &str| [Request::new(&[word])];
-        let all = Vec::from_iter(around("MULTI").into_iter().chain(commands).chain(around("EXEC")).chain(tail));
-        let writes = &mut self.pools[server].writes;
-        (writes.phase, writes.refused) = (Phase::Flying, false);
-        writes.flying.push_back(members);
-        self.servers[server].connections[writes.connection].send(&all);
-    }
-
-    /// Takes in the answer to EXEC.
-    fn executed_batch(&mut self, scenario: &Scenario, server: usize, executed: &Bytes) {
-        let writes = &mut self.pools[server].writes;
-        let members = writes.flying.pop_front().unwrap();
-        writes.refused = elements(executed).unwrap().is_none();
-        let refused = writes.refused;
-        for member in members {
-            if refused { self.send_again(scenario, member) } else { self.done(scenario, member, None) }
-        }
-    }
-
-    /// Takes in the answer to the gate check in the tail of a batch.
-    fn looked_behind_batch(&mut self, scenario: &Scenario, server: usize, found: &Bytes) {
-        let writes = &mut self.pools[server].writes;
-        if !writes.flying.is_empty() {
-            return;
-        }
-        let free = found.as_ref() == b":0\r\n" || scenario.has(Mutant::ArmedWhateverFound);
-        if free && (!writes.refused || scenario.has(Mutant::BatchBehindRefused)) {
-            writes.phase = Phase::Armed;
-        } else {
+        if !self.pools[server].writes.gathered.is_empty() && !self.pools[server].is_ready() {
             self.give_back(scenario, server);
+            return self.settle_all(scenario);
+        }
+        let (members, mut out) = (std::mem::take(&mut self.pools[server].writes.gathered), Vec::new());
+        let commands = self.commands(scenario, server, &members);
+        Arming::write(&mut out, scenario, |out| {
+            commands.iter().for_each(|command| out.extend_from_slice(command.bytes()));
+            std::iter::empty()
+        });
+        let writes = &mut self.pools[server].writes;
+        if !writes.arming.is_flying() {
+            writes.arming.send(commands.len(), scenario);
+        }
+        writes.flying.push_back(members);
+        self.servers[server].connections[writes.connection].send(&requests(&out.into()));
+    }
+
+    fn commands(&self, scenario: &Scenario, server: usize, members: &[PoolMember]) -> Vec<Request> {
+        members.iter().flat_map(|member| self.command(scenario, *member).requests(server)).collect()
+    }
+
+    /// Takes in a frame of the connection for writes.
+    fn hear(&mut self, scenario: &Scenario, server: usize, frame: &[u8]) {
+        let Pool { writes, losses, .. } = &mut self.pools[server];
+        match writes.arming.read(frame, scenario, *losses as u64) {
+            Heard::Nothing => {}
+            Heard::Ran(_) => writes.flying.pop_front().into_iter().flatten().for_each(|member| self.done(scenario, member, None)),
+            Heard::NotRun => writes.flying.pop_front().into_iter().flatten().for_each(|member| self.send_again(scenario, member)),
+            Heard::Unknown => panic!("the model's servers accept MULTI"),
+            // A mutant has sent the next batch already.
+            _ if let Some(members) = writes.flying.front().cloned() => {
+                let replies = self.commands(scenario, server, &members).len();
+                self.pools[server].writes.arming.send(replies, scenario);
+            }
+            Heard::Armed => {}
+            Heard::Unarmed if scenario.has(Mutant::BatchBehindRefused) && frame == b":0\r\n" => {
+                writes.arming = Arming::Armed(*losses as u64)
+            }
+            Heard::Unarmed => self.give_back(scenario, server),
         }
     }
 
-    /// As `WriteBatcher::failed`, or the loss of an idle connection. The server may still run the requests that it was sent.
+    /// The connection for writes is lost. The server may still run the requests that it was sent.
     pub(super) fn lose(&mut self, scenario: &Scenario, server: usize) {
         let connections = &mut self.servers[server].connections;
         connections.push(Default::default());
@@ -279,17 +288,20 @@ impl World {
                 self.doubt(scenario, member);
             }
         }
-        if self.pools[server].writes.phase == Phase::Flying || !scenario.has(Mutant::ArmedForGood) {
+        // An idle batcher hears of a loss only by its number.
+        let Pool { writes, losses, .. } = &mut self.pools[server];
+        if writes.arming.is_flying() {
+            writes.arming = Arming::Unarmed;
             self.give_back(scenario, server);
+        } else if scenario.has(Mutant::ArmedForGood) {
+            writes.arming = Arming::Armed(*losses as u64);
         }
         self.settle_all(scenario);
     }
 
     /// The connection is not armed. Its buffered writes are sent in another way.
     fn give_back(&mut self, scenario: &Scenario, server: usize) {
-        let writes = &mut self.pools[server].writes;
-        writes.phase = Phase::Unarmed;
-        for member in std::mem::take(&mut writes.gathered) {
+        for member in std::mem::take(&mut self.pools[server].writes.gathered) {
             self.send_again(scenario, member);
         }
     }
