@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::attempt::{Attempt, Redirect, Target};
 use super::error::ExecError;
+use super::protocol::snapshot::{Found, Snapshot};
 use super::protocol::{Batch, LockKeys, Refused, Script, guarded, memory, migration_guard};
 use crate::resp::{Proto, Request, elements};
 use crate::upstream::{Leased, UpstreamError, call_armed};
@@ -44,32 +45,26 @@ pub(super) async fn read(target: &Target, proto: Proto, batch: &Batch, wait: Dur
     }
 }
 
-/// Reads at a server that is out of memory and refuses all commands behind MULTI. This watches keys and locks, checks the locks and reads.
-/// An empty MULTI then tells whether anything has changed.
+/// Reads at a server that is out of memory and refuses all commands behind MULTI: a snapshot, which need not wait for other participants.
 async fn read_watching(target: &Target, proto: Proto, batch: &Batch, wait: Duration) -> Attempt<Vec<Bytes>> {
     let mut leased = match target.lease(proto, wait).await {
         Ok(leased) => leased,
         Err(error) => return lost(error, false),
     };
-    let locks = LockKeys::lightly(batch);
-    let mut requests = vec![locks.watch_with_data(), locks.exists()];
-    requests.extend(batch.commands.iter().map(|command| command.request.clone()));
-    requests.extend([Request::new(&["MULTI"]), Request::new(&["EXEC"])]);
+    let (mut snapshot, mut requests) = (Snapshot::default(), Vec::new());
+    snapshot.add(batch, &mut requests);
+    let first = requests.len();
+    requests.extend(snapshot.last_look().into_iter().cloned());
     leased.set_watching(true);
-    let replies = match leased.call(&requests).await {
+    let mut replies = match leased.call(&requests).await {
         Ok(replies) => replies,
         Err(error) => return lost(error, false),
     };
     leased.set_watching(false);
-    if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
-        return Attempt::Redirected(redirect);
-    }
-    match &replies[..] {
-        [watched, ..] if watched.first() == Some(&b'-') => refused(watched.clone()),
-        [_, found, values @ .., _, executed] if found.as_ref() == b":0\r\n" && executed.as_ref() == b"*0\r\n" => {
-            Attempt::Done(values.to_vec())
-        }
-        _ => Attempt::Locked(None),
+    match (Found::of(&replies.split_off(first)), snapshot.values(replies)) {
+        (_, Err(error)) | (Found::Moved(error), _) => refused(error),
+        (Found::Unchanged, Ok(values)) => Attempt::Done(values),
+        (Found::Changed | Found::Locked(_), _) => Attempt::Locked(None),
     }
 }
 
@@ -152,22 +147,27 @@ pub(super) enum Look {
     Other(Bytes),
 }
 
+impl Look {
+    /// Reads the replies to [`LockKeys::watch_and_look`].
+    pub(super) fn of(replies: &[Bytes]) -> Self {
+        match replies.iter().find(|reply| reply.first() == Some(&b'-')) {
+            Some(error) => Self::Other(error.clone()),
+            None if replies.iter().any(|found| found == ":0\r\n") => Self::Free,
+            None => Self::Locked,
+        }
+    }
+}
+
 /// Watches `locks` on a leased connection, then checks whether any of them exists.
 pub(super) async fn look(leased: &mut Leased, asking: bool, locks: &LockKeys) -> Result<Look, UpstreamError> {
     leased.set_watching(true);
     let asking = asking.then(|| Request::new(&["ASKING"]));
     let mut requests = Vec::with_capacity(4);
-    for request in [locks.watch(), locks.exists()] {
+    for request in locks.watch_and_look() {
         requests.extend(asking.clone());
         requests.push(request);
     }
-    let replies = leased.call(&requests).await?;
-    let Some(found) = replies.last() else { return Ok(Look::Locked) };
-    Ok(match replies.iter().find(|reply| reply.first() == Some(&b'-')) {
-        Some(error) => Look::Other(error.clone()),
-        None if found.as_ref() == b":0\r\n" => Look::Free,
-        None => Look::Locked,
-    })
+    Ok(Look::of(&leased.call(&requests).await?))
 }
 
 /// `MULTI, commands, EXEC`.

@@ -1,10 +1,7 @@
 //! Reads over several participants as one snapshot, without a write on any shard (protocol §8).
 //!
-//! Leased connections, at least one for each shard, work in parallel: WATCH the keys *and* their locks, then check the locks, then read.
-//! When all answers are in, each participant is asked whether a watched key has changed. That takes a check with keys and an empty `MULTI,
-//! EXEC`, which answers nil after a change. Without changes, every value existed at the barrier, at the same moment. The order of the three
-//! steps matters, and so does watching the locks. Otherwise a transaction could prepare after the check and commit elsewhere before the
-//! read, and the snapshot would show a part of it. After two failures the third try reads under locks.
+//! Leased connections, at least one for each shard, make the [two round trips](super::protocol::snapshot) in parallel. After two failures
+//! the third try reads under locks.
 //!
 //! A watch does not notice what consumers do to a stream: XREADGROUP, XACK, XCLAIM, XAUTOCLAIM, XGROUP and XSETID. Commands that show this
 //! state read under locks at once. So does a DUMP, as soon as its value turns out to be a stream.
@@ -18,15 +15,15 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::attempt::{Attempt, Redirect};
+use super::attempt::Redirect;
 use super::coordinator;
 use super::engine::{Engine, Executed};
 use super::error::ExecError;
-use super::one_phase::refused;
+use super::protocol::Batch;
 use super::protocol::part::{Part, divide};
-use super::protocol::{Batch, LockKeys};
+use super::protocol::snapshot::{Found, Snapshot};
 use super::state::Order;
-use crate::resp::{EXEC, MULTI, Proto, Value};
+use crate::resp::{Proto, Value};
 use crate::route::{Place, Routed};
 use crate::topology::ShardId;
 use crate::upstream::{Leased, give_way, give_way_after, reply_room};
@@ -50,7 +47,7 @@ impl Engine {
         let most = shares.values().map(Vec::len).max().unwrap_or(0);
         let _turn = if fits && most > 1 { Some(self.turn_among_computing(most).await?) } else { None };
         let shares: Vec<Share<'_>> = shares.into_values().flatten().collect();
-        let wanted = self.latches.wanted(&parts);
+        let latch = async || self.turn(&self.latches.wanted(&parts), deadline).await;
         give_way_after(count).await;
         for tries in 0..tries_without_locks {
             if tries > 0 {
@@ -58,38 +55,30 @@ impl Engine {
             }
             if tries > 0 && latched.is_none() {
                 // A transaction was in the way. With the latches, no other one of this process will be.
-                latched = Some(self.turn(&wanted, deadline).await?);
+                latched = Some(latch().await?);
             }
-            let reads = join_all(shares.iter().map(|share| self.begin(share, tries == 0, proto))).await;
+            let reads = join_all(shares.iter().map(|share| self.begin(share, proto))).await;
             // The barrier: every participant has answered.
-            let mut open = Vec::with_capacity(reads.len());
-            for read in reads {
-                match read? {
-                    Begun::Read(read) => open.push(read),
-                    Begun::Locked(batch) if latched.is_some() => {
-                        self.wait_for_lock(&batch, None, tries).await;
-                        break;
-                    }
-                    Begun::Locked(_) | Begun::Again => break,
+            let reads = reads.into_iter().collect::<Result<Vec<_>, _>>()?;
+            let Some(mut open) = reads.into_iter().collect::<Option<Vec<_>>>() else { continue };
+            let found = join_all(open.iter_mut().map(Open::look_again)).await;
+            let positions = shares.iter().flatten().flat_map(|(_, commands)| commands.iter().map(|(position, _)| *position));
+            let replies = in_order(count, positions.zip(open.into_iter().flat_map(|read| read.values)));
+            give_way_after(count).await;
+            match found.into_iter().zip(&shares).find(|(found, _)| *found != Found::Unchanged) {
+                None if dumps.iter().all(|dump| is_watchable(&replies[*dump])) => return Ok(replies),
+                None => break,
+                Some((Found::Locked(at), share)) if latched.is_some() => {
+                    self.wait_for_lock(&self.batch_to_read(&share[at], proto)?, None, tries).await;
                 }
-            }
-            if open.len() < shares.len() {
-                continue;
-            }
-            let clean = join_all(open.iter_mut().map(|read| read.is_unchanged())).await;
-            if clean.into_iter().all(|clean| clean) {
-                let replies = in_order(count, open.into_iter().flat_map(|read| read.replies));
-                give_way_after(count).await;
-                if dumps.iter().all(|dump| is_watchable(&replies[*dump])) {
-                    return Ok(replies);
-                }
-                break;
+                Some((Found::Moved(redirect), _)) => self.follow_or_fail(redirect).await?,
+                Some(_) => {}
             }
         }
         self.refuse_eviction(parts.keys())?;
         let latched = match latched {
             Some(latched) => latched,
-            None => self.turn(&wanted, deadline).await?,
+            None => latch().await?,
         };
         match coordinator::exec(self, &parts, proto, latched.into(), &mut Order::Parallel, Some(deadline), None).await? {
             Executed::Replies(replies) => Ok(replies),
@@ -97,51 +86,38 @@ impl Engine {
         }
     }
 
-    /// Watches, checks and reads at the participants of one share. With `lightly`, any transaction there may break the watch.
-    async fn begin(&self, share: &Share<'_>, lightly: bool, proto: Proto) -> Result<Begun, ExecError> {
+    /// Watches and reads at the participants of one share. `None`: the connection broke, or a slot is moving.
+    async fn begin(&self, share: &Share<'_>, proto: Proto) -> Result<Option<Open>, ExecError> {
         give_way().await;
-        // All shares are under way at once, so each keeps only its requests.
-        let batch = |place, commands: &[(usize, Routed)]| self.batch_of(place, commands.iter().map(|(_, command)| command), &[], proto);
         let Some((place, _)) = share.first() else { return Err(ExecError::Unreachable) };
         let Some(node) = self.upstreams.primary(place.shard) else { return Err(ExecError::Unreachable) };
         let mut leased = match node.lease(place.db, proto, self.config.lock_wait_timeout).await {
             Ok(leased) => leased,
             // The shard has another server.
-            Err(_) if node.is_closed() => return Ok(Begun::Again),
+            Err(_) if node.is_closed() => return Ok(None),
             Err(_) => return Err(ExecError::Unreachable),
         };
         leased.set_watching(true);
-        let mut requests = Vec::with_capacity(share.iter().map(|(_, commands)| 2 + commands.len()).sum());
-        let mut checks = Vec::with_capacity(share.len() + 2);
-        for (place, commands) in share {
-            let batch = batch(*place, commands)?;
-            let locks = if lightly { LockKeys::lightly(&batch) } else { LockKeys::against(&batch) };
-            let check = locks.exists().into_bytes();
-            requests.extend([locks.watch_with_data().into_bytes(), check.clone()]);
-            requests.extend(batch.commands.into_iter().map(|command| command.request.into_bytes()));
-            checks.push(check);
+        let (mut snapshot, mut requests) = (Snapshot::default(), Vec::with_capacity(2 * share.len()));
+        for reads in share {
+            snapshot.add(&self.batch_to_read(reads, proto)?, &mut requests);
         }
-        let Ok(replies) = leased.call(&requests).await else { return Ok(Begun::Again) };
+        let Ok(replies) = leased.call(&requests).await else { return Ok(None) };
         give_way().await;
-        if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
-            self.follow(redirect, 0).await;
-            return Ok(Begun::Again);
+        match snapshot.values(replies) {
+            Ok(values) => Ok(Some(Open { leased, snapshot, values })),
+            Err(error) => self.follow_or_fail(error).await.map(|()| None),
         }
-        let (mut frames, mut read) = (replies.into_iter(), Vec::new());
-        for (place, commands) in share {
-            let (watched, found) = (frames.next().unwrap_or_default(), frames.next().unwrap_or_default());
-            if watched.first() == Some(&b'-') {
-                return match refused::<()>(watched) {
-                    Attempt::Failed(error) => Err(error),
-                    _ => Ok(Begun::Again),
-                };
-            }
-            if found.as_ref() != b":0\r\n" {
-                return batch(*place, commands).map(Begun::Locked);
-            }
-            read.extend(commands.iter().map(|(position, _)| *position).zip(frames.by_ref()));
-        }
-        Ok(Begun::Read(Box::new(Open { leased, checks, replies: read })))
+    }
+
+    fn batch_to_read(&self, (place, commands): &(Place, &[(usize, Routed)]), proto: Proto) -> Result<Batch, ExecError> {
+        self.batch_of(*place, commands.iter().map(|(_, command)| command), &[], proto)
+    }
+
+    /// Follows `error` if it is a redirect.
+    async fn follow_or_fail(&self, error: Bytes) -> Result<(), ExecError> {
+        self.follow(Redirect::parse(&error).ok_or(ExecError::Refused(error))?, 0).await;
+        Ok(())
     }
 }
 
@@ -180,34 +156,19 @@ fn by_connection(parts: &BTreeMap<Place, Part>, connections_max: usize) -> BTree
     shares.into_iter().map(|(shard, (shares, _))| (shard, shares)).collect()
 }
 
-/// The result of reading one share.
-enum Begun {
-    Read(Box<Open>),
-    Locked(Batch),
-    /// The connection broke or the slot is moving.
-    Again,
-}
-
 /// A connection that has read its share and still watches what it read.
 struct Open {
     leased: Leased,
-    /// The lock check of each participant.
-    checks: Vec<Bytes>,
-    /// The replies, each with the position of its command.
-    replies: Vec<(usize, Bytes)>,
+    snapshot: Snapshot,
+    values: Vec<Bytes>,
 }
 
 impl Open {
-    /// Whether no key that was read, and no lock on it, has changed until now. The checks name keys, so that a slot that has moved away
-    /// answers with a redirect. They stand before MULTI, because a server that is out of memory accepts no command after it.
-    async fn is_unchanged(&mut self) -> bool {
+    async fn look_again(&mut self) -> Found {
         give_way().await;
-        let mut requests = std::mem::take(&mut self.checks);
-        requests.extend([MULTI.clone(), EXEC.clone()]);
-        let replies = self.leased.call(&requests).await.unwrap_or_default();
+        let replies = self.leased.call(&self.snapshot.last_look()).await.unwrap_or_default();
         self.leased.set_watching(false);
-        let [checks @ .., _, executed] = &replies[..] else { return false };
-        executed.as_ref() == b"*0\r\n" && checks.iter().all(|check| check.as_ref() == b":0\r\n")
+        Found::of(&replies)
     }
 }
 

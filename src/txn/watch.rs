@@ -30,7 +30,6 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use self::parking::Away;
@@ -38,7 +37,8 @@ use super::admission::{ContentionHint, QueueTicket};
 use super::attempt::Redirect;
 use super::engine::{Engine, Executed};
 use super::error::ExecError;
-use super::protocol::lock::{named, write_exists};
+use super::protocol::lock::named;
+use super::protocol::watch::WatchStep;
 use super::protocol::{Batch, part};
 use crate::metrics::Counter;
 use crate::resp::{EXEC, Frame, MULTI, Proto, Request};
@@ -175,30 +175,16 @@ impl Watching {
     }
 
     /// Takes `keys` and watches them as well. If a transaction holds one of them, this watches none, and the error names that participant's batch.
-    ///
-    /// If the connection already watches other keys, their watch must survive whatever this finds. So it checks the locks first. A
-    /// transaction that takes a lock after that check has begun after this WATCH, and what it writes is a change.
     async fn add(&mut self, engine: &Engine, keys: &mut Keys, proto: Proto) -> Result<(), Obstacle> {
-        let map = engine.upstreams.map();
-        let look = |(place, names): &(Place, Vec<Bytes>)| {
-            let mut look = Vec::with_capacity(LOOK_BYTES);
-            write_exists(&mut look, place.slot, map.affinity().with_groups(names.iter().map(|name| &name[..])));
-            Bytes::from(look)
-        };
-        let is_fresh = self.keys.is_empty();
-        let watch = || each(b"WATCH", keys).map(Request::into_bytes);
-        let requests: SmallVec<[Bytes; 2]> = keys.iter().map(look).chain(watch().take(if is_fresh { keys.len() } else { 0 })).collect();
+        let (map, mut step) = (engine.upstreams.map(), WatchStep::first(!self.keys.is_empty()));
         self.leased.set_watching(true);
-        let found = self.call(&requests).await?;
-        if let Some((_, (place, names))) = found.iter().zip(&*keys).find(|(found, _)| found.as_ref() != b":0\r\n") {
-            if is_fresh {
-                self.call(&[Request::new(&["UNWATCH"]).into_bytes()]).await?;
+        while step != WatchStep::Watched {
+            step = step.next(&self.call(&step.requests(map.affinity(), keys)).await?);
+            if let WatchStep::Locked(at) = step {
+                let (place, names) = keys.get(at).ok_or(Obstacle::Lost)?;
+                let participant = part::participant(&map, *place).ok_or(Obstacle::Moved(Redirect::Refresh))?;
+                return Err(Obstacle::Locked(Box::new(part::batch(participant, map.affinity(), std::iter::empty(), names, proto))));
             }
-            let participant = part::participant(&map, *place).ok_or(Obstacle::Moved(Redirect::Refresh))?;
-            return Err(Obstacle::Locked(Box::new(part::batch(participant, map.affinity(), std::iter::empty(), names, proto))));
-        }
-        if !is_fresh {
-            self.call(&watch().collect::<Vec<_>>()).await?;
         }
         self.keys.append(keys);
         Ok(())
@@ -371,6 +357,3 @@ impl Engine {
 
 /// How many checks of a lock go without a pause.
 const EAGER_LOOKS: u32 = 8;
-
-/// Room for the check of a few locks.
-const LOOK_BYTES: usize = 128;

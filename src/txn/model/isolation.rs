@@ -11,8 +11,9 @@
 //! There are two participants, with keys *a* and *b* at one of them and *c* at the other. The servers are small models of Redis that run
 //! the requests weft sends:
 //!
-//! - The choice of a path, the requests and the reading of their replies come from `txn::path`, `txn::one_phase` and `txn::part`.
-//! - The steps between them, which await replies in production, are modelled in `client`, with the name of the file that they follow.
+//! - The choice of a path, the requests and the reading of their replies come from `txn::protocol` and `txn::one_phase`.
+//! - What a shared connection knows of the gate is `upstream::Gate` and `upstream::arming`.
+//! - The model stands in for the tasks that await replies and call these. A mutant changes what goes in or comes out.
 //! - Transactions are the state machines of `txn::state`. A transaction that computes holds its keys first (`exec`). So does one that
 //!   watches keys, after an attempt without that (`at_one`, `at_once`) has met a lock (`renewal`).
 //!
@@ -174,10 +175,12 @@ enum Mutant {
     CheckBeforeWatch,
     /// A snapshot is one checked read at each participant.
     GuardedReadsInParallel,
-    /// A snapshot watches the keys, but not their locks.
-    WatchWithoutLocks,
-    /// A snapshot's final check counts only the watch, not the locks.
-    LastLookTakesAnyAnswer,
+    /// A snapshot checks no lock.
+    UncheckedSnapshot,
+    /// A snapshot watches its keys after it has read them.
+    ReadBeforeWatch,
+    /// A snapshot checks the locks after it has asked its watch.
+    LocksAfterWatchEnds,
     /// A snapshot sends its final check to a participant without waiting for the others.
     NoBarrier,
     /// A snapshot reads twice and compares.
@@ -414,10 +417,7 @@ fn snapshots_are_of_one_moment() {
 
 #[test]
 fn the_gate_is_watched_in_place_of_many_locks() {
-    for clients in [NATIVE_WRITES, SNAPSHOTS_AMONG_ALL, SNAPSHOTS_OF_WRITES] {
-        must_hold(Scenario { by_gate: true, ..of(clients) });
-    }
-    must_hold(Scenario { by_gate: true, resolvers: 1, ..of(SNAPSHOTS) });
+    must_hold(Scenario { by_gate: true, ..of(NATIVE_WRITES) });
     must_break(Scenario { by_gate: true, mutants: &[Mutant::GateBehindLocks], ..of(NATIVE_WRITES) });
 }
 
@@ -471,8 +471,9 @@ fn each_rule_is_needed() {
         (WRITES, &[UncheckedWrite]),
         (NATIVE_WRITES, &[CheckBeforeWatch]),
         (SNAPSHOTS, &[GuardedReadsInParallel]),
-        (SNAPSHOTS, &[WatchWithoutLocks, LastLookTakesAnyAnswer]),
-        (SNAPSHOTS, &[CheckBeforeWatch, LastLookTakesAnyAnswer]),
+        (SNAPSHOTS, &[UncheckedSnapshot]),
+        (SNAPSHOTS, &[ReadBeforeWatch]),
+        (SNAPSHOTS, &[LocksAfterWatchEnds]),
         (SNAPSHOTS, &[NoBarrier]),
         (SNAPSHOTS_OF_WRITES, &[ReadTwice]),
         (SKEW, &[NothingShared]),
@@ -484,14 +485,5 @@ fn each_rule_is_needed() {
     ];
     for &(clients, mutants) in table {
         must_break(Scenario { mutants, ..of(clients) });
-    }
-}
-
-/// A snapshot has two guards against a transaction that is prepared after its first check. Each is enough.
-#[test]
-fn a_snapshot_is_guarded_twice() {
-    use Mutant::*;
-    for mutants in [&[WatchWithoutLocks][..], &[CheckBeforeWatch], &[LastLookTakesAnyAnswer]] {
-        must_hold(Scenario { mutants, ..of(SNAPSHOTS) });
     }
 }

@@ -14,7 +14,6 @@ use crate::slot::Slot;
 #[derive(Clone, Debug)]
 pub struct LockKeys {
     locks: Vec<Bytes>,
-    data: Vec<Bytes>,
     /// Watched in place of the locks.
     gate: Option<Bytes>,
 }
@@ -44,17 +43,17 @@ impl LockKeys {
             // WATCH and EXISTS need a key, in the participant's own slot. A lock of the empty key will do.
             locks.push(internal_keys::exclusive_lock(participant, b""));
         }
-        Self { locks, data: keys.iter().map(|lock| lock.key.clone()).collect(), gate: None }
+        Self { locks, gate: None }
     }
 
-    /// `WATCH` of the locks.
-    pub fn watch(&self) -> Request {
-        named(b"WATCH", self.watched())
+    /// `WATCH` of the locks, then their check. In this order a new lock is either found or breaks the watch.
+    pub fn watch_and_look(&self) -> [Request; 2] {
+        [self.watch_with(&[]), self.exists()]
     }
 
-    /// `WATCH` of the keys and their locks.
-    pub fn watch_with_data(&self) -> Request {
-        named(b"WATCH", self.data.iter().chain(self.watched()))
+    /// `WATCH` of `keys` and the locks.
+    pub fn watch_with(&self, keys: &[KeyLock]) -> Request {
+        named(b"WATCH", keys.iter().map(|lock| &lock.key).chain(self.watched()))
     }
 
     fn watched(&self) -> impl Iterator<Item = &Bytes> {

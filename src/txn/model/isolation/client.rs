@@ -18,9 +18,10 @@ use crate::affinity::Affinity;
 use crate::resp::{Proto, Request};
 use crate::route::Routed;
 use crate::txn::attempt::Attempt;
-use crate::txn::one_phase::{guarded_answer, guarded_request, native_replies, transaction};
-use crate::txn::protocol::lock::named;
+use crate::txn::one_phase::{Look, guarded_answer, guarded_request, native_replies, native_transaction};
 use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path, Verdict};
+use crate::txn::protocol::snapshot::{Found, Snapshot};
+use crate::txn::protocol::watch::WatchStep;
 use crate::txn::protocol::{Batch, LockKeys};
 
 /// How far a client is in its program.
@@ -32,6 +33,8 @@ pub(super) struct Client {
     second: bool,
     /// What a snapshot, or a pipeline of reads, has read so far.
     read: Vec<(Key, u8)>,
+    /// The step of its WATCH at each server.
+    pub(super) watching: BTreeMap<usize, WatchStep>,
     /// The keys that it watches.
     pub(super) watched: Vec<Key>,
     /// For each watched key, the entries that were over before the watch began.
@@ -315,8 +318,8 @@ impl World {
             if let Attempt::Done(_) = native_replies(&replies, batch.commands.len()) {
                 return Course::Done(Vec::new());
             }
-        } else if replies.iter().any(|reply| reply.as_ref() == b":0\r\n") {
-            self.send(server, client, LEASED, &transaction(false, &batch));
+        } else if let Look::Free = Look::of(&replies) {
+            self.send(server, client, LEASED, &native_transaction(false, &batch));
             return Course::Goes;
         }
         self.clients[client].second = false;
@@ -335,70 +338,63 @@ pub(super) fn whole(op: Op) -> Batch {
     share(&op, &[], server_of(op), false)
 }
 
-/// As `LockKeys::lightly`.
+/// The worlds have too few keys for `LockKeys::lightly` to choose the gate.
 fn locks_against(scenario: &Scenario, batch: &Batch) -> LockKeys {
     let locks = LockKeys::against(batch);
     if scenario.by_gate { locks.by_gate(&batch.participant) } else { locks }
 }
 
-/// As `one_phase::look`.
-fn look(scenario: &Scenario, locks: &LockKeys) -> Vec<Request> {
-    let mut requests = vec![locks.watch(), locks.exists()];
+fn look(scenario: &Scenario, locks: &LockKeys) -> [Request; 2] {
+    let mut requests = locks.watch_and_look();
     if scenario.has(Mutant::CheckBeforeWatch) {
         requests.reverse();
     }
     requests
 }
 
-/// Snapshots: txn/snapshot.rs.
+/// Snapshots.
 impl World {
     fn begin_snapshot(&mut self, scenario: &Scenario, client: usize, op: Op, server: usize) {
-        let batch = share(&op, &[], server, false);
-        let locks = locks_against(scenario, &batch);
-        let watch = if scenario.has(Mutant::WatchWithoutLocks) {
-            named(b"WATCH", batch.keys.iter().map(|lock| &lock.key))
-        } else {
-            locks.watch_with_data()
-        };
-        let mut requests = match () {
-            () if scenario.has(Mutant::GuardedReadsInParallel) || scenario.has(Mutant::ReadTwice) => vec![locks.exists()],
-            () if scenario.has(Mutant::CheckBeforeWatch) => vec![locks.exists(), watch],
-            () => vec![watch, locks.exists()],
-        };
-        requests.extend(batch.commands.iter().map(|command| command.request.clone()));
-        if scenario.has(Mutant::NoBarrier) {
-            requests.extend(last_look(&locks));
+        let (snapshot, mut requests) = snapshot(op, server);
+        let last_look = Vec::from_iter(snapshot.last_look().into_iter().flat_map(frame));
+        if scenario.has(Mutant::GuardedReadsInParallel) || scenario.has(Mutant::ReadTwice) {
+            requests[0] = last_look[0].clone();
         }
+        if scenario.has(Mutant::ReadBeforeWatch) {
+            requests.rotate_left(1);
+        }
+        requests.extend(last_look.into_iter().filter(|_| scenario.has(Mutant::NoBarrier)));
         self.send(server, client, LEASED, &requests);
     }
 
-    fn read_snapshot(&mut self, scenario: &Scenario, client: usize, op: Op) -> Course {
-        let mut free = true;
+    /// The values of the first round trip. `None`: a mutant's check has found something.
+    fn first_values(&mut self, scenario: &Scenario, client: usize, op: Op) -> Option<Vec<(Key, u8)>> {
         let mut read = Vec::new();
-        for server in 0..self.servers.len() {
-            let mut replies = self.take(server, client, LEASED);
-            if scenario.has(Mutant::NoBarrier) {
-                free &= is_unchanged(scenario, &replies.split_off(replies.len() - LAST_LOOK));
+        for (server, mut replies) in [0, 1].map(|server| (server, self.take(server, client, LEASED))) {
+            let (snapshot, requests) = snapshot(op, server);
+            let last_look = replies.split_off(requests.len());
+            if replies[0] == ":1\r\n" || !last_look.is_empty() && Found::of(&last_look) != Found::Unchanged {
+                return None;
             }
-            free &= replies.iter().any(|reply| reply.as_ref() == b":0\r\n");
-            let first = replies.iter().position(|reply| reply.starts_with(b"$")).unwrap_or_default();
-            read.extend(op.read_at(server).zip(replies[first..].iter().map(value)));
+            replies.rotate_right(usize::from(scenario.has(Mutant::ReadBeforeWatch)));
+            read.extend(op.read_at(server).zip(snapshot.values(replies).unwrap().iter().map(value)));
         }
-        if !free {
-            return self.snapshot_again(scenario, client, op);
-        }
+        Some(read)
+    }
+
+    fn read_snapshot(&mut self, scenario: &Scenario, client: usize, op: Op) -> Course {
+        let Some(read) = self.first_values(scenario, client, op) else { return self.snapshot_again(scenario, client) };
         if scenario.has(Mutant::GuardedReadsInParallel) || scenario.has(Mutant::NoBarrier) {
             return Course::Done(read);
         }
-        self.clients[client].read = read;
-        self.clients[client].second = true;
+        (self.clients[client].read, self.clients[client].second) = (read, true);
+        if scenario.has(Mutant::ReadTwice) {
+            return self.snapshot_again(scenario, client);
+        }
         for server in 0..self.servers.len() {
-            let batch = share(&op, &[], server, false);
-            if scenario.has(Mutant::ReadTwice) {
-                self.begin_snapshot(scenario, client, op, server);
-            } else {
-                self.send(server, client, LEASED, &last_look(&LockKeys::against(&batch)));
-            }
+            let mut requests = Vec::from_iter(snapshot(op, server).0.last_look().into_iter().flat_map(frame));
+            requests.rotate_left(usize::from(scenario.has(Mutant::LocksAfterWatchEnds)));
+            self.send(server, client, LEASED, &requests[usize::from(scenario.has(Mutant::UncheckedSnapshot))..]);
         }
         Course::Goes
     }
@@ -406,38 +402,28 @@ impl World {
     fn end_snapshot(&mut self, scenario: &Scenario, client: usize, op: Op) -> Course {
         let first = std::mem::take(&mut self.clients[client].read);
         self.clients[client].second = false;
-        if scenario.has(Mutant::ReadTwice) {
-            let second = Vec::from_iter((0..self.servers.len()).flat_map(|server| {
-                let replies = self.take(server, client, LEASED);
-                let free = replies[0].as_ref() == b":0\r\n";
-                op.read_at(server).zip(Vec::from_iter(replies[1..].iter().map(value))).filter(move |_| free)
-            }));
-            return if first == second { Course::Done(first) } else { self.snapshot_again(scenario, client, op) };
-        }
-        let clean = Vec::from_iter((0..self.servers.len()).map(|server| is_unchanged(scenario, &self.take(server, client, LEASED))));
-        if clean.into_iter().all(|clean| clean) { Course::Done(first) } else { self.snapshot_again(scenario, client, op) }
+        let counts = match scenario.has(Mutant::ReadTwice) {
+            true => self.first_values(scenario, client, op).as_ref() == Some(&first),
+            false => [0, 1].map(|server| self.take(server, client, LEASED)).into_iter().all(|mut replies| {
+                replies.rotate_right(usize::from(scenario.has(Mutant::LocksAfterWatchEnds)));
+                Found::of(&replies) == Found::Unchanged
+            }),
+        };
+        if counts { Course::Done(first) } else { self.snapshot_again(scenario, client) }
     }
 
-    fn snapshot_again(&mut self, scenario: &Scenario, client: usize, op: Op) -> Course {
-        for server in 0..self.servers.len() {
-            self.servers[server].connections[3 * client + LEASED].unwatch();
-            self.begin_snapshot(scenario, client, op, server);
-        }
+    fn snapshot_again(&mut self, scenario: &Scenario, client: usize) -> Course {
+        self.begin(scenario, client);
         Course::Goes
     }
 }
 
-/// As `snapshot::Open::is_unchanged`.
-fn last_look(locks: &LockKeys) -> [Request; LAST_LOOK] {
-    [locks.exists(), Request::new(&["MULTI"]), Request::new(&["EXEC"])]
+/// weft's snapshot of `op` at `server`, and its first requests.
+fn snapshot(op: Op, server: usize) -> (Snapshot, Vec<Request>) {
+    let (mut snapshot, mut requests) = (Snapshot::default(), Vec::new());
+    snapshot.add(&share(&op, &[], server, false), &mut requests);
+    (snapshot, requests.iter().flat_map(frame).collect())
 }
-
-fn is_unchanged(scenario: &Scenario, replies: &[bytes::Bytes]) -> bool {
-    let [check, _, executed] = replies else { panic!("{replies:?}") };
-    executed.as_ref() == b"*0\r\n" && (check.as_ref() == b":0\r\n" || scenario.has(Mutant::LastLookTakesAnyAnswer))
-}
-
-const LAST_LOOK: usize = 3;
 
 /// EXEC without watched keys: txn/engine.rs.
 impl World {

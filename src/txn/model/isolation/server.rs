@@ -97,6 +97,10 @@ impl Server {
                 self.connections[at].watched.extend(command[1..].iter().cloned());
                 simple("OK")
             }
+            b"UNWATCH" => {
+                self.connections[at].unwatch();
+                simple("OK")
+            }
             b"EXISTS" => number(command[1..].iter().filter(|name| self.keys.contains_key(*name)).count()),
             // The look at a gate, which is a set.
             b"HDEL" if self.keys.contains_key(&command[1]) => Bytes::from_static(b"-WRONGTYPE\r\n"),

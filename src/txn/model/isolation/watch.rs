@@ -1,54 +1,45 @@
-//! WATCH: `txn/watch.rs`. `exec` and `at_one` model what EXEC does with it.
+//! Drives WATCH. `exec` and `at_one` model what EXEC does with it.
 
 use super::client::{Course, LEASED, SHARED, plain_read};
-use super::world::{World, batch, home};
+use super::exec::frame;
+use super::world::{World, home};
 use super::{Key, Mutant, Op, Scenario};
-use crate::resp::Request;
-use crate::txn::protocol::LockKeys;
+use crate::affinity::Affinity;
+use crate::route::Place;
+use crate::topology::ShardId;
+use crate::txn::protocol::watch::WatchStep;
 
 impl World {
-    /// As `Watching::add`. A transaction that takes a lock after the check has begun after this WATCH. If the connection already watches
-    /// other keys, WATCH is sent only after the check was answered, to keep their watch.
+    /// Begins to watch those of `keys` that `server` has.
     pub(super) fn watch(&mut self, scenario: &Scenario, client: usize, keys: &'static [Key], server: usize) {
-        let names = Vec::from_iter(keys.iter().copied().filter(|key| home(key) == server));
-        if names.is_empty() {
-            return;
+        let others = self.clients[client].watched.iter().any(|key| home(key) == server && !keys.contains(key));
+        let step = WatchStep::first(others && !scenario.has(Mutant::WatchAnewAlways));
+        if keys.iter().any(|key| home(key) == server) {
+            self.watch_step(scenario, client, keys, server, if scenario.has(Mutant::WatchIgnoresLocks) { WatchStep::Watch } else { step });
         }
-        let mut requests = vec![LockKeys::against(&batch(server, &[], &names)).exists()];
-        if !self.watches_others(client, keys, server) {
-            requests.push(watch(keys, server));
-        }
+    }
+
+    fn watch_step(&mut self, scenario: &Scenario, client: usize, keys: &'static [Key], server: usize, step: WatchStep) {
+        let place = Place { slot: None, shard: ShardId::new(server as u16), db: 0 };
+        let names = keys.iter().filter(|key| home(key) == server).map(|key| key.as_bytes().into()).collect();
+        let mut requests = Vec::from_iter(step.requests(&Affinity::default(), &[(place, names)]).iter().flat_map(frame));
         if scenario.has(Mutant::WatchBeforeLook) {
             requests.reverse();
         }
+        self.clients[client].watching.insert(server, step);
         self.send(server, client, LEASED, &requests);
-    }
-
-    fn watches_others(&self, client: usize, keys: &[Key], server: usize) -> bool {
-        self.clients[client].watched.iter().any(|key| home(key) == server && !keys.contains(key))
     }
 
     /// Takes in the answers.
     pub(super) fn watched(&mut self, scenario: &Scenario, client: usize, keys: &'static [Key]) -> Course {
-        let mut course = Course::Done(Vec::new());
-        for server in 0..self.servers.len() {
-            let replies = self.take(server, client, LEASED);
-            let others = self.watches_others(client, keys, server);
-            match replies.iter().find(|reply| reply.starts_with(b":")).map(|found| &found[..]) {
-                None => continue,
-                Some(_) if scenario.has(Mutant::WatchIgnoresLocks) => continue,
-                Some(b":0\r\n") if others => self.send(server, client, LEASED, &[watch(keys, server)]),
-                Some(b":0\r\n") => continue,
-                Some(_) => {
-                    if !others || scenario.has(Mutant::WatchAnewAlways) {
-                        self.servers[server].connections[3 * client + LEASED].unwatch();
-                    }
-                    self.watch(scenario, client, keys, server);
-                }
+        for (server, step) in std::mem::take(&mut self.clients[client].watching) {
+            match step.next(&self.take(server, client, LEASED)) {
+                WatchStep::Watched => {}
+                WatchStep::Locked(_) => self.watch(scenario, client, keys, server),
+                next => self.watch_step(scenario, client, keys, server, next),
             }
-            course = Course::Goes;
         }
-        course
+        if self.clients[client].watching.is_empty() { Course::Done(Vec::new()) } else { Course::Goes }
     }
 
     /// Sends reads without waiting for the answer to WATCH.
@@ -64,9 +55,4 @@ impl World {
         }
         self.clients[client].early = true;
     }
-}
-
-fn watch(keys: &[Key], server: usize) -> Request {
-    let names = keys.iter().copied().filter(|key| home(key) == server);
-    Request::new(&["WATCH"].into_iter().chain(names).collect::<Vec<_>>())
 }
