@@ -19,6 +19,8 @@
 //! The first attempt asks all participants at once, and releases everything if one refuses. Later attempts ask one participant after the
 //! other, in the global order. They may wait for half a lease while they hold keys.
 
+mod bundles;
+
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -30,6 +32,7 @@ use futures::stream;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use self::bundles::Bundle;
 use super::admission::LatchGuard;
 use super::attempt::Redirect;
 use super::coordinator::early_ack::PendingAcks;
@@ -179,29 +182,34 @@ impl Hold {
     /// Asks all participants, without an order.
     async fn take_at_once(&self) -> Result<(), Obstacle> {
         let refused = Cell::new(false);
-        let take = async |(_, batch): &(Place, Batch)| {
+        let take = async |bundle: Bundle<'_>| {
             // The keys that are held already will be released.
             if refused.get() {
                 return Ok(());
             }
-            let taken = take(&self.engine, &self.terms, batch).await;
+            let taken = match bundles::hold(&self.engine, &self.terms, &bundle).await {
+                Ok(rest) => join_all(rest.iter().map(|batch| take(&self.engine, &self.terms, batch))).await.into_iter().collect(),
+                Err(error) => Err(Obstacle::Failed(error)),
+            };
             refused.set(refused.get() || taken.is_err());
             taken
         };
-        all(self.batches.iter().map(take)).await.into_iter().collect()
+        each_bundle(&self.engine, &self.batches, take).await.into_iter().collect()
     }
 
     /// Asks one participant after the other, and waits at each.
     async fn take_in_order(&self, deadline: Instant) -> Result<(), Obstacle> {
         let patience = deadline.min(Instant::now() + self.engine.config.lease / 2);
-        for (_, batch) in self.batches.iter() {
-            for tries in 0.. {
-                match take(&self.engine, &self.terms, batch).await {
-                    Err(Obstacle::Locked(Some((locked, _)))) if Instant::now() < patience => {
-                        let _ = tokio::time::timeout_at(patience, self.engine.wait_for_lock(batch, Some(locked), tries)).await;
+        for bundle in bundles::in_order(&self.engine.upstreams.map(), &self.batches) {
+            for batch in bundles::hold(&self.engine, &self.terms, &bundle).await.map_err(Obstacle::Failed)? {
+                for tries in 0.. {
+                    match take(&self.engine, &self.terms, batch).await {
+                        Err(Obstacle::Locked(Some((locked, _)))) if Instant::now() < patience => {
+                            let _ = tokio::time::timeout_at(patience, self.engine.wait_for_lock(batch, Some(locked), tries)).await;
+                        }
+                        Ok(()) => break,
+                        Err(obstacle) => return Err(obstacle),
                     }
-                    Ok(()) => break,
-                    Err(obstacle) => return Err(obstacle),
                 }
             }
         }
@@ -219,7 +227,7 @@ impl Hold {
                     target.eval(Proto::Resp2, Script::Hold, &request(&terms, batch, true)).await.ok()
                 });
                 // A participant that refuses the renewal refuses the prepare, too.
-                all(renewed).await;
+                stream::iter(renewed).buffered(STEPS_AT_ONCE).count().await;
             }
         };
         self.renewal = Some(self.engine.tasks.borrow_mut().spawn_local(renew));
@@ -231,21 +239,21 @@ impl Hold {
     /// [`ExecError::Unreachable`] when a shard does not answer.
     pub async fn read(&self, commands: &[Routed]) -> Result<Option<Vec<Bytes>>, ExecError> {
         let map = self.engine.upstreams.map();
-        let mut shards: BTreeMap<(ShardId, u32), Vec<(usize, Request)>> = BTreeMap::new();
+        let mut shards: BTreeMap<(ShardId, u32), Vec<(usize, Bytes)>> = BTreeMap::new();
         for (position, Routed { place, request, .. }) in commands.iter().enumerate() {
             give_way().await;
             let place = place.followed(&map);
-            shards.entry((place.shard, place.db)).or_default().push((position, request.clone()));
+            shards.entry((place.shard, place.db)).or_default().push((position, request.bytes().clone()));
         }
         let engine = &self.engine;
         let read = shards.into_iter().map(async |((shard, db), share)| {
             let node = engine.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
             give_way().await;
-            let (positions, mut requests): (Vec<usize>, Vec<Request>) = share.into_iter().unzip();
+            let (positions, mut requests): (Vec<usize>, Vec<Bytes>) = share.into_iter().unzip();
             // Check the locks, too: where nothing will be prepared, no later step would notice a lost one.
             for look in self.locks_at(shard, db) {
                 give_way().await;
-                requests.push(look);
+                requests.push(look.into_bytes());
             }
             let mut replies = call_node(&node, db, Proto::Resp2, &requests).await.map_err(|_| ExecError::Unreachable)?;
             if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
@@ -330,7 +338,7 @@ impl Hold {
         // The transaction has its place in the order, so keys that it only read can be released.
         let (written, read): (Vec<_>, Vec<_>) = self.batches.iter().cloned().partition(|(place, _)| parts.contains_key(place));
         self.batches = written.into();
-        self.engine.tasks.borrow_mut().spawn_local(give_back(&self.engine, self.terms.tid, read));
+        self.engine.tasks.borrow_mut().spawn_local(give_back(&self.engine, self.terms.tid, read.into()));
         if members.is_empty() {
             return Ok(Some(Executed::Replies(Vec::new())));
         }
@@ -351,7 +359,7 @@ impl Hold {
     pub async fn release(mut self) {
         self.renewal.take().inspect(AbortHandle::abort);
         let batches = std::mem::replace(&mut self.batches, Rc::new([]));
-        give_back(&self.engine, self.terms.tid, batches.to_vec()).await;
+        give_back(&self.engine, self.terms.tid, batches).await;
     }
 }
 
@@ -359,7 +367,7 @@ impl Drop for Hold {
     fn drop(&mut self) {
         self.renewal.take().inspect(AbortHandle::abort);
         if !self.batches.is_empty() {
-            let release = give_back(&self.engine, self.terms.tid, self.batches.to_vec());
+            let release = give_back(&self.engine, self.terms.tid, Rc::clone(&self.batches));
             self.engine.tasks.borrow_mut().spawn_local(release);
         }
     }
@@ -367,7 +375,7 @@ impl Drop for Hold {
 
 /// The requests that tell whether `tid` still has all locks on the keys of `batch`.
 pub(in crate::txn) fn looks(tid: TxnId, batch: &Batch) -> impl Iterator<Item = Request> {
-    let (name, at) = (tid.to_string(), &batch.participant);
+    let (name, at) = (tid.name(), &batch.participant);
     let look = move |lock: &KeyLock| match lock.mode {
         LockMode::Shared => Request::new(&[&b"HEXISTS"[..], &internal_keys::shared_lock(at, &lock.key), name.as_bytes()]),
         _ => Request::new(&[&b"GET"[..], &internal_keys::exclusive_lock(at, &lock.key)]),
@@ -413,19 +421,22 @@ async fn take(engine: &Engine, terms: &Terms, batch: &Batch) -> Result<(), Obsta
 }
 
 /// Releases the keys of `batches` that `tid` holds. A shard that does not answer keeps the locks until their lease is over.
-fn give_back(engine: &Rc<Engine>, tid: TxnId, batches: Vec<(Place, Batch)>) -> impl Future<Output = ()> + 'static {
+fn give_back(engine: &Rc<Engine>, tid: TxnId, batches: Rc<[(Place, Batch)]>) -> impl Future<Output = ()> + 'static {
     let engine = Rc::clone(engine);
     async move {
-        let unlock = async |(_, batch): &(Place, Batch)| {
+        let unlock = async |batch: &Batch| {
             give_way().await;
             let target = engine.target(&batch.participant, None)?;
             target.eval(Proto::Resp2, Script::Unlock, &unlock::request(tid, &batch.participant, &batch.keys)).await.ok()
         };
-        all(batches.iter().map(unlock)).await;
+        each_bundle(&engine, &batches, async |bundle| join_all(bundles::unlock(&engine, tid, bundle).await.into_iter().map(&unlock)).await)
+            .await;
     }
 }
 
-/// The results of `steps`, each at one participant. Only some are under way at once, so that others do not wait for all of them.
-async fn all<F: Future>(steps: impl Iterator<Item = F>) -> Vec<F::Output> {
-    stream::iter(steps).buffered(STEPS_AT_ONCE).collect().await
+/// The results of `step` for each bundle of `batches`. Only some are under way at once, so that others do not wait for all of them.
+async fn each_bundle<'a, T>(engine: &Engine, batches: &'a [(Place, Batch)], step: impl AsyncFn(Bundle<'a>) -> T) -> Vec<T> {
+    let bundles = bundles::in_turn(&engine.upstreams.map(), batches);
+    let largest = bundles.iter().map(Vec::len).max().unwrap_or(1);
+    stream::iter(bundles).map(|bundle| step(bundle)).buffered(STEPS_AT_ONCE / largest).collect().await
 }

@@ -67,7 +67,10 @@ fn counters() -> (Shards, Vec<FaultProxy>, Weft, Vec<String>) {
     let weft = setup(&shards).believing_its_map().start();
     let keys: Vec<String> = (0..KEYS).map(|number| format!("k{number}")).collect();
     let pairs: Vec<String> = keys.iter().map(|key| format!("{key} 1")).collect();
-    weft.client().must_ok(&format!("MSET {}", pairs.join(" ")));
+    let mut client = weft.client();
+    client.must_ok(&format!("MSET {}", pairs.join(" ")));
+    // This waits for the commits, which follow the reply.
+    client.must_reply("GET k0", "1");
     (shards, proxies, weft, keys)
 }
 
@@ -207,4 +210,78 @@ fn a_key_that_the_shards_deny_to_weft_stops_the_transaction_over_many_slots() {
     assert!(matches!(&refused, Reply::Error(text) if text.starts_with("NOPERM ")), "{refused:?}");
     client.must_reply(&format!("MGET {}", keys.join(" ")), Reply::array(vec!["1"; KEYS]));
     must_have_no_locks(&shards);
+}
+
+/// A script that increments `keys`, and answers the sum of their values.
+fn script_over(keys: &[String]) -> Vec<String> {
+    let text = "local sum = 0 for _, key in ipairs(KEYS) do sum = sum + redis.call('INCR', key) end return sum";
+    [&["EVAL".to_owned(), text.to_owned(), keys.len().to_string()], keys].concat()
+}
+
+fn script_calls(shards: &Shards) -> usize {
+    let calls = |stats: String| stats.split_once("cmdstat_evalsha:calls=")?.1.split(',').next()?.parse::<usize>().ok();
+    shards.servers().iter().map(|server| calls(server.client().call("INFO commandstats").text().unwrap()).unwrap_or(0)).sum()
+}
+
+#[test]
+fn many_slots_are_held_prepared_and_released_in_few_requests() {
+    for flavor in Flavor::ALL {
+        let shards = Shards::start(Mode::Cluster, flavor, 3);
+        let weft = Weft::setup(&shards).set("transactions.lease_ms", 60_000).start();
+        let (mut client, keys) = (weft.client(), Vec::from_iter((0..KEYS).map(|number| format!("{{k{number}}}n"))));
+        assert_eq!(client.call(&script_over(&keys)[..]), Reply::Integer(KEYS as i64));
+        client.must_int(&format!("BITOP AND all {}", keys.join(" ")), 1);
+        client.must_reply("GET all", "1");
+        eventually(PATIENCE, "only records are left", || shards.internal_keys().iter().all(|(_, name)| !"xsgh".contains(kind(name))));
+        assert!(script_calls(&shards) < KEYS / 2, "{}", script_calls(&shards));
+    }
+}
+
+#[test]
+fn a_script_starts_again_if_one_of_many_held_slots_was_taken_away() {
+    for taken in ["x:", "g"] {
+        let (shards, proxies, weft, keys) = counters();
+        let (mut client, key) = (weft.client(), one_on(&shards, 1, &keys));
+        proxies[1].set(Way::Requests, Script::Prepares.sha1(), Fault::Hold);
+        client.send(&script_over(&keys)[..]);
+        proxies[1].must_spring();
+        // As if another weft had found the lease over, and its client had written the key.
+        let (_, lock) = shards.internal_keys().into_iter().find(|(_, name)| name.ends_with(&format!("}}x:{key}"))).unwrap();
+        let mut node = shards.servers()[1].client();
+        node.must_int(&format!("DEL {}", if taken == "g" { lock.replace(&format!("x:{key}"), "g") } else { lock }), 1);
+        node.must_int(&format!("INCRBY {key} 100"), 101);
+        proxies[1].release();
+        assert_eq!(client.receive(), Reply::Integer(2 * KEYS as i64 + 100), "{taken}");
+        must_have_no_locks(&shards);
+    }
+}
+
+#[test]
+fn scripts_of_two_wefts_hold_many_slots_in_turn_though_one_has_moved() {
+    let (shards, _proxies, _weft, keys) = counters();
+    let wefts = [(); 2].map(|()| Weft::setup(&shards).believing_its_map().set("transactions.lock_wait_timeout_ms", 20_000).start());
+    let moving = Move::begin(&shards, one_on(&shards, 1, &keys), 1, 2);
+    moving.move_keys();
+    moving.finish();
+    let mut clients = Vec::from_iter(wefts.iter().chain(&wefts).map(Weft::client));
+    clients.iter_mut().for_each(|client| client.send(&script_over(&keys)[..]));
+    let sums = Vec::from_iter(clients.iter_mut().map(Client::receive));
+    assert!((2..6).all(|value| sums.contains(&Reply::Integer(value * KEYS as i64))), "{sums:?}");
+    must_have_no_locks(&shards);
+}
+
+#[test]
+fn sets_in_many_slots_keep_their_replies_for_a_commit_that_is_sent_again() {
+    let (shards, proxies, _weft, keys) = counters();
+    // It answers only after commit.
+    let weft = setup(&shards).set("isolation", "relaxed").start();
+    let mut client = weft.client();
+    proxies[1].set(Way::Requests, Script::Commits.sha1(), Fault::Hold);
+    send_transaction(&mut client, keys.iter().map(|key| format!("SET {key} 2")));
+    proxies[1].must_spring();
+    proxies[1].set(Way::Replies, "*32\r\n:1\r\n", Fault::Cut);
+    proxies[1].release();
+    proxies[1].must_spring();
+    assert_eq!(client.receive(), Reply::Array(vec![Reply::ok(); KEYS]));
+    client.must_reply(&format!("MGET {}", keys.join(" ")), Reply::array(vec!["2"; KEYS]));
 }

@@ -127,8 +127,8 @@ pub(super) struct Script<'a> {
 enum Role {
     /// Must not be an error.
     Scaffold,
-    /// How many copies were deleted. False: it must be one, because the commands only read the copy.
-    Deleted(bool),
+    /// How many copies were deleted. It must be at least this number, because the commands only read these.
+    Deleted(usize),
     /// The reply to a command.
     Command,
     /// The notes of the script before it.
@@ -171,10 +171,12 @@ impl<'a> Script<'a> {
             script.add(item.place.db, Role::After(index), &[b"DUMP", &name[..]]);
             script.add(item.place.db, Role::Expiry, &[b"PEXPIRETIME", &name[..]]);
         }
-        for item in items {
+        let kind = |item: &Item| (item.place.db, !item.write && item.copy.is_some());
+        for alike in items.chunk_by(|one, next| kind(one) == kind(next)).flat_map(|alike| alike.chunks(UNLINKED_MAX)) {
             give_way().await;
-            let name = script.name(&item.key);
-            script.add(item.place.db, Role::Deleted(item.write || item.copy.is_none()), &[b"UNLINK", &name[..]]);
+            let (db, must_exist) = kind(&alike[0]);
+            let words = Vec::from_iter([Bytes::from_static(b"UNLINK")].into_iter().chain(alike.iter().map(|item| script.name(&item.key))));
+            script.add(db, Role::Deleted(if must_exist { alike.len() } else { 0 }), &words);
         }
         script.select(db);
         if commands.iter().any(|command| command.spec.name == "hello") {
@@ -205,7 +207,8 @@ impl<'a> Script<'a> {
     /// # Errors
     /// As [`read`](Self::read).
     pub(super) fn read_apart(&self, replies: &[Bytes]) -> Result<Option<Worked>, ExecError> {
-        if self.roles.iter().zip(replies).any(|(role, reply)| *role == Role::Deleted(false) && reply != ":1\r\n") {
+        let lacks = |(role, reply): (&Role, &Bytes)| matches!(*role, Role::Deleted(least @ 1..) if integer(reply) != Some(least as i64));
+        if self.roles.iter().zip(replies).any(lacks) {
             return Ok(None);
         }
         self.finished(self.worked(replies)?).map(Some)
@@ -349,6 +352,9 @@ impl<'a> Script<'a> {
     }
 }
 
+/// How many copies one command deletes.
+const UNLINKED_MAX: usize = 128;
+
 /// A RESTORE that a full memory does not refuse.
 const RESTORE: &[u8] = b"#!lua flags=allow-oom\nreturn redis.call('RESTORE', KEYS[1], unpack(ARGV))";
 
@@ -404,17 +410,17 @@ mod tests {
         let participant = Participant::Slot(Slot::of(b"a"));
         let script = Script::new(&participant, 0, Proto::Resp2, &commands, &items).await;
         let names: Vec<_> = script.requests().iter().map(|request| String::from_utf8(request.arg(0).to_vec()).unwrap()).collect();
-        assert_eq!(names.join(" "), "MULTI RESTORE RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK UNLINK EXEC");
+        assert_eq!(names.join(" "), "MULTI RESTORE RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK EXEC");
         let renamed = &script.requests()[2];
         assert!(renamed.args_from(1).all(|name| internal_keys::is_internal(name) && Slot::of(name) == Slot::of(b"a")));
 
-        let refused = vec![Bytes::from_static(b"-OOM command not allowed\r\n"); 10];
+        let refused = vec![Bytes::from_static(b"-OOM command not allowed\r\n"); 9];
         let apart = script.apart(&refused).unwrap();
         let names: Vec<_> = apart.iter().map(|request| String::from_utf8(request.arg(0).to_vec()).unwrap()).collect();
-        assert_eq!(names.join(" "), "EVAL RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK UNLINK");
-        let queued = vec![Bytes::from_static(b"+QUEUED\r\n"); 9];
+        assert_eq!(names.join(" "), "EVAL RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK");
+        let queued = vec![Bytes::from_static(b"+QUEUED\r\n"); 8];
         assert!(script.apart(&queued).is_none());
-        let executed = Bytes::from_static(b"*8\r\n+OK\r\n+OK\r\n$-1\r\n:-2\r\n$5\r\nvalue\r\n:-1\r\n:0\r\n:1\r\n");
+        let executed = Bytes::from_static(b"*7\r\n+OK\r\n+OK\r\n$-1\r\n:-2\r\n$5\r\nvalue\r\n:-1\r\n:1\r\n");
         let worked = script.read(&[queued, vec![executed]].concat()).unwrap();
         assert_eq!(worked.replies, ["+OK\r\n"]);
         assert_eq!(worked.after[0], Some(None));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::Driver;
 use crate::topology::{ShardId, SlotMap};
-use crate::txn::drive::bundle::STEPS_MAX;
+use crate::txn::protocol::bundle::{MEMBERS_MIN, STEPS_MAX};
 use crate::txn::protocol::{Locked, Refused, Step};
 use crate::txn::state::Order;
 
@@ -77,6 +77,3 @@ impl Driver {
         if members.len() < 2 { PendingStep::Send(at, Step::Prepare, None) } else { PendingStep::Bundle(Step::Prepare, members) }
     }
 }
-
-/// With fewer participants, a shard seldom has two of them.
-const MEMBERS_MIN: usize = 4;

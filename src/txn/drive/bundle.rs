@@ -21,7 +21,8 @@ use crate::txn::attempt::Target;
 use crate::txn::durable::Confirmation;
 use crate::txn::engine::Engine;
 use crate::txn::failpoint::{self, Deed, Moment};
-use crate::txn::protocol::{Batch, Command, LockMode, Participant, Script, State, Step, Terms, bundle, memory, part, prepare};
+use crate::txn::protocol::bundle::{self, DONE, Requires};
+use crate::txn::protocol::{Batch, Command, LockMode, Script, State, Step, Terms, memory, part, prepare};
 use crate::txn::state::{Event, Order};
 use crate::upstream::UpstreamError;
 
@@ -33,9 +34,6 @@ pub(in crate::txn) enum StepResult {
     Alone(usize, Step),
 }
 
-/// The maximum number of steps in a bundle. Other clients of the shard wait until its script has ended.
-pub(in crate::txn) const STEPS_MAX: usize = 32;
-
 impl ParticipantDriver {
     /// The shard where `step` can join a bundle; `None` if it must be sent alone.
     pub(in crate::txn) fn bundles_at(&self, map: &SlotMap, step: Step) -> Option<ShardId> {
@@ -43,16 +41,14 @@ impl ParticipantDriver {
         let is_usual = match step {
             Step::Prepare => {
                 let has_watch = self.renewable.is_some() || self.watching.borrow().is_some();
-                !has_watch && !self.is_held && batch.keys.iter().all(|lock| lock.mode != LockMode::ExclusiveAbsent)
+                !has_watch && batch.keys.iter().all(|lock| lock.mode != LockMode::ExclusiveAbsent)
             }
             Step::Commit => !batch.is_native(),
             // Abort renews the watches of a client that watches keys here.
             Step::Abort => self.renewable.is_none(),
             Step::Reapply | Step::Fence | Step::Inspect | Step::Unlock => false,
         };
-        let is_slot = matches!(batch.participant, Participant::Slot(_));
-        let fits = is_usual && is_slot && batch.keys.len() <= KEYS_MAX && batch.packed_len() <= BYTES_MAX;
-        fits.then(|| part::place(map, &batch.participant))?.map(|place| place.shard)
+        (is_usual && bundle::fits(batch)).then(|| part::place(map, &batch.participant))?.map(|place| place.shard)
     }
 
     /// The event for the `answer` to `step`; `None` if the participant was left out.
@@ -60,6 +56,10 @@ impl ParticipantDriver {
         match step {
             Step::Prepare => (answer == DONE).then_some(Event::Prepare(at, prepare::Answer::Found(State::Prepared))),
             Step::Abort => (answer == DONE).then_some(Event::Abort(at, State::Gone)),
+            _ if answer == DONE => {
+                engine.counts.count_joined(Command::joined_as_one(&self.batch.commands));
+                Some(Event::Commit(at, State::Committed(Some(vec![Bytes::from_static(b"+OK\r\n"); self.batch.commands.len()]))))
+            }
             _ => {
                 let replies = elements(answer).ok()??;
                 engine.counts.count_joined(Command::joined(&self.batch.commands));
@@ -127,12 +127,17 @@ pub(in crate::txn) async fn send(engine: &Engine, step: Step, order: Order, memb
 /// Calls the script, and returns its answer for each of `members`; none if the server refused to run it.
 async fn call(engine: &Engine, target: &Target, step: Step, in_order: bool, members: &[Member<'_>]) -> Result<Vec<Bytes>, UpstreamError> {
     let Some((_, first, terms)) = members.first() else { return Ok(Vec::new()) };
-    let batches: Vec<(&Batch, Cow<'_, Terms>)> =
-        members.iter().map(|(_, member, terms)| (&member.batch, Cow::Borrowed(&**terms))).collect();
+    let (batches, each): (Vec<&Batch>, Vec<&Terms>) = members.iter().map(|(_, member, terms)| (&member.batch, &**terms)).unzip();
+    // A transaction holds its keys at all participants or at none.
+    let requires = match () {
+        () if first.is_held => Requires::Held,
+        () if in_order => Requires::Order,
+        () => Requires::Free,
+    };
     let request = |script| match script {
-        Script::Commits => bundle::commits(&batches),
-        Script::Aborts => bundle::aborts(&batches),
-        _ => bundle::prepares(script, &batches, &first.run_id(engine), in_order),
+        Script::Commits => bundle::commits(terms, &batches),
+        Script::Aborts => bundle::releases(script, terms.tid, &batches),
+        _ => bundle::prepares(script, &batches, &each, &first.run_id(engine), requires),
     };
     let mut script = match step {
         Step::Prepare => Script::Prepares,
@@ -140,7 +145,7 @@ async fn call(engine: &Engine, target: &Target, step: Step, in_order: bool, memb
         _ => Script::Commits,
     };
     let mut reply = target.eval(terms.proto, script, &request(script)).await?;
-    if step == Step::Prepare && memory::is_refusal(&reply) && batches.iter().all(|(batch, _)| memory::needs_no_memory(batch)) {
+    if step == Step::Prepare && memory::is_refusal(&reply) && batches.iter().all(|batch| memory::needs_no_memory(batch)) {
         script = Script::PreparesFull;
         reply = target.eval(terms.proto, script, &request(script)).await?;
     }
@@ -151,10 +156,3 @@ async fn call(engine: &Engine, target: &Target, step: Step, in_order: bool, memb
         _ => Err(UpstreamError::MaybeApplied),
     }
 }
-
-/// A script's answer for a participant where it has done its step.
-const DONE: &[u8] = b":1\r\n";
-
-/// Beyond this number of keys or bytes, the script call is a small part of a step's cost.
-const KEYS_MAX: usize = 64;
-const BYTES_MAX: usize = 4 * 1024;

@@ -1,49 +1,60 @@
-//! prepare, commit, abort and forget for many slots of a node, each in one request.
+//! The steps of a transaction for many slots of a node, each in one request.
 //!
 //! A server accepts declared keys of one slot only. So these scripts declare none, and no server can redirect them. Each leaves out the
 //! slots where something stands in the way, and changes nothing there.
-
-use std::borrow::Cow;
 
 use super::script::Script;
 use super::{Batch, KeyLock, Participant, Terms, TxnId, internal_keys, prepare, record};
 use crate::resp::{FrameWriter, Pieces};
 
-/// The prepare of several batches at one shard, each with its own terms, by `script`. `run_id` is the shard's. `in_order`: a participant is
-/// prepared only if all before it are.
-pub(in crate::txn) fn prepares(script: Script, batches: &[(&Batch, Cow<'_, Terms>)], run_id: &str, in_order: bool) -> Pieces {
-    let size = batches.iter().map(|(batch, _)| ABOUT_BYTES + batch.packed_len()).sum();
-    let mut call = begin(script, 4, batches, 1, size);
-    if let Some((_, terms)) = batches.first() {
-        call.arg(terms.tid.name().as_bytes());
-        call.number(terms.tid.start_ms);
-        call.number(terms.lease_ms.into());
-        call.number(in_order.into());
-    }
-    for (batch, terms) in batches {
+/// What a bundle of prepares requires of its participants.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::txn) enum Requires {
+    /// The keys are free.
+    Free,
+    /// The same, and all participants before it in the bundle are prepared.
+    Order,
+    /// The transaction holds the keys.
+    Held,
+}
+
+/// Whether `batch` may be in a bundle. For a larger one, the script call is a small part of a step's cost.
+pub(in crate::txn) fn fits(batch: &Batch) -> bool {
+    matches!(batch.participant, Participant::Slot(_)) && batch.keys.len() <= KEYS_MAX && batch.packed_len() <= BYTES_MAX
+}
+
+/// The prepare of several batches at one shard, each with its own terms, by `script`. `run_id` is the shard's.
+pub(in crate::txn) fn prepares(script: Script, batches: &[&Batch], terms: &[&Terms], run_id: &str, requires: Requires) -> Pieces {
+    let size = batches.iter().zip(terms).map(|(batch, terms)| ABOUT_BYTES + terms.participants.len() + batch.packed_len()).sum();
+    let mut call = begin(script, 4 + batches.len(), batches, size);
+    terms.first().inspect(|terms| write_terms(&mut call, terms, requires));
+    for (batch, terms) in batches.iter().zip(terms) {
         write_keys(&mut call, batch);
         prepare::write_text(&mut call, &record::about(terms, batch, run_id), batch);
     }
     call.finish()
 }
 
-/// The commit of several batches at one shard.
-pub(in crate::txn) fn commits(batches: &[(&Batch, Cow<'_, Terms>)]) -> Pieces {
-    let mut call = begin(Script::Commits, 2, batches, 0, 0);
-    if let Some((_, terms)) = batches.first() {
-        call.arg(terms.tid.name().as_bytes());
-        call.number(terms.kept_reply_bytes_max.into());
-    }
-    batches.iter().for_each(|(batch, _)| write_keys(&mut call, batch));
-    call.finish()
+/// The hold of the keys of several batches at one shard, in their order.
+pub(in crate::txn) fn holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
+    let mut call = begin(Script::Holds, 4, batches, 0);
+    write_terms(&mut call, terms, Requires::Order);
+    finish(call, batches)
 }
 
-/// The abort of several batches at one shard.
-pub(in crate::txn) fn aborts(batches: &[(&Batch, Cow<'_, Terms>)]) -> Pieces {
-    let mut call = begin(Script::Aborts, 1, batches, 0, 0);
-    batches.first().into_iter().for_each(|(_, terms)| call.arg(terms.tid.name().as_bytes()));
-    batches.iter().for_each(|(batch, _)| write_keys(&mut call, batch));
-    call.finish()
+/// The commit of several batches at one shard.
+pub(in crate::txn) fn commits(terms: &Terms, batches: &[&Batch]) -> Pieces {
+    let mut call = begin(Script::Commits, 2, batches, 0);
+    call.arg(terms.tid.name().as_bytes());
+    call.number(terms.kept_reply_bytes_max.into());
+    finish(call, batches)
+}
+
+/// The abort or unlock of several batches at one shard, as `script` says.
+pub(in crate::txn) fn releases(script: Script, tid: TxnId, batches: &[&Batch]) -> Pieces {
+    let mut call = begin(script, 1, batches, 0);
+    call.arg(tid.name().as_bytes());
+    finish(call, batches)
 }
 
 /// The request to forget committed transactions, each at one slot of a shard. [`forget::answer`](super::forget::answer) reads the answer.
@@ -56,11 +67,27 @@ pub(in crate::txn) fn forgets(records: &[(&Participant, TxnId)]) -> Pieces {
     call.finish()
 }
 
-/// Begins the call of `script` with `args` arguments, and for each batch its keys and `more` arguments of `size` bytes in total.
-fn begin(script: Script, args: usize, batches: &[(&Batch, Cow<'_, Terms>)], more: usize, size: usize) -> FrameWriter {
-    let keys = || batches.iter().flat_map(|(batch, _)| &batch.keys);
+/// Begins the call of `script` with the keys of `batches`, and `args` other arguments of about `size` bytes.
+fn begin(script: Script, args: usize, batches: &[&Batch], size: usize) -> FrameWriter {
+    let keys = || batches.iter().flat_map(|batch| &batch.keys);
     let bytes = keys().map(|lock| lock.key.len() + WORD_BYTES).sum::<usize>();
-    script.begin(0, args + keys().count() + (3 + more) * batches.len(), bytes + HEAD_BYTES * batches.len() + size)
+    script.begin(0, args + keys().count() + 3 * batches.len(), bytes + HEAD_BYTES * (2 + batches.len()) + size)
+}
+
+fn finish(mut call: FrameWriter, batches: &[&Batch]) -> Pieces {
+    batches.iter().for_each(|batch| write_keys(&mut call, batch));
+    call.finish()
+}
+
+fn write_terms(call: &mut FrameWriter, terms: &Terms, requires: Requires) {
+    call.arg(terms.tid.name().as_bytes());
+    call.number(terms.tid.start_ms);
+    call.number(terms.lease_ms.into());
+    call.arg(match requires {
+        Requires::Free => b"free",
+        Requires::Order => b"ordered",
+        Requires::Held => b"held",
+    });
 }
 
 /// Writes the prefix of weft's names at the participant of a batch, the number of its keys and of the exclusive ones, and the keys.
@@ -70,6 +97,18 @@ fn write_keys(call: &mut FrameWriter, Batch { participant, keys, .. }: &Batch) {
     KeyLock::write_exclusive(keys, call);
     KeyLock::exclusive_first(keys).for_each(|lock| call.arg(&lock.key));
 }
+
+/// A script's answer for a participant where it has done its step.
+pub(in crate::txn) const DONE: &[u8] = b":1\r\n";
+
+/// The maximum number of steps in a bundle. Other clients of the shard wait until its script has ended.
+pub(in crate::txn) const STEPS_MAX: usize = 32;
+
+/// With fewer participants, a shard seldom has two of them.
+pub(in crate::txn) const MEMBERS_MIN: usize = 4;
+
+const KEYS_MAX: usize = 64;
+const BYTES_MAX: usize = 4 * 1024;
 
 /// Approximate sizes: a record's text without the batch, what surrounds an argument, and the arguments before a batch's keys.
 const ABOUT_BYTES: usize = 200;

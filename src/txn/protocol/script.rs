@@ -77,11 +77,15 @@ pub enum Script {
     Migrating,
     /// Makes flushes keep a record.
     Resolving,
+    /// Hold for many participants.
+    Holds,
+    /// Unlock for many participants.
+    Unlocks,
 }
 
 impl Script {
     /// Every script. They are loaded at each node when a connection to it is made.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 32] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -112,6 +116,8 @@ impl Script {
         Self::Runs,
         Self::Migrating,
         Self::Resolving,
+        Self::Holds,
+        Self::Unlocks,
     ];
 
     /// The whole text.
@@ -169,11 +175,15 @@ impl Script {
                     "reapply"
                 )
             }
-            Self::Prepares => source!("#!lua flags=allow-cross-slot-keys\n", "clock", "prepares"),
-            Self::PreparesFull => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "prepares"),
-            Self::Commits => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "run", "ledger", "finish", "batch", "commits"),
+            Self::Prepares => source!("#!lua flags=allow-cross-slot-keys\n", "clock", "number", "claims", "prepares"),
+            Self::PreparesFull => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "number", "claims", "prepares"),
+            Self::Commits => {
+                source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "run", "ledger", "finish", "batch", "number", "commits")
+            }
             Self::Aborts => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "aborts"),
-            Self::Forgets => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "record", "state", "forgets"),
+            Self::Forgets => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "forgets"),
+            Self::Holds => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "number", "claims", "holds"),
+            Self::Unlocks => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "number", "unlocks"),
             Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "run", "runs"),
             Self::Migrating => source!("#!lua\n", "run", "migrating"),
             Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
@@ -302,7 +312,7 @@ pub fn fits_script(request: &Request) -> bool {
     request.argc() <= SCRIPT_ARGS_MAX
 }
 
-static DIGESTS: LazyLock<[String; 30]> =
+static DIGESTS: LazyLock<[String; 32]> =
     LazyLock::new(|| Script::ALL.map(|script| sha1_smol::Sha1::from(script.text()).digest().to_string()));
 
 macro_rules! source {

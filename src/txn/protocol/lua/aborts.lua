@@ -9,7 +9,7 @@ while at <= #ARGV do
   at = at + 2
   local record = prefix .. 't:' .. tid
   if redis.pcall('GETRANGE', record, 0, 1) == '2p' then
-    -- The first key never exists: see `commits.lua`.
+    -- The first key never exists, for the same reason as in `commits.lua`.
     local gone = { 'DEL', prefix .. '-', record }
     for i = 1, exclusive do gone[3 + i] = prefix .. 'x:' .. ARGV[at + i] end
     if type(redis.pcall(unpack(gone))) == 'number' then

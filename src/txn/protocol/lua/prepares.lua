@@ -1,40 +1,32 @@
 -- weft prepares 2
 -- prepare for many participants of one node. It answers 1 for each participant that it has prepared. If anything stands in the way at
--- one, it changes nothing there and answers 0; prepare itself then finds the reason. It declares no keys, because the participants are
--- different slots. If the slot is elsewhere, or moves key by key, the server refuses the EXISTS.
--- ARGV: tid, its start, its lease, and 1 to stop at the first participant where anything stands in the way. Then for each participant:
--- the prefix of weft's names, the number of keys, the number of exclusive ones, the keys, exclusive ones first, and the record's text
--- after the time.
---
--- The tables serve all participants: making new ones would take as long as the commands.
-local now, tid, answers, at, last = clock(), ARGV[1], {}, 5, #ARGV
-local is_late = math.abs(now - ARGV[2]) > 300000
-local head, deadline = '2p' .. string.format('%d', now), string.format('%d', now + ARGV[3])
-local owner = tid .. ' ' .. deadline
-local may, look, set = { 'MSET' }, { 'EXISTS' }, { 'MSET' }
-while at <= last do
-  local prefix, count, exclusive, answer = ARGV[at], tonumber(ARGV[at + 1]), tonumber(ARGV[at + 2]), 0
-  at = at + 2
-  local record, locks = prefix .. 't:' .. tid, prefix .. 'x:'
-  look[2], look[3] = record, locks .. prefix
-  set[2], set[3] = record, head .. ARGV[at + count + 1]
-  for i = 1, count do
-    local key = ARGV[at + i]
-    local lock = locks .. key
-    may[2 * i], may[1 + 2 * i], look[3 + i] = key, '', lock
-    if i <= exclusive then
-      look[3 + count + i], set[2 + 2 * i], set[3 + 2 * i] = prefix .. 's:' .. key, lock, owner
-    end
+-- one, it changes nothing there and answers 0; prepare itself then finds the reason.
+-- ARGV: as in `claims.lua`, and behind each participant's keys the record's text after the time. The fourth is 'ordered' to stop at the first
+-- participant where anything stands in the way, or 'held' if tid must have all locks already.
+local function is_owned(prefix, at, count, exclusive)
+  local found = try('MGET', unpack(look, 2, 2 + exclusive))
+  if found[1] ~= false then return false end
+  for i = 2, 1 + exclusive do
+    if string.match(found[i] or '', '^%S+') ~= tid then return false end
   end
-  -- A server checks the user's right only to declared keys, and a refusal at commit would come too late.
-  local is_free = not is_late and redis.acl_check_cmd(unpack(may, 1, 1 + 2 * count))
-  if is_free and redis.pcall(unpack(look, 1, 3 + count + exclusive)) == 0 then
-    redis.call(unpack(set, 1, 3 + 2 * exclusive))
-    redis.call('SADD', prefix .. 'g', tid)
-    for i = exclusive + 1, count do redis.call('HSET', prefix .. 's:' .. ARGV[at + i], tid, deadline) end
+  for i = exclusive + 1, count do
+    if try('HEXISTS', prefix .. 's:' .. args[at + i], tid) ~= 1 then return false end
+  end
+  return try('SISMEMBER', prefix .. 'g', tid) == 1
+end
+
+local head, is_held, answers, at, last = '2p' .. string.format('%d', now), args[4] == 'held', {}, 7, #args
+while at <= last do
+  local prefix, count, exclusive, answer = args[at - 2], number[args[at - 1]], number[args[at]], 0
+  if name(prefix, at, count, exclusive)
+    and (is_held and is_owned(prefix, at, count, exclusive) or not is_held and try('EXISTS', unpack(look, 1, 2 + count + exclusive)) == 0)
+  then
+    call('MSET', look[2], head .. args[at + count + 1], unpack(set, 1, 2 * exclusive))
+    if is_held then try('HDEL', prefix .. 'h', tid) else call('SADD', prefix .. 'g', tid) end
+    for i = exclusive + 1, count do call('HSET', prefix .. 's:' .. args[at + i], tid, deadline) end
     answer = 1
   end
-  if answer == 0 and ARGV[4] == '1' then return answers end
-  answers[#answers + 1], at = answer, at + count + 2
+  if answer == 0 and args[4] == 'ordered' then return answers end
+  answers[#answers + 1], at = answer, at + count + 4
 end
 return answers

@@ -1,0 +1,71 @@
+//! Takes and releases the keys of many slots of a node in one request, as [`drive::bundle`](crate::txn::drive::bundle) does other steps.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::resp::{Pieces, Proto, elements};
+use crate::route::Place;
+use crate::topology::{ShardId, SlotMap};
+use crate::txn::engine::Engine;
+use crate::txn::error::ExecError;
+use crate::txn::failpoint::{self, Deed, Moment};
+use crate::txn::protocol::bundle::{self, DONE, MEMBERS_MIN, STEPS_MAX};
+use crate::txn::protocol::{Batch, Script, Terms, TxnId};
+use crate::upstream::{UpstreamError, give_way};
+
+/// Batches that travel together, or a single one.
+pub(super) type Bundle<'a> = Vec<&'a Batch>;
+
+/// Divides `batches` into bundles, and keeps their order.
+pub(super) fn in_order<'a>(map: &SlotMap, batches: &'a [(Place, Batch)]) -> Vec<Bundle<'a>> {
+    let shard = |placed: &_| shard(map, placed, batches.len());
+    let runs = batches.chunk_by(|one, next| shard(one).is_some() && shard(one) == shard(next));
+    runs.flat_map(|run| run.chunks(STEPS_MAX)).map(|run| run.iter().map(|(_, batch)| batch).collect()).collect()
+}
+
+/// Divides `batches` into bundles, one for each shard in turn, so that all shards work at the same time.
+pub(super) fn in_turn<'a>(map: &SlotMap, batches: &'a [(Place, Batch)]) -> Vec<Bundle<'a>> {
+    let mut shards: BTreeMap<Option<ShardId>, Bundle<'a>> = BTreeMap::new();
+    batches.iter().for_each(|placed| shards.entry(shard(map, placed, batches.len())).or_default().push(&placed.1));
+    let mut turns = Vec::from_iter(shards.iter().flat_map(|(shard, all)| all.chunks(shard.map_or(1, |_| STEPS_MAX)).enumerate()));
+    turns.sort_by_key(|(turn, _)| *turn);
+    turns.into_iter().map(|(_, bundle)| bundle.to_vec()).collect()
+}
+
+/// The shard where one of so many `members` can join a bundle.
+fn shard(map: &SlotMap, (place, batch): &(Place, Batch), members: usize) -> Option<ShardId> {
+    (members >= MEMBERS_MIN && bundle::fits(batch)).then(|| place.followed(map).shard)
+}
+
+/// Holds the keys of the first batches. Returns the rest, the first of which has to be asked alone.
+pub(super) async fn hold<'a, 'b>(engine: &Engine, terms: &Terms, batches: &'a [&'b Batch]) -> Result<&'a [&'b Batch], ExecError> {
+    let request = || {
+        batches.iter().for_each(|_| failpoint::hit(Moment::Before(Deed::Hold)));
+        bundle::holds(terms, batches)
+    };
+    // After a lost reply the locks may be taken: the caller releases them like the others.
+    let answers = call(engine, Script::Holds, batches, request).await.map_err(|_| ExecError::Unreachable)?;
+    let held = answers.iter().zip(batches).take_while(|(answer, _)| *answer == DONE).count();
+    (0..held).for_each(|_| failpoint::hit(Moment::After(Deed::Hold)));
+    Ok(&batches[held..])
+}
+
+/// Releases the keys of `batches`. Returns those that have to be asked alone.
+pub(super) async fn unlock<'a>(engine: &Engine, tid: TxnId, mut batches: Bundle<'a>) -> Bundle<'a> {
+    let answers = call(engine, Script::Unlocks, &batches, || bundle::releases(Script::Unlocks, tid, &batches)).await;
+    let mut answers = answers.into_iter().flatten();
+    batches.retain(|_| answers.next().is_none_or(|answer| answer != DONE));
+    batches
+}
+
+/// The answers of `script`. There are none for a single batch, or if it has not run.
+async fn call(engine: &Engine, script: Script, batches: &[&Batch], request: impl FnOnce() -> Pieces) -> Result<Vec<Bytes>, UpstreamError> {
+    let Some(target) = batches.get(1).and_then(|batch| engine.target(&batch.participant, None)) else { return Ok(Vec::new()) };
+    give_way().await;
+    match target.eval(Proto::Resp2, script, &request()).await {
+        Ok(reply) => Ok(elements(&reply).ok().flatten().unwrap_or_default()),
+        Err(UpstreamError::NotSent) if target.node().is_closed() => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
