@@ -27,7 +27,7 @@ use std::fmt::{self, Display, Formatter, Write};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use crate::slot::Slot;
+use crate::slot::{Slot, tagged};
 
 /// Determines the group of a key. By default only hash tags do that, as in a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -81,11 +81,6 @@ impl Affinity {
     #[inline]
     fn by_rule<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         self.rules.iter().find_map(|rule| rule.group(key))
-    }
-
-    /// `keys`, and the group of each that has one: the names that are locked for them.
-    pub fn with_groups<'a>(&self, keys: impl Iterator<Item = &'a [u8]> + Clone) -> impl Iterator<Item = &'a [u8]> + Clone {
-        keys.flat_map(move |key| [Some(key), self.group(key)].into_iter().flatten())
     }
 
     /// Whether there is any rule.
@@ -191,13 +186,6 @@ impl Display for RuleError {
 /// their keys. That needs rules of the user's own.
 pub const PRESETS: &[(&str, &[&str])] =
     &[("bullmq", &["bull:{queue}:*"]), ("dramatiq", &["dramatiq", "dramatiq:*"]), ("channels_redis", &["asgi*"])];
-
-/// The hash tag of `key` with its braces.
-fn tagged(key: &[u8]) -> Option<&[u8]> {
-    let open = memchr::memchr(b'{', key)?;
-    let len = memchr::memchr(b'}', &key[open + 1..])?;
-    (len > 0).then(|| &key[open..=open + 1 + len])
-}
 
 /// A Lua pattern that matches exactly `text`. All bytes of it are ASCII.
 fn escaped(text: &str) -> String {

@@ -31,7 +31,7 @@ pub struct Place {
 
 impl Place {
     /// The place of `key` in database `db`; `None` while its slot has no owner. All code that locates a key uses this.
-    #[inline]
+    #[inline(always)]
     pub fn of(map: &SlotMap, db: u32, key: &[u8]) -> Option<Self> {
         let (slot, shard) = map.locate(key)?;
         Some(match map.mode() {

@@ -331,6 +331,7 @@ impl Session {
     }
 
     /// Notes that a request was sent on `conn`.
+    #[inline(always)]
     fn note_sent(&mut self, conn: &Rc<SharedConn>) {
         if conn.is_full(self.context.config.upstream.pending_bytes_max) {
             self.full_conn = Some(Rc::clone(conn));

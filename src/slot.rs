@@ -39,8 +39,15 @@ impl Slot {
 
     /// A short string without braces whose slot is this one. It is the same in every weft process of every version.
     pub fn tag(self) -> &'static str {
-        let (text, starts) = &*TAGS;
-        &text[usize::from(starts[self.index()])..usize::from(starts[self.index() + 1])]
+        &TAGS[TAG_BYTES * self.index()..][..self.padded_tag().1]
+    }
+
+    /// The same filled up with closing braces, and its own length.
+    #[inline]
+    pub fn padded_tag(self) -> ([u8; TAG_BYTES], usize) {
+        let tag = TAGS.as_bytes().as_chunks().0[self.index()];
+        let padding = (u32::from_le_bytes(tag) ^ u32::from_le_bytes([b'}'; TAG_BYTES])).leading_zeros() / 8;
+        (tag, TAG_BYTES - padding as usize)
     }
 }
 
@@ -51,19 +58,26 @@ impl fmt::Display for Slot {
 }
 
 /// The part of `key` that is hashed: the text between the first `{` and the next `}` if that is not empty, else the whole key.
+#[inline(always)]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    if is_short_and_untagged(key) {
-        return key;
-    }
-    let Some(open) = memchr::memchr(b'{', key) else { return key };
-    let rest = &key[open + 1..];
-    match memchr::memchr(b'}', rest) {
-        Some(close) if close > 0 => &rest[..close],
-        _ => key,
-    }
+    tagged(key).map_or(key, |tag| &tag[1..tag.len() - 1])
+}
+
+/// The hash tag of `key` with its braces, if it has one.
+#[inline(always)]
+pub fn tagged(key: &[u8]) -> Option<&[u8]> {
+    if is_short_and_untagged(key) { None } else { find_tag(key) }
+}
+
+#[inline(never)]
+fn find_tag(key: &[u8]) -> Option<&[u8]> {
+    let open = memchr::memchr(b'{', key)?;
+    let len = memchr::memchr(b'}', &key[open + 1..])?;
+    (len > 0).then(|| &key[open..=open + 1 + len])
 }
 
 /// Whether `key` has 8 to 32 bytes, and no opening brace. For such keys, two vector comparisons cost less than a search.
+#[inline(always)]
 fn is_short_and_untagged(key: &[u8]) -> bool {
     fn ends_lack_brace<const N: usize>(key: &[u8]) -> bool {
         let lacks_brace = |end: &[u8; N]| end.iter().fold(true, |lacks, byte| lacks & (*byte != b'{'));
@@ -77,38 +91,27 @@ const CRC: crc::Crc<u16, crc::Table<16>> = crc::Crc::<u16, crc::Table<16>>::new(
 /// For each slot the first string of `ALPHABET` in it, shortest first, then in the alphabet's order. Another order or alphabet would move
 /// every internal key: it is part of the protocol between weft processes.
 ///
-/// All tags are one text, with the start of each beside it, so that they stay in the processor's cache.
-static TAGS: LazyLock<(String, Vec<u16>)> = LazyLock::new(|| {
+/// All tags are one text, each padded to the same length, so that a look-up reads one cache line.
+static TAGS: LazyLock<String> = LazyLock::new(|| {
     const ALPHABET: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyz";
-    let mut tags: Vec<Option<Box<str>>> = vec![None; SLOT_COUNT as usize];
-    let mut missing = tags.len();
-    for number in 0_usize.. {
+    let (mut tags, mut missing) = (vec![None; SLOT_COUNT as usize], SLOT_COUNT);
+    for (len, mut number) in (1..=TAG_BYTES).flat_map(|len| (0..ALPHABET.len().pow(len as u32)).map(move |number| (len, number))) {
+        let mut tag = [b'}'; TAG_BYTES];
+        for letter in tag[..len].iter_mut().rev() {
+            (*letter, number) = (ALPHABET[number % ALPHABET.len()], number / ALPHABET.len());
+        }
+        let entry = &mut tags[usize::from(CRC.checksum(&tag[..len]) % SLOT_COUNT)];
+        missing -= u16::from(entry.is_none());
+        entry.get_or_insert(tag);
         if missing == 0 {
             break;
         }
-        let mut text = String::new();
-        let mut rest = number;
-        loop {
-            text.insert(0, ALPHABET[rest % ALPHABET.len()] as char);
-            rest /= ALPHABET.len();
-            if rest == 0 {
-                break;
-            }
-            rest -= 1;
-        }
-        let entry = &mut tags[Slot::of(text.as_bytes()).index()];
-        if entry.is_none() {
-            *entry = Some(text.into_boxed_str());
-            missing -= 1;
-        }
     }
-    let (mut text, mut starts) = (String::new(), vec![0]);
-    for tag in tags.into_iter().flatten() {
-        text.push_str(&tag);
-        starts.push(text.len() as u16);
-    }
-    (text, starts)
+    tags.into_iter().flatten().flatten().map(char::from).collect()
 });
+
+/// Every slot has a tag of at most this length.
+const TAG_BYTES: usize = 4;
 
 #[cfg(test)]
 mod tests {
@@ -137,6 +140,9 @@ mod tests {
             assert!(slot.tag().len() <= 4, "{} is long", slot.tag());
         }
         assert_eq!(Slot::of(b"0").tag(), "0");
+        // Other versions of weft look for locks under the same names.
+        let all = Vec::from_iter((0..SLOT_COUNT).map(|index| Slot(index).tag())).join(" ");
+        assert_eq!(sha1_smol::Sha1::from(all).digest().to_string(), "a276de625e080cbd21153869587c5933ced40202");
     }
 
     #[test]

@@ -70,7 +70,7 @@ pub(super) enum KeyRule {
 }
 
 /// Replaces the content of `keys` by the keys of `request`, whose row is `spec`.
-#[inline]
+#[inline(always)]
 pub fn keys(spec: &CommandSpec, request: &Request, keys: &mut Keys) -> Result<(), KeyError> {
     keys.clear();
     match spec.key_rule {

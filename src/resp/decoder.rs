@@ -22,7 +22,7 @@ use std::mem;
 use bytes::{Buf, BytesMut};
 use memchr::memchr;
 
-use super::request::Args;
+use super::request::{Args, FEW_ARGS};
 use super::{Limits, ProtocolError, Request, inline, line};
 
 /// Finds the requests in one client's read buffer.
@@ -61,6 +61,11 @@ impl RequestDecoder {
         {
             return request(buf, len, args).map(Some);
         }
+        self.decode_in_steps(buf, limits)
+    }
+
+    #[inline(never)]
+    fn decode_in_steps(&mut self, buf: &mut BytesMut, limits: &Limits) -> Result<Option<Request>, ProtocolError> {
         while self.missing == 0 {
             match buf.first() {
                 None => return Ok(None),
@@ -197,21 +202,39 @@ fn whole(buf: &[u8], limits: &Limits) -> Option<(Args, usize)> {
     if count == 0 || count > u64::from(limits.multibulk_len_max) {
         return None;
     }
-    let (mut args, mut position) = (Args::new(), 1 + head);
-    for _ in 0..count {
-        let (len, head) = line::length(buf[position..].strip_prefix(b"$")?)?;
-        let start = position + 1 + head;
-        let end = start + len as usize;
-        position = end + 2;
-        if len > u64::from(limits.bulk_bytes_max) || buf.get(end..position)? != b"\r\n" || u32::try_from(position).is_err() {
-            return None;
+    // Ranges are 32 bits wide.
+    let (size, mut rest) = (u32::try_from(buf.len()).ok()?, buf.get(1 + head..)?);
+    let mut few = [(0, 0); FEW_ARGS];
+    let args = match few.get_mut(..count as usize) {
+        Some(ranges) => {
+            for range in ranges {
+                *range = next_range(&mut rest, size, limits)?;
+            }
+            Args::from_buf_and_len(few, count as usize)
         }
-        args.push((start as u32, end as u32));
-    }
-    Some((args, position))
+        None => {
+            let mut many = Vec::with_capacity(4 * FEW_ARGS);
+            for _ in 0..count {
+                many.push(next_range(&mut rest, size, limits)?);
+            }
+            Args::from_vec(many)
+        }
+    };
+    Some((args, buf.len() - rest.len()))
+}
+
+/// Takes an argument off `rest`, which is the end of a buffer of this `size`. Returns its position in that buffer.
+#[inline(always)]
+fn next_range(rest: &mut &[u8], size: u32, limits: &Limits) -> Option<(u32, u32)> {
+    let line = rest.strip_prefix(b"$")?;
+    let (len, head) = line::length(line).filter(|(len, _)| *len <= u64::from(limits.bulk_bytes_max))?;
+    *rest = line.get(head..)?.get(len as usize..)?.strip_prefix(b"\r\n")?;
+    let end = size - rest.len() as u32 - 2;
+    Some((end - len as u32, end))
 }
 
 /// The frame of `len` bytes at the start of `buf`, which holds `args`.
+#[inline(always)]
 fn request(buf: &mut BytesMut, len: usize, args: Args) -> Result<Request, ProtocolError> {
     // Usually the frame is the whole buffer.
     let frame = if len == buf.len() { mem::take(buf) } else { buf.split_to(len) };

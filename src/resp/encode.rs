@@ -116,8 +116,10 @@ impl<'a> Reply<'a> {
     }
 
     fn header(&mut self, kind: u8, value: i64) {
-        let mut digits = itoa::Buffer::new();
-        self.line(kind, digits.format(value).as_bytes());
+        match usize::try_from(value) {
+            Ok(number) => super::write_head(self.out, kind, number),
+            Err(_) => self.line(kind, itoa::Buffer::new().format(value).as_bytes()),
+        }
     }
 
     #[inline]

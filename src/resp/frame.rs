@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::Request;
+use super::{Request, write_head};
 
 /// A whole request.
 pub trait Frame {
@@ -30,11 +30,12 @@ pub static MULTI: Bytes = Bytes::from_static(b"*1\r\n$5\r\nMULTI\r\n");
 /// `EXEC`.
 pub static EXEC: Bytes = Bytes::from_static(b"*1\r\n$4\r\nEXEC\r\n");
 
-/// A copy of `reply`. Most replies to writes are one of two, which need no memory.
+/// A copy of `reply`. Most replies to writes are one of three, which need no memory.
 #[inline]
 pub fn to_owned_frame(reply: &[u8]) -> Bytes {
     match reply {
         b"+OK\r\n" => Bytes::from_static(b"+OK\r\n"),
+        b":0\r\n" => Bytes::from_static(b":0\r\n"),
         b":1\r\n" => Bytes::from_static(b":1\r\n"),
         _ => Bytes::copy_from_slice(reply),
     }
@@ -92,6 +93,11 @@ impl FrameWriter {
         self.head(b'*', argc);
     }
 
+    /// Lets `write` append whole arguments.
+    pub fn args(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        write(&mut self.tail);
+    }
+
     /// Writes an argument.
     pub fn arg(&mut self, arg: &[u8]) {
         self.arg_of(arg.len(), |out| out.copy(arg));
@@ -131,19 +137,7 @@ impl FrameWriter {
 
     #[inline(always)]
     fn head(&mut self, kind: u8, number: usize) {
-        let digit = |number: usize| b'0' + number as u8;
-        match number {
-            // Nearly all numbers are this short, and each is written at once.
-            0..10 => self.tail.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),
-            10..100 => self.tail.extend_from_slice(&[kind, digit(number / 10), digit(number % 10), b'\r', b'\n']),
-            _ => self.long_head(kind, number),
-        }
-    }
-
-    fn long_head(&mut self, kind: u8, number: usize) {
-        self.tail.push(kind);
-        self.tail.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-        self.tail.extend_from_slice(b"\r\n");
+        write_head(&mut self.tail, kind, number);
     }
 }
 

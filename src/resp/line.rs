@@ -1,4 +1,4 @@
-//! Hot path: the numbers in frame heads, read in a single pass.
+//! Hot path: the numbers in frame heads, read and written in a single pass.
 //!
 //! Heads are a few bytes long. A plain loop over the digits is faster than a search for the CR with a conversion after it. It is also
 //! faster than any conversion through `str`. Only the canonical form is accepted (no sign, no leading zero), as by Redis's `string2ll`.
@@ -39,6 +39,29 @@ pub(super) fn integer(text: &[u8]) -> Option<i64> {
         _ => false,
     };
     if canonical { std::str::from_utf8(text).ok()?.parse().ok() } else { None }
+}
+
+/// Appends the head of a frame of `kind` with this count or length.
+#[inline(always)]
+pub fn write_head(out: &mut Vec<u8>, kind: u8, number: usize) {
+    let digit = |number: usize| b'0' + number as u8;
+    match number {
+        // Nearly all numbers are this short, and each is written at once.
+        0..10 => out.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),
+        10..100 => out.extend_from_slice(&[kind, digit(number / 10), digit(number % 10), b'\r', b'\n']),
+        _ => write_long_head(out, kind, number),
+    }
+}
+
+fn write_long_head(out: &mut Vec<u8>, kind: u8, number: usize) {
+    out.push(kind);
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
+
+/// How many bytes [`write_head`] appends.
+pub(super) fn head_len(number: usize) -> usize {
+    4 + if number < 100 { usize::from(number >= 10) } else { number.ilog10() as usize }
 }
 
 /// No count and no length has more digits: all are below 2^32.

@@ -6,6 +6,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::line::{head_len, write_head};
+
 /// A command and its arguments in canonical RESP2 (`*n`, then n bulk strings), with the position of each argument.
 ///
 /// Cloning is cheap: the bytes are shared. It never has zero arguments.
@@ -15,27 +17,23 @@ pub struct Request {
 }
 
 /// The position of each argument in the frame. Offsets fit 32 bits because a frame is at most 4 GiB long.
-pub(super) type Args = SmallVec<[(u32, u32); 6]>;
+pub(super) type Args = SmallVec<[(u32, u32); FEW_ARGS]>;
 
-/// The most bytes around an argument: `$`, ten digits, two line ends.
-const HEAD_BYTES_MAX: usize = 15;
+/// So many positions need no allocation.
+pub(super) const FEW_ARGS: usize = 6;
 
 impl Request {
     /// Encodes `args`, the first of which is the command's name.
     pub fn new<A: AsRef<[u8]>>(args: &[A]) -> Self {
         // A vector, not `BytesMut`. Every step of every transaction does this, and appending to a vector takes half the instructions.
-        let size: usize = args.iter().map(|arg| arg.as_ref().len() + HEAD_BYTES_MAX).sum();
-        let mut bytes = Vec::with_capacity(size + HEAD_BYTES_MAX);
+        // With the exact size, `Bytes` needs no second allocation.
+        let size: usize = args.iter().map(|arg| arg.as_ref().len()).map(|len| head_len(len) + len + 2).sum();
+        let mut bytes = Vec::with_capacity(head_len(args.len()) + size);
         let mut ranges = Args::with_capacity(args.len());
-        let mut digits = itoa::Buffer::new();
-        bytes.push(b'*');
-        bytes.extend_from_slice(digits.format(args.len()).as_bytes());
-        bytes.extend_from_slice(b"\r\n");
+        write_head(&mut bytes, b'*', args.len());
         for arg in args {
             let arg = arg.as_ref();
-            bytes.push(b'$');
-            bytes.extend_from_slice(digits.format(arg.len()).as_bytes());
-            bytes.extend_from_slice(b"\r\n");
+            write_head(&mut bytes, b'$', arg.len());
             let start = bytes.len() as u32;
             bytes.extend_from_slice(arg);
             ranges.push((start, bytes.len() as u32));

@@ -45,6 +45,7 @@ impl ReplyScanner {
     ///
     /// After `None` the next call must find the same bytes at the start of `buf`, with more appended. After a length the next call begins
     /// with a new reply at the start of `buf`.
+    #[inline]
     pub fn scan(&mut self, buf: &[u8]) -> Result<Option<usize>, ReplyError> {
         if self.position == 0
             && let Some(len) = plain(buf)
@@ -61,6 +62,7 @@ impl ReplyScanner {
         self.needed
     }
 
+    #[inline(never)]
     fn walk(&mut self, buf: &[u8]) -> Result<Option<usize>, ReplyError> {
         loop {
             let frame = &buf[self.position..];

@@ -102,8 +102,9 @@ impl Session {
     }
 
     /// The shared connection to `place`.
+    #[inline(always)]
     fn shared(&self, place: Place) -> Option<Rc<SharedConn>> {
-        Some(self.context.upstreams.primary(place.shard)?.shared(place.db, self.client.proto()))
+        self.context.upstreams.with_primary(place.shard, |node| node.shared(place.db, self.client.proto()))
     }
 
     /// Puts `routed` on `conn`, and adds it to the window.
@@ -148,11 +149,7 @@ impl Session {
     fn arm(&mut self, armed: &WriteBatcher, routed: Routed, class: RequestClass) -> Step {
         let (ticket, sink): (_, Rc<dyn ReplySink>) = (self.window.next(), Rc::<Window>::clone(&self.window));
         let is_quick = self.context.slow_log.is_quick([&routed]);
-        if command::is_plain_set(routed.spec, &routed.request) {
-            armed.send_sets(sink, ticket, 1, |out| out.extend_from_slice(routed.request.behind_name()));
-        } else {
-            armed.send(sink, ticket, 1, |out| out.extend_from_slice(routed.request.bytes()));
-        }
+        armed.send_one(sink, ticket, &routed.request, command::is_plain_set(routed.spec, &routed.request));
         self.window.push(Shape::Command(Path::Batched), routed.place, class, routed.request);
         if !is_quick {
             self.window.time(ticket, Instant::now());
@@ -231,8 +228,8 @@ impl Connections for Towards<'_> {
 
     #[inline]
     fn is_slot_free(&mut self) -> bool {
-        let node = self.session.context.upstreams.primary(self.place.shard);
-        self.shared = node.zip(self.place.slot).and_then(|(node, slot)| node.tracked(slot, gate::of_slot));
+        let Place { shard, slot, .. } = self.place;
+        self.shared = self.session.context.upstreams.with_primary(shard, |node| node.tracked(slot?, gate::of_slot)).flatten();
         self.shared.is_some()
     }
 

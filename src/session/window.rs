@@ -196,6 +196,7 @@ impl Window {
     }
 
     /// Adds an entry for a request that is about to be sent. Returns its number.
+    #[inline(always)]
     pub(super) fn push(&self, shape: Shape, place: Place, class: RequestClass, sent: impl Into<Sent>) -> u64 {
         let (mut inner, sent) = (self.inner.borrow_mut(), sent.into());
         let state = match shape {

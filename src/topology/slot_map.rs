@@ -154,7 +154,7 @@ impl SlotMap {
     }
 
     /// The slot of `key`, and the shard that has the key.
-    #[inline]
+    #[inline(always)]
     pub fn locate(&self, key: &[u8]) -> Option<(Slot, ShardId)> {
         let slot = self.affinity.slot(key);
         match (self.owner(slot)?, &self.ring) {

@@ -5,7 +5,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -62,7 +61,7 @@ pub(super) struct ParticipantDriver {
     /// The server run that the last step went to.
     run: RefCell<Option<ServerRun>>,
     /// Commits without an answer: the server run that each went to, `None` if it is not known, and the slot map at that time.
-    unanswered: RefCell<Vec<(Option<ServerRun>, Arc<SlotMap>)>>,
+    unanswered: RefCell<Vec<(Option<ServerRun>, Rc<SlotMap>)>>,
 }
 
 impl ParticipantDriver {
@@ -184,7 +183,7 @@ impl ParticipantDriver {
     }
 
     /// Returns the event of `step`, which was sent when `map` was current. If there was no answer, the error is the event.
-    async fn settled(&self, engine: &Engine, at: usize, step: Step, map: Arc<SlotMap>, event: Result<Event, Event>) -> Event {
+    async fn settled(&self, engine: &Engine, at: usize, step: Step, map: Rc<SlotMap>, event: Result<Event, Event>) -> Event {
         let event = match event {
             Ok(event) if !engine.config.wait.is_off() => Box::pin(self.confirmed(engine, at, step, event)).await,
             Ok(event) | Err(event) => event,
@@ -194,7 +193,7 @@ impl ParticipantDriver {
     }
 
     /// Remembers `step`, which was sent when `map` was current, if its `event` leaves open whether it ran.
-    fn note_doubt(&self, step: Step, event: &Event, map: Arc<SlotMap>) {
+    fn note_doubt(&self, step: Step, event: &Event, map: Rc<SlotMap>) {
         let doubtful =
             matches!(event, Event::Lost(..)) || matches!(event, Event::Refused(.., refusal) if refusal.kind == Refused::Malformed);
         if doubtful && matches!(step, Step::Commit | Step::Reapply) {
@@ -222,7 +221,7 @@ impl ParticipantDriver {
         let (unanswered, run) = (self.unanswered.borrow(), self.run.borrow());
         let Some(run) = &*run else { return false };
         let gave_way =
-            |(before, map): &(Option<ServerRun>, Arc<SlotMap>)| before.as_ref().is_some_and(|before| before.was_replaced_by(run, map));
+            |(before, map): &(Option<ServerRun>, Rc<SlotMap>)| before.as_ref().is_some_and(|before| before.was_replaced_by(run, map));
         !unanswered.is_empty() && unanswered.iter().all(gave_way)
     }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::metrics::Joined;
-use crate::resp::ReplyScanner;
+use crate::resp::{ReplyScanner, Request, write_head};
 use crate::upstream::reply_room::{CommonFrame, ReplyRoom};
 use crate::upstream::shared::LARGE_FRAME_BYTES;
 use crate::upstream::{ReplySink, UpstreamError};
@@ -19,6 +19,9 @@ use crate::upstream::{ReplySink, UpstreamError};
 pub(super) struct Batch {
     /// Whole commands; for SETs only the keys and values.
     bytes: Vec<u8>,
+    /// Large parts that are not copied yet, each with its place in `bytes`, and their size.
+    large: Vec<(usize, Bytes)>,
+    large_len: usize,
     /// What `bytes` holds, piece by piece.
     pieces: SmallVec<[Piece; 1]>,
     members: Vec<BatchMember>,
@@ -61,7 +64,7 @@ impl Batch {
 
     /// The size of its commands in bytes, until they are written.
     pub(super) fn size(&self) -> usize {
-        self.bytes.len()
+        self.bytes.len() + self.large_len
     }
 
     /// The tickets of its commands.
@@ -76,12 +79,27 @@ impl Batch {
 
     /// Whether it has as many commands as should be sent together.
     pub(super) fn is_full(&self) -> bool {
-        self.commands >= COMMANDS_MAX || self.bytes.len() >= BYTES_MAX
+        self.commands >= COMMANDS_MAX || self.size() >= BYTES_MAX
     }
 
     /// Counts the SETs that are merged into MSETs.
     pub(super) fn joined(&self) -> Joined {
         self.pieces.iter().filter(|piece| piece.sets > 1).map(|piece| Joined { sets: piece.sets as u64, msets: 0, given: 1 }).sum()
+    }
+
+    /// Adds `request`, which `is_set` if it is a SET without options. A large one is copied only when the batch is written.
+    #[inline]
+    pub(super) fn push_one(&mut self, sink: Rc<dyn ReplySink>, ticket: u64, request: &Request, is_set: bool) {
+        let mut rest = if is_set { request.behind_name() } else { request.bytes() };
+        if rest.len() >= LARGE_BYTES {
+            // The last byte stays, so that the place lies inside the command's piece.
+            let large;
+            (large, rest) = rest.split_at(rest.len() - 1);
+            self.large.push((self.bytes.len(), request.bytes().slice_ref(large)));
+            self.large_len += large.len();
+        }
+        let write = |out: &mut Vec<u8>| out.extend_from_slice(rest);
+        if is_set { self.push_sets(sink, ticket, 1, write) } else { self.push(sink, ticket, 1, write) }
     }
 
     /// Adds `count` commands that `write` appends.
@@ -125,16 +143,22 @@ impl Batch {
     /// Moves its commands to `out`. Returns its buffer, emptied, for the next batch.
     pub(super) fn write(&mut self, out: &mut Vec<u8>) -> Vec<u8> {
         let mut bytes = std::mem::take(&mut self.bytes);
-        let mut start = 0;
+        let (mut start, mut large) = (0, &self.large[..]);
         for Piece { end, sets } in &self.pieces {
             match sets {
                 0 => {}
                 1 => out.extend_from_slice(b"*3\r\n$3\r\nSET\r\n"),
                 _ => {
-                    out.push(b'*');
-                    out.extend_from_slice(itoa::Buffer::new().format(1 + 2 * sets).as_bytes());
-                    out.extend_from_slice(b"\r\n$4\r\nMSET\r\n");
+                    write_head(out, b'*', 1 + 2 * sets);
+                    out.extend_from_slice(b"$4\r\nMSET\r\n");
                 }
+            }
+            while let [(at, part), others @ ..] = large
+                && at < end
+            {
+                out.extend_from_slice(&bytes[start..*at]);
+                out.extend_from_slice(part);
+                (start, large) = (*at, others);
             }
             out.extend_from_slice(&bytes[start..*end]);
             start = *end;
@@ -188,6 +212,9 @@ pub(super) fn array_of(count: usize, frame: &[u8]) -> Option<&[u8]> {
     digits.strip_prefix(b"\r\n")
 }
 
+/// Copying a shorter command twice costs less than keeping it apart.
+const LARGE_BYTES: usize = 2 * 1024;
+
 /// How many senders are told that their replies are late.
 pub(super) const FIRST: usize = 16;
 
@@ -206,7 +233,6 @@ mod tests {
     use std::cell::RefCell;
 
     use super::*;
-    use crate::resp::Request;
 
     /// Records what it is told.
     #[derive(Default)]
@@ -245,6 +271,19 @@ mod tests {
         let expected: [&[&str]; 4] = [&["MSET", "a", "1", "b", "2"], &["INCR", "a"], &["GET", "a"], &["SET", "c", "3"]];
         assert_eq!(out, expected.map(|words| Request::new(words).bytes().to_vec()).concat());
         assert_eq!((batch.commands(), batch.replies(), batch.joined()), (5, 4, Joined { sets: 2, msets: 0, given: 1 }));
+    }
+
+    #[test]
+    fn large_commands_keep_their_places_among_small_ones() {
+        let (mut batch, mut out, long) = (Batch::default(), Vec::new(), "v".repeat(LARGE_BYTES));
+        let long = long.as_str();
+        for words in [["SET", "a", long], ["SET", "b", "2"], ["SET", "c", long], ["APPEND", "a", long], ["SET", "d", long]] {
+            batch.push_one(Rc::<Recorder>::default(), 0, &Request::new(&words), words[0] == "SET");
+        }
+        assert!(batch.size() > 4 * LARGE_BYTES);
+        batch.write(&mut out);
+        let expected: [&[&str]; 3] = [&["MSET", "a", long, "b", "2", "c", long], &["APPEND", "a", long], &["SET", "d", long]];
+        assert!(out == expected.map(|words| Request::new(words).into_bytes()).concat());
     }
 
     #[test]

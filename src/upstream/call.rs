@@ -13,7 +13,7 @@ use super::reply_room::{self, ReplyRoom};
 use super::server_run::ServerRun;
 use super::shared::{ReplySink, SharedConn};
 use super::write_batcher::WriteBatcher;
-use crate::resp::{Frame, Proto};
+use crate::resp::{Frame, Proto, to_owned_frame};
 
 /// Sends `requests` adjacent to each other on `conn` and returns the reply frame of each.
 ///
@@ -161,7 +161,7 @@ impl Call {
 
 impl ReplySink for Call {
     fn frame(&self, _ticket: u64, frame: &[u8]) {
-        self.large_frame(0, Bytes::copy_from_slice(frame));
+        self.large_frame(0, to_owned_frame(frame));
     }
 
     fn large_frame(&self, _ticket: u64, frame: Bytes) {

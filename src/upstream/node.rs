@@ -152,13 +152,18 @@ impl Node {
     }
 
     /// The shared connection for database `db` and protocol `proto`.
+    #[inline]
     pub fn shared(&self, db: u32, proto: Proto) -> Rc<SharedConn> {
-        let mut shared = self.shared.borrow_mut();
-        if let Some((.., conn)) = shared.iter().find(|entry| entry.0 == db && entry.1 == proto) {
+        if let Some((.., conn)) = self.shared.borrow().iter().find(|entry| entry.0 == db && entry.1 == proto) {
             return Rc::clone(conn);
         }
+        self.open_shared(db, proto)
+    }
+
+    #[cold]
+    fn open_shared(&self, db: u32, proto: Proto) -> Rc<SharedConn> {
         let conn = SharedConn::open(self.link(db, proto), FlushPolicy::Coalesce);
-        shared.push((db, proto, Rc::clone(&conn)));
+        self.shared.borrow_mut().push((db, proto, Rc::clone(&conn)));
         conn
     }
 

@@ -18,7 +18,8 @@ pub struct Upstreams {
     handshake: Handshake,
     config: UpstreamConfig,
     counts: Arc<WorkerMetrics>,
-    map: RefCell<Arc<SlotMap>>,
+    /// A copy for this worker: each request takes a reference, and a count that all workers share would move between their caches.
+    map: RefCell<Rc<SlotMap>>,
     /// The primary of each shard, by [`ShardId`].
     primaries: RefCell<Vec<Rc<Node>>>,
     /// The version at which each of them became the primary.
@@ -34,7 +35,7 @@ impl Upstreams {
             handshake,
             config,
             counts,
-            map: RefCell::new(Arc::clone(&map)),
+            map: RefCell::new(Rc::new(SlotMap::clone(&map))),
             primaries: RefCell::default(),
             since: RefCell::default(),
             version: Cell::new(0),
@@ -44,13 +45,19 @@ impl Upstreams {
     }
 
     /// The current slot map.
-    pub fn map(&self) -> Arc<SlotMap> {
-        Arc::clone(&self.map.borrow())
+    pub fn map(&self) -> Rc<SlotMap> {
+        Rc::clone(&self.map.borrow())
     }
 
     /// The primary of `shard`; `None` if the shard belongs to an older map with more shards.
     pub fn primary(&self, shard: ShardId) -> Option<Rc<Node>> {
         self.primaries.borrow().get(shard.index()).cloned()
+    }
+
+    /// Asks the [`primary`](Self::primary) of `shard`, without taking a reference to it.
+    #[inline(always)]
+    pub fn with_primary<T>(&self, shard: ShardId, ask: impl FnOnce(&Node) -> T) -> Option<T> {
+        self.primaries.borrow().get(shard.index()).map(|node| ask(node))
     }
 
     /// The [`version`](Self::version) at which the primary of `shard` replaced another.
@@ -117,7 +124,7 @@ impl Upstreams {
         self.since.replace(since);
         before.iter().filter(|node| !after.iter().any(|other| Rc::ptr_eq(node, other))).for_each(|node| node.close());
         self.primaries.replace(after);
-        self.map.replace(map);
+        self.map.replace(Rc::new(SlotMap::clone(&map)));
         self.version.set(version);
     }
 

@@ -214,6 +214,7 @@ impl SharedConn {
     }
 
     /// Buffers a request with `put`, or tells `sink` that the connection is closed.
+    #[inline(always)]
     fn gather(&self, sink: Rc<dyn ReplySink>, ticket: u64, put: impl FnOnce(&mut State, Rc<dyn ReplySink>)) -> bool {
         let mut state = self.state.borrow_mut();
         if state.closed {
@@ -446,6 +447,7 @@ impl State {
     }
 
     /// Puts `check` into the output, unless the last one has not left yet.
+    #[inline(always)]
     fn check_gate(&mut self, check: &[u8]) {
         self.join_sets();
         let (written, end) = (self.written, self.end());

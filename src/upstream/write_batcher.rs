@@ -47,6 +47,7 @@ use super::link::Link;
 use super::reply_room::ReplyRoom;
 use super::shared::{FlushPolicy, ReplySink, SharedConn};
 use crate::metrics::WorkerMetrics;
+use crate::resp::Request;
 
 /// A connection for the writes of a worker to one participant; cheap to share inside its worker.
 pub struct WriteBatcher {
@@ -135,6 +136,12 @@ impl WriteBatcher {
     /// Like [`send`](Self::send), for SETs without options. For each, `write` appends the key and the value, encoded as in its frame.
     pub fn send_sets(&self, sink: Rc<dyn ReplySink>, ticket: u64, sets: u32, write: impl FnOnce(&mut Vec<u8>)) {
         self.gather(|batch| batch.push_sets(sink, ticket, sets, write));
+    }
+
+    /// Like [`send`](Self::send), for one request, which `is_set` if it is a SET without options.
+    #[inline]
+    pub fn send_one(&self, sink: Rc<dyn ReplySink>, ticket: u64, request: &Request, is_set: bool) {
+        self.gather(|batch| batch.push_one(sink, ticket, request, is_set));
     }
 
     fn gather(&self, push: impl FnOnce(&mut Batch)) {

@@ -105,6 +105,7 @@ impl Inner {
     }
 
     /// Whether the client gets `reply`, which is the last frame for the entry.
+    #[inline(always)]
     fn counts_for(&mut self, index: usize, reply: &[u8]) -> bool {
         self.close(index);
         // An earlier request to the same participant is sent again, so this read came too early.
@@ -156,7 +157,14 @@ impl Inner {
     }
 
     /// Moves complete replies at the head to the output.
+    #[inline(always)]
     pub(super) fn advance(&mut self) {
+        if let Some(Entry { state: State::Done(_), .. }) = self.entries.front() {
+            self.move_complete();
+        }
+    }
+
+    fn move_complete(&mut self) {
         while let Some(Entry { state: State::Done(reply), .. }) = self.entries.front_mut() {
             self.held = self.held.saturating_sub(reply.len());
             self.out.append(std::mem::take(reply));

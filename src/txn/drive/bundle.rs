@@ -10,7 +10,6 @@
 
 use std::borrow::Cow;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -118,7 +117,7 @@ pub(in crate::txn) async fn send(engine: &Engine, step: Step, order: Order, memb
         if step == Step::Prepare {
             member.unconfirmed.set(confirmation != Confirmation::Enough);
         }
-        member.note_doubt(step, &event, Arc::clone(&map));
+        member.note_doubt(step, &event, Rc::clone(&map));
         results.push(StepResult::Event(event));
     }
     results

@@ -6,7 +6,8 @@
 use bytes::Bytes;
 
 use super::{KeyLock, LockMode, Participant, TxnId};
-use crate::resp::FrameWriter;
+use crate::resp::{FrameWriter, write_head};
+use crate::slot::Slot;
 
 /// The prefix of every internal key.
 pub const PREFIX: &[u8] = b"__weft:";
@@ -126,15 +127,26 @@ pub fn replication_probe(participant: &Participant) -> Bytes {
 
 /// Writes the key of `kind` with the `rest` of its name as an argument, without building the key first.
 pub(in crate::txn) fn write(out: &mut FrameWriter, participant: &Participant, kind: &[u8], rest: &[u8]) {
-    let [open, tag, close] = tag(participant);
-    out.arg_of(PREFIX.len() + open.len() + tag.len() + close.len() + kind.len() + rest.len(), |arg| {
-        arg.copy(PREFIX);
-        if !tag.is_empty() {
-            [open, tag, close].into_iter().for_each(|part| arg.copy(part));
-        }
-        arg.copy(kind);
-        arg.copy(rest);
-    });
+    let slot = if let Participant::Slot(slot) = participant { Some(*slot) } else { None };
+    out.args(|out| write_name(out, slot, kind, rest));
+}
+
+/// Hot: the same in `slot`, or at a static shard.
+#[inline(always)]
+pub(super) fn write_name(out: &mut Vec<u8>, slot: Option<Slot>, kind: &[u8], rest: &[u8]) {
+    // Copying a fixed number of bytes and cutting some off needs no call.
+    let (mut prefix, mut len) = (*b"__weft:{....}...", PREFIX.len());
+    if let Some((tag, tag_len)) = slot.map(Slot::padded_tag) {
+        prefix[8..12].copy_from_slice(&tag);
+        len += 2 + tag_len;
+    }
+    write_head(out, b'$', len + kind.len() + rest.len());
+    let end = out.len() + len;
+    out.extend_from_slice(&prefix);
+    out.truncate(end);
+    out.extend_from_slice(kind);
+    out.extend_from_slice(rest);
+    out.extend_from_slice(b"\r\n");
 }
 
 fn internal(participant: &Participant, kind: &[u8], rest: &[u8]) -> Bytes {

@@ -6,8 +6,10 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{Batch, KeyLock, Participant, guarded, internal_keys};
-use crate::resp::Request;
+use super::internal_keys::{self, EXCLUSIVE, write_name};
+use super::{Batch, KeyLock, Participant, guarded};
+use crate::affinity::Affinity;
+use crate::resp::{Request, write_head};
 use crate::slot::Slot;
 
 /// The locks that may block a batch: readers check the x-locks, writers check both.
@@ -76,32 +78,21 @@ pub(in crate::txn) fn named<'a>(command: &'a [u8], keys: impl Iterator<Item = &'
     Request::new(&words)
 }
 
-/// Hot: appends `EXISTS` of the x-locks of `keys` to `out`, without building the names first.
-pub fn write_exists<'a>(out: &mut Vec<u8>, slot: Option<Slot>, keys: impl Iterator<Item = &'a [u8]> + Clone) {
-    let mut digits = itoa::Buffer::new();
-    out.extend_from_slice(b"*");
-    out.extend_from_slice(digits.format(1 + keys.clone().count()).as_bytes());
-    out.extend_from_slice(b"\r\n$6\r\nEXISTS\r\n");
-    keys.for_each(|key| write_name(out, slot, internal_keys::EXCLUSIVE, key));
-}
-
-/// Hot: appends the name of the lock of `kind` on `key` as an argument.
+/// Hot: appends `EXISTS` of the x-locks of `keys` and their groups to `out`, without building the names first.
 #[inline]
-pub(super) fn write_name(out: &mut Vec<u8>, slot: Option<Slot>, kind: &[u8], key: &[u8]) {
-    let tag = slot.map(Slot::tag);
-    let len = internal_keys::PREFIX.len() + tag.map_or(0, |tag| tag.len() + 2) + kind.len() + key.len();
-    out.push(b'$');
-    out.extend_from_slice(itoa::Buffer::new().format(len).as_bytes());
-    out.extend_from_slice(b"\r\n");
-    out.extend_from_slice(internal_keys::PREFIX);
-    if let Some(tag) = tag {
-        out.push(b'{');
-        out.extend_from_slice(tag.as_bytes());
-        out.push(b'}');
+pub fn write_exists<'a>(out: &mut Vec<u8>, slot: Option<Slot>, affinity: &Affinity, keys: impl Iterator<Item = &'a [u8]> + Clone) {
+    let (count, groups) =
+        keys.clone().fold((0, 0), |(count, groups), key| (count + 1, groups + usize::from(affinity.group(key).is_some())));
+    write_head(out, b'*', 1 + count + groups);
+    out.extend_from_slice(b"$6\r\nEXISTS\r\n");
+    for key in keys {
+        write_name(out, slot, EXCLUSIVE, key);
+        if groups > 0
+            && let Some(group) = affinity.group(key)
+        {
+            write_name(out, slot, EXCLUSIVE, group);
+        }
     }
-    out.extend_from_slice(kind);
-    out.extend_from_slice(key);
-    out.extend_from_slice(b"\r\n");
 }
 
 /// With more locks than this, the gate is watched. A Redis 7.0 takes 20 microseconds to watch 32 keys, 200 for 128, and a second for 8,192.
@@ -118,7 +109,7 @@ mod tests {
         for (participant, slot) in [(Participant::Slot(slot), Some(slot)), (Participant::Shard { name: "a".into(), db: 0 }, None)] {
             let keys = [&b"key"[..], b"a longer one", b""];
             let mut out = Vec::new();
-            write_exists(&mut out, slot, keys.into_iter());
+            write_exists(&mut out, slot, &Affinity::default(), keys.into_iter());
             let mut words: Vec<Bytes> = vec![Bytes::from_static(b"EXISTS")];
             words.extend(keys.iter().map(|key| exclusive_lock(&participant, key)));
             assert_eq!(out, Request::new(&words).bytes()[..]);

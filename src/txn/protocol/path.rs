@@ -170,7 +170,7 @@ impl Path {
             out.extend_from_slice(&MULTI);
         }
         if matches!(self, Self::Checked | Self::Atomic) {
-            write_exists(out, command.place.slot, affinity.with_groups(command.key_names()));
+            write_exists(out, command.place.slot, affinity, command.key_names());
         }
         out.extend_from_slice(command.request.bytes());
         if self == Self::Atomic {
@@ -233,7 +233,7 @@ pub enum Verdict {
 
 impl Reader {
     /// Takes the next frame. The last one brings the verdict.
-    #[inline]
+    #[inline(always)]
     pub fn read(&mut self, frame: &[u8]) -> Option<Verdict> {
         match self {
             Self::Reply => return Some(if is_redirect(frame) { Verdict::Redirected } else { Verdict::Done(0) }),

@@ -9,12 +9,11 @@
 
 use std::sync::LazyLock;
 
-use super::internal_keys::{EXCLUSIVE, GATE, SHARED};
-use super::lock::write_name;
+use super::internal_keys::{EXCLUSIVE, GATE, SHARED, write_name};
 use super::{Kind, Script, batch, part};
 use crate::affinity::Affinity;
 use crate::command::{Access, is_plain_set};
-use crate::resp::Proto;
+use crate::resp::{Proto, write_head};
 use crate::route::Routed;
 use crate::upstream::{Coding, RunScript};
 
@@ -88,9 +87,7 @@ fn number(out: &mut Vec<u8>, number: i64) {
 }
 
 fn word(out: &mut Vec<u8>, word: &[u8]) {
-    out.push(b'$');
-    out.extend_from_slice(itoa::Buffer::new().format(word.len()).as_bytes());
-    out.extend_from_slice(b"\r\n");
+    write_head(out, b'$', word.len());
     out.extend_from_slice(word);
     out.extend_from_slice(b"\r\n");
 }

@@ -35,7 +35,7 @@ impl WatchStep {
     pub(in crate::txn) fn requests(self, affinity: &Affinity, keys: &[(Place, Vec<Bytes>)]) -> SmallVec<[Bytes; 2]> {
         let looks = keys.iter().map(|(place, names)| {
             let mut look = Vec::with_capacity(LOOK_BYTES);
-            write_exists(&mut look, place.slot, affinity.with_groups(names.iter().map(|name| &name[..])));
+            write_exists(&mut look, place.slot, affinity, names.iter().map(|name| &name[..]));
             Bytes::from(look)
         });
         let watches = keys.iter().map(|(_, names)| named(b"WATCH", names.iter()).into_bytes());

@@ -16,7 +16,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::{Condition, Due, LARGE_FRAME_BYTES, ReplySink, SharedConn, State};
-use crate::resp::{ReplyScanner, Request};
+use crate::resp::{ReplyScanner, Request, write_head};
 use crate::upstream::UpstreamError;
 use crate::upstream::batch::{BYTES_MAX, COMMANDS_MAX, FIRST, KEPT_BYTES, array_of};
 use crate::upstream::reply_room::{CommonFrame, ReplyRoom};
@@ -118,9 +118,7 @@ impl State {
             if loads {
                 out.extend_from_slice(script.load.bytes());
             }
-            out.push(b'*');
-            out.extend_from_slice(itoa::Buffer::new().format(script.call.argc() + args).as_bytes());
-            out.extend_from_slice(b"\r\n");
+            write_head(out, b'*', script.call.argc() + args);
             out.extend_from_slice(script.call.behind_count());
             out.extend_from_slice(&bytes);
         });
