@@ -87,7 +87,7 @@ impl Session {
             (Some(Path::Batched), Some(batcher), _) => {
                 self.arm(&batcher, routed, if write { RequestClass::Armed } else { RequestClass::ArmedRead })
             }
-            (Some(Path::Scripted), ..) => self.join_run(routed),
+            (Some(Path::Scripted), ..) => self.join_run(routed, in_flight.writes),
             (Some(Path::Native | Path::Batched), ..) => Step::Alone(routed.into()),
             (Some(path), _, conn) => {
                 let read = if path == Path::Tracked { RequestClass::TrackedRead } else { RequestClass::Read };
@@ -158,10 +158,10 @@ impl Session {
         Step::Sent
     }
 
-    /// Adds a command to the run for its participant.
-    fn join_run(&mut self, routed: Routed) -> Step {
+    /// Adds a command to the run for its participant. There can only be one already if the command `follows_writes`.
+    fn join_run(&mut self, routed: Routed, follows_writes: bool) -> Step {
         let place = routed.place;
-        let open = self.runs.0.iter().position(|run| run.place == place);
+        let open = if follows_writes { self.runs.0.iter().rposition(|run| run.place == place) } else { None };
         let class = if routed.writes() { RequestClass::Write } else { RequestClass::RunRead };
         let ticket = self.window.push(Shape::Command(Path::Scripted), place, class, routed.request.clone());
         if !self.context.slow_log.is_quick([&routed]) {

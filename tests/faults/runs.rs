@@ -66,6 +66,30 @@ fn a_lock_holds_back_only_the_writes_to_its_key() {
 }
 
 #[test]
+fn sets_around_one_that_is_locked_or_denied_are_applied() {
+    for (flavor, proto) in [(Flavor::Redis, 2), (Flavor::Redis8, 3), (Flavor::Valkey, 3)] {
+        let shards = Shards::cluster(flavor, 2);
+        let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", PATIENCE.as_millis()).start();
+        let (mut client, mut direct, mut keys) = (weft.client(), shards.servers()[0].client(), many_keys(&shards));
+        client.call(&format!("HELLO {proto}"));
+        direct.must_ok("ACL SETUSER default resetkeys ~k* ~__weft:*");
+        keys[10] = shards.key_on(0, "denied");
+        shards.lock(&keys[20], "1-1-1-1", 9_999_999_999_999);
+        client.send_raw(keys.iter().flat_map(|key| encode(&format!("SET {key} {key}"))).collect::<Vec<u8>>());
+        for (index, key) in keys.iter().enumerate() {
+            if index == 20 {
+                direct.must_nil(&format!("GET {key}"));
+                shards.unlock(key, "1-1-1-1");
+            }
+            match (index, client.receive()) {
+                (10, reply) => assert!(matches!(&reply, Reply::Error(text) if text.starts_with("NOPERM")), "{reply:?}"),
+                (_, reply) => assert_eq!([reply, direct.call(&format!("GET {key}"))], [Reply::ok(), key.as_str().into()]),
+            }
+        }
+    }
+}
+
+#[test]
 fn no_write_is_lost_while_some_of_the_slots_move_in_one_piece() {
     let shards = Shards::cluster(Flavor::Valkey, 2);
     let weft = Weft::start(&shards);

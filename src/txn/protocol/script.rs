@@ -184,7 +184,7 @@ impl Script {
             Self::Forgets => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "forgets"),
             Self::Holds => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "number", "claims", "holds"),
             Self::Unlocks => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "number", "unlocks"),
-            Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "run", "runs"),
+            Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "usual_runs", "run", "runs"),
             Self::Migrating => source!("#!lua\n", "run", "migrating"),
             Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
             Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),

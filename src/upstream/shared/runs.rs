@@ -6,6 +6,7 @@
 //! | the server answers | the senders |
 //! |---|---|
 //! | a reply for each command | get their replies; a run that met a lock goes back |
+//! | the number of the commands | get `OK`: all are SETs |
 //! | an error | all runs go back: the script did not run |
 //! | anything else, or nothing | `MaybeApplied` |
 
@@ -130,6 +131,12 @@ impl State {
 }
 
 impl Call {
+    fn is_all_ok(&self, frame: &[u8]) -> bool {
+        let number = frame.strip_prefix(b":").map(<[u8]>::trim_ascii_end);
+        number == Some(itoa::Buffer::new().format(self.commands.len()).as_bytes())
+            && self.commands.iter().all(|command| command.coding == Coding::OneForOk)
+    }
+
     /// Hands the replies in `frame` to the senders. `whole` is the same frame, if it is large.
     fn deliver(&self, frame: &[u8], whole: Option<&Bytes>) {
         if self.is_loading.take() {
@@ -137,6 +144,7 @@ impl Call {
         }
         let mut replies = match array_of(self.commands.len(), frame) {
             Some(replies) => replies,
+            None if self.is_all_ok(frame) => return self.commands.iter().for_each(|set| set.sink.frame(set.ticket, b"+OK\r\n")),
             None if frame.starts_with(b"-") => {
                 self.is_forgotten.set(frame.starts_with(b"-NOSCRIPT"));
                 return self.gated(0);

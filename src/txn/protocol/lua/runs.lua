@@ -6,8 +6,8 @@
 -- number of its arguments, its kind and its arguments. The usual run has two locks and one plain command. It is shorter: minus the number of
 -- arguments, the locks, the arguments. In a cluster, a SET without options and group is shorter still: the gate of its slot, key and value.
 -- Its reply is 1, which a server writes faster than OK.
-local args, call, unpack, type = ARGV, redis.pcall, unpack, type
-local proto, again, replies, count = args[1], { ok = 'WEFTAGAIN' }, {}, 0
+local unpack, type, proto, again, replies = unpack, type, args[1], { ok = 'WEFTAGAIN' }, {}
+for i = 1, count do replies[i] = true end
 
 -- A server checks the user's right only to declared keys before a script runs. guarded declares them, and gets the server's own refusal.
 local function is_allowed(first, last)
@@ -37,10 +37,9 @@ local function long_run(at, locks)
 end
 
 local function all_runs()
-  local at, last = 2, #args
+  local at, last = next_run, #args
   while at <= last do
     local gate = args[at]
-    -- A gate's name is longer than any of the numbers.
     local head = #gate < 11 and gate + 0
     if not head then
       local key = args[at + 1]
