@@ -27,6 +27,14 @@ pub enum LookupError {
 ///
 /// As in Redis, a container without a subcommand is a command of its own. Most then fail the arity check.
 pub fn lookup(request: &Request) -> Result<&'static CommandSpec, LookupError> {
+    match find(request.arg(0)) {
+        Some(spec) if spec.subcommands.is_empty() && spec.admits(request.argc()) => Ok(spec),
+        _ => lookup_unusual(request),
+    }
+}
+
+#[inline(never)]
+fn lookup_unusual(request: &Request) -> Result<&'static CommandSpec, LookupError> {
     let mut spec = find(request.arg(0)).or_else(|| learnt::find(request.arg(0))).ok_or(LookupError::Unknown)?;
     if !spec.subcommands.is_empty() && request.argc() > 1 {
         spec = subcommand(spec, request.arg(1)).ok_or(LookupError::UnknownSubcommand(spec))?;

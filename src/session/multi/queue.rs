@@ -64,8 +64,19 @@ impl Queue {
         })
     }
 
+    #[inline]
     pub(super) fn new(db: u32, proto: Proto, placement: u64) -> Self {
-        Self { elements: Vec::new(), detached: 0, bytes: 0, is_aborted: false, db, proto, placement, flush: None, shown: Vec::new() }
+        Self {
+            elements: Vec::with_capacity(4),
+            detached: 0,
+            bytes: 0,
+            is_aborted: false,
+            db,
+            proto,
+            placement,
+            flush: None,
+            shown: Vec::new(),
+        }
     }
 
     /// The commands that EXEC would run.
@@ -202,11 +213,9 @@ impl Element {
     }
 
     /// The keys that it may write.
-    pub(super) fn written(&self) -> Vec<(&Place, &[u8])> {
-        match self {
-            Self::CrossShardCommand(spread) => spread.written().collect(),
-            other => other.commands().iter().flat_map(Routed::written).collect(),
-        }
+    pub(super) fn written(&self) -> impl Iterator<Item = (&Place, &[u8])> {
+        let spread = if let Self::CrossShardCommand(spread) = self { Some(spread.written()) } else { None };
+        self.commands().iter().flat_map(Routed::written).chain(spread.into_iter().flatten())
     }
 
     /// Its commands, for a transaction that runs on copies in one place.

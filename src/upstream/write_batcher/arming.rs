@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use crate::resp::{EXEC, MULTI};
 use crate::upstream::batch::array_of;
 
 /// What an armed connection watches, and how it knows that no lock is in the way.
@@ -98,9 +97,9 @@ impl Arming {
 
     /// Appends a batch. `commands` appends its commands, and returns their tickets.
     pub fn write<T: Iterator<Item = u64>>(out: &mut Vec<u8>, guard: &dyn Guard, commands: impl FnOnce(&mut Vec<u8>) -> T) {
-        out.extend_from_slice(&MULTI);
+        out.extend_from_slice(b"*1\r\n$5\r\nMULTI\r\n");
         let mut tickets = commands(out);
-        out.extend_from_slice(&EXEC);
+        out.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
         guard.write(&mut tickets, out);
     }
 
