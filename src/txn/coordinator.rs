@@ -117,7 +117,7 @@ pub(super) async fn exec(
 
 /// Carries out `parts`, while `turn` admits them. The transaction `tid` holds the keys of `members` at their participants. `None`: another
 /// transaction took the keys away, and nothing was applied. A `client` may be answered [early](self::early_ack).
-pub(super) async fn exec_held(
+pub(super) async fn exec_once(
     engine: &Rc<Engine>,
     tid: TxnId,
     parts: &Parts,

@@ -4,9 +4,11 @@
 //! settles it, and its answer is a vote like prepare's. A step in doubt is never sent again. A certain step (commit, abort, fence) is sent
 //! until it is answered.
 
-use bytes::Bytes;
+mod participant;
+
 use smallvec::smallvec;
 
+use self::participant::{ParticipantState, Stand};
 use super::{Action, Actions, BELIEVED_MS, Event, Outcome, Reason, Refused, State};
 use crate::txn::protocol::{Locked, Refusal, Step, TxnId, prepare, reapply};
 
@@ -57,45 +59,6 @@ enum Evidence {
     /// A participant has no record. It may have lost one after a resolver committed elsewhere. So the client is told nothing before all
     /// participants have answered.
     Absence,
-}
-
-/// What the coordinator knows of one participant.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct ParticipantState {
-    stand: Stand,
-    /// It is prepared after all participants that are not anchors: see [`anchor`](crate::txn::coordinator::anchor).
-    is_anchor: bool,
-    /// A commit or reapply went unanswered, so a missing record does not prove a missing effect.
-    unanswered: bool,
-    /// Why its prepare is in doubt, if a server gave an error.
-    refusal: Option<Refusal>,
-}
-
-/// The state of a participant, or the step that is under way to it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Stand {
-    /// Nothing was sent.
-    Idle,
-    /// Prepare is under way.
-    Preparing,
-    /// A lock blocks prepare or reapply.
-    Waiting(Locked, Step),
-    /// Fence is under way.
-    Fencing,
-    Prepared,
-    /// Commit is under way.
-    Committing,
-    /// Reapply is under way.
-    Reapplying,
-    /// Abort is under way.
-    Aborting,
-    Committed(Option<Vec<Bytes>>),
-    /// It has no record, and this attempt will not create one.
-    Nothing,
-    /// It was prepared, and has lost its record.
-    Lost,
-    /// It has lost its part for good.
-    Torn,
 }
 
 impl Coordinator {
@@ -475,15 +438,5 @@ impl Coordinator {
 
     fn any(&self, is: impl Fn(&Stand) -> bool) -> bool {
         self.members.iter().any(|member| is(&member.stand))
-    }
-}
-
-impl Stand {
-    /// Whether an event is still expected for the participant.
-    fn is_under_way(&self) -> bool {
-        match self {
-            Self::Preparing | Self::Waiting(..) | Self::Fencing | Self::Committing | Self::Reapplying | Self::Aborting => true,
-            Self::Idle | Self::Prepared | Self::Committed(_) | Self::Nothing | Self::Lost | Self::Torn => false,
-        }
     }
 }
