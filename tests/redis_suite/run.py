@@ -16,15 +16,14 @@ Each unit has weft and servers of its own: what a unit leaves behind harms no ot
 
 import argparse
 import contextlib
-import os
 import re
 import signal
-import socket
-import subprocess
 import sys
-import time
 from collections import Counter, namedtuple
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parent.parent / "support"))
+from servers import free_port, process, serving
 
 UNITS = """protocol keyspace scan type/string type/incr type/list type/list-2 type/set type/zset type/hash type/stream
     type/stream-cgroups sort expire other multi quit pubsub scripting functions bitops bitfield geo hyperloglog dump info-command
@@ -36,7 +35,6 @@ HEADER = "target\tunit\thow\ttest\treason\n"
 
 # A single test may take half a minute, and longer on a busy machine.
 HUNG_AFTER_S = 240
-START_S = 60
 
 # A known failure. `target` may be `both`. `how` is `fails`; or `flaky`, which may also pass.
 Known = namedtuple("Known", "target unit how test reason")
@@ -167,46 +165,8 @@ def server(options, target):
         command = ["redis-server", "--port", str(port), "--save", "", "--appendonly", "no", "--dir", str(options.suite)]
     else:
         command = [str(options.weft), "dev", "--shards", "3", "--mode", target, "--listen", f"127.0.0.1:{port}"]
-    log = options.suite / f"{target}.server.log"
-    with log.open("wb") as output, process(command, stdout=output, stderr=output) as serving:
-        until(lambda: answers(port), serving, log)
+    with serving(command, port, options.suite / f"{target}.server.log"):
         yield port
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()[1]
-
-
-@contextlib.contextmanager
-def process(command, **streams):
-    """A process, and at the end neither it nor any of its children."""
-    child = subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True, **streams)
-    try:
-        yield child
-    finally:
-        for word, patience in ((signal.SIGTERM, 10), (signal.SIGKILL, None)):
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(child.pid, word)
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                child.wait(patience)
-
-
-def answers(port):
-    try:
-        with socket.create_connection(("127.0.0.1", port), timeout=1) as connection:
-            connection.sendall(b"PING\r\n")
-            return connection.recv(7) == b"+PONG\r\n"
-    except OSError:
-        return False
-
-
-def until(condition, serving, log):
-    end = time.monotonic() + START_S
-    while not condition():
-        if serving.poll() is not None or time.monotonic() > end:
-            sys.exit(f"the server does not serve:\n{log.read_text()}")
-        time.sleep(0.05)
 
 
 main()
