@@ -7,10 +7,10 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 MINUTES := 4
 # Debian has no package of ruff. If the machine lacks it, it is installed beside the build.
 RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
-SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/compose/*.sh tests/redis_suite/*.sh fuzz/*.sh)
+SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh fuzz/*.sh)
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-compose test-console redis-suite versions model soak bench sweep scale bench-reshard cost fuzz dist image test-dist lint clean
+.PHONY: help run test test-compose test-console redis-suite applications versions model soak bench sweep scale bench-reshard cost fuzz dist image test-dist lint clean
 
 help: ## Print this list
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -44,6 +44,12 @@ redis-suite: ## Run Redis's own test suite through weft; ARGS='--static --only s
 	@tests/redis_suite/fetch.sh $(TARGET_DIR)/redis-suite
 	cargo build
 	@tests/redis_suite/run.py --weft $(TARGET_DIR)/debug/weft --suite $(TARGET_DIR)/redis-suite $(ARGS)
+
+applications: ## Run queues, caches and locks of five languages through two wefts; ARGS='--static --only bull' narrows it
+	@deploy/need.sh cargo cc redis-server redis-cli
+	@tests/applications/setup.sh $(TARGET_DIR)/applications
+	cargo build
+	@tests/applications/run.py --weft $(TARGET_DIR)/debug/weft --packages $(TARGET_DIR)/applications $(ARGS)
 
 versions: ## Run this weft and the release before it side by side, and let each finish what the other left
 	@deploy/need.sh cargo cc redis-server redis-cli git

@@ -10,7 +10,9 @@ have() {
     case $1 in
         python3-venv) python3 -c 'import ensurepip, venv' ;;
         php-redis) php -r 'exit(extension_loaded("redis") ? 0 : 1);' ;;
+        php-symfony-cache) php -r 'require "Symfony/Component/Cache/autoload.php";' ;;
         ruby-redis) ruby -e 'require "redis"' ;;
+        ruby-sidekiq) ruby -e 'require "sidekiq"' ;;
         libhiredis-dev) echo '#include <hiredis/hiredis.h>' | cc -E - ;;
         *) command -v "$1" ;;
     esac >/dev/null 2>&1
@@ -39,6 +41,7 @@ other_package() {
         node) echo nodejs ;;
         php-redis) echo php-pecl-redis ;;
         ruby-redis) echo rubygem-redis ;;
+        ruby-sidekiq) echo rubygem-sidekiq ;;
         libhiredis-dev) echo hiredis-devel ;;
         *) echo "$1" ;;
     esac
