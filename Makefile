@@ -53,9 +53,9 @@ applications: ## Run queues, caches and locks of five languages through two weft
 
 versions: ## Run this weft and the release before it side by side, and let each finish what the other left
 	@deploy/need.sh cargo cc redis-server redis-cli git
-	@tests/setup.sh --test main faults::versions -- --ignored
+	@tests/setup.sh --test main versions -- --ignored
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier) && export WEFT_EARLIER && \
-	cargo test --test main faults::versions -- --ignored --test-threads 1 $(ARGS)
+	cargo test --test main versions -- --ignored --test-threads 1 $(ARGS)
 
 model: ## Explore the larger worlds of the models of the commit protocol; prints how many states each has
 	@deploy/need.sh cargo cc

@@ -2,6 +2,7 @@
 //! is lost.
 
 mod lanes;
+mod last_agent;
 mod watching;
 
 use std::collections::BTreeSet;
@@ -176,7 +177,11 @@ impl Held {
     }
 
     fn in_cluster(settings: &[(&str, u64)]) -> Self {
-        let mut shards = Shards::cluster(Flavor::Redis, 2);
+        Self::in_cluster_of(Flavor::Redis, settings)
+    }
+
+    fn in_cluster_of(flavor: Flavor, settings: &[(&str, u64)]) -> Self {
+        let mut shards = Shards::cluster(flavor, 2);
         let proxies: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
         shards.announce(&proxies);
         Self::through(proxies, &Rc::new(shards), "k", settings)

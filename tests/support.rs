@@ -32,7 +32,7 @@ pub(crate) use programs::{in_tests, venv};
 pub(crate) use reply::{Reply, decode};
 pub(crate) use server::{Flavor, Server};
 pub(crate) use shards::{Mode, Shards};
-pub(crate) use weft::{Setup, Weft, binary};
+pub(crate) use weft::{Setup, Weft, binary, earlier};
 
 /// The time limit for operations that take milliseconds on an idle machine. Two cores run many tests at once.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);

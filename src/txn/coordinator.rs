@@ -115,8 +115,8 @@ pub(super) async fn exec(
     }
 }
 
-/// Carries out `parts`, while `turn` admits them. The transaction `tid` holds the keys of `members` at their participants. `None`: another
-/// transaction took the keys away, and nothing was applied. A `client` may be answered [early](self::early_ack).
+/// Makes one attempt at `parts` by `members`, while `turn` admits them. `None`: another transaction has one of the keys, or a slot is moving,
+/// and nothing was applied. A `client` may be answered [early](self::early_ack).
 pub(super) async fn exec_once(
     engine: &Rc<Engine>,
     tid: TxnId,
@@ -224,9 +224,10 @@ impl Driver {
     /// Runs the state machine to its end. `early` is dropped when the client's patience ends, at the latest.
     async fn run(self, tell: oneshot::Sender<ClientOutcome>, mut early: Option<Rc<Early>>) {
         let mut tell = Some(tell);
-        let (mut machine, mut actions) = match &self.anchors {
-            Some(anchors) => Coordinator::anchored(self.terms.tid, anchors.are(), self.order),
-            None => Coordinator::new(self.terms.tid, self.members.len(), self.order),
+        let (mut machine, mut actions) = match (&self.anchors, self.members.iter().position(ParticipantDriver::is_last_agent)) {
+            (_, Some(at)) => Coordinator::with_last_agent(self.terms.tid, self.members.len(), at),
+            (Some(anchors), None) => Coordinator::anchored(self.terms.tid, anchors.are(), self.order),
+            (None, None) => Coordinator::new(self.terms.tid, self.members.len(), self.order),
         };
         machine.set_early(early.is_some());
         let (mut queue, mut steps, mut under_way) = (VecDeque::new(), FuturesUnordered::new(), 0);

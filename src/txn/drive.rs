@@ -28,12 +28,15 @@ use crate::topology::SlotMap;
 use crate::upstream::{Node, ServerRun, UpstreamError};
 
 pub(super) mod bundle;
+pub(super) mod last_agent;
 mod native;
 mod plain;
 
 /// A participant, as the driver of a state machine sees it.
 pub(super) struct ParticipantDriver {
     pub(super) batch: Batch,
+    /// The slots of a [last agent](last_agent) with their keys. Empty for any other participant.
+    joined: Vec<Batch>,
     /// The connection that watches keys here, until prepare is sent on it.
     pub(super) watching: RefCell<Option<Watching>>,
     /// The watch at this participant, if prepare consumes it although keys may be locked.
@@ -69,6 +72,7 @@ impl ParticipantDriver {
     pub(super) fn new(batch: Batch) -> Self {
         Self {
             batch,
+            joined: Vec::new(),
             watching: RefCell::default(),
             renewable: None,
             eager: Cell::new(false),
@@ -146,6 +150,7 @@ impl ParticipantDriver {
         let map = engine.upstreams.map();
         let (participant, commands) = (&self.batch.participant, &self.batch.commands);
         let event = match step {
+            Step::Prepare if self.is_last_agent() => Box::pin(self.decide(engine, terms, at)).await,
             Step::Prepare => self.prepare(engine, terms, at).await,
             Step::Commit => self.commit(engine, terms, at).await,
             Step::Reapply => {
@@ -243,9 +248,7 @@ impl ParticipantDriver {
             Ok(reply) => read(&reply).map_err(|refusal| self.refused(engine, at, step, refusal)),
             Err(UpstreamError::MaybeApplied) => Err(Event::Lost(at, step)),
             // The shard has another server, which the next attempt reaches.
-            Err(UpstreamError::NotSent) if target.node().is_closed() => {
-                Err(Event::Refused(at, step, Refusal { kind: Refused::Later, text: Bytes::from_static(b"TRYAGAIN") }))
-            }
+            Err(UpstreamError::NotSent) if target.node().is_closed() => Err(Event::Refused(at, step, Refusal::try_again())),
             Err(UpstreamError::NotSent) => Err(unreachable(at, step)),
         }
     }

@@ -69,6 +69,8 @@ struct Spec {
     ordered: bool,
     /// How many participants are [anchors](super::coordinator::anchor). With 0, each record names all participants.
     anchors: usize,
+    /// Whether the last participant is a [last agent](super::drive::last_agent), whose prepare also commits.
+    last_agent: bool,
     /// Whether resolvers are of a version without anchors, which uses only the record that it met first.
     older: bool,
     /// Whether batches run natively. A lost part is then prepared again before it is applied again.
@@ -115,7 +117,7 @@ enum Mutant {
     OldFenceBelieved,
     /// Deleting a tombstone leaves the tombstone marker alone.
     NoBroom,
-    /// Anchors are prepared together with the others.
+    /// Anchors, or a last agent, are prepared together with the others.
     AnchorsFirst,
     /// A participant without a record is applied to again, even if a commit to it went unanswered.
     ReapplyAfterLostCommit,
@@ -133,6 +135,7 @@ const SMALL: Spec = Spec {
     lone_locks: false,
     ordered: false,
     anchors: 0,
+    last_agent: false,
     older: false,
     native: false,
     early: false,
@@ -163,7 +166,7 @@ impl Model for Spec {
     fn next_state(&self, world: &World, act: Act) -> Option<World> {
         let mut next = world.clone();
         next.perform(self, act);
-        Some(next.in_order(!self.ordered && self.anchors == 0))
+        Some(next.in_order(!self.ordered && self.anchors == 0 && !self.last_agent))
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -248,6 +251,18 @@ fn the_last_participants_are_anchors() {
         must_hold(Spec { anchors: 2, older, ..one.clone() });
     }
     must_break(Spec { older: true, ..one }, Mutant::AnchorsFirst);
+}
+
+#[test]
+fn the_last_participant_commits_without_preparing() {
+    let agent = Spec { last_agent: true, ..SMALL };
+    must_hold(Spec { participants: 3, ..agent.clone() });
+    must_hold(Spec { transactions: 2, ..agent.clone() });
+    must_hold(Spec { resolvers: 2, losses: 2, ..agent.clone() });
+    must_hold(Spec { losses: 2, ages: true, ..agent.clone() });
+    must_hold(Spec { wipes: 1, ..agent.clone() });
+    must_break(Spec { participants: 3, ..agent.clone() }, Mutant::AnchorsFirst);
+    must_break(agent, Mutant::ResolveWithoutFencing);
 }
 
 #[test]

@@ -9,13 +9,13 @@ use super::{Held, PATIENT, counted, exec, is_record, must_have_no_locks, send_ex
 use crate::support::{Client, Fault, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
 /// All clients are on one worker, so that the test knows which transactions form a group.
-fn one_worker() -> Vec<(&'static str, u64)> {
+pub(super) fn one_worker() -> Vec<(&'static str, u64)> {
     [PATIENT, &[("workers", 1)]].concat()
 }
 
 impl Held {
     /// Increments of two keys that no other client uses, one on each shard.
-    fn own(&self, name: &str) -> Vec<String> {
+    pub(super) fn own(&self, name: &str) -> Vec<String> {
         [0, 1].map(|shard| format!("INCR {}", self.shards.key_on(shard, name))).into()
     }
 
@@ -92,7 +92,8 @@ fn transactions_over_different_slots_of_the_same_nodes_go_together() {
 #[test]
 fn another_proxy_finishes_a_group_that_one_node_has_committed() {
     let mut held = Held::in_cluster(&one_worker());
-    let all: Vec<Vec<String>> = (0..10).map(|index| held.own(&format!("own{index}:"))).collect();
+    // Too few for a last agent.
+    let all: Vec<Vec<String>> = (0..8).map(|index| held.own(&format!("own{index}:"))).collect();
     let _clients = held.many(&all);
     held.proxies[0].release();
     held.proxies[0].set(Way::Requests, Script::Commits.sha1(), Fault::Hold);
@@ -104,9 +105,13 @@ fn another_proxy_finishes_a_group_that_one_node_has_committed() {
     held.weft.process().kill();
     let other = Weft::start(&held.shards);
     let mut client = other.client();
-    let (_, lock) = held.shards.internal_keys().into_iter().find(|(_, name)| name.contains("}x:")).unwrap();
-    let owner = held.shards.servers()[0].client().call(&["GET", &lock]).text().unwrap();
-    assert_eq!(client.call(&["WEFT", "TXN", "RESOLVE", owner.split(' ').next().unwrap()]).text().as_deref(), Some("committed"));
+    // The commit of the transaction that did not wait may be held behind the group's.
+    let locks = held.shards.internal_keys().into_iter().filter(|(_, name)| name.contains("}x:"));
+    let owners = BTreeSet::from_iter(locks.filter_map(|(_, lock)| held.shards.servers()[0].client().call(&["GET", &lock]).text()));
+    assert!(!owners.is_empty());
+    for tid in BTreeSet::from_iter(owners.iter().filter_map(|owner| owner.split(' ').next())) {
+        assert_eq!(client.call(&["WEFT", "TXN", "RESOLVE", tid]).text().as_deref(), Some("committed"));
+    }
     all.iter().flatten().for_each(|increment| assert_eq!(read(&mut client, increment), "1".into()));
 }
 

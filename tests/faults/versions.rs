@@ -2,16 +2,11 @@
 //!
 //! `make versions` builds the previous release from the project's history, and passes its path in `WEFT_EARLIER`.
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
-use crate::support::{PATIENCE, eventually};
-
-fn earlier() -> PathBuf {
-    std::env::var_os("WEFT_EARLIER").expect("WEFT_EARLIER names the earlier program").into()
-}
+use crate::support::{PATIENCE, earlier, eventually};
 
 /// This program and the previous one, in both orders.
 fn either_first(shards: &Shards) -> [[Setup; 2]; 2] {

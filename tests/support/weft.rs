@@ -317,3 +317,8 @@ fn comes_up(address: SocketAddr, process: &mut Process) -> bool {
 }
 
 const PORTS_TRIED: usize = 5;
+
+/// The program of the previous release, which `make versions` builds.
+pub(crate) fn earlier() -> PathBuf {
+    std::env::var_os("WEFT_EARLIER").expect("WEFT_EARLIER names the earlier program").into()
+}

@@ -15,6 +15,8 @@
 //! While another proxy wants the same key, a parallel attempt would mostly be aborted. So the groups of such a latch ([`Recent`]) begin
 //! with an ordered one, and a transaction joins them even if the latch is free.
 //!
+//! In a cluster, one node of a large group that waited for a permit is its [last agent](last_agent), which needs neither locks nor prepare.
+//!
 //! A group stays strictly serializable. All its members are waiting when it starts, and none is answered before it ends, so any order
 //! between them respects real time. Every shard carries out the same order, because a batch runs as a whole. The outcome is the same for
 //! all members: applied, not applied, or not known. An error of a single command stays the reply of that command.
@@ -46,6 +48,7 @@ use crate::route::Place;
 use crate::txn::coordinator::anchor::NAMED_MAX;
 use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::coordinator::{self, Parts};
+use crate::txn::drive::last_agent;
 use crate::txn::engine::{COMMANDS_AT_ONCE, Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::protocol::part::reply_survives_lua;
@@ -285,12 +288,10 @@ impl Engine {
             None => {}
         }
         let (parts, turn) = (merged(&members), Admission { _latched: latched, permit });
-        let latch = if let Awaited::Latch(latch) = bound.awaited { Some(latch) } else { None };
-        let first =
-            if latch.is_some_and(|latch| self.recent.borrow().contended.contains(&latch)) { Order::Ordered } else { Order::Parallel };
-        let mut last = first;
-        let result = coordinator::exec(&self, &parts, bound.proto, turn, &mut last, latch.map(|_| deadline), None).await;
-        self.recent.borrow_mut().contended.extend(latch.filter(|_| last != first));
+        let result = match bound.awaited {
+            Awaited::Latch(latch) => self.exec_contended(latch, &parts, bound.proto, turn, deadline).await,
+            Awaited::Permit => self.exec_uncontended(parts, bound.proto, turn).await,
+        };
         let Ok(Executed::Replies(replies)) = result else {
             members.into_iter().for_each(|member| member.told(Some(result.clone())));
             return;
@@ -302,6 +303,31 @@ impl Engine {
             let share: Vec<Bytes> = replies.by_ref().take(count).collect();
             member.told(Some(Ok(Executed::Replies(share))));
         }
+    }
+
+    /// Carries out a group that has waited for `latch`. It waits for the locks of other proxies until `deadline`.
+    async fn exec_contended(
+        self: &Rc<Self>,
+        latch: Want,
+        parts: &Parts,
+        proto: Proto,
+        turn: Admission,
+        deadline: Instant,
+    ) -> Result<Executed, ExecError> {
+        let first = if self.recent.borrow().contended.contains(&latch) { Order::Ordered } else { Order::Parallel };
+        let mut last = first;
+        let result = coordinator::exec(self, parts, proto, turn, &mut last, Some(deadline), None).await;
+        self.recent.borrow_mut().contended.extend((last != first).then_some(latch));
+        result
+    }
+
+    /// Makes the one attempt of a group that has waited for a permit.
+    async fn exec_uncontended(self: &Rc<Self>, parts: Parts, proto: Proto, turn: Admission) -> Result<Executed, ExecError> {
+        let Some(shard) = last_agent::choose(self, &parts) else {
+            return coordinator::exec(self, &parts, proto, turn, &mut Order::Parallel, None, None).await;
+        };
+        let (parts, members) = last_agent::join(self, parts, shard, proto)?;
+        coordinator::exec_once(self, self.terms(proto).tid, &parts, members, proto, turn, None).await?.ok_or(ExecError::LockWait)
     }
 }
 

@@ -47,7 +47,7 @@ impl ParticipantDriver {
             Step::Abort => self.renewable.is_none(),
             Step::Reapply | Step::Fence | Step::Inspect | Step::Unlock => false,
         };
-        (is_usual && bundle::fits(batch)).then(|| part::place(map, &batch.participant))?.map(|place| place.shard)
+        (is_usual && !self.is_last_agent() && bundle::fits(batch)).then(|| part::place(map, &batch.participant))?.map(|place| place.shard)
     }
 
     /// The event for the `answer` to `step`; `None` if the participant was left out.
@@ -149,8 +149,7 @@ async fn call(engine: &Engine, target: &Target, step: Step, in_order: bool, memb
         reply = target.eval(terms.proto, script, &request(script)).await?;
     }
     match elements(&reply) {
-        // The error of a script that has stopped half way names the script.
-        _ if reply.starts_with(b"-") && memchr::memmem::find(&reply, script.sha1().as_bytes()).is_none() => Ok(Vec::new()),
+        _ if bundle::has_not_run(script, &reply) => Ok(Vec::new()),
         Ok(Some(answers)) => Ok(answers),
         _ => Err(UpstreamError::MaybeApplied),
     }

@@ -82,6 +82,11 @@ impl Refusal {
         Self { kind, text }
     }
 
+    /// A step that changed nothing, and may succeed at the next attempt.
+    pub(in crate::txn) fn try_again() -> Self {
+        Self { kind: Refused::Later, text: Bytes::from_static(b"TRYAGAIN") }
+    }
+
     /// A reply that is not an answer.
     pub(in crate::txn) fn malformed() -> Self {
         Self { kind: Refused::Malformed, text: Bytes::from_static(b"ERR a shard gave an answer that weft does not understand") }

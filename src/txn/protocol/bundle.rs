@@ -18,6 +18,21 @@ pub(in crate::txn) enum Requires {
     Held,
 }
 
+impl Requires {
+    fn word(self) -> &'static [u8] {
+        match self {
+            Self::Free => b"free",
+            Self::Order => b"ordered",
+            Self::Held => b"held",
+        }
+    }
+}
+
+/// Whether `reply` says that the server has refused to run `script`. The error of a script that has stopped half way names the script.
+pub(in crate::txn) fn has_not_run(script: Script, reply: &[u8]) -> bool {
+    reply.starts_with(b"-") && memchr::memmem::find(reply, script.sha1().as_bytes()).is_none()
+}
+
 /// Whether `batch` may be in a bundle. For a larger one, the script call is a small part of a step's cost.
 pub(in crate::txn) fn fits(batch: &Batch) -> bool {
     matches!(batch.participant, Participant::Slot(_)) && batch.keys.len() <= KEYS_MAX && batch.packed_len() <= BYTES_MAX
@@ -27,7 +42,8 @@ pub(in crate::txn) fn fits(batch: &Batch) -> bool {
 pub(in crate::txn) fn prepares(script: Script, batches: &[&Batch], terms: &[&Terms], run_id: &str, requires: Requires) -> Pieces {
     let size = batches.iter().zip(terms).map(|(batch, terms)| ABOUT_BYTES + terms.participants.len() + batch.packed_len()).sum();
     let mut call = begin(script, 4 + batches.len(), batches, size);
-    terms.first().inspect(|terms| write_terms(&mut call, terms, requires));
+    terms.first().inspect(|terms| write_terms(&mut call, terms));
+    call.arg(requires.word());
     for (batch, terms) in batches.iter().zip(terms) {
         write_keys(&mut call, batch);
         prepare::write_text(&mut call, &record::about(terms, batch, run_id), batch);
@@ -35,10 +51,22 @@ pub(in crate::txn) fn prepares(script: Script, batches: &[&Batch], terms: &[&Ter
     call.finish()
 }
 
+/// The one step of a last agent, which runs the commands of `batch` if the keys of all `slots` are free. `run_id` is the shard's.
+pub(in crate::txn) fn decide(terms: &Terms, slots: &[Batch], batch: &Batch, run_id: &str) -> Pieces {
+    let (slots, about) = (Vec::from_iter(slots), record::about(terms, batch, run_id));
+    let mut call = begin(Script::Decide, 5, &slots, about.len() + batch.packed_len());
+    write_terms(&mut call, terms);
+    call.number(terms.kept_reply_bytes_max.into());
+    slots.iter().for_each(|slot| write_keys(&mut call, slot));
+    prepare::write_text(&mut call, &about, batch);
+    call.finish()
+}
+
 /// The hold of the keys of several batches at one shard, in their order.
 pub(in crate::txn) fn holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
     let mut call = begin(Script::Holds, 4, batches, 0);
-    write_terms(&mut call, terms, Requires::Order);
+    write_terms(&mut call, terms);
+    call.arg(Requires::Order.word());
     finish(call, batches)
 }
 
@@ -79,15 +107,10 @@ fn finish(mut call: FrameWriter, batches: &[&Batch]) -> Pieces {
     call.finish()
 }
 
-fn write_terms(call: &mut FrameWriter, terms: &Terms, requires: Requires) {
+fn write_terms(call: &mut FrameWriter, terms: &Terms) {
     call.arg(terms.tid.name().as_bytes());
     call.number(terms.tid.start_ms);
     call.number(terms.lease_ms.into());
-    call.arg(match requires {
-        Requires::Free => b"free",
-        Requires::Order => b"ordered",
-        Requires::Held => b"held",
-    });
 }
 
 /// Writes the prefix of weft's names at the participant of a batch, the number of its keys and of the exclusive ones, and the keys.
@@ -100,6 +123,9 @@ fn write_keys(call: &mut FrameWriter, Batch { participant, keys, .. }: &Batch) {
 
 /// A script's answer for a participant where it has done its step.
 pub(in crate::txn) const DONE: &[u8] = b":1\r\n";
+
+/// The answer of a last agent that has changed nothing.
+pub(in crate::txn) const IN_THE_WAY: &[u8] = b":0\r\n";
 
 /// The maximum number of steps in a bundle. Other clients of the shard wait until its script has ended.
 pub(in crate::txn) const STEPS_MAX: usize = 32;

@@ -81,11 +81,13 @@ pub enum Script {
     Holds,
     /// Unlock for many participants.
     Unlocks,
+    /// Absent to committed, for many slots with one record.
+    Decide,
 }
 
 impl Script {
     /// Every script. They are loaded at each node when a connection to it is made.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -118,6 +120,7 @@ impl Script {
         Self::Resolving,
         Self::Holds,
         Self::Unlocks,
+        Self::Decide,
     ];
 
     /// The whole text.
@@ -184,6 +187,9 @@ impl Script {
             Self::Forgets => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "forgets"),
             Self::Holds => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "number", "claims", "holds"),
             Self::Unlocks => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "number", "unlocks"),
+            Self::Decide => {
+                source!("#!lua flags=allow-cross-slot-keys\n", "clock", "number", "run", "ledger", "finish", "batch", "claims", "decide")
+            }
             Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "usual_runs", "run", "runs"),
             Self::Migrating => source!("#!lua\n", "run", "migrating"),
             Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
@@ -312,7 +318,7 @@ pub fn fits_script(request: &Request) -> bool {
     request.argc() <= SCRIPT_ARGS_MAX
 }
 
-static DIGESTS: LazyLock<[String; 32]> =
+static DIGESTS: LazyLock<[String; Script::ALL.len()]> =
     LazyLock::new(|| Script::ALL.map(|script| sha1_smol::Sha1::from(script.text()).digest().to_string()));
 
 macro_rules! source {

@@ -8,7 +8,7 @@ mod participant;
 
 use smallvec::smallvec;
 
-use self::participant::{ParticipantState, Stand};
+use self::participant::{ParticipantState, Role, Stand};
 use super::{Action, Actions, BELIEVED_MS, Event, Outcome, Reason, Refused, State};
 use crate::txn::protocol::{Locked, Refusal, Step, TxnId, prepare, reapply};
 
@@ -69,8 +69,17 @@ impl Coordinator {
 
     /// Begins an attempt with one participant for each element of `anchors`. The anchors among them prepare last.
     pub fn anchored(tid: TxnId, anchors: &[bool], order: Order) -> (Self, Actions) {
-        let member = |is_anchor: &bool| ParticipantState { stand: Stand::Idle, is_anchor: *is_anchor, unanswered: false, refusal: None };
-        let (start_ms, members) = (tid.start_ms, anchors.iter().map(member).collect());
+        Self::begin(tid, anchors.iter().map(|is_anchor| if *is_anchor { Role::Anchor } else { Role::First }), order)
+    }
+
+    /// Begins a parallel attempt whose participant number `agent` is its last agent.
+    pub fn with_last_agent(tid: TxnId, participants: usize, agent: usize) -> (Self, Actions) {
+        Self::begin(tid, (0..participants).map(|at| if at == agent { Role::LastAgent } else { Role::First }), Order::Parallel)
+    }
+
+    fn begin(tid: TxnId, roles: impl Iterator<Item = Role>, order: Order) -> (Self, Actions) {
+        let member = |role| ParticipantState { stand: Stand::Idle, role, unanswered: false, refusal: None };
+        let (start_ms, members) = (tid.start_ms, roles.map(member).collect());
         let mut attempt = Self { start_ms, order, phase: Phase::Voting, members, under_way: 0, early: false, told: false, repaired: false };
         let mut actions = smallvec![];
         attempt.proceed(&mut actions);
@@ -135,7 +144,7 @@ impl Coordinator {
     fn voted(&mut self, at: usize, answer: prepare::Answer, actions: &mut Actions) {
         match answer {
             prepare::Answer::Found(State::Prepared) => self.stands(at, Stand::Prepared),
-            prepare::Answer::Found(State::Committed(_)) => self.stands(at, Stand::Committed(None)),
+            prepare::Answer::Found(State::Committed(replies)) => self.stands(at, Stand::Committed(replies)),
             prepare::Answer::Found(State::Aborted | State::Gone) => self.no(at, Reason::Resolved),
             prepare::Answer::Exists => self.no(at, Reason::Exists),
             prepare::Answer::ClockApart => self.no(at, Reason::ClockApart),
@@ -271,19 +280,21 @@ impl Coordinator {
     fn proceed_voting(&mut self, actions: &mut Actions) {
         if self.all(|stand| matches!(stand, Stand::Prepared | Stand::Committed(_))) {
             self.phase = Phase::Committing;
-            self.send_where(|_| true, Step::Commit, actions);
+            // Commit also fetches the replies of a participant that has committed.
+            self.send_where(|stand| !matches!(stand, Stand::Committed(Some(_))), Step::Commit, actions);
             if self.early {
                 self.tell(Outcome::Decided, actions);
             }
-            return;
+            return self.proceed_committing(actions);
         }
         match self.order {
             Order::Parallel => {
-                let is_open =
-                    |member: &ParticipantState| !member.is_anchor && !matches!(member.stand, Stand::Prepared | Stand::Committed(_));
+                let is_open = |member: &ParticipantState| {
+                    member.role == Role::First && !matches!(member.stand, Stand::Prepared | Stand::Committed(_))
+                };
                 let anchors_too = !self.members.iter().any(is_open);
                 for at in 0..self.members.len() {
-                    if self.members[at].stand == Stand::Idle && (anchors_too || !self.members[at].is_anchor) {
+                    if self.members[at].stand == Stand::Idle && (anchors_too || self.members[at].role == Role::First) {
                         self.send(at, Step::Prepare, actions);
                     }
                 }
@@ -311,7 +322,8 @@ impl Coordinator {
             if self.members[at].stand != Stand::Lost {
                 continue;
             }
-            if self.members[at].unanswered {
+            // A last agent that has lost its record was committed, and has no locks under which to do that again.
+            if self.members[at].unanswered || self.members[at].role == Role::LastAgent {
                 self.tear(at, actions);
             } else {
                 self.repaired = true;

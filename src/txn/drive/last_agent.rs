@@ -1,0 +1,93 @@
+//! The last agent optimisation: one node of a cluster commits its share of a large group without preparing it.
+//!
+//! In a cluster, each slot of a [group](crate::txn::admission::group_commit) has locks and a record of its own. A node spends many times
+//! more on these than on the commands. But when all other participants are prepared, the last prepare decides the transaction, and commit
+//! may follow it at once. So the slots of one node become a single participant, which is asked last. One script checks all of them as
+//! prepare does, and runs their commands. It takes no lock, and writes one committed record.
+//!
+//! | what happens | then |
+//! |---|---|
+//! | a slot has a lock or a door, moves, or is elsewhere | a definite no: the others abort, and the group's members run alone |
+//! | the request or its reply is lost | a fence finds the record or leaves a tombstone, as after any prepare |
+//! | the coordinator dies | a resolver of any version does the same; the other records name the slot of this one |
+//! | the slots move apart afterwards | nothing: no step is left to do there |
+//!
+//! This takes a third round trip, so it pays only for many slots. A transaction that waits for replicas has no last agent: its writes would
+//! be visible before replicas have the decision.
+
+use std::rc::Rc;
+
+use super::{ParticipantDriver, unreachable};
+use crate::resp::Proto;
+use crate::topology::ShardId;
+use crate::txn::coordinator::Parts;
+use crate::txn::engine::Engine;
+use crate::txn::error::ExecError;
+use crate::txn::protocol::part::Part;
+use crate::txn::protocol::{Batch, Command, Kind, Refusal, Script, State, Step, Terms, bundle, prepare};
+use crate::txn::state::Event;
+use crate::upstream::UpstreamError;
+
+/// The node that is to be the last agent of `parts`, if any. It is that of the last command, so that the nodes take turns.
+pub(in crate::txn) fn choose(engine: &Engine, parts: &Parts) -> Option<ShardId> {
+    let (last, _) = parts.iter().max_by_key(|(_, part)| part.commands.last().map(|(position, _)| *position))?;
+    let slots = parts.keys().filter(|place| place.shard == last.shard && place.slot.is_some()).count();
+    (slots >= SLOTS_MIN && engine.config.wait.is_off()).then_some(last.shard)
+}
+
+/// Joins the slots of `parts` at `shard` into one part. Returns the parts, and a participant for each in their order.
+pub(in crate::txn) fn join(
+    engine: &Engine,
+    parts: Parts,
+    shard: ShardId,
+    proto: Proto,
+) -> Result<(Parts, Vec<ParticipantDriver>), ExecError> {
+    let (joined, mut parts): (Parts, Parts) = parts.into_iter().partition(|(place, _)| place.shard == shard);
+    let batches =
+        |parts: &Parts| parts.iter().map(|(place, part)| engine.batch_of_part(*place, part, proto)).collect::<Result<Vec<_>, _>>();
+    let mut members: Vec<_> = batches(&parts)?.into_iter().map(ParticipantDriver::new).collect();
+    if let (Some(first), Some(agent)) = (joined.keys().next().copied(), ParticipantDriver::last_agent(batches(&joined)?)) {
+        members.insert(parts.range(..first).count(), agent);
+        parts.insert(first, Part { commands: joined.into_values().flat_map(|part| part.commands).collect(), ..Part::default() });
+    }
+    Ok((parts, members))
+}
+
+impl ParticipantDriver {
+    /// The last agent that carries out `slots`. Its own batch is what its record holds: all commands, and no lock.
+    fn last_agent(mut slots: Vec<Batch>) -> Option<Self> {
+        // SETs of different slots cannot be staged as one MSET.
+        let apart = |command: Command| if command.kind == Kind::Set { Command { kind: Kind::Plain, ..command } } else { command };
+        let commands = slots.iter_mut().flat_map(|slot| slot.commands.drain(..)).map(apart).collect();
+        let batch = Batch { participant: slots.first()?.participant.clone(), keys: Vec::new(), commands };
+        Some(Self { joined: slots, ..Self::new(batch) })
+    }
+
+    /// Whether its prepare commits it.
+    pub(in crate::txn) fn is_last_agent(&self) -> bool {
+        !self.joined.is_empty()
+    }
+
+    /// Prepare and commit in one step.
+    pub(super) async fn decide(&self, engine: &Engine, terms: &Terms, at: usize) -> Result<Event, Event> {
+        let target = engine.target(&self.batch.participant, None).ok_or_else(|| unreachable(at, Step::Prepare))?;
+        self.reached.replace(Some(Rc::clone(target.node())));
+        let request = bundle::decide(terms, &self.joined, &self.batch, &self.run_id(engine));
+        let result = target.eval(terms.proto, Script::Decide, &request).await;
+        self.run.replace(target.run());
+        match result {
+            Ok(reply) if reply != bundle::IN_THE_WAY && !bundle::has_not_run(Script::Decide, &reply) => match prepare::answer(&reply) {
+                Ok(prepare::Answer::Found(state @ State::Committed(_))) => {
+                    Ok(Event::Prepare(at, prepare::Answer::Found(state.restored(&self.batch.commands))))
+                }
+                _ => Err(Event::Lost(at, Step::Prepare)),
+            },
+            Err(UpstreamError::MaybeApplied) => Err(Event::Lost(at, Step::Prepare)),
+            // Each member finds the reason when it runs alone.
+            Ok(_) | Err(UpstreamError::NotSent) => Err(Event::Refused(at, Step::Prepare, Refusal::try_again())),
+        }
+    }
+}
+
+/// From so many slots on, their locks and records take a node longer than a round trip in a data centre takes.
+const SLOTS_MIN: usize = 8;
