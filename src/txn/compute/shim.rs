@@ -31,12 +31,15 @@
 //! lines in errors stay the client's. This module also restores the client's digest in errors. A function becomes a script first:
 //! [`source`](super::source).
 
+mod token;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use memchr::memmem;
 
+pub use self::token::{Refusal, Remedy, Token};
 use super::CrossShardCommand;
 use super::home::replace;
 use super::source::Source;
@@ -174,28 +177,6 @@ impl SandboxedScript {
     }
 }
 
-/// Marks the refusals of one call. If a script could forge a refusal, weft would run it again after it has written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Token(u64);
-
-/// The error with which the shim has ended a script.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
-    /// The error as the client gets it.
-    pub error: Bytes,
-    /// What may help if the script runs again.
-    pub remedy: Option<Remedy>,
-}
-
-/// What helps a script that was refused something to run again. Nothing of the refused run is applied.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Remedy {
-    /// With this key.
-    Key(Bytes),
-    /// On copies.
-    Copies,
-}
-
 /// How a script is called: the shim's parameters.
 #[derive(Clone, Debug)]
 pub struct Setting {
@@ -238,27 +219,6 @@ impl Setting {
     /// The prefix of the copies' names.
     pub(super) fn copies(&self) -> Bytes {
         [&self.own[..], format!("c:{:016x}:", self.token.0).as_bytes()].concat().into()
-    }
-}
-
-impl Token {
-    /// A token that no script can guess.
-    pub fn random() -> Self {
-        Self(fastrand::u64(..))
-    }
-
-    /// Parses `error` as a refusal in a call with this token.
-    pub fn refusal(self, error: &Bytes) -> Option<Refusal> {
-        let mark = format!("-{}{:016x} ", error_reply::SCRIPT_REFUSED, self.0);
-        let rest = error.strip_prefix(mark.as_bytes())?;
-        let end = memchr::memchr(b' ', rest)?;
-        let digits = std::str::from_utf8(&rest[..end]).ok()?;
-        let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-        let remedy = match digits {
-            "*" => Some(Remedy::Copies),
-            _ => (0..digits.len()).step_by(2).map(byte).collect::<Option<Vec<_>>>().map(|key| Remedy::Key(key.into())),
-        };
-        Some(Refusal { error: [b"-", &rest[end + 1..]].concat().into(), remedy })
     }
 }
 
@@ -456,25 +416,5 @@ mod tests {
         assert_eq!(held.request(&Request::new(&["EVAL_RO", "x", "0"]), 0, true, &setting).arg(0), b"EVAL_RO");
         assert_eq!(keys_of(&Request::new(&["EVAL", "x", "2", "k"])), None);
         assert_eq!(keys_of(&Request::new(&["EVAL", "x", "-1"])), None);
-    }
-
-    #[test]
-    fn a_refusal_tells_the_key_in_front_of_the_error() {
-        let read = |error: &'static str| Token(0xff).refusal(&Bytes::from(error));
-        for (key, expected) in [
-            ("6b2079", Some(Remedy::Key("k y".into()))),
-            ("", Some(Remedy::Key("".into()))),
-            ("*", Some(Remedy::Copies)),
-            ("-", None),
-            ("6b6", None),
-        ] {
-            let error = Bytes::from(format!("-WEFTREFUSED 00000000000000ff {key} CROSSSLOT a script cannot\r\n"));
-            let expected = Refusal { error: "-CROSSSLOT a script cannot\r\n".into(), remedy: expected };
-            assert_eq!(Token(0xff).refusal(&error), Some(expected));
-            assert_eq!(Token(0xfe).refusal(&error), None);
-        }
-        for other in ["-ERR x\r\n", "-WEFTREFUSED 00000000000000ff\r\n", "-WEFTREFUSED 00000000000000ff 6\r\n", "+OK\r\n"] {
-            assert_eq!(read(other), None, "{other}");
-        }
     }
 }
