@@ -99,7 +99,7 @@ transactions:
   lease_ms: 2000
   # How long a command waits for a lock; then it fails, with nothing applied.
   lock_wait_timeout_ms: 5000
-  # How long a client is kept waiting for an outcome that is undecided or undelivered.
+  # How long a client is kept waiting for an outcome that is undecided or undelivered, or for the search for a script's keys.
   patience_ms: 10000
   # Commands and bytes queued after one MULTI (256 MiB), and keys watched by one client.
   queue_commands_max: 65536

@@ -25,7 +25,7 @@ pub use keys::{Access, KeyError, KeyRef, Keys, keys, without_keys};
 pub use learnt::{UNKNOWN, learn, question};
 pub use literal::{may_look_around, may_read, questions, uses_keys_literally};
 pub use lookup::{LookupError, all, index_of, lookup, named};
-pub use lua::{lua_needs, lua_rules};
+pub use lua::{lua_corrections, lua_needs, lua_rules};
 pub use needs::{Needed, Needs, needs};
 pub use only_call::only_call;
 pub use sort::{Arranged, Known, Lookup, Pattern, Sort, Source};

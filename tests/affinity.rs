@@ -5,6 +5,7 @@ mod cluster;
 mod functions;
 mod isolation;
 mod refusal;
+mod search;
 mod whole;
 
 use weft::affinity::Affinity;

@@ -90,6 +90,10 @@ fn a_script_is_for_the_server_to_decide_about() {
         add(&["EVAL", "local key = KEYS[1] return {redis.call('LPOP', key), #KEYS, #ARGV, ARGV[1]}", "1", "X", "j"]);
         add(&["EVAL", "return {redis.call('LPOP', KEYS[1]), redis.call('LPOP', KEYS[2])}", "2", "X", "Y"]);
         add(&["EVAL", "return redis.call('LPOP', ARGV[1])", "0", "Y"]);
+        add(&["EVAL_RO", "return {redis.call('LLEN', KEYS[1]), redis.call('MGET', 'none1', 'none2', 'none3')}", "1", "X"]);
+        add(&["EVAL", "redis.call('PUBLISH', 'news', 1) return redis.call('DEL', 'none1', 'none2', 'none3')", "1", "X"]);
+        add(&["EVAL", "return redis.pcall('MSET', 'none1', 1, 'none2', 2, 'none3', 3) and 1", "1", "X"]);
+        add(&["EXISTS", "none1", "none2", "none3"]);
         add(&["EVAL", "return redis.call('DEL', KEYS[1])", "1", "X"]);
         add(&["CONFIG", "SET", "maxmemory", "0"]);
         add(&["LRANGE", "Y", "0", "-1"]);

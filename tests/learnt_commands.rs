@@ -50,6 +50,27 @@ fn commands_that_only_the_shards_know_go_where_their_keys_are() {
 }
 
 #[test]
+fn scripts_call_them_with_keys_anywhere() {
+    on_redis_8(|weft, alone, [x, y, z]| {
+        let [mut through, mut plain] = [weft.address(), alone.address()].map(Client::connect);
+        let add = "redis.call('VADD', KEYS[1], 'VALUES', 2, 1, 0, ARGV[1])";
+        for call in [
+            [&format!("{add} return {{ redis.call('VCARD', KEYS[1]), redis.call('VCARD', KEYS[2]) }}"), "2", x, y, "a"],
+            [&format!("return {{ {add}, redis.call('VADD', ARGV[2], 'VALUES', 2, 0, 1, 'c') }}"), "1", x, "b", y],
+            ["redis.setresp(3) return { redis.call(ARGV[1], ARGV[2]), redis.call(ARGV[1], KEYS[1]) }", "1", y, "vcard", x],
+            ["return { redis.call('VREM', ARGV[1], 'c'), redis.call('EXISTS', ARGV[1], ARGV[2]) }", "1", z, y, x],
+            ["return redis.pcall('NOSUCH', ARGV[1]).err", "1", z, y, x],
+        ] {
+            let call = [&["EVAL"], &call[..]].concat();
+            assert_eq!(through.call(&call[..]), plain.call(&call[..]), "{call:?}");
+        }
+        through.must_err(&["EVAL_RO", add, "2", x, y, "d"], "ERR Write commands are not allowed");
+        through.must_int(&format!("VCARD {x}"), 2);
+        plain.must_ok("FLUSHALL");
+    });
+}
+
+#[test]
 fn a_write_of_a_learnt_command_waits_for_a_lock() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis8, 2);

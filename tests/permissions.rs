@@ -1,7 +1,7 @@
 //! The permissions that weft's user needs on the shards. The manual lists them, and here weft does all kinds of work as exactly such a
 //! user.
 
-use crate::support::{Flavor, Mode, Reply, Shards, Weft};
+use crate::support::{Flavor, Mode, Reply, Server, Shards, Weft};
 
 /// Commands, one client a line. For each line, weft's user may call what the manual lists and the commands of that line, nothing else.
 const WORK: &str = "\
@@ -17,6 +17,7 @@ RPUSH m1 1 2 3; BLPOP m1 m2 m3 1; BRPOP m1 m2 m3 1; BLMPOP 1 3 m1 m2 m3 LEFT; BL
 RPUSH o1 3 1 2; SORT o1; SORT o1 BY w_*; SORT o1 BY w_* GET w_* STORE o2; SORT o1 STORE o3
 XADD x1 * f v; XADD x2 * f v; XADD x3 * f v; XREAD STREAMS x1 x2 x3 0 0 0; XREAD BLOCK 10 STREAMS x1 x2 x3 $ $ $
 EVAL return(redis.call('get',KEYS[1])) 1 a; EVAL return(redis.call('get',KEYS[2])) 2 a b; EVAL return(redis.call('get','u'..'v')) 0
+XADD x4 1-1 f v; RPUSH x5 a; EVAL redis.call('xadd',KEYS[1],'2-1','f','v')redis.call('rpush','x5','b') 1 x4
 PUBLISH n x; SPUBLISH n x; PUBSUB NUMSUB n
 SUBSCRIBE n; UNSUBSCRIBE n
 KEYS *; SCAN 0; RANDOMKEY; DBSIZE
@@ -24,10 +25,31 @@ WAIT 0 10; CONFIG GET maxmemory; INFO; WEFT TXN LIST; SAVE
 SCRIPT LOAD x=1; SCRIPT FLUSH; CLIENT ID
 FLUSHALL";
 
+/// The command that makes the user.
+fn described_user() -> String {
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/running.md")).unwrap();
+    manual.lines().find(|line| line.starts_with("ACL SETUSER weft on >password ")).expect("the manual says it").to_owned()
+}
+
+/// Undoing a script's writes takes other commands for each type, size and command, which no short list of work reaches.
+#[test]
+fn the_manual_grants_each_command_that_the_sandbox_of_scripts_names() {
+    let (server, user) = (Server::start(Flavor::Redis, &[]), described_user());
+    let granted = Vec::from_iter(user.split(" +").filter_map(|right| right.split('|').next()));
+    let mut client = server.client();
+    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/txn/compute/lua")).unwrap() {
+        let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
+        let is_name = |word: &&str| word.len() > 2 && word.bytes().skip(1).all(|letter| letter.is_ascii_uppercase());
+        for name in text.split('\'').filter(is_name).map(str::to_lowercase) {
+            let is_command = client.call(&["COMMAND", "INFO", &name]) != Reply::Array(vec![Reply::Nil]);
+            assert!(!is_command || granted.contains(&name.as_str()), "{name}");
+        }
+    }
+}
+
 #[test]
 fn the_user_that_the_manual_describes_may_do_all_that_weft_does() {
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/running.md")).unwrap();
-    let user = manual.lines().find(|line| line.starts_with("ACL SETUSER weft on >password ")).expect("the manual says it");
+    let user = described_user();
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);
         let allow = |clients: &str| {

@@ -72,7 +72,7 @@ const READ: u16 = KeyFlags::RO.union(KeyFlags::ACCESS).bits();
 const WRITTEN: u16 = KeyFlags::RW.union(KeyFlags::UPDATE).bits();
 
 /// Commands with more keys than their modules report.
-const CORRECTED: &[(&str, &[KeySpec])] = &[
+pub(super) const CORRECTED: &[(&str, &[KeySpec])] = &[
     ("json.mget", &[range(1, -2, 1, READ)]),
     ("ts.createrule", &[one(1, WRITTEN), one(2, WRITTEN)]),
     ("ts.deleterule", &[one(1, WRITTEN), one(2, WRITTEN)]),

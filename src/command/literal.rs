@@ -73,9 +73,24 @@ pub fn may_look_around(source: &[u8]) -> bool {
         matches!(rest.first(), Some(b'\'' | b'"' | b']')) && LOOKING.iter().any(|command| word.eq_ignore_ascii_case(command.as_bytes()))
     };
     let is_made_up = |at: usize| {
-        after(&source[at + CALL.len()..], b"(").is_some_and(|rest| !matches!(rest.trim_ascii_start().first(), Some(b'\'' | b'"' | b'[')))
+        let rest = &source[at + CALL.len()..];
+        match called(rest) {
+            Some((_, rest)) => !matches!(rest.trim_ascii_start().first(), Some(b',' | b')')),
+            None => after(rest, b"(").is_some() || source[..at].ends_with(b".") && is_passed_on(&source[..at]),
+        }
     };
     memchr::memchr3_iter(b'\'', b'"', b'[', source).any(looks) || memchr::memmem::find_iter(source, CALL).any(is_made_up)
+}
+
+/// Whether `before`, which ends in `redis.` or the like, puts the function where this check does not see its calls.
+fn is_passed_on(before: &[u8]) -> bool {
+    let Some(at) = before.iter().rposition(|byte| !is_of_name(*byte) && !b". ".contains(byte)) else { return true };
+    let receiver = before[..at].trim_ascii_end();
+    match before[at] {
+        b'=' => !receiver.ends_with(CALL),
+        b'(' => !is_word_at_end(receiver, b"type"),
+        _ => true,
+    }
 }
 
 /// Commands whose replies may hold keys that the script has not named.
@@ -226,9 +241,15 @@ mod tests {
 
     #[test]
     fn a_script_that_may_look_around_is_told_from_others() {
-        for source in
-            ["return redis.call('KEYS', '*')", "return redis.pcall(\"scan\", 0)", "redis.call(ARGV[1])", "redis.call( unpack(ARGV))"]
-        {
+        for source in [
+            "return redis.call('KEYS', '*')",
+            "return redis.pcall(\"scan\", 0)",
+            "redis.call(ARGV[1])",
+            "redis.call( unpack(ARGV))",
+            "redis.call('KE' .. 'YS', '*')",
+            "local f = redis.call f(ARGV[1], '*')",
+            "pcall(redis.call, ARGV[1], '*')",
+        ] {
             assert!(may_look_around(source.as_bytes()), "{source}");
         }
         for source in

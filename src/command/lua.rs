@@ -20,15 +20,25 @@
 
 use super::columns::{Handling, Scope};
 use super::keys::KeyRule;
+use super::learnt::CORRECTED;
 use super::lookup::all;
 use super::needs::{Needs, reads_by_option};
 use super::spec::{BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec};
 
 /// The rules of all commands.
 pub fn lua_rules() -> String {
-    let name = |spec: &CommandSpec| [spec.name[..1].to_ascii_uppercase().as_str(), &spec.name[1..]].concat();
-    let rules: Vec<String> = all().map(|spec| format!("{}={}", name(spec), rule(spec))).collect();
+    let rules: Vec<String> = all().map(|spec| format!("{}={}", capitalised(spec.name), rule(spec))).collect();
     format!(" {} ", rules.join(" "))
+}
+
+/// The rules of the modules' commands that a shard describes with too few keys, as the fields of a Lua table.
+pub fn lua_corrections() -> String {
+    let field = |(name, keys): &(&str, &[KeySpec])| {
+        let writes = keys.iter().any(|key_spec| !key_spec.flags.contains(KeyFlags::RO));
+        let ranges: String = keys.iter().filter_map(|key_spec| range(key_spec, writes)).collect();
+        format!("['{name}'] = '{}{ranges}',", if writes { "" } else { "~" })
+    };
+    CORRECTED.iter().map(field).collect()
 }
 
 /// What each command needs on its keys, for a script that has to check its caller's rights: ` Name=entry ` for every command that scripts may
@@ -37,10 +47,13 @@ pub fn lua_rules() -> String {
 /// An entry has the ranges of the rules above. Before each stands a letter: `r` to read, `w` to write, `b` for both, `n` if any right will do,
 /// `g` if only the option GET reads, `f` if the operations of BITFIELD decide. The capitals for options are the same.
 pub fn lua_needs() -> String {
-    let name = |spec: &CommandSpec| [spec.name[..1].to_ascii_uppercase().as_str(), &spec.name[1..]].concat();
     let checked = all().filter(|spec| spec.subcommands.is_empty() && !spec.flags.contains(Flags::NOSCRIPT));
-    let entries: Vec<String> = checked.map(|spec| format!("{}={}", name(spec), needed(spec))).collect();
+    let entries: Vec<String> = checked.map(|spec| format!("{}={}", capitalised(spec.name), needed(spec))).collect();
     format!(" {} ", entries.join(" "))
+}
+
+fn capitalised(name: &str) -> String {
+    name[..1].to_ascii_uppercase() + &name[1..]
 }
 
 fn needed(spec: &CommandSpec) -> String {
@@ -148,6 +161,15 @@ mod tests {
             let expected = format!(" {}{} ", expected[..1].to_ascii_uppercase(), &expected[1..]);
             assert!(rules.contains(&expected), "{expected}");
         }
+    }
+
+    #[test]
+    fn corrections_name_all_keys() {
+        let corrections = lua_corrections();
+        assert!(
+            corrections.contains("['json.mget'] = '~r1,-2,1',") && corrections.contains("['cms.merge'] = 'r1,0,1m2,3,1',"),
+            "{corrections}"
+        );
     }
 
     #[test]

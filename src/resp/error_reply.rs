@@ -4,6 +4,8 @@
 //! Redis has too are Redis 7.0's letter for letter, because clients compare them. weft's own tell a client what it must know before it
 //! retries: whether anything was applied. Errors of shards are not here, because they are passed on unchanged.
 
+use std::time::Duration;
+
 pub mod acl;
 
 // Errors of Redis.
@@ -386,6 +388,15 @@ pub fn compute_limit(max: usize) -> String {
 /// A script that uses more undeclared keys than the configuration allows. Nothing was applied.
 pub fn undeclared_limit(max: usize) -> String {
     limited("the script uses too many keys that it does not declare", "transactions.undeclared_keys_max", max)
+}
+
+/// A script that still finds new keys after `patience`. Nothing was applied.
+pub fn undeclared_time_limit(patience: Duration) -> String {
+    limited(
+        "the script takes too long to find the keys that it does not declare",
+        "transactions.patience_ms",
+        patience.as_millis() as usize,
+    )
 }
 
 fn limited(what: &str, limit: &str, max: usize) -> String {

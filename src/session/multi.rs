@@ -20,7 +20,6 @@ use super::client::Queued;
 use super::cross_shard::split;
 use super::dispatch::Step;
 use super::operator::slow_log::Words;
-use super::script::Brought;
 use super::window::{RequestClass, Shape, Window};
 use super::{Mode, Pending, Session, local, pubsub, rescue};
 use crate::command::{self, CommandSpec, Flags, Handling, KeyError, Scope, Sort, SplitKind};
@@ -365,7 +364,7 @@ impl Session {
             true => Some(Box::pin(self.prepare_scripts(&mut commands)).await?),
             false => None,
         };
-        if brought.as_ref().is_some_and(Brought::may_roam) {
+        if brought.as_ref().is_some_and(|brought| brought.may_roam) {
             let commands = queue.elements.iter().flat_map(Element::spread).collect();
             match Box::pin(context.compute(commands, &mut watch, self.client.proto(), self.caller())).await {
                 // Nothing was applied: the values are too large, or the shards refuse locks. Running the commands where the keys are may

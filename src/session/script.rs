@@ -12,8 +12,9 @@
 //! that key where the group is. Its further keys will be of that group. Without a group, or with keys at several places, it runs on copies.
 //! There it finds out about all further keys at once.
 //!
-//! In a transaction, a script cannot start again: the other commands have run, and the refusal is its reply. So a script must first have
-//! shown that it finds everything where its keys are. If one has not, the whole transaction runs on copies, if that is possible.
+//! In a transaction, a script cannot start again: the other commands have run, and the refusal is its reply. So the whole transaction
+//! runs on copies, if that is possible. The exception is a script that has always found everything where its keys are, if these keys have
+//! groups or are too large to copy each time.
 
 pub(super) mod running_scripts;
 pub(super) mod views;
@@ -34,7 +35,7 @@ use crate::route::{self, Place, Reach, Route, Routed};
 use crate::topology::ShardId;
 use crate::txn::compute::CrossShardCommand;
 use crate::txn::compute::notes::Notes;
-use crate::txn::compute::shim::{self, Remedy, SandboxedScript, Setting, Token};
+use crate::txn::compute::shim::{self, Conduct, Remedy, SandboxedScript, Setting, Token};
 use crate::txn::compute::source::{self, Source};
 use crate::txn::{ExecError, part};
 
@@ -104,7 +105,7 @@ impl Session {
             let (hidden, token) = (routed.keys.len() - declared, Token::random());
             let (reply, messages) = self.run_held(routed, held, hidden, token).await?;
             let (reply, remedy) = held.read(&reply, token);
-            held.settle(remedy.is_none());
+            held.note(conduct(remedy.as_ref()));
             let may_help = |remedy: &Remedy| match remedy {
                 Remedy::Key(key) => hidden < limit && !route::is_internal(key),
                 Remedy::Copies => limit > 0,
@@ -223,9 +224,17 @@ impl Session {
             let notes = Notes::request(&Setting::new(token, 0, place.db, &participant));
             commands.push(rerouted(place, notes).ok_or(ExecError::Unreachable)?);
         }
+        let map = self.context.upstreams.map();
+        let is_grouped = |command: &Routed| !command.keys.is_empty() && command.key_names().all(|key| map.affinity().group(key).is_some());
+        let may_roam = !map.is_one_server() && brought.iter().any(|(command, held)| !held.is_trusted(is_grouped(command)));
         let held: Vec<_> = brought.into_iter().map(|(_, held)| held).collect();
-        Ok(Brought { commands: if held.is_empty() { Vec::new() } else { commands[..count].to_vec() }, held, token })
+        Ok(Brought { commands: if held.is_empty() { Vec::new() } else { commands[..count].to_vec() }, held, token, may_roam })
     }
+}
+
+/// What a run where its keys are has shown of a script, by the `remedy` that it needs.
+fn conduct(remedy: Option<&Remedy>) -> Conduct {
+    if remedy.is_some() { Conduct::Strayed } else { Conduct::Kept }
 }
 
 /// Whether a server has refused a command with `error` because its memory is full.
@@ -244,14 +253,11 @@ pub(super) struct Brought {
     /// All commands, as they were sent to the shards. Empty if no script is sandboxed.
     commands: Vec<Routed>,
     token: Token,
+    /// A script may need keys of other places. In a transaction it cannot start again.
+    pub(super) may_roam: bool,
 }
 
 impl Brought {
-    /// Whether a script has yet to show that it finds everything where its keys are. In a transaction it cannot start again.
-    pub(super) fn may_roam(&self) -> bool {
-        self.held.iter().any(|held| !held.is_settled())
-    }
-
     /// Rewrites `replies`, those of the commands, for the client. Returns what the scripts have published.
     pub(super) fn read(&self, replies: &mut Vec<Bytes>) -> Vec<[Bytes; 3]> {
         if self.held.is_empty() {
@@ -264,7 +270,7 @@ impl Brought {
                 && let Some(held) = held.next_if(name)
             {
                 let (read, remedy) = held.read(reply, self.token);
-                held.settle(remedy.is_none());
+                held.note(conduct(remedy.as_ref()));
                 *reply = read;
             }
         }

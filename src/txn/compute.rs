@@ -15,7 +15,8 @@
 //! reply are replaced by the client's names.
 //!
 //! `home` builds that MULTI and reads its result. It also handles a server with full memory, which accepts the commands but no MULTI.
-//! [`shim`] shows a script the clients' names of the keys, and confines the script to them.
+//! [`shim`] shows a script the clients' names of the keys, and confines the script to them. [`Search`] tells whether a run
+//! that has guessed at undeclared keys may count.
 //!
 //! `sort` works differently: SORT with patterns has keys that the request does not name, and no server of a cluster computes it. Inside a
 //! transaction, `steps` turns it into commands that a server can carry out.
@@ -29,6 +30,7 @@ pub(super) mod guard;
 mod home;
 pub mod notes;
 mod payload;
+mod search;
 pub mod shim;
 mod sort;
 pub mod source;
@@ -43,6 +45,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use self::home::{Image, Item, Worked};
+pub use self::search::Search;
 use self::shim::Caller;
 use self::source::Source;
 use self::steps::Steps;
@@ -76,6 +79,12 @@ pub struct CrossShardCommand {
     pub hidden: usize,
     /// How many more undeclared keys the script may find in one run.
     pub guesses_max: usize,
+    /// How many of these may get the value of a key that was found before, instead of counting as absent.
+    pub stand_ins: usize,
+    /// The seed of the script's random numbers, the same in each run.
+    pub seed: u32,
+    /// The random elements that its last run has picked, for the next one to pick again.
+    pub picks: Rc<[Bytes]>,
     /// Whether a client monitors what the script calls.
     pub is_monitored: bool,
     /// The script's questions about all keys, as the shim names them, and the answers.
@@ -87,7 +96,21 @@ pub struct CrossShardCommand {
 impl CrossShardCommand {
     /// `request` in database `db`, before anything is known of a script that it calls.
     pub fn new(spec: &'static CommandSpec, request: Request, db: u32, keys: Vec<(KeyRef, Place)>) -> Self {
-        Self { spec, request, db, keys, source: None, hidden: 0, guesses_max: 0, is_monitored: false, views: Vec::new(), caller: None }
+        Self {
+            spec,
+            request,
+            db,
+            keys,
+            source: None,
+            hidden: 0,
+            guesses_max: 0,
+            stand_ins: 0,
+            seed: shim::seed(),
+            picks: Rc::default(),
+            is_monitored: false,
+            views: Vec::new(),
+            caller: None,
+        }
     }
 
     /// Whether it may change data. PFCOUNT writes its cached count to a single key only; of several keys it makes a temporary union.
@@ -156,18 +179,19 @@ macro_rules! done {
 
 impl Engine {
     /// Carries out `commands` in order as one transaction, if no key of `watch` has changed. Also returns the messages that their scripts
-    /// have published. An error that names undeclared keys leaves the watch for the next try.
+    /// have published. An error that names undeclared keys leaves the watch for the next try, which continues `search`.
     ///
     /// # Errors
     /// See [`ExecError`].
     pub async fn compute(
         self: &Rc<Self>,
         commands: Vec<CrossShardCommand>,
+        search: &mut Search,
         watch: &mut Option<Watch>,
         proto: Proto,
     ) -> Result<(Executed, Vec<[Bytes; 3]>), ExecError> {
         let start = Instant::now();
-        let mut steps = Steps::of(commands)?;
+        let mut steps = Steps::of(commands, search)?;
         let (writes, mut tries, mut rounds) = (watch.is_some() || steps.write(), 0, 0);
         loop {
             let commands = steps.commands(self)?;
@@ -207,7 +231,7 @@ impl Engine {
 
     async fn compute_reading(
         self: &Rc<Self>,
-        steps: &mut Steps,
+        steps: &mut Steps<'_>,
         commands: &[CrossShardCommand],
         mut items: Vec<Item>,
         tries: u32,
@@ -216,14 +240,14 @@ impl Engine {
         let replies = self.snapshot(reads(&items).await?, Proto::Resp2).await?;
         fill(&mut items, &replies).await?;
         self.within_bounds(items.iter().filter_map(|item| item.copy.as_ref()))?;
-        let worked = done!(self.work(commands, &items, tries, proto).await);
+        let worked = done!(self.run(steps.search, commands, &items, tries, proto).await);
         steps.messages = worked.messages();
         Ok(steps.replies(self, &worked.replies, proto)?.map_or(Round::More, |replies| Round::Done(Executed::Replies(replies))))
     }
 
     async fn compute_holding(
         self: &Rc<Self>,
-        steps: &mut Steps,
+        steps: &mut Steps<'_>,
         commands: &[CrossShardCommand],
         mut items: Vec<Item>,
         watch: &mut Option<Watch>,
@@ -259,7 +283,7 @@ impl Engine {
     async fn compute_under(
         &self,
         hold: &Hold,
-        steps: &mut Steps,
+        steps: &mut Steps<'_>,
         commands: &[CrossShardCommand],
         items: &mut [Item],
         tries: u32,
@@ -268,12 +292,28 @@ impl Engine {
         let Some(replies) = hold.read(&reads(items).await?).await? else { return Ok(Round::Again) };
         fill(items, &replies).await?;
         self.within_bounds(items.iter().filter_map(|item| item.copy.as_ref()))?;
-        let worked = done!(self.work(commands, items, tries, proto).await);
+        let worked = done!(self.run(steps.search, commands, items, tries, proto).await);
         steps.messages = worked.messages();
         let Some(replies) = steps.replies(self, &worked.replies, proto)? else { return Ok(Round::More) };
         give_way_after(items.len()).await;
         self.within_bounds(worked.after.iter().flatten().flatten())?;
         Ok(Round::Done((stage(commands, items, &worked).await?, replies)))
+    }
+
+    /// The result of `commands` on `items`: that of the last run of `search` if it still holds, or else that of a new one.
+    async fn run(
+        &self,
+        search: &mut Search,
+        commands: &[CrossShardCommand],
+        items: &[Item],
+        tries: u32,
+        proto: Proto,
+    ) -> Result<Round<Worked>, ExecError> {
+        if let Some(worked) = search.confirm(items) {
+            return Ok(Round::Done(worked));
+        }
+        let worked = done!(self.work(commands, items, tries, proto).await);
+        search.judge(commands, items, worked).map(Round::Done)
     }
 
     /// Computes at the home. Any participant can be the home, so a retry picks another one: the slot of the first may be moving.

@@ -208,6 +208,8 @@ fn no_script_sees_or_changes_keys_of_wefts_own() {
             ("return redis.call('KEYS', '*')", Reply::array(["{l}list"])),
             ("return redis.call('KEYS', '*{l}*')", Reply::array(["{l}list"])),
             ("return redis.call('SCAN', 0, 'COUNT', 1000)[2]", Reply::array(["{l}list"])),
+            ("return redis.call('KE' .. 'YS', '*')", Reply::array(["{l}list"])),
+            ("local ask = redis.call return ask(ARGV[1], '*')", Reply::array(["{l}list"])),
             ("return redis.call('DBSIZE')", Reply::Integer(1)),
             ("return redis.call('RANDOMKEY')", "{l}list".into()),
             ("for _, key in ipairs(redis.call(ARGV[1], '*')) do redis.call('RENAME', key, key) end return 1", Reply::Integer(1)),

@@ -8,17 +8,18 @@
 //! weft remembers the scripts that clients load or run through this process. SCRIPT FLUSH makes it forget them. It finds scripts that
 //! clients have loaded through other proxies in a store that all proxies share ([`texts`](super::texts)).
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
 
+use crate::affinity::Affinity;
 use crate::command;
 use crate::resp::Request;
 use crate::session::script::running_scripts::Running;
 use crate::topology::SlotMap;
 use crate::txn::compute::CrossShardCommand;
-use crate::txn::compute::shim::{Sandbox, SandboxedScript, keys_of};
+use crate::txn::compute::shim::{Conduct, Sandbox, SandboxedScript, keys_of};
 use crate::txn::compute::source::Source;
 use crate::txn::internal_keys;
 
@@ -131,11 +132,18 @@ impl Scripts {
         holder.and_then(|holder| self.held(holder, source, None, needs, is_checked)).map_or(Called::AsItIs, Called::SandboxedScript)
     }
 
-    /// Notes what the cross-shard script `command` has needed beside its keys.
-    pub(in crate::session) fn settle(&self, command: &CrossShardCommand) {
+    /// Notes what the cross-shard script `command` has needed beside its keys and their groups, on copies of `copied_bytes`.
+    pub(in crate::session) fn note_run(&self, command: &CrossShardCommand, affinity: &Affinity, copied_bytes: usize) {
         if let Some(Called::SandboxedScript(held)) = command.source.as_ref().map(|source| self.called_as(source, command.caller.is_some()))
         {
-            held.settle(command.hidden == 0 && command.views.is_empty());
+            let groups = Vec::from_iter(command.keys.iter().map(|(key, _)| affinity.group(command.request.arg(key.index as usize))));
+            let (declared, hidden) = groups.split_at(groups.len() - command.hidden);
+            let declared: HashSet<_> = declared.iter().flatten().collect();
+            held.note(match hidden.iter().all(|group| group.is_some_and(|group| declared.contains(&group))) && command.views.is_empty() {
+                true if copied_bytes > CHEAP_COPIES_BYTES => Conduct::KeptToLargeKeys,
+                true => Conduct::Kept,
+                false => Conduct::Strayed,
+            });
         }
     }
 
@@ -251,6 +259,9 @@ fn uses_other_keys(source: &[u8]) -> bool {
 fn may_call(source: &[u8]) -> bool {
     uses_other_keys(source) || memchr::memmem::find(source, b"call").is_some()
 }
+
+/// Copies of more bytes take a shard about a millisecond, and longer as the keys grow.
+const CHEAP_COPIES_BYTES: usize = 64 * 1024;
 
 /// A program has dozens of scripts of some kilobytes. A client that generates a script for each call evicts the others. Redis servers of
 /// today forget scripts of EVAL after 500.

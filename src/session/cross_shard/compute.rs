@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
 use crate::command::{self, Access, CommandSpec, KeyRef, Keys};
 use crate::config::MultiKey;
@@ -21,10 +22,10 @@ use crate::session::script::running_scripts::Guard;
 use crate::session::script::{is_function, is_loaded_by};
 use crate::session::{Context, Session, local};
 use crate::topology::{ShardId, SlotMap};
-use crate::txn::compute::CrossShardCommand;
 use crate::txn::compute::notes::Notes;
 use crate::txn::compute::shim::{self, Caller};
 use crate::txn::compute::source::Source;
+use crate::txn::compute::{CrossShardCommand, Search};
 use crate::txn::watch::Watch;
 use crate::txn::{ExecError, Executed};
 
@@ -83,9 +84,16 @@ impl Context {
         proto: Proto,
         caller: Option<&Caller>,
     ) -> Result<Executed, ExecError> {
+        let (begun, patience) = (Instant::now(), self.config.transactions.patience);
+        let (mut search, mut runs) = (Search::default(), 0);
         let computed = loop {
-            self.allow_guesses(commands);
-            match self.engine.compute(commands.to_vec(), watch, proto).await {
+            // A run with stand-ins cannot count, so every other run has none.
+            self.allow_guesses(commands, runs >= PLAIN_RUNS && runs % 2 == 0);
+            runs += 1;
+            match self.engine.compute(commands.to_vec(), &mut search, watch, proto).await {
+                Err(ExecError::Undeclared(_)) if runs > RUNS_OWED && begun.elapsed() >= patience => {
+                    break Err(ExecError::Rejected(error_reply::undeclared_time_limit(patience)));
+                }
                 Err(ExecError::Undeclared(lacking)) => {
                     for (at, notes) in lacking {
                         self.give(commands.get_mut(at).ok_or(ExecError::Unreachable)?, notes).await?;
@@ -105,7 +113,7 @@ impl Context {
         if let Ok(Executed::Replies(replies)) = &executed {
             let called = commands.iter().zip(replies).filter(|(command, reply)| command.is_script() && is_loaded_by(reply));
             for (command, _) in called {
-                self.scripts.settle(command);
+                self.scripts.note_run(command, self.upstreams.map().affinity(), search.copied_bytes);
                 self.note_script(command.spec.name, &command.request).await;
             }
         }
@@ -127,10 +135,15 @@ impl Context {
     }
 
     /// Sets how many more undeclared keys each script among `commands` may use. One more than the limit shows that there are too many.
-    fn allow_guesses(&self, commands: &mut [CrossShardCommand]) {
+    ///
+    /// Stand-ins may lead a script to keys that it does not need. So they at most double the keys, and use at most half of the limit.
+    fn allow_guesses(&self, commands: &mut [CrossShardCommand], with_stand_ins: bool) {
         let hidden: usize = commands.iter().map(|command| command.hidden).sum();
         let max = self.undeclared_keys_max();
-        commands.iter_mut().for_each(|command| command.guesses_max = if max == 0 { 0 } else { (max + 1).saturating_sub(hidden) });
+        for command in commands {
+            command.guesses_max = if max == 0 { 0 } else { (max + 1).saturating_sub(hidden) };
+            command.stand_ins = if with_stand_ins { command.hidden.min((max / 2).saturating_sub(hidden)) } else { 0 };
+        }
     }
 
     /// How many keys scripts may use that they do not declare.
@@ -156,6 +169,7 @@ impl Context {
         }
         command.request = request;
         command.hidden += notes.keys.len();
+        command.picks = notes.picks.into();
         for name in notes.views {
             let view = self.view(command.db, &name).await?;
             command.views.push((name, view.into()));
@@ -255,3 +269,9 @@ fn place(map: &SlotMap, name: &[u8], db: u32) -> Result<Place, String> {
     }
     Place::of(map, db, name).ok_or_else(|| error_reply::CLUSTERDOWN_SLOT.to_owned())
 }
+
+/// Most scripts have found their keys after so many runs. The others get stand-ins.
+const PLAIN_RUNS: u32 = 2;
+
+/// So many runs find as many keys as the default limit allows. They are made however long they take.
+const RUNS_OWED: u32 = 8;

@@ -27,6 +27,10 @@ impl Context {
             _ => return self.scan_all(db, kind, pattern).await,
         };
         let replies = self.engine.every_shard(&request, db, Proto::Resp2).await?;
+        // KEYS may be renamed.
+        if command == b"keys" && replies.iter().any(|reply| reply.starts_with(b"-")) {
+            return self.scan_all(db, kind, pattern).await;
+        }
         let told = |reply: &Bytes| Value::parse(reply).ok().filter(|value| value.error().is_none());
         let replies = replies.iter().map(|reply| told(reply).ok_or_else(|| ExecError::Refused(reply.clone())));
         let replies = replies.collect::<Result<Vec<Value>, ExecError>>()?;
@@ -38,13 +42,14 @@ impl Context {
         Ok(names)
     }
 
-    /// The names that SCAN finds, for values of one `kind`.
+    /// The names that SCAN finds, for values of one `kind` unless that is empty.
     async fn scan_all(&self, db: u32, kind: &[u8], pattern: &[u8]) -> Result<Vec<Bytes>, ExecError> {
         let (shards, mut names): (Vec<ShardId>, _) = (self.upstreams.map().ids().collect(), Vec::new());
         for shard in shards {
             let mut cursor = Bytes::from_static(b"0");
             loop {
-                let request = Request::new(&[&b"SCAN"[..], &cursor, b"MATCH", pattern, b"TYPE", kind, b"COUNT", b"1000"]);
+                let words = [&b"SCAN"[..], &cursor, b"MATCH", pattern, b"COUNT", b"1000", b"TYPE", kind];
+                let request = Request::new(&words[..words.len() - if kind.is_empty() { 2 } else { 0 }]);
                 let reply = self.engine.one_shard(shard, &request, db, Proto::Resp2).await?;
                 let page = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
                 let Some([next, found]) = page.items() else { return Err(ExecError::Refused(reply)) };

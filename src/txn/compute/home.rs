@@ -90,6 +90,8 @@ pub(super) struct Worked {
     pub(super) after: Vec<Option<Option<Image>>>,
     /// The notes of each script, with its index among the commands.
     pub(super) notes: Vec<(usize, Notes)>,
+    /// The error of a script after which nothing may be applied.
+    pub(super) final_error: Option<ExecError>,
 }
 
 impl Worked {
@@ -211,40 +213,28 @@ impl<'a> Script<'a> {
         if self.roles.iter().zip(replies).any(lacks) {
             return Ok(None);
         }
-        self.finished(self.worked(replies)?).map(Some)
+        self.worked(replies).map(Some)
     }
 
     /// Reads the replies to the requests, none of which is a redirect.
     ///
     /// # Errors
-    /// Also the error of a script after which nothing may be applied.
+    /// When the server has refused the computation itself.
     pub(super) fn read(&self, replies: &[Bytes]) -> Result<Worked, ExecError> {
         let [_, queued @ .., executed] = replies else { return Err(ExecError::Unreachable) };
-        let worked = match queued.iter().find(|reply| reply.first() == Some(&b'-')) {
-            Some(error) => self.not_queued(error)?,
+        match queued.iter().find(|reply| reply.first() == Some(&b'-')) {
+            Some(error) => self.not_queued(error),
             None => match elements(executed) {
-                Ok(Some(inner)) if inner.len() == self.roles.len() => self.worked(&inner)?,
-                _ => return Err(ExecError::Refused(executed.clone())),
+                Ok(Some(inner)) if inner.len() == self.roles.len() => self.worked(&inner),
+                _ => Err(ExecError::Refused(executed.clone())),
             },
-        };
-        self.finished(worked)
-    }
-
-    fn finished(&self, worked: Worked) -> Result<Worked, ExecError> {
-        let lacking: Vec<(usize, Notes)> = worked.notes.iter().filter(|(_, notes)| notes.lacks_any()).cloned().collect();
-        if !lacking.is_empty() {
-            return Err(ExecError::Undeclared(lacking));
-        }
-        match shim::final_error(self.commands, &worked.replies, self.token) {
-            Some(error) => Err(error),
-            None => Ok(worked),
         }
     }
 
     /// Reads the replies between those to MULTI and EXEC.
     fn worked(&self, inner: &[Bytes]) -> Result<Worked, ExecError> {
         let after = vec![None; self.items.len()];
-        let mut worked = Worked { replies: Vec::with_capacity(self.commands.len()), after, notes: Vec::new() };
+        let mut worked = Worked { replies: Vec::with_capacity(self.commands.len()), after, notes: Vec::new(), final_error: None };
         for (at, (role, reply)) in self.roles.iter().zip(inner).enumerate() {
             match role {
                 Role::Scaffold | Role::Deleted(_) if reply.first() == Some(&b'-') => return Err(ExecError::Refused(reply.clone())),
@@ -254,7 +244,7 @@ impl<'a> Script<'a> {
                 Role::After(index) => worked.after[*index] = Some(Image::of(reply, &inner[at + 1])?),
             }
         }
-        Ok(worked)
+        Ok(Worked { final_error: shim::final_error(self.commands, &worked.replies, self.token), ..worked })
     }
 
     /// The server refused to queue a command, so nothing ran. If there is only one command, the error is its reply.
@@ -262,7 +252,7 @@ impl<'a> Script<'a> {
         match self.commands {
             [only] => {
                 let replies = vec![self.unnamed(only, error)];
-                Ok(Worked { replies, after: vec![None; self.items.len()], notes: Vec::new() })
+                Ok(Worked { replies, after: vec![None; self.items.len()], notes: Vec::new(), final_error: None })
             }
             _ => Err(ExecError::Refused(error.clone())),
         }

@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 
-use super::shim::Setting;
+use super::home::Image;
+use super::shim::{Setting, seed};
 use crate::resp::{Request, Value};
 use crate::txn::ExecError;
 
@@ -14,6 +15,12 @@ use crate::txn::ExecError;
 pub struct Notes {
     /// Keys that the script used but did not declare.
     pub keys: Vec<Bytes>,
+    /// What it took each of them for.
+    pub(super) guesses: Vec<Guess>,
+    /// A note has made a full server accept writes that it would have refused.
+    pub(super) overdrew: bool,
+    /// Its random choices, for the next run to repeat: for each the command and the packed elements.
+    pub picks: Vec<Bytes>,
     /// The script's questions about all keys, as the shim names them.
     pub views: Vec<Bytes>,
     /// Writes on copies, with their values cut, each with a reply of the same kind as its own.
@@ -23,10 +30,30 @@ pub struct Notes {
     pub messages: Vec<[Bytes; 3]>,
 }
 
+/// What a script took an undeclared key for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Guess {
+    /// For absent. It has left this value there.
+    Absent(Option<Image>),
+    /// For a copy of another key.
+    StandIn,
+}
+
+impl Guess {
+    /// Reads the last word of a key's note: nothing, a question mark, or the expiry time and the DUMP.
+    fn read(text: &Bytes) -> Self {
+        let image = || {
+            let (expires, payload) = text.split_at(memchr::memchr(b' ', text)?);
+            Some(Image { payload: text.slice_ref(&payload[1..]), expires_ms: std::str::from_utf8(expires).ok()?.parse().ok()? })
+        };
+        if text.is_empty() { Self::Absent(None) } else { image().map_or(Self::StandIn, |image| Self::Absent(Some(image))) }
+    }
+}
+
 impl Notes {
     /// Reads and deletes the notes of a script that ran with `setting`.
     pub fn request(setting: &Setting) -> Request {
-        Request::new(&[&b"EVAL"[..], TEXT.as_bytes(), b"1", &setting.notes(), &setting.copies()])
+        Request::new(&[&b"EVAL"[..], TEXT.as_bytes(), b"1", &setting.notes(), &setting.copies(), seed().to_string().as_bytes()])
     }
 
     /// Reads the reply to [`request`](Self::request).
@@ -38,7 +65,12 @@ impl Notes {
         for note in words.chunks_exact(3) {
             let [kind, name, text] = [0, 1, 2].map(|index| note[index].clone());
             match &kind[..] {
-                b"key" => notes.keys.push(name),
+                b"key" => {
+                    notes.keys.push(name);
+                    notes.guesses.push(Guess::read(&text));
+                }
+                b"full" => notes.overdrew = true,
+                b"pick" => notes.picks.extend([name, text]),
                 b"view" => notes.views.push(name),
                 b"write" => notes.writes.push([text, name]),
                 _ => notes.messages.push([kind, name, text]),

@@ -2,16 +2,16 @@
 //!
 //! On one server a script may use any key, whether KEYS names it or not. Behind weft, such a key may live at another shard, or a
 //! transaction may have locked it and no check has looked for that lock. So the shim (`lua/shim.lua`) goes before the script and hides the
-//! server's `redis` behind its own. It knows from the command table which words of a command are keys. Before a command runs, it refuses
-//! keys that are not the script's, and commands that are not about keys. There are three kinds:
+//! server's `redis` behind its own. It knows from the command table which words of a command are keys, and asks the server about other
+//! commands. Before a command runs, it refuses keys that are not the script's, and commands that are not about keys. There are three kinds:
 //!
 //! - **Declared keys.** A script whose keys are at one place runs there, on the keys themselves. It may use the keys that it declares and
 //!   those of their groups ([`affinity`](crate::affinity)). These live there too, and the group's lock guards them
 //!   (`txn/protocol/part.rs`). Its writes stay unless a command is refused: the shim notes before each write how to undo it
 //!   (`lua/undo.lua`).
 //! - **Copies.** A script whose keys are on several participants runs on copies of those that it declares ([`compute`](super)). The copies'
-//!   names replace the keys' names. In the first run other keys count as absent, and questions about all keys stay unanswered. Then the
-//!   script runs again with what it has [noted](super::notes).
+//!   names replace the keys' names. In the first run other keys count as absent, and questions about all keys stay unanswered. Then weft
+//!   fetches what the script has [noted](super::notes).
 //! - **A single server.** The shim only keeps the script from weft's internal keys, and only if the script may reach them
 //!   (`lua/alone.lua`).
 //!
@@ -33,7 +33,7 @@
 
 mod token;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
@@ -88,7 +88,7 @@ impl Sandbox {
     pub fn hold(&self, source: &Source, is_checked: bool) -> SandboxedScript {
         let text = wrapped(source.text(), &self.0[usize::from(is_checked)]);
         let publishes = source.text().windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH));
-        SandboxedScript { digest: digest(&text), source: source.clone(), text, is_checked, publishes, settled: AtomicBool::new(false) }
+        SandboxedScript { digest: digest(&text), source: source.clone(), text, is_checked, publishes, conduct: AtomicU8::default() }
     }
 }
 
@@ -104,19 +104,31 @@ pub struct SandboxedScript {
     is_checked: bool,
     /// Its text names a command that publishes.
     publishes: bool,
-    /// The last run used nothing that it may not use.
-    settled: AtomicBool,
+    /// The greatest [`Conduct`] of its runs; 0 before the first.
+    conduct: AtomicU8,
+}
+
+/// What a run has shown of a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conduct {
+    /// It needed only its keys and their groups.
+    Kept = 1,
+    /// The same on copies that were too large to make for each call.
+    KeptToLargeKeys,
+    /// It needed more.
+    Strayed,
 }
 
 impl SandboxedScript {
-    /// Whether the next run is likely to be refused nothing.
-    pub fn is_settled(&self) -> bool {
-        self.settled.load(Ordering::Relaxed)
+    /// Whether a transaction may run it where its keys are, although it cannot start again there. `is_grouped`: all its keys have groups.
+    pub fn is_trusted(&self, is_grouped: bool) -> bool {
+        let conduct = self.conduct.load(Ordering::Relaxed);
+        conduct == Conduct::KeptToLargeKeys as u8 || is_grouped && conduct == Conduct::Kept as u8
     }
 
-    /// Notes whether the last run was refused nothing.
-    pub fn settle(&self, settled: bool) {
-        self.settled.store(settled, Ordering::Relaxed);
+    /// Notes what a run has shown.
+    pub fn note(&self, conduct: Conduct) {
+        self.conduct.fetch_max(conduct as u8, Ordering::Relaxed);
     }
 
     /// The text that is loaded at the servers.
@@ -255,7 +267,8 @@ pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Se
     words.extend(command.caller.as_ref().map(|caller| caller.rights.clone()));
     words.push(setting.argument(&rights, most).into());
     words.extend(clients.iter().cloned());
-    words.push(number(command.views.len()));
+    words.extend([number(command.seed as usize), number(command.stand_ins), number(1 + command.views.len())]);
+    words.extend([Bytes::from_static(b"picks"), number(command.picks.len())].into_iter().chain(command.picks.iter().cloned()));
     for (name, view) in &command.views {
         let existed = name.starts_with(b"dbsize ").then(|| number(existed));
         words.extend([name.clone(), number(view.len() + existed.iter().len())]);
@@ -263,6 +276,11 @@ pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Se
     }
     words.extend(command.request.args_from(ARGUMENTS + clients.len()).map(Bytes::copy_from_slice));
     Request::new(&words)
+}
+
+/// A seed for Lua's random numbers.
+pub(super) fn seed() -> u32 {
+    fastrand::u32(..1 << 31)
 }
 
 /// The text of a script for a run on copies. It writes notes there, so the text must allow writes.
@@ -330,8 +348,10 @@ pub(super) fn digest(text: &[u8]) -> String {
 }
 
 /// The shims for a script that runs on copies, without and with a check of its caller's rights.
-static COPIES: LazyLock<[String; 2]> =
-    LazyLock::new(|| [false, true].map(|is_checked| line(include_str!("lua/copies.lua"), error_reply::SCRIPT_COMMAND, is_checked)));
+static COPIES: LazyLock<[String; 2]> = LazyLock::new(|| {
+    let head = include_str!("lua/copies.lua").replace("@picks@", include_str!("lua/picks.lua"));
+    [false, true].map(|is_checked| line(&head, error_reply::SCRIPT_COMMAND, is_checked))
+});
 
 /// The shim as one line, with `head` for the part that differs. If `is_checked`, it checks the rights of the script's caller.
 fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
@@ -341,7 +361,9 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
         ("@answers@", include_str!("lua/acl_check_cmd.lua")),
         ("@denies@", "local denied = permits(name, args, n) if denied then return { err = denied }, n end"),
     ];
-    let text = include_str!("lua/shim.lua").replace("@head@", head);
+    // The rights of a caller name only the commands of the table.
+    let learn = if is_checked { "local function learnt_rule() end" } else { include_str!("lua/learn.lua") };
+    let text = include_str!("lua/shim.lua").replace("@head@", head).replace("@learn@", learn);
     let text = code(&parts.iter().fold(text, |text, (mark, part)| text.replace(mark, if is_checked { part } else { "" })));
     let needs = if is_checked { command::lua_needs() } else { String::new() };
     let marks = [
@@ -361,6 +383,7 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
         ("@mark@", error_reply::SCRIPT_REFUSED),
         ("@read_only@", error_reply::READ_ONLY_SCRIPT),
         ("@longest@", LONGEST_KEY),
+        ("@corrected@", &command::lua_corrections()),
         ("@rules@", &command::lua_rules()),
     ];
     marks.iter().fold(text, |code, (mark, text)| code.replace(mark, text))

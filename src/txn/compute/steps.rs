@@ -12,16 +12,17 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::CrossShardCommand;
 use super::sort::{Reads, array};
+use super::{CrossShardCommand, Search};
 use crate::command::{self, KeyError, Keys, Lookup, Sort};
 use crate::resp::Proto;
 use crate::txn::engine::Engine;
 use crate::txn::error::ExecError;
 
 /// The steps, in the order of the client's commands.
-pub(super) struct Steps {
+pub(super) struct Steps<'a> {
     steps: Vec<Step>,
+    pub(super) search: &'a mut Search,
     /// The messages that the scripts have published in the last round.
     pub(super) messages: Vec<[Bytes; 3]>,
 }
@@ -51,9 +52,9 @@ enum Shown {
     Again,
 }
 
-impl Steps {
+impl<'a> Steps<'a> {
     /// The steps of `commands`.
-    pub(super) fn of(commands: Vec<CrossShardCommand>) -> Result<Self, ExecError> {
+    pub(super) fn of(commands: Vec<CrossShardCommand>, search: &'a mut Search) -> Result<Self, ExecError> {
         let step = |command: CrossShardCommand| {
             if !matches!(command::keys(command.spec, &command.request, &mut Keys::new()), Err(KeyError::Pattern | KeyError::Get)) {
                 return Ok(Step::Plain(Box::new(command)));
@@ -62,7 +63,7 @@ impl Steps {
             let (wanted, reads) = (BTreeSet::new(), Reads::default());
             Ok(Step::Sort(Box::new(Sorting { sort, db: command.db, wanted, values: None, reads, commands: 0 })))
         };
-        commands.into_iter().map(step).collect::<Result<_, _>>().map(|steps| Self { steps, messages: Vec::new() })
+        commands.into_iter().map(step).collect::<Result<_, _>>().map(|steps| Self { steps, search, messages: Vec::new() })
     }
 
     /// Whether one of them may change data.
@@ -87,7 +88,10 @@ impl Steps {
                     command.keys.iter_mut().for_each(|(_, place)| *place = place.followed(&map));
                     commands.push(CrossShardCommand::clone(command));
                 }
-                Step::Sort(sorting) => commands.extend(sorting.begin(engine)?),
+                Step::Sort(sorting) => {
+                    self.search.forget();
+                    commands.extend(sorting.begin(engine)?);
+                }
             }
         }
         Ok(commands)

@@ -1,9 +1,10 @@
 -- For a script that runs on copies of its keys, at another place than the keys. What the script writes counts only when weft has read it
--- from the copies. KEYS holds the names of the copies. ARGV holds weft's argument, the client's names of the keys, the views and the
--- client's arguments. The views come as their number, then for each its name, its length and its elements. A key that the script has not
--- declared counts as absent, and a view that was not passed counts as empty. The script notes both. weft then discards the result of the
--- run, and runs the script again with them.
-local copies, clients, prefix, stays, shift = {}, {}, base .. 'c:' .. token .. ':', false, count + 2
+-- from the copies. KEYS holds the names of the copies. ARGV holds weft's argument, the client's names of the keys, the seed
+-- of its random numbers, the number of stand-ins, the views and the client's arguments. The views come as their number, then for each its
+-- name, its length and its elements. A key that the script has not declared counts as absent, and a view that was not passed counts as
+-- empty. The script notes both, and weft fetches them for the next round.
+local copies, clients, prefix, stays, shift = {}, {}, base .. 'c:' .. token .. ':', false, count + 4
+local seed, stand_ins = ARGV[count + 2], tonumber(ARGV[count + 3])
 for index = 1, count do
   local copy, name = KEYS[index], ARGV[index + 1]
   copies[name], clients[copy] = copy, name
@@ -16,14 +17,34 @@ for _ = 1, ARGV[shift] do
   views[ARGV[shift + 1]] = view
   shift = shift + 2 + length
 end
+@picks@
+-- A script that computes with a value ends at the first key that counts as absent, and would find one key in each run. So some runs give
+-- an unknown key the value of a key that was found before and has a similar name. Such a run only serves to find more keys.
+local models, room, patience = {}, 8388608, 10000
+local function shapes(name)
+  return gsub(name, '%d+', '0') .. '=', gsub(match(name, '^%D*'), '%w+$', '') .. '*'
+end
+for index = count - hidden + 1, stand_ins > 0 and count or 0 do
+  local payload, exact, rough = real.call('DUMP', copies[KEYS[index]]), shapes(KEYS[index])
+  if payload and #payload <= 16384 then models[exact], models[rough] = payload, payload end
+end
+local function stands_in(name)
+  if guesses > stand_ins then return false end
+  local exact, rough = shapes(name)
+  local payload = models[exact] or models[rough]
+  if not payload or #payload > room then return false end
+  room, patience = room - #payload, 1000
+  real.pcall('RESTORE', prefix .. name, 0, payload)
+  return true
+end
 local function known_as(name)
   -- Stop a loop that waits for a key to appear: it would never end.
   if guesses > 0 then calls = calls + 1 end
-  if calls > 10000 + 10 * guesses then return end
+  if calls > patience + 10 * guesses then return end
   if copies[name] then return copies[name] end
   if guesses >= limit or is_internal(name) then return end
   guesses = guesses + 1
-  real.call('RPUSH', notes, 'key', name, '')
+  tell('key', name, stands_in(name) and '?' or '')
   copies[name], clients[prefix .. name] = prefix .. name, name
   return copies[name]
 end
@@ -42,6 +63,20 @@ local function may_look_by(args, index)
   return true
 end
 local function refusal(name) return format([[@key@]], name) end
+-- The copies whose names match `pattern`. KEYS may be renamed.
+local function copies_like(pattern)
+  local names, cursor, seen = real.pcall('KEYS', prefix .. pattern), '0', {}
+  if not names.err then return names end
+  names = {}
+  repeat
+    local page = real.call('SCAN', cursor, 'MATCH', prefix .. pattern, 'COUNT', 10000)
+    for _, name in ipairs(page[2]) do
+      if not seen[name] then names[#names + 1], seen[name] = name, true end
+    end
+    cursor = page[1]
+  until cursor == '0'
+  return names
+end
 -- What `command` finds among all keys, with the script's own changes.
 local function survey(command, args, n)
   local kind, pattern = '', '*'
@@ -59,11 +94,11 @@ local function survey(command, args, n)
   local name = (command == 'scan' and 'keys' or command) .. ' ' .. kind .. ' ' .. pattern
   local view = views[name]
   if not view then
-    real.call('RPUSH', notes, 'view', name, '')
+    tell('view', name, '')
     view = {}
     views[name] = view
   end
-  local found, now = {}, real.call('KEYS', prefix .. pattern)
+  local found, now = {}, copies_like(pattern)
   if command == 'dbsize' then return (view[1] or 0) - (view[2] or 0) + #now end
   for index = 1, #view do
     if not copies[view[index]] then found[#found + 1] = view[index] end
@@ -91,7 +126,7 @@ local function note(name, args, n, written)
       local value = clients[args[index]] or sub(args[index], 1, 24)
       words[index] = '$' .. #value .. '\r\n' .. value .. '\r\n'
     end
-    real.call('RPUSH', notes, 'write', kind .. '\r\n', '*' .. n .. '\r\n' .. table.concat(words))
+    tell('write', kind .. '\r\n', '*' .. n .. '\r\n' .. table.concat(words))
   end
 end
 local function take_back() end

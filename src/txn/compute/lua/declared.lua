@@ -38,4 +38,5 @@ end
 local function refusal(name)
   @refusal@
 end
+local function perform(args, n) return real.pcall(unpack(args, 1, n)) end
 @undo@

@@ -3,9 +3,10 @@
 -- on one line, so that the script's lines keep their numbers. So every comment has a line of its own. The last `hidden` of KEYS are keys
 -- that the client has not declared; the script does not see them there. The first of ARGV is weft's, and the script does not see it either.
 -- It holds, in this order: the number of hidden keys; the token that tells weft's own errors from errors that the script makes up; the
--- database; whether the script may write (`w`) and publish (`p`), whether a client monitors it (`m`), and whether weft reads what it was denied (`l`); how many undeclared keys it may
--- find; and the prefix of weft's internal keys here, without the part that all of them share. `notes` is a list that weft reads after the
--- script has run. If the caller may not do everything, its rights come before that argument, and `rights.lua` checks each call.
+-- database; whether the script may write (`w`) and publish (`p`), whether a client monitors it (`m`), and whether weft reads what it was
+-- denied (`l`); how many undeclared keys it may find; and the prefix of weft's internal keys here, without the part that all of them share.
+-- `notes` is a list that weft reads after the script has run. If the caller may not do everything, its rights come before that argument,
+-- and `rights.lua` checks each call.
 local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatable = (function()
   local real, globals, compile = redis, _G, loadstring
   local find, sub, match, gsub, lower, upper = string.find, string.sub, string.match, string.gsub, string.lower, string.upper
@@ -22,18 +23,6 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
   local free = false
   local refused = nil
   local function is_internal(name) return sub(name, 1, 7) == '_' .. '_weft:' end
-  @head@
-
-  for index = 1, #ARGV do ARGV[index] = ARGV[index + shift] end
-  for index = count, count - hidden + 1, -1 do KEYS[index] = nil end
-
-  local found = {}
-  local function rule_of(name)
-    if found[name] then return found[name] end
-    local _, at = find(rules, upper(sub(name, 1, 1)) .. sub(name, 2) .. '=', 1, true)
-    found[name] = at and match(rules, '^%S+', at + 1)
-    return found[name]
-  end
 
   -- The word at `index` of `args`, as the server reads it.
   local function word(args, index)
@@ -44,6 +33,27 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
 
   local function option(args, index)
     return lower(tostring(word(args, index)))
+  end
+
+  -- Adds a note of three words. A server whose memory is full refuses that only before a script's first write, so a DEL comes first.
+  -- From then on the server lets the script write too, and weft must know that.
+  local function tell(...)
+    if type(real.pcall('rPUSH', notes, ...)) == 'number' then return end
+    real.call('dEL', notes .. '-')
+    real.call('rPUSH', notes, 'full', '', '', ...)
+  end
+  @head@
+
+  for index = 1, #ARGV do ARGV[index] = ARGV[index + shift] end
+  for index = count, count - hidden + 1, -1 do KEYS[index] = nil end
+
+  @learn@
+  local found = {}
+  local function rule_of(name)
+    if found[name] then return found[name] end
+    local _, at = find(rules, upper(sub(name, 1, 1)) .. sub(name, 2) .. '=', 1, true)
+    found[name] = at and match(rules, '^%S+', at + 1) or learnt_rule(name)
+    return found[name]
   end
 
   -- Finds the keys that only the options tell, from argument `start` on. Returns true if some cannot be told, or are in another database.
@@ -152,7 +162,7 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
   local function publish(name, args)
     local channel, text = word(args, 2), word(args, 3)
     if stays then note(name, args, 3, { notes }) end
-    real.call('rPUSH', notes, name, channel, text)
+    tell(name, channel, text)
     return math.max(real.call('pUBSUB', name == 'publish' and 'NUMSUB' or 'SHARDNUMSUB', channel)[2], 1)
   end
 
@@ -163,7 +173,7 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
       local value = tostring(word(args, index))
       words[index] = '$' .. #value .. '\r\n' .. value .. '\r\n'
     end
-    real.call('RPUSH', notes, 'call', db, '*' .. n .. '\r\n' .. table.concat(words))
+    tell('call', db, '*' .. n .. '\r\n' .. table.concat(words))
   end
 
   -- Returns an answer if the command in `args` must not go to the server. Otherwise it returns the number of words now, whether the reply
@@ -177,7 +187,7 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
       rule = rule_of(name)
     end
     if not rule then
-      -- A command that weft does not know must not run. It gets a name that no server knows, so the server returns its usual error. The
+      -- A command without a rule must not run. It gets a name that no server knows, so the server returns its usual error. The
       -- name is composed here: weft takes a script call that contains it in one piece for its own, and hides it from MONITOR.
       args[1] = '_' .. '_weft:'
       return nil, n
@@ -218,7 +228,7 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
     local answer, names, done
     answer, n, names, done = prepare(args, n)
     if answer ~= nil then return answer end
-    local reply = real.pcall(unpack(args, 1, n))
+    local reply = perform(args, n)
     if type(reply) == 'table' and reply.err then
       local at, to = find(reply.err, prefix, 1, true)
       if at then reply.err = sub(reply.err, 1, at - 1) .. sub(reply.err, to + 1) end

@@ -2,7 +2,7 @@
 -- write to a small value it notes the whole value, as DUMP returns it. Of a large value it notes what a command changes, if the command is
 -- among `ways`. The undo steps run from the last to the first. Command names have unusual capitals, by which weft recognizes them in the
 -- output of MONITOR.
-local steps, kept = {}, {}
+local steps, kept, counted = {}, {}, {}
 local ways = [[ set=g setex=g psetex=g setnx=g getset=g incr=g decr=g incrby=g decrby=g incrbyfloat=g append=g setrange=g getdel=g getex=g
   hset=f3,2 hmset=f3,2 hsetnx=f3,2 hincrby=f3,2 hincrbyfloat=f3,2 hdel=f3,1 sadd=m3,1 srem=m3,1 zadd=z zrem=z3,1 zincrby=z4,2
   zpopmin=p zpopmax=p zremrangebyrank=r zremrangebyscore=r lpush=l rpush=l lpushx=l rpushx=l lpop=l rpop=l lset=l ltrim=l lrem=l rpoplpush=l
@@ -138,18 +138,30 @@ local function keep_stream(name, args, n)
     end
     index = index + 1
   end
-  -- The only trace that stays: the stream does not use the same ID again.
   return n, function(id)
-    if not id then return end
-    steps[#steps + 1] = function()
-      local facts, info = {}, ask('xINFO', 'STREAM', name)
-      for at = 1, #info, 2 do facts[info[at]] = info[at + 1] end
-      -- No command resets the last deleted ID to none.
-      local deleted = facts['max-deleted-entry-id'] == '0-0' and '0-1' or facts['max-deleted-entry-id']
-      ask('xDEL', name, id)
-      ask('xSETID', name, facts['last-generated-id'], 'ENTRIESADDED', facts['entries-added'] - 1, 'MAXDELETEDID', deleted)
-    end
+    if id then step('xDEL', name, id) end
   end
+end
+
+local function stream_facts(name)
+  local facts, info = {}, ask('xINFO', 'STREAM', name) or {}
+  for at = 1, #info, 2 do facts[info[at]] = info[at + 1] end
+  return facts
+end
+
+-- Notes the counters of a stream, which XDEL does not take back. Returns false if only the whole value can restore them.
+local function keep_counters(name)
+  local facts = stream_facts(name)
+  local last, deleted = facts['last-generated-id'], facts['max-deleted-entry-id']
+  if not last or last == '0-0' then return false end
+  steps[#steps + 1] = function()
+    local now = stream_facts(name)['last-generated-id']
+    if now == last then return end
+    -- A server takes no last ID below the last deleted one, so that goes back first. No command resets it to none: that trace stays.
+    ask('xSETID', name, now, 'ENTRIESADDED', facts['entries-added'], 'MAXDELETEDID', deleted == '0-0' and '0-1' or deleted)
+    ask('xSETID', name, last)
+  end
+  return true
 end
 
 -- Called before `command` writes the keys `names`. Returns the number of words in `args` now, and a function that needs the reply if the
@@ -163,6 +175,7 @@ local function note(command, args, n, names)
     if kept[name] ~= 'all' then
       local in_part = way == 't' and (command == 'persist' or (tonumber(args[3]) or 0) > 0)
       in_part = in_part or large[way] and ask('oBJECT', 'ENCODING', name) == large[way]
+      if in_part and way == 'x' and not counted[name] then in_part, counted[name] = keep_counters(name), true end
       if in_part and not kept[name] then
         kept[name] = 'part'
         local expires = ask('pEXPIRETIME', name)

@@ -1,0 +1,83 @@
+//! The search for the keys that scripts do not declare: whether a run that had to guess may count after all.
+//!
+//! A run on copies takes each undeclared key for absent, and notes it. The next round locks and reads these keys too. Suppose they are all
+//! absent, and the other keys have the values that the run saw. Then the run is one that a server could have made under the new locks, and
+//! its result counts. That saves a run. For a script that names keys after the time or a new stream ID, it is the only way to end: each
+//! further run would name other keys.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+
+use super::CrossShardCommand;
+use super::home::{self, Image, Item, Worked};
+use super::notes::{Guess, Notes};
+use crate::txn::ExecError;
+
+/// What the runs of one call have found so far.
+#[derive(Default)]
+pub struct Search {
+    guessed: Option<Guessed>,
+    /// The size of the copies in the last run.
+    pub copied_bytes: usize,
+}
+
+/// A run that has taken keys for absent.
+struct Guessed {
+    /// The values that it saw, and those that it left if it may write, by database and key.
+    values: HashMap<(u32, Bytes), Change>,
+    worked: Worked,
+}
+
+type Change = (Option<Image>, Option<Option<Image>>);
+
+impl Search {
+    /// The result of the last run, if it has seen just what `items` hold.
+    pub(super) fn confirm(&mut self, items: &[Item]) -> Option<Worked> {
+        self.copied_bytes = items.iter().filter_map(|item| Some(item.copy.as_ref()?.payload.len())).sum();
+        let Guessed { mut values, worked } = self.guessed.take()?;
+        let after = items.iter().map(|item| {
+            let (before, after) = values.remove(&(item.place.db, item.key.clone()))?;
+            (home::is_same(before.as_ref(), item.copy.as_ref()) && after.is_some() == item.write).then_some(after)
+        });
+        let after = after.collect::<Option<_>>()?;
+        values.is_empty().then_some(Worked { after, ..worked })
+    }
+
+    /// Returns `worked`, the run of `commands` on `items`, if it had all that it needed.
+    ///
+    /// # Errors
+    /// What its scripts lacked, or else the error with which one of them has ended the transaction.
+    pub(super) fn judge(&mut self, commands: &[CrossShardCommand], items: &[Item], mut worked: Worked) -> Result<Worked, ExecError> {
+        let lacking: Vec<(usize, Notes)> = worked.notes.iter().filter(|(_, notes)| notes.lacks_any()).cloned().collect();
+        match worked.final_error.take() {
+            error if lacking.is_empty() => return error.map_or(Ok(worked), Err),
+            Some(_) => {}
+            None => self.guessed = changes(commands, items, &worked).map(|values| Guessed { values, worked }),
+        }
+        Err(ExecError::Undeclared(lacking))
+    }
+
+    /// Drops the last run, because the next one has other commands.
+    pub(super) fn forget(&mut self) {
+        self.guessed = None;
+    }
+}
+
+/// What `worked` has made of each key. `None` if it cannot count: it lacked a view, used stand-ins, wrote beyond `maxmemory`, or two
+/// commands saw different copies of a key.
+fn changes(commands: &[CrossShardCommand], items: &[Item], worked: &Worked) -> Option<HashMap<(u32, Bytes), Change>> {
+    let known =
+        items.iter().zip(&worked.after).map(|(item, after)| ((item.place.db, item.key.clone()), (item.copy.clone(), after.clone())));
+    let mut values: HashMap<_, _> = known.collect();
+    for (at, notes) in &worked.notes {
+        let command = commands.get(*at).filter(|_| notes.views.is_empty() && !notes.overdrew)?;
+        for (key, guess) in notes.keys.iter().zip(&notes.guesses) {
+            let Guess::Absent(after) = guess else { return None };
+            if values.insert((command.db, key.clone()), (None, command.writes().then(|| after.clone()))).is_some() {
+                return None;
+            }
+        }
+    }
+    Some(values)
+}

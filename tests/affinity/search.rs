@@ -1,0 +1,152 @@
+//! Scripts whose undeclared keys are hard to find: each run names other ones, or ends at the first one that it lacks.
+
+use super::{Reply, eval, must_refuse};
+use crate::support::{Client, Flavor, Mode, Shards, Weft};
+
+/// Runs `test` with a client before each kind of shards.
+fn on_all_shards(test: impl Fn(&mut Client, &Shards)) {
+    for (mode, flavor) in [(Mode::Static, Flavor::Redis), (Mode::Cluster, Flavor::Valkey)] {
+        let shards = Shards::start(mode, flavor, 3);
+        test(&mut Weft::setup(&shards).set("transactions.patience_ms", 15_000).start().client(), &shards);
+    }
+}
+
+/// Sets each of `count` keys that begin with `prefix` to its number.
+fn fill(client: &mut Client, prefix: &str, count: usize) {
+    client.must_ok(&format!("MSET {}", Vec::from_iter((1..=count).map(|number| format!("{prefix}{number} {number}"))).join(" ")));
+}
+
+/// How often the shards have run a script by its text. Each run on copies counts twice.
+fn evals(shards: &Shards) -> usize {
+    let calls = |stats: String| stats.split_once("cmdstat_eval:calls=")?.1.split(',').next()?.parse::<usize>().ok();
+    shards.servers().iter().filter_map(|server| calls(server.client().call("INFO commandstats").text()?)).sum()
+}
+
+#[test]
+fn keys_that_are_named_after_the_time_or_a_new_id_are_written_once() {
+    on_all_shards(|client, shards| {
+        for name in ["table.concat(redis.call('TIME'), '.')", "redis.call('XADD', KEYS[1], '*', 'f', 1)", "tostring(math.random())"] {
+            let script = format!("local name = {name} for i = 1, 9 do redis.call('SET', i .. ':' .. name, i, 'EX', 1000) end return name");
+            let name = eval(client, &script, &["events"], &[]).text().unwrap();
+            (1..=9).for_each(|number| client.must_bulk(&format!("GET {number}:{name}"), &number.to_string()));
+            assert!(matches!(client.call(&format!("TTL 9:{name}")), Reply::Integer(900..=1000)));
+        }
+        client.must_int("XLEN events", 1);
+        assert_eq!(shards.client_keys().len(), 1 + 3 * 9);
+    });
+}
+
+#[test]
+fn a_run_that_took_a_key_for_absent_does_not_count_if_it_exists() {
+    on_all_shards(|client, _| {
+        client.must_ok("SET n:5 10");
+        let script = "local sum = 0 for i = 1, 9 do sum = sum + redis.call('INCR', 'n:' .. i) end return sum";
+        assert_eq!(eval(client, script, &[], &[]), Reply::Integer(19));
+        // The script shares a key with a command of its transaction.
+        client.must_ok("MULTI");
+        client.must_queue(&["EVAL", "return redis.call('INCR', ARGV[1])", "1", "other", "shared"]);
+        client.must_queue("INCR shared");
+        client.must_queue("INCR n:5");
+        client.must_reply("EXEC", Reply::array([1, 2, 12]));
+    });
+}
+
+#[test]
+fn keys_that_are_named_after_random_choices_are_found() {
+    on_all_shards(|client, _| {
+        fill(client, "job:", 2_000);
+        let numbers = Vec::from_iter((1..=2_000).map(|number: i64| number.to_string()));
+        let twice = numbers.iter().map(|number| format!("{number} {number}")).collect::<Vec<_>>().join(" ");
+        for command in [format!("SADD set {}", numbers.join(" ")), format!("ZADD zset {twice}"), format!("HSET hash {twice}")] {
+            client.must_int(&command, 2_000);
+        }
+        for (key, choice) in [
+            ("set", "redis.call('SRANDMEMBER', KEYS[1], 10)"),
+            ("zset", "redis.call('ZRANDMEMBER', KEYS[1], 5, 'WITHSCORES')"),
+            ("hash", "redis.call('HRANDFIELD', KEYS[1], -10)"),
+            ("set", "{} for i = 1, 10 do ids[i] = math.random(2000) end"),
+            ("set", "{} for i = 1, 10 do ids[i] = redis.call('SPOP', KEYS[1]) end"),
+            ("set", "redis.call('SPOP', KEYS[1], 10)"),
+        ] {
+            let script = format!(
+                "local ids = {choice} for i, id in ipairs(ids) do ids[i] = {{ id .. '', redis.call('GET', 'job:' .. id) }} end return ids"
+            );
+            let reply = eval(client, &script, &[key], &[]);
+            let pairs = reply.items().unwrap_or_else(|| panic!("{choice}: {reply:?}"));
+            assert_eq!(pairs.len(), 10, "{choice}");
+            for pair in pairs.iter().map(|pair| pair.items().unwrap()) {
+                assert_eq!(pair[0], pair[1], "{choice}");
+                if choice.contains("SPOP") {
+                    client.must_int(&format!("SISMEMBER set {}", pair[0].text().unwrap()), 0);
+                }
+            }
+        }
+        client.must_int("SCARD set", 1_980);
+    });
+}
+
+#[test]
+fn a_script_that_computes_with_each_value_finds_many_keys_in_few_runs() {
+    on_all_shards(|client, shards| {
+        fill(client, "price:", 300);
+        let sum = "local sum = 0 for i = 1, 300 do sum = sum + cjson.decode(redis.call('GET', 'price:' .. i)) end return sum";
+        assert_eq!(eval(client, sum, &[], &[]), Reply::Integer(45_150));
+        assert!(evals(shards) < 60, "{}", evals(shards));
+        // The keys behind the last one get stand-ins too, and stay absent.
+        let count = "local i = 0 while redis.call('GET', 'price:' .. i + 1) do i = i + 1 redis.call('INCR', 'price:' .. i) end return i";
+        assert_eq!(eval(client, count, &[], &[]), Reply::Integer(300));
+        client.must_reply("MGET price:1 price:300 price:301", Reply::Array(vec!["2".into(), "301".into(), Reply::Nil]));
+        client.must_int("DBSIZE", 300);
+    });
+}
+
+#[test]
+fn a_search_that_takes_too_long_ends_with_nothing_applied() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::setup(&shards).set("transactions.patience_ms", 1_000).start();
+    let mut client = weft.client();
+    let links = Vec::from_iter((0..3_000).map(|number| format!("link:{number} link:{}", number + 1)));
+    links.iter().for_each(|link| client.must_ok(&format!("SET {link}")));
+    let follow = "redis.call('INCR', KEYS[1]) local at = 'link:0' while at do at = redis.call('GET', at) end return 1";
+    let text = must_refuse(&eval(&mut client, follow, &["count"], &[]), "ERR the script takes too long");
+    assert!(text.ends_with("transactions.patience_ms is 1000"), "{text}");
+    client.must_nil("GET count");
+}
+
+#[test]
+fn an_entry_that_was_taken_back_leaves_its_id_to_the_next_run() {
+    on_all_shards(|client, _| {
+        client.must_bulk("XADD log 1-1 f v", "1-1");
+        client.must_ok("XGROUP CREATE empty g 0 MKSTREAM");
+        for (key, id, expected) in [("log", "1-*", "1-2"), ("log", "2-1", "2-1"), ("empty", "0-1", "0-1")] {
+            let script = "local id = redis.call('XADD', KEYS[1], ARGV[1], 'f', 'v') redis.call('INCR', 'entries') return id";
+            assert_eq!(eval(client, script, &[key], &[id]), expected.into());
+        }
+        client.must_bulk("GET entries", "3");
+        client.must_int("XLEN log", 3);
+    });
+}
+
+#[test]
+fn a_script_in_a_transaction_may_need_another_key_after_it_never_did() {
+    on_all_shards(|client, _| {
+        let script = "if ARGV[1] ~= 'none' then redis.call('INCR', ARGV[1]) end return redis.call('INCR', KEYS[1])";
+        for (round, other) in (1..).zip(["none", "none", "other"]) {
+            client.must_ok("MULTI");
+            client.must_queue("INCR own");
+            client.must_queue(&["EVAL", script, "1", "own", other]);
+            client.must_reply("EXEC", Reply::array([2 * round - 1, 2 * round]));
+        }
+        client.must_bulk("GET other", "1");
+    });
+}
+
+#[test]
+fn a_script_counts_and_scans_all_keys_where_keys_is_renamed() {
+    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--rename-command", "KEYS", "OTHERWISE"]);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    fill(&mut client, "k", 20);
+    let script = "redis.call('SET', 'new', 1) return { redis.call('DBSIZE'), #redis.call('SCAN', 0, 'MATCH', 'k*')[2] }";
+    assert_eq!(eval(&mut client, script, &["k1"], &[]), Reply::array([21, 20]));
+}
