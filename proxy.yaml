@@ -44,6 +44,8 @@ topology:
   #   seeds: [127.0.0.1:7001, 127.0.0.1:7002]
   #   # Redirects trigger a refresh at once; the interval bounds how long an unnoticed change lasts.
   #   refresh_interval_ms: 5000
+  #   # How many databases SELECT offers: the `cluster-databases` of Valkey 9.
+  #   databases: 1
   # Servers that know nothing of each other. They store which has which slots; `weft reshard` changes that.
   static:
     # How many databases SELECT offers; every server must have as many.

@@ -205,9 +205,16 @@ pub struct ClusterConfig {
     pub seeds: Vec<NodeAddr>,
     /// How often the cluster is asked if nothing hints at a change.
     pub refresh_interval: Duration,
+    /// How many databases SELECT offers.
+    pub databases: u16,
 }
 
 impl ClusterConfig {
+    /// The cluster of `seeds`, with the defaults.
+    pub fn of(seeds: Vec<NodeAddr>) -> Self {
+        Self { seeds, refresh_interval: Self::REFRESH_INTERVAL, databases: 1 }
+    }
+
     /// The default refresh interval. Redirects trigger a refresh at once; the interval only bounds how long an unnoticed change lasts.
     pub const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 }

@@ -14,8 +14,8 @@ use crate::resp::Request;
 use crate::slot::Slot;
 use crate::topology::{Mode, ShardId, SlotMap};
 
-/// A participant and the shard that holds it under the current slot map. A participant is a slot of a cluster, or a database of a static
-/// shard.
+/// A participant and the shard that holds it under the current slot map. A participant is a slot in a database of a cluster, or a
+/// database of a static shard.
 ///
 /// Two places are equal if they are the same participant. A slot may move between two commands of a transaction, which has only one record
 /// there.
@@ -25,19 +25,24 @@ pub struct Place {
     pub slot: Option<Slot>,
     /// The shard.
     pub shard: ShardId,
-    /// The database; always 0 in cluster mode.
+    /// The database.
     pub db: u32,
 }
+
+/// A database of a shard.
+pub type Site = (ShardId, u32);
 
 impl Place {
     /// The place of `key` in database `db`; `None` while its slot has no owner. All code that locates a key uses this.
     #[inline(always)]
     pub fn of(map: &SlotMap, db: u32, key: &[u8]) -> Option<Self> {
         let (slot, shard) = map.locate(key)?;
-        Some(match map.mode() {
-            Mode::Static => Self { slot: None, shard, db },
-            Mode::Cluster => Self { slot: Some(slot), shard, db: 0 },
-        })
+        Some(Self { slot: (map.mode() == Mode::Cluster).then_some(slot), shard, db })
+    }
+
+    /// Its shard and database. Participants that agree in these can share a request.
+    pub fn site(self) -> Site {
+        (self.shard, self.db)
     }
 
     /// The same participant at the shard that has it in `map`, because a slot may have moved. While the slot has no owner, the old shard

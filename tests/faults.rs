@@ -8,6 +8,7 @@
 mod at_one;
 mod clock;
 mod crash;
+mod databases;
 mod desync;
 mod durable;
 mod durable_failover;

@@ -122,8 +122,8 @@ fn keys() -> Vec<[String; 4]> {
 fn bounds(key: &str) -> Option<[u64; 3]> {
     let (much, shards) = (u64::MAX, "shards: [{name: a, address: '127.0.0.1:1'}]");
     let text = match key {
-        "topology.cluster.refresh_interval_ms" => {
-            format!("topology: {{cluster: {{seeds: ['127.0.0.1:1'], refresh_interval_ms: {much}}}}}")
+        "topology.cluster.refresh_interval_ms" | "topology.cluster.databases" => {
+            format!("topology: {{cluster: {{seeds: ['127.0.0.1:1'], {}: {much}}}}}", key.trim_start_matches("topology.cluster."))
         }
         "topology.static.databases" => format!("topology: {{static: {{databases: {much}, {shards}}}}}"),
         _ if key.starts_with("topology.") => return None,

@@ -453,7 +453,7 @@ fn in_a_cluster_every_key_of_every_step_lies_in_one_slot() {
         shard.reconnect();
         shard.must(&format!("CLUSTER ADDSLOTS {slot}"), "+OK\r\n");
         crate::support::eventually(crate::support::PATIENCE, "the cluster is up", || shard.run("SET {a} 1") == "+OK\r\n");
-        shard.at = Participant::Slot(slot);
+        shard.at = Participant::Slot(slot, 0);
         let tid = shard.begin(0);
         let batch = Batch { participant: shard.at.clone(), ..batch("x:{a}k s:{a}r", &["SET {a}k v", "GET {a}r"]) };
         shard.must_prepare(tid, &batch);

@@ -57,6 +57,7 @@ pub(super) struct RawTopology {
 pub(super) struct RawCluster {
     pub(super) seeds: Option<Vec<Text>>,
     pub(super) refresh_interval_ms: Option<Loose<u64>>,
+    pub(super) databases: Option<Loose<u64>>,
 }
 
 #[derive(Debug, Default, Deserialize)]

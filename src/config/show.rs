@@ -47,7 +47,7 @@ impl Display for ClusterConfig {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let seeds: Vec<String> = self.seeds.iter().map(|seed| format!("\"{seed}\"")).collect();
         writeln!(f, "  cluster:\n    seeds: [{}]", seeds.join(", "))?;
-        writeln!(f, "    refresh_interval_ms: {}", self.refresh_interval.as_millis())
+        writeln!(f, "    refresh_interval_ms: {}\n    databases: {}", self.refresh_interval.as_millis(), self.databases)
     }
 }
 

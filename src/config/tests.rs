@@ -58,7 +58,7 @@ fn the_commented_keys_of_the_sample_are_valid_too() {
 fn a_cluster_needs_only_seeds() {
     let config = Config::parse("topology: {cluster: {seeds: ['a:1', '[::1]:2']}}", "proxy.yaml").unwrap();
     let seeds = vec!["a:1".parse().unwrap(), "[::1]:2".parse().unwrap()];
-    assert_eq!(config.topology, TopologyConfig::Cluster(ClusterConfig { seeds, refresh_interval: ClusterConfig::REFRESH_INTERVAL }));
+    assert_eq!(config.topology, TopologyConfig::Cluster(ClusterConfig::of(seeds)));
 }
 
 #[test]

@@ -100,10 +100,7 @@ impl Shards {
                     .map(|(address, number)| StaticShard { name: format!("shard-{number}"), address, sentinel: None, slots: Vec::new() })
                     .collect(),
             }),
-            Mode::Cluster => TopologyConfig::Cluster(ClusterConfig {
-                seeds: self.addresses().collect(),
-                refresh_interval: ClusterConfig::REFRESH_INTERVAL,
-            }),
+            Mode::Cluster => TopologyConfig::Cluster(ClusterConfig::of(self.addresses().collect())),
         }
     }
 

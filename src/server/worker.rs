@@ -129,7 +129,8 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
 
 fn databases(topology: &TopologyConfig) -> Databases {
     match topology {
-        TopologyConfig::Cluster(_) => Databases::Cluster,
+        TopologyConfig::Cluster(cluster) if cluster.databases == 1 => Databases::Cluster,
+        TopologyConfig::Cluster(cluster) => Databases::Count(cluster.databases),
         TopologyConfig::Static(fixed) => Databases::Count(fixed.databases),
     }
 }

@@ -65,7 +65,7 @@ impl Session {
             "swapdb" => return self.deliver(self.swapped(&request).await),
             "function|stats" => context.function_stats(&request, proto).await,
             "flushdb" => context.engine.flush(&request, Some(self.client.profile.db)).await,
-            "flushall" => context.engine.flush(&request, None).await,
+            "flushall" => context.engine.flush(&request, context.settings.databases.all()).await,
             "script|flush" => {
                 let flushed = context.engine.every_shard(&request, 0, proto).await;
                 context.engine.load_scripts().await;

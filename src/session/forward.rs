@@ -228,7 +228,8 @@ impl Connections for Towards<'_> {
 
     #[inline]
     fn is_slot_free(&mut self) -> bool {
-        let Place { shard, slot, .. } = self.place;
+        // The connection for tracked reads has database 0.
+        let Place { shard, slot, db: 0 } = self.place else { return false };
         self.shared = self.session.context.upstreams.with_primary(shard, |node| node.tracked(slot?, gate::of_slot)).flatten();
         self.shared.is_some()
     }

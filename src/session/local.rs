@@ -74,10 +74,17 @@ pub struct LocalSettings {
 /// The databases that `SELECT` offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Databases {
-    /// Only database 0: the shards are a Redis Cluster.
+    /// Only database 0: the shards are a cluster without others.
     Cluster,
-    /// So many on each of the static shards.
+    /// So many on each shard.
     Count(u16),
+}
+
+impl Databases {
+    /// All of them, as the engine takes them: `None`, unless that would send SELECT to a server that has no use for it.
+    pub fn all(self) -> Option<u32> {
+        (self == Self::Cluster).then_some(0)
+    }
 }
 
 /// What the session has to do after a command was answered here.

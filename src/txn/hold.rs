@@ -50,7 +50,7 @@ use super::snapshot::in_order;
 use super::watch::{Fate, Watch};
 use crate::metrics::Counter;
 use crate::resp::{Pieces, Proto, Request, Value, error_reply};
-use crate::route::{Place, Routed};
+use crate::route::{Place, Routed, Site};
 use crate::topology::ShardId;
 use crate::upstream::{UpstreamError, call_node, give_way, give_way_after};
 
@@ -239,11 +239,11 @@ impl Hold {
     /// [`ExecError::Unreachable`] when a shard does not answer.
     pub async fn read(&self, commands: &[Routed]) -> Result<Option<Vec<Bytes>>, ExecError> {
         let map = self.engine.upstreams.map();
-        let mut shards: BTreeMap<(ShardId, u32), Vec<(usize, Bytes)>> = BTreeMap::new();
+        let mut shards: BTreeMap<Site, Vec<(usize, Bytes)>> = BTreeMap::new();
         for (position, Routed { place, request, .. }) in commands.iter().enumerate() {
             give_way().await;
             let place = place.followed(&map);
-            shards.entry((place.shard, place.db)).or_default().push((position, request.bytes().clone()));
+            shards.entry(place.site()).or_default().push((position, request.bytes().clone()));
         }
         let engine = &self.engine;
         let read = shards.into_iter().map(async |((shard, db), share)| {
@@ -286,7 +286,7 @@ impl Hold {
 
     /// Whether the transaction still holds all keys at the shards of `watch`, and no watched key has changed.
     async fn ask(&self, watch: Watch) -> Fate {
-        let shards: BTreeSet<(ShardId, u32)> = watch.places().map(|(place, _)| (place.shard, place.db)).collect();
+        let shards: BTreeSet<Site> = watch.places().map(|(place, _)| place.site()).collect();
         let held = shards.into_iter().map(async |(shard, db)| {
             let node = self.engine.upstreams.primary(shard)?;
             call_node(&node, db, Proto::Resp2, &self.locks_at(shard, db).collect::<Vec<_>>()).await.ok()

@@ -24,8 +24,7 @@ use super::protocol::part::{Part, divide};
 use super::protocol::snapshot::{Found, Snapshot};
 use super::state::Order;
 use crate::resp::{Proto, Value};
-use crate::route::{Place, Routed};
-use crate::topology::ShardId;
+use crate::route::{Place, Routed, Site};
 use crate::upstream::{Leased, give_way, give_way_after, reply_room};
 
 impl Engine {
@@ -125,20 +124,20 @@ impl Engine {
 type Share<'a> = Vec<(Place, &'a [(usize, Routed)])>;
 
 /// How many keys `parts` read at each shard and database.
-fn by_shard(parts: &BTreeMap<Place, Part>) -> BTreeMap<(ShardId, u32), usize> {
+fn by_shard(parts: &BTreeMap<Place, Part>) -> BTreeMap<Site, usize> {
     let mut keys = BTreeMap::new();
     for (place, part) in parts {
-        *keys.entry((place.shard, place.db)).or_default() += part.commands.iter().map(|(_, command)| command.keys.len()).sum::<usize>();
+        *keys.entry(place.site()).or_default() += part.commands.iter().map(|(_, command)| command.keys.len()).sum::<usize>();
     }
     keys
 }
 
 /// Divides `parts` by shard and database, and then among at most `connections_max` connections each.
-fn by_connection(parts: &BTreeMap<Place, Part>, connections_max: usize) -> BTreeMap<(ShardId, u32), Vec<Share<'_>>> {
+fn by_connection(parts: &BTreeMap<Place, Part>, connections_max: usize) -> BTreeMap<Site, Vec<Share<'_>>> {
     let keys = by_shard(parts);
     let mut shares: BTreeMap<_, (Vec<Share<'_>>, usize)> = BTreeMap::new();
     for (place, part) in parts {
-        let shard = (place.shard, place.db);
+        let shard = place.site();
         for (at, command) in part.commands.iter().enumerate() {
             let (shares, room) = shares.entry(shard).or_default();
             if *room == 0 || shares.is_empty() {
@@ -214,6 +213,7 @@ mod tests {
     use crate::command::{Access, KeyRef, Keys, lookup};
     use crate::resp::Request;
     use crate::route::Reach;
+    use crate::topology::ShardId;
 
     #[test]
     fn many_keys_are_divided_among_connections_and_each_is_read_once() {

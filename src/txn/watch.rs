@@ -42,7 +42,7 @@ use super::protocol::watch::WatchStep;
 use super::protocol::{Batch, part};
 use crate::metrics::Counter;
 use crate::resp::{EXEC, Frame, MULTI, Proto, Request};
-use crate::route::Place;
+use crate::route::{Place, Site};
 use crate::topology::ShardId;
 use crate::upstream::{Leased, Upstreams};
 
@@ -171,7 +171,7 @@ impl Watching {
     }
 
     fn is_at(&self, place: Place) -> bool {
-        (self.shard, self.db) == (place.shard, place.db)
+        (self.shard, self.db) == place.site()
     }
 
     /// Takes `keys` and watches them as well. If a transaction holds one of them, this watches none, and the error names that participant's batch.
@@ -258,14 +258,14 @@ impl Engine {
     async fn watch_all(&self, connections: &mut Vec<Watching>, mut keys: Keys, proto: Proto) -> Result<(), ExecError> {
         let start = Instant::now();
         for tries in 0.. {
-            keys.sort_by_key(|(place, _)| (place.shard, place.db));
+            keys.sort_by_key(|(place, _)| place.site());
             let mut begun: Vec<(_, _, Keys)> = Vec::with_capacity(2);
             for (place, names) in keys.drain(..) {
                 match begun.last_mut() {
-                    Some((shard, _, keys)) if *shard == (place.shard, place.db) => keys.push((place, names)),
+                    Some((shard, _, keys)) if *shard == place.site() => keys.push((place, names)),
                     _ => {
                         let before = connections.iter().position(|watching| watching.is_at(place));
-                        begun.push(((place.shard, place.db), before.map(|index| connections.swap_remove(index)), vec![(place, names)]));
+                        begun.push((place.site(), before.map(|index| connections.swap_remove(index)), vec![(place, names)]));
                     }
                 }
             }
@@ -304,7 +304,7 @@ impl Engine {
     /// unless the connection is lost.
     async fn watch_at(
         &self,
-        (shard, db): (ShardId, u32),
+        (shard, db): Site,
         mut watching: Option<Watching>,
         keys: &mut Keys,
         proto: Proto,

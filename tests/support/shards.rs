@@ -207,7 +207,7 @@ impl Shards {
     pub(crate) fn participant(&self, key: &str) -> Participant {
         match self.mode {
             Mode::Static => Participant::Shard { name: format!("s{}", self.shard_of(key)).into(), db: 0 },
-            Mode::Cluster => Participant::Slot(Slot::of(key.as_bytes())),
+            Mode::Cluster => Participant::Slot(Slot::of(key.as_bytes()), 0),
         }
     }
 

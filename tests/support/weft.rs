@@ -141,6 +141,12 @@ impl Setup {
         self
     }
 
+    /// Tells weft that the cluster has `count` databases.
+    pub(crate) fn with_databases(mut self, count: usize) -> Self {
+        self.topology = self.topology.replace("seeds:", &format!("databases: {count}, seeds:"));
+        self
+    }
+
     /// Makes `seed` the only seed for a cluster's slot map.
     pub(crate) fn seeded_by(mut self, seed: SocketAddr) -> Self {
         self.topology = format!("{{cluster: {{seeds: [\"{seed}\"]}}}}");

@@ -55,7 +55,9 @@ impl Reader<'_> {
             return Err(self.fail(key, "no node is named".into(), "name at least one, as [127.0.0.1:7001]".into()));
         }
         let seeds = seeds.iter().enumerate().map(|(index, text)| self.address(&format!("{key}[{index}]"), text));
+        let databases = self.size("topology.cluster.databases", raw.databases, 1..=64, 1)?;
         Ok(ClusterConfig {
+            databases: u16::try_from(databases).unwrap_or(u16::MAX),
             seeds: seeds.collect::<Result<_, _>>()?,
             refresh_interval: self.millis(
                 "topology.cluster.refresh_interval_ms",

@@ -106,7 +106,7 @@ async fn servers_of_the_other_kind_are_refused_with_a_remedy() {
 
     let shards = must_start(1, Mode::Static).await;
     let seed = shards.addresses().next().unwrap();
-    let topology = TopologyConfig::Cluster(ClusterConfig { seeds: vec![seed.clone()], refresh_interval: ClusterConfig::REFRESH_INTERVAL });
+    let topology = TopologyConfig::Cluster(ClusterConfig::of(vec![seed.clone()]));
     let error = Topology::start(&topology, &UpstreamConfig::default()).await.err().unwrap().to_string();
     let expected = format!("unfit shards: {seed}: it is not a node of a Redis Cluster; name it under `topology.static.shards`");
     assert_eq!(error, expected);

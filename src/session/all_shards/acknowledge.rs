@@ -99,7 +99,7 @@ fn nobody(reply: &Bytes) -> Bytes {
 fn trace(shard: ShardId, map: &SlotMap) -> Option<Request> {
     let participant = match map.mode() {
         Mode::Static => Participant::Shard { name: map.shard(shard)?.name.as_str().into(), db: 0 },
-        Mode::Cluster => Participant::Slot((0..SLOT_COUNT).filter_map(Slot::new).find(|slot| map.owner(*slot) == Some(shard))?),
+        Mode::Cluster => Participant::Slot((0..SLOT_COUNT).filter_map(Slot::new).find(|slot| map.owner(*slot) == Some(shard))?, 0),
     };
     Some(txn::trace(&participant))
 }

@@ -32,7 +32,7 @@ impl Connection {
 
     fn with(credentials: Credentials, databases: Databases) -> Self {
         let clients = Arc::new(ClientRegistry::new(10));
-        let topology = ClusterConfig { seeds: Vec::new(), refresh_interval: ClusterConfig::REFRESH_INTERVAL };
+        let topology = ClusterConfig::of(Vec::new());
         let mut config = Config::with_topology(TopologyConfig::Cluster(topology));
         config.listen.credentials = credentials;
         let users = Arc::new(Users::new(&config, Arc::clone(&clients)));

@@ -397,7 +397,7 @@ mod tests {
         let copy = Image { payload: Bytes::from_static(b"value"), expires_ms: 0 };
         let item = |name: &'static str, copy| Item { place: place(name), key: Bytes::from_static(name.as_bytes()), write: true, copy };
         let items = [item("a", Some(copy)), item("b", None)];
-        let participant = Participant::Slot(Slot::of(b"a"));
+        let participant = Participant::Slot(Slot::of(b"a"), 0);
         let script = Script::new(&participant, 0, Proto::Resp2, &commands, &items).await;
         let names: Vec<_> = script.requests().iter().map(|request| String::from_utf8(request.arg(0).to_vec()).unwrap()).collect();
         assert_eq!(names.join(" "), "MULTI RESTORE RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK EXEC");

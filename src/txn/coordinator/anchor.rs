@@ -91,7 +91,7 @@ mod tests {
     fn anchors(slots: &[u16], count: usize) -> (Vec<u16>, String) {
         let shard = |name: &str| Shard { name: name.to_owned(), address: format!("{name}:1").parse().unwrap(), replicas: vec![] };
         let map = SlotMap::new(Mode::Cluster, vec![(shard("a"), vec![0..=99]), (shard("b"), vec![100..=199])]);
-        let participants: Vec<Participant> = slots.iter().map(|slot| Participant::Slot(Slot::new(*slot).unwrap())).collect();
+        let participants: Vec<Participant> = slots.iter().map(|slot| Participant::Slot(Slot::new(*slot).unwrap(), 0)).collect();
         let anchors = Anchors::among(participants.iter(), count, &map);
         let tid = TxnId { proxy: 1, incarnation: 1, sequence: 1, start_ms: 1 };
         let terms = Terms { tid, participants: Bytes::from_static(b"all"), lease_ms: 1, proto: Proto::Resp2, kept_reply_bytes_max: 0 };

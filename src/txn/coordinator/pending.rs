@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::Driver;
-use crate::topology::{ShardId, SlotMap};
+use crate::route::Site;
+use crate::topology::SlotMap;
 use crate::txn::protocol::bundle::{MEMBERS_MIN, STEPS_MAX};
 use crate::txn::protocol::{Locked, Refused, Step};
 use crate::txn::state::Order;
@@ -40,7 +41,7 @@ impl Driver {
             return;
         }
         let map = self.engine.upstreams.map();
-        let mut shards: BTreeMap<(ShardId, Step), Vec<usize>> = BTreeMap::new();
+        let mut shards: BTreeMap<(Site, Step), Vec<usize>> = BTreeMap::new();
         for pending in queue.split_off(first) {
             match pending {
                 PendingStep::Send(at, Step::Prepare, None) if self.order == Order::Ordered => queue.push_back(self.prepare_from(at, &map)),

@@ -15,7 +15,8 @@ use bytes::Bytes;
 
 use super::{ParticipantDriver, unreachable};
 use crate::resp::elements;
-use crate::topology::{ShardId, SlotMap};
+use crate::route::{Place, Site};
+use crate::topology::SlotMap;
 use crate::txn::attempt::Target;
 use crate::txn::durable::Confirmation;
 use crate::txn::engine::Engine;
@@ -34,8 +35,8 @@ pub(in crate::txn) enum StepResult {
 }
 
 impl ParticipantDriver {
-    /// The shard where `step` can join a bundle; `None` if it must be sent alone.
-    pub(in crate::txn) fn bundles_at(&self, map: &SlotMap, step: Step) -> Option<ShardId> {
+    /// The site where `step` can join a bundle; `None` if it must be sent alone.
+    pub(in crate::txn) fn bundles_at(&self, map: &SlotMap, step: Step) -> Option<Site> {
         let batch = &self.batch;
         let is_usual = match step {
             Step::Prepare => {
@@ -47,7 +48,7 @@ impl ParticipantDriver {
             Step::Abort => self.renewable.is_none(),
             Step::Reapply | Step::Fence | Step::Inspect | Step::Unlock => false,
         };
-        (is_usual && !self.is_last_agent() && bundle::fits(batch)).then(|| part::place(map, &batch.participant))?.map(|place| place.shard)
+        (is_usual && !self.is_last_agent() && bundle::fits(batch)).then(|| part::place(map, &batch.participant))?.map(Place::site)
     }
 
     /// The event for the `answer` to `step`; `None` if the participant was left out.
@@ -71,7 +72,7 @@ impl ParticipantDriver {
 /// A participant with its number and its terms.
 type Member<'a> = (usize, &'a ParticipantDriver, Cow<'a, Terms>);
 
-/// Sends `step`, a prepare, commit or abort, to all `members` at once. They are at the same shard.
+/// Sends `step`, a prepare, commit or abort, to all `members` at once. They are at the same site.
 ///
 /// If `order` is [`Order::Ordered`], a participant is prepared only if all before it are. Then the results end where a participant was left
 /// out, because the next question of the attempt is about that one.

@@ -19,7 +19,7 @@ use std::rc::Rc;
 
 use super::{ParticipantDriver, unreachable};
 use crate::resp::Proto;
-use crate::topology::ShardId;
+use crate::route::Site;
 use crate::txn::coordinator::Parts;
 use crate::txn::engine::Engine;
 use crate::txn::error::ExecError;
@@ -29,20 +29,15 @@ use crate::txn::state::Event;
 use crate::upstream::UpstreamError;
 
 /// The node that is to be the last agent of `parts`, if any. It is that of the last command, so that the nodes take turns.
-pub(in crate::txn) fn choose(engine: &Engine, parts: &Parts) -> Option<ShardId> {
+pub(in crate::txn) fn choose(engine: &Engine, parts: &Parts) -> Option<Site> {
     let (last, _) = parts.iter().max_by_key(|(_, part)| part.commands.last().map(|(position, _)| *position))?;
-    let slots = parts.keys().filter(|place| place.shard == last.shard && place.slot.is_some()).count();
-    (slots >= SLOTS_MIN && engine.config.wait.is_off()).then_some(last.shard)
+    let slots = parts.keys().filter(|place| place.site() == last.site() && place.slot.is_some()).count();
+    (slots >= SLOTS_MIN && engine.config.wait.is_off()).then_some(last.site())
 }
 
-/// Joins the slots of `parts` at `shard` into one part. Returns the parts, and a participant for each in their order.
-pub(in crate::txn) fn join(
-    engine: &Engine,
-    parts: Parts,
-    shard: ShardId,
-    proto: Proto,
-) -> Result<(Parts, Vec<ParticipantDriver>), ExecError> {
-    let (joined, mut parts): (Parts, Parts) = parts.into_iter().partition(|(place, _)| place.shard == shard);
+/// Joins the slots of `parts` at `site` into one part. Returns the parts, and a participant for each in their order.
+pub(in crate::txn) fn join(engine: &Engine, parts: Parts, site: Site, proto: Proto) -> Result<(Parts, Vec<ParticipantDriver>), ExecError> {
+    let (joined, mut parts): (Parts, Parts) = parts.into_iter().partition(|(place, _)| place.site() == site);
     let batches =
         |parts: &Parts| parts.iter().map(|(place, part)| engine.batch_of_part(*place, part, proto)).collect::<Result<Vec<_>, _>>();
     let mut members: Vec<_> = batches(&parts)?.into_iter().map(ParticipantDriver::new).collect();

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::resp::{Pieces, Proto, elements};
-use crate::route::Place;
-use crate::topology::{ShardId, SlotMap};
+use crate::route::{Place, Site};
+use crate::topology::SlotMap;
 use crate::txn::engine::Engine;
 use crate::txn::error::ExecError;
 use crate::txn::failpoint::{self, Deed, Moment};
@@ -19,23 +19,23 @@ pub(super) type Bundle<'a> = Vec<&'a Batch>;
 
 /// Divides `batches` into bundles, and keeps their order.
 pub(super) fn in_order<'a>(map: &SlotMap, batches: &'a [(Place, Batch)]) -> Vec<Bundle<'a>> {
-    let shard = |placed: &_| shard(map, placed, batches.len());
-    let runs = batches.chunk_by(|one, next| shard(one).is_some() && shard(one) == shard(next));
+    let site = |placed: &_| site(map, placed, batches.len());
+    let runs = batches.chunk_by(|one, next| site(one).is_some() && site(one) == site(next));
     runs.flat_map(|run| run.chunks(STEPS_MAX)).map(|run| run.iter().map(|(_, batch)| batch).collect()).collect()
 }
 
 /// Divides `batches` into bundles, one for each shard in turn, so that all shards work at the same time.
 pub(super) fn in_turn<'a>(map: &SlotMap, batches: &'a [(Place, Batch)]) -> Vec<Bundle<'a>> {
-    let mut shards: BTreeMap<Option<ShardId>, Bundle<'a>> = BTreeMap::new();
-    batches.iter().for_each(|placed| shards.entry(shard(map, placed, batches.len())).or_default().push(&placed.1));
+    let mut shards: BTreeMap<Option<Site>, Bundle<'a>> = BTreeMap::new();
+    batches.iter().for_each(|placed| shards.entry(site(map, placed, batches.len())).or_default().push(&placed.1));
     let mut turns = Vec::from_iter(shards.iter().flat_map(|(shard, all)| all.chunks(shard.map_or(1, |_| STEPS_MAX)).enumerate()));
     turns.sort_by_key(|(turn, _)| *turn);
     turns.into_iter().map(|(_, bundle)| bundle.to_vec()).collect()
 }
 
-/// The shard where one of so many `members` can join a bundle.
-fn shard(map: &SlotMap, (place, batch): &(Place, Batch), members: usize) -> Option<ShardId> {
-    (members >= MEMBERS_MIN && bundle::fits(batch)).then(|| place.followed(map).shard)
+/// The site where one of so many `members` can join a bundle.
+fn site(map: &SlotMap, (place, batch): &(Place, Batch), members: usize) -> Option<Site> {
+    (members >= MEMBERS_MIN && bundle::fits(batch)).then(|| place.followed(map).site())
 }
 
 /// Holds the keys of the first batches. Returns the rest, the first of which has to be asked alone.

@@ -9,9 +9,9 @@
 //! A transaction that only [holds](crate::txn::hold) its keys has no record and has written nothing, so no read waits for it. A transaction
 //! whose lease is over is resolved.
 //!
-//! A static shard has a gate for each database. A node of a cluster has one for each of its slots, which are some thousands. One script
-//! checks all of them, without declared keys. If the node has few keys, the script lists their names instead. A slot that is moving to
-//! another node, or has arrived there, is asked for separately.
+//! A static shard has a gate for each database. A node of a cluster has one for each of its slots in each database, which are some
+//! thousands. One script checks all of them, without declared keys. If the node has few keys, the script lists their names instead. A slot
+//! that is moving to another node, or has arrived there, is asked for separately.
 
 use std::sync::Arc;
 
@@ -119,9 +119,10 @@ impl Engine {
             let first = Participant::Shard { name, db: db.unwrap_or(0) };
             return Some(Ground { first, db, prefixes: internal_keys::PREFIX.to_vec() });
         }
-        let mut slots = map.ranges(shard).into_iter().flatten().filter_map(Slot::new).map(Participant::Slot).peekable();
+        let mut slots =
+            map.ranges(shard).into_iter().flatten().filter_map(Slot::new).map(|slot| Participant::Slot(slot, db.unwrap_or(0))).peekable();
         let first = slots.peek()?.clone();
-        Some(Ground { first, db: Some(0), prefixes: internal_keys::prefixes(slots) })
+        Some(Ground { first, db, prefixes: internal_keys::prefixes(slots) })
     }
 
     /// Runs `script` over all of `ground`, with `args` after the participants.
@@ -219,7 +220,7 @@ impl Ground {
     /// The participant in database `db` whose internal keys begin with `prefix`.
     fn participant(&self, db: u32, prefix: &str) -> Participant {
         match &self.first {
-            Participant::Slot(_) => Participant::Slot(Slot::of(prefix.as_bytes())),
+            Participant::Slot(..) => Participant::Slot(Slot::of(prefix.as_bytes()), db),
             Participant::Shard { name, .. } => Participant::Shard { name: Arc::clone(name), db },
         }
     }

@@ -469,6 +469,6 @@ pub(super) fn participant(at: usize) -> Participant {
 pub(super) fn place(participant: &Participant) -> usize {
     match participant {
         Participant::Shard { db, .. } => *db as usize,
-        Participant::Slot(_) => panic!("no cluster here"),
+        Participant::Slot(..) => panic!("no cluster here"),
     }
 }

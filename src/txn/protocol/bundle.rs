@@ -35,7 +35,7 @@ pub(in crate::txn) fn has_not_run(script: Script, reply: &[u8]) -> bool {
 
 /// Whether `batch` may be in a bundle. For a larger one, the script call is a small part of a step's cost.
 pub(in crate::txn) fn fits(batch: &Batch) -> bool {
-    matches!(batch.participant, Participant::Slot(_)) && batch.keys.len() <= KEYS_MAX && batch.packed_len() <= BYTES_MAX
+    matches!(batch.participant, Participant::Slot(..)) && batch.keys.len() <= KEYS_MAX && batch.packed_len() <= BYTES_MAX
 }
 
 /// The prepare of several batches at one shard, each with its own terms, by `script`. `run_id` is the shard's.

@@ -52,7 +52,7 @@ pub fn watch() -> Request {
 
 /// The name of the gate of `slot`.
 pub fn of_slot(slot: Slot) -> Bytes {
-    internal_keys::gate(&Participant::Slot(slot))
+    internal_keys::gate(&Participant::Slot(slot, 0))
 }
 
 /// Whether `tid` is in the gate of `participant`: `:1` says that none of its locks there was taken away.

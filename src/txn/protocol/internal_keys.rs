@@ -127,7 +127,7 @@ pub fn replication_probe(participant: &Participant) -> Bytes {
 
 /// Writes the key of `kind` with the `rest` of its name as an argument, without building the key first.
 pub(in crate::txn) fn write(out: &mut FrameWriter, participant: &Participant, kind: &[u8], rest: &[u8]) {
-    let slot = if let Participant::Slot(slot) = participant { Some(*slot) } else { None };
+    let slot = if let Participant::Slot(slot, _) = participant { Some(*slot) } else { None };
     out.args(|out| write_name(out, slot, kind, rest));
 }
 
@@ -157,7 +157,7 @@ fn internal(participant: &Participant, kind: &[u8], rest: &[u8]) -> Bytes {
 /// The hash tag that puts a key into the slot of `participant`.
 fn tag(participant: &Participant) -> [&'static [u8]; 3] {
     match participant {
-        Participant::Slot(slot) => [b"{", slot.tag().as_bytes(), b"}"],
+        Participant::Slot(slot, _) => [b"{", slot.tag().as_bytes(), b"}"],
         Participant::Shard { .. } => [b""; 3],
     }
 }
@@ -174,7 +174,7 @@ mod tests {
     fn in_a_cluster_they_lie_in_the_slot_of_what_they_guard() {
         for key in ["foo", "{a}b", "a{b}{c}", "}{", ""] {
             let slot = Slot::of(key.as_bytes());
-            let participant = Participant::Slot(slot);
+            let participant = Participant::Slot(slot, 0);
             let tid = TxnId { proxy: 1, incarnation: 2, sequence: 3, start_ms: 4 };
             for internal in
                 [exclusive_lock(&participant, key.as_bytes()), shared_lock(&participant, key.as_bytes()), record(&participant, tid)]

@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn the_hot_form_names_the_same_locks() {
         let slot = Slot::of(b"key");
-        for (participant, slot) in [(Participant::Slot(slot), Some(slot)), (Participant::Shard { name: "a".into(), db: 0 }, None)] {
+        for (participant, slot) in [(Participant::Slot(slot, 0), Some(slot)), (Participant::Shard { name: "a".into(), db: 0 }, None)] {
             let keys = [&b"key"[..], b"a longer one", b""];
             let mut out = Vec::new();
             write_exists(&mut out, slot, &Affinity::default(), keys.into_iter());

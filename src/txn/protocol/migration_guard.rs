@@ -16,7 +16,7 @@ use crate::resp::Request;
 /// The check that has to stand in one MULTI with `commands` at `participant`, if one of them is a script in a slot.
 pub(in crate::txn) fn look<'a>(participant: &Participant, mut commands: impl Iterator<Item = &'a Request>) -> Option<Request> {
     let is_script = |request: &Request| command::lookup(request).is_ok_and(|spec| spec.handling == Handling::Script);
-    let Participant::Slot(_) = participant else { return None };
+    let Participant::Slot(..) = participant else { return None };
     commands.any(is_script).then(|| named(b"EXISTS", std::iter::once(&internal_keys::replication_probe(participant))))
 }
 
@@ -27,7 +27,7 @@ mod tests {
 
     #[test]
     fn only_scripts_in_slots_want_all_of_it() {
-        let (slot, shard) = (Participant::Slot(Slot::of(b"k")), Participant::Shard { name: "a".into(), db: 0 });
+        let (slot, shard) = (Participant::Slot(Slot::of(b"k"), 0), Participant::Shard { name: "a".into(), db: 0 });
         let (get, script) = (Request::new(&["GET", "k"]), Request::new(&["EVALSHA", "x", "1", "k"]));
         let looked = look(&slot, [&get, &script].into_iter());
         assert!(looked.is_some_and(|request| Slot::of(request.arg(1)) == Slot::of(b"k")));

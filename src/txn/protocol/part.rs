@@ -53,7 +53,7 @@ pub fn divide(commands: Vec<Routed>) -> BTreeMap<Place, Part> {
 /// The name of the participant at `place`; `None` if the shard is of another map.
 pub fn participant(map: &SlotMap, place: Place) -> Option<Participant> {
     match place.slot {
-        Some(slot) => Some(Participant::Slot(slot)),
+        Some(slot) => Some(Participant::Slot(slot, place.db)),
         None => Some(Participant::Shard { name: Arc::from(map.shard(place.shard)?.name.as_str()), db: place.db }),
     }
 }
@@ -61,7 +61,7 @@ pub fn participant(map: &SlotMap, place: Place) -> Option<Participant> {
 /// The place of `participant` now; `None` while no shard serves it.
 pub fn place(map: &SlotMap, participant: &Participant) -> Option<Place> {
     match participant {
-        Participant::Slot(slot) => Some(Place { slot: Some(*slot), shard: map.owner(*slot)?, db: 0 }),
+        Participant::Slot(slot, db) => Some(Place { slot: Some(*slot), shard: map.owner(*slot)?, db: *db }),
         Participant::Shard { name, db } => Some(Place { slot: None, shard: map.shard_named(name)?, db: *db }),
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::metrics::Counter;
 use crate::resp::Proto;
-use crate::topology::ShardId;
+use crate::route::Site;
 use crate::txn::coordinator::STEPS_AT_ONCE;
 use crate::txn::drive::{ParticipantDriver, foreign_terms};
 use crate::txn::durable::Confirmation;
@@ -178,10 +178,10 @@ impl Engine {
 
     /// Deletes the records at the slots among `participants`, many with each request, and removes these slots from it.
     async fn forget_at_slots(&self, participants: &mut BTreeMap<&Participant, Vec<TxnId>>) {
-        let (map, mut shards) = (self.upstreams.map(), BTreeMap::<ShardId, Vec<(&Participant, TxnId)>>::new());
-        for (slot, tids) in participants.iter().filter(|(participant, _)| matches!(participant, Participant::Slot(_))) {
+        let (map, mut shards) = (self.upstreams.map(), BTreeMap::<Site, Vec<(&Participant, TxnId)>>::new());
+        for (slot, tids) in participants.iter().filter(|(participant, _)| matches!(participant, Participant::Slot(..))) {
             if let Some(place) = part::place(&map, slot) {
-                shards.entry(place.shard).or_default().extend(tids.iter().map(|tid| (*slot, *tid)));
+                shards.entry(place.site()).or_default().extend(tids.iter().map(|tid| (*slot, *tid)));
             }
         }
         for records in shards.values().flat_map(|records| records.chunks(FORGET_SLOTS)) {

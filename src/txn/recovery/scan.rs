@@ -32,13 +32,9 @@ impl Engine {
     ) -> Option<()> {
         let node = self.upstreams.primary(shard)?;
         let map = self.upstreams.map();
-        let databases = match map.mode() {
-            Mode::Cluster => vec![0],
-            Mode::Static => databases(&ask(&node, 0, &Request::new(&["INFO", "keyspace"])).await?),
-        };
-        for db in databases {
+        for db in databases(&ask(&node, 0, &Request::new(&["INFO", "keyspace"])).await?) {
             let participant = |key: &[u8]| match map.mode() {
-                Mode::Cluster => Some(Participant::Slot(Slot::of(key))),
+                Mode::Cluster => Some(Participant::Slot(Slot::of(key), db)),
                 Mode::Static => Some(Participant::Shard { name: map.shard(shard)?.name.as_str().into(), db }),
             };
             let mut cursor = Bytes::from_static(b"0");

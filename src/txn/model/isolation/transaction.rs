@@ -203,6 +203,6 @@ pub(super) fn values(frame: &bytes::Bytes) -> Vec<u8> {
 fn place(participant: &Participant) -> usize {
     match participant {
         Participant::Shard { db, .. } => *db as usize,
-        Participant::Slot(_) => panic!("no cluster here"),
+        Participant::Slot(..) => panic!("no cluster here"),
     }
 }
