@@ -3,6 +3,9 @@
 //! A connection goes back to the pool only when all its replies have been read. Returning it sends UNWATCH if it watches keys. A connection
 //! whose exchange was cancelled, timed out or broke is closed instead. After some idle time a connection must answer a PING before it is
 //! leased again.
+//!
+//! A server may refuse UNWATCH to weft's user. The keys would then stay watched, and break the EXEC of the next holder. So a connection is
+//! leased again only after its first UNWATCH has succeeded, and is closed when one is refused.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -171,7 +174,24 @@ impl LeasedConn {
     pub(super) fn is_alive(&mut self) -> bool {
         let read = self.wire.stream.try_read_buf(&mut self.wire.input);
         let open = matches!(read, Ok(received) if received > 0) || matches!(read, Err(error) if error.kind() == io::ErrorKind::WouldBlock);
-        open && self.wire.skip(&mut self.ignored)
+        open && self.wire.skip(&mut self.ignored) && self.wire.unwatches != Some(false)
+    }
+
+    /// Whether the reply to its first UNWATCH has yet to come.
+    pub(super) fn may_still_watch(&self) -> bool {
+        self.ignored > 0 && self.wire.unwatches.is_none()
+    }
+
+    /// This connection if that reply says soon that it watches nothing. Otherwise a new one.
+    pub(super) async fn unwatched(mut self) -> io::Result<Self> {
+        let answer = tokio::time::timeout(DOUBT, self.wire.exchange_after(self.ignored, None, &[] as &[Request])).await;
+        if matches!(answer, Ok(Ok(_))) && self.wire.unwatches == Some(true) {
+            self.ignored = 0;
+            return Ok(self);
+        }
+        let link = self.link.clone();
+        drop(self);
+        Self::connect(link).await
     }
 
     /// Whether it was idle for so long that it may have been dropped silently.
@@ -260,11 +280,13 @@ pub(super) struct FramedStream {
     moved: Rc<Cell<u64>>,
     /// The pushes that have arrived, if they are kept.
     pushes: Option<Vec<Bytes>>,
+    /// Whether the server has carried out the last UNWATCH, which is what ignored replies answer. `None` before the first.
+    unwatches: Option<bool>,
 }
 
 impl FramedStream {
     pub(super) fn new(stream: ShardStream) -> Self {
-        Self { stream, input: BytesMut::new(), scanner: ReplyScanner::default(), moved: Rc::default(), pushes: None }
+        Self { stream, input: BytesMut::new(), scanner: ReplyScanner::default(), moved: Rc::default(), pushes: None, unwatches: None }
     }
 
     /// The socket alone; `None` if an unexpected reply was received.
@@ -295,7 +317,7 @@ impl FramedStream {
         // Freed now, the next call gets the same memory while it is in the processor's cache.
         drop(out);
         for _ in 0..ignored {
-            self.reply(&mut Room::default()).await?;
+            self.unwatches = Some(self.reply(&mut Room::default()).await?.starts_with(b"+"));
         }
         let (mut replies, mut room) = (Vec::with_capacity(requests.len()), Room::default());
         let checked = if check.is_some() { self.reply(&mut room).await? } else { Bytes::new() };
@@ -348,7 +370,7 @@ impl FramedStream {
             match self.scanner.scan(&self.input) {
                 Ok(Some(len)) => match self.input.split_to(len) {
                     push if push.starts_with(b">") => self.keep(&push),
-                    _ if *ignored > 0 => *ignored -= 1,
+                    reply if *ignored > 0 => (*ignored, self.unwatches) = (*ignored - 1, Some(reply.starts_with(b"+"))),
                     _ => return false,
                 },
                 Ok(None) => return *ignored > 0 || matches!(self.input.first(), None | Some(b'>')),

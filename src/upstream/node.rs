@@ -280,7 +280,7 @@ impl Node {
             },
         };
         let conn = match self.take_idle(db, proto) {
-            Some(conn) if !conn.is_stale() => conn,
+            Some(conn) if !conn.is_stale() && !conn.may_still_watch() => conn,
             stale => Box::pin(self.connect(stale, db, proto, end)).await?,
         };
         Ok(Leased::new(conn, Rc::clone(self), permit))
@@ -299,6 +299,7 @@ impl Node {
                 return Err(UpstreamError::NotSent);
             }
             let connected = match idle {
+                Some(conn) if conn.may_still_watch() => conn.unwatched().await.map(Box::new),
                 // A firewall or NAT on the path may have dropped the idle connection.
                 Some(conn) if conn.is_stale() => conn.or_another().await.map(Box::new),
                 Some(conn) => Ok(conn),

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft, on_each};
+use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft, encode, on_each};
 
 #[test]
 fn exec_is_nil_only_if_a_watched_key_was_written() {
@@ -202,4 +202,30 @@ fn among_many_watchers_commit_needs_no_script() {
     }
     let last = std::iter::repeat_with(|| monitor.receive().text().unwrap()).find(|line| line.contains(&format!("SET\" \"{here}\" \"49\"")));
     assert!(last.as_ref().is_some_and(|line| !line.contains("lua]")), "{last:?}");
+}
+
+#[test]
+fn a_shard_that_refuses_unwatch_breaks_no_later_transaction() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        shards.servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER weft on >password ~* &* +@all -unwatch"));
+        let weft = Weft::setup(&shards).set("upstream.username", "weft").set("upstream.password", "password").set("workers", 1).start();
+        let (mut client, mut direct) = (weft.client(), shards.servers()[0].client());
+        let [given_up, watched] = ["given-up", "watched"].map(|name| shards.key_on(0, name));
+        for round in 1..=20 {
+            client.must_ok(&format!("WATCH {given_up}"));
+            // In every other round, weft needs a connection again before the shard's refusal can have arrived.
+            if round % 2 == 0 {
+                client.send_raw([encode("UNWATCH"), encode(&format!("WATCH {watched}"))].concat());
+                client.must_receive("+OK\r\n+OK\r\n");
+            } else {
+                client.must_ok("UNWATCH");
+                client.must_ok(&format!("WATCH {watched}"));
+            }
+            direct.must_ok(&format!("SET {given_up} changed"));
+            client.must_ok("MULTI");
+            client.must_queue(&format!("INCR {watched}"));
+            client.must_reply("EXEC", Reply::Array(vec![Reply::Integer(round)]));
+        }
+    }
 }
