@@ -1,6 +1,8 @@
-//! The limit of clients follows the descriptors that the process may open.
+//! Connections run out: the descriptors that the process may open, and the clients that a shard takes.
 
-use crate::support::{Client, Flavor, Shards, Weft};
+use std::time::Instant;
+
+use crate::support::{Client, Flavor, PATIENCE, Reply, Shards, Weft, eventually};
 
 #[test]
 fn idle_clients_leave_descriptors_for_the_shards() {
@@ -15,4 +17,26 @@ fn idle_clients_leave_descriptors_for_the_shards() {
     // WATCH opens a connection to each shard.
     first.must_ok(&["WATCH", &shards.key_on(0, "k"), &shards.key_on(1, "k")]);
     assert!(weft.process().log().contains("too few descriptors"));
+}
+
+#[test]
+fn a_shard_that_takes_no_more_connections_is_logged_once() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let mut weft = Weft::setup(&shards).set("workers", 1).set("transactions.lock_wait_timeout_ms", 60_000).start();
+    let (mut clients, mut direct) = ([(); 10].map(|()| weft.client()), shards.servers()[0].client());
+    let (begun, before) = (Instant::now(), weft.process().log().len());
+    direct.must_ok("CONFIG SET maxclients 1");
+    // Each WATCH needs a connection of its own.
+    clients.iter_mut().enumerate().for_each(|(number, client)| client.send(&format!("WATCH k{number}")));
+    eventually(PATIENCE, "the shard has turned many connections away", || {
+        let info = direct.call("INFO stats").text().unwrap();
+        info.lines().find_map(|line| line.strip_prefix("rejected_connections:")).unwrap().parse::<u32>().unwrap() >= 100
+    });
+    let log = weft.process().log().split_off(before);
+    // A warning that goes on is repeated after ten seconds, which may pass on a busy machine.
+    let most = 1 + begun.elapsed().as_secs() as usize / 10;
+    assert!((1..=most).contains(&log.matches("cannot connect").count()), "{log}");
+    assert!(log.lines().count() < 10, "{log}");
+    direct.must_ok("CONFIG SET maxclients 100");
+    clients.iter_mut().for_each(|client| assert_eq!(client.receive(), Reply::ok()));
 }

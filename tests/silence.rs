@@ -1,8 +1,9 @@
 //! Long silence: busy shards, idle clients, and connections that a device on the way has forgotten.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::support::{Fault, FaultProxy, Flavor, Reply, Shards, Way, Weft};
+use crate::support::{Fault, FaultProxy, Flavor, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
 #[test]
 fn what_a_busy_shard_carries_out_is_waited_for() {
@@ -83,4 +84,32 @@ fn a_client_that_asks_for_nothing_is_sent_away_if_that_is_wanted() {
     other.must_int("RPUSH q a", 1);
     assert_eq!(waiting.receive(), Reply::array(["q", "a"]));
     assert_eq!(listening.receive(), Reply::array(["message", "news", "text"]));
+}
+
+#[test]
+fn the_kernel_probes_idle_connections_to_clients_and_to_shards() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let (weft, shard) = (Weft::start(&shards), &shards.servers()[0]);
+    let (mut client, mut direct) = (weft.client(), shard.client());
+    // A shared connection, and a leased one.
+    client.must_nil("GET k");
+    client.must_ok("WATCH k");
+    // While bytes are not acknowledged, the kernel shows their timer instead.
+    eventually(PATIENCE, "weft's end of the client's connection is probed", || is_probed(weft.address(), client.local_address()));
+    assert!(!is_probed(client.local_address(), weft.address()), "the client has not asked for probes");
+    eventually(PATIENCE, "weft's ends of its connections to the shard are probed", || {
+        let list = direct.call("CLIENT LIST").text().unwrap();
+        let ends = list.split(' ').filter_map(|field| field.strip_prefix("addr=")?.parse().ok());
+        let ends: Vec<SocketAddr> = ends.filter(|end| *end != direct.local_address()).collect();
+        ends.len() >= 2 && ends.iter().all(|end| is_probed(*end, shard.address()))
+    });
+}
+
+/// Whether the keepalive timer runs on the socket at `local` that is connected to `remote`.
+fn is_probed(local: SocketAddr, remote: SocketAddr) -> bool {
+    let [local, remote] = [local, remote].map(|end| format!(":{:04X}", end.port()));
+    std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        fields[1].ends_with(&local) && fields[2].ends_with(&remote) && fields[5].starts_with("02:")
+    })
 }
