@@ -146,16 +146,17 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
     let (stop, stop_seen) = watch::channel(Stop::No);
     let metrics = Arc::new(Metrics::default());
     let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
+    let budget = Arc::new(Budget::new(allowance::clients_bytes_max(config.limits.clients_bytes_max), allowance::client_bytes_max()));
     let shared = Shared {
         placement: Arc::new(Placement::new(config.listen.spread, workers)),
-        budget: Arc::new(Budget::new(allowance::clients_bytes_max(config.limits.clients_bytes_max), allowance::client_bytes_max())),
         scripts: Arc::new(Scripts::new(&topology.current())),
         registry,
         users,
         waiting: Arc::default(),
         census: Arc::default(),
         monitors: Arc::default(),
-        tracking: Arc::new(TrackingTotals::new(config.limits.tracked_keys_max)),
+        tracking: Arc::new(TrackingTotals::new(config.limits.tracked_keys_max, Arc::clone(&budget))),
+        budget,
         latches: Arc::default(),
         slow_log: Arc::default(),
         identity: Arc::new(identity(&running, workers)),

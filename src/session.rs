@@ -97,7 +97,8 @@ use crate::txn::{ContentionHint, Engine, PendingAcks};
 use crate::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 
 use admission::pause;
-use budget::{Claim, Running};
+use budget::weight::Weight;
+use budget::{Claim, Kept, Running};
 use forward::WriteRuns;
 use forward::replica_reads::ReplicaReads;
 use monitor::Watching;
@@ -224,11 +225,15 @@ struct Session {
     client: ClientState,
     /// The client's share of the budget.
     claim: Rc<Claim>,
+    /// The weight of the last heavy request, for the time in which it waits or runs.
+    weight: Weight,
     /// What WAIT has to know about the client's writes.
     writes: all_shards::Writes,
     tracked: Tracked,
     /// The keys that EXEC depends on.
     watch: Option<Watch>,
+    /// The memory for those keys.
+    watch_kept: Kept,
     /// The client's transactions that are acknowledged early and not finished yet.
     unsettled: Option<Rc<PendingAcks>>,
     /// What the last EXEC over watched keys tells about the next one.
@@ -282,14 +287,16 @@ fn begin(
     let window = Window::new(Arc::clone(&context.counts));
     context.barrier.add(&window);
     window.log_slow_requests(&context.slow_log, client.shared());
-    let subscriptions = Subscriptions::new(Rc::clone(&context.hub), Rc::clone(&window));
+    let subscriptions = Subscriptions::new(Rc::clone(&context.hub), Rc::clone(&window), &context.budget);
     subscriptions.set_proto(client.proto());
     let seen = context.active_clients.turn();
     let session = Box::new(Session {
-        tracked: Tracked::new(Rc::clone(&context.tracker), client.id(), Rc::clone(subscriptions.listener())),
+        tracked: Tracked::new(Rc::clone(&context.tracker), client.id(), Rc::clone(subscriptions.listener()), &context.budget),
         subscriptions,
         replica_reads: (context.config.replicas.read_from != ReadFrom::Primary).then(|| ReplicaReads::new(has_past)),
         claim: Rc::new(Claim::new(Arc::clone(&context.budget), Arc::clone(client.shared()))),
+        weight: Weight::default(),
+        watch_kept: Kept::new(&context.budget),
         context,
         client,
         registration,

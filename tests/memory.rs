@@ -4,6 +4,7 @@
 //! `WEFT_MANY=10000 cargo test --test main memory -- --nocapture` uses that many clients and prints their cost.
 
 mod container;
+mod counts;
 
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;

@@ -40,6 +40,8 @@ pub struct RequestDecoder {
     searched: usize,
     /// See [`needed`](Self::needed).
     needed: usize,
+    /// The memory for `args`.
+    args_bytes: usize,
 }
 
 impl RequestDecoder {
@@ -87,6 +89,8 @@ impl RequestDecoder {
         }
         while self.missing > 0 {
             if !self.argument(buf, limits)? {
+                // `args` doubles when it is full, which the next read may cause.
+                self.args_bytes = 2 * self.args.len() * size_of::<(u32, u32)>();
                 return Ok(None);
             }
         }
@@ -100,9 +104,15 @@ impl RequestDecoder {
         self.needed
     }
 
+    /// The memory that the frame in progress takes beside the bytes that were read: those [`needed`](Self::needed), and the positions of
+    /// its arguments.
+    pub fn held(&self) -> usize {
+        self.needed + self.args_bytes
+    }
+
     /// Ends the frame that has been read and returns its length.
     fn close_frame(&mut self) -> usize {
-        self.searched = 0;
+        (self.searched, self.args_bytes) = (0, 0);
         mem::take(&mut self.position)
     }
 

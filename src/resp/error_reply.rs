@@ -247,6 +247,12 @@ pub const TXNUNKNOWN: &str =
 pub const TXNPENDING: &str = "TXNPENDING committed, replies unavailable";
 /// The reply to a read is too large for the memory that the process may take.
 pub const REPLY_TOO_LARGE: &str = "ERR the reply needs more memory than weft may use for one client; see limits.clients_bytes_max";
+/// The keys, arguments or channels of a command are too many for the memory that the process may take. Nothing was applied.
+pub const REQUEST_TOO_LARGE: &str =
+    "OOM command not allowed when it needs more memory than weft may use for one client; see limits.clients_bytes_max";
+/// A command would keep more subscriptions, keys or prefixes than fit beside those of all clients. Nothing was applied.
+pub const TOO_MUCH_KEPT: &str =
+    "OOM command not allowed when clients would keep more channels, keys and prefixes than weft may hold; see limits.clients_bytes_max";
 /// A command or a transaction is applied, and its reply would have taken memory that the process does not have.
 pub const REPLY_DROPPED: &str =
     "TXNPENDING committed, replies unavailable: they need more memory than clients may take now (limits.clients_bytes_max)";

@@ -72,7 +72,7 @@ impl Session {
     pub(super) fn refuse_in_transaction(&mut self, spec: &CommandSpec, text: &str) {
         if spec.name == "exec" {
             self.leave_multi();
-            self.watch = None;
+            self.unwatch();
             return self.refuse_outright(|reply| reply.error(&error_reply::exec_abort(text)));
         }
         self.flag_aborted();

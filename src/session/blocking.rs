@@ -28,11 +28,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{join, join_all, try_join_all};
+use futures::future::{join, join_all};
 use tokio::time::Instant;
 
 use self::form::{Form, Operation, is_nothing};
 use self::lines::{Family, Line, PlaceInLine, Release, WakeToken};
+use super::budget::{Kept, weight};
 use super::tracking::Touched;
 use super::{Context, Pending, Session, rescue};
 use crate::command::{self, Handling};
@@ -59,6 +60,8 @@ pub(super) struct Blocked {
     pub(super) muted: bool,
     /// What the command does to keys. Only needed for a client that uses CLIENT TRACKING.
     pub(super) touched: Touched,
+    /// The memory for the keys.
+    kept: Kept,
 }
 
 /// The first pause, and the longest while clients wait for fewer than [`CROWD`] keys.
@@ -80,6 +83,9 @@ const CROWD: u32 = 1000;
 
 /// After so many looks at streams, a try follows even if no entry was added, because consumer groups change too.
 const LOOKS: u32 = 16;
+
+/// So many keys of a client are looked at together. A look in flight takes kilobytes.
+pub(super) const LOOKS_AT_ONCE: usize = 512;
 
 impl Blocked {
     /// When to look again if nothing wakes the client. `None` if other clients are ahead of it at all of its keys. Changes wake a client as
@@ -181,9 +187,14 @@ impl Session {
             bears_other_types: form.family == Family::Stream && !spec.is_write(),
             muted: false,
             touched: Touched::default(),
+            kept: Kept::new(&self.context.budget),
             form,
         };
         if self.attempt(&mut blocked).await {
+            return None;
+        }
+        if !blocked.kept.try_set(weight::of_blocked(blocked.form.keys.len(), &request)) {
+            self.reply(|reply| reply.error(error_reply::TOO_MUCH_KEPT));
             return None;
         }
         blocked.place.block();
@@ -286,10 +297,13 @@ impl Session {
 impl Context {
     /// Whether the client's streams have changed since the last look. There is no lock check, so this is only a hint.
     async fn have_changed(&self, blocked: &mut Blocked, db: u32) -> bool {
-        let looks = blocked.form.keys.iter().map(async |key| {
-            self.single(&Request::new(&[b"XREVRANGE", &key[..], b"+", b"-", b"COUNT", b"1"]), db, Proto::Resp2, false).await
+        let looks = look_at_each(&blocked.form.keys, async |key| {
+            self.single(&Request::new(&[b"XREVRANGE", &key[..], b"+", b"-", b"COUNT", b"1"]), db, Proto::Resp2, false).await.ok()
         });
-        let Ok(looks) = try_join_all(looks).await else { return false };
+        let looks = looks.await;
+        if looks.len() < blocked.form.keys.len() {
+            return false;
+        }
         let changed = looks != blocked.seen || blocked.tries.is_multiple_of(LOOKS);
         blocked.seen = looks;
         changed
@@ -297,8 +311,8 @@ impl Context {
 
     /// Whether `keys` are streams. There is no lock check, so this is only a hint.
     async fn are_streams(&self, keys: &[Bytes], db: u32) -> bool {
-        let kinds = keys.iter().map(|key| async { self.kind(key, db).await });
-        join_all(kinds).await.iter().all(|kind| kind.as_deref() == Some(b"+stream\r\n"))
+        let kinds = look_at_each(keys, async |key| self.kind(key, db).await).await;
+        kinds.len() == keys.len() && kinds.iter().all(|kind| &kind[..] == b"+stream\r\n")
     }
 
     async fn kind(&self, key: &[u8], db: u32) -> Option<Bytes> {
@@ -344,6 +358,18 @@ impl Context {
         }
         result
     }
+}
+
+/// What `look` finds at each of `keys`, up to the first key for which it has no answer.
+async fn look_at_each(keys: &[Bytes], look: impl AsyncFn(&Bytes) -> Option<Bytes>) -> Vec<Bytes> {
+    let mut found = Vec::with_capacity(keys.len());
+    for some in keys.chunks(LOOKS_AT_ONCE) {
+        for answer in join_all(some.iter().map(|key| look(key))).await {
+            let Some(answer) = answer else { return found };
+            found.push(answer);
+        }
+    }
+    found
 }
 
 /// The reply when a client's time-out is over.

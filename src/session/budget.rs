@@ -7,6 +7,9 @@
 //! (`window/flow.rs`). On a connection that only this client uses, the reply waits at the shard instead. See
 //! [`reply_room`](crate::upstream::reply_room).
 //!
+//! Keys, arguments and queued commands take far more memory than their bytes, so a request also claims its [`weight`]. What outlasts a
+//! request, such as a subscription, is [`Kept`].
+//!
 //! No client waits for ever:
 //!
 //! - One client at a time may go *beyond* the budget, as far as the memory of the process allows. So if several clients each hold a part of
@@ -16,14 +19,19 @@
 //! - Some data cannot be held back, such as messages for subscribers, and may exceed the budget. Then the clients that hold most are
 //!   disconnected first, after [`HASTE`].
 
+mod kept;
+pub(super) mod weight;
+
 use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
+pub(super) use self::kept::Kept;
 use super::client::ClientShared;
 use crate::upstream::reply_room::ReplyRoom;
 
@@ -31,8 +39,10 @@ use crate::upstream::reply_room::ReplyRoom;
 #[derive(Debug)]
 pub struct Budget {
     bytes_max: usize,
-    /// What the client that exceeds the budget may hold.
+    /// What the client that exceeds the budget may hold, together with `kept`.
     beyond_max: usize,
+    /// What all [`Kept`] count.
+    kept: AtomicUsize,
     state: Mutex<State>,
 }
 
@@ -73,12 +83,26 @@ impl State {
 impl Budget {
     /// A budget of `bytes_max` bytes. One client at a time may hold more, up to `beyond_max`.
     pub fn new(bytes_max: usize, beyond_max: usize) -> Self {
-        Self { bytes_max, beyond_max: beyond_max.max(bytes_max), state: Mutex::default() }
+        Self { bytes_max, beyond_max: beyond_max.max(bytes_max), kept: AtomicUsize::new(0), state: Mutex::default() }
     }
 
     /// Whether the process has memory for `bytes` of all clients.
     fn can_hold(&self, bytes: usize) -> bool {
-        bytes <= self.bytes_max.saturating_add(self.beyond_max)
+        bytes <= self.bytes_max.saturating_add(self.room_beyond())
+    }
+
+    /// What the client that exceeds the budget may hold now.
+    fn room_beyond(&self) -> usize {
+        self.beyond_max.saturating_sub(self.kept())
+    }
+
+    fn kept(&self) -> usize {
+        self.kept.load(Ordering::Relaxed)
+    }
+
+    /// How much all clients together may keep. The last quarter stays for large requests.
+    fn kept_max(&self) -> usize {
+        self.beyond_max / 4 * 3
     }
 
     /// Disconnects clients that hold much and do nothing, if other clients need the memory. Call it periodically.
@@ -201,6 +225,10 @@ impl Claim {
 
     /// Like [`poll_grow`](Self::poll_grow), with room for a reply of `expected` bytes, for which the next request [runs](Self::begin).
     pub(super) fn poll_expect(&self, bytes: usize, expected: usize, cx: &Context<'_>) -> Poll<()> {
+        // What other clients keep may have grown since the reply was dropped. The repeated read is then refused.
+        if !self.may_ever_hold(expected) {
+            return Poll::Ready(());
+        }
         ready!(self.poll_grow(bytes + expected, cx));
         self.reserved.set(expected);
         Poll::Ready(())
@@ -208,7 +236,12 @@ impl Claim {
 
     /// Whether there can be room for `bytes` of one client.
     pub(super) fn may_ever_hold(&self, bytes: usize) -> bool {
-        bytes <= self.budget.beyond_max
+        counted(bytes) <= self.budget.room_beyond()
+    }
+
+    /// Notes that the client no longer waits for room.
+    fn stop_waiting(&self) {
+        self.budget.lock().waiting.remove(&self.client.id);
     }
 
     /// Claims `bytes` for the client, beside replies that are arriving. Returns whether there is room for them.
@@ -238,7 +271,7 @@ impl Claim {
         let mut state = self.budget.lock();
         let all = state.used - before + bytes;
         if all > bytes_max {
-            let fits = bytes <= self.budget.beyond_max && self.budget.can_hold(all);
+            let fits = bytes <= self.budget.room_beyond() && self.budget.can_hold(all);
             if !fits || *state.beyond.get_or_insert(id) != id {
                 if let Some(waker) = waker {
                     state.waiting.insert(id, waker.clone());
@@ -306,7 +339,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.budget.lock().waiting.remove(&self.client.id);
+        self.stop_waiting();
         self.arriving.set(0);
         self.set(0);
     }

@@ -61,7 +61,7 @@ impl Session {
             LocalOutcome::Close => self.closing = true,
             LocalOutcome::Reset => {
                 self.leave_multi();
-                self.watch = None;
+                self.unwatch();
                 self.contention_hint = ContentionHint::default();
                 self.subscriptions.clear();
                 self.monitoring = None;

@@ -41,17 +41,23 @@ impl Session {
             "watch" if matches!(self.mode, Mode::Multi(_)) => self.refuse(error_reply::WATCH_INSIDE_MULTI),
             "discard" => {
                 self.leave_multi();
-                self.watch = None;
+                self.unwatch();
                 self.ok()
             }
             "unwatch" => {
-                self.watch = None;
+                self.unwatch();
                 self.ok()
             }
             "exec" if !self.client.is_free && self.deny_queued() => Step::Alone(pending),
             "exec" if self.exec_at_once() => Step::Sent,
             _ => Step::Alone(pending),
         }
+    }
+
+    /// Ends the client's WATCH.
+    pub(super) fn unwatch(&mut self) {
+        self.watch = None;
+        self.watch_kept.set(0);
     }
 
     /// Replaces each queued command that the client may no longer run by the error that it gets. Returns whether there is any.
@@ -280,6 +286,7 @@ impl Session {
         let Some(mut queue) = self.leave_multi() else { return };
         let shown = std::mem::take(&mut queue.shown);
         let carried_out = self.carry_out_queue(*queue).await;
+        self.watch_kept.set(0);
         self.show_transaction(if carried_out { &shown } else { &[] }, request);
     }
 

@@ -21,11 +21,14 @@ pub(super) mod subscriber_counts;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
 
 use self::hub::{Hub, Listener, home_slot};
+use super::budget::weight::LISTENER_BYTES;
+use super::budget::{Budget, Kept};
 use super::client;
 use super::dispatch::Step;
 use super::window::{RequestClass, Shape, Window};
@@ -46,16 +49,19 @@ pub(super) struct Subscriptions {
     topics: BTreeSet<Topic>,
     /// How many there are of each kind.
     count: client::Subscriptions,
+    /// The memory for `topics`.
+    kept: Kept,
 }
 
 impl Subscriptions {
     /// No subscriptions yet, for the client behind `window`.
-    pub(super) fn new(hub: Rc<Hub>, window: Rc<Window>) -> Self {
+    pub(super) fn new(hub: Rc<Hub>, window: Rc<Window>, budget: &Arc<Budget>) -> Self {
         Self {
             hub,
             listener: Rc::new(Listener { window, proto: Cell::new(Proto::Resp2), listens: Cell::new(false) }),
             topics: BTreeSet::new(),
             count: client::Subscriptions::default(),
+            kept: Kept::new(budget),
         }
     }
 
@@ -74,22 +80,44 @@ impl Subscriptions {
         std::mem::take(&mut self.topics).iter().for_each(|topic| self.hub.leave(topic, &self.listener));
         self.count = client::Subscriptions::default();
         self.listener.listens.set(false);
+        self.kept.set(0);
     }
 
-    /// Subscribes to `topic`. Returns the new numbers of subscriptions.
-    fn add(&mut self, topic: &Topic) -> client::Subscriptions {
-        if self.topics.insert(topic.clone()) {
-            self.hub.join(topic, &self.listener);
-            *self.count.of(topic.kind) += 1;
+    /// Reserves the memory for subscribing to the `new` topics. Returns how much that is, or `None` if there is no room.
+    async fn reserve(&self, new: &[&Topic]) -> Option<usize> {
+        let mut price = 0;
+        for topic in new {
+            price += weight(topic) + self.hub.price(topic);
+            give_way().await;
         }
-        self.listener.listens.set(true);
-        self.count
+        self.kept.try_set(self.kept.bytes() + price).then_some(price)
+    }
+
+    /// Subscribes to `topics`, for which so many bytes are `reserved`. Returns the numbers of subscriptions after each.
+    async fn add(&mut self, topics: &[Topic], reserved: usize) -> Vec<client::Subscriptions> {
+        let mut bytes = self.kept.bytes() - reserved;
+        let mut counts = Vec::with_capacity(topics.len());
+        for topic in topics {
+            if self.topics.insert(topic.clone()) {
+                // The hub counts its part of what was reserved from now on.
+                let price = self.hub.join(topic, &self.listener);
+                self.kept.set(self.kept.bytes().saturating_sub(price));
+                bytes += weight(topic);
+                *self.count.of(topic.kind) += 1;
+            }
+            self.listener.listens.set(true);
+            counts.push(self.count);
+            give_way().await;
+        }
+        self.kept.set(bytes);
+        counts
     }
 
     /// Unsubscribes from `topic`. Returns the new numbers of subscriptions.
     fn remove(&mut self, topic: &Topic) -> client::Subscriptions {
         if self.topics.remove(topic) {
             self.hub.leave(topic, &self.listener);
+            self.kept.set(self.kept.bytes() - weight(topic));
             *self.count.of(topic.kind) -= 1;
         }
         self.listener.listens.set(!self.topics.is_empty());
@@ -110,6 +138,11 @@ impl Drop for Subscriptions {
     fn drop(&mut self) {
         self.clear();
     }
+}
+
+/// What a client keeps for its subscription to `topic`.
+fn weight(topic: &Topic) -> usize {
+    LISTENER_BYTES + topic.name.len()
 }
 
 /// Whether a RESP2 client with subscriptions may send the command. It reads messages, and could not tell other replies from them.
@@ -191,11 +224,12 @@ impl Session {
         // A subscriber that the publisher's shard counts must get the message, however early it arrives. So it goes after the confirmation.
         let messages = self.window.withhold();
         let new: Vec<&Topic> = topics.iter().filter(|topic| !self.subscriptions.topics.contains(topic)).collect();
-        let mut counts = Vec::with_capacity(topics.len());
-        for topic in &topics {
-            counts.push(self.subscriptions.add(topic));
-            give_way().await;
-        }
+        let Some(reserved) = self.subscriptions.reserve(&new).await else {
+            return self.reply(|reply| reply.error(error_reply::TOO_MUCH_KEPT));
+        };
+        // The request's weight has included what is kept now.
+        self.claim.set(self.claim.bytes().saturating_sub(reserved));
+        let counts = self.subscriptions.add(&topics, reserved).await;
         let patience = self.context.config.upstream.reply_timeout;
         if tokio::time::timeout(patience, hub.confirmed(&topics)).await.is_err() {
             for topic in new {

@@ -10,6 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::blocking::Blocked;
+use super::budget::weight;
 use super::client::ReplyMode;
 use super::cross_shard::split;
 use super::dispatch::Step;
@@ -258,11 +259,19 @@ impl Session {
         if watched + request.argc() - 1 > limit {
             return self.reply(|reply| reply.error(&error_reply::watch_limit("watch_keys_max", limit)));
         }
+        let kept = self.watch_kept.bytes();
+        if !self.watch_kept.try_set(kept + weight::of_watch(&request, keys.len())) {
+            return self.reply(|reply| reply.error(error_reply::TOO_MUCH_KEPT));
+        }
         match context.engine.watch(&mut self.watch, keys, &self.contention_hint, self.client.proto()).await {
             Ok(()) => self.reply(|reply| reply.simple("OK")),
             Err(error) => self.deliver(Err(error)),
         }
-        self.client.profile.watched_keys = self.watch.as_ref().map_or(0, Watch::len) as u32;
+        let now_watched = self.watch.as_ref().map_or(0, Watch::len);
+        if now_watched == watched {
+            self.watch_kept.set(kept);
+        }
+        self.client.profile.watched_keys = now_watched as u32;
     }
 
     /// Waits until everything in flight is answered.

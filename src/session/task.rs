@@ -71,9 +71,10 @@ enum FastPathExit {
 }
 
 impl FastPathExit {
-    /// The size of the request that it contains.
-    fn bytes(&self) -> usize {
+    /// The size and the weight of the request that it contains.
+    fn bytes(&self, session: &Session) -> usize {
         match self {
+            Self::Alone(pending) if session.is_heavy(pending) => pending.request.bytes().len() + session.weight.total(),
             Self::Alone(pending) => pending.request.bytes().len(),
             Self::Again | Self::Paused | Self::Move(_) | Self::Over => 0,
         }
@@ -86,7 +87,7 @@ enum DispatchResult {
     Hungry,
     /// Enough is in flight, or waits to be written.
     Full,
-    /// A reply has to come first.
+    /// A reply has to come first, or other clients have to make room.
     Blocked,
     /// Everything is answered, and this request has to run exclusively.
     Alone(Pending),
@@ -170,13 +171,13 @@ impl Downstream {
                     session.subscribing = None;
                 }
                 // Input that was not granted is not read, and so not held.
-                let wanted = present + self.decoder.needed();
+                let wanted = present + self.decoder.held();
                 session.claim.set(wanted.min(session.claim.bytes()).max(present));
                 let acted = self.reads.wrapping_add(session.window.taken());
                 session.claim.rests(session.context.engine.now(), acted, session.window.out_len() > 0);
             }
             Poll::Ready(shift) => {
-                session.claim.set(present + shift.bytes());
+                session.claim.set(present + shift.bytes(session));
                 session.claim.works();
             }
         }
@@ -185,7 +186,7 @@ impl Downstream {
 
     /// How much memory the client takes: unread input, what the request in progress still needs, and everything else.
     fn held(&self, session: &Session) -> usize {
-        self.input.len() + self.decoder.needed() + session.held()
+        self.input.len() + self.decoder.held() + session.held()
     }
 
     fn poll_fast(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<FastPathExit> {
@@ -255,6 +256,8 @@ impl Downstream {
     ///
     /// A try is never dropped halfway, because the element that it fetches could get lost.
     async fn wait_while_blocked(&mut self, session: &mut Session, mut blocked: Blocked) -> bool {
+        // `blocked` keeps what the command needs from now on. Other clients must not wait for its weight until a key is written.
+        session.claim.set(self.input.len() + session.held());
         session.client.profile.blocked = true;
         session.client.publish();
         let stays = loop {
@@ -363,6 +366,10 @@ impl Downstream {
                     }
                 },
             };
+            let is_heavy = session.is_heavy(&pending);
+            if is_heavy && is_new {
+                session.weight = session.weigh(&pending);
+            }
             if session.context.registry.may_hold() && session.is_paused(&pending, is_new) {
                 session.stalled = Some(Box::new(pending));
                 return DispatchResult::Paused;
@@ -370,6 +377,16 @@ impl Downstream {
             if session.must_settle(&pending, cx) || session.is_held(&pending, cx) {
                 session.stalled = Some(Box::new(pending));
                 return DispatchResult::Blocked;
+            }
+            if is_heavy {
+                match session.poll_afford(&pending, self.input.len(), cx) {
+                    Poll::Ready(true) => {}
+                    Poll::Ready(false) => continue,
+                    Poll::Pending => {
+                        session.stalled = Some(Box::new(pending));
+                        return DispatchResult::Blocked;
+                    }
+                }
             }
             match session.dispatch(pending) {
                 Step::Sent => {}

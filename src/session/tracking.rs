@@ -40,34 +40,39 @@ pub(super) mod totals;
 pub(super) mod tracker;
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use self::options::{Kind, TrackingOptions, TrackingRequest};
 use self::tracker::Tracker;
+use super::budget::{Budget, Kept, weight};
 use super::dispatch::{Step, acts_at_once};
 use super::pubsub::hub::Listener;
 use super::{Mode, Pending, Session};
 use crate::command::{self, Access, CommandSpec, Flags, Handling, Keys};
-use crate::resp::Request;
+use crate::resp::{Request, error_reply};
 use crate::txn::compute::shim::keys_of;
 
 /// A client's entry in the tracker. Dropping it removes the client.
 pub(super) struct Tracked {
     tracker: Rc<Tracker>,
     id: u64,
+    /// The memory for the client's prefixes.
+    kept: Kept,
 }
 
 impl Tracked {
     /// An entry for client `id`, with tracking off.
-    pub(super) fn new(tracker: Rc<Tracker>, id: u64, listener: Rc<Listener>) -> Self {
+    pub(super) fn new(tracker: Rc<Tracker>, id: u64, listener: Rc<Listener>, budget: &Arc<Budget>) -> Self {
         tracker.connect(id, listener);
-        Self { tracker, id }
+        Self { tracker, id, kept: Kept::new(budget) }
     }
 
     /// Turns tracking off.
     pub(super) fn end(&self) {
         self.tracker.end(self.id);
+        self.kept.set(0);
     }
 
     /// Whether the client that this one redirects to was gone when an invalidation was due.
@@ -199,6 +204,9 @@ impl Session {
                 self.client.set_tracking(None, Vec::new());
             }
             TrackingRequest::On(terms, prefixes) => {
+                if !self.tracked.kept.try_set(prefixes.iter().map(|prefix| weight::of_prefix(prefix)).sum()) {
+                    return self.reply(|reply| reply.error(error_reply::TOO_MUCH_KEPT));
+                }
                 let tracker = Rc::clone(&self.tracked.tracker);
                 tracker.begin(self.client.id(), terms, &prefixes);
                 self.client.set_tracking(Some(terms), prefixes);

@@ -14,13 +14,12 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::form::{Operation, Pop, is_nothing};
 use super::lines::{Family, WakeToken};
-use super::{Blocked, SERVING_MAX};
+use super::{Blocked, SERVING_MAX, look_at_each};
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed};
 use crate::session::{Context, Session};
@@ -149,7 +148,7 @@ impl Context {
     async fn promising(&self, blocked: &Blocked, db: u32) -> usize {
         let (keys, wanted) = (&blocked.form.keys, kind_of(blocked.form.family));
         // If a key's type is unknown, no key after it can be served.
-        let kinds: Vec<Bytes> = join_all(keys.iter().map(|key| self.kind(key, db))).await.into_iter().map_while(|kind| kind).collect();
+        let kinds = look_at_each(keys, async |key| self.kind(key, db).await).await;
         if blocked.tries > 0 {
             return kinds.iter().position(|kind| kind == wanted).map_or(0, |at| at + 1);
         }

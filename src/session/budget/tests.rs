@@ -76,6 +76,17 @@ fn a_repeated_read_uses_the_room_that_was_kept_for_it() {
 }
 
 #[test]
+fn what_is_kept_shrinks_the_room_beyond_the_budget_and_never_the_budget() {
+    let budget = Arc::new(Budget::new(10 * MIB, 20 * MIB));
+    let ([a, b], [c, d]) = ([(); 2].map(|()| Kept::new(&budget)), [1, 2].map(|id| claim(&budget, id).0));
+    assert!(a.try_set(15 * MIB) && !b.try_set(MIB) && b.try_set(FREE_BYTES));
+    assert!(grows(&c, 10 * MIB) && grows(&d, 5 * MIB) && !d.may_ever_hold(6 * MIB));
+    drop(a);
+    assert!(grows(&d, 20 * MIB));
+    assert_eq!(budget.kept(), 0);
+}
+
+#[test]
 fn who_does_nothing_is_sent_away_when_others_need_what_it_holds() {
     let budget = Arc::new(Budget::new(10 * MIB, usize::MAX));
     let [(a, idle), (b, busy), (c, waiting)] = [1, 2, 3].map(|id| claim(&budget, id));

@@ -8,6 +8,8 @@ use crate::route::{Place, Routed};
 use crate::session::Pending;
 use crate::session::admission::pause;
 use crate::session::blocking::wake::{Effect, Writer};
+use crate::session::budget::FREE_BYTES;
+use crate::session::budget::weight::Weight;
 use crate::session::cross_shard::split;
 use crate::session::monitor::Shown;
 use crate::topology::ShardId;
@@ -20,6 +22,8 @@ pub(in crate::session) struct Queue {
     detached: usize,
     /// The size of the requests, for the limit.
     pub(super) bytes: usize,
+    /// What EXEC will need for the commands, beside their bytes. The first light commands are not weighed.
+    pub(in crate::session) weight: Weight,
     /// A command was refused, so EXEC will fail.
     pub(super) is_aborted: bool,
     /// The database for the next queued command.
@@ -70,6 +74,7 @@ impl Queue {
             elements: Vec::with_capacity(4),
             detached: 0,
             bytes: 0,
+            weight: Weight::default(),
             is_aborted: false,
             db,
             proto,
@@ -136,9 +141,20 @@ impl Queue {
         self.shown.push(shown);
     }
 
-    /// How many bytes of requests the queue holds.
+    /// How much memory the queue takes until EXEC has ended.
     pub(in crate::session) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.weight.total()
+    }
+
+    /// Whether each further command has to claim its weight.
+    #[inline]
+    pub(in crate::session) fn is_heavy(&self) -> bool {
+        self.elements.len() >= LIGHT_COMMANDS || self.bytes > FREE_BYTES
+    }
+
+    /// Frees the commands of a transaction that is too large to run.
+    pub(in crate::session) fn forget(&mut self) {
+        *self = Self { is_aborted: true, ..Self::new(self.db, self.proto, self.placement) };
     }
 
     /// Copies the requests out of the read buffer. EXEC has not come yet, so they may stay for long.
@@ -227,6 +243,9 @@ impl Element {
         }
     }
 }
+
+/// So many commands at the start of a queue are weighed only if they have many arguments.
+const LIGHT_COMMANDS: usize = 32;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

@@ -21,6 +21,8 @@ use super::notification;
 use super::subscriber_counts::SubscriberCounts;
 use crate::resp::{Proto, elements};
 use crate::route::is_hidden;
+use crate::session::budget::weight::TOPIC_BYTES;
+use crate::session::budget::{Budget, Kept};
 use crate::session::window::Window;
 use crate::slot::Slot;
 use crate::topology::{SlotMap, Topology};
@@ -35,6 +37,8 @@ pub struct Hub {
     /// A client is disconnected when more than this waits for it.
     output_bytes_max: usize,
     entries: RefCell<HashMap<Topic, Entry>>,
+    /// The memory for `entries`.
+    kept: Kept,
     /// Sessions that wait for the confirmation of a subscription.
     waiting: RefCell<Vec<Waker>>,
 }
@@ -58,7 +62,13 @@ pub(in crate::session) struct Listener {
 
 impl Hub {
     /// A hub without subscriptions.
-    pub fn new(upstreams: Rc<Upstreams>, topology: Topology, census: Arc<SubscriberCounts>, output_bytes_max: usize) -> Rc<Self> {
+    pub fn new(
+        upstreams: Rc<Upstreams>,
+        topology: Topology,
+        census: Arc<SubscriberCounts>,
+        budget: &Arc<Budget>,
+        output_bytes_max: usize,
+    ) -> Rc<Self> {
         Rc::new_cyclic(|me| Self {
             me: me.clone(),
             upstreams,
@@ -66,6 +76,7 @@ impl Hub {
             census,
             output_bytes_max,
             entries: RefCell::default(),
+            kept: Kept::new(budget),
             waiting: RefCell::default(),
         })
     }
@@ -75,17 +86,26 @@ impl Hub {
         &self.census
     }
 
+    /// How much more memory the worker keeps if a client subscribes to `topic`.
+    pub(super) fn price(&self, topic: &Topic) -> usize {
+        if self.entries.borrow().contains_key(topic) { 0 } else { weight(topic) }
+    }
+
     /// Subscribes `listener` to `topic`. It gets all messages from now on, perhaps even before the shard has confirmed the subscription.
-    pub(super) fn join(&self, topic: &Topic, listener: &Rc<Listener>) {
+    /// Returns the [price](Self::price).
+    pub(super) fn join(&self, topic: &Topic, listener: &Rc<Listener>) -> usize {
         let mut entries = self.entries.borrow_mut();
         let entry = entries.entry(topic.clone()).or_default();
         entry.listeners.push(Rc::clone(listener));
         let is_first = entry.listeners.len() == 1;
         self.census.change(topic, 1, is_first.into());
-        if is_first {
-            (entry.homes, entry.post) = self.subscribers(topic);
-            entry.homes.iter().for_each(|home| home.listen(topic));
+        if !is_first {
+            return 0;
         }
+        (entry.homes, entry.post) = self.subscribers(topic);
+        entry.homes.iter().for_each(|home| home.listen(topic));
+        self.kept.set(self.kept.bytes() + weight(topic));
+        weight(topic)
     }
 
     /// Unsubscribes `listener` from `topic`.
@@ -98,6 +118,7 @@ impl Hub {
         if was_last {
             entry.homes.iter().for_each(|home| home.ignore(topic));
             entries.remove(topic);
+            self.kept.set(self.kept.bytes() - weight(topic));
         }
     }
 
@@ -165,6 +186,11 @@ impl Hub {
     fn wake(&self) {
         self.waiting.take().into_iter().for_each(Waker::wake);
     }
+}
+
+/// What a worker keeps for `topic`, however many of its clients subscribe to it.
+fn weight(topic: &Topic) -> usize {
+    TOPIC_BYTES + topic.name.len()
 }
 
 /// The slot whose owner is the shard at which `topic` is published.

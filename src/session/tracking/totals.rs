@@ -1,6 +1,9 @@
 //! The size of all workers' tracking tables together, for INFO and for the limit that they share.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crate::session::Budget;
 
 /// The size of one worker's tables, or of all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,12 +24,14 @@ pub struct TrackingTotals {
     counts: [AtomicUsize; 4],
     /// The limit on keys. 0 means none.
     keys_max: AtomicUsize,
+    /// Counts the memory for the keys, and may allow fewer.
+    budget: Arc<Budget>,
 }
 
 impl TrackingTotals {
     /// Empty totals, with a limit of `keys_max` keys. 0 means none.
-    pub fn new(keys_max: usize) -> Self {
-        Self { counts: Default::default(), keys_max: AtomicUsize::new(keys_max) }
+    pub fn new(keys_max: usize, budget: Arc<Budget>) -> Self {
+        Self { counts: Default::default(), keys_max: AtomicUsize::new(keys_max), budget }
     }
 
     /// The limit on keys. 0 means none.
@@ -39,10 +44,10 @@ impl TrackingTotals {
         self.keys_max.store(keys_max, Ordering::Relaxed);
     }
 
-    /// Whether there are more keys than the limit allows.
+    /// Whether there are more keys than the limit or the memory allows.
     pub(super) fn is_over(&self) -> bool {
-        let max = self.keys_max();
-        max > 0 && self.now().keys > max
+        let (max, keys) = (self.keys_max(), self.now().keys);
+        (max > 0 && keys > max) || keys > self.budget.tracked_keys_max()
     }
 
     /// The present totals.
@@ -53,6 +58,9 @@ impl TrackingTotals {
 
     /// Replaces a worker's part of the totals: it was `before` and is `after`.
     pub(super) fn replace(&self, before: Totals, after: Totals) {
+        if before.keys != after.keys {
+            self.budget.track_keys(before.keys, after.keys);
+        }
         let all = |totals: Totals| [totals.clients, totals.keys, totals.items, totals.prefixes];
         for (count, (before, after)) in self.counts.iter().zip(all(before).into_iter().zip(all(after))) {
             if before != after {

@@ -1,0 +1,179 @@
+//! What a request weighs: the memory that weft needs for its keys and arguments, beside the request's own bytes.
+//!
+//! A key of ten bytes takes hundreds while it is routed, locked and answered. So a request with many arguments claims its weight before it
+//! is dispatched, and a queued command claims what EXEC will need for it. The request waits while other clients have the room. If it can
+//! never fit, it is refused before anything of it is sent.
+//!
+//! The weights are estimates: the growth of a release build's peak memory for each key, at 8,000 to 200,000 keys, rounded up.
+
+use std::task::{Context, Poll, ready};
+
+use crate::command::{self, Handling, Keys};
+use crate::resp::{Request, error_reply};
+use crate::route::Place;
+use crate::session::blocking::LOOKS_AT_ONCE;
+use crate::session::dispatch::acts_at_once;
+use crate::session::{Mode, Pending, Session};
+use crate::slot::SLOT_COUNT;
+use crate::topology;
+
+/// The weight of one request, or of all commands in a queue.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::session) struct Weight {
+    bytes: usize,
+    /// How many participants of a cluster there may be. Many keys share the slots, so this part of the weight has a limit.
+    slots: usize,
+}
+
+impl Weight {
+    /// All of it, in bytes.
+    #[inline]
+    pub(in crate::session) fn total(self) -> usize {
+        self.bytes + self.slots * SLOT_BYTES
+    }
+
+    /// The weight of both together.
+    fn and(self, other: Self) -> Self {
+        Self { bytes: self.bytes + other.bytes, slots: (self.slots + other.slots).min(SLOT_COUNT.into()) }
+    }
+}
+
+impl Session {
+    /// Whether `pending` has to claim its weight. All other requests fit into what a client may hold without being counted.
+    #[inline(always)]
+    pub(in crate::session) fn is_heavy(&self, pending: &Pending) -> bool {
+        pending.request.argc() > LIGHT_ARGS || matches!(&self.mode, Mode::Multi(queue) if queue.is_heavy())
+    }
+
+    /// Ready with true when the client has room for `pending`, which was weighed last, and for `input` bytes behind it. False means that
+    /// the client has got an error instead.
+    #[cold]
+    pub(in crate::session) fn poll_afford(&mut self, pending: &Pending, input: usize, cx: &Context<'_>) -> Poll<bool> {
+        let more = match &self.mode {
+            Mode::Plain => self.weight.total(),
+            // The queue has claimed what EXEC needs.
+            Mode::Multi(_) if acts_at_once(pending.spec.name) => return Poll::Ready(true),
+            Mode::Multi(queue) => queue.weight.and(self.weight).total() - queue.weight.total(),
+        };
+        let wanted = input + self.held() + pending.request.bytes().len() + more;
+        // What is in flight makes room by itself. A client that has no room left to read its next request into would be disconnected.
+        if !self.claim.may_ever_hold(wanted - self.window.held() - self.window.sent() + NEXT_REQUEST_BYTES) {
+            if let Mode::Multi(queue) = &mut self.mode {
+                queue.forget();
+            }
+            self.claim.stop_waiting();
+            self.refuse_in_transaction(pending.spec, error_reply::REQUEST_TOO_LARGE);
+            return Poll::Ready(false);
+        }
+        ready!(self.claim.poll_grow(wanted, cx));
+        if let Mode::Multi(queue) = &mut self.mode {
+            queue.weight = queue.weight.and(std::mem::take(&mut self.weight));
+        }
+        Poll::Ready(true)
+    }
+
+    /// What `pending` weighs, whether it runs now or is queued.
+    #[cold]
+    pub(in crate::session) fn weigh(&self, Pending { spec, request }: &Pending) -> Weight {
+        let is_queued = matches!(self.mode, Mode::Multi(_));
+        if is_queued && acts_at_once(spec.name) {
+            return Weight::default();
+        }
+        let arguments = match spec.name {
+            "subscribe" | "psubscribe" | "ssubscribe" => request.argc() * (LISTENER_BYTES + TOPIC_BYTES) + 2 * request.bytes().len(),
+            "pubsub|numsub" | "pubsub|shardnumsub" => request.argc() * LOOK_BYTES,
+            _ if matches!(spec.handling, Handling::Script | Handling::PubSub | Handling::Local) => request.argc() * COPIED_ARGUMENT_BYTES,
+            _ => request.argc() * ARGUMENT_BYTES,
+        };
+        let plain = Weight { bytes: arguments + if is_queued { QUEUED_BYTES } else { 0 }, slots: 0 };
+        let mut keys = Keys::new();
+        if spec.name.is_empty() || command::keys(spec, request, &mut keys).is_err() {
+            return plain;
+        }
+        let names = || keys.iter().map(|key| request.arg(key.index as usize));
+        let may_block = !is_queued && (spec.handling == Handling::Blocking || command::may_wait(spec, request));
+        let is_watch = spec.handling == Handling::Transaction;
+        // In a queue, other commands may have other participants.
+        let is_together = !is_queued && !may_block && !is_watch && self.are_together(names());
+        let (each, copy) = match spec.handling {
+            _ if may_block => return Weight { bytes: plain.bytes + of_blocked(keys.len(), request), slots: self.slots(keys.len()) },
+            Handling::Script if is_together => (KEY_BYTES, 0),
+            _ if is_together => (if spec.is_write() { KEY_BYTES } else { ARGUMENT_BYTES }, 0),
+            Handling::Split(_) => (KEY_BYTES, request.bytes().len()),
+            _ if is_watch || keys.len() == 1 => (KEY_BYTES, 0),
+            _ => (COMPUTED_KEY_BYTES, 0),
+        };
+        // Locks and records name each key again.
+        let named = if each > ARGUMENT_BYTES { NAME_COPIES * names().map(<[u8]>::len).sum::<usize>() } else { 0 };
+        Weight { bytes: plain.bytes + keys.len() * each + copy + named, slots: if is_together { 0 } else { self.slots(keys.len()) } }
+    }
+
+    /// Whether one participant has all keys of these `names`.
+    fn are_together<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> bool {
+        let map = self.context.upstreams.map();
+        let mut places = names.map(|name| Place::of(&map, 0, name));
+        places.next().is_none_or(|first| places.all(|place| place == first))
+    }
+
+    /// How many slots of a cluster so many `keys` may be in.
+    fn slots(&self, keys: usize) -> usize {
+        if self.context.upstreams.map().mode() == topology::Mode::Cluster { keys.min(SLOT_COUNT.into()) } else { 0 }
+    }
+}
+
+/// What a client keeps while `request` waits for so many `keys`, including the looks at them.
+pub(in crate::session) fn of_blocked(keys: usize, request: &Request) -> usize {
+    keys * BLOCKED_KEY_BYTES + keys.min(LOOKS_AT_ONCE) * LOOK_BYTES + NAME_COPIES * request.bytes().len()
+}
+
+/// What a client keeps of a WATCH `request` whose keys are at so many `places`.
+pub(in crate::session) fn of_watch(request: &Request, places: usize) -> usize {
+    (request.argc() - 1) * KEY_BYTES + places * SLOT_BYTES + NAME_COPIES * request.bytes().len()
+}
+
+/// What a client keeps for a prefix of CLIENT TRACKING.
+pub(in crate::session) fn of_prefix(prefix: &[u8]) -> usize {
+    KEY_BYTES + prefix.len()
+}
+
+/// A request with so many arguments or fewer is not weighed, the command's name included.
+const LIGHT_ARGS: usize = 16;
+
+/// The room that a heavy request leaves for reading the next one.
+const NEXT_REQUEST_BYTES: usize = 256 * 1024;
+
+/// An argument's position, in a request and in its clones.
+const ARGUMENT_BYTES: usize = 32;
+
+/// An argument that weft also puts into other requests or replies.
+const COPIED_ARGUMENT_BYTES: usize = 128;
+
+/// A key that is routed, and locked or watched.
+const KEY_BYTES: usize = 384;
+
+/// A key whose value is copied to another participant.
+const COMPUTED_KEY_BYTES: usize = 1280;
+
+/// A key that a client waits for.
+const BLOCKED_KEY_BYTES: usize = 896;
+
+/// A request of weft's own about one key or channel, while it is in flight.
+const LOOK_BYTES: usize = 2816;
+
+/// A key in the table of CLIENT TRACKING, with a name of usual length.
+pub(in crate::session) const TRACKED_KEY_BYTES: usize = 320;
+
+/// A participant of a command or transaction.
+const SLOT_BYTES: usize = 896;
+
+/// A command in a queue, without its keys.
+const QUEUED_BYTES: usize = 384;
+
+/// How often weft copies the name of a key.
+const NAME_COPIES: usize = 2;
+
+/// A client's subscription, without its name.
+pub(in crate::session) const LISTENER_BYTES: usize = 160;
+
+/// A worker's subscription at the shards, which all its clients share.
+pub(in crate::session) const TOPIC_BYTES: usize = 640;

@@ -1,0 +1,219 @@
+//! Work that is small in bytes and large in number: keys, queued commands, watched keys, subscriptions and prefixes.
+//!
+//! weft may have [`MEMORY`], so one client may use 32 MiB, and all clients together may keep 24 MiB.
+
+use std::thread;
+
+use super::MIB;
+use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
+
+const MEMORY: u64 = 64 * MIB;
+
+const TOO_LARGE: &str = "OOM command not allowed when it needs more memory than weft may use for one client; see limits.clients_bytes_max";
+const TOO_MUCH_KEPT: &str =
+    "OOM command not allowed when clients would keep more channels, keys and prefixes than weft may hold; see limits.clients_bytes_max";
+
+/// A weft of limited memory before `shards`. Its budget is so small that every large request has to go beyond it.
+fn limited(shards: &Shards) -> Weft {
+    let setup = Weft::setup(shards).set("workers", 1).set("limits.clients_bytes_max", MIB);
+    // A debug build on a busy machine takes long for thousands of keys.
+    let waits = ["upstream.reply_timeout_ms", "transactions.lock_wait_timeout_ms", "transactions.patience_ms"];
+    let setup = waits.into_iter().fold(setup, |setup, key| setup.set(key, 3 * PATIENCE.as_millis()));
+    setup.within(MEMORY).env("MALLOC_MMAP_THRESHOLD_", "1048576").start()
+}
+
+fn patient(weft: &Weft) -> Client {
+    let mut client = weft.client();
+    client.set_patience(3 * PATIENCE);
+    client
+}
+
+/// So many different names, with spaces between them.
+fn names(prefix: &str, count: usize) -> String {
+    (0..count).map(|number| format!("{prefix}{number}")).collect::<Vec<_>>().join(" ")
+}
+
+/// Sends `command`. Returns false if it is refused because clients keep too much.
+fn is_kept(client: &mut Client, command: &str) -> bool {
+    match client.call(command) {
+        Reply::Error(text) => {
+            assert_eq!(text, TOO_MUCH_KEPT);
+            false
+        }
+        _ => true,
+    }
+}
+
+/// Does the same for a `command` that subscribes to `count` names, and reads all confirmations.
+fn subscribes(client: &mut Client, command: &str, prefix: &str, count: usize) -> bool {
+    let is_kept = is_kept(client, &format!("{command} {}", names(prefix, count)));
+    if is_kept {
+        (1..count).for_each(|_| assert!(matches!(client.receive(), Reply::Array(_))));
+    }
+    is_kept
+}
+
+#[test]
+fn a_command_of_too_many_keys_is_refused_and_changes_nothing() {
+    let (many, some) = (names("k", 100_000), names("k", 40_000));
+    let commands = [
+        format!("MGET {many}"),
+        format!("EXISTS {many}"),
+        format!("DEL {many}"),
+        format!("MSET {} v", many.replace(' ', " v ")),
+        format!("WATCH {many}"),
+        format!("SUNION {some}"),
+        format!("SUNIONSTORE k0 {some}"),
+        format!("EVAL return(redis.call('del',KEYS[1])) 40000 {some}"),
+        format!("BLPOP {some} 0"),
+        format!("XREAD BLOCK 0 STREAMS {some}{}", " 0".repeat(40_000)),
+        format!("SUBSCRIBE {some}"),
+        format!("PSUBSCRIBE {some}"),
+        format!("SSUBSCRIBE {some}"),
+        format!("PUBSUB NUMSUB {some}"),
+    ];
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let weft = limited(&shards);
+        let mut client = patient(&weft);
+        client.must_ok("SET k0 before");
+        for command in &commands {
+            assert_eq!(client.call(command), Reply::Error(TOO_LARGE.to_owned()), "{}", &command[..20]);
+            client.must_bulk("GET k0", "before");
+        }
+        client.must_int("DBSIZE", 1);
+    }
+}
+
+#[test]
+fn many_keys_of_one_participant_weigh_little() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    patient(&limited(&shards)).must_int(&format!("EXISTS {}", names("{tag}", 100_000)), 0);
+}
+
+#[test]
+fn nothing_is_refused_while_the_memory_has_no_limit() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let weft = Weft::setup(&shards).set("limits.clients_bytes_max", MIB).set("upstream.reply_timeout_ms", PATIENCE.as_millis()).start();
+    let mut client = patient(&weft);
+    client.must_int(&format!("EXISTS {}", names("k", 10_000)), 0);
+    assert!(subscribes(&mut client, "SUBSCRIBE", "c", 5000));
+}
+
+#[test]
+fn a_transaction_of_too_many_small_commands_fails_whole() {
+    const COMMANDS: usize = 50_000;
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let weft = limited(&shards);
+    let mut client = patient(&weft);
+    client.must_ok("MULTI");
+    let mut refusals = Vec::new();
+    for first in (0..COMMANDS).step_by(1000) {
+        client.send_raw((first..first + 1000).flat_map(|number| encode(&format!("INCR k{number}"))).collect::<Vec<u8>>());
+        refusals.extend((0..1000).map(|_| client.receive()).filter(|reply| *reply != Reply::Simple("QUEUED".to_owned())));
+    }
+    assert_eq!(refusals, [Reply::Error(TOO_LARGE.to_owned())]);
+    client.must_err("EXEC", "EXECABORT");
+    client.must_int("DBSIZE", 0);
+}
+
+#[test]
+fn commands_that_fit_only_alone_wait_for_each_other() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let mut weft = limited(&shards);
+    let union = format!("SUNION {}", names("s", 12_000));
+    patient(&weft).must_int("SADD s7 member", 1);
+    thread::scope(|scope| {
+        for _ in 0..8 {
+            let (mut client, union) = (patient(&weft), &union);
+            scope.spawn(move || client.must_reply(union, Reply::array(["member"])));
+        }
+    });
+    assert_eq!(weft.process().exit_status(), None);
+}
+
+#[test]
+fn subscriptions_are_refused_when_they_fill_their_room_and_nobody_else_suffers() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let weft = limited(&shards);
+    let [mut greedy, mut modest, mut other] = [(); 3].map(|()| patient(&weft));
+    let refused = (0..40).find(|round| !subscribes(&mut greedy, "SUBSCRIBE", &format!("c{round}:"), 1000)).expect("there is a limit");
+    other.must_int(&format!("PUBLISH c{refused}:0 text"), 0);
+    assert!(subscribes(&mut modest, "SUBSCRIBE", "own", 10));
+    // This goes beyond the budget, which the subscriber must not have taken.
+    other.must_int(&format!("EXISTS {}", names("k", 5000)), 0);
+    other.must_int("PUBLISH c0:0 text", 1);
+    assert_eq!(greedy.receive(), Reply::array(["message", "c0:0", "text"]));
+    greedy.must_reply("RESET", Reply::Simple("RESET".to_owned()));
+    assert!(subscribes(&mut other, "SSUBSCRIBE", "d", 2000));
+}
+
+#[test]
+fn clients_share_the_memory_for_a_channel() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let weft = limited(&shards);
+    let mut clients: Vec<Client> = (0..40).map(|_| patient(&weft)).collect();
+    assert!(clients.iter_mut().all(|client| subscribes(client, "SUBSCRIBE", "c", 1000)));
+}
+
+#[test]
+fn watched_keys_of_all_clients_count_until_their_watch_ends() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let weft = limited(&shards);
+    let watch = |round: usize| format!("WATCH {}", names(&format!("w{round}:"), 1000));
+    let mut clients: Vec<Client> = (0..40).map(|_| patient(&weft)).collect();
+    let refused = (0..80).find(|round| !is_kept(&mut clients[round / 2], &watch(*round))).expect("there is a limit");
+    for (number, end) in [&["UNWATCH"][..], &["MULTI", "DISCARD"], &["MULTI", "EXEC"], &["RESET"]].into_iter().enumerate() {
+        end.iter().for_each(|command| assert!(!matches!(clients[number].call(*command), Reply::Error(_))));
+        let kept = (0..4).filter(|round| is_kept(&mut clients[refused / 2], &watch(100 + 4 * number + round))).count();
+        assert!((1..4).contains(&kept), "{kept} after {end:?}");
+    }
+}
+
+#[test]
+fn blocked_clients_are_refused_when_their_keys_fill_the_room_and_hold_nobody_up() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let weft = limited(&shards);
+    let mut other = patient(&weft);
+    // Each keeps 5 MiB.
+    let pop = |number: usize| format!("BLPOP {} 0", names(&format!("q{number}:"), 4000));
+    let mut clients: Vec<Client> = (0..5).map(|_| patient(&weft)).collect();
+    for (number, client) in clients[..4].iter_mut().enumerate() {
+        client.send(&pop(number));
+        let blocked = format!("blocked_clients:{}\r", number + 1);
+        eventually(3 * PATIENCE, "it is blocked", || other.call("INFO clients").text().unwrap().contains(&blocked));
+    }
+    clients[4].must_err(&pop(4), TOO_MUCH_KEPT);
+    other.must_int("RPUSH q0:3999 job", 1);
+    assert_eq!(clients[0].receive(), Reply::array(["q0:3999", "job"]));
+}
+
+#[test]
+fn prefixes_of_all_clients_count() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let weft = limited(&shards);
+    let prefix = |client: usize, number: usize| format!(" PREFIX {client}:{number}:{}", "p".repeat(10_000));
+    let track = |client: usize| format!("CLIENT TRACKING ON BCAST{}", (0..100).map(|number| prefix(client, number)).collect::<String>());
+    let mut clients: Vec<Client> = (0..30).map(|_| patient(&weft)).collect();
+    let refused = (0..30).find(|number| !is_kept(&mut clients[*number], &track(*number))).expect("there is a limit");
+    clients[refused].must_int("CLIENT GETREDIR", -1);
+    clients[0].must_ok("CLIENT TRACKING OFF");
+    clients[refused].must_ok(&track(refused));
+}
+
+#[test]
+fn the_table_of_tracked_keys_stays_within_the_memory() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let weft = limited(&shards);
+    let mut client = weft.client_resp3();
+    client.set_patience(3 * PATIENCE);
+    client.must_ok("CLIENT TRACKING ON");
+    for round in 0..45 {
+        client.send(&format!("EXISTS {}", names(&format!("k{round}:"), 1000)));
+        // The keys that weft drops come as invalidations.
+        while client.receive() != Reply::Integer(0) {}
+    }
+    let info = weft.client().call("INFO stats").text().unwrap();
+    let keys: usize = info.lines().find_map(|line| line.strip_prefix("tracking_total_keys:")).unwrap().parse().unwrap();
+    assert!(keys < 42_000, "{keys}");
+}
