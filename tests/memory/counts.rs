@@ -121,12 +121,15 @@ fn a_transaction_of_too_many_small_commands_fails_whole() {
 fn commands_that_fit_only_alone_wait_for_each_other() {
     let shards = Shards::fixed(Flavor::Redis, 3);
     let mut weft = limited(&shards);
-    let union = format!("SUNION {}", names("s", 12_000));
-    patient(&weft).must_int("SADD s7 member", 1);
+    // Commands for the same keys would wait for each other's locks anyway.
+    let unions: Vec<String> = (0..10).map(|number| format!("SUNIONSTORE all{number} {}", names(&format!("s{number}:"), 12_000))).collect();
+    (0..10).for_each(|number| patient(&weft).must_int(&format!("SADD s{number}:7 member"), 1));
     thread::scope(|scope| {
-        for _ in 0..8 {
-            let (mut client, union) = (patient(&weft), &union);
-            scope.spawn(move || client.must_reply(union, Reply::array(["member"])));
+        for union in &unions {
+            let mut client = patient(&weft);
+            // The last one waits for all others.
+            client.set_patience(10 * PATIENCE);
+            scope.spawn(move || client.must_int(union, 1));
         }
     });
     assert_eq!(weft.process().exit_status(), None);
