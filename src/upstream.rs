@@ -44,7 +44,7 @@ mod step_batcher;
 mod subscriber;
 mod write_batcher;
 
-pub use call::{call, call_armed, call_dedicated, call_node, call_noting, needs_own_conn};
+pub use call::{call, call_armed, call_dedicated, call_noting, needs_own_conn, read_node};
 pub use error::UpstreamError;
 pub use free_slots::FreeSlots;
 pub use give_way::{give_way, give_way_after};

@@ -199,6 +199,8 @@ pub(super) struct Claim {
     arriving: Cell<usize>,
     /// How much of `bytes` was claimed for the reply to a read that is repeated, and has not been used yet.
     reserved: Cell<usize>,
+    /// The most that the running request has wanted to [afford](ReplyRoom::poll_afford).
+    needed: Cell<usize>,
     /// The request that runs exclusively. What has arrived for it counts until it ends.
     running: Cell<Option<Running>>,
     /// How often the client had sent or read something when it last rested.
@@ -208,8 +210,8 @@ pub(super) struct Claim {
 impl Claim {
     /// An empty claim for `client`.
     pub(super) fn new(budget: Arc<Budget>, client: Arc<ClientShared>) -> Self {
-        let (bytes, arriving, reserved) = Default::default();
-        Self { budget, client, bytes, arriving, reserved, running: Cell::new(None), acted: Cell::new(0) }
+        let (bytes, arriving, reserved, needed) = Default::default();
+        Self { budget, client, bytes, arriving, reserved, needed, running: Cell::new(None), acted: Cell::new(0) }
     }
 
     /// How many bytes the client holds, beside replies that are arriving.
@@ -259,6 +261,7 @@ impl Claim {
     pub(super) fn end(&self) {
         self.arriving.set(0);
         self.reserved.set(0);
+        self.needed.set(0);
         self.running.set(None);
     }
 
@@ -375,6 +378,14 @@ impl ReplyRoom for Claim {
             return Poll::Ready(true);
         }
         if self.may_ever_hold(wanted) { Poll::Pending } else { Poll::Ready(false) }
+    }
+
+    fn poll_afford(&self, bytes: usize, cx: &Context<'_>) -> Poll<bool> {
+        self.needed.set(self.needed.get().max(counted(bytes)));
+        match self.needed.get().saturating_sub(self.arriving.get() + self.reserved.get()) {
+            0 => Poll::Ready(true),
+            more => self.poll_reserve(more, cx),
+        }
     }
 
     fn is_for_reads(&self) -> bool {

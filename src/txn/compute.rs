@@ -30,6 +30,7 @@ pub(super) mod guard;
 mod home;
 pub mod notes;
 mod payload;
+pub mod room;
 mod search;
 pub mod shim;
 mod sort;
@@ -60,7 +61,7 @@ use crate::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{Place, Reach, Routed};
-use crate::upstream::{UpstreamError, call_node, give_way, give_way_after};
+use crate::upstream::{UpstreamError, give_way, give_way_after, read_node, reply_room};
 
 /// A command whose keys may be on several participants.
 #[derive(Clone, Debug)]
@@ -154,6 +155,8 @@ enum Round<T> {
     Again,
     /// The try has shown that more has to be read: nothing was applied.
     More,
+    /// There is no memory for the copies now: nothing was applied.
+    NoRoom,
 }
 
 impl<T> Round<T> {
@@ -162,6 +165,7 @@ impl<T> Round<T> {
             Self::Done(value) => Round::Done(change(value)),
             Self::Again => Round::Again,
             Self::More => Round::More,
+            Self::NoRoom => Round::NoRoom,
         }
     }
 }
@@ -173,6 +177,7 @@ macro_rules! done {
             Round::Done(value) => value,
             Round::Again => return Ok(Round::Again),
             Round::More => return Ok(Round::More),
+            Round::NoRoom => return Ok(Round::NoRoom),
         }
     };
 }
@@ -194,6 +199,7 @@ impl Engine {
         let mut steps = Steps::of(commands, search)?;
         let (writes, mut tries, mut rounds) = (watch.is_some() || steps.write(), 0, 0);
         loop {
+            room::begin_round(steps.weight()).await?;
             let commands = steps.commands(self)?;
             give_way_after(commands.iter().map(|command| command.keys.len()).sum()).await;
             let items = items(&commands);
@@ -206,6 +212,8 @@ impl Engine {
             match round.map_err(|error| steps.own_error(error))? {
                 Round::Done(executed) => return Ok((executed, steps.messages)),
                 Round::More => {}
+                // No lock was in the way, so this is no reason for LOCKWAIT.
+                Round::NoRoom => continue,
                 Round::Again => {
                     self.pause(tries).await;
                     self.counts.count(Counter::ComputeAgain);
@@ -239,7 +247,7 @@ impl Engine {
     ) -> Result<Round<Executed>, ExecError> {
         let replies = self.snapshot(reads(&items).await?, Proto::Resp2).await?;
         fill(&mut items, &replies).await?;
-        self.within_bounds(items.iter().filter_map(|item| item.copy.as_ref()))?;
+        done!(self.make_room(steps, items.iter().filter_map(|item| item.copy.as_ref())));
         let worked = done!(self.run(steps.search, commands, &items, tries, proto).await);
         steps.messages = worked.messages();
         Ok(steps.replies(self, &worked.replies, proto)?.map_or(Round::More, |replies| Round::Done(Executed::Replies(replies))))
@@ -291,12 +299,12 @@ impl Engine {
     ) -> Result<Round<(Vec<Routed>, Vec<Bytes>)>, ExecError> {
         let Some(replies) = hold.read(&reads(items).await?).await? else { return Ok(Round::Again) };
         fill(items, &replies).await?;
-        self.within_bounds(items.iter().filter_map(|item| item.copy.as_ref()))?;
+        done!(self.make_room(steps, items.iter().filter_map(|item| item.copy.as_ref())));
         let worked = done!(self.run(steps.search, commands, items, tries, proto).await);
         steps.messages = worked.messages();
         let Some(replies) = steps.replies(self, &worked.replies, proto)? else { return Ok(Round::More) };
         give_way_after(items.len()).await;
-        self.within_bounds(worked.after.iter().flatten().flatten())?;
+        done!(self.make_room(steps, worked.after.iter().flatten().flatten()));
         Ok(Round::Done((stage(commands, items, &worked).await?, replies)))
     }
 
@@ -326,7 +334,7 @@ impl Engine {
         let script = home::Script::new(&participant, place.db, proto, commands, items).await;
         give_way_after(items.len()).await;
         let replies = match commands.iter().any(CrossShardCommand::is_script) {
-            false => call_node(&node, place.db, proto, script.requests()).await,
+            false => read_node(&node, place.db, proto, script.requests()).await,
             // A script may run for long and reply anything, so it gets a connection of its own. A lost call is not retried: a script that
             // did not end once would not end again.
             true => match node.lease(place.db, proto, self.config.lock_wait_timeout).await {
@@ -359,8 +367,11 @@ impl Engine {
         worked.map(Round::Done)
     }
 
-    fn within_bounds<'a>(&self, copies: impl Iterator<Item = &'a Image>) -> Result<(), ExecError> {
-        self.within_bytes(copies.map(|copy| copy.payload.len()))
+    /// Takes the memory for computing `steps` on `copies`. If there is none now, the next round waits for it.
+    fn make_room<'a>(&self, steps: &Steps<'_>, copies: impl Iterator<Item = &'a Image>) -> Result<Round<()>, ExecError> {
+        let bytes = copies.map(|copy| copy.payload.len()).sum();
+        self.within_bytes(std::iter::once(bytes))?;
+        Ok(if reply_room::can_afford(steps.weight() + room::COPIES * bytes) { Round::Done(()) } else { Round::NoRoom })
     }
 
     fn within_bytes(&self, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {

@@ -52,7 +52,7 @@ use crate::metrics::Counter;
 use crate::resp::{Pieces, Proto, Request, Value, error_reply};
 use crate::route::{Place, Routed, Site};
 use crate::topology::ShardId;
-use crate::upstream::{UpstreamError, call_node, give_way, give_way_after};
+use crate::upstream::{UpstreamError, give_way, give_way_after, read_node};
 
 /// A participant's answer to hold.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -255,7 +255,7 @@ impl Hold {
                 give_way().await;
                 requests.push(look.into_bytes());
             }
-            let mut replies = call_node(&node, db, Proto::Resp2, &requests).await.map_err(|_| ExecError::Unreachable)?;
+            let mut replies = read_node(&node, db, Proto::Resp2, &requests).await.map_err(|_| ExecError::Unreachable)?;
             if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
                 engine.follow(redirect, 0).await;
                 return Ok(None);
@@ -289,7 +289,7 @@ impl Hold {
         let shards: BTreeSet<Site> = watch.places().map(|(place, _)| place.site()).collect();
         let held = shards.into_iter().map(async |(shard, db)| {
             let node = self.engine.upstreams.primary(shard)?;
-            call_node(&node, db, Proto::Resp2, &self.locks_at(shard, db).collect::<Vec<_>>()).await.ok()
+            read_node(&node, db, Proto::Resp2, &self.locks_at(shard, db).collect::<Vec<_>>()).await.ok()
         });
         let (fate, held) = join(watch.ask(), join_all(held)).await;
         let has_all = held.iter().all(|replies| replies.as_ref().is_some_and(|replies| self.has_all(replies)));

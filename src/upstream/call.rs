@@ -29,9 +29,23 @@ pub async fn call(conn: &Rc<SharedConn>, requests: &[impl Frame]) -> Result<Vec<
 ///
 /// # Errors
 /// As [`call`].
-pub async fn call_noting(conn: &Rc<SharedConn>, requests: &[impl Frame], run: &mut Option<ServerRun>) -> Result<Vec<Bytes>, UpstreamError> {
+pub fn call_noting<'a>(
+    conn: &'a Rc<SharedConn>,
+    requests: &'a [impl Frame],
+    run: &'a mut Option<ServerRun>,
+) -> impl Future<Output = Result<Vec<Bytes>, UpstreamError>> {
+    exchange(conn, requests, run, false)
+}
+
+/// If the requests `only_read`, they are repeated when there is room for their replies, whatever else the running task does.
+async fn exchange(
+    conn: &Rc<SharedConn>,
+    requests: &[impl Frame],
+    run: &mut Option<ServerRun>,
+    only_read: bool,
+) -> Result<Vec<Bytes>, UpstreamError> {
     loop {
-        let call = Call::on(conn, requests.len());
+        let call = Call::on(conn, requests.len(), only_read);
         let sink: Rc<dyn ReplySink> = Rc::<Call>::clone(&call);
         conn.send(sink, 0, requests.len() as u32, |out| write(requests, out));
         let answered = call.answered(requests.len()).await;
@@ -76,15 +90,16 @@ pub async fn call_dedicated(
     leased.call(requests).await
 }
 
-/// Like [`call`], on the shared connection to `node`, or on a leased one if the requests [need that](needs_own_conn).
+/// Like [`call`], on the shared connection to `node`, or on a leased one if the requests [need that](needs_own_conn). They must
+/// leave no change behind: they are repeated if there was no room for their replies.
 ///
 /// # Errors
 /// As [`call_dedicated`].
-pub async fn call_node(node: &Rc<Node>, db: u32, proto: Proto, requests: &[impl Frame]) -> Result<Vec<Bytes>, UpstreamError> {
+pub async fn read_node(node: &Rc<Node>, db: u32, proto: Proto, requests: &[impl Frame]) -> Result<Vec<Bytes>, UpstreamError> {
     if needs_own_conn(requests) {
         Box::pin(call_dedicated(node, db, proto, requests, &mut None)).await
     } else {
-        call(&node.shared(db, proto), requests).await
+        exchange(&node.shared(db, proto), requests, &mut None, true).await
     }
 }
 
@@ -94,7 +109,7 @@ pub async fn call_node(node: &Rc<Node>, db: u32, proto: Proto, requests: &[impl 
 /// # Errors
 /// As [`call`].
 pub async fn call_armed(conn: &WriteBatcher, requests: &[impl Frame]) -> Result<Option<Vec<Bytes>>, UpstreamError> {
-    let call = Call::on(conn.conn(), requests.len());
+    let call = Call::on(conn.conn(), requests.len(), false);
     let sink: Rc<dyn ReplySink> = Rc::<Call>::clone(&call);
     conn.send(sink, 0, requests.len() as u32, |out| write(requests, out));
     call.answered(requests.len()).await
@@ -107,6 +122,7 @@ fn write(requests: &[impl Frame], out: &mut Vec<u8>) {
 /// Collects the frames of one [`call`]. The connection holds one reference, the caller's future the other.
 struct Call {
     conn: Rc<SharedConn>,
+    only_reads: bool,
     state: RefCell<State>,
 }
 
@@ -124,10 +140,10 @@ struct State {
 }
 
 impl Call {
-    fn on(conn: &Rc<SharedConn>, frames: usize) -> Rc<Self> {
+    fn on(conn: &Rc<SharedConn>, frames: usize, only_reads: bool) -> Rc<Self> {
         let (frames, room) = (Vec::with_capacity(frames), reply_room::current());
         let state = State { frames, failure: None, gated: false, run: None, room, dropped: 0, waker: None };
-        Rc::new(Self { conn: Rc::clone(conn), state: RefCell::new(state) })
+        Rc::new(Self { conn: Rc::clone(conn), only_reads, state: RefCell::new(state) })
     }
 
     /// The `count` frames, or `None` if the gate was closed.
@@ -176,7 +192,7 @@ impl ReplySink for Call {
     }
 
     fn gives_up(&self, _ticket: u64) -> bool {
-        self.state.borrow().room.as_ref().is_some_and(|room| room.is_for_reads())
+        self.state.borrow().room.as_ref().is_some_and(|room| self.only_reads || room.is_for_reads())
     }
 
     fn dropped(&self, ticket: u64, len: usize) {

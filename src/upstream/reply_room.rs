@@ -11,8 +11,11 @@
 //!   process would run out of memory. Its client then gets an error, which says that the command was applied.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll};
+
+use futures::FutureExt as _;
 
 use super::error::UpstreamError;
 
@@ -29,6 +32,12 @@ pub trait ReplyRoom {
 
     /// Ready when there is room for `bytes` more, which the next replies [take](Self::take). False if there never will be.
     fn poll_reserve(&self, bytes: usize, cx: &Context<'_>) -> Poll<bool>;
+
+    /// Ready when the running request has room for `bytes` in all, its replies included, and for all that it has asked for before. False if
+    /// it never will.
+    fn poll_afford(&self, _bytes: usize, _cx: &Context<'_>) -> Poll<bool> {
+        Poll::Ready(true)
+    }
 
     /// Whether the requests that the running task sends change nothing, so that they can be repeated.
     fn is_for_reads(&self) -> bool;
@@ -94,6 +103,16 @@ pub fn set_for_others(room: Rc<dyn ReplyRoom>) {
 /// Runs `task`. The large replies that it waits for take their room from `room`.
 pub fn within<F: Future>(room: Rc<dyn ReplyRoom>, task: F) -> impl Future<Output = F::Output> {
     ROOM.scope(room, task)
+}
+
+/// Waits until the running task [has room](ReplyRoom::poll_afford) for `bytes`.
+pub fn afford(bytes: usize) -> impl Future<Output = bool> {
+    poll_fn(move |cx| current().map_or(Poll::Ready(true), |room| room.poll_afford(bytes, cx)))
+}
+
+/// Like [`afford`], without waiting. If this returns false, the task must call that next.
+pub fn can_afford(bytes: usize) -> bool {
+    afford(bytes).now_or_never() == Some(true)
 }
 
 /// Notes that the running task has dropped all replies that it has received.

@@ -220,3 +220,47 @@ fn the_table_of_tracked_keys_stays_within_the_memory() {
     let keys: usize = info.lines().find_map(|line| line.strip_prefix("tracking_total_keys:")).unwrap().parse().unwrap();
     assert!(keys < 42_000, "{keys}");
 }
+
+/// The replies of so many clients that send `command` at once, each with its number in place of `#`.
+fn all_at_once(weft: &Weft, clients: usize, command: &str) -> Vec<Reply> {
+    let mut clients: Vec<Client> = (0..clients).map(|_| patient(weft)).collect();
+    clients.iter_mut().enumerate().for_each(|(number, client)| client.send(&command.replace('#', &number.to_string())));
+    clients.iter_mut().map(Client::receive).collect()
+}
+
+#[test]
+fn a_command_that_finds_too_many_keys_is_refused_and_changes_nothing() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = limited(&shards);
+    let (mut client, list) = (patient(&weft), shards.key_on(0, "list"));
+    let elements = format!("RPUSH {list} {}", names("", 150_000));
+    shards.servers()[0].client().must_int(&elements, 150_000);
+    let fill = ["EVAL", "for i = 1, 400000 do redis.call('SET', i, 1) end", "0"];
+    shards.servers()[1].client().must_nil(&fill);
+    let search = "redis.call('DEL', KEYS[1]) for i = 1, 60000 do redis.call('EXISTS', 'none' .. i) end";
+    for command in [
+        &["SORT", &list, "BY", "weight*"][..],
+        &["SORT", &list, "GET", "value*", "STORE", &list],
+        &["KEYS", "*"],
+        &["EVAL", "redis.call('DEL', KEYS[1]) return #redis.call('KEYS', '*')", "1", &list],
+        &["EVAL", search, "1", &list],
+    ] {
+        client.must_err(command, TOO_LARGE);
+        client.must_int(&["LLEN", &list], 150_000);
+    }
+}
+
+#[test]
+fn clients_that_copy_large_values_take_turns() {
+    const CLIENTS: usize = 10;
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = limited(&shards);
+    let (mut rng, [here, there]) = (fastrand::Rng::with_seed(20), [0, 1].map(|index| shards.key_on(index, "k")));
+    // DUMP compresses what is not random.
+    let value: Vec<u8> = std::iter::repeat_with(|| rng.u8(..)).take(4 * MIB as usize).collect();
+    for number in 0..CLIENTS {
+        shards.servers()[0].client().must_ok(&[b"SET", format!("{{{here}}}{number}").as_bytes(), &value]);
+    }
+    assert_eq!(all_at_once(&weft, CLIENTS, &format!("RENAME {{{here}}}# {{{there}}}#")), vec![Reply::ok(); CLIENTS]);
+    assert_eq!(all_at_once(&weft, CLIENTS, &format!("STRLEN {{{there}}}#")), vec![Reply::Integer(4 * MIB as i64); CLIENTS]);
+}

@@ -25,6 +25,7 @@ use crate::resp::{ReplyWriter, Request, Value, elements, error_reply};
 use crate::route;
 use crate::session::Session;
 use crate::topology::{ShardId, SlotMap};
+use crate::txn::compute::room;
 use crate::txn::{ExecError, sizes};
 
 impl Session {
@@ -59,6 +60,7 @@ impl Session {
         if let Some(error) = replies.iter().find(|reply| route::is_error(reply)) {
             return Ok(error.clone());
         }
+        room::afford(room::of_elements(&replies)).await?;
         let map = self.context.upstreams.map();
         let names: Vec<Bytes> = map.ids().zip(&replies).flat_map(|(shard, reply)| users_own(&map, shard, reply)).collect();
         Ok(self.write_names(Vec::new(), &names))
@@ -98,6 +100,7 @@ impl Session {
         let [next, names] = &parts[..] else { return Err(ExecError::Unreachable) };
         let next = Value::parse(next).ok().and_then(|next| std::str::from_utf8(next.text()?).ok()?.parse().ok());
         let next = cursor.advance(next.ok_or(ExecError::Unreachable)?, shards.len()).marked(map.moves().switches);
+        room::afford(room::of_elements(std::slice::from_ref(names))).await?;
         let names: Vec<Bytes> = users_own(&map, shard, names).collect();
         if next.number().is_none() { error(error_reply::CURSOR_TOO_WIDE) } else { Ok(self.page(next, &names)) }
     }

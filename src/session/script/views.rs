@@ -9,6 +9,7 @@ use crate::resp::{Proto, Request, Value};
 use crate::route;
 use crate::session::Context;
 use crate::topology::{ShardId, SlotMap};
+use crate::txn::compute::room;
 use crate::txn::{ExecError, sizes};
 
 impl Context {
@@ -31,6 +32,7 @@ impl Context {
         if command == b"keys" && replies.iter().any(|reply| reply.starts_with(b"-")) {
             return self.scan_all(db, kind, pattern).await;
         }
+        room::afford(room::of_elements(&replies)).await?;
         let told = |reply: &Bytes| Value::parse(reply).ok().filter(|value| value.error().is_none());
         let replies = replies.iter().map(|reply| told(reply).ok_or_else(|| ExecError::Refused(reply.clone())));
         let replies = replies.collect::<Result<Vec<Value>, ExecError>>()?;
@@ -45,12 +47,15 @@ impl Context {
     /// The names that SCAN finds, for values of one `kind` unless that is empty.
     async fn scan_all(&self, db: u32, kind: &[u8], pattern: &[u8]) -> Result<Vec<Bytes>, ExecError> {
         let (shards, mut names): (Vec<ShardId>, _) = (self.upstreams.map().ids().collect(), Vec::new());
+        let mut bytes = 0;
         for shard in shards {
             let mut cursor = Bytes::from_static(b"0");
             loop {
                 let words = [&b"SCAN"[..], &cursor, b"MATCH", pattern, b"COUNT", b"1000", b"TYPE", kind];
                 let request = Request::new(&words[..words.len() - if kind.is_empty() { 2 } else { 0 }]);
                 let reply = self.engine.one_shard(shard, &request, db, Proto::Resp2).await?;
+                bytes += reply.len();
+                room::afford(bytes + names.len() * room::ELEMENT_BYTES).await?;
                 let page = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
                 let Some([next, found]) = page.items() else { return Err(ExecError::Refused(reply)) };
                 names.extend(users_own(&self.upstreams.map(), shard, found));

@@ -17,7 +17,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::integer;
+use super::{integer, room};
 use crate::command::{self, Arranged, CommandSpec, Keys, Known, Lookup, Sort};
 use crate::metrics::Counter;
 use crate::resp::{Proto, ReplyWriter, Request, Value, error_reply};
@@ -28,7 +28,7 @@ use crate::txn::attempt::Attempt;
 use crate::txn::engine::{Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::one_phase;
-use crate::upstream::give_way_after;
+use crate::upstream::{give_way_after, reply_room};
 
 /// The result of one round.
 enum Progress {
@@ -62,6 +62,7 @@ impl Engine {
         let start = Instant::now();
         let mut wanted = BTreeSet::new();
         for round in 0.. {
+            room::begin_round(wanted.len() * room::FOUND_KEY_BYTES).await?;
             give_way_after(wanted.len()).await;
             let reads = self.reads(&sort, &wanted, db)?;
             give_way_after(wanted.len()).await;
@@ -198,6 +199,12 @@ impl Engine {
     ) -> Result<Result<Vec<Option<Bytes>>, Vec<Lookup>>, ExecError> {
         self.within_bytes(replies.iter().map(Bytes::len))?;
         let (about_source, values) = replies.split_at(replies.len().saturating_sub(reads.lookups.len()));
+        let lookups = about_source.iter().map(|reply| room::length(reply)).sum::<usize>() * sort.patterns().count();
+        let found = reads.lookups.len() * room::FOUND_KEY_BYTES + room::COPIES * values.iter().map(Bytes::len).sum::<usize>();
+        if !reply_room::can_afford(found.max(lookups * room::LOOKUP_BYTES) + room::of_elements(about_source)) {
+            // The next round waits for the memory.
+            return Ok(Err(Vec::new()));
+        }
         let source = sort.source(about_source).map_err(ExecError::Refused)?;
         let mut known: Known = reads.hidden.iter().map(|lookup| (lookup.clone(), None)).collect();
         for (lookup, reply) in reads.lookups.iter().zip(values) {

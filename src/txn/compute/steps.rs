@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::sort::{Reads, array};
-use super::{CrossShardCommand, Search};
+use super::{CrossShardCommand, Search, room};
 use crate::command::{self, KeyError, Keys, Lookup, Sort};
 use crate::resp::Proto;
 use crate::txn::engine::Engine;
@@ -72,6 +72,18 @@ impl<'a> Steps<'a> {
             Step::Plain(command) => command.writes(),
             Step::Sort(sorting) => sorting.sort.destination().is_some(),
         })
+    }
+
+    /// The memory for the keys and names that they have found.
+    pub(super) fn weight(&self) -> usize {
+        let of_name = |name: &Bytes| room::ELEMENT_BYTES + room::COPIES * name.len();
+        let of_step = |step: &Step| match step {
+            Step::Plain(command) => {
+                command.hidden * room::FOUND_KEY_BYTES + command.views.iter().flat_map(|(_, view)| view.iter()).map(of_name).sum::<usize>()
+            }
+            Step::Sort(sorting) => sorting.wanted.len() * room::FOUND_KEY_BYTES,
+        };
+        self.steps.iter().map(of_step).sum()
     }
 
     /// How many rounds the steps take without interference.
