@@ -12,6 +12,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 import org.redisson.Redisson;
+import org.redisson.RedissonWriteLock;
 import org.redisson.api.RBucket;
 import org.redisson.api.RLock;
 import org.redisson.api.RedissonClient;
@@ -91,7 +92,7 @@ public class WithRedisson {
                 RLock lock = lockOf.apply(client);
                 RBucket<String> counter = client.getBucket("counter");
                 for (int turn = 0; turn < TURNS; turn++) {
-                    lock.lock();
+                    take(lock);
                     try {
                         mustEqual(inside.incrementAndGet(), 1, "holders of the " + kind);
                         counter.set(String.valueOf(Integer.parseInt(counter.get()) + 1));
@@ -109,6 +110,16 @@ public class WithRedisson {
         }
         pool.shutdown();
         mustEqual(clients.get(1).getBucket("counter").getAndDelete(), String.valueOf(THREADS * TURNS), "the counter under the " + kind);
+    }
+
+    // The release of a write lock wakes only the threads that sleep already, on a plain server too. A thread between its refused try and
+    // its sleep would wait for the whole lease.
+    static void take(RLock lock) throws InterruptedException {
+        if (lock instanceof RedissonWriteLock) {
+            while (!lock.tryLock(1, TimeUnit.SECONDS)) {}
+        } else {
+            lock.lock();
+        }
     }
 
     static void mustEqual(Object found, Object expected, String what) {
