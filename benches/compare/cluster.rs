@@ -16,7 +16,7 @@ use crate::target;
 /// A node without slots that listens on `address`.
 pub(crate) fn node(address: SocketAddr, directory: &Path) -> anyhow::Result<Command> {
     let mut command = target::shard(address, directory)?;
-    command.args(["--cluster-enabled", "yes", "--cluster-port", &free_address()?.port().to_string()]);
+    command.args(["--cluster-enabled", "yes", "--cluster-port", &free_address().port().to_string()]);
     command.args(["--cluster-config-file", &format!("nodes-{}.conf", address.port())]);
     Ok(command)
 }

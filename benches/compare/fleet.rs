@@ -137,7 +137,7 @@ impl Builder<'_> {
     }
 
     fn start_proxy(&self, target: Target, shards: &[SocketAddr], directory: &Path) -> anyhow::Result<Option<Server>> {
-        let site = Site { listen: free_address()?, shards, is_cluster: self.stage.cluster, workers: self.stage.workers, directory };
+        let site = Site { listen: free_address(), shards, is_cluster: self.stage.cluster, workers: self.stage.workers, directory };
         let Some(command) = target.proxy(&site)? else { return Ok(None) };
         Server::start(target.name(), self.stage.place(command), site.listen, directory).map(Some)
     }
@@ -151,12 +151,12 @@ impl Builder<'_> {
 
 impl Stage {
     fn start_shard(&self, name: &str, directory: &Path) -> anyhow::Result<Server> {
-        let address = free_address()?;
+        let address = free_address();
         Server::start(name, self.place(target::shard(address, directory)?), address, directory)
     }
 
     fn start_cluster(&self, directory: &Path) -> anyhow::Result<Vec<Server>> {
-        let addresses = [free_address()?, free_address()?, free_address()?];
+        let addresses = [free_address(), free_address(), free_address()];
         let start = |address| Server::start(&format!("node-{address}"), self.place(cluster::node(address, directory)?), address, directory);
         let nodes = addresses.into_iter().map(start).collect::<anyhow::Result<_>>()?;
         cluster::form(&addresses, &addresses).map(|()| nodes)

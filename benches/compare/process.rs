@@ -1,8 +1,11 @@
 //! Server processes that end with the bench. Each starts on a free port of the loopback and is ready when it answers. Drop kills it. Where
 //! `setpriv` exists, the kernel kills it if the bench is killed first.
 
+#[path = "../../tests/support/ports.rs"]
+mod ports;
+
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
@@ -99,9 +102,10 @@ impl Drop for Server {
     }
 }
 
-/// An address of the loopback that is free at the moment.
-pub(crate) fn free_address() -> anyhow::Result<SocketAddr> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
+/// A free address of the loopback, different at each call. The kernel's own choice would not do: it may name a port again, or give it to a
+/// connection, before the server has started.
+pub(crate) fn free_address() -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, ports::free_port()).into()
 }
 
 /// The program called `name` in PATH.
@@ -130,9 +134,15 @@ mod tests {
         let directory = tempfile::tempdir()?;
         let mut command = Command::new("sh");
         command.args(["-c", "echo first; echo no such option >&2; exit 3"]);
-        let error = Server::start("it", command, free_address()?, directory.path()).err().map(|error| format!("{error:#}"));
+        let error = Server::start("it", command, free_address(), directory.path()).err().map(|error| format!("{error:#}"));
         assert_eq!(error.as_deref(), Some("it does not start: exit status: 3: no such option"));
         Ok(())
+    }
+
+    #[test]
+    fn no_address_is_handed_out_twice() {
+        let addresses: std::collections::HashSet<SocketAddr> = (0..1_000).map(|_| free_address()).collect();
+        assert_eq!(addresses.len(), 1_000);
     }
 
     #[test]

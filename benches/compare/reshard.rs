@@ -24,10 +24,10 @@ use crate::workload::Workload;
 /// Measures, and writes the figures.
 pub(crate) fn run(args: &ReshardArgs) -> Result<()> {
     let (machine, folder) = (Machine::look(&[Target::Direct, Target::WeftStrict]), tempfile::tempdir()?);
-    let (directory, addresses) = (folder.path(), [free_address()?, free_address()?, free_address()?, free_address()?]);
+    let (directory, addresses) = (folder.path(), [free_address(), free_address(), free_address(), free_address()]);
     let start = |address| Server::start(&format!("shard-{address}"), target::shard(address, directory)?, address, directory);
     let _shards = addresses.into_iter().map(start).collect::<Result<Vec<_>>>()?;
-    let site = Site { listen: free_address()?, shards: &addresses[..3], is_cluster: false, workers: 2, directory };
+    let site = Site { listen: free_address(), shards: &addresses[..3], is_cluster: false, workers: 2, directory };
     let serve = Target::WeftStrict.proxy(&site)?.context("weft has no command")?;
     let mut reshard = Command::new(serve.get_program());
     reshard.arg("reshard").args(serve.get_args()).arg("--add").arg(format!("new={}", addresses[3]));

@@ -10,6 +10,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+pub(crate) use self::weft::quiet as quiet_weft;
+
 /// A column of the comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Target {
@@ -112,11 +114,6 @@ impl Target {
 /// The program that is measured as weft.
 pub(crate) fn weft_program() -> PathBuf {
     weft::program()
-}
-
-/// A strict weft with `more` lines in its configuration.
-pub(crate) fn weft_with(site: &Site<'_>, more: &str) -> anyhow::Result<Command> {
-    weft::command(weft::program(), site, "strict", more)
 }
 
 /// A plain server that listens on `address`.

@@ -5,7 +5,8 @@
 //! a run ends when the servers hold only the users' keys.
 //!
 //! weft also spends instructions as time passes, with or without requests. A slower machine gives it more time for that. These instructions
-//! are measured as well and subtracted ([`idle`]).
+//! are measured as well and subtracted ([`idle`]). Sweeps, refreshes of the map and entries of the slow log depend on time too, so these
+//! runs have none.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -30,8 +31,6 @@ use crate::process::{Server, free_address};
 use crate::target::{self, Site};
 use crate::workload::Workload;
 
-/// A sweep that falls into one run and not into the other would count as work.
-const NO_SWEEP: &str = "sweep: {interval_ms: 3600000}\n";
 const KEYS: u32 = 100;
 const VALUE_BYTES: usize = 64;
 /// How long weft's records may stay after the last reply.
@@ -80,7 +79,7 @@ fn run(mode: Mode, callgrind: &Callgrind, path: &Path, work: impl FnOnce(&mut St
     let is_cluster = mode == Mode::Cluster;
     let server = if is_cluster { cluster::node } else { target::shard };
     let shards = ["shard-0", "shard-1"].map(|name| {
-        let address = free_address()?;
+        let address = free_address();
         Server::start(name, server(address, directory)?, address, directory)
     });
     let shards = shards.into_iter().collect::<anyhow::Result<Vec<Server>>>()?;
@@ -91,13 +90,14 @@ fn run(mode: Mode, callgrind: &Callgrind, path: &Path, work: impl FnOnce(&mut St
         cluster::form(&shards.iter().map(Server::address).collect::<Vec<_>>(), &relays)?;
     }
 
-    let site = Site { listen: free_address()?, shards: &relays, is_cluster, workers: 1, directory };
-    let weft = target::weft_with(&site, NO_SWEEP)?;
+    let site = Site { listen: free_address(), shards: &relays, is_cluster, workers: 1, directory };
+    let weft = target::quiet_weft(&site)?;
     let started = Instant::now();
     let weft = Server::start("weft", callgrind.command(&weft, path), site.listen, directory)?;
     process.store(weft.id(), Ordering::Relaxed);
     let direct = shards.iter().map(|shard| Client::connect(shard.address())).collect::<anyhow::Result<_>>()?;
     let mut stage = Stage { weft: Arc::clone(&process), client: Client::connect(weft.address())?, direct };
+    stage.client.call(&["CONFIG", "SET", "slowlog-log-slower-than", "3600000000"])?;
     stage.fill()?;
     work(&mut stage)?;
     drop(stage);

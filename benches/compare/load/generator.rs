@@ -199,7 +199,7 @@ mod tests {
 
     /// Starts a filled server and builds an order that loads it.
     fn must_start(workload: &str, keys: u32) -> anyhow::Result<(TempDir, Server, Order)> {
-        let (directory, address) = (tempfile::tempdir()?, free_address()?);
+        let (directory, address) = (tempfile::tempdir()?, free_address());
         let server = Server::start("server", target::shard(address, directory.path())?, address, directory.path())?;
         keyspace::fill(&mut Client::connect(address)?, keys, 8)?;
         let order = Order {

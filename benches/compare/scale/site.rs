@@ -72,7 +72,7 @@ impl Site {
 
     /// Starts a server, or a weft before empty shards.
     pub(super) fn serve(&self) -> anyhow::Result<Serving> {
-        let address = free_address()?;
+        let address = free_address();
         let command = match &self.shards {
             None => target::shard(address, self.directory.path())?,
             Some(shards) => {

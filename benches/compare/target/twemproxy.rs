@@ -19,7 +19,7 @@ pub(crate) fn command(site: &Site<'_>) -> anyhow::Result<Command> {
     fs::write(&path, configuration(site))?;
     let mut command = Command::new(program()?);
     command
-        .args(["--verbose", "0", "--stats-addr", "127.0.0.1", "--stats-port", &free_address()?.port().to_string()])
+        .args(["--verbose", "0", "--stats-addr", "127.0.0.1", "--stats-port", &free_address().port().to_string()])
         .arg("--pid-file")
         .arg(site.directory.join("nutcracker.pid"))
         .arg("--conf-file")

@@ -25,11 +25,18 @@ pub(crate) fn command(program: PathBuf, site: &Site<'_>, isolation: &str, more: 
     Ok(command)
 }
 
+/// A strict weft that neither sweeps nor refreshes its map within a run.
+pub(crate) fn quiet(site: &Site<'_>) -> anyhow::Result<Command> {
+    let refresh = if site.is_cluster { "    refresh_interval_ms: 600000\n" } else { "" };
+    command(program(), site, "strict", &format!("{refresh}sweep: {{interval_ms: 3600000}}\n"))
+}
+
+/// It ends with the topology, so that `quiet` can add to that.
 fn configuration(site: &Site<'_>, isolation: &str) -> String {
     let shard = |(index, address)| format!("      - {{name: shard-{index}, address: \"{address}\"}}\n");
     let shards: String = site.shards.iter().enumerate().map(shard).collect();
     let topology = match site.is_cluster {
-        true => format!("  cluster: {{seeds: [\"{}\"]}}\n", site.shards[0]),
+        true => format!("  cluster:\n    seeds: [\"{}\"]\n", site.shards[0]),
         false => format!("  static:\n    shards:\n{shards}"),
     };
     format!("listen: \"{}\"\nworkers: {}\nisolation: {isolation}\nlog: {{level: error}}\ntopology:\n{topology}", site.listen, site.workers)
