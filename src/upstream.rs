@@ -3,7 +3,7 @@
 //! Every worker has its own connections. They fall into these kinds:
 //!
 //! - **Shared**: one for each database and RESP version in use at a node. It pipelines the requests of all sessions of the worker. A
-//!   busy node of a cluster gets one more, for reads of [`FreeSlots`].
+//!   busy node of a cluster gets one more, for reads of [`FreeSlots`]. A bypass lets small reads overtake large replies.
 //! - **Leased**: a pool for each node. One transaction or script holds a connection at a time, because it carries state (WATCH, MULTI) that
 //!   must not mix with other clients' requests. A very large request also gets one, so that no other request waits behind it.
 //! - **Batchers**: [`WriteBatcher`] sends the writes of all sessions in batches under a WATCH, and [`StepBatcher`] does the same for steps
@@ -44,7 +44,7 @@ mod step_batcher;
 mod subscriber;
 mod write_batcher;
 
-pub use call::{call, call_armed, call_dedicated, call_noting, needs_own_conn, read_node};
+pub use call::{call, call_armed, call_dedicated, call_noting, call_written, needs_own_conn, read_node};
 pub use error::UpstreamError;
 pub use free_slots::FreeSlots;
 pub use give_way::{give_way, give_way_after};
@@ -59,7 +59,7 @@ pub use replica_wait_conn::ReplicaWaitConn;
 pub use replicas::{Pin, Replicas};
 pub use server_run::ServerRun;
 pub use set::Upstreams;
-pub use shared::{Coding, Gate, ReplySink, RunScript, SharedConn};
+pub use shared::{Coding, Gate, LARGE_FRAME_BYTES, ReplySink, RunScript, SharedConn};
 pub use step_batcher::{Names, StepBatcher, WatchedRecord};
 pub use subscriber::{MessageSink, Subscriber, Topic, TopicKind};
 pub use write_batcher::{WriteBatcher, arming};

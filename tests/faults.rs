@@ -21,6 +21,7 @@ mod lost;
 mod matrix;
 pub(crate) mod moves;
 mod native;
+mod overtaking;
 mod pause;
 mod plain;
 mod refusal;

@@ -5,6 +5,7 @@
 //! Writes that the client pipelines to one participant go as one run. All or nothing of a run takes effect. So the order
 //! of these writes needs no waiting between them.
 
+mod overtake;
 pub(super) mod replica_reads;
 
 use std::rc::Rc;
@@ -73,8 +74,7 @@ impl Session {
         {
             return step;
         }
-        let duty = if self.context.is_strict() { Duty::Strict } else { Duty::Relaxed };
-        let (proto, mut in_flight) = (self.client.proto(), self.window.in_flight(place));
+        let (duty, proto, mut in_flight) = (self.duty(), self.client.proto(), self.window.in_flight(place));
         let mut to = Towards { session: self, place, batcher: None, shared: None };
         let path = loop {
             match Path::choose(std::iter::once(&routed), duty, proto, in_flight, &mut to) {
@@ -99,6 +99,11 @@ impl Session {
                 Step::Sent
             }
         }
+    }
+
+    #[inline(always)]
+    fn duty(&self) -> Duty {
+        if self.context.is_strict() { Duty::Strict } else { Duty::Relaxed }
     }
 
     /// The shared connection to `place`.

@@ -62,6 +62,8 @@ enum FastPathExit {
     Alone(Pending),
     /// Requests have to be sent again.
     Again,
+    /// Requests wait behind the large replies of other clients.
+    HeldUp,
     /// The next request has to wait for the end of a CLIENT PAUSE, or for SUBSCRIBEs.
     Paused,
     /// The client migrates to this worker.
@@ -76,7 +78,7 @@ impl FastPathExit {
         match self {
             Self::Alone(pending) if session.is_heavy(pending) => pending.request.bytes().len() + session.weight.total(),
             Self::Alone(pending) => pending.request.bytes().len(),
-            Self::Again | Self::Paused | Self::Move(_) | Self::Over => 0,
+            Self::Again | Self::HeldUp | Self::Paused | Self::Move(_) | Self::Over => 0,
         }
     }
 }
@@ -151,6 +153,7 @@ pub(super) async fn run(
                     session.claim.end();
                 }
             }
+            FastPathExit::HeldUp => Box::pin(session.overtake()).await,
             FastPathExit::Move(target) => return session.depart(target, downstream.stream, downstream.input, downstream.decoder),
             FastPathExit::Over => return,
         }
@@ -200,6 +203,9 @@ impl Downstream {
                 }
                 if session.window.wants_again() {
                     return Poll::Ready(FastPathExit::Again);
+                }
+                if session.window.take_held_up() {
+                    return Poll::Ready(FastPathExit::HeldUp);
                 }
                 if let Some(target) = session.departs() {
                     return Poll::Ready(FastPathExit::Move(target));

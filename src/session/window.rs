@@ -9,6 +9,7 @@
 mod delivery;
 mod flow;
 mod frames;
+mod held_up;
 mod idle_buffers;
 mod messages;
 mod output;
@@ -56,6 +57,8 @@ struct Inner {
     again: bool,
     /// The client does not read what it is sent.
     overrun: bool,
+    /// A request waits behind large replies, and the session has not heard of it.
+    held_up: bool,
     /// The window is in its worker's [`IdleBuffers`].
     listed: bool,
     /// How often the session has paused, and the same number at the last check.
@@ -186,6 +189,7 @@ impl Window {
                 sent: 0,
                 withheld: None,
                 overrun: false,
+                held_up: false,
                 turns: 0,
                 turns_seen: 0,
                 listed: false,
@@ -333,11 +337,11 @@ impl Window {
         self.inner.borrow().writes > 0
     }
 
-    /// Whether the client has more to read than it may, or requests must be sent again.
+    /// Whether the client has more to read than it may, or requests must be sent again or are held up.
     #[inline]
     pub(super) fn is_interrupted(&self) -> bool {
         let inner = self.inner.borrow();
-        inner.overrun || inner.again
+        inner.overrun || inner.again || inner.held_up
     }
 
     /// Whether the client has more to read than it may.

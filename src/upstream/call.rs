@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
+use futures::future::LocalBoxFuture;
 
 use super::error::UpstreamError;
 use super::node::Node;
@@ -35,6 +36,13 @@ pub fn call_noting<'a>(
     run: &'a mut Option<ServerRun>,
 ) -> impl Future<Output = Result<Vec<Bytes>, UpstreamError>> {
     exchange(conn, requests, run, false)
+}
+
+/// Sends what `write` appends at once, so that several calls keep their order. The future gives the `frames` replies, if all of them come.
+pub fn call_written(conn: &Rc<SharedConn>, frames: u32, write: impl FnOnce(&mut Vec<u8>)) -> LocalBoxFuture<'static, Option<Vec<Bytes>>> {
+    let call = Call::on(conn, frames as usize, true);
+    conn.send(Rc::<Call>::clone(&call), 0, frames, write);
+    Box::pin(async move { call.answered(frames as usize).await.ok()?.filter(|_| call.state.borrow().dropped == 0) })
 }
 
 /// If the requests `only_read`, they are repeated when there is room for their replies, whatever else the running task does.

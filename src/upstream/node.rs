@@ -38,6 +38,7 @@ pub struct Node {
     config: UpstreamConfig,
     counts: Arc<WorkerMetrics>,
     shared: RefCell<SmallVec<[Shared; 2]>>,
+    bypasses: RefCell<Vec<Shared>>,
     /// The connection for reads without a lock check.
     tracked: OnceCell<Rc<SharedConn>>,
     armed: RefCell<SmallVec<[Armed; 2]>>,
@@ -95,6 +96,7 @@ impl Node {
             config,
             counts,
             shared: RefCell::default(),
+            bypasses: RefCell::default(),
             tracked: OnceCell::new(),
             armed: RefCell::default(),
             step_batchers: RefCell::default(),
@@ -165,6 +167,20 @@ impl Node {
         let conn = SharedConn::open(self.link(db, proto), FlushPolicy::Coalesce);
         self.shared.borrow_mut().push((db, proto, Rc::clone(&conn)));
         conn
+    }
+
+    /// A second shared connection, for small reads while large replies congest the first. `None` once the node is closed.
+    pub fn bypass(&self, db: u32, proto: Proto) -> Option<Rc<SharedConn>> {
+        let mut bypasses = self.bypasses.borrow_mut();
+        let known = bypasses.iter().find(|entry| entry.0 == db && entry.1 == proto).map(|(.., conn)| Rc::clone(conn));
+        if known.is_some() || self.closed.get() {
+            return known;
+        }
+        let mut link = self.link(db, proto);
+        link.handshake.preload = Rc::new([]);
+        let conn = SharedConn::open(link, FlushPolicy::Coalesce);
+        bypasses.push((db, proto, Rc::clone(&conn)));
+        Some(conn)
     }
 
     /// The connection on which a read of `slot` will probably need no lock check. Without one, a busy node is asked to track the slot's
@@ -355,7 +371,7 @@ impl Node {
     /// Must be called regularly.
     pub fn check_timeouts(&self, now: Instant) {
         let is_lost = |since| self.is_lost(since, now);
-        self.shared.borrow().iter().for_each(|(.., conn)| conn.check_timeouts(now, is_lost));
+        self.shared.borrow().iter().chain(&*self.bypasses.borrow()).for_each(|(.., conn)| conn.check_timeouts(now, is_lost));
         self.tracked.get().inspect(|conn| conn.check_timeouts(now, is_lost));
         self.armed.borrow().iter().for_each(|(.., armed)| armed.conn().check_timeouts(now, is_lost));
         self.step_batchers.borrow().iter().for_each(|(_, step_batcher)| step_batcher.conn().conn().check_timeouts(now, is_lost));
@@ -377,7 +393,7 @@ impl Node {
     /// if that takes no longer than `LAST_REPLIES`.
     pub fn close(&self) {
         self.closed.set(true);
-        let mut last: Vec<Rc<SharedConn>> = self.shared.borrow_mut().drain(..).map(|(.., conn)| conn).collect();
+        let mut last: Vec<Rc<SharedConn>> = self.shared.borrow_mut().drain(..).chain(self.bypasses.take()).map(|(.., conn)| conn).collect();
         last.extend(self.tracked.get().cloned());
         last.iter().for_each(|conn| conn.close());
         for batcher in self.armed.borrow_mut().drain(..).map(|(.., conn)| conn) {

@@ -30,7 +30,7 @@ use tokio::io::AsyncWrite;
 
 pub use self::gate::Gate;
 use self::input::Input;
-pub(super) use self::input::LARGE_FRAME_BYTES;
+pub use self::input::LARGE_FRAME_BYTES;
 use self::runs::Runs;
 pub use self::runs::{Coding, RunScript};
 pub use self::sink::ReplySink;
@@ -48,6 +48,7 @@ use crate::slot::Slot;
 use crate::topology::Tenure;
 use crate::transport::ShardStream;
 
+mod congestion;
 mod gate;
 mod input;
 mod large_reply;

@@ -73,7 +73,7 @@ impl Inner {
         }
     }
 
-    fn done(&mut self, index: usize, reply: &[u8]) {
+    pub(super) fn done(&mut self, index: usize, reply: &[u8]) {
         if !self.counts_for(index, reply) {
             return;
         }
@@ -228,6 +228,14 @@ impl ReplySink for Window {
         let is_waiting = self.inner.borrow().index(ticket).is_some();
         if is_waiting {
             self.time(ticket, since);
+        }
+    }
+
+    fn is_held_up(&self, ticket: u64) {
+        let mut inner = self.inner.borrow_mut();
+        if inner.index(ticket).is_some() {
+            (inner.held_up, inner.resting) = (true, false);
+            inner.wake();
         }
     }
 

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 
+use super::congestion::Congestion;
 use super::large_reply::LargeReply;
 use super::{Condition, Due, ReplySink, SharedConn, State};
 use crate::resp::{Proto, ReplyError, ReplyScanner};
@@ -21,6 +22,7 @@ pub(super) struct Input {
     scanner: ReplyScanner,
     /// The reply in progress, if it is a large one. `buf` is empty then.
     large: Option<Box<LargeReply>>,
+    congestion: Option<Congestion>,
     /// Sinks that got frames since the last [`settled`](ReplySink::settled).
     given: Vec<Rc<dyn ReplySink>>,
 }
@@ -62,7 +64,7 @@ const READONLY: &[u8] = b"-READONLY ";
 const READ_BYTES: usize = 32 * 1024;
 
 /// A reply of at least this size gets a buffer of its own instead of being copied.
-pub(in crate::upstream) const LARGE_FRAME_BYTES: usize = 64 * 1024;
+pub const LARGE_FRAME_BYTES: usize = 64 * 1024;
 
 impl Input {
     /// Notes that `sink` got a frame.
@@ -84,6 +86,16 @@ impl Input {
 impl SharedConn {
     /// Reads and delivers replies until nothing more is there. Ready when the connection has ended.
     pub(super) fn poll_read(&self, stream: &mut ShardStream, input: &mut Input, cx: &mut Context<'_>) -> Poll<()> {
+        let polled = self.poll_replies(stream, input, cx);
+        if let Some(congestion) = &mut input.congestion
+            && !self.poll_congestion(congestion, input.large.is_some(), cx)
+        {
+            input.congestion = None;
+        }
+        polled
+    }
+
+    fn poll_replies(&self, stream: &mut ShardStream, input: &mut Input, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             if input.large.is_some() {
                 if ready!(self.poll_rest(stream, input, cx)).is_err() {
@@ -135,6 +147,7 @@ impl SharedConn {
                     self.state.borrow_mut().answered += 1;
                     if input.buf.len() - done + input.scanner.needed() >= LARGE_FRAME_BYTES {
                         input.large = Some(self.begin_large(&input.buf[done..]));
+                        input.congestion.get_or_insert_with(|| Congestion::new(self.state.borrow().end())).goes_on = true;
                         done = input.buf.len();
                     }
                     break;

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
+use tokio::task::yield_now;
 
 use super::input::{Desync, Frame};
 use super::{Due, SharedConn};
@@ -111,19 +112,25 @@ impl SharedConn {
         scanner: &mut ReplyScanner,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(Frame<'static>, Bytes), Desync>> {
+        let mut turn = 0;
         loop {
             if large.dropped.is_none() && !large.is_admitted(scanner.needed(), || self.is_given_up()) {
                 large.give_up(scanner)?;
             }
             let needed = if large.dropped.is_some() { 0 } else { scanner.needed() };
             read_buffer::make_room(&mut large.buf, needed);
-            if !matches!(ready!(pin!(stream.read_buf(&mut large.buf)).poll(cx)), Ok(received) if received > 0) {
-                return Poll::Ready(Err(Desync));
-            }
+            let Ok(received @ 1..) = ready!(pin!(stream.read_buf(&mut large.buf)).poll(cx)) else { return Poll::Ready(Err(Desync)) };
             self.state.borrow_mut().answered += 1;
             if let Some(frame) = large.advance(scanner)? {
                 return Poll::Ready(Ok((frame, large.buf.split().freeze())));
             }
+            turn += received;
+            if turn >= TURN_BYTES {
+                ready!(pin!(yield_now()).poll(cx));
+            }
         }
     }
 }
+
+/// After so many bytes of one reply, the worker's other tasks get a turn. A fast shard keeps the socket full until the reply ends.
+const TURN_BYTES: usize = 1024 * 1024;

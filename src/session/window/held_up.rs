@@ -1,0 +1,44 @@
+//! The window's part in overtaking large replies: which reads wait, and their replies from another connection. See `forward::overtake`.
+
+use bytes::Bytes;
+
+use super::{Entry, Sent, State, Window};
+use crate::resp::Request;
+use crate::route::Place;
+use crate::txn::path::Reader;
+
+impl Window {
+    /// Whether a request was reported to wait behind large replies since the last call.
+    pub(in crate::session) fn take_held_up(&self) -> bool {
+        std::mem::take(&mut self.inner.borrow_mut().held_up)
+    }
+
+    /// The requests that are not answered, if all of them are reads at primaries and none is to be sent again.
+    pub(in crate::session) fn open_reads(&self) -> Option<Vec<(Place, Request)>> {
+        let inner = self.inner.borrow();
+        let read = |entry: &Entry| match (&entry.state, &entry.sent) {
+            (State::Sent(Reader::Replica), _) => None,
+            (State::Sent(_), Some(Sent::Command(request))) => Some((entry.place?, request.clone())),
+            _ => None,
+        };
+        let open = inner.entries.iter().filter(|entry| !matches!(entry.state, State::Done(_)));
+        let reads: Vec<_> = open.map(read).collect::<Option<_>>()?;
+        // In relaxed isolation, a write behind a read may be answered already.
+        let has_write = inner.entries.iter().any(|entry| entry.class.is_write());
+        (!inner.again && !has_write && !reads.is_empty()).then_some(reads)
+    }
+
+    /// Answers all [open reads](Self::open_reads) with `replies`, unless one of them got its own reply meanwhile. That reply may be the
+    /// newer one, and a later read must not see an older state. Returns whether it did.
+    ///
+    /// The entries leave the window, which therefore ignores their frames.
+    pub(in crate::session) fn answer_open_reads(&self, replies: &[Bytes]) -> bool {
+        let mut inner = self.inner.borrow_mut();
+        if inner.again || inner.open as usize != replies.len() {
+            return false;
+        }
+        // Complete replies at the head leave at once, so the head is always the next open read.
+        replies.iter().for_each(|reply| inner.done(0, reply));
+        true
+    }
+}
