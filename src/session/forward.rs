@@ -90,9 +90,9 @@ impl Session {
             (Some(Path::Scripted), ..) => self.join_run(routed, in_flight.writes),
             (Some(Path::Native | Path::Batched), ..) => Step::Alone(routed.into()),
             (Some(path), _, conn) => {
-                let read = if path == Path::Tracked { RequestClass::TrackedRead } else { RequestClass::Read };
+                let read = if path.is_tracked() { RequestClass::TrackedRead } else { RequestClass::Read };
                 // In a cluster, choosing has looked up only the connection for tracked reads.
-                match conn.filter(|_| place.slot.is_none() || path == Path::Tracked).or_else(|| self.shared(place)) {
+                match conn.filter(|_| place.slot.is_none() || path.is_tracked()).or_else(|| self.shared(place)) {
                     Some(conn) => self.transmit(&conn, path, routed, if write { RequestClass::Write } else { read }, map),
                     None => self.reply(|reply| rescue::upstream(reply, UpstreamError::NotSent, false)),
                 }
@@ -122,6 +122,7 @@ impl Session {
             Path::Tracked if let Some(slot) = routed.place.slot => {
                 conn.send_tracked(sink, ticket, slot, self.client.proto(), routed.request.bytes())
             }
+            Path::TrackedChecked => conn.send_checked(sink, ticket, self.client.proto(), |out| path.write(out, map.affinity(), &routed)),
             Path::Plain if routed.place.slot.is_none() && command::is_plain_set(routed.spec, &routed.request) => {
                 conn.send_set(sink, ticket, routed.request.behind_name())
             }
@@ -232,11 +233,12 @@ impl Connections for Towards<'_> {
     }
 
     #[inline]
-    fn is_slot_free(&mut self) -> bool {
+    fn is_slot_free(&mut self) -> Option<bool> {
         // The connection for tracked reads has database 0.
-        let Place { shard, slot, db: 0 } = self.place else { return false };
-        self.shared = self.session.context.upstreams.with_primary(shard, |node| node.tracked(slot?, gate::of_slot)).flatten();
-        self.shared.is_some()
+        let Place { shard, slot: Some(slot), db: 0 } = self.place else { return None };
+        let (conn, is_free) = self.session.context.upstreams.with_primary(shard, |node| node.tracked(slot, gate::of_slot))??;
+        self.shared = Some(conn);
+        Some(is_free)
     }
 
     fn has_open_run(&mut self) -> bool {

@@ -183,19 +183,19 @@ impl Node {
         Some(conn)
     }
 
-    /// The connection on which a read of `slot` will probably need no lock check. Without one, a busy node is asked to track the slot's
-    /// `gate`, for later reads.
+    /// The connection on which the node reports its locks, if it does, and whether a read of `slot` will probably need no lock check
+    /// there. If it would, a busy node is asked to track the slot's `gate`, for later reads.
     #[inline]
-    pub fn tracked(&self, slot: Slot, gate: fn(Slot) -> Bytes) -> Option<Rc<SharedConn>> {
+    pub fn tracked(&self, slot: Slot, gate: fn(Slot) -> Bytes) -> Option<(Rc<SharedConn>, bool)> {
         let tracked = self.tracked.get();
-        if tracked.is_some_and(|conn| conn.is_free(slot)) {
-            return tracked.cloned();
+        if let Some(conn) = tracked.filter(|conn| conn.is_free(slot)) {
+            return Some((Rc::clone(conn), true));
         }
         let in_flight: usize = self.shared.borrow().iter().map(|(.., conn)| conn).chain(tracked).map(|conn| conn.in_flight()).sum();
         if (1..=in_flight + 1).contains(&self.config.track_locks_from) {
             self.tracked.get_or_init(|| self.open_tracked()).track(slot, gate);
         }
-        None
+        tracked.filter(|conn| conn.is_tracking()).map(|conn| (Rc::clone(conn), false))
     }
 
     fn open_tracked(&self) -> Rc<SharedConn> {

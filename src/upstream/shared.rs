@@ -146,6 +146,8 @@ enum Condition {
     FreeGate,
     /// With the protocol version of the client.
     FreeSlot(Slot, Proto),
+    /// Nothing, for a client of this protocol version on the same connection.
+    Checked(Proto),
 }
 
 impl SharedConn {
@@ -340,7 +342,7 @@ impl SharedConn {
             (state.trust, state.idle) = (Trust::Fresh, None);
             state.losses += 1;
             state.gate.forget();
-            state.tracked.slots.invalidate(None);
+            state.tracked.forget();
             (std::mem::take(&mut state.pending), written, std::mem::take(&mut state.room))
         };
         let closed = self.state.borrow().closed;

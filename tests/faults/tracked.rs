@@ -170,3 +170,20 @@ fn a_read_behind_a_checked_one_keeps_its_place_and_its_protocol() {
     client.send_raw([encode(&["HGETALL", &key]), encode(&["GET", &key])].concat());
     client.must_receive("*0\r\n$-1\r\n");
 }
+
+#[test]
+fn reads_of_slots_with_locks_share_the_connection_of_the_others() {
+    let shards = Shards::cluster(Flavor::Redis, 2);
+    let (weft, mut client, key) = start(&shards);
+    must_become_unchecked(&shards, &mut client, &key);
+    let (locked, beside) = (shards.key_on(0, "locked"), |key: &str| format!("{{{key}}}beside"));
+    shards.lock(&locked, OWNER, FOR_EVER);
+    client.send(&["HGET", &beside(&locked), "a"]);
+    client.must_receive("$-1\r\n");
+    let clients = shards.servers()[0].client().call("CLIENT LIST").text().unwrap();
+    assert!(clients.lines().any(|line| line.contains(" flags=t ") && line.contains(" cmd=hget ")), "{clients}");
+    let mut newer = weft.client_resp3();
+    newer.send(&["GET", &beside(&locked)]);
+    newer.must_receive("_\r\n");
+    client.must_err(&["GET", &locked], "LOCKWAIT");
+}

@@ -12,6 +12,7 @@
 //! | other writes | [`Native`](Path::Native) |
 //! | a read behind writes of its session | their path |
 //! | a read of a slot for which its node has reported no lock | [`Tracked`](Path::Tracked) |
+//! | a read of one key at a node that reports locks | [`TrackedChecked`](Path::TrackedChecked) |
 //! | a read of one key | [`Gated`](Path::Gated) while the gate is free, else [`Checked`](Path::Checked) |
 //! | reads of several keys | [`Atomic`](Path::Atomic) |
 //!
@@ -39,6 +40,8 @@ pub enum Path {
     Gated,
     /// The command, on a connection that knows the [free slots](crate::upstream::FreeSlots) of a node.
     Tracked,
+    /// As [`Checked`](Self::Checked), on that same connection. Reads that leave on one connection cost the node and weft far less.
+    TrackedChecked,
     /// `EXISTS` of the locks, then the command, adjacent in the pipeline.
     Checked,
     /// `MULTI, EXISTS locks, commands, EXEC`.
@@ -73,7 +76,7 @@ pub struct InFlight {
     pub writes: bool,
     /// Requests in the write batcher, which keeps their order.
     pub batched: bool,
-    /// Reads on [`Path::Tracked`], which other reads could overtake.
+    /// Reads on the connection of [`Path::Tracked`], which other reads could overtake.
     pub tracked: bool,
 }
 
@@ -89,9 +92,9 @@ pub trait Connections {
         false
     }
 
-    /// Whether the node tracks the gate of the slot, and has reported no lock.
-    fn is_slot_free(&mut self) -> bool {
-        false
+    /// Whether the node tracks the gate of the slot, and has reported no lock. `None`: it tracks no gates.
+    fn is_slot_free(&mut self) -> Option<bool> {
+        None
     }
 
     /// Whether a write may join the session's script call that has not left yet.
@@ -147,9 +150,12 @@ impl Path {
         } else if is_clear {
             let only = last.filter(|_| duty == Duty::Strict);
             let fits_resp3 = || proto == Proto::Resp3 || only.is_some_and(|command| differs_in_null_only(command.spec));
-            Some(match only.map(|command| command.keys.len()) {
-                // Asking makes a busy node track the slot, and a long pipeline nearly always has reads in flight.
-                Some(1..) if !has_gate && fits_resp3() && connections.is_slot_free() && !in_flight.reads => Self::Tracked,
+            let keys = only.map(|command| command.keys.len());
+            // Asking makes a busy node track the slot, and a long pipeline nearly always has reads in flight.
+            let is_free = if keys > Some(0) && !has_gate && fits_resp3() { connections.is_slot_free() } else { None };
+            Some(match keys {
+                _ if is_free == Some(true) && !in_flight.reads => Self::Tracked,
+                Some(1) if is_free.is_some() && !in_flight.reads => Self::TrackedChecked,
                 _ if in_flight.tracked => return None,
                 Some(0) => Self::Plain,
                 Some(1) if has_gate && connections.trusts_gate() => Self::Gated,
@@ -169,7 +175,7 @@ impl Path {
         if self == Self::Atomic {
             out.extend_from_slice(&MULTI);
         }
-        if matches!(self, Self::Checked | Self::Atomic) {
+        if matches!(self, Self::Checked | Self::TrackedChecked | Self::Atomic) {
             write_exists(out, command.place.slot, affinity, command.key_names());
         }
         out.extend_from_slice(command.request.bytes());
@@ -178,10 +184,15 @@ impl Path {
         }
     }
 
+    /// Whether it uses the connection on which a node reports its locks.
+    pub fn is_tracked(self) -> bool {
+        matches!(self, Self::Tracked | Self::TrackedChecked)
+    }
+
     /// How many frames answer what [`write`](Self::write) appends.
     pub fn frames(self) -> u32 {
         match self {
-            Self::Checked => 2,
+            Self::Checked | Self::TrackedChecked => 2,
             Self::Atomic => 4,
             Self::Plain | Self::Replica | Self::Gated | Self::Tracked | Self::Batched | Self::Scripted | Self::Native => 1,
         }
@@ -191,7 +202,7 @@ impl Path {
     pub fn reader(self) -> Reader {
         match self {
             Self::Replica => Reader::Replica,
-            Self::Checked => Reader::Check,
+            Self::Checked | Self::TrackedChecked => Reader::Check,
             Self::Atomic => Reader::Atomic { queued: 0, error: None },
             Self::Plain | Self::Gated | Self::Tracked | Self::Batched | Self::Scripted | Self::Native => Reader::Reply,
         }

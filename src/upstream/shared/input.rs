@@ -38,6 +38,13 @@ pub(super) enum Frame<'a> {
 }
 
 impl Frame<'_> {
+    /// Turns RESP3's null into that of `proto`.
+    fn adapt_null(&mut self, proto: Proto) {
+        if proto == Proto::Resp2 && self.bytes() == b"_\r\n" {
+            *self = Frame::Small(b"$-1\r\n");
+        }
+    }
+
     fn bytes(&self) -> &[u8] {
         match self {
             Self::Small(frame) => frame,
@@ -221,10 +228,12 @@ impl SharedConn {
                         Condition::None => true,
                         Condition::FreeGate => gate.is_free(),
                         Condition::FreeSlot(slot, proto) => {
-                            if proto == Proto::Resp2 && frame.bytes() == b"_\r\n" {
-                                frame = Frame::Small(b"$-1\r\n");
-                            }
+                            frame.adapt_null(proto);
                             tracked.slots.is_free(slot)
+                        }
+                        Condition::Checked(proto) => {
+                            frame.adapt_null(proto);
+                            true
                         }
                     };
                     Some((Rc::clone(sink), *ticket, counts))

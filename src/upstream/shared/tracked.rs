@@ -19,6 +19,8 @@ pub(super) struct Tracked {
     pub(super) slots: FreeSlots,
     /// The node tracks nothing for this connection.
     is_refused: bool,
+    /// The node has agreed to track a gate. Until then, reads do not depend on a connection that the node may refuse.
+    is_accepted: bool,
     rest_ends: Option<Instant>,
 }
 
@@ -39,6 +41,11 @@ impl SharedConn {
     /// How many requests wait for their replies.
     pub(in crate::upstream) fn in_flight(&self) -> usize {
         self.state.borrow().pending.len()
+    }
+
+    /// Whether the node tracks gates for this connection.
+    pub(in crate::upstream) fn is_tracking(&self) -> bool {
+        self.state.borrow().tracked.is_accepted
     }
 
     /// Whether the node has reported no lock in `slot` so far.
@@ -69,6 +76,11 @@ impl SharedConn {
         })
     }
 
+    /// Sends the lock check and the read that `write` appends, for a client of `proto`.
+    pub fn send_checked(&self, sink: Rc<dyn ReplySink>, ticket: u64, proto: Proto, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+        self.gather(sink, ticket, |state, sink| state.append(Due::Frame { sink, ticket, condition: Condition::Checked(proto) }, 2, write))
+    }
+
     /// Takes in a push. One that names no keys follows a flush.
     #[cold]
     pub(super) fn pushed(&self, frame: &[u8]) {
@@ -83,6 +95,12 @@ impl SharedConn {
 }
 
 impl Tracked {
+    /// The connection was lost, and with it what the node had agreed to.
+    pub(super) fn forget(&mut self) {
+        self.slots.invalidate(None);
+        self.is_accepted = false;
+    }
+
     fn ask(&mut self, slot: Slot) -> Option<bool> {
         if self.is_refused { None } else { self.slots.ask(slot) }
     }
@@ -101,7 +119,10 @@ impl ReplySink for Question {
         let Some(conn) = self.conn.upgrade() else { return };
         let tracked = &mut conn.state.borrow_mut().tracked;
         match self.left.replace(self.left.get() - 1) {
-            2 if frame == b"+OK\r\n" => self.is_tracked.set(true),
+            2 if frame == b"+OK\r\n" => {
+                self.is_tracked.set(true);
+                tracked.is_accepted = true;
+            }
             2 => tracked.is_refused |= !frame.starts_with(b"-BUSY"),
             1 if self.is_tracked.get() && frame == b":0\r\n" => tracked.slots.found_free(self.slot),
             _ => {}
