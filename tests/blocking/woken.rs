@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use super::{QUIET, until_blocked};
 use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, eventually};
 
-/// How often weft asked the shards for the type of a key.
+/// How many commands the shards have run, beside the INFO that tells it.
 fn looks(servers: &mut [Client]) -> u64 {
     let calls = |server: &mut Client| {
         let info = server.call("INFO commandstats").text().unwrap();
-        let calls = info.lines().find_map(|line| line.strip_prefix("cmdstat_type:calls=")?.split(',').next()?.parse().ok());
-        calls.unwrap_or(0)
+        let others = info.lines().filter(|line| !line.starts_with("cmdstat_info:"));
+        others.filter_map(|line| line.split_once(":calls=")?.1.split(',').next()?.parse::<u64>().ok()).sum::<u64>()
     };
     servers.iter_mut().map(calls).sum::<u64>()
 }

@@ -1,6 +1,6 @@
 //! Commands whose keys lie on several shards.
 
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, on_each};
+use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, encode, on_each};
 
 #[test]
 fn mget_answers_in_the_order_of_its_keys_with_doubles_wrong_types_and_missing_ones() {
@@ -104,6 +104,53 @@ fn hundreds_of_sets_streams_and_counters_are_one_command_each() {
     });
 }
 
+/// Work that grows with the square of the keys takes minutes here, and the client gives up.
+#[test]
+fn the_reply_over_thousands_of_sets_or_streams_is_searched_once() {
+    const KEYS: usize = 8_000;
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let names = |kind: &str| (0..KEYS).map(|number| format!("{kind}{number}")).collect::<Vec<_>>();
+    let (sets, streams) = (names("set"), names("stream"));
+    let fill = sets.iter().zip(&streams).flat_map(|(set, stream)| [format!("SADD {set} {set:x>200}"), format!("XADD {stream} 1-1 f v")]);
+    client.send_raw(fill.flat_map(|command| encode(&command)).collect::<Vec<u8>>());
+    client.must_receive(":1\r\n$3\r\n1-1\r\n".repeat(KEYS));
+    let read = client.call(&format!("XREAD STREAMS {}{}", streams.join(" "), " 0".repeat(KEYS)));
+    assert!(read.items().unwrap().iter().map(|stream| stream.items().unwrap()[0].text().unwrap()).eq(streams));
+    assert_eq!(client.call(&format!("SUNION {}", sets.join(" "))).items().map(<[Reply]>::len), Some(KEYS));
+}
+
+/// The most keys that one WATCH in the slow log of `server` has.
+fn longest_watch(server: &Server) -> usize {
+    let log = server.client().call("SLOWLOG GET -1");
+    let watched = log.items().unwrap().iter().filter_map(|entry| {
+        let command: Vec<_> = entry.items()?[3].items()?.iter().filter_map(Reply::text).collect();
+        let left_out = command.last()?.strip_prefix("... (").and_then(|text| text.split(' ').next()?.parse::<usize>().ok());
+        (command[0] == "WATCH").then_some(command.len() - 1 + left_out.map_or(0, |count| count - 1))
+    });
+    watched.max().unwrap_or(0)
+}
+
+#[test]
+fn a_computation_does_not_watch_all_of_its_keys_at_once() {
+    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000"]);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let each = |form: fn(usize) -> String| (0..1_000).map(form).collect::<Vec<_>>().join(" ");
+    let keys = each(|number| format!("k{number}"));
+    client.must_int(&format!("RPUSH list {}", each(|number| number.to_string())), 1_000);
+    for (command, count) in [
+        (format!("SUNIONSTORE union {keys}"), 0),
+        (format!("EVAL return(redis.call('INCR',KEYS[1])) 1000 {keys}"), 1),
+        ("SORT list BY k* STORE sorted".to_owned(), 1_000),
+    ] {
+        client.must_int(&command, count);
+        let most = shards.servers().iter().map(longest_watch).max().unwrap();
+        assert!(most < 200, "{most} keys are watched by one command for {command:.12}");
+    }
+}
+
 #[test]
 fn many_keys_are_not_watched_by_one_connection() {
     // Redis 7.0 compares each key of a WATCH with all keys that the connection already watches. 20,000 keys keep it busy for a minute.
@@ -124,13 +171,7 @@ fn many_keys_are_not_watched_by_one_connection() {
     client.must_reply("EXEC", Reply::Array(vec![0.into()]));
 
     for server in shards.servers() {
-        let log = server.client().call("SLOWLOG GET -1");
-        let watched = log.items().unwrap().iter().filter_map(|entry| {
-            let command: Vec<_> = entry.items()?[3].items()?.iter().filter_map(Reply::text).collect();
-            let left_out = command.last()?.strip_prefix("... (").and_then(|text| text.split(' ').next()?.parse::<usize>().ok());
-            (command[0] == "WATCH").then_some(command.len() - 1 + left_out.map_or(0, |count| count - 1))
-        });
-        let most = watched.max().unwrap();
+        let most = longest_watch(server);
         assert!((100..200).contains(&most), "{most} keys are watched by one command");
     }
 }
