@@ -16,6 +16,7 @@ use crate::cluster;
 use crate::cpus::Side;
 use crate::keyspace::{self, Placement};
 use crate::process::{Server, free_address};
+use crate::records;
 use crate::target::{self, Role, Site, Target};
 
 /// All servers and proxies of a run.
@@ -36,7 +37,7 @@ pub(crate) struct Deployment {
     pub(crate) placement: Placement,
     proxies: Vec<Server>,
     /// The servers behind this target alone; held so that they run as long as it does.
-    _shards: Vec<Server>,
+    shards: Vec<Server>,
     shard_processes: Vec<u32>,
 }
 
@@ -77,6 +78,12 @@ impl Fleet {
             }
         };
         deployment.as_ref().map_err(Clone::clone)
+    }
+
+    /// Returns when the transactions of earlier windows cause no more work.
+    pub(crate) fn settle(&self) -> anyhow::Result<()> {
+        let servers = self.deployments.values().flatten().flat_map(|deployment| &deployment.shards).chain(&self.nodes);
+        records::wait_until_deleted(&mut servers.map(|server| Client::connect(server.address())).collect::<anyhow::Result<Vec<_>>>()?)
     }
 }
 
@@ -133,7 +140,7 @@ impl Builder<'_> {
             Behind::OwnShards(_) => self.fill_through(addresses[0], &servers)?,
             Behind::Cluster => self.fill_through(addresses[0], &servers)?.in_slots(),
         };
-        Ok(Deployment { addresses, placement, proxies: started, _shards: shards, shard_processes })
+        Ok(Deployment { addresses, placement, proxies: started, shards, shard_processes })
     }
 
     fn start_proxy(&self, target: Target, shards: &[SocketAddr], directory: &Path) -> anyhow::Result<Option<Server>> {

@@ -52,6 +52,7 @@ mod plot;
 mod probe;
 mod process;
 mod procfs;
+mod records;
 mod reshard;
 mod results;
 mod run;

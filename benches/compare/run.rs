@@ -1,4 +1,5 @@
-//! The order of a run: rounds, then workloads, then targets. So the figures that are compared are measured close together.
+//! The order of a run: rounds, then workloads, then targets. So the figures that are compared are measured close together. A round
+//! begins when the records of the last one are deleted.
 
 use crate::args::{CompareArgs, Selection};
 use crate::fleet::Fleet;
@@ -15,6 +16,7 @@ pub(crate) fn run(args: &CompareArgs, selection: &Selection) -> anyhow::Result<R
     let mut cells: Vec<Cell> =
         selection.workloads.iter().flat_map(|&workload| selection.targets.iter().map(move |&target| Cell::new(workload, target))).collect();
     for round in 0..args.window.rounds {
+        fleet.settle()?;
         for cell in &mut cells {
             if cell.unavailable.is_none() {
                 let outcome = measure(args, &mut fleet, cell, round)?;

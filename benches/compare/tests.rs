@@ -16,6 +16,7 @@ mod plot;
 mod probe;
 mod process;
 mod procfs;
+mod records;
 mod results;
 mod run;
 mod scale;

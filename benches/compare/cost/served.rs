@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use weft::topology::Mode;
 
 use crate::client::Client;
@@ -28,14 +28,12 @@ use crate::load::script::Script;
 use crate::operation::Operation;
 use crate::probe::must_succeed;
 use crate::process::{Server, free_address};
+use crate::records;
 use crate::target::{self, Site};
 use crate::workload::Workload;
 
 const KEYS: u32 = 100;
 const VALUE_BYTES: usize = 64;
-/// How long weft's records may stay after the last reply.
-const RECORDS_END: Duration = Duration::from_secs(60);
-const RECORDS_POLL: Duration = Duration::from_millis(50);
 /// How long the idle weft is measured.
 const IDLE: Duration = Duration::from_secs(6);
 
@@ -52,7 +50,7 @@ pub(super) fn total(workload: &str, mode: Mode, operations: u64, callgrind: &Cal
     run(mode, callgrind, path, |stage| {
         let placement = Placement::learn(&mut stage.direct, KEYS)?;
         stage.load(&operation, &placement, operations)?;
-        wait_for_records_to_end(&mut stage.direct)
+        records::wait_until_deleted(&mut stage.direct)
     })
 }
 
@@ -128,22 +126,5 @@ impl Stage {
             }
         }
         Ok(())
-    }
-}
-
-fn wait_for_records_to_end(shards: &mut [Client]) -> anyhow::Result<()> {
-    let deadline = Instant::now() + RECORDS_END;
-    loop {
-        let mut records = 0;
-        for shard in &mut *shards {
-            records += shard.call_as::<Vec<String>>(&["KEYS", "__weft:*t:*"])?.len();
-        }
-        if records == 0 {
-            return Ok(());
-        }
-        if Instant::now() > deadline {
-            bail!("{records} records of transactions are still there");
-        }
-        thread::sleep(RECORDS_POLL);
     }
 }
