@@ -41,58 +41,16 @@ use super::drive::ParticipantDriver;
 use super::engine::{Engine, Executed};
 use super::error::ExecError;
 use super::failpoint::{self, Deed, Moment};
-use super::protocol::answer::{self, Said};
-use super::protocol::script::Locks;
-use super::protocol::{
-    Batch, KeyLock, LockMode, Locked, Participant, Refusal, Script, State, Terms, TxnId, gate, internal_keys, part, unlock,
-};
+use super::protocol::hold::{Answer, answer, looks, request};
+use super::protocol::watch::Fate;
+use super::protocol::{Batch, KeyLock, Locked, Participant, Script, Terms, TxnId, part, unlock};
 use super::snapshot::in_order;
-use super::watch::{Fate, Watch};
+use super::watch::Watch;
 use crate::metrics::Counter;
-use crate::resp::{Pieces, Proto, Request, Value, error_reply};
+use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{Place, Routed, Site};
 use crate::topology::ShardId;
 use crate::upstream::{UpstreamError, give_way, give_way_after, read_node};
-
-/// A participant's answer to hold.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Answer {
-    /// The transaction has all of the locks.
-    Held,
-    /// It has none: another transaction holds a key.
-    Locked(Locked),
-    /// It has none: a key exists that must not.
-    Exists,
-    /// It has none: the shard's clock and the transaction's start are more than five minutes apart.
-    ClockApart,
-    /// Another proxy resolved the transaction as dead, or prepare has come before.
-    Found(State),
-}
-
-/// The request to hold the keys of `batch`, whose commands do not matter yet. `again` renews the lease, if no lock was taken away.
-pub fn request(terms: &Terms, batch: &Batch, again: bool) -> Pieces {
-    let mut call = Script::Hold.begin_with_locks(terms.tid, &batch.participant, &batch.keys, Locks::All, 3 + usize::from(again), 0);
-    call.number(terms.tid.start_ms);
-    call.number(terms.lease_ms.into());
-    call.arg(&KeyLock::modes(&batch.keys));
-    if again {
-        call.arg(b"again");
-    }
-    call.finish()
-}
-
-/// Reads the answer.
-pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
-    match answer::read(frame)? {
-        Said::Locked(locked) => Ok(Answer::Locked(locked)),
-        Said::Word(word, rest) => match word.as_ref() {
-            b"held" => Ok(Answer::Held),
-            b"exists" => Ok(Answer::Exists),
-            b"clock" => Ok(Answer::ClockApart),
-            word => State::of(word, &rest).map(Answer::Found),
-        },
-    }
-}
 
 /// Keys that a transaction holds at all of its participants. Dropping this releases them.
 pub struct Hold {
@@ -371,16 +329,6 @@ impl Drop for Hold {
             self.engine.tasks.borrow_mut().spawn_local(release);
         }
     }
-}
-
-/// The requests that tell whether `tid` still has all locks on the keys of `batch`.
-pub(in crate::txn) fn looks(tid: TxnId, batch: &Batch) -> impl Iterator<Item = Request> {
-    let (name, at) = (tid.name(), &batch.participant);
-    let look = move |lock: &KeyLock| match lock.mode {
-        LockMode::Shared => Request::new(&[&b"HEXISTS"[..], &internal_keys::shared_lock(at, &lock.key), name.as_bytes()]),
-        _ => Request::new(&[&b"GET"[..], &internal_keys::exclusive_lock(at, &lock.key)]),
-    };
-    batch.keys.iter().map(look).chain([gate::names(at, tid)])
 }
 
 /// Holds the keys of `batch`, wherever its participant is by now.

@@ -7,7 +7,7 @@
 //! | transaction, participant, commands | [`TxnId`], [`Participant`], [`Batch`]; `part` divides commands into batches |
 //! | weft's internal keys at a shard | [`internal_keys`]: records, locks, and the [`gate`] that stands for all locks |
 //! | a record's text | `record` |
-//! | a step, as `request` and `answer` | [`prepare`], [`commit`], [`reapply`], [`abort`], [`fence`] (and inspect), [`unlock`], [`forget`] |
+//! | a step, as `request` and `answer` | [`hold`], [`prepare`], [`commit`], [`reapply`], [`abort`], [`fence`] (and inspect), [`unlock`], [`forget`] |
 //! | commands in one step, without a record | [`guarded`] |
 //! | how commands reach a participant | [`path`]; `snapshot` for reads of several, `watch` for WATCH |
 //! | a step for many slots in one request | `bundle` |
@@ -29,6 +29,7 @@ pub mod fence;
 pub mod forget;
 pub mod gate;
 pub mod guarded;
+pub mod hold;
 pub mod internal_keys;
 pub mod lock;
 pub(super) mod memory;
@@ -37,6 +38,7 @@ pub mod part;
 pub mod path;
 pub mod prepare;
 pub mod reapply;
+pub(super) mod renewal;
 pub mod runs;
 pub(super) mod scriptless;
 pub(super) mod snapshot;

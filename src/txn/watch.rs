@@ -38,6 +38,7 @@ use super::attempt::Redirect;
 use super::engine::{Engine, Executed};
 use super::error::ExecError;
 use super::protocol::lock::named;
+pub(super) use super::protocol::watch::Fate;
 use super::protocol::watch::WatchStep;
 use super::protocol::{Batch, part};
 use crate::metrics::Counter;
@@ -68,17 +69,6 @@ pub(super) struct Watching {
     proto: Proto,
     pub(super) leased: Leased,
     keys: Keys,
-}
-
-/// The result of a watch. Of the results at several shards, the greatest counts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fate {
-    #[default]
-    Unchanged,
-    /// The watch is gone, so the keys may have changed.
-    Lost,
-    /// A watched key was written, or has expired.
-    Changed,
 }
 
 impl Watch {

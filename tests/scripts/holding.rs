@@ -1,7 +1,8 @@
 //! Locks without a record, and the state of a watching client when a lock blocks it.
 
 use weft::txn::guarded::{self, WatchingAnswer};
-use weft::txn::{State, hold, prepare};
+use weft::txn::protocol::hold;
+use weft::txn::{State, prepare};
 
 use super::on_each;
 use super::participant::{assert_lock_of, batch};

@@ -5,9 +5,10 @@ use std::net::TcpStream;
 
 use bytes::Bytes;
 use weft::resp::{Frame, Proto, ReplyScanner, Request};
+use weft::txn::protocol::hold;
 use weft::txn::{
     Batch, Command, KeyLock, Kind, LockMode, Locked, Participant, ReRead, Refusal, Refused, Script, State, Terms, TxnId, TxnIds, abort,
-    commit, fence, forget, guarded, hold, prepare, reapply,
+    commit, fence, forget, guarded, prepare, reapply,
 };
 
 use crate::support::{Flavor, PATIENCE, Server};

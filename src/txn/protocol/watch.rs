@@ -11,6 +11,17 @@ use crate::affinity::Affinity;
 use crate::resp::Request;
 use crate::route::Place;
 
+/// The result of a watch. Of the results at several shards, the greatest counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::txn) enum Fate {
+    #[default]
+    Unchanged,
+    /// The watch is gone, so the keys may have changed.
+    Lost,
+    /// A watched key was written, or has expired.
+    Changed,
+}
+
 /// The next round trip, or the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::txn) enum WatchStep {

@@ -17,15 +17,14 @@ use tokio::time::{Instant, timeout_at};
 
 use super::shared::Shared;
 use super::{Fate, Watch, Watching};
-use crate::resp::{EXEC, Frame, MULTI, Proto, Request, elements};
+use crate::resp::{EXEC, Frame, MULTI, Proto, elements};
 use crate::route::Place;
 use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::coordinator::{self, Parts};
 use crate::txn::drive::ParticipantDriver;
 use crate::txn::engine::{Engine, Executed};
 use crate::txn::error::ExecError;
-use crate::txn::protocol::lock::named;
-use crate::txn::protocol::{Batch, Participant, Refusal, Terms, TxnId, answer, internal_keys, prepare};
+use crate::txn::protocol::{Batch, Refusal, Terms, TxnId, answer, prepare, renewal};
 use crate::upstream::{Node, UpstreamError};
 
 /// The watch at one participant, which prepare consumes and abort renews.
@@ -113,10 +112,10 @@ impl Renewable {
     /// Watches the keys again while `tid` still has its locks. Call it before abort is sent.
     pub(in crate::txn) async fn renew(&self, tid: TxnId, batch: &Batch) {
         let Some(mut watching) = self.watching.take() else { return };
-        let requests = renewal(tid, &batch.participant, watching.keys.iter().flat_map(|(_, keys)| keys));
+        let requests = renewal::prepared(tid, &batch.participant, watching.keys.iter().flat_map(|(_, keys)| keys));
         watching.leased.set_watching(true);
         if let Ok(replies) = watching.leased.call(&requests).await
-            && replies == RENEWED
+            && replies == renewal::RENEWED
         {
             self.tell(Ok(Renewal { watching, shared: None }));
         }
@@ -129,15 +128,6 @@ impl Renewable {
         }
     }
 }
-
-/// The requests that watch `keys` again at `at`, and then check that `tid` is still prepared there: so its locks have protected the keys
-/// until now.
-pub(in crate::txn) fn renewal<'a>(tid: TxnId, at: &Participant, keys: impl Iterator<Item = &'a Bytes>) -> [Request; 2] {
-    [named(b"WATCH", keys), Request::new(&[&b"GETRANGE"[..], &internal_keys::record(at, tid), b"0", b"1"])]
-}
-
-/// The replies to [`renewal`] if the keys are watched again.
-pub(in crate::txn) const RENEWED: [&str; 2] = ["+OK\r\n", "$2\r\n2p\r\n"];
 
 impl Watch {
     /// Whether each connection watches keys of one participant only.

@@ -14,10 +14,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{Fate, Watching};
-use crate::resp::{Proto, Request, Value};
+use crate::resp::Proto;
 use crate::txn::engine::Engine;
-use crate::txn::protocol::lock::named;
-use crate::txn::protocol::{Batch, Participant, Script, State, Terms, TxnId, fence, gate, internal_keys, unlock};
+use crate::txn::protocol::{Batch, Script, State, Terms, TxnId, fence, renewal, unlock};
 
 /// A client whose watched keys have shared locks, until it watches them again.
 pub(super) struct Shared<'a> {
@@ -34,10 +33,10 @@ impl Shared<'_> {
     /// them.
     pub(super) async fn watch_again(&self, watching: &mut Watching, owners: Vec<TxnId>) -> Fate {
         watching.leased.set_watching(true);
-        let Ok(replies) = watching.leased.call(&renewal(self.terms.tid, &self.batch.participant, self.watched)).await else {
+        let Ok(replies) = watching.leased.call(&renewal::shared(self.terms.tid, &self.batch.participant, self.watched)).await else {
             return Fate::Lost;
         };
-        let Some(released) = released(&replies, owners) else { return Fate::Lost };
+        let Some(released) = renewal::released(&replies, owners) else { return Fate::Lost };
         for owner in released {
             match self.fate(owner).await {
                 Fate::Unchanged => {}
@@ -67,31 +66,6 @@ impl Shared<'_> {
             let _ = target.eval(Proto::Resp2, Script::Unlock, &request).await;
         }
     }
-}
-
-/// The requests that watch the keys `watched` again at `at`, and then read whether `tid` is in the gate, its shared locks on the keys, and
-/// their exclusive locks.
-pub(in crate::txn) fn renewal(tid: TxnId, at: &Participant, watched: &[Bytes]) -> Vec<Request> {
-    let name = tid.to_string();
-    let shares = watched.iter().map(|key| Request::new(&[&b"HEXISTS"[..], &internal_keys::shared_lock(at, key), name.as_bytes()]));
-    let locks = watched.iter().map(|key| Request::new(&[&b"GET"[..], &internal_keys::exclusive_lock(at, key)]));
-    [named(b"WATCH", watched.iter()), gate::names(at, tid)].into_iter().chain(shares).chain(locks).collect()
-}
-
-/// Those of `owners` that have released their exclusive locks, by the replies to [`renewal`]. The others have written nothing yet, and the
-/// watch notices if they do. `None`: the shared locks have not protected all keys until now.
-pub(in crate::txn) fn released(replies: &[Bytes], owners: Vec<TxnId>) -> Option<Vec<TxnId>> {
-    let [watched, in_gate, locks @ ..] = replies else { return None };
-    let (shares, locks) = locks.split_at(locks.len() / 2);
-    if watched != "+OK\r\n" || in_gate != ":1\r\n" || shares.iter().any(|shared| shared != ":1\r\n") {
-        return None;
-    }
-    let holders: Vec<Bytes> = locks.iter().filter_map(|lock| Value::parse(lock).ok()?.text().cloned()).collect();
-    let has_lock = |owner: &TxnId| {
-        let name = owner.to_string();
-        holders.iter().any(|lock| lock.split(|byte| *byte == b' ').next() == Some(name.as_bytes()))
-    };
-    Some(owners.into_iter().filter(|owner| !has_lock(owner)).collect())
 }
 
 /// How long a missing record proves that there was no commit; a little less than coordinators keep committed records.

@@ -9,9 +9,8 @@ use super::renewal::Renewal;
 use super::transaction::{AT_ONCE, Sent, Transaction};
 use super::world::{BEHIND, World, home, participant, share, tid};
 use super::{Mutant, Scenario};
-use crate::txn::protocol::{Batch, KeyLock, LockMode, prepare, unlock};
+use crate::txn::protocol::{Batch, KeyLock, LockMode, prepare, renewal, unlock};
 use crate::txn::state::{Event, Reason};
-use crate::txn::watch::at_once;
 
 impl World {
     /// Whether `transaction` prepares at `server` on a connection that watches keys there.
@@ -62,7 +61,7 @@ impl World {
             return false;
         }
         let (_, watched) = self.staged(scenario, transaction, server);
-        let requests = at_once::renewal(tid(transaction), &participant(server), watched.iter().map(|lock| &lock.key));
+        let requests = renewal::prepared(tid(transaction), &participant(server), watched.iter().map(|lock| &lock.key));
         self.send(server, client, LEASED, &requests);
         let is_first = scenario.has(Mutant::AbortedBeforeRenewal);
         self.clients[client].renewals.insert(server, Renewal::Prepared((!is_first).then_some(abort)));

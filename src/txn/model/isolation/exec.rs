@@ -21,9 +21,8 @@ use super::transaction::value;
 use super::world::{BEHIND, World, home, share, tid};
 use super::{Key, Mutant, Op, Scenario};
 use crate::resp::{Frame, Proto, Request, Value};
-use crate::txn::hold;
 use crate::txn::one_phase::guarded_request;
-use crate::txn::protocol::{Batch, Terms, unlock};
+use crate::txn::protocol::{Batch, Terms, hold, unlock};
 
 /// What a transaction waits for that holds or shares keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

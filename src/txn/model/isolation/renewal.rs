@@ -9,8 +9,7 @@ use super::exec::{End, Stage, frame};
 use super::transaction::{AT_ONCE, Sent};
 use super::world::{World, home, participant, tid};
 use super::{Mutant, Scenario};
-use crate::txn::protocol::{State, TxnId, fence, unlock};
-use crate::txn::watch::{at_once, shared};
+use crate::txn::protocol::{State, TxnId, fence, renewal, unlock};
 
 /// How far the watch of a client at one server is renewed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -62,7 +61,7 @@ impl World {
     fn renew_watch(&mut self, scenario: &Scenario, client: usize, server: usize, renewal: Renewal) -> Renewal {
         match renewal {
             Renewal::Prepared(abort) => {
-                let is_renewed = self.take(server, client, LEASED) == at_once::RENEWED || scenario.has(Mutant::LocksTakenForGranted);
+                let is_renewed = self.take(server, client, LEASED) == renewal::RENEWED || scenario.has(Mutant::LocksTakenForGranted);
                 self.steps.extend(abort);
                 Renewal::Over((!is_renewed).then_some(End::Lost))
             }
@@ -72,7 +71,7 @@ impl World {
                     self.release(scenario, client, server);
                 }
                 let watched = self.watched_at(client, server);
-                self.send(server, client, LEASED, &shared::renewal(self.sharer(scenario, client), &participant(server), &watched));
+                self.send(server, client, LEASED, &renewal::shared(self.sharer(scenario, client), &participant(server), &watched));
                 Renewal::Watching(owners)
             }
             Renewal::Watching(owners) => {
@@ -84,7 +83,7 @@ impl World {
                 if scenario.has(Mutant::GateTakenForGranted) {
                     replies[1] = bytes::Bytes::from_static(b":1\r\n");
                 }
-                match shared::released(&replies, owners) {
+                match renewal::released(&replies, owners) {
                     Some(released) if !scenario.has(Mutant::OwnerNotAsked) => self.inspect(scenario, client, server, released),
                     Some(_) => self.end_renewal(scenario, client, server, None),
                     None => self.end_renewal(scenario, client, server, Some(End::Lost)),

@@ -1,0 +1,58 @@
+//! hold (protocol §5): prepare's locks without a record, and the check that they are still there.
+
+use bytes::Bytes;
+
+use super::answer::{self, Said};
+use super::script::Locks;
+use super::{Batch, KeyLock, LockMode, Locked, Refusal, Script, State, Terms, TxnId, gate, internal_keys};
+use crate::resp::{Pieces, Request};
+
+/// A participant's answer to hold.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Answer {
+    /// The transaction has all of the locks.
+    Held,
+    /// It has none: another transaction holds a key.
+    Locked(Locked),
+    /// It has none: a key exists that must not.
+    Exists,
+    /// It has none: the shard's clock and the transaction's start are more than five minutes apart.
+    ClockApart,
+    /// Another proxy resolved the transaction as dead, or prepare has come before.
+    Found(State),
+}
+
+/// The request to hold the keys of `batch`, whose commands do not matter yet. `again` renews the lease, if no lock was taken away.
+pub fn request(terms: &Terms, batch: &Batch, again: bool) -> Pieces {
+    let mut call = Script::Hold.begin_with_locks(terms.tid, &batch.participant, &batch.keys, Locks::All, 3 + usize::from(again), 0);
+    call.number(terms.tid.start_ms);
+    call.number(terms.lease_ms.into());
+    call.arg(&KeyLock::modes(&batch.keys));
+    if again {
+        call.arg(b"again");
+    }
+    call.finish()
+}
+
+/// Reads the answer.
+pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
+    match answer::read(frame)? {
+        Said::Locked(locked) => Ok(Answer::Locked(locked)),
+        Said::Word(word, rest) => match word.as_ref() {
+            b"held" => Ok(Answer::Held),
+            b"exists" => Ok(Answer::Exists),
+            b"clock" => Ok(Answer::ClockApart),
+            word => State::of(word, &rest).map(Answer::Found),
+        },
+    }
+}
+
+/// The requests that tell whether `tid` still has all locks on the keys of `batch`.
+pub(in crate::txn) fn looks(tid: TxnId, batch: &Batch) -> impl Iterator<Item = Request> {
+    let (name, at) = (tid.name(), &batch.participant);
+    let look = move |lock: &KeyLock| match lock.mode {
+        LockMode::Shared => Request::new(&[&b"HEXISTS"[..], &internal_keys::shared_lock(at, &lock.key), name.as_bytes()]),
+        _ => Request::new(&[&b"GET"[..], &internal_keys::exclusive_lock(at, &lock.key)]),
+    };
+    batch.keys.iter().map(look).chain([gate::names(at, tid)])
+}
