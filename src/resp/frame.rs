@@ -58,6 +58,12 @@ impl<F: Frame + ?Sized> Frame for &F {
 #[derive(Clone, Debug)]
 pub struct Pieces(SmallVec<[Bytes; 1]>);
 
+impl From<Request> for Pieces {
+    fn from(request: Request) -> Self {
+        Self(SmallVec::from_buf([request.into_bytes()]))
+    }
+}
+
 impl Frame for Pieces {
     fn pieces(&self) -> &[Bytes] {
         &self.0

@@ -357,7 +357,7 @@ impl ParticipantDriver {
             }
         }
         if let Some(renewable) = &self.renewable {
-            Box::pin(renewable.renew(terms.tid, &self.batch)).await;
+            Box::pin(renewable.renew(engine, terms.tid, &self.batch)).await;
         }
         let request = abort::request(terms.tid, &self.batch.participant, &self.batch.keys);
         let read = |reply: &Bytes| abort::answer(reply).map(|state| Event::Abort(at, state));

@@ -41,13 +41,13 @@ use super::drive::ParticipantDriver;
 use super::engine::{Engine, Executed};
 use super::error::ExecError;
 use super::failpoint::{self, Deed, Moment};
-use super::protocol::hold::{Answer, answer, looks, request};
+use super::protocol::hold::{Answer, answer, has_all, looks, request};
 use super::protocol::watch::Fate;
 use super::protocol::{Batch, KeyLock, Locked, Participant, Script, Terms, TxnId, part, unlock};
 use super::snapshot::in_order;
 use super::watch::Watch;
 use crate::metrics::Counter;
-use crate::resp::{Proto, Request, Value, error_reply};
+use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed, Site};
 use crate::topology::ShardId;
 use crate::upstream::{UpstreamError, give_way, give_way_after, read_node};
@@ -219,7 +219,7 @@ impl Hold {
                 return Ok(None);
             }
             give_way_after(replies.len()).await;
-            if !self.has_all(&replies.split_off(positions.len())) {
+            if !has_all(self.terms.tid, &replies.split_off(positions.len())) {
                 return Ok(None);
             }
             Ok(Some(positions.into_iter().zip(replies).collect::<Vec<_>>()))
@@ -228,18 +228,11 @@ impl Hold {
         Ok(replies.map(|replies| in_order(commands.len(), replies.into_iter().flatten())))
     }
 
-    /// Requests that read the locks in database `db` of `shard`; [`Self::has_all`] takes the replies.
+    /// Requests that read the locks in database `db` of `shard`; [`has_all`] takes the replies.
     fn locks_at(&self, shard: ShardId, db: u32) -> impl Iterator<Item = Request> {
         let map = self.engine.upstreams.map();
         let batches = self.batches.iter().filter(move |(place, _)| (place.followed(&map).shard, place.db) == (shard, db));
         batches.flat_map(|(_, batch)| looks(self.terms.tid, batch))
-    }
-
-    /// Whether this transaction has all locks, by the replies to [`Self::locks_at`].
-    fn has_all(&self, replies: &[Bytes]) -> bool {
-        let owner = format!("{} ", self.terms.tid);
-        let is_owner = |reply: &Bytes| matches!(Value::parse(reply), Ok(Value::Bulk(text)) if text.starts_with(owner.as_bytes()));
-        replies.iter().all(|reply| reply == ":1\r\n" || is_owner(reply))
     }
 
     /// Whether the transaction still holds all keys at the shards of `watch`, and no watched key has changed.
@@ -250,8 +243,7 @@ impl Hold {
             read_node(&node, db, Proto::Resp2, &self.locks_at(shard, db).collect::<Vec<_>>()).await.ok()
         });
         let (fate, held) = join(watch.ask(), join_all(held)).await;
-        let has_all = held.iter().all(|replies| replies.as_ref().is_some_and(|replies| self.has_all(replies)));
-        if fate == Fate::Unchanged && !has_all { Fate::Lost } else { fate }
+        fate.under_locks(held.iter().all(|replies| replies.as_ref().is_some_and(|replies| has_all(self.terms.tid, replies))))
     }
 
     /// Carries out `commands` on all their participants or on none, if no key of `watch` has changed, and releases all keys. The commands

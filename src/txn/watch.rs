@@ -11,7 +11,7 @@
 //! A server forgets all watches of a connection at EXEC, whatever its result. But another transaction's lock must not cost the client its
 //! watch. Usually no lock blocks, and EXEC carries the transaction out at once. That takes one step if one participant has everything
 //! (`at_one`), and two phases otherwise (`at_once`). If a lock does block, the watch is renewed before anything can change the keys
-//! (`shared`).
+//! (`protection`).
 //!
 //! After that, the locks come first. EXEC [holds](super::hold) all keys,
 //! which may take several attempts, and only then checks the watches. The first prepare at each shard runs inside `MULTI … EXEC` on the
@@ -24,7 +24,7 @@ pub(super) mod at_once;
 mod at_one;
 pub(super) mod lot;
 pub(super) mod parking;
-pub(super) mod shared;
+mod protection;
 
 use std::rc::Rc;
 
@@ -139,10 +139,9 @@ impl Watching {
     async fn ask(mut self) -> Fate {
         let replies = self.leased.call(&[&MULTI, &EXEC]).await.unwrap_or_default();
         self.leased.set_watching(false);
-        match replies.last().map(|executed| &executed[..]) {
-            Some(b"*0\r\n") => Fate::Unchanged,
-            Some(b"*-1\r\n" | b"_\r\n") => self.broken().await,
-            _ => Fate::Lost,
+        match Fate::asked(&replies) {
+            Fate::Changed => self.broken().await,
+            fate => fate,
         }
     }
 

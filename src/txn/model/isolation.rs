@@ -11,7 +11,8 @@
 //! There are two participants, with keys *a* and *b* at one of them and *c* at the other. The servers are small models of Redis that run
 //! the requests weft sends:
 //!
-//! - The choice of a path, the requests and the reading of their replies come from `txn::protocol` and `txn::one_phase`.
+//! - The choice of a path, the requests and the reading of their replies come from `txn::protocol` and `txn::one_phase`. So do the steps
+//!   of WATCH and of its renewal.
 //! - What a shared connection knows of the gate is `upstream::Gate` and `upstream::arming`.
 //! - The model stands in for the tasks that await replies and call these. A mutant changes what goes in or comes out.
 //! - Transactions are the state machines of `txn::state`. A transaction that computes holds its keys first (`exec`). So does one that

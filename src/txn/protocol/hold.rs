@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::answer::{self, Said};
 use super::script::Locks;
 use super::{Batch, KeyLock, LockMode, Locked, Refusal, Script, State, Terms, TxnId, gate, internal_keys};
-use crate::resp::{Pieces, Request};
+use crate::resp::{Pieces, Request, Value};
 
 /// A participant's answer to hold.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -55,4 +55,14 @@ pub(in crate::txn) fn looks(tid: TxnId, batch: &Batch) -> impl Iterator<Item = R
         _ => Request::new(&[&b"GET"[..], &internal_keys::exclusive_lock(at, &lock.key)]),
     };
     batch.keys.iter().map(look).chain([gate::names(at, tid)])
+}
+
+/// Whether `tid` has all locks, by the replies to [`looks`].
+pub(in crate::txn) fn has_all(tid: TxnId, replies: &[Bytes]) -> bool {
+    replies.iter().all(|reply| reply == ":1\r\n" || is_lock_of(tid, reply))
+}
+
+/// Whether `reply` is the value of an exclusive lock of `tid`.
+pub(super) fn is_lock_of(tid: TxnId, reply: &Bytes) -> bool {
+    matches!(Value::parse(reply), Ok(Value::Bulk(lock)) if lock.split(|byte| *byte == b' ').next() == Some(tid.name().as_bytes()))
 }

@@ -12,7 +12,7 @@ use crate::resp::Request;
 use crate::route::Place;
 
 /// The result of a watch. Of the results at several shards, the greatest counts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(in crate::txn) enum Fate {
     #[default]
     Unchanged,
@@ -20,6 +20,22 @@ pub(in crate::txn) enum Fate {
     Lost,
     /// A watched key was written, or has expired.
     Changed,
+}
+
+impl Fate {
+    /// Reads the replies to `MULTI, EXEC` on the watching connection.
+    pub(in crate::txn) fn asked(replies: &[Bytes]) -> Self {
+        match replies.last().map(|executed| &executed[..]) {
+            Some(b"*0\r\n") => Self::Unchanged,
+            Some(b"*-1\r\n" | b"_\r\n") => Self::Changed,
+            _ => Self::Lost,
+        }
+    }
+
+    /// The fate of a watch that was asked under locks. An unchanged key may change at any time unless the transaction `has_all` of them.
+    pub(in crate::txn) fn under_locks(self, has_all: bool) -> Self {
+        if has_all { self } else { self.max(Self::Lost) }
+    }
 }
 
 /// The next round trip, or the result.

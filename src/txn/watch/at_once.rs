@@ -4,18 +4,17 @@
 //! key has changed, each participant's watch is renewed before anything can change the keys:
 //!
 //! - A participant that has prepared keeps its locks until abort. The connection watches the keys again before abort is sent.
-//! - A participant that refuses to prepare gives the transaction [shared locks](super::shared) on the watched keys in the same step.
+//! - A participant that refuses to prepare gives the transaction [shared locks](crate::txn::protocol::renewal) on the watched keys in the same step.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use futures::future::join_all;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::shared::Shared;
+use super::protection::Protection;
 use super::{Fate, Watch, Watching};
 use crate::resp::{EXEC, Frame, MULTI, Proto, elements};
 use crate::route::Place;
@@ -24,7 +23,8 @@ use crate::txn::coordinator::{self, Parts};
 use crate::txn::drive::ParticipantDriver;
 use crate::txn::engine::{Engine, Executed};
 use crate::txn::error::ExecError;
-use crate::txn::protocol::{Batch, Refusal, Terms, TxnId, answer, prepare, renewal};
+use crate::txn::protocol::renewal::Renewal;
+use crate::txn::protocol::{Batch, Refusal, Terms, TxnId, answer, prepare};
 use crate::upstream::{Node, UpstreamError};
 
 /// The watch at one participant, which prepare consumes and abort renews.
@@ -34,10 +34,10 @@ pub(in crate::txn) struct Renewable {
 }
 
 /// The result of a consumed watch. It is an error if nothing can renew the watch.
-type Renewed = Result<Renewal, Fate>;
+type Renewed = Result<Consumed, Fate>;
 
 /// A watch after prepare has consumed it.
-struct Renewal {
+struct Consumed {
     watching: Watching,
     /// The shared locks that the transaction has at the participant until the watch is renewed; `None` if the watch is renewed already.
     shared: Option<(Batch, Vec<TxnId>, Instant)>,
@@ -92,7 +92,7 @@ impl Renewable {
         };
         match prepare::watched_answer(&reply) {
             Ok((answer @ prepare::Answer::Locked(_), owners)) => {
-                self.tell(Ok(Renewal { watching, shared: Some((batch.clone(), owners, Instant::now())) }));
+                self.tell(Ok(Consumed { watching, shared: Some((batch.clone(), owners, Instant::now())) }));
                 Voted::Answer(answer)
             }
             Ok((answer, _)) => {
@@ -110,14 +110,11 @@ impl Renewable {
     }
 
     /// Watches the keys again while `tid` still has its locks. Call it before abort is sent.
-    pub(in crate::txn) async fn renew(&self, tid: TxnId, batch: &Batch) {
+    pub(in crate::txn) async fn renew(&self, engine: &Engine, tid: TxnId, batch: &Batch) {
         let Some(mut watching) = self.watching.take() else { return };
-        let requests = renewal::prepared(tid, &batch.participant, watching.keys.iter().flat_map(|(_, keys)| keys));
-        watching.leased.set_watching(true);
-        if let Ok(replies) = watching.leased.call(&requests).await
-            && replies == renewal::RENEWED
-        {
-            self.tell(Ok(Renewal { watching, shared: None }));
+        let protection = Protection { engine, tid, batch, since: Instant::now() };
+        if protection.renew(Renewal::Prepared, &mut watching).await == Fate::Unchanged {
+            self.tell(Ok(Consumed { watching, shared: None }));
         }
     }
 
@@ -176,7 +173,7 @@ impl Engine {
             // Every participant has prepared, so none shares anything.
             Ok(Some(Executed::Replies(_))) => return executed,
             Ok(Some(Executed::WatchBroken)) | Err(_) => {
-                self.release_shared(terms, renewals);
+                self.release_shared(terms.tid, renewals);
                 return executed;
             }
         }
@@ -212,13 +209,13 @@ impl Engine {
     }
 
     /// Gives back what refusing participants share, although the watch is over: a key had changed at another participant, for example.
-    fn release_shared(self: &Rc<Self>, terms: Terms, renewals: Vec<oneshot::Receiver<Renewed>>) {
+    fn release_shared(self: &Rc<Self>, tid: TxnId, renewals: Vec<oneshot::Receiver<Renewed>>) {
         let engine = Rc::clone(self);
         self.tasks.borrow_mut().spawn_local(async move {
             // Each ends at the latest with the transaction's driver. No participant waits for another that does not answer.
             let released = renewals.into_iter().map(async |renewal| {
-                if let Ok(Ok(Renewal { shared: Some((batch, _, since)), .. })) = renewal.await {
-                    Shared { engine: &engine, terms: terms.clone(), batch: &batch, watched: &[], since }.release().await;
+                if let Ok(Ok(Consumed { shared: Some((batch, _, since)), .. })) = renewal.await {
+                    Protection { engine: &engine, tid, batch: &batch, since }.release().await;
                 }
             });
             join_all(released).await;
@@ -226,13 +223,10 @@ impl Engine {
     }
 
     /// Returns the connection when it watches the keys again, or else why it does not.
-    async fn renewed(&self, terms: &Terms, renewal: Renewal) -> Result<Watching, Fate> {
-        let Renewal { mut watching, shared } = renewal;
+    async fn renewed(&self, terms: &Terms, renewal: Consumed) -> Result<Watching, Fate> {
+        let Consumed { mut watching, shared } = renewal;
         let Some((batch, owners, since)) = shared else { return Ok(watching) };
-        let watched: Vec<Bytes> = watching.keys.iter().flat_map(|(_, keys)| keys).cloned().collect();
-        let shared = Shared { engine: self, terms: terms.clone(), batch: &batch, watched: &watched, since };
-        let fate = shared.watch_again(&mut watching, owners).await;
-        shared.release().await;
+        let fate = Protection { engine: self, tid: terms.tid, batch: &batch, since }.renew(Renewal::Shared(owners), &mut watching).await;
         if fate == Fate::Unchanged { Ok(watching) } else { Err(fate) }
     }
 }

@@ -1,13 +1,13 @@
 //! EXEC where one participant has all watched keys and all queued commands: usually one step.
 //!
 //! The commands run as a guarded script inside `MULTI … EXEC` on the watching connection. If another transaction's lock blocks them, EXEC
-//! has consumed the watch. So the transaction takes [shared locks](super::shared) on the watched keys until the connection watches them
+//! has consumed the watch. So the transaction takes [shared locks](crate::txn::protocol::renewal) on the watched keys until the connection watches them
 //! again. Then it waits without locks until the other transaction's lock is gone.
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::shared::Shared;
+use super::protection::Protection;
 use super::{Fate, Watching};
 use crate::metrics::Counter;
 use crate::resp::{EXEC, Frame, MULTI, Pieces, Proto, Request};
@@ -16,13 +16,14 @@ use crate::txn::engine::{Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::one_phase::{native_replies, refused};
 use crate::txn::protocol::guarded::{self, WatchingAnswer};
+use crate::txn::protocol::renewal::Renewal;
 use crate::txn::protocol::{Batch, Command, Refused};
 use crate::upstream::UpstreamError;
 
 impl Watching {
     /// Carries out `batch`, which has every watched key, if none of them has changed.
     pub(in crate::txn) async fn exec(mut self, engine: &Engine, batch: &Batch, proto: Proto) -> Result<Executed, ExecError> {
-        let watched: Vec<Bytes> = self.keys.drain(..).flat_map(|(_, keys)| keys).collect();
+        let watched: Vec<Bytes> = self.keys.iter().flat_map(|(_, keys)| keys).cloned().collect();
         let deadline = Instant::now() + engine.config.lock_wait_timeout;
         loop {
             let terms = engine.terms(proto);
@@ -40,14 +41,8 @@ impl Watching {
                 WatchingAnswer::Shared { locked, owners } => (locked, owners),
             };
             // Locks are rare: boxed, so that not every EXEC reserves room for them.
-            let fate = Box::pin(async {
-                let shared = Shared { engine, terms, batch, watched: &watched, since: Instant::now() };
-                let fate = shared.watch_again(&mut self, owners).await;
-                shared.release().await;
-                fate
-            });
-            let fate = fate.await;
-            match fate {
+            let protection = Protection { engine, tid: terms.tid, batch, since: Instant::now() };
+            match Box::pin(protection.renew(Renewal::Shared(owners), &mut self)).await {
                 Fate::Unchanged => {}
                 Fate::Changed => return Ok(Executed::WatchBroken),
                 Fate::Lost => return Ok(engine.watch_lost()),

@@ -5,11 +5,13 @@
 
 use super::client::LEASED;
 use super::exec::{End, Stage, frame};
-use super::renewal::Renewal;
+use super::renewal::Renewing;
 use super::transaction::{AT_ONCE, Sent, Transaction};
-use super::world::{BEHIND, World, home, participant, share, tid};
+use super::world::{BEHIND, World, home, share, tid};
 use super::{Mutant, Scenario};
-use crate::txn::protocol::{Batch, KeyLock, LockMode, prepare, renewal, unlock};
+use crate::txn::protocol::renewal::Renewal;
+use crate::txn::protocol::watch::Fate;
+use crate::txn::protocol::{Batch, KeyLock, LockMode, prepare, unlock};
 use crate::txn::state::{Event, Reason};
 
 impl World {
@@ -32,7 +34,7 @@ impl World {
         // A client that does not wait may use its connection for something else by now.
         if is_awaited && self.servers[server].connections[3 * client + LEASED].unwatch() && !scenario.has(Mutant::PrepareOutsideOfTheWatch)
         {
-            self.clients[client].renewals.insert(server, Renewal::Over(Some(End::Changed)));
+            self.clients[client].renewals.insert(server, Renewing::over(Fate::Changed));
             self.renew_watches(scenario, client);
             return Event::WatchBroken(at);
         }
@@ -40,7 +42,7 @@ impl World {
         let (answer, owners) = self.servers[server].prepare_watched(tid, &batch, &watched, scenario);
         if let prepare::Answer::Locked(_) = answer {
             if is_awaited {
-                self.clients[client].renewals.insert(server, Renewal::Refused(owners));
+                self.clients[client].renewals.insert(server, Renewing::Refused(owners));
                 self.renew_watches(scenario, client);
             } else {
                 self.release_shared(scenario, transaction, server);
@@ -57,14 +59,11 @@ impl World {
         }
         let client = self.transactions[&transaction].client;
         if scenario.has(Mutant::AbortedWithoutRenewal) {
-            self.clients[client].renewals.insert(server, Renewal::Over(None));
+            self.clients[client].renewals.insert(server, Renewing::over(Fate::Unchanged));
             return false;
         }
-        let (_, watched) = self.staged(scenario, transaction, server);
-        let requests = renewal::prepared(tid(transaction), &participant(server), watched.iter().map(|lock| &lock.key));
-        self.send(server, client, LEASED, &requests);
         let is_first = scenario.has(Mutant::AbortedBeforeRenewal);
-        self.clients[client].renewals.insert(server, Renewal::Prepared((!is_first).then_some(abort)));
+        self.send_renewal(scenario, client, server, Renewal::Prepared, (!is_first).then_some(abort));
         !is_first
     }
 
@@ -76,7 +75,7 @@ impl World {
             self.clients[client].stage = Some(Stage::Renewing);
             return self.renew_watches(scenario, client);
         }
-        let refused = |(server, renewal): (&usize, &Renewal)| matches!(renewal, Renewal::Refused(_)).then_some(*server);
+        let refused = |(server, renewal): (&usize, &Renewing)| matches!(renewal, Renewing::Refused(_)).then_some(*server);
         for server in Vec::from_iter(self.clients[client].renewals.iter().filter_map(refused)) {
             self.release_shared(scenario, transaction, server);
         }
@@ -91,7 +90,7 @@ impl World {
         let client = self.transactions[&transaction].client;
         for server in 0..self.servers.len() {
             if self.is_watched(transaction, server) {
-                self.clients[client].renewals.entry(server).or_insert(Renewal::Over(Some(End::Lost)));
+                self.clients[client].renewals.entry(server).or_insert(Renewing::over(Fate::Lost));
             }
         }
         self.renew_watches(scenario, client);

@@ -2,7 +2,7 @@
 
 use super::client::LEASED;
 use super::exec::{End, Stage, Then, frame, terms};
-use super::renewal::Renewal;
+use super::renewal::Renewing;
 use super::transaction::value;
 use super::world::World;
 use super::{Mutant, Scenario};
@@ -35,7 +35,7 @@ impl World {
                 self.give_all_back(scenario, client, Then::End(End::Changed));
             }
             WatchingAnswer::Shared { owners, .. } => {
-                self.clients[client].renewals.insert(server, Renewal::Refused(owners));
+                self.clients[client].renewals.insert(server, Renewing::Refused(owners));
                 self.clients[client].stage = Some(Stage::Renewing);
                 self.renew_watches(scenario, client);
             }

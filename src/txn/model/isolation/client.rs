@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::exec::{Stage, frame};
-use super::renewal::Renewal;
+use super::renewal::Renewing;
 use super::transaction::{value, values};
 use super::window::Window;
 use super::world::{BEHIND, World, home, routed, share};
@@ -46,7 +46,7 @@ pub(super) struct Client {
     /// What its transaction waits for.
     pub(super) stage: Option<Stage>,
     /// How far its watch at each server is renewed.
-    pub(super) renewals: BTreeMap<usize, Renewal>,
+    pub(super) renewals: BTreeMap<usize, Renewing>,
     /// The value from which its transaction computes.
     pub(super) computed: Option<u8>,
     /// Reads were sent although a WATCH before them was not answered.

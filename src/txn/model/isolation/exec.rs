@@ -20,8 +20,9 @@ use super::pool::requests;
 use super::transaction::value;
 use super::world::{BEHIND, World, home, share, tid};
 use super::{Key, Mutant, Op, Scenario};
-use crate::resp::{Frame, Proto, Request, Value};
+use crate::resp::{Frame, Proto, Request};
 use crate::txn::one_phase::guarded_request;
+use crate::txn::protocol::watch::Fate;
 use crate::txn::protocol::{Batch, Terms, hold, unlock};
 
 /// What a transaction waits for that holds or shares keys.
@@ -64,6 +65,17 @@ pub(super) enum End {
     Changed,
     /// Locks were taken away from it.
     Lost,
+}
+
+impl End {
+    /// Why a transaction does not run, if its watch has this `fate`.
+    pub(super) fn of(fate: Fate) -> Option<Self> {
+        match fate {
+            Fate::Unchanged => None,
+            Fate::Lost => Some(Self::Lost),
+            Fate::Changed => Some(Self::Changed),
+        }
+    }
 }
 
 impl World {
@@ -188,18 +200,15 @@ impl World {
         }
     }
 
-    /// As `Hold::locks_at`.
+    /// The check of the locks that `client` holds at `server`.
     fn locks_at(&self, scenario: &Scenario, client: usize, server: usize) -> Vec<Request> {
         let held = self.held(scenario, client, server);
         let looks = hold::looks(tid(self.entry(scenario, client)), &held);
         looks.filter(|look| look.arg(0) != b"SISMEMBER" || !scenario.has(Mutant::GateTakenForGranted)).collect()
     }
 
-    /// As `Hold::has_all`.
-    pub(super) fn has_all(&self, scenario: &Scenario, client: usize, replies: &[Bytes]) -> bool {
-        let name = tid(self.entry(scenario, client)).to_string();
-        let is_owner = |reply: &Bytes| matches!(Value::parse(reply), Ok(Value::Bulk(text)) if text.as_ref() == name.as_bytes());
-        scenario.has(Mutant::LocksTakenForGranted) || replies.iter().all(|reply| reply.as_ref() == b":1\r\n" || is_owner(reply))
+    fn has_all(&self, scenario: &Scenario, client: usize, replies: &[Bytes]) -> bool {
+        scenario.has(Mutant::LocksTakenForGranted) || hold::has_all(tid(self.entry(scenario, client)), replies)
     }
 
     /// As `Hold::read`.
@@ -260,14 +269,13 @@ impl World {
     }
 
     fn asked(&mut self, scenario: &Scenario, client: usize, op: Op) {
-        let [replies, locks] = [LEASED, SHARED].map(|kind| Vec::from_iter((0..2).flat_map(|server| self.take(server, client, kind))));
-        match () {
-            () if replies.iter().any(|reply| reply.as_ref() == b"*-1\r\n") => {
-                self.give_all_back(scenario, client, Then::End(End::Changed));
-            }
-            () if !self.has_all(scenario, client, &locks) => self.give_all_back(scenario, client, Then::End(End::Lost)),
-            () if scenario.has(Mutant::WatchesAskedFirst) => self.take_locks(scenario, client, None),
-            () => self.commit_held(scenario, client, op),
+        let asked = [0, 1].map(|server| self.take(server, client, LEASED));
+        let fate = asked.iter().filter(|replies| !replies.is_empty()).map(|replies| Fate::asked(replies)).max().unwrap_or_default();
+        let locks = [0, 1].map(|server| self.take(server, client, SHARED)).concat();
+        match End::of(fate.under_locks(self.has_all(scenario, client, &locks))) {
+            Some(end) => self.give_all_back(scenario, client, Then::End(end)),
+            None if scenario.has(Mutant::WatchesAskedFirst) => self.take_locks(scenario, client, None),
+            None => self.commit_held(scenario, client, op),
         }
     }
 
