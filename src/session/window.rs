@@ -6,6 +6,7 @@
 //! If an entry's lock check finds a lock, or a server redirects the request, the entry changes to *again*. So do the later entries of its
 //! participant. Their replies are dropped. When nothing is in flight any more, the session sends all of these requests again, in order.
 
+mod cork;
 mod delivery;
 mod flow;
 mod frames;
@@ -25,6 +26,7 @@ use std::task::{Context, Waker};
 use bytes::Bytes;
 use tokio::net::tcp::OwnedWriteHalf;
 
+use self::cork::Cork;
 use self::flow::Flow;
 pub(super) use self::flow::Room;
 pub use self::idle_buffers::IdleBuffers;
@@ -83,6 +85,7 @@ struct Inner {
     tls: Option<Box<TlsSession>>,
     out: Output,
     flow: Flow,
+    cork: Cork,
     /// The entries after the request that is being run again. Its reply goes out before them.
     behind: VecDeque<Entry>,
     traffic: Traffic,
@@ -170,10 +173,11 @@ pub(super) enum Shape {
 
 impl Window {
     pub(super) fn new(counts: Arc<WorkerMetrics>) -> Rc<Self> {
-        Rc::new(Self {
+        Rc::new_cyclic(|this| Self {
             inner: RefCell::new(Inner {
                 out: Output::default(),
                 flow: Flow::default(),
+                cork: Cork::new(this.clone()),
                 client: None,
                 tls: None,
                 resting: false,

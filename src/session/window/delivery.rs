@@ -145,7 +145,7 @@ mod tests {
     impl Scene {
         fn run(reads: usize, rests: Option<bool>, test: impl AsyncFnOnce(&mut Self)) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            runtime.block_on(async {
+            tokio::task::LocalSet::new().block_on(&runtime, async {
                 let listener = TcpListener::bind("127.0.0.1:0").unwrap();
                 let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
                 let (socket, _) = listener.accept().unwrap();
@@ -215,13 +215,44 @@ mod tests {
             scene.reply(0, b"+one\r\n");
             assert_eq!(scene.seen(), (String::new(), 1), "it has run since it rested");
         });
-        Scene::run(2, Some(true), async |scene| {
-            scene.reply(0, b"+one\r\n");
-            assert_eq!((scene.seen(), scene.window.out_len()), ((String::new(), 1), 6), "another reply is awaited");
-        });
         Scene::run(1, Some(true), async |scene| {
             scene.window.gated(scene.tickets[0]);
             assert_eq!((scene.seen(), scene.window.wants_again()), ((String::new(), 1), true), "it is to be sent again");
+        });
+    }
+
+    #[test]
+    fn the_replies_to_a_pipeline_leave_in_one_write() {
+        Scene::run(3, Some(true), async |scene| {
+            scene.reply(2, b"+three\r\n");
+            scene.reply(0, b"+one\r\n");
+            assert_eq!(scene.seen(), (String::new(), 0));
+            scene.reply(1, b"+two\r\n");
+            assert_eq!(scene.seen(), ("+one\r\n+two\r\n+three\r\n".to_owned(), 0));
+        });
+    }
+
+    #[test]
+    fn early_replies_do_not_wait_for_a_slow_shard() {
+        Scene::run(3, Some(true), async |scene| {
+            scene.reply(0, b"+one\r\n");
+            while scene.seen().1 == 0 {
+                tokio::task::yield_now().await;
+            }
+            scene.window.rest(&IdleBuffers::default(), true);
+            scene.reply(1, b"+two\r\n");
+            assert_eq!(scene.seen().1, 2, "a pipeline waits once");
+        });
+    }
+
+    #[test]
+    fn replies_do_not_wait_for_requests_that_came_later() {
+        Scene::run(1, Some(true), async |scene| {
+            let place = Place { slot: None, shard: ShardId::new(1), db: 0 };
+            scene.window.push(Shape::Command(crate::txn::path::Path::Plain), place, RequestClass::Read, Request::new(&["GET", "k"]));
+            scene.window.rest(&IdleBuffers::default(), true);
+            scene.reply(0, b"+one\r\n");
+            assert_eq!((scene.seen().1, scene.window.out_len()), (1, 6));
         });
     }
 

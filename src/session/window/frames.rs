@@ -221,7 +221,10 @@ impl ReplySink for Window {
     }
 
     fn settled(&self) {
-        self.inner.borrow_mut().deliver();
+        let mut inner = self.inner.borrow_mut();
+        if !inner.is_corked() {
+            inner.deliver();
+        }
     }
 
     fn is_late(&self, ticket: u64, since: Instant) {
