@@ -88,6 +88,8 @@ struct Inner {
     cork: Cork,
     /// The entries after the request that is being run again. Its reply goes out before them.
     behind: VecDeque<Entry>,
+    /// The size of the largest reply that a request was last reported to wait behind.
+    held_up_by: usize,
     traffic: Traffic,
     timing: Timing,
     /// Messages that arrive in the middle of a reply. They go behind it.
@@ -194,6 +196,7 @@ impl Window {
                 withheld: None,
                 overrun: false,
                 held_up: false,
+                held_up_by: 0,
                 turns: 0,
                 turns_seen: 0,
                 listed: false,

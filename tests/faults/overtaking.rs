@@ -52,7 +52,7 @@ impl Congested {
 
 /// It has the word in several places, because the wire may get one of them in two pieces.
 fn value() -> String {
-    format!("{}{}", "x".repeat(500_000), format!("{HALFWAY}{}", "x".repeat(100_000)).repeat(5))
+    format!("{}{}", "x".repeat(4_000_000), format!("{HALFWAY}{}", "x".repeat(100_000)).repeat(5))
 }
 
 #[test]
@@ -69,6 +69,19 @@ fn small_reads_do_not_wait_for_the_large_reply_of_another_client() {
         // The replies that were overtaken answer no later request.
         client.must_int(&["STRLEN", &two], 3);
     }
+}
+
+#[test]
+fn a_client_that_caches_overtakes_with_a_longer_value_and_hears_of_its_change() {
+    let mut scene = Congested::start(Mode::Static, "strict");
+    let (key, page, mut client) = (scene.small("page"), "p".repeat(100_000), scene.weft.client_resp3());
+    let mut direct = scene.shards.servers()[0].client();
+    direct.must_ok(&["SET", &key, &page]);
+    client.must_ok("CLIENT TRACKING ON");
+    client.must_bulk(&["GET", &key], &page);
+    direct.must_ok(&["SET", &key, "new"]);
+    client.must_receive(format!(">2\r\n$10\r\ninvalidate\r\n*1\r\n${}\r\n{key}\r\n", key.len()));
+    scene.release();
 }
 
 #[test]

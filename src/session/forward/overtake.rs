@@ -23,8 +23,9 @@ use crate::upstream::{LARGE_FRAME_BYTES, SharedConn, call_written};
 impl Session {
     /// Answers the reads in flight by way of the bypass connections, if it can. Otherwise they go on waiting.
     pub(in crate::session) async fn overtake(&self) {
-        // A client's own large replies are not overtaken. CLIENT TRACKING has recorded the reads for the time at which they were sent.
-        if self.window.expected() > 0 || self.client.profile.tracking.is_some() {
+        let small = (self.window.held_up_by() / SMALLER).clamp(LARGE_FRAME_BYTES, SMALL_BYTES_MAX);
+        // The client's last replies were large themselves.
+        if self.window.expected() >= small {
             return;
         }
         let is_needless = || {
@@ -37,7 +38,7 @@ impl Session {
             let replies = tokio::select! {
                 biased;
                 () = is_needless() => None,
-                replies = self.read_if_small(&reads) => replies,
+                replies = self.read_if_below(small, &reads) => replies,
             };
             if replies.is_none_or(|replies| self.window.answer_open_reads(&replies)) {
                 return;
@@ -56,9 +57,9 @@ impl Session {
         (reads.iter().map(|read| read.keys.len()).sum::<usize>() <= KEYS_MAX).then_some(reads)
     }
 
-    /// The replies to `reads`. `None` if their keys are large, or if one of them needs more than a plain round trip.
-    async fn read_if_small(&self, reads: &[Routed]) -> Option<Vec<Bytes>> {
-        if self.size_of_keys(reads).await? >= LARGE_FRAME_BYTES as i64 {
+    /// The replies to `reads`. `None` if their keys take `bytes` or more, or if one of them needs more than a plain round trip.
+    async fn read_if_below(&self, bytes: usize, reads: &[Routed]) -> Option<Vec<Bytes>> {
+        if self.size_of_keys(reads).await? >= bytes as i64 {
             return None;
         }
         let map = self.context.upstreams.map();
@@ -99,6 +100,12 @@ impl Session {
         self.context.upstreams.primary(read.place.shard)?.bypass(read.place.db, self.client.proto())
     }
 }
+
+/// Reads that are so many times smaller than the reply before them add little to the shard's work.
+const SMALLER: usize = 16;
+
+/// A connection carries this in about a millisecond.
+const SMALL_BYTES_MAX: usize = 1024 * 1024;
 
 /// Asking for the size of more keys would take longer than waiting.
 const KEYS_MAX: usize = 1024;

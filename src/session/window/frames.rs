@@ -234,10 +234,11 @@ impl ReplySink for Window {
         }
     }
 
-    fn is_held_up(&self, ticket: u64) {
+    fn is_held_up(&self, ticket: u64, largest: usize) {
         let mut inner = self.inner.borrow_mut();
         if inner.index(ticket).is_some() {
             (inner.held_up, inner.resting) = (true, false);
+            inner.held_up_by = largest;
             inner.wake();
         }
     }

@@ -13,6 +13,11 @@ impl Window {
         std::mem::take(&mut self.inner.borrow_mut().held_up)
     }
 
+    /// The size of the largest of these replies.
+    pub(in crate::session) fn held_up_by(&self) -> usize {
+        self.inner.borrow().held_up_by
+    }
+
     /// The requests that are not answered, if all of them are reads at primaries and none is to be sent again.
     pub(in crate::session) fn open_reads(&self) -> Option<Vec<(Place, Request)>> {
         let inner = self.inner.borrow();

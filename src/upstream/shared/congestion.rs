@@ -14,6 +14,8 @@ pub(super) struct Congestion {
     next_look: Pin<Box<Sleep>>,
     /// A large reply has begun since the last look.
     pub(super) goes_on: bool,
+    /// The size of the largest reply so far, as far as it is known.
+    pub(super) largest: usize,
     /// The stream offset before which all senders were told.
     told: u64,
     /// The stream offset before which requests were in flight at the last look already.
@@ -23,7 +25,7 @@ pub(super) struct Congestion {
 impl Congestion {
     /// Requests before the stream offset `end` are in flight.
     pub(super) fn new(end: u64) -> Self {
-        Self { next_look: Box::pin(sleep(LOOK)), goes_on: true, told: 0, waiting: end }
+        Self { next_look: Box::pin(sleep(LOOK)), goes_on: true, largest: 0, told: 0, waiting: end }
     }
 }
 
@@ -45,7 +47,7 @@ impl SharedConn {
             let held_up: Vec<_> = held_up.collect();
             (congestion.told, congestion.waiting) = (congestion.waiting, state.end());
             drop(state);
-            held_up.iter().for_each(|(sink, ticket)| sink.is_held_up(*ticket));
+            held_up.iter().for_each(|(sink, ticket)| sink.is_held_up(*ticket, congestion.largest));
             congestion.next_look.as_mut().reset(Instant::now() + LOOK);
         }
         true

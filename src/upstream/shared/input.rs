@@ -128,6 +128,9 @@ impl SharedConn {
     #[cold]
     fn poll_rest(&self, stream: &mut ShardStream, input: &mut Input, cx: &mut Context<'_>) -> Poll<Result<(), Desync>> {
         let Some(large) = &mut input.large else { return Poll::Ready(Ok(())) };
+        if let Some(congestion) = &mut input.congestion {
+            congestion.largest = congestion.largest.max(large.arrived() + input.scanner.needed());
+        }
         let (frame, rest) = ready!(self.poll_large(stream, large, &mut input.scanner, cx))?;
         input.buf.extend_from_slice(&rest);
         drop(rest);

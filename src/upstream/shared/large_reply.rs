@@ -34,6 +34,11 @@ impl Drop for LargeReply {
 }
 
 impl LargeReply {
+    /// How many of its bytes have arrived.
+    pub(super) fn arrived(&self) -> usize {
+        self.buf.len() + self.dropped.unwrap_or(0)
+    }
+
     /// Takes room for all of the reply that is known to come. If there is none, the sink may give it up.
     fn is_admitted(&mut self, needed: usize, gives_up: impl FnOnce() -> bool) -> bool {
         let Some(room) = &self.room else { return true };

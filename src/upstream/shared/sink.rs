@@ -34,8 +34,8 @@ pub trait ReplySink {
     fn failed(&self, ticket: u64, error: UpstreamError);
     /// The reply to the request sent with `ticket` has been due since `since`, which is longer than usual. Called for a few requests only.
     fn is_late(&self, _ticket: u64, _since: Instant) {}
-    /// The request sent with `ticket` waits behind large replies. Called once at most.
-    fn is_held_up(&self, _ticket: u64) {}
+    /// The request sent with `ticket` waits behind replies of up to `largest` bytes. Called once at most.
+    fn is_held_up(&self, _ticket: u64, _largest: usize) {}
     /// The gate was not free, or the connection was closed. The request sent with `ticket` did not run, or its reply is void. No frame will
     /// come.
     fn gated(&self, ticket: u64);
