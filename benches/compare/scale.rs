@@ -42,6 +42,8 @@ pub(crate) enum Act {
     Commands(Vec<Cmd>),
     /// A request with this many replies.
     Subscription(Cmd, usize),
+    /// This many clients read the first key at once.
+    Readers(usize),
     /// This many clients wait for a list each, and all are served.
     Blocked(usize),
 }
@@ -173,6 +175,11 @@ fn carry_out(address: SocketAddr, client: &mut Client, act: Act) -> anyhow::Resu
         Act::Subscription(command, replies) => {
             client.send(&command.get_packed_command())?;
             (0..replies).try_for_each(|_| client.receive().map(drop))
+        }
+        Act::Readers(count) => {
+            let mut readers = (0..count).map(|_| Client::connect_patiently(address, PATIENCE)).collect::<anyhow::Result<Vec<_>>>()?;
+            readers.iter_mut().try_for_each(|client| client.send(&cmd("GET").arg(work::key(0)).get_packed_command()))?;
+            readers.iter_mut().try_for_each(|client| client.receive().map(drop))
         }
         Act::Blocked(count) => {
             let mut waiting = (0..count).map(|_| Client::connect_patiently(address, PATIENCE)).collect::<anyhow::Result<Vec<_>>>()?;

@@ -20,7 +20,7 @@ pub(crate) struct Work {
 }
 
 /// All of them, in the order of the table.
-pub(crate) const WORKS: [Work; 13] = [
+pub(crate) const WORKS: [Work; 14] = [
     Work { name: "mset", title: "MSET of keys", sizes: KEYS, fill: nothing, act: |n| Act::Commands(vec![mset(n)]) },
     Work { name: "mget", title: "MGET of keys", sizes: KEYS, fill: |n| vec![mset(n)], act: |n| one("MGET", &[], n, &[]) },
     Work { name: "del", title: "DEL of keys", sizes: KEYS, fill: |n| vec![mset(n)], act: |n| one("DEL", &[], n, &[]) },
@@ -40,6 +40,7 @@ pub(crate) const WORKS: [Work; 13] = [
         act: pipeline,
     },
     Work { name: "blpop", title: "clients in BLPOP, each served", sizes: [30, 300, 3_000], fill: nothing, act: Act::Blocked },
+    Work { name: "readers", title: "clients that GET 2 MB at once", sizes: [1, 10, 100], fill: large_value, act: Act::Readers },
 ];
 
 const KEYS: [usize; 3] = [100, 1_000, 10_000];
@@ -66,6 +67,10 @@ fn one(name: &str, before: &[&str], count: usize, behind: &[&str]) -> Act {
 fn mset(count: usize) -> Cmd {
     let pairs: Vec<(String, usize)> = (0..count).map(|number| (key(number), number)).collect();
     cmd("MSET").arg(pairs).to_owned()
+}
+
+fn large_value(_: usize) -> Vec<Cmd> {
+    vec![cmd("SET").arg(key(0)).arg("x".repeat(2_000_000)).to_owned()]
 }
 
 fn transaction(count: usize) -> Vec<Cmd> {
