@@ -11,6 +11,8 @@ FROM debian:bookworm-slim
 COPY --from=build /image /
 # Frees the memory of each large value at once. Otherwise glibc keeps it, and weft may exceed the container's limit.
 ENV MALLOC_MMAP_THRESHOLD_=1048576
+# Keeps a little for smaller values, whose page faults would halve their rate.
+ENV MALLOC_TRIM_THRESHOLD_=4194304
 # A number, so that Kubernetes can see that it is not root.
 USER 10001:10001
 EXPOSE 6380

@@ -19,7 +19,7 @@ fn limited(shards: &Shards) -> Weft {
     // A debug build on a busy machine takes long for thousands of keys.
     let waits = ["upstream.reply_timeout_ms", "transactions.lock_wait_timeout_ms", "transactions.patience_ms"];
     let setup = waits.into_iter().fold(setup, |setup, key| setup.set(key, 3 * PATIENCE.as_millis()));
-    setup.within(MEMORY).env("MALLOC_MMAP_THRESHOLD_", "1048576").start()
+    setup.within(MEMORY).env("MALLOC_MMAP_THRESHOLD_", "1048576").env("MALLOC_TRIM_THRESHOLD_", "4194304").start()
 }
 
 fn patient(weft: &Weft) -> Client {

@@ -104,7 +104,8 @@ impl SharedConn {
 
     fn poll_replies(&self, stream: &mut ShardStream, input: &mut Input, cx: &mut Context<'_>) -> Poll<()> {
         loop {
-            if input.large.is_some() {
+            let is_large = input.large.is_some();
+            if is_large {
                 if ready!(self.poll_rest(stream, input, cx)).is_err() {
                     return Poll::Ready(());
                 }
@@ -120,6 +121,12 @@ impl SharedConn {
             input.settle();
             if delivered.is_err() {
                 return Poll::Ready(());
+            }
+            if is_large {
+                // The session writes this reply first, so the next one gets its memory. Many replies that are freed together go back to the
+                // kernel, and their page faults would double the cost.
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
             }
         }
     }
@@ -156,7 +163,7 @@ impl SharedConn {
                 Ok(None) => {
                     self.state.borrow_mut().answered += 1;
                     if input.buf.len() - done + input.scanner.needed() >= LARGE_FRAME_BYTES {
-                        input.large = Some(self.begin_large(&input.buf[done..]));
+                        input.large = Some(self.begin_large(&input.buf[done..], input.scanner.needed()));
                         input.congestion.get_or_insert_with(|| Congestion::new(self.state.borrow().end())).goes_on = true;
                         done = input.buf.len();
                     }

@@ -90,14 +90,16 @@ impl LargeReply {
 }
 
 impl SharedConn {
-    /// Begins the large reply whose first bytes are `begun`.
-    pub(super) fn begin_large(&self, begun: &[u8]) -> Box<LargeReply> {
+    /// Begins the large reply whose first bytes are `begun`, and of which `needed` more are known to come.
+    pub(super) fn begin_large(&self, begun: &[u8], needed: usize) -> Box<LargeReply> {
         let state = self.state.borrow();
         let room = match state.pending.front().map(|entry| &entry.due) {
             Some(Due::Frame { sink, .. }) if begun[0] != b'>' => sink.room(),
             _ => None,
         };
-        Box::new(LargeReply { buf: begun.into(), dropped: None, room, taken: 0 })
+        let mut buf = BytesMut::with_capacity(begun.len() + if needed <= AT_ONCE_BYTES { needed } else { 0 });
+        buf.extend_from_slice(begun);
+        Box::new(LargeReply { buf, dropped: None, room, taken: 0 })
     }
 
     /// Whether the sink of the reply that is arriving does without it.
@@ -139,3 +141,6 @@ impl SharedConn {
 
 /// After so many bytes of one reply, the worker's other tasks get a turn. A fast shard keeps the socket full until the reply ends.
 const TURN_BYTES: usize = 1024 * 1024;
+
+/// A reply that announces no more gets its buffer at once. Growing it would copy the reply once more.
+const AT_ONCE_BYTES: usize = 2 * 1024 * 1024;
