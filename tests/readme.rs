@@ -325,9 +325,14 @@ fn scale() -> String {
     let results: Value = serde_json::from_str(&results).unwrap();
     let machine = &results["machine"];
     let (date, cores) = (machine["date"].as_str().unwrap().split('T').next().unwrap(), &machine["cores"]);
-    let mut text = format!("Taken {date} on {cores} cores ({}):\n", machine["cpu"].as_str().unwrap());
+    let mut text = format!(
+        "Taken {date} on {cores} cores ({}), by `make scale ARGS='--rounds {}'`:\n",
+        machine["cpu"].as_str().unwrap(),
+        results["rounds"]
+    );
     let all = |values: Vec<String>| values.join(" · ");
     for (title, figure) in [
+        ("time at the largest size ÷ time at a tenth of it", "growth"),
         ("time in ms", "time_ms"),
         ("peak memory in MB, of the server or of weft", "memory_mb"),
         ("longest wait of another client in ms", "others_waited_ms"),
@@ -348,7 +353,12 @@ fn scale() -> String {
                         format!("{value:.0}")
                     }
                 };
-                let cells = outcome["figures"].as_array().map(|sizes| all(sizes.iter().map(cell).collect()));
+                let cells = outcome["figures"].as_array().map(|sizes| match (figure, &sizes[..]) {
+                    ("growth", [.., tenth, whole]) => {
+                        format!("{:.1}", whole["time_ms"].as_f64().unwrap() / tenth["time_ms"].as_f64().unwrap())
+                    }
+                    _ => all(sizes.iter().map(cell).collect()),
+                });
                 text += &format!(" {} |", cells.unwrap_or_else(|| outcome["failed"].as_str().unwrap().to_owned()));
             }
             text.push('\n');
