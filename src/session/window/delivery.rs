@@ -236,7 +236,9 @@ mod tests {
     fn early_replies_do_not_wait_for_a_slow_shard() {
         Scene::run(3, Some(true), async |scene| {
             scene.reply(0, b"+one\r\n");
+            let start = std::time::Instant::now();
             while scene.seen().1 == 0 {
+                assert!(start.elapsed().as_secs() < 20, "the task is never woken");
                 tokio::task::yield_now().await;
             }
             scene.window.rest(&IdleBuffers::default(), true);
@@ -252,6 +254,16 @@ mod tests {
             scene.window.push(Shape::Command(crate::txn::path::Path::Plain), place, RequestClass::Read, Request::new(&["GET", "k"]));
             scene.window.rest(&IdleBuffers::default(), true);
             scene.reply(0, b"+one\r\n");
+            assert_eq!((scene.seen().1, scene.window.out_len()), (1, 6));
+        });
+    }
+
+    #[test]
+    fn a_large_reply_that_was_overtaken_wakes_the_task_to_count_its_memory_again() {
+        Scene::run(1, Some(true), async |scene| {
+            assert!(scene.window.answer_open_reads(&["+one\r\n".into()]));
+            scene.window.large_frame(scene.tickets[0], "+late\r\n".into());
+            scene.window.settled();
             assert_eq!((scene.seen().1, scene.window.out_len()), (1, 6));
         });
     }

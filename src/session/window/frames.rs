@@ -42,8 +42,6 @@ impl Inner {
 
     /// Handles a large frame for the entry at `index`.
     fn large_frame(&mut self, index: usize, frame: Bytes) {
-        // The session's task has to count what the client holds.
-        self.resting = false;
         match &self.entries[index].state {
             State::Sent(reader) if let Some(Verdict::Done(start)) = reader.clone().read(&frame) => {
                 self.done_large(index, frame.slice(start..))
@@ -184,6 +182,8 @@ impl ReplySink for Window {
 
     fn large_frame(&self, ticket: u64, frame: Bytes) {
         let mut inner = self.inner.borrow_mut();
+        // The session's task has to count what the client holds, also if the frame was overtaken and is not kept.
+        inner.resting = false;
         if let Some(index) = inner.index(ticket) {
             inner.large_frame(index, frame);
         }
