@@ -13,19 +13,23 @@ fn stage(mode: Mode, isolation: &str) -> (Wire, Client, [String; 2]) {
     let wire = Wire::with(mode, |setup| setup.set("workers", 1).set("isolation", isolation));
     let keys = ["a", "b"].map(|name| format!("{{{}}}{name}", wire.keys[1]));
     let (mut client, mut server) = (wire.weft.client(), wire.shards.servers()[1].client());
-    client.send_raw(pipeline(&[format!("SET {} 0", wire.keys[1])], "PING"));
-    client.must_receive("+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n+PONG\r\n");
-    if mode == Mode::Static {
-        // A batch ends with a check of the gate.
-        eventually(PATIENCE, "it is armed", || server.call("CLIENT LIST").text().unwrap_or_default().contains(" cmd=exists "));
-        client.must_int(&format!("EXISTS {}", wire.keys[1]), 1);
-    }
+    let mut scripts = || {
+        let info = server.call("INFO commandstats").text().unwrap();
+        info.lines().find(|line| line.starts_with("cmdstat_evalsha:")).map(str::to_owned)
+    };
+    // Only a transaction that ran without a script shows that weft has heard the answer to its check of the gate.
+    eventually(PATIENCE, "it is armed", || {
+        let before = scripts();
+        client.send_raw(pipeline(&[format!("SET {} 0", wire.keys[1])], "PING"));
+        client.must_receive("+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n+PONG\r\n");
+        mode == Mode::Cluster || scripts() == before
+    });
     (wire, client, keys)
 }
 
-/// The first bytes of a transaction of SETs on the wire.
+/// The first bytes of a transaction of SETs on the wire. The bare word MSET is also in the scripts that a new connection loads.
 fn begins(mode: Mode) -> String {
-    if mode == Mode::Static { "MSET".to_owned() } else { call_of(Script::Runs) }
+    if mode == Mode::Static { "$4\r\nMSET\r\n".to_owned() } else { call_of(Script::Runs) }
 }
 
 /// `MULTI`, `commands`, `EXEC` and the command `behind`, in one write.
