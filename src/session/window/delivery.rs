@@ -269,6 +269,16 @@ mod tests {
     }
 
     #[test]
+    fn overtaking_replies_are_dropped_if_one_of_their_reads_was_answered_meanwhile() {
+        Scene::run(2, None, async |scene| {
+            scene.reply(0, b"+newer\r\n");
+            assert!(!scene.window.answer_open_reads(&["+old\r\n".into(), "+old\r\n".into()]));
+            scene.reply(1, b"+newest\r\n");
+            assert_eq!(scene.window.with_out(|out| out.first().to_vec()), b"+newer\r\n+newest\r\n");
+        });
+    }
+
+    #[test]
     fn what_the_socket_does_not_take_stays_in_order_for_the_task() {
         Scene::run(1, Some(true), async |scene| {
             let reply = format!("${}\r\n{}\r\n", 32 * MIB, "x".repeat(32 * MIB));
