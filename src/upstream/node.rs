@@ -38,8 +38,9 @@ pub struct Node {
     config: UpstreamConfig,
     counts: Arc<WorkerMetrics>,
     shared: RefCell<SmallVec<[Shared; 2]>>,
+    /// See [`bypass`](Self::bypass).
     bypasses: RefCell<Vec<Shared>>,
-    /// The connection for reads without a lock check.
+    /// The connection on which the node reports its locks.
     tracked: OnceCell<Rc<SharedConn>>,
     armed: RefCell<SmallVec<[Armed; 2]>>,
     step_batchers: RefCell<Vec<(u32, Rc<StepBatcher>)>>,
@@ -184,7 +185,7 @@ impl Node {
     }
 
     /// The connection on which the node reports its locks, if it does, and whether a read of `slot` will probably need no lock check
-    /// there. If it would, a busy node is asked to track the slot's `gate`, for later reads.
+    /// there. If it will need one, a busy node is asked to track the slot's `gate`, for later reads.
     #[inline]
     pub fn tracked(&self, slot: Slot, gate: fn(Slot) -> Bytes) -> Option<(Rc<SharedConn>, bool)> {
         let tracked = self.tracked.get();

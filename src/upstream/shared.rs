@@ -146,7 +146,7 @@ enum Condition {
     FreeGate,
     /// With the protocol version of the client.
     FreeSlot(Slot, Proto),
-    /// Nothing, for a client of this protocol version on the same connection.
+    /// The read has its own lock check. With the protocol version of the client.
     Checked(Proto),
 }
 

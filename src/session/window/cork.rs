@@ -1,7 +1,7 @@
 //! Hot path: writes the replies to one pipeline together, although several shards answer it.
 //!
-//! Each write to a client costs more than weft's own work for eight commands. So the first replies to a *burst*, the requests that a session
-//! has sent between two rests, wait for the others. One server answers a pipeline in one write, too.
+//! A *burst* is the requests that a session has sent between two rests. Its first replies wait for the others, which saves system calls and
+//! runs of the session's task. One server answers a pipeline in one write, too.
 //!
 //! The wait ends after some milliseconds, so that a slow shard does not hold back the replies of the others. It also ends when the client
 //! sends more: such a client may wait for each reply by itself.
@@ -102,5 +102,5 @@ async fn uncork() {
 /// More is worth a write of its own, and has to count in the clients' budget.
 const BYTES_MAX: usize = 16 * 1024;
 
-/// Replies wait for one or two of these. Busy shards answer the same pipeline that far apart.
+/// Replies wait for one or two of these.
 const LOOK: Duration = Duration::from_millis(2);

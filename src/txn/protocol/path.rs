@@ -40,7 +40,7 @@ pub enum Path {
     Gated,
     /// The command, on a connection that knows the [free slots](crate::upstream::FreeSlots) of a node.
     Tracked,
-    /// As [`Checked`](Self::Checked), on that same connection. Reads that leave on one connection cost the node and weft far less.
+    /// As [`Checked`](Self::Checked), on that same connection. On a second one, fewer reads would leave together.
     TrackedChecked,
     /// `EXISTS` of the locks, then the command, adjacent in the pipeline.
     Checked,

@@ -4,7 +4,7 @@
 //! key has changed, each participant's watch is renewed before anything can change the keys:
 //!
 //! - A participant that has prepared keeps its locks until abort. The connection watches the keys again before abort is sent.
-//! - A participant that refuses to prepare gives the transaction [shared locks](crate::txn::protocol::renewal) on the watched keys in the same step.
+//! - A participant that refuses to prepare gives the transaction [shared locks](Renewal) on the watched keys in the same step.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -1,7 +1,7 @@
 //! EXEC where one participant has all watched keys and all queued commands: usually one step.
 //!
 //! The commands run as a guarded script inside `MULTI … EXEC` on the watching connection. If another transaction's lock blocks them, EXEC
-//! has consumed the watch. So the transaction takes [shared locks](crate::txn::protocol::renewal) on the watched keys until the connection watches them
+//! has consumed the watch. So the transaction takes [shared locks](Renewal) on the watched keys until the connection watches them
 //! again. Then it waits without locks until the other transaction's lock is gone.
 
 use bytes::Bytes;

@@ -54,5 +54,5 @@ impl SharedConn {
     }
 }
 
-/// A request waits for one or two of these before its sender is told. A shorter wait costs less than two more round trips.
+/// A request waits for one or two of these before its sender is told. Overtaking takes two round trips, so it would not pay sooner.
 const LOOK: Duration = Duration::from_millis(10);
