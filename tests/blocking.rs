@@ -433,7 +433,11 @@ fn who_comes_to_a_stream_first_looks_before_it_is_taken_away() {
     // After the first write, writes have a connection of their own, whose batches end with a check of the gate. So the held read of the
     // stream does not hold back the writes that remove the stream.
     other.must_bulk("XADD s 1-0 f v", "1-0");
-    eventually(PATIENCE, "it is armed", || server.call("CLIENT LIST").text().unwrap_or_default().contains(" cmd=exists "));
+    // Only a write that ran in a batch shows that weft has heard the answer to that check.
+    eventually(PATIENCE, "it is armed", || {
+        other.must_int("DEL none", 0);
+        server.call("INFO commandstats").text().unwrap().contains("cmdstat_exec:")
+    });
     other.must_int("DBSIZE", 1);
     let transaction = |writer: &mut Client| ["MULTI", "DEL s", "EXEC"].iter().for_each(|command| writer.send(*command));
     let ways: [&dyn Fn(&mut Client); 5] = [
