@@ -273,6 +273,9 @@ pub struct TransactionConfig {
     pub watch_keys_max: usize,
     /// How long a client that watches a key goes first before others that contend for it; zero switches that off.
     pub watch_turn: Duration,
+    /// With so many EXECs with WATCH under way over the same shards, watches share connections and EXECs form groups, if the
+    /// worker is busy. Zero is never, and one is always.
+    pub track_watches_from: usize,
     /// Run cross-shard transactions although a shard's `allkeys-*` policy may evict their records and locks.
     pub allow_eviction: bool,
     /// Bytes of replies kept with a committed record, for a coordinator that missed them. Larger replies are not kept.
@@ -303,6 +306,7 @@ impl Default for TransactionConfig {
             watch_keys_max: 65536,
             // A loop of WATCH, reads and EXEC takes a few milliseconds. A client that pauses in between delays others by no more than this.
             watch_turn: Duration::from_millis(50),
+            track_watches_from: 8,
             // If the server evicts a record or lock, a committed transaction may be undone in part. So this needs an explicit setting.
             allow_eviction: false,
             // Replies of writes are short. Keeping larger ones would cost memory for a rare case.

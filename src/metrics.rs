@@ -337,6 +337,8 @@ counters! {
     WatchAborts = "weft_watch_aborts_total";
     /// One of these happened because the watch was lost with its connection, server or slot.
     WatchesLost = "weft_watches_lost_total";
+    /// A WATCH shared the connection on which a server tracks keys.
+    WatchesTracked = "weft_watches_tracked_total";
     /// A command met a lock and waited.
     LockWaits = "weft_lock_waits_total";
     /// A transaction waited to run together with others over the same shards.

@@ -3,6 +3,7 @@
 
 mod lanes;
 mod last_agent;
+mod tracked;
 mod watching;
 
 use std::collections::BTreeSet;

@@ -133,6 +133,7 @@ pub(super) struct RawTransactions {
     pub(super) queue_bytes_max: Option<Loose<u64>>,
     pub(super) watch_keys_max: Option<Loose<u64>>,
     pub(super) watch_turn_ms: Option<Loose<u64>>,
+    pub(super) track_watches_from: Option<Loose<u64>>,
     pub(super) allow_eviction: Option<Loose<bool>>,
     pub(super) kept_reply_bytes_max: Option<Loose<u64>>,
     pub(super) compute_bytes_max: Option<Loose<u64>>,

@@ -286,9 +286,10 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
     loop {
         ticks.tick().await;
         let now = Instant::now();
-        context.engine.set_now(now);
+        let load = meter.read(now);
+        context.engine.tick(now, load);
         pulse.beat();
-        context.placement.review(index, meter.read(now), &context.active_clients);
+        context.placement.review(index, load, &context.active_clients);
         context.resting.look();
         if index == 0
             && let Some(timeout) = context.registry.times().idle_timeout()

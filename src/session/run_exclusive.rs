@@ -236,7 +236,7 @@ impl Session {
                 let keys = commands.iter().flat_map(Routed::written).map(|(place, key)| (*place, Bytes::copy_from_slice(key))).collect();
                 engine.exec_if_absent(commands, keys, proto).await
             }
-            MultiKey::Split | MultiKey::Atomic => match engine.exec(commands, None, proto, self.unsettled().as_ref()).await? {
+            MultiKey::Split | MultiKey::Atomic => match engine.exec(commands, proto, self.unsettled().as_ref()).await? {
                 Executed::Replies(replies) => Ok(Some(replies)),
                 // Nothing is watched.
                 Executed::WatchBroken => Err(ExecError::Unreachable),
@@ -263,7 +263,7 @@ impl Session {
         if !self.watch_kept.try_set(kept + weight::of_watch(&request, keys.len())) {
             return self.reply(|reply| reply.error(error_reply::TOO_MUCH_KEPT));
         }
-        match context.engine.watch(&mut self.watch, keys, &self.contention_hint, self.client.proto()).await {
+        match context.engine.watch(&mut self.watch, keys, &mut self.contention_hint, self.client.proto()).await {
             Ok(()) => self.reply(|reply| reply.simple("OK")),
             Err(error) => self.deliver(Err(error)),
         }

@@ -49,18 +49,16 @@ pub(super) type Parts = BTreeMap<Place, Part>;
 ///
 /// `order` is that of the first attempt, and afterwards that of the last one.
 ///
-/// It waits for locks of others until `deadline`. Without a deadline there is one attempt; where another would follow, it returns an error
-/// that says that nothing was applied. A `client` may be answered [early](self::early_ack).
+/// It waits for locks of others until `deadline`. A `client` may be answered [early](self::early_ack).
 pub(super) async fn exec(
     engine: &Rc<Engine>,
     parts: &Parts,
     proto: Proto,
-    turn: Admission,
+    mut turn: Option<Admission>,
     order: &mut Order,
-    deadline: Option<Instant>,
+    deadline: Instant,
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Executed, ExecError> {
-    let mut turn = Some(turn);
     let mut tries = 0;
     loop {
         engine.refuse_unconfirmable(parts.keys()).await?;
@@ -77,12 +75,13 @@ pub(super) async fn exec(
         // Acknowledge early only in parallel attempts: ordered ones may block on locks.
         let early = client.filter(|_| *order == Order::Parallel).and_then(|client| Early::of(client, &members));
         let tid = engine.ids.borrow_mut().next(engine.unix_ms());
-        let (outcome, confirmed) = within_lease(engine, &mut turn, attempt(engine, tid, members, *order, proto, early.clone())).await;
+        let attempt = attempt(engine, tid, members, *order, proto, Some(deadline), early.clone());
+        let (outcome, confirmed) = within_lease(engine, &mut turn, attempt).await;
         if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
             return Ok(early.tell(turn, parts.values().map(|part| part.commands.len()).sum()));
         }
         turn.iter_mut().for_each(Admission::give_back_permit);
-        let is_over = deadline.is_none_or(|deadline| Instant::now() >= deadline);
+        let is_over = Instant::now() >= deadline;
         let reason = match outcome {
             Outcome::Committed(_) | Outcome::Decided if !confirmed => return Err(ExecError::Unconfirmed),
             Outcome::Committed(replies) => return replies_of(parts, replies),
@@ -92,10 +91,7 @@ pub(super) async fn exec(
         };
         match reason {
             Reason::WatchBroken | Reason::Exists => return Ok(Executed::WatchBroken),
-            Reason::Locked(_) | Reason::Resolved if is_over => {
-                engine.counts.add(Counter::LockTimeouts, u64::from(deadline.is_some()));
-                return Err(ExecError::LockWait);
-            }
+            Reason::Locked(_) | Reason::Resolved if is_over => return Err(ExecError::LockWait),
             // The next attempt waits, at the participant that has the lock.
             Reason::Locked(_) => {}
             Reason::Resolved => engine.pause(tries).await,
@@ -123,15 +119,14 @@ pub(super) async fn exec_once(
     parts: &Parts,
     members: Vec<ParticipantDriver>,
     proto: Proto,
-    turn: Admission,
+    turn: &mut Option<Admission>,
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Option<Executed>, ExecError> {
     engine.refuse_unconfirmable(parts.keys()).await?;
-    let mut turn = Some(turn);
     let early = client.and_then(|client| Early::of(client, &members));
-    let (outcome, confirmed) = within_lease(engine, &mut turn, attempt(engine, tid, members, Order::Parallel, proto, early.clone())).await;
+    let (outcome, confirmed) = within_lease(engine, turn, attempt(engine, tid, members, Order::Parallel, proto, None, early.clone())).await;
     if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
-        return Ok(Some(early.tell(turn, parts.values().map(|part| part.commands.len()).sum())));
+        return Ok(Some(early.tell(turn.take(), parts.values().map(|part| part.commands.len()).sum())));
     }
     match outcome {
         Outcome::Committed(_) | Outcome::Decided if !confirmed => Err(ExecError::Unconfirmed),
@@ -172,6 +167,7 @@ fn attempt(
     members: Vec<ParticipantDriver>,
     order: Order,
     proto: Proto,
+    deadline: Option<Instant>,
     early: Option<Rc<Early>>,
 ) -> oneshot::Receiver<ClientOutcome> {
     let terms = Terms {
@@ -183,7 +179,7 @@ fn attempt(
     };
     let (tell, told) = oneshot::channel();
     let anchors = Anchors::of(&members, order, &engine.upstreams.map());
-    let driver = Driver { engine: Rc::clone(engine), terms, members, order, anchors };
+    let driver = Driver { engine: Rc::clone(engine), terms, members, order, deadline, anchors };
     // Boxed, because spawning moves a future several times.
     engine.tasks.borrow_mut().spawn_local(part_of_command(Box::pin(driver.run(tell, early))));
     told
@@ -216,6 +212,8 @@ struct Driver {
     terms: Terms,
     members: Vec<ParticipantDriver>,
     order: Order,
+    /// When its client stops waiting for locks.
+    deadline: Option<Instant>,
     /// `None`: every participant's record names all.
     anchors: Option<Anchors>,
 }
@@ -363,7 +361,8 @@ impl Driver {
     async fn is_worth_asking(&self, at: usize, locked: Locked) -> bool {
         let engine = &self.engine;
         let member = &self.members[at];
-        let mut patience = member.patience.get().unwrap_or_else(|| LockWaitBudget::new(engine.config.lease / 2));
+        let left = self.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()).max(BRIEFLY));
+        let mut patience = member.patience.get().unwrap_or_else(|| LockWaitBudget::new(left.min(engine.config.lease / 2)));
         patience.meet(locked.owner);
         member.patience.set(Some(patience));
         if Instant::now() >= patience.deadline {
@@ -425,6 +424,9 @@ fn replies_of(parts: &Parts, replies: Vec<Option<Vec<Bytes>>>) -> Result<Execute
 
 /// How many steps of one transaction are under way at once: other requests at a shard wait for no more than these.
 pub(super) const STEPS_AT_ONCE: usize = 256;
+
+/// A transaction that meets no fault releases its locks within this time.
+pub(super) const BRIEFLY: Duration = Duration::from_millis(20);
 
 /// Commands shorter than this are sent again to learn whether a lock is free; longer ones would waste bandwidth.
 const ASK_BYTES_MAX: usize = 16 * 1024;

@@ -10,7 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::admission::LockWaitBudget;
-use super::attempt::Redirect;
+use super::attempt::{Redirect, Target};
 use super::durable::Confirmation;
 use super::engine::Engine;
 use super::failpoint::{self, Deed, Moment};
@@ -21,6 +21,7 @@ use super::protocol::{
 };
 use super::state::Event;
 use super::watch::at_once::{Renewable, Voted};
+use super::watch::group::GroupWatch;
 use super::watch::{Fate, Watching};
 use crate::metrics::{Counter, ONE_IN, Timed};
 use crate::resp::{EXEC, Frame, MULTI, Proto, elements};
@@ -41,6 +42,8 @@ pub(super) struct ParticipantDriver {
     pub(super) watching: RefCell<Option<Watching>>,
     /// The watch at this participant, if prepare consumes it although keys may be locked.
     renewable: Option<Renewable>,
+    /// The watch of a group at this participant's shard, which prepare needs.
+    pub(super) group_watch: Option<Rc<GroupWatch>>,
     /// Try prepare without a script first: the keys are probably free.
     eager: Cell<bool>,
     /// The transaction holds the keys already.
@@ -75,6 +78,7 @@ impl ParticipantDriver {
             joined: Vec::new(),
             watching: RefCell::default(),
             renewable: None,
+            group_watch: None,
             eager: Cell::new(false),
             is_held: false,
             is_foreign: false,
@@ -242,7 +246,7 @@ impl ParticipantDriver {
     ) -> Result<T, Event> {
         let target = engine.target(&self.batch.participant, self.ask.take()).ok_or_else(|| unreachable(at, step))?;
         self.reached.replace(Some(Rc::clone(target.node())));
-        let result = target.eval(proto, Script::of(step, self.full.get()), request).await;
+        let result = self.call(&target, proto, step, Script::of(step, self.full.get()), request).await;
         self.run.replace(target.run());
         match result {
             Ok(reply) => read(&reply).map_err(|refusal| self.refused(engine, at, step, refusal)),
@@ -250,6 +254,14 @@ impl ParticipantDriver {
             // The shard has another server, which the next attempt reaches.
             Err(UpstreamError::NotSent) if target.node().is_closed() => Err(Event::Refused(at, step, Refusal::try_again())),
             Err(UpstreamError::NotSent) => Err(unreachable(at, step)),
+        }
+    }
+
+    /// Sends `request`, which calls `script` for `step`. A prepare goes under the group's watch, if there is one.
+    async fn call(&self, target: &Target, proto: Proto, step: Step, script: Script, request: &impl Frame) -> Result<Bytes, UpstreamError> {
+        match &self.group_watch {
+            Some(watch) if step == Step::Prepare => Box::pin(watch.eval(target.node(), script, request)).await,
+            _ => target.eval(proto, script, request).await,
         }
     }
 
@@ -264,6 +276,7 @@ impl ParticipantDriver {
 
     async fn prepare(&self, engine: &Engine, terms: &Terms, at: usize) -> Result<Event, Event> {
         if self.eager.take()
+            && self.group_watch.is_none()
             && let Some(answer) = self.prepare_plainly(engine, terms, at).await
         {
             return answer;

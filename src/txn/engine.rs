@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use tokio::task::{JoinSet, yield_now};
 
-use super::admission::{Groups, Latches, Permits, group_commit};
+use super::admission::{ContentionHint, Groups, Latches, Permits, group_commit};
 use super::attempt::{Attempt, Redirect};
 use super::coordinator::Parts;
 use super::coordinator::anchor::NAMED_MAX;
@@ -25,6 +25,7 @@ use super::recovery::Forgettable;
 use super::watch::Watch;
 use super::watch::lot::Lots;
 use super::watch::parking::Thinking;
+use super::watch::tracked::Crowds;
 use crate::config::{Config, Current, TransactionConfig};
 use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
@@ -50,12 +51,15 @@ pub struct Engine {
     pub(super) latches: Arc<Latches>,
     /// Limits how many transactions over the same shards run at once.
     pub(super) permits: Permits,
+    /// The same for groups of watchers. They wait with their latches, which other groups wait for with their permits.
+    pub(super) watchers_permits: Permits,
     /// Groups of transactions that wait together for a group commit.
     pub(super) groups: Groups,
     pub(super) recent: RefCell<group_commit::Recent>,
     /// The watches that may be parked, and the connections that parked ones share.
     pub(super) thinking: Thinking,
     pub(super) lots: Lots,
+    crowds: Crowds,
     /// Committed transactions whose records will be deleted.
     pub(super) forgettable: RefCell<Forgettable>,
     /// The nodes whose replicas confirmed everything when the node was last asked.
@@ -103,10 +107,12 @@ impl Engine {
             resolving: RefCell::default(),
             latches,
             permits: Permits::default(),
+            watchers_permits: Permits::default(),
             groups: RefCell::default(),
             recent: RefCell::default(),
             thinking: Thinking::default(),
             lots: Lots::default(),
+            crowds: Crowds::default(),
             forgettable: RefCell::default(),
             confirming: RefCell::default(),
             next_flush: Cell::new(tokio::time::Instant::now()),
@@ -131,11 +137,12 @@ impl Engine {
         self.now.get()
     }
 
-    /// Sets the time. To be called a few times a second.
-    pub fn set_now(&self, now: Instant) {
+    /// Sets the time, and the worker's `load` in thousandths of a core. To be called a few times a second.
+    pub fn tick(&self, now: Instant, load: u32) {
         self.now.set(now);
         self.park_due(now);
         self.recent.take();
+        self.crowds.review(now, load);
         let mut tasks = self.tasks.borrow_mut();
         while tasks.try_join_next().is_some() {}
     }
@@ -212,44 +219,43 @@ impl Engine {
         .await
     }
 
-    /// Carries out EXEC: `commands` on all their participants or on none, if no key of `watch` has changed. A `client` that checks locks
-    /// may be answered before commit.
+    /// Carries out EXEC: `commands` on all their participants or on none. A `client` that checks locks may be answered before commit.
     ///
     /// # Errors
     /// See [`ExecError`].
     pub async fn exec(
         self: &Rc<Self>,
         commands: Vec<Routed>,
-        watch: Option<Watch>,
         proto: Proto,
         client: Option<&Rc<PendingAcks>>,
     ) -> Result<Executed, ExecError> {
-        let Some(mut watch) = watch else {
-            let same = commands.windows(2).all(|pair| pair[0].place == pair[1].place);
-            if !same && commands.len() > COMMANDS_AT_ONCE {
-                yield_now().await;
-            }
-            // Boxed, so that a transaction over shards reserves no room for the other kinds.
-            return match () {
-                () if same => self.counted(Box::pin(self.exec_at_one(&commands, proto)).await),
-                () if !commands.iter().any(Routed::writes) => Box::pin(self.snapshot(commands, proto)).await.map(Executed::Replies),
-                () => group_commit::exec(self, divide(commands), proto, client).await,
-            };
-        };
-        // Keep the ticket until the end: the next client in the WATCH queue is admitted then.
-        let ticket = watch.take_ticket();
-        ticket.iter().for_each(|ticket| ticket.prolong(self.config.lease));
-        self.exec_watching(commands, watch, proto, client).await
+        let same = commands.windows(2).all(|pair| pair[0].place == pair[1].place);
+        if !same && commands.len() > COMMANDS_AT_ONCE {
+            yield_now().await;
+        }
+        // Boxed, so that a transaction over shards reserves no room for the other kinds.
+        match () {
+            () if same => self.counted(Box::pin(self.exec_at_one(&commands, proto)).await),
+            () if !commands.iter().any(Routed::writes) => Box::pin(self.snapshot(commands, proto)).await.map(Executed::Replies),
+            () => group_commit::exec(self, divide(commands), proto, client).await,
+        }
     }
 
-    /// Carries out EXEC if no key of `watch` has changed.
-    async fn exec_watching(
+    /// Like [`exec`](Self::exec), if no key of `watch` has changed. It notes in `hint` how the client should watch next time.
+    ///
+    /// # Errors
+    /// See [`ExecError`].
+    pub async fn exec_watching(
         self: &Rc<Self>,
         commands: Vec<Routed>,
         mut watch: Watch,
+        hint: &mut ContentionHint,
         proto: Proto,
         client: Option<&Rc<PendingAcks>>,
     ) -> Result<Executed, ExecError> {
+        // Keep the ticket until the end: the next client in the WATCH queue is admitted then.
+        let ticket = watch.take_ticket();
+        ticket.iter().for_each(|ticket| ticket.prolong(self.config.lease));
         if watch.is_lost(&self.upstreams) {
             return self.counted(Ok(self.watch_lost()));
         }
@@ -257,6 +263,20 @@ impl Engine {
         let mut parts = divide(commands);
         for (place, keys) in watch.places() {
             parts.entry(*place).or_default().watched.extend(keys.iter().cloned());
+        }
+        let joins = parts.len() > 1 && group_commit::joins(&parts, proto);
+        let crowd = joins.then(|| self.crowds.enter(group_commit::databases(&parts), self.config.track_watches_from, self.now()));
+        hint.tracks = hint.wrote_all && crowd.as_ref().is_some_and(|(_, is_large)| *is_large);
+        // Transactions that wait for the same keys are no company for each other.
+        let _crowd = crowd.filter(|_| !self.latches.is_any_held(&self.latches.wanted(&parts)));
+        if !watch.tracked.is_empty() {
+            let shared = Rc::new(parts);
+            if let Some(executed) = self.exec_tracked(&shared, &watch, joins, proto).await? {
+                return Ok(executed);
+            }
+            // Groups fail as a whole, so they had better be smaller while that happens.
+            hint.tracks = false;
+            return Box::pin(self.exec_holding(Rc::unwrap_or_clone(shared), watch, proto, client)).await;
         }
         if let Some((place, part)) = parts.first_key_value().filter(|_| path == Some(Path::Scripted) && parts.len() == 1)
             && let Some(watching) = watch.take(*place)

@@ -292,8 +292,8 @@ impl Hold {
         if members.is_empty() {
             return Ok(Some(Executed::Replies(Vec::new())));
         }
-        let turn = self.latched.take().unwrap_or_else(|| self.engine.latches.nothing()).into();
-        let executed = coordinator::exec_once(&self.engine, self.terms.tid, &parts, members, proto, turn, client).await;
+        let turn = self.latched.take().map(Into::into);
+        let executed = coordinator::exec_once(&self.engine, self.terms.tid, &parts, members, proto, &mut { turn }, client).await;
         match executed {
             // The records own the locks now, or have released them.
             Ok(Some(Executed::Replies(_))) | Err(ExecError::TxnUnknown | ExecError::TxnPending | ExecError::Unconfirmed) => {

@@ -16,13 +16,11 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::attempt::Redirect;
-use super::coordinator;
 use super::engine::{Engine, Executed};
 use super::error::ExecError;
 use super::protocol::Batch;
 use super::protocol::part::{Part, divide};
 use super::protocol::snapshot::{Found, Snapshot};
-use super::state::Order;
 use crate::resp::{Proto, Value};
 use crate::route::{Place, Routed, Site};
 use crate::upstream::{Leased, give_way, give_way_after, reply_room};
@@ -79,7 +77,7 @@ impl Engine {
             Some(latched) => latched,
             None => latch().await?,
         };
-        match coordinator::exec(self, &parts, proto, latched.into(), &mut Order::Parallel, Some(deadline), None).await? {
+        match self.exec_alone(&parts, proto, latched.into(), deadline, None).await? {
             Executed::Replies(replies) => Ok(replies),
             Executed::WatchBroken => Err(ExecError::LockWait),
         }

@@ -1,5 +1,5 @@
-//! WATCH (protocol §6): Redis's own WATCH, on a connection to each shard that the client has for itself. While many clients
-//! think, they share connections (`parking`).
+//! WATCH (protocol §6): Redis's own WATCH, on a connection to each shard that the client has for itself. Clients share
+//! connections while many of them think (`parking`), or run WATCH loops over several participants (`tracked`, `group`).
 //!
 //! # Guarantee
 //!
@@ -22,17 +22,20 @@
 
 pub(super) mod at_once;
 mod at_one;
+pub(super) mod group;
 pub(super) mod lot;
 pub(super) mod parking;
 mod protection;
+pub(super) mod tracked;
 
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use tokio::time::Instant;
 
 use self::parking::Away;
+use self::tracked::Tracked;
 use super::admission::{ContentionHint, QueueTicket};
 use super::attempt::Redirect;
 use super::engine::{Engine, Executed};
@@ -51,6 +54,7 @@ use crate::upstream::{Leased, Upstreams};
 #[derive(Default)]
 pub struct Watch {
     connections: Vec<Watching>,
+    pub(super) tracked: Vec<Tracked>,
     /// Connections that may be parked, and what is known of those that did not come back.
     away: Option<Rc<Away>>,
     fate: Fate,
@@ -77,9 +81,9 @@ impl Watch {
         self.len
     }
 
-    /// Whether it has no connection left.
+    /// Whether it has no keys left to ask for.
     pub fn is_empty(&self) -> bool {
-        self.connections.is_empty()
+        self.connections.is_empty() && self.tracked.is_empty()
     }
 
     /// The watched keys.
@@ -88,8 +92,9 @@ impl Watch {
     }
 
     /// The participants with their watched keys; a participant may occur several times.
-    pub(super) fn places(&self) -> impl Iterator<Item = &(Place, Vec<Bytes>)> {
-        self.connections.iter().flat_map(|watching| &watching.keys)
+    pub(super) fn places(&self) -> impl Iterator<Item = (&Place, &[Bytes])> {
+        let own = self.connections.iter().flat_map(|watching| &watching.keys).map(|(place, names)| (place, &names[..]));
+        own.chain(self.tracked.iter().map(|tracked| (&tracked.place, &tracked.names[..])))
     }
 
     /// Its place in the WATCH queue, if it has one.
@@ -119,7 +124,7 @@ impl Watch {
         if std::mem::replace(&mut self.placement, map.moves().placement) != self.placement
             && (self.is_lost(upstreams) || self.keys().any(|(place, key)| Place::of(&map, place.db, key) != Some(*place)))
         {
-            (self.fate, self.connections) = (self.fate.max(Fate::Lost), Vec::new());
+            (self.fate, self.connections, self.tracked) = (self.fate.max(Fate::Lost), Vec::new(), Vec::new());
         }
     }
 
@@ -131,7 +136,9 @@ impl Watch {
 
     /// Asks all connections whether a watched key has changed. This ends the watch.
     pub(super) async fn ask(self) -> Fate {
-        join_all(self.connections.into_iter().map(Watching::ask)).await.into_iter().max().unwrap_or_default()
+        let (own, tracked) = (self.connections.into_iter().map(Watching::ask), self.tracked.iter().map(Tracked::ask));
+        let (own, tracked) = join(join_all(own), join_all(tracked)).await;
+        own.into_iter().chain(tracked).max().unwrap_or_default()
     }
 }
 
@@ -222,7 +229,7 @@ impl Engine {
         &self,
         watch: &mut Option<Watch>,
         keys: Keys,
-        contention_hint: &ContentionHint,
+        contention_hint: &mut ContentionHint,
         proto: Proto,
     ) -> Result<(), ExecError> {
         let held = watch.get_or_insert_default();
@@ -235,7 +242,15 @@ impl Engine {
             Some(ticket) => self.queue_for_more(ticket, &keys, contention_hint),
             None => held.ticket = self.queue_to_watch(&keys, contention_hint).await,
         }
-        let outcome = self.watch_all(&mut held.connections, keys, proto).await;
+        // The hint serves one watch: a client that ends its watches without a write would fill the servers' tracking tables.
+        let tracks = (std::mem::take(&mut contention_hint.tracks) || !held.tracked.is_empty()) && held.connections.is_empty();
+        let outcome = match tracks {
+            true if let Some(tracked) = self.track(&keys).await => {
+                held.tracked.extend(tracked);
+                Ok(())
+            }
+            _ => self.watch_all(&mut held.connections, keys, proto).await,
+        };
         // Only at the first WATCH: repeated ones must not prolong the turn for ever.
         held.ticket.iter().filter(|_| !is_queued).for_each(|ticket| ticket.prolong(self.config.watch_turn));
         held.len += count(held) - before;

@@ -80,20 +80,22 @@ impl ListenerConn {
     }
 
     /// Sends a PING when nothing was heard for a while. Gives the connection up when `is_lost` says so for the time since the answer was
-    /// due. Must be called regularly.
-    pub(super) fn check_timeouts(&self, now: Instant, is_lost: impl FnOnce(Instant) -> bool) {
+    /// due. Returns whether it has sent the PING. Must be called regularly.
+    pub(super) fn check_timeouts(&self, now: Instant, is_lost: impl FnOnce(Instant) -> bool) -> bool {
         let mut state = self.state.borrow_mut();
         let asked = *state.quiet.get_or_insert(now) + QUIET_MAX;
         if !state.connected || now < asked {
-            return;
+            return false;
         }
-        if !std::mem::replace(&mut state.pinged, true) {
+        let pings = !std::mem::replace(&mut state.pinged, true);
+        if pings {
             state.out.extend_from_slice(PING);
         } else if is_lost(asked) {
             state.stalled = true;
         }
         drop(state);
         self.wake();
+        pings
     }
 
     /// Makes every change to this connection wake the task of `cx`.

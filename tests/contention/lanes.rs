@@ -76,6 +76,20 @@ fn who_meets_a_lock_at_a_shard_holds_up_none_of_its_company() {
 }
 
 #[test]
+fn a_transaction_whose_keys_are_taken_joins_a_waiting_group_and_does_not_hold_it_up() {
+    let shards = Rc::new(Shards::start(Mode::Static, Flavor::Redis, 2));
+    let mut theirs = Held::over(&shards, "k", &[PATIENT, &[("upstream.reply_timeout_ms", 60_000)]].concat());
+    let mut ours = Held::over(&shards, "other", &one_worker());
+    // The first one meets their locks, and keeps the latches that the third one needs.
+    let mut clients = ours.many(&[theirs.increments(), ours.own("before"), theirs.increments(), ours.increments(), ours.own("behind")]);
+    ours.release();
+    assert_eq!([1, 3, 4].map(|index| clients[index].receive()), [[1, 1], [2, 2], [1, 1]].map(Reply::array));
+    theirs.release();
+    assert_eq!([0, 2].map(|index| clients[index].receive()), [[2, 2], [3, 3]].map(Reply::array));
+    must_have_no_locks(&shards);
+}
+
+#[test]
 fn transactions_over_different_slots_of_the_same_nodes_go_together() {
     let mut held = Held::in_cluster(&one_worker());
     let all = (0..40).map(|index| held.own(&format!("own{index}:")).iter().map(|incr| format!("INCRBY{} {index}", &incr[4..])).collect());
@@ -93,7 +107,7 @@ fn transactions_over_different_slots_of_the_same_nodes_go_together() {
 fn another_proxy_finishes_a_group_that_one_node_has_committed() {
     let mut held = Held::in_cluster(&one_worker());
     // Too few for a last agent.
-    let all: Vec<Vec<String>> = (0..8).map(|index| held.own(&format!("own{index}:"))).collect();
+    let all: Vec<Vec<String>> = (0..4).map(|index| held.own(&format!("own{index}:"))).collect();
     let _clients = held.many(&all);
     held.proxies[0].release();
     held.proxies[0].set(Way::Requests, Script::Commits.sha1(), Fault::Hold);

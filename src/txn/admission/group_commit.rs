@@ -8,14 +8,19 @@
 //! the larger the groups, so the work for each write of a hot key falls as its load grows. Transactions whose keys are free but that find
 //! no free permit form groups in the same way. So the work for each client falls as there are more of them.
 //!
-//! A group waits for one thing: the latch that was taken, or a permit. It takes further latches only if they are free, so it breaks no lock
-//! order. A member whose other keys are not free runs alone and waits for its latches one by one. So do the members of a group that waited
-//! for a permit only, when one of them meets a lock at a shard: that lock concerns one of them, not all.
+//! A group that waits for a latch takes further latches only if they are free, so it breaks no lock order. A member whose other keys are
+//! not free runs alone and waits for its latches one by one.
 //!
-//! While another proxy wants the same key, a parallel attempt would mostly be aborted. So the groups of such a latch ([`Recent`]) begin
-//! with an ordered one, and a transaction joins them even if the latch is free.
+//! While a group waits for a permit, every transaction over its shards joins it, whatever its latches. Otherwise a few hundred keys would
+//! split the clients into as many small groups. Such a group waits for all its latches, in their order, and for locks at the shards. It
+//! waits only [briefly](BRIEFLY): what lasts longer concerns one member, not all. Then the members go on without it.
 //!
-//! In a cluster, one node of a large group that waited for a permit is its [last agent](last_agent), which needs neither locks nor prepare.
+//! While another proxy wants the same keys, a parallel attempt would mostly be aborted. So groups that have found that ([`Recent`]) begin
+//! with an ordered one, and a transaction joins those of such a latch even if the latch is free.
+//!
+//! In a cluster, one node of a large group that waited for a permit is its [last agent](crate::txn::drive::last_agent), which needs neither locks nor prepare.
+//!
+//! Transactions with [tracked watches](crate::txn::watch::group) form groups of their own, which wait for a permit.
 //!
 //! A group stays strictly serializable. All its members are waiting when it starts, and none is answered before it ends, so any order
 //! between them respects real time. Every shard carries out the same order, because a batch runs as a whole. The outcome is the same for
@@ -27,6 +32,8 @@
 //! A client that has waited for `lock_wait_timeout` leaves its group unless the group has started, and is told that nothing was applied. A
 //! client that closes its connection stays in the queue: its EXEC was received, and is carried out as Redis would.
 
+mod attempts;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -37,7 +44,7 @@ use foldhash::{HashMap, HashSet};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::latch::{LatchGuard, LatchRequest, Want};
 use super::lock_time::add_lock_time;
@@ -47,12 +54,12 @@ use crate::resp::Proto;
 use crate::route::Place;
 use crate::txn::coordinator::anchor::NAMED_MAX;
 use crate::txn::coordinator::early_ack::PendingAcks;
-use crate::txn::coordinator::{self, Parts};
-use crate::txn::drive::last_agent;
+use crate::txn::coordinator::{BRIEFLY, Parts};
 use crate::txn::engine::{COMMANDS_AT_ONCE, Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::protocol::part::reply_survives_lua;
-use crate::txn::state::Order;
+use crate::txn::watch::group::GroupWatches;
+use crate::txn::watch::tracked::Tracked;
 
 /// Carries out `parts` on all their participants or on none, once admitted. [`Executed::WatchBroken`] says that a key exists that must not.
 /// A `client` may be answered [early](crate::txn::coordinator::early_ack).
@@ -72,29 +79,38 @@ pub(in crate::txn) async fn exec(
     let deadline = Instant::now() + engine.config.lock_wait_timeout;
     let wanted = engine.latches.wanted(&parts);
     let joins = wanted.len() <= MEMBER_KEYS_MAX && joins(&parts, proto);
-    let places = databases(&parts);
-    let contended = if joins { wanted.first_among(&engine.recent.borrow().contended) } else { None };
-    let awaited = match contended.map_or_else(|| engine.latches.try_take(&wanted), Err) {
-        Ok(latched) => {
-            let permit = if joins && !engine.recent.borrow().crowded.contains(&places) { engine.permits.try_enter(&places) } else { None };
-            if permit.is_some() || !joins {
-                let turn = Admission { _latched: latched, permit };
-                return coordinator::exec(engine, &parts, proto, turn, &mut Order::Parallel, Some(deadline), client).await;
-            }
-            engine.counts.count(Counter::LaneWaits);
-            Awaited::Permit
+    let (bound, parts) = (GroupKey { awaited: Awaited::Permit, places: databases(&parts), proto }, Rc::new(parts));
+    let try_latches = || {
+        let contended = if joins { wanted.first_among(&engine.recent.borrow().contended) } else { None };
+        contended.map_or_else(|| engine.latches.try_take(&wanted), Err)
+    };
+    let mut needs_permit = joins && (engine.recent.borrow().crowded.contains(&bound.places) || engine.groups.borrow().contains_key(&bound));
+    if !needs_permit && let Ok(latched) = try_latches() {
+        let permit = if joins { engine.permits.try_enter(&bound.places) } else { None };
+        needs_permit = joins && permit.is_none();
+        if !needs_permit {
+            return engine.exec_alone(&parts, proto, Admission { _latched: latched, permit }, deadline, client).await;
         }
+    }
+    if needs_permit {
+        engine.counts.count(Counter::LaneWaits);
+        if let Some(result) = engine.exec_together(bound.clone(), &parts, Needs::Latches(wanted.clone()), deadline).await {
+            return result;
+        }
+    }
+    let latched = match try_latches() {
+        Ok(latched) => latched,
         Err(taken) => {
             engine.counts.count(Counter::LockWaits);
-            Awaited::Latch(taken)
+            let bound = GroupKey { awaited: Awaited::Latch(taken), ..bound };
+            if joins && let Some(result) = engine.exec_together(bound, &parts, Needs::Latches(wanted.clone()), deadline).await {
+                return result;
+            }
+            engine.turn(&wanted, deadline).await?
         }
     };
-    let parts = Rc::new(parts);
-    if joins && let Some(result) = engine.exec_together(GroupKey { awaited, places, proto }, &parts, &wanted, deadline).await {
-        return result;
-    }
-    let latched = engine.turn(&wanted, deadline).await?;
-    coordinator::exec(engine, &parts, proto, latched.into(), &mut Order::Parallel, Some(deadline), client).await
+    // Rare: boxed, so that not every transaction reserves room for two of these.
+    Box::pin(engine.exec_alone(&parts, proto, latched.into(), deadline, client)).await
 }
 
 /// What an admitted transaction holds. It is dropped when the transaction is over or has lasted for too long.
@@ -117,10 +133,10 @@ impl From<LatchGuard> for Admission {
 }
 
 /// Places without their slots, in order.
-type Databases = SmallVec<[Place; 4]>;
+pub(in crate::txn) type Databases = SmallVec<[Place; 4]>;
 
 /// The shards and databases of `parts`. The slots of a node count as one, because their steps travel together.
-fn databases(parts: &Parts) -> Databases {
+pub(in crate::txn) fn databases(parts: &Parts) -> Databases {
     let mut places: Databases = parts.keys().map(|place| Place { slot: None, ..*place }).collect();
     places.sort_unstable();
     places.dedup();
@@ -128,7 +144,7 @@ fn databases(parts: &Parts) -> Databases {
 }
 
 /// Whether `parts` may join a group.
-fn joins(parts: &Parts, proto: Proto) -> bool {
+pub(in crate::txn) fn joins(parts: &Parts, proto: Proto) -> bool {
     let bytes: usize = commands_of(parts).map(|command| command.request.bytes().len()).sum();
     bytes <= MEMBER_BYTES_MAX
         && parts.values().all(|part| part.absent.is_empty())
@@ -149,6 +165,8 @@ pub(in crate::txn) struct Recent {
     contended: HashSet<Want>,
     /// The shards whose last group was large. Its clients come back together, and the first ones would each take a permit for themselves.
     crowded: HashSet<Databases>,
+    /// How many groups in a row over these shards have met a lock in a parallel attempt.
+    aborted: HashMap<Databases, u8>,
 }
 
 /// What all members of a group have in common.
@@ -164,6 +182,8 @@ pub(in crate::txn) struct GroupKey {
 enum Awaited {
     Latch(Want),
     Permit,
+    /// A permit, too. The members [watch keys](crate::txn::watch::group).
+    PermitWatching,
 }
 
 /// Transactions that wait together.
@@ -196,9 +216,16 @@ impl Group {
 /// One transaction of a group.
 struct GroupMember {
     parts: Rc<Parts>,
-    wanted: LatchRequest,
+    needs: Needs,
     deadline: Instant,
     tell: oneshot::Sender<ClientOutcome>,
+}
+
+/// What a member needs before its commands may run.
+enum Needs {
+    Latches(LatchRequest),
+    /// Its watched keys must be unchanged. It brings its latches, which it shares with no other member.
+    Unchanged(LatchGuard, Vec<Tracked>),
 }
 
 /// What a member is told: nothing when it has to run alone.
@@ -213,11 +240,23 @@ impl Engine {
         })
     }
 
+    /// Like [`exec_together`](Self::exec_together), for a transaction that has its latches and a tracked watch.
+    pub(in crate::txn) async fn exec_among_watchers(
+        self: &Rc<Self>,
+        parts: &Rc<Parts>,
+        (latched, tracked): (LatchGuard, Vec<Tracked>),
+        proto: Proto,
+        deadline: Instant,
+    ) -> ClientOutcome {
+        let bound = GroupKey { awaited: Awaited::PermitWatching, places: databases(parts), proto };
+        self.exec_together(bound, parts, Needs::Unchanged(latched, tracked), deadline).await
+    }
+
     /// Carries out `parts` in a group; `None` if it has to run alone, with nothing done.
-    async fn exec_together(self: &Rc<Self>, bound: GroupKey, parts: &Rc<Parts>, wanted: &LatchRequest, deadline: Instant) -> ClientOutcome {
+    async fn exec_together(self: &Rc<Self>, bound: GroupKey, parts: &Rc<Parts>, needs: Needs, deadline: Instant) -> ClientOutcome {
         let (tell, mut told) = oneshot::channel();
         let joined = Instant::now();
-        let group = self.join(bound, GroupMember { parts: Rc::clone(parts), wanted: wanted.clone(), deadline, tell });
+        let group = self.join(bound, GroupMember { parts: Rc::clone(parts), needs, deadline, tell });
         let result = match timeout_at(deadline, &mut told).await {
             Err(_) if group.started.get().is_none() => {
                 add_lock_time(joined.elapsed());
@@ -260,6 +299,7 @@ impl Engine {
         let (mut latched, mut permit) = match bound.awaited {
             Awaited::Latch(taken) => (self.latches.take(&taken.into()).await, None),
             Awaited::Permit => (self.latches.nothing(), self.permits.enter(&bound.places).await),
+            Awaited::PermitWatching => (self.latches.nothing(), self.watchers_permits.enter(&bound.places).await),
         };
         // Let transactions that arrive now join: the larger the group, the less each member costs.
         let mut before = 0;
@@ -274,23 +314,31 @@ impl Engine {
             }
         }
         group.started.set(Some(Instant::now()));
-        // Drop members whose client gave up, and run those alone whose other latches are taken.
-        let (members, alone): (Vec<GroupMember>, Vec<GroupMember>) =
-            group.members.take().into_iter().partition(|member| !member.tell.is_closed() && latched.try_add(&member.wanted).is_ok());
-        alone.into_iter().for_each(|member| member.told(None));
-        let Some(deadline) = members.iter().map(|member| member.deadline).min() else { return };
-        match &mut permit {
-            Some(permit) if members.len() >= COMPANY_WIDE => {
-                permit.widen();
-                self.recent.borrow_mut().crowded.insert(bound.places);
+        let mut members = group.members.take();
+        // Their clients have given up.
+        members.retain(|member| !member.tell.is_closed());
+        let is_large = members.len() >= COMPANY_WIDE;
+        permit.iter_mut().filter(|_| is_large).for_each(Permit::widen);
+        let mut watches = GroupWatches::new();
+        match bound.awaited {
+            Awaited::Latch(_) => retain(&mut members, |member| member.adds_latches(&mut latched)),
+            Awaited::Permit => {
+                let all = LatchRequest::union(members.iter().filter_map(GroupMember::wanted));
+                match timeout(BRIEFLY, self.latches.take(&all)).await {
+                    Ok(all) => latched = all,
+                    Err(_) => retain(&mut members, |member| member.adds_latches(&mut latched)),
+                }
+                let crowded = &mut self.recent.borrow_mut().crowded;
+                let _ = if members.len() >= COMPANY_WIDE { crowded.insert(bound.places.clone()) } else { crowded.remove(&bound.places) };
             }
-            Some(_) => drop(self.recent.borrow_mut().crowded.remove(&bound.places)),
-            None => {}
+            Awaited::PermitWatching => watches = self.keep_unchanged(&mut members, &mut latched, bound.proto).await,
         }
-        let (parts, turn) = (merged(&members), Admission { _latched: latched, permit });
+        let Some(deadline) = members.iter().map(|member| member.deadline).min() else { return };
+        let (parts, turn) = (merged(&members), Some(Admission { _latched: latched, permit }));
         let result = match bound.awaited {
             Awaited::Latch(latch) => self.exec_contended(latch, &parts, bound.proto, turn, deadline).await,
-            Awaited::Permit => self.exec_uncontended(parts, bound.proto, turn).await,
+            Awaited::Permit => self.exec_briefly(bound.places, &parts, bound.proto, turn).await,
+            Awaited::PermitWatching => self.attempt_as_group(&parts, &watches, bound.proto, &mut { turn }).await,
         };
         let Ok(Executed::Replies(replies)) = result else {
             members.into_iter().for_each(|member| member.told(Some(result.clone())));
@@ -305,33 +353,47 @@ impl Engine {
         }
     }
 
-    /// Carries out a group that has waited for `latch`. It waits for the locks of other proxies until `deadline`.
-    async fn exec_contended(
-        self: &Rc<Self>,
-        latch: Want,
-        parts: &Parts,
-        proto: Proto,
-        turn: Admission,
-        deadline: Instant,
-    ) -> Result<Executed, ExecError> {
-        let first = if self.recent.borrow().contended.contains(&latch) { Order::Ordered } else { Order::Parallel };
-        let mut last = first;
-        let result = coordinator::exec(self, parts, proto, turn, &mut last, Some(deadline), None).await;
-        self.recent.borrow_mut().contended.extend((last != first).then_some(latch));
-        result
-    }
-
-    /// Makes the one attempt of a group that has waited for a permit.
-    async fn exec_uncontended(self: &Rc<Self>, parts: Parts, proto: Proto, turn: Admission) -> Result<Executed, ExecError> {
-        let Some(shard) = last_agent::choose(self, &parts) else {
-            return coordinator::exec(self, &parts, proto, turn, &mut Order::Parallel, None, None).await;
+    /// Watches the keys of `members` for all of them, and keeps those whose keys are unchanged. `latched` gets their latches.
+    async fn keep_unchanged(&self, members: &mut Vec<GroupMember>, latched: &mut LatchGuard, proto: Proto) -> GroupWatches {
+        // A slot that has moved would be prepared under the watch of another node.
+        let map = self.upstreams.map();
+        let is_current = |place: &Place| place.followed(&map).shard == place.shard;
+        retain(members, |member| member.parts.keys().chain(member.tracked().iter().map(|tracked| &tracked.place)).all(is_current));
+        let tracked: Vec<&[Tracked]> = members.iter().map(GroupMember::tracked).collect();
+        let Some((watches, stay)) = self.watch_as_group(&tracked, proto).await else {
+            members.drain(..).for_each(|member| member.told(Some(Err(ExecError::Unreachable))));
+            return GroupWatches::new();
         };
-        let (parts, members) = last_agent::join(self, parts, shard, proto)?;
-        coordinator::exec_once(self, self.terms(proto).tid, &parts, members, proto, turn, None).await?.ok_or(ExecError::LockWait)
+        let mut stay = stay.into_iter();
+        retain(members, |_| stay.next() == Some(true));
+        for member in members {
+            if let Needs::Unchanged(own, _) = &mut member.needs {
+                latched.absorb(own);
+            }
+        }
+        watches
     }
 }
 
+/// Keeps the `members` that `stay`. The others run alone.
+fn retain(members: &mut Vec<GroupMember>, mut stays: impl FnMut(&GroupMember) -> bool) {
+    members.extract_if(.., |member| !stays(member)).for_each(|member| member.told(None));
+}
+
 impl GroupMember {
+    fn wanted(&self) -> Option<&LatchRequest> {
+        if let Needs::Latches(wanted) = &self.needs { Some(wanted) } else { None }
+    }
+
+    /// Adds its latches to `latched`, if they are free.
+    fn adds_latches(&self, latched: &mut LatchGuard) -> bool {
+        self.wanted().is_some_and(|wanted| latched.try_add(wanted).is_ok())
+    }
+
+    fn tracked(&self) -> &[Tracked] {
+        if let Needs::Unchanged(_, tracked) = &self.needs { tracked } else { &[] }
+    }
+
     fn told(self, result: ClientOutcome) {
         // The client may have gone.
         let _ = self.tell.send(result);
@@ -344,7 +406,9 @@ fn merged(members: &[GroupMember]) -> Parts {
     for member in members {
         for (place, part) in &*member.parts {
             let commands = part.commands.iter().map(|(position, command)| (before + position, command.clone()));
-            parts.entry(*place).or_default().commands.extend(commands);
+            let all = parts.entry(*place).or_default();
+            all.commands.extend(commands);
+            all.watched.extend_from_slice(&part.watched);
         }
         before += commands_of(&member.parts).count();
     }

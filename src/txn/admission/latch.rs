@@ -5,7 +5,8 @@
 //! keys first, and later ones queue. All workers share the latches, because the clients of one hot key are spread over all workers.
 //!
 //! - **Performance, not safety.** The locks at the shards keep transactions apart. A latch that is lost, given up early or shared by
-//!   accident (two keys may hash to the same number) costs time and nothing else.
+//!   accident (two keys may hash to the same number) costs time and nothing else. Only inside a [group of
+//!   watchers](crate::txn::watch::group) do latches keep transactions apart: each member keeps its own until the group is formed.
 //! - **No deadlock.** All transactions take latches in the order of their numbers. None waits for a latch while it holds a lock at a shard.
 //! - **First come, first served**, for readers too: a reader does not pass a writer that came before. [`watch_queue`](super::watch_queue)
 //!   explains the one exception.
@@ -22,6 +23,7 @@ use std::collections::hash_map::Entry;
 use std::hash::BuildHasher as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use foldhash::quality::RandomState;
 use foldhash::{HashMap, HashSet};
 use smallvec::SmallVec;
@@ -95,6 +97,11 @@ impl Latches {
             wants.extend(part.absent.iter().map(|key| Want { number: self.number(place, key), exclusive: true }));
         }
         LatchRequest::of(wants)
+    }
+
+    /// The latches for reading `keys`, each at its place.
+    pub(in crate::txn) fn wanted_to_read(&self, keys: &[(Place, Vec<Bytes>)]) -> LatchRequest {
+        keys.iter().flat_map(|(place, names)| names.iter().map(|name| (self.number(place, name), false))).collect()
     }
 
     /// The latches for holding `keys` at `place`.
@@ -255,6 +262,11 @@ impl FromIterator<(u64, bool)> for LatchRequest {
 }
 
 impl LatchRequest {
+    /// The latches that any of `requests` needs.
+    pub(in crate::txn) fn union<'a>(requests: impl Iterator<Item = &'a Self>) -> Self {
+        Self::of(requests.flat_map(|request| request.0.iter().copied()).collect())
+    }
+
     /// The number of latches.
     pub(in crate::txn) fn len(&self) -> usize {
         self.0.len()
@@ -279,6 +291,11 @@ impl LatchRequest {
 }
 
 impl LatchGuard {
+    /// Takes over the latches of `other`.
+    pub(in crate::txn) fn absorb(&mut self, other: &mut Self) {
+        self.held.append(&mut other.held);
+    }
+
     /// Adds all of `wanted` without waiting, so the order in which latches are taken does not matter.
     ///
     /// # Errors

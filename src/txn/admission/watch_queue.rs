@@ -48,6 +48,10 @@ pub struct ContentionHint {
     broken: bool,
     /// Its turn had not ended yet.
     had_turn: bool,
+    /// It had company that it can commit with: see [`tracked`](crate::txn::watch::tracked).
+    pub(in crate::txn) tracks: bool,
+    /// It would have written every key that it watched.
+    pub(in crate::txn) wrote_all: bool,
 }
 
 /// A place in the WATCH queues of some keys; dropping it admits the next client.
@@ -117,7 +121,8 @@ impl Engine {
         let mut written: SmallVec<[(&Place, &[u8]); 8]> = written.collect();
         written.sort_unstable();
         let wrote = watch.keys().filter(|key| written.binary_search(key).is_ok());
-        ContentionHint { had_turn: watch.ticket().is_some_and(QueueTicket::is_turn), ..ContentionHint::of_writing(&self.latches, wrote) }
+        let hint = ContentionHint::of_writing(&self.latches, wrote);
+        ContentionHint { had_turn: watch.ticket().is_some_and(QueueTicket::is_turn), wrote_all: hint.wrote.len() == watch.len(), ..hint }
     }
 
     /// Queues for a turn to watch `keys`. `None` if it need not queue, or has waited for too long.

@@ -36,8 +36,9 @@ pub(in crate::txn) fn choose(engine: &Engine, parts: &Parts) -> Option<Site> {
 }
 
 /// Joins the slots of `parts` at `site` into one part. Returns the parts, and a participant for each in their order.
-pub(in crate::txn) fn join(engine: &Engine, parts: Parts, site: Site, proto: Proto) -> Result<(Parts, Vec<ParticipantDriver>), ExecError> {
-    let (joined, mut parts): (Parts, Parts) = parts.into_iter().partition(|(place, _)| place.site() == site);
+pub(in crate::txn) fn join(engine: &Engine, parts: &Parts, site: Site, proto: Proto) -> Result<(Parts, Vec<ParticipantDriver>), ExecError> {
+    let (joined, mut parts): (Parts, Parts) =
+        parts.iter().map(|(place, part)| (*place, part.clone())).partition(|(place, _)| place.site() == site);
     let batches =
         |parts: &Parts| parts.iter().map(|(place, part)| engine.batch_of_part(*place, part, proto)).collect::<Result<Vec<_>, _>>();
     let mut members: Vec<_> = batches(&parts)?.into_iter().map(ParticipantDriver::new).collect();
@@ -68,7 +69,7 @@ impl ParticipantDriver {
         let target = engine.target(&self.batch.participant, None).ok_or_else(|| unreachable(at, Step::Prepare))?;
         self.reached.replace(Some(Rc::clone(target.node())));
         let request = bundle::decide(terms, &self.joined, &self.batch, &self.run_id(engine));
-        let result = target.eval(terms.proto, Script::Decide, &request).await;
+        let result = self.call(&target, terms.proto, Step::Prepare, Script::Decide, &request).await;
         self.run.replace(target.run());
         match result {
             Ok(reply) if reply != bundle::IN_THE_WAY && !bundle::has_not_run(Script::Decide, &reply) => match prepare::answer(&reply) {
@@ -85,4 +86,4 @@ impl ParticipantDriver {
 }
 
 /// From so many slots on, their locks and records take a node longer than a round trip in a data centre takes.
-const SLOTS_MIN: usize = 8;
+const SLOTS_MIN: usize = 4;

@@ -167,7 +167,7 @@ impl Engine {
                 None => ParticipantDriver::eager(batch),
             });
         }
-        let executed = coordinator::exec_once(self, terms.tid, parts, members, proto, turn, client).await;
+        let executed = coordinator::exec_once(self, terms.tid, parts, members, proto, &mut Some(turn), client).await;
         match executed {
             Ok(None) => {}
             // Every participant has prepared, so none shares anything.

@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use super::{Fate, Keys, Watching, each};
 use crate::resp::{Proto, Request, Value};
 use crate::topology::ShardId;
-use crate::upstream::{Leased, Node};
+use crate::upstream::{Leased, Node, has_only};
 
 /// The lots of a worker. Each ends with its last watch.
 #[derive(Default)]
@@ -179,16 +179,5 @@ fn keyspace() -> Request {
     Request::new(&["INFO", "keyspace"])
 }
 
-/// Whether no database but `db` has keys, by the reply to [`keyspace`].
-fn has_only(db: u32, reply: &[u8]) -> bool {
-    let own = format!("db{db}:");
-    reply
-        .split(|byte| *byte == b'\n')
-        .all(|line| !line.starts_with(b"db") || line.starts_with(own.as_bytes()) || line.starts_with(ONLY_LAYOUT))
-}
-
 /// A server compares each key of a WATCH with all that the connection watches already.
 const KEYS_MAX: usize = 256;
-
-/// A static shard always has its layout in database 0.
-const ONLY_LAYOUT: &[u8] = b"db0:keys=1,";

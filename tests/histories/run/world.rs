@@ -67,6 +67,8 @@ impl World {
         setups[1] = setups[1].clone().set("transactions.kept_reply_bytes_max", 0);
         // In a cluster, the reads of the first weft rely on reports of locks however few they are.
         setups[0] = setups[0].clone().set("upstream.track_locks_from", 1);
+        // The same for watches, at the first two wefts.
+        setups[..2].iter_mut().for_each(|setup| *setup = setup.clone().set("transactions.track_watches_from", 1));
         // The clients of the last weft move between its workers.
         setups[WEFTS - 1] = setups[WEFTS - 1].clone().env("WEFT_ROVING", "1");
         let wefts: Vec<Weft> = setups.iter().map(|setup| setup.clone().start()).collect();

@@ -219,6 +219,7 @@ const WEFT_COUNTERS: &[(&str, &[Counter])] = &[
     ("locks_orphaned", &[Counter::LocksOrphaned]),
     ("watch_aborts", &[Counter::WatchAborts]),
     ("watches_lost", &[Counter::WatchesLost]),
+    ("watches_tracked", &[Counter::WatchesTracked]),
     ("lock_waits", &[Counter::LockWaits]),
     ("lane_waits", &[Counter::LaneWaits]),
     ("lock_timeouts", &[Counter::LockTimeouts]),

@@ -1,0 +1,119 @@
+//! EXECs with [tracked](super::tracked) watches commit as one [group](crate::txn::admission::group_commit).
+//!
+//! 1. The group watches the keys of all members with Redis's own WATCH, on one connection to each shard.
+//! 2. Then it asks each member's tracked watch. A member whose keys may have changed leaves the group.
+//! 3. The first step at each shard runs inside `MULTI … EXEC` on that connection. From then on the locks protect the keys.
+//!
+//! So no write can fall between two of these. Each member has the latches of its keys, so none writes a key that another watches.
+//!
+//! Whatever else happens, the members go on alone. Their tracked watches are still good, and tell each of them the truth about its own keys.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::tracked::Tracked;
+use super::{Fate, Keys, Watch, Watching, each};
+use crate::resp::{EXEC, Frame, MULTI, Proto, Request, elements};
+use crate::route::Site;
+use crate::txn::coordinator::Parts;
+use crate::txn::engine::{Engine, Executed};
+use crate::txn::error::ExecError;
+use crate::txn::protocol::Script;
+use crate::upstream::{Node, UpstreamError};
+
+/// The WATCH of a group at one shard. It guards one request.
+pub(in crate::txn) struct GroupWatch(Cell<Option<Watching>>);
+
+/// The WATCH of a group at each shard where a member watches keys.
+pub(in crate::txn) type GroupWatches = BTreeMap<Site, Rc<GroupWatch>>;
+
+impl GroupWatch {
+    /// Sends `request`, which calls `script`, to `node`. Nothing runs if a watched key has changed or the watch is gone, and the answer
+    /// is `TRYAGAIN` then.
+    ///
+    /// # Errors
+    /// [`UpstreamError::MaybeApplied`] when the reply is lost.
+    pub(in crate::txn) async fn eval(&self, node: &Rc<Node>, script: Script, request: &impl Frame) -> Result<Bytes, UpstreamError> {
+        let Some(mut watching) = self.0.take().filter(|watching| Rc::ptr_eq(watching.leased.node(), node)) else { return Ok(NOT_RUN) };
+        let requests: [&dyn Frame; 3] = [&MULTI, request, &EXEC];
+        let executed = match watching.leased.write(&requests).await {
+            Ok(mut replies) => replies.pop().unwrap_or_default(),
+            Err(UpstreamError::NotSent) => return Ok(NOT_RUN),
+            Err(error) => return Err(error),
+        };
+        watching.leased.set_watching(false);
+        match elements(&executed).ok().flatten().and_then(|mut replies| replies.pop()) {
+            Some(reply) if reply.starts_with(b"-NOSCRIPT") => script.load_again(&mut watching.leased).await,
+            Some(reply) => return Ok(reply),
+            None if executed.starts_with(b"-EXECABORT") || Fate::asked(&[executed]) == Fate::Changed => {}
+            // The server may have refused MULTI alone, and run the script.
+            None => return Err(UpstreamError::MaybeApplied),
+        }
+        Ok(NOT_RUN)
+    }
+}
+
+impl Engine {
+    /// Carries out `parts` in a group, if they can `join` one. `None`: they have to run alone, and nothing was done.
+    ///
+    /// # Errors
+    /// See [`ExecError`].
+    pub(in crate::txn) async fn exec_tracked(
+        self: &Rc<Self>,
+        parts: &Rc<Parts>,
+        watch: &Watch,
+        join: bool,
+        proto: Proto,
+    ) -> Result<Option<Executed>, ExecError> {
+        let seems_unchanged = || watch.tracked.iter().all(Tracked::seems_unchanged);
+        if join && watch.connections.is_empty() && seems_unchanged() {
+            self.refuse_eviction(parts.keys())?;
+            let deadline = Instant::now() + self.config.lock_wait_timeout;
+            let latched = self.turn(&self.latches.wanted(&**parts), deadline).await?;
+            if seems_unchanged()
+                && let Some(executed) = self.exec_among_watchers(parts, (latched, watch.tracked.clone()), proto, deadline).await
+            {
+                return executed.map(Some);
+            }
+        }
+        if seems_unchanged() {
+            return Ok(None);
+        }
+        // A node also reports the keys that it hands over with a slot.
+        let is_lost = join_all(watch.tracked.iter().map(Tracked::ask)).await.into_iter().max() == Some(Fate::Lost);
+        Ok(Some(if is_lost { self.watch_lost() } else { Executed::WatchBroken }))
+    }
+
+    /// Takes steps 1 and 2 for the watches of `members`. Returns for each member whether it stays; `None` if a shard has refused.
+    pub(in crate::txn) async fn watch_as_group(&self, members: &[&[Tracked]], proto: Proto) -> Option<(GroupWatches, Vec<bool>)> {
+        let mut sites: BTreeMap<Site, BTreeMap<_, Vec<Bytes>>> = BTreeMap::new();
+        for Tracked { place, names, .. } in members.iter().copied().flatten() {
+            sites.entry(place.site()).or_default().entry(*place).or_default().extend_from_slice(names);
+        }
+        let watches = sites.into_iter().map(async |((shard, db), keys)| {
+            let mut watching = self.begin_watching(shard, db, proto).await?;
+            watching.leased.set_watching(true);
+            watching.call(&each(b"WATCH", &Keys::from_iter(keys)).collect::<Vec<Request>>()).await.ok()?;
+            Some(((shard, db), Rc::new(GroupWatch(Cell::new(Some(watching))))))
+        });
+        let watches = join_all(watches).await.into_iter().collect::<Option<_>>()?;
+        // All questions leave before the first answer is awaited.
+        let questions: Vec<Vec<_>> = members.iter().map(|member| member.iter().map(Tracked::ask).collect()).collect();
+        let mut stay = Vec::with_capacity(members.len());
+        for member in questions {
+            let mut fate = Fate::Unchanged;
+            for question in member {
+                fate = fate.max(question.await);
+            }
+            stay.push(fate == Fate::Unchanged);
+        }
+        Some((watches, stay))
+    }
+}
+
+const NOT_RUN: Bytes = Bytes::from_static(b"-TRYAGAIN\r\n");
