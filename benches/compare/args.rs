@@ -193,7 +193,7 @@ pub(crate) fn samples_directory() -> PathBuf {
 
 /// The names that `--only` accepts.
 pub(crate) fn listing() -> String {
-    let workloads = WORKLOADS.iter().map(|workload| format!("  {:<14}{}\n", workload.name, workload.title));
+    let workloads = WORKLOADS.iter().map(|workload| format!("  {:<19}{}\n", workload.name, workload.title));
     let targets = Target::ALL.iter().map(|target| format!("  {}\n", target.name()));
     format!("workloads\n{}targets\n{}", workloads.collect::<String>(), targets.collect::<String>())
 }

@@ -13,6 +13,9 @@ pub(crate) const KEY_BYTES: usize = PREFIX.len() + DIGITS;
 const PREFIX: &[u8] = b"key:";
 const DIGITS: usize = 12;
 
+/// How many keys [`Draw::FewKeys`] uses.
+const FEW_KEYS: usize = 200;
+
 /// How many SETs are in flight during the first fill.
 const FILL_CHUNK: usize = 500;
 
@@ -68,12 +71,7 @@ impl Placement {
 
     /// Whether `draw` can choose its keys from this placement.
     pub(crate) fn allows(&self, draw: Draw) -> bool {
-        let needed = match draw {
-            Draw::OneServer | Draw::SameShard => 1,
-            Draw::TwoShards | Draw::HotKey | Draw::HotPair => 2,
-            Draw::Apart(shards) => shards,
-        };
-        self.shards.len() >= needed
+        !matches!(draw, Draw::Apart(shards) if shards > self.shards.len())
     }
 
     /// Fills `ids` with the keys for the next operations of connection `client`, out of `clients` connections.
@@ -91,18 +89,18 @@ impl Placement {
         if draw == Draw::SameShard && !self.in_one_slot.is_empty() {
             return self.in_one_slot[random.below(self.in_one_slot.len())];
         }
-        if draw == Draw::HotPair {
-            return [self.shards[0][0], self.shards[1][0]];
+        // One server plays both shards, so that the same program runs there.
+        let (one, other) =
+            self.shards.get(1).map_or_else(|| self.shards[0].split_at(self.shards[0].len() / 2), |other| (&self.shards[0], other));
+        let mut among = |keys: &[u32], most: usize| keys[random.below(keys.len().min(most))];
+        match draw {
+            Draw::HotPair => return [one[0], other[0]],
+            Draw::HotKey => return [one[0], among(other, usize::MAX)],
+            Draw::FewKeys => return [among(one, FEW_KEYS / 2), among(other, FEW_KEYS / 2)],
+            Draw::OneServer | Draw::SameShard | Draw::TwoShards | Draw::Apart(_) => {}
         }
-        if draw == Draw::HotKey {
-            let cold = &self.shards[1];
-            return [self.shards[0][0], cold[random.below(cold.len())]];
-        }
-        let first = random.below(self.shards.len());
-        let second = match draw {
-            Draw::TwoShards => (first + 1 + random.below(self.shards.len() - 1)) % self.shards.len(),
-            Draw::OneServer | Draw::SameShard | Draw::HotKey | Draw::HotPair | Draw::Apart(_) => first,
-        };
+        let (first, shards) = (random.below(self.shards.len()), self.shards.len());
+        let second = if draw == Draw::TwoShards && shards > 1 { (first + 1 + random.below(shards - 1)) % shards } else { first };
         let (ours, theirs) = (&self.shards[first], &self.shards[second]);
         let place = random.below(ours.len());
         // Within one shard, a step of at least one selects another key.
@@ -189,9 +187,11 @@ mod tests {
     }
 
     #[test]
-    fn one_server_has_no_two_shards() {
-        assert!(!Placement::on_one_server(10).allows(Draw::HotPair));
-        assert!(!Placement::on_one_server(10).allows(Draw::TwoShards));
-        assert!(Placement::on_one_server(10).allows(Draw::SameShard));
+    fn one_server_plays_two_shards_but_deals_to_one_only() {
+        let (placement, mut random) = (Placement::on_one_server(1000), Random::new(1));
+        assert!(placement.allows(Draw::Apart(1)) && !placement.allows(Draw::Apart(2)));
+        assert_eq!(placement.pair(Draw::HotPair, &mut random), [0, 500]);
+        let few: std::collections::BTreeSet<u32> = (0..5000).flat_map(|_| placement.pair(Draw::FewKeys, &mut random)).collect();
+        assert!(few.into_iter().eq((0..100).chain(500..600)));
     }
 }

@@ -41,6 +41,8 @@ pub(crate) enum Draw {
     HotKey,
     /// Two keys on two shards. All connections share both.
     HotPair,
+    /// Two keys on two shards, out of 200.
+    FewKeys,
     /// Any number of keys, dealt to this many shards in turn. They come from this connection's own part of the keyspace.
     Apart(usize),
 }

@@ -60,5 +60,5 @@ fn report(args: &CompareArgs, cell: &Cell, round: usize, outcome: &Outcome) {
         Ok(sample) => format!("{:.0}/s, generator {:.1} µs/op", sample.operations as f64 / sample.seconds, sample.generator_cpu_us),
         Err(why) => why.clone(),
     };
-    eprintln!("round {}/{}  {:<10}{:<14}{said}", round + 1, args.window.rounds, cell.workload.name, cell.target.name());
+    eprintln!("round {}/{}  {:<19}{:<14}{said}", round + 1, args.window.rounds, cell.workload.name, cell.target.name());
 }

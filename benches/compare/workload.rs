@@ -51,7 +51,7 @@ const TRANSACTION: &[&[Step]] = &[&[Multi, Set(A), Set(B), Exec]];
 const WATCH_LOOP: &[&[Step]] = &[&[WatchBoth], &[Get(A)], &[Get(B)], &[Multi, Set(A), Set(B), Exec]];
 
 /// The table of workloads, in the order in which they are measured and shown.
-pub(crate) const WORKLOADS: [Workload; 12] = [
+pub(crate) const WORKLOADS: [Workload; 14] = [
     command("get-p1", "GET, pipeline 1", GET, 1),
     command("set-p1", "SET, pipeline 1", SET, 1),
     command("get-p16", "GET, pipeline 16", GET, 16),
@@ -64,6 +64,8 @@ pub(crate) const WORKLOADS: [Workload; 12] = [
     contention("hot-key-2", "the same, one of the keys the same for everybody", TRANSACTION, Draw::HotKey),
     contention("contended-2", "the same, both keys the same for everybody", TRANSACTION, Draw::HotPair),
     contention("contended-watch-2", "WATCH, read, write of both", WATCH_LOOP, Draw::HotPair),
+    contention("few-keys-2", "MULTI of two SETs among 200 keys", TRANSACTION, Draw::FewKeys),
+    contention("few-keys-watch-2", "WATCH, read, write among 200 keys", WATCH_LOOP, Draw::FewKeys),
 ];
 
 impl Workload {
