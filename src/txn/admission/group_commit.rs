@@ -11,14 +11,15 @@
 //! A group that waits for a latch takes further latches only if they are free, so it breaks no lock order. A member whose other keys are
 //! not free runs alone and waits for its latches one by one.
 //!
-//! While a group waits for a permit, every transaction over its shards joins it, whatever its latches. Otherwise a few hundred keys would
-//! split the clients into as many small groups. Such a group waits for all its latches, in their order, and for locks at the shards. It
+//! While a group waits for a permit, every small transaction over its shards joins it, whatever its latches. Otherwise a few hundred keys
+//! would split the clients into many small groups. Such a group waits for all its latches, in their order, and for locks at the shards. It
 //! waits only [briefly](BRIEFLY): what lasts longer concerns one member, not all. Then the members go on without it.
 //!
 //! While another proxy wants the same keys, a parallel attempt would mostly be aborted. So groups that have found that ([`Recent`]) begin
 //! with an ordered one, and a transaction joins those of such a latch even if the latch is free.
 //!
-//! In a cluster, one node of a large group that waited for a permit is its [last agent](crate::txn::drive::last_agent), which needs neither locks nor prepare.
+//! In a cluster, one node of a large group that waited for a permit is its [last agent](crate::txn::drive::last_agent), which needs
+//! neither locks nor prepare.
 //!
 //! Transactions with [tracked watches](crate::txn::watch::group) form groups of their own, which wait for a permit.
 //!
