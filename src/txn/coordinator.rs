@@ -425,7 +425,7 @@ fn replies_of(parts: &Parts, replies: Vec<Option<Vec<Bytes>>>) -> Result<Execute
 /// How many steps of one transaction are under way at once: other requests at a shard wait for no more than these.
 pub(super) const STEPS_AT_ONCE: usize = 256;
 
-/// A transaction that meets no fault releases its locks within this time.
+/// Many round trips in a data centre: a lock that lasts longer probably has an owner in trouble.
 pub(super) const BRIEFLY: Duration = Duration::from_millis(20);
 
 /// Commands shorter than this are sent again to learn whether a lock is free; longer ones would waste bandwidth.
