@@ -149,21 +149,21 @@ fn a_prepare_that_arrives_late_meets_the_fence() {
 }
 
 fn a_prepare_arrives_late(mode: Mode) {
-    let wire = Wire::with(mode, |setup| setup.env("WEFT_FAILPOINT", "after-prepare"));
+    let mut wire = Wire::start(mode);
     wire.proxy.set(Way::Requests, call_of(Script::Prepare), Fault::Hold);
     let mut client = wire.weft.client();
     send_transaction(&mut client, increments(&wire.keys));
-    client.must_be_closed();
-    assert_eq!(left(&wire.shards, &[]), [(0, 't'), (0, 'x')]);
+    // A failpoint would end weft at the first shard's answer, perhaps before the second prepare has left.
+    wire.proxy.must_spring();
+    eventually(PATIENCE, "the first shard has prepared", || left(&wire.shards, &[]) == [(0, 't'), (0, 'x')]);
+    wire.weft.process().kill();
     let survivor = setup(&wire.shards).start();
     survivor.client().must_nil(&format!("GET {}", wire.keys[0]));
+    let mut second = wire.shards.servers()[1].client();
+    second.must_ok("CONFIG RESETSTAT");
     wire.proxy.release();
     // The fence's tombstone refuses the prepare for as long as the tombstone exists.
-    let mut second = wire.shards.servers()[1].client();
-    eventually(PATIENCE, "the prepare arrives", || {
-        let stats = second.call("INFO commandstats").text().unwrap();
-        stats.lines().any(|line| line.starts_with("cmdstat_evalsha:calls=2,"))
-    });
+    eventually(PATIENCE, "the prepare arrives", || second.call("INFO commandstats").text().unwrap().contains("cmdstat_evalsha:"));
     assert_eq!(left(&wire.shards, &[]), [(1, 't')]);
     assert_eq!(wire.on_shards(), [Reply::Nil, Reply::Nil]);
 }
