@@ -8,6 +8,8 @@ use weft::txn::Script;
 use super::{Held, PATIENT, counted, exec, is_record, must_have_no_locks, send_exec};
 use crate::support::{Client, Fault, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
+const OWNER: &str = "1-1-1-1";
+
 /// All clients are on one worker, so that the test knows which transactions form a group.
 pub(super) fn one_worker() -> Vec<(&'static str, u64)> {
     [PATIENT, &[("workers", 1)]].concat()
@@ -87,6 +89,37 @@ fn a_transaction_whose_keys_are_taken_joins_a_waiting_group_and_does_not_hold_it
     theirs.release();
     assert_eq!([0, 2].map(|index| clients[index].receive()), [[2, 2], [3, 3]].map(Reply::array));
     must_have_no_locks(&shards);
+}
+
+#[test]
+fn a_group_stays_together_while_it_waits_for_another_proxys_lock() {
+    let held = Held::start(&one_worker());
+    let locked = held.shards.key_on(1, "own3:");
+    held.shards.lock(&locked, OWNER, u64::from(u32::MAX) * 1000);
+    let all = Vec::from_iter((0..10).map(|index| held.own(&format!("own{index}:"))));
+    let clients = held.many(&all);
+    // The first refusal ends the parallel attempt. The ordered one gets the second.
+    held.proxies[1].release();
+    held.proxies[1].set_after(1, Way::Replies, format!("WEFTLOCKED {OWNER}"), Fault::Hold);
+    held.proxies[0].release();
+    held.proxies[1].must_spring();
+    held.shards.unlock(&locked, OWNER);
+    held.proxies[1].release();
+    clients.into_iter().for_each(|mut client| assert_eq!(client.receive(), Reply::array([1, 1])));
+    let records = held.shards.internal_keys().into_iter().filter(|(at, name)| *at == 1 && is_record(name)).count();
+    assert!(records <= 3, "{records} transactions");
+}
+
+#[test]
+fn an_attempt_waits_for_a_lock_no_longer_than_its_client() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    // Half of this lease is longer than a client of the tests waits for a reply.
+    let weft = Weft::setup(&shards).set("transactions.lease_ms", 60_000).set("transactions.patience_ms", 60_000);
+    let weft = weft.set("transactions.lock_wait_timeout_ms", 300).start();
+    let [a, b] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    shards.lock(&b, OWNER, u64::from(u32::MAX) * 1000);
+    weft.client().must_err(&["MSET", &a, "1", &b, "1"], "LOCKWAIT");
+    weft.client().must_nil(&["GET", &a]);
 }
 
 #[test]
