@@ -109,8 +109,8 @@ transactions:
   watch_keys_max: 65536
   # Clients whose WATCH loops over the same keys break each other go one after another, each for so long at most. 0: they do not wait.
   watch_turn_ms: 50
-  # With so many EXECs with WATCH under way over the same shards, a busy worker lets their clients watch and commit together.
-  # 0: never. 1: always.
+  # With so many EXECs with WATCH under way over the same shards, their clients watch and commit together, if they conflict or the
+  # worker is busy. 0: never. 1: always.
   track_watches_from: 8
   # Run cross-shard transactions although a shard's maxmemory-policy is allkeys-*, which may evict their records and locks.
   allow_eviction: false

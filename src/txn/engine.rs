@@ -59,7 +59,7 @@ pub struct Engine {
     /// The watches that may be parked, and the connections that parked ones share.
     pub(super) thinking: Thinking,
     pub(super) lots: Lots,
-    crowds: Crowds,
+    pub(super) crowds: Crowds,
     /// Committed transactions whose records will be deleted.
     pub(super) forgettable: RefCell<Forgettable>,
     /// The nodes whose replicas confirmed everything when the node was last asked.
@@ -270,6 +270,7 @@ impl Engine {
         // Transactions that wait for the same keys are no company for each other.
         let _crowd = crowd.filter(|_| !self.latches.is_any_held(&self.latches.wanted(&parts)));
         if !watch.tracked.is_empty() {
+            watch.expected = None;
             let shared = Rc::new(parts);
             if let Some(executed) = self.exec_tracked(&shared, &watch, joins, proto).await? {
                 return Ok(executed);

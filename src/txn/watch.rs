@@ -35,7 +35,7 @@ use futures::future::{join, join_all};
 use tokio::time::Instant;
 
 use self::parking::Away;
-use self::tracked::Tracked;
+use self::tracked::{Expected, Tracked};
 use super::admission::{ContentionHint, QueueTicket};
 use super::attempt::Redirect;
 use super::engine::{Engine, Executed};
@@ -55,6 +55,8 @@ use crate::upstream::{Leased, Upstreams};
 pub struct Watch {
     connections: Vec<Watching>,
     pub(super) tracked: Vec<Tracked>,
+    /// Present from the first tracked key until EXEC.
+    pub(super) expected: Option<Expected>,
     /// Connections that may be parked, and what is known of those that did not come back.
     away: Option<Rc<Away>>,
     fate: Fate,
@@ -237,6 +239,7 @@ impl Engine {
         held.follow(&self.upstreams);
         let count = |watch: &Watch| watch.places().map(|(_, keys)| keys.len()).sum::<usize>();
         let before = count(held);
+        self.crowds.count(contention_hint.broken);
         let is_queued = held.ticket.is_some();
         match &mut held.ticket {
             Some(ticket) => self.queue_for_more(ticket, &keys, contention_hint),
@@ -247,6 +250,7 @@ impl Engine {
         let outcome = match tracks {
             true if let Some(tracked) = self.track(&keys).await => {
                 held.tracked.extend(tracked);
+                held.expected = Some(self.crowds.expect());
                 Ok(())
             }
             _ => self.watch_all(&mut held.connections, keys, proto).await,

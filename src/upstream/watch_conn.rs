@@ -96,9 +96,14 @@ impl WatchConn {
 
     /// Asks how many of `names` exist. There is no answer after an error, a redirect or a loss.
     pub fn count(&self, names: &[Bytes]) -> oneshot::Receiver<i64> {
+        self.look(|request| write_exists(request, names))
+    }
+
+    /// The same for the EXISTS that `write` appends.
+    pub fn look(&self, write: impl FnOnce(&mut Vec<u8>)) -> oneshot::Receiver<i64> {
         let (tell, told) = oneshot::channel();
         let mut request = Vec::with_capacity(WATCH_BYTES);
-        write_exists(&mut request, names);
+        write(&mut request);
         self.send(Due::Count(tell), &request);
         told
     }

@@ -136,6 +136,10 @@ fn a_write_just_before_the_groups_first_step_breaks_its_member_alone() {
         scene.shard(shard).must_ok(&["SET", &scene.key(5, shard), "0"]);
         scene.wires[shard].release();
         assert_eq!((scene.broken(), scene.lost()), (vec![5], 0), "{mode:?} {shard}");
+        // Elsewhere the next groups may meet the locks of this one, before its abort arrives.
+        if (mode, shard) == (Mode::Cluster, 0) {
+            assert_eq!(scene.calls(shard, "sismember"), 0, "the others have formed a new group");
+        }
     }
 }
 
@@ -157,7 +161,7 @@ fn a_write_just_before_the_groups_watch_breaks_its_member_although_the_report_is
         scene.wires[0].must_spring();
         let before = scene.calls(0, "exists");
         scene.send();
-        eventually(PATIENCE, "the shard has answered for each member", || scene.calls(0, "exists") >= before + MEMBERS);
+        eventually(PATIENCE, "the shard has answered for each member", || scene.calls(0, "exists") >= before + 2 * MEMBERS);
         scene.wires[0].release();
         assert_eq!(scene.broken(), [5], "{mode:?}");
     }
@@ -229,6 +233,7 @@ fn a_lock_delays_only_the_member_that_needs_its_key() {
         let (mut reader, others) = (scene.shard(shard), Vec::from_iter((1..MEMBERS).map(|index| scene.key(index, shard))));
         eventually(PATIENCE, "the others commit", || others.iter().all(|key| reader.call(&["GET", key]).text().unwrap().ends_with('1')));
         reader.must_bulk(&["GET", &locked], "0");
+        assert_eq!(scene.calls(shard, "sismember"), 0, "the others have stayed a group");
         scene.shards.unlock(&locked, OWNER);
         assert_eq!(scene.broken(), NONE, "{mode:?} {shard}");
     }

@@ -300,7 +300,11 @@ impl Engine {
         let (mut latched, mut permit) = match bound.awaited {
             Awaited::Latch(taken) => (self.latches.take(&taken.into()).await, None),
             Awaited::Permit => (self.latches.nothing(), self.permits.enter(&bound.places).await),
-            Awaited::PermitWatching => (self.latches.nothing(), self.watchers_permits.enter(&bound.places).await),
+            Awaited::PermitWatching => {
+                let permit = self.watchers_permits.enter(&bound.places).await;
+                self.crowds.gather(&bound.places).await;
+                (self.latches.nothing(), permit)
+            }
         };
         // Let transactions that arrive now join: the larger the group, the less each member costs.
         let mut before = 0;
@@ -314,7 +318,8 @@ impl Engine {
                 groups.remove(&bound);
             }
         }
-        group.started.set(Some(Instant::now()));
+        let started = Instant::now();
+        group.started.set(Some(started));
         let mut members = group.members.take();
         // Their clients have given up.
         members.retain(|member| !member.tell.is_closed());
@@ -339,7 +344,11 @@ impl Engine {
         let result = match bound.awaited {
             Awaited::Latch(latch) => self.exec_contended(latch, &parts, bound.proto, turn, deadline).await,
             Awaited::Permit => self.exec_briefly(bound.places, &parts, bound.proto, turn).await,
-            Awaited::PermitWatching => self.attempt_as_group(&parts, &watches, bound.proto, &mut { turn }).await,
+            Awaited::PermitWatching => {
+                let result = self.attempt_as_group(&parts, &watches, bound.proto, &mut { turn }).await;
+                self.crowds.note_group(&bound.places, started.elapsed());
+                result
+            }
         };
         let Ok(Executed::Replies(replies)) = result else {
             members.into_iter().for_each(|member| member.told(Some(result.clone())));

@@ -45,7 +45,7 @@ pub struct ContentionHint {
     /// The queues of the keys that it watched and wrote.
     wrote: SmallVec<[u64; 2]>,
     /// A watched key had changed.
-    broken: bool,
+    pub(in crate::txn) broken: bool,
     /// Its turn had not ended yet.
     had_turn: bool,
     /// It had company that it can commit with: see [`tracked`](crate::txn::watch::tracked).

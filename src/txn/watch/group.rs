@@ -1,12 +1,13 @@
 //! EXECs with [tracked](super::tracked) watches commit as one [group](crate::txn::admission::group_commit).
 //!
 //! 1. The group watches the keys of all members with Redis's own WATCH, on one connection to each shard.
-//! 2. Then it asks each member's tracked watch. A member whose keys may have changed leaves the group.
+//! 2. Then it asks each member's tracked watch. A member leaves the group if its keys may have changed, or if one is locked.
 //! 3. The first step at each shard runs inside `MULTI … EXEC` on that connection. From then on the locks protect the keys.
 //!
 //! So no write can fall between two of these. Each member has the latches of its keys, so none writes a key that another watches.
 //!
-//! Whatever else happens, the members go on alone. Their tracked watches are still good, and tell each of them the truth about its own keys.
+//! Whatever else happens, the tracked watches are still good, and tell each member the truth about its own keys. If they seem unchanged, it
+//! joins the next group, and after some groups it goes on alone. No group waits for a lock: its owner would break the member's watch.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -71,9 +72,9 @@ impl Engine {
         proto: Proto,
     ) -> Result<Option<Executed>, ExecError> {
         let seems_unchanged = || watch.tracked.iter().all(Tracked::seems_unchanged);
-        if join && watch.connections.is_empty() && seems_unchanged() {
+        let deadline = Instant::now() + self.config.lock_wait_timeout;
+        for _ in (0..GROUPS_MAX).take_while(|_| join && watch.connections.is_empty() && seems_unchanged()) {
             self.refuse_eviction(parts.keys())?;
-            let deadline = Instant::now() + self.config.lock_wait_timeout;
             let latched = self.turn(&self.latches.wanted(&**parts), deadline).await?;
             if seems_unchanged()
                 && let Some(executed) = self.exec_among_watchers(parts, (latched, watch.tracked.clone()), proto, deadline).await
@@ -103,17 +104,22 @@ impl Engine {
         });
         let watches = join_all(watches).await.into_iter().collect::<Option<_>>()?;
         // All questions leave before the first answer is awaited.
-        let questions: Vec<Vec<_>> = members.iter().map(|member| member.iter().map(Tracked::ask).collect()).collect();
+        let map = self.upstreams.map();
+        let questions: Vec<Vec<_>> =
+            members.iter().map(|member| member.iter().map(|tracked| tracked.is_ready(map.affinity())).collect()).collect();
         let mut stay = Vec::with_capacity(members.len());
         for member in questions {
-            let mut fate = Fate::Unchanged;
+            let mut is_ready = true;
             for question in member {
-                fate = fate.max(question.await);
+                is_ready &= question.await;
             }
-            stay.push(fate == Fate::Unchanged);
+            stay.push(is_ready);
         }
         Some((watches, stay))
     }
 }
+
+/// How many groups an EXEC tries. Then it takes its locks alone, and can wait for them.
+const GROUPS_MAX: usize = 3;
 
 const NOT_RUN: Bytes = Bytes::from_static(b"-TRYAGAIN\r\n");

@@ -13,9 +13,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use foldhash::HashMap;
 use futures::future::join_all;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{EAGER_LOOKS, Fate, Keys};
+use crate::affinity::Affinity;
 use crate::metrics::Counter;
 use crate::route::Place;
 use crate::topology::Mode;
@@ -52,6 +54,13 @@ impl Tracked {
                 None => Fate::Lost,
             }
         }
+    }
+
+    /// Whether the keys are unchanged, and no transaction is about to write one. The questions leave before the future is polled.
+    pub(super) fn is_ready(&self, affinity: &Affinity) -> impl Future<Output = bool> {
+        let locks = self.conn.look(|out| write_exists(out, self.place.slot, affinity, self.names.iter().map(|name| &name[..])));
+        let fate = self.ask();
+        async move { fate.await == Fate::Unchanged && locks.await == Ok(0) }
     }
 }
 
@@ -94,13 +103,24 @@ impl Engine {
 #[derive(Default)]
 pub(in crate::txn) struct Crowds {
     by_places: RefCell<HashMap<Databases, Crowd>>,
-    is_busy: Cell<bool>,
+    /// The worker is busy, or its clients conflict. An EXEC that meets a lock takes more round trips alone than in a group.
+    needs_groups: Cell<bool>,
+    /// The WATCHes since the last review, and the retries among them.
+    watches: Cell<usize>,
+    retries: Cell<usize>,
+    /// Each tracked watch has a receiver until its EXEC.
+    expected: watch::Sender<()>,
 }
+
+/// Groups wait a moment for the EXEC of the watch that has this.
+pub(super) type Expected = watch::Receiver<()>;
 
 #[derive(Default)]
 struct Crowd {
     /// Each EXEC has a reference.
     under_way: Rc<()>,
+    /// How long the last group took.
+    took: Duration,
     /// When they were last many.
     was_large: Option<Instant>,
 }
@@ -110,16 +130,41 @@ impl Crowds {
     pub(in crate::txn) fn enter(&self, places: Databases, large: usize, now: Instant) -> (Rc<()>, bool) {
         let mut crowds = self.by_places.borrow_mut();
         let crowd = crowds.entry(places).or_default();
-        // If the worker has time, they are many because the shards are far away, and more round trips would only slow them down.
-        if large == 1 || self.is_busy.get() && (1..=Rc::strong_count(&crowd.under_way)).contains(&large) {
+        // Otherwise they are many because the shards are far away, and more round trips would only slow them down.
+        if large == 1 || self.needs_groups.get() && (1..=Rc::strong_count(&crowd.under_way)).contains(&large) {
             crowd.was_large = Some(now);
         }
         (Rc::clone(&crowd.under_way), crowd.is_large(now))
     }
 
+    /// Counts a WATCH. It `is_retry` if the client's last one was broken.
+    pub(super) fn count(&self, is_retry: bool) {
+        self.watches.set(self.watches.get() + 1);
+        self.retries.set(self.retries.get() + usize::from(is_retry));
+    }
+
+    /// Lets groups wait for the EXEC of a tracked watch, until the result is dropped.
+    pub(super) fn expect(&self) -> Expected {
+        self.expected.subscribe()
+    }
+
+    /// Returns when a group over `places` should start: when no further EXEC is expected, or after as long as the last group took.
+    ///
+    /// A group costs the worker and the shards seven requests, however small it is. The same rule groups the commits of Linux's jbd2. It
+    /// follows the load: at most it doubles the time that a group takes anyway.
+    pub(in crate::txn) async fn gather(&self, places: &Databases) {
+        let took = self.by_places.borrow().get(places).map_or(Duration::ZERO, |crowd| crowd.took);
+        let _ = timeout(took.min(GATHERING_MAX), self.expected.closed()).await;
+    }
+
+    /// Notes how long a group over `places` took.
+    pub(in crate::txn) fn note_group(&self, places: &Databases, took: Duration) {
+        self.by_places.borrow_mut().get_mut(places).into_iter().for_each(|crowd| crowd.took = took);
+    }
+
     /// Notes the worker's `load`, and forgets the crowds that have dispersed.
     pub(in crate::txn) fn review(&self, now: Instant, load: u32) {
-        self.is_busy.set(load >= BUSY);
+        self.needs_groups.set((self.retries.take() * RETRIES_ONE_IN > self.watches.take()) | (load >= BUSY));
         self.by_places.borrow_mut().retain(|_, crowd| Rc::strong_count(&crowd.under_way) > 1 || crowd.is_large(now));
     }
 }
@@ -136,6 +181,12 @@ const REMEMBERED: Duration = Duration::from_millis(300);
 /// In thousandths of a core. A worker that shares its core with busy shards gets little more.
 const BUSY: u32 = 300;
 
+/// Clients conflict if more than one WATCH in so many is a retry.
+const RETRIES_ONE_IN: usize = 10;
+
+/// A client waits for the latches of a group's members only [briefly](BRIEFLY), and the group needs time of its own.
+const GATHERING_MAX: Duration = Duration::from_millis(10);
+
 /// The time-outs of a connection of its own follow, and a client must not wait for two of them.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
@@ -145,6 +196,10 @@ const NAME_BYTES_MAX: usize = 512;
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
+    use futures::FutureExt as _;
+
     use super::*;
 
     #[test]
@@ -159,5 +214,34 @@ mod tests {
         assert!(enter(2, now).1 && !enter(2, now + REMEMBERED).1);
         crowds.review(now + REMEMBERED, 0);
         assert!(crowds.by_places.borrow().is_empty() && enter(1, now).1);
+    }
+
+    #[test]
+    fn a_crowd_is_large_while_many_conflict() {
+        for (retries, is_large) in [(0, false), (2, false), (3, true)] {
+            let (crowds, now) = (Crowds::default(), Instant::now());
+            let _first = crowds.enter(Databases::new(), 2, now);
+            (0..20).for_each(|number| crowds.count(number < retries));
+            crowds.review(now, 0);
+            assert_eq!(crowds.enter(Databases::new(), 2, now).1, is_large);
+            crowds.review(now, 0);
+            assert!(!crowds.enter(Databases::new(), 2, now + REMEMBERED).1);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_group_waits_for_expected_members_but_not_for_long() {
+        let (crowds, places) = (Crowds::default(), Databases::new());
+        let _exec = crowds.enter(places.clone(), 1, Instant::now());
+        crowds.note_group(&places, Duration::from_secs(3600));
+        let ([first, second], mut gathered) = ([crowds.expect(), crowds.expect()], pin!(crowds.gather(&places)));
+        for expected in [first, second] {
+            assert_eq!(gathered.as_mut().now_or_never(), None);
+            drop(expected);
+        }
+        assert_eq!(gathered.now_or_never(), Some(()));
+
+        let _thinking = crowds.expect();
+        assert_eq!(timeout(Duration::from_secs(60), crowds.gather(&places)).await, Ok(()));
     }
 }
