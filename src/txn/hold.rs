@@ -17,7 +17,7 @@
 //! transaction can come between its reads and its writes.
 //!
 //! The first attempt asks all participants at once, and releases everything if one refuses. Later attempts ask one participant after the
-//! other, in the global order. They may wait for half a lease while they hold keys.
+//! other, in the global order ([`Taking`]). They may wait for half a lease while they hold keys.
 
 mod bundles;
 
@@ -30,7 +30,7 @@ use futures::StreamExt as _;
 use futures::future::{join, join_all, try_join_all};
 use futures::stream;
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use self::bundles::Bundle;
 use super::admission::LatchGuard;
@@ -41,7 +41,7 @@ use super::drive::ParticipantDriver;
 use super::engine::{Engine, Executed};
 use super::error::ExecError;
 use super::failpoint::{self, Deed, Moment};
-use super::protocol::hold::{Answer, answer, has_all, looks, request};
+use super::protocol::hold::{Answer, Taking, answer, has_all, looks, request};
 use super::protocol::watch::Fate;
 use super::protocol::{Batch, KeyLock, Locked, Participant, Script, Terms, TxnId, part, unlock};
 use super::snapshot::in_order;
@@ -64,8 +64,8 @@ pub struct Hold {
 
 /// Why not all keys are held.
 enum Obstacle {
-    /// The transaction may try again: another one holds a key of this batch, if the answer named it.
-    Locked(Option<(Locked, Batch)>),
+    /// The transaction may try again: another one holds a key at the participant with this number, if the answer named it.
+    Locked(usize, Option<Locked>),
     Failed(ExecError),
 }
 
@@ -89,33 +89,16 @@ impl Engine {
         let wanted = self.latches.wanted_by(batches.iter().map(|(place, batch)| (place, &batch.keys[..])));
         let latched = self.turn(&wanted, deadline).await?;
         give_way_after(count).await;
-        for tries in 0.. {
-            let mut hold = Hold::new(self, Rc::clone(&batches));
-            let taken = if tries == 0 { hold.take_at_once().await } else { hold.take_in_order(deadline).await };
-            let obstacle = match taken {
-                Ok(()) => {
-                    hold.latched = Some(latched);
-                    hold.keep();
-                    return Ok(hold);
-                }
-                Err(obstacle) => obstacle,
-            };
+        let terms = self.terms(Proto::Resp2);
+        let mut hold = Hold { engine: Rc::clone(self), terms, batches, latched: Some(latched), renewal: None };
+        if let Err(error) = hold.take_all(deadline).await {
             hold.release().await;
-            match obstacle {
-                Obstacle::Failed(error) => return Err(error),
-                Obstacle::Locked(_) if Instant::now() >= deadline => break,
-                Obstacle::Locked(Some((locked, batch))) => {
-                    let _ = tokio::time::timeout_at(deadline, self.wait_for_lock(&batch, Some(locked), tries)).await;
-                }
-                Obstacle::Locked(None) => self.pause(tries).await,
-            }
+            return Err(error);
         }
-        self.counts.count(Counter::LockTimeouts);
-        Err(ExecError::LockWait)
+        hold.keep();
+        Ok(hold)
     }
-}
 
-impl Engine {
     /// Holds each key at its place, exclusively if its flag is true.
     ///
     /// # Errors
@@ -133,8 +116,44 @@ impl Engine {
 }
 
 impl Hold {
-    fn new(engine: &Rc<Engine>, batches: Rc<[(Place, Batch)]>) -> Self {
-        Self { engine: Rc::clone(engine), terms: engine.terms(Proto::Resp2), batches, latched: None, renewal: None }
+    /// Makes attempts until all keys are held, or until `deadline`. After an error, some may be held.
+    async fn take_all(&mut self, deadline: Instant) -> Result<(), ExecError> {
+        let (mut step, mut patience, mut met, mut tries) = (Taking::All, deadline, None, 0);
+        loop {
+            let taken = match step {
+                Taking::Held => return Ok(()),
+                Taking::All => self.take_at_once().await.map(|()| self.batches.len()),
+                // Where the attempt has waited, only the participant's own answer tells whether it is free.
+                Taking::From(at) => self.take_from(at, tries > 0).await,
+                Taking::Release(_) if Instant::now() >= deadline => {
+                    self.engine.counts.count(Counter::LockTimeouts);
+                    return Err(ExecError::LockWait);
+                }
+                Taking::Release(_) => {
+                    give_back(&self.engine, self.terms.tid, Rc::clone(&self.batches)).await;
+                    step = step.next();
+                    continue;
+                }
+                Taking::Wait { at, from } => {
+                    let until = if from == 0 { deadline } else { patience };
+                    let _ = timeout_at(until, self.engine.wait_for_lock(&self.batches[at].1, met, tries)).await;
+                    // With nothing held, a new attempt begins.
+                    if from == 0 {
+                        self.terms = self.engine.terms(Proto::Resp2);
+                        patience = deadline.min(Instant::now() + self.engine.config.lease / 2);
+                    }
+                    (step, tries) = (step.next(), tries + 1);
+                    continue;
+                }
+            };
+            match taken {
+                Ok(held) => (step, tries) = (Taking::after(held, self.batches.len()), 0),
+                Err(Obstacle::Locked(at, locked)) => {
+                    (step, met) = (step.refused(at, locked.is_some() && Instant::now() < patience), locked)
+                }
+                Err(Obstacle::Failed(error)) => return Err(error),
+            }
+        }
     }
 
     /// Asks all participants, without an order.
@@ -146,7 +165,7 @@ impl Hold {
                 return Ok(());
             }
             let taken = match bundles::hold(&self.engine, &self.terms, &bundle).await {
-                Ok(rest) => join_all(rest.iter().map(|batch| take(&self.engine, &self.terms, batch))).await.into_iter().collect(),
+                Ok(rest) => join_all(rest.iter().map(|batch| self.take(batch))).await.into_iter().collect(),
                 Err(error) => Err(Obstacle::Failed(error)),
             };
             refused.set(refused.get() || taken.is_err());
@@ -155,23 +174,54 @@ impl Hold {
         each_bundle(&self.engine, &self.batches, take).await.into_iter().collect()
     }
 
-    /// Asks one participant after the other, and waits at each.
-    async fn take_in_order(&self, deadline: Instant) -> Result<(), Obstacle> {
-        let patience = deadline.min(Instant::now() + self.engine.config.lease / 2);
-        for bundle in bundles::in_order(&self.engine.upstreams.map(), &self.batches) {
-            for batch in bundles::hold(&self.engine, &self.terms, &bundle).await.map_err(Obstacle::Failed)? {
-                for tries in 0.. {
-                    match take(&self.engine, &self.terms, batch).await {
-                        Err(Obstacle::Locked(Some((locked, _)))) if Instant::now() < patience => {
-                            let _ = tokio::time::timeout_at(patience, self.engine.wait_for_lock(batch, Some(locked), tries)).await;
-                        }
-                        Ok(()) => break,
-                        Err(obstacle) => return Err(obstacle),
-                    }
-                }
-            }
+    /// Asks the participant number `at`, `alone` or with those that follow it at its node. Returns up to which number the keys are held.
+    async fn take_from(&self, at: usize, alone: bool) -> Result<usize, Obstacle> {
+        let mut bundle = bundles::in_order(&self.engine.upstreams.map(), &self.batches, at);
+        bundle.truncate(if alone { 1 } else { usize::MAX });
+        let rest = bundles::hold(&self.engine, &self.terms, &bundle).await.map_err(Obstacle::Failed)?;
+        // A server may run no bundle at all, so the next participants are asked alone, too.
+        for batch in rest {
+            self.take(batch).await?;
         }
-        Ok(())
+        Ok(at + bundle.len())
+    }
+
+    /// Holds the keys of `batch`, wherever its participant is by now.
+    async fn take(&self, batch: &Batch) -> Result<(), Obstacle> {
+        give_way().await;
+        let (engine, request, start) = (&self.engine, request(&self.terms, batch, false), Instant::now());
+        let at = || self.batches.iter().take_while(|(_, other)| other.participant != batch.participant).count();
+        let (mut ask, mut tries) = (None, 0);
+        loop {
+            failpoint::hit(Moment::Before(Deed::Hold));
+            let reply = match engine.target(&batch.participant, ask.take()) {
+                Some(target) => match target.eval(Proto::Resp2, Script::Hold, &request).await {
+                    // The shard has another server.
+                    Err(UpstreamError::NotSent) if target.node().is_closed() => Ok(Bytes::from_static(b"-TRYAGAIN")),
+                    reply => reply,
+                },
+                None => Ok(Bytes::from_static(b"-CLUSTERDOWN")),
+            };
+            failpoint::hit(Moment::After(Deed::Hold));
+            // After a lost reply the locks may be taken: the caller releases them like the others.
+            let Ok(reply) = reply else { return Err(Obstacle::Failed(ExecError::Unreachable)) };
+            if let Some(redirect) = Redirect::parse(&reply) {
+                if start.elapsed() >= engine.config.lock_wait_timeout {
+                    return Err(Obstacle::Failed(ExecError::Unreachable));
+                }
+                ask = engine.follow(redirect, tries).await;
+                tries += 1;
+                continue;
+            }
+            return match answer(&reply) {
+                Ok(Answer::Held) => Ok(()),
+                Ok(Answer::Locked(locked)) => Err(Obstacle::Locked(at(), Some(locked))),
+                Ok(Answer::Found(_)) => Err(Obstacle::Locked(at(), None)),
+                Ok(Answer::ClockApart) => Err(Obstacle::Failed(ExecError::Rejected(error_reply::CLOCK_APART.to_owned()))),
+                Ok(Answer::Exists) => Err(Obstacle::Failed(ExecError::Unreachable)),
+                Err(_) => Err(Obstacle::Failed(ExecError::Refused(reply))),
+            };
+        }
     }
 
     /// Renews the lease until the hold is over.
@@ -320,43 +370,6 @@ impl Drop for Hold {
             let release = give_back(&self.engine, self.terms.tid, Rc::clone(&self.batches));
             self.engine.tasks.borrow_mut().spawn_local(release);
         }
-    }
-}
-
-/// Holds the keys of `batch`, wherever its participant is by now.
-async fn take(engine: &Engine, terms: &Terms, batch: &Batch) -> Result<(), Obstacle> {
-    give_way().await;
-    let (request, start) = (request(terms, batch, false), Instant::now());
-    let (mut ask, mut tries) = (None, 0);
-    loop {
-        failpoint::hit(Moment::Before(Deed::Hold));
-        let reply = match engine.target(&batch.participant, ask.take()) {
-            Some(target) => match target.eval(Proto::Resp2, Script::Hold, &request).await {
-                // The shard has another server.
-                Err(UpstreamError::NotSent) if target.node().is_closed() => Ok(Bytes::from_static(b"-TRYAGAIN")),
-                reply => reply,
-            },
-            None => Ok(Bytes::from_static(b"-CLUSTERDOWN")),
-        };
-        failpoint::hit(Moment::After(Deed::Hold));
-        // After a lost reply the locks may be taken: the caller releases them like the others.
-        let Ok(reply) = reply else { return Err(Obstacle::Failed(ExecError::Unreachable)) };
-        if let Some(redirect) = Redirect::parse(&reply) {
-            if start.elapsed() >= engine.config.lock_wait_timeout {
-                return Err(Obstacle::Failed(ExecError::Unreachable));
-            }
-            ask = engine.follow(redirect, tries).await;
-            tries += 1;
-            continue;
-        }
-        return match answer(&reply) {
-            Ok(Answer::Held) => Ok(()),
-            Ok(Answer::Locked(locked)) => Err(Obstacle::Locked(Some((locked, batch.clone())))),
-            Ok(Answer::Found(_)) => Err(Obstacle::Locked(None)),
-            Ok(Answer::ClockApart) => Err(Obstacle::Failed(ExecError::Rejected(error_reply::CLOCK_APART.to_owned()))),
-            Ok(Answer::Exists) => Err(Obstacle::Failed(ExecError::Unreachable)),
-            Err(_) => Err(Obstacle::Failed(ExecError::Refused(reply))),
-        };
     }
 }
 

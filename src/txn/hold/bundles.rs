@@ -17,11 +17,11 @@ use crate::upstream::{UpstreamError, give_way};
 /// Batches that travel together, or a single one.
 pub(super) type Bundle<'a> = Vec<&'a Batch>;
 
-/// Divides `batches` into bundles, and keeps their order.
-pub(super) fn in_order<'a>(map: &SlotMap, batches: &'a [(Place, Batch)]) -> Vec<Bundle<'a>> {
-    let site = |placed: &_| site(map, placed, batches.len());
-    let runs = batches.chunk_by(|one, next| site(one).is_some() && site(one) == site(next));
-    runs.flat_map(|run| run.chunks(STEPS_MAX)).map(|run| run.iter().map(|(_, batch)| batch).collect()).collect()
+/// The bundle that begins with number `from` of `batches`, in their order.
+pub(super) fn in_order<'a>(map: &SlotMap, batches: &'a [(Place, Batch)], from: usize) -> Bundle<'a> {
+    let (site, next) = (|placed: &_| site(map, placed, batches.len()), &batches[from..batches.len().min(from + STEPS_MAX)]);
+    let run = next.chunk_by(|one, next| site(one).is_some() && site(one) == site(next)).next();
+    run.into_iter().flatten().map(|(_, batch)| batch).collect()
 }
 
 /// Divides `batches` into bundles, one for each shard in turn, so that all shards work at the same time.

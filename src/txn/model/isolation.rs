@@ -12,7 +12,7 @@
 //! the requests weft sends:
 //!
 //! - The choice of a path, the requests and the reading of their replies come from `txn::protocol` and `txn::one_phase`. So do the steps
-//!   of WATCH and of its renewal.
+//!   of WATCH, of its renewal, and of the attempts to hold keys.
 //! - What a shared connection knows of the gate is `upstream::Gate` and `upstream::arming`.
 //! - The model stands in for the tasks that await replies and call these. A mutant changes what goes in or comes out.
 //! - Transactions are the state machines of `txn::state`. A transaction that computes holds its keys first (`exec`). So does one that
@@ -260,6 +260,8 @@ enum Mutant {
     SharesLeftBehind,
     /// prepare yields to shared locks although its transaction holds the keys.
     HolderGivesWay,
+    /// An attempt that has asked all participants at once waits while it holds keys.
+    WaitsOutOfOrder,
 }
 
 impl Scenario {

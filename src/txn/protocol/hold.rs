@@ -1,4 +1,4 @@
-//! hold (protocol §5): prepare's locks without a record, and the check that they are still there.
+//! hold (protocol §5): prepare's locks without a record, the order of the attempts to take them, and the check that they are still there.
 
 use bytes::Bytes;
 
@@ -20,6 +20,45 @@ pub enum Answer {
     ClockApart,
     /// Another proxy resolved the transaction as dead, or prepare has come before.
     Found(State),
+}
+
+/// The next step towards holding all keys. The engine and the isolation model drive this machine. It numbers the participants in the global
+/// order.
+///
+/// Only an attempt that takes its locks in that order waits while it has some. So there is no deadlock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(in crate::txn) enum Taking {
+    /// Asks all participants at once.
+    All,
+    /// Asks this participant. The keys of all before it are held.
+    From(usize),
+    /// Releases all keys, because this participant has refused.
+    Release(usize),
+    /// Waits for the lock at the participant `at`. The keys of all before the participant `from` are held.
+    Wait { at: usize, from: usize },
+    /// All keys are held.
+    Held,
+}
+
+impl Taking {
+    /// The step after the keys of the first `held` of `count` participants were found held.
+    pub(in crate::txn) fn after(held: usize, count: usize) -> Self {
+        if held < count { Self::From(held) } else { Self::Held }
+    }
+
+    /// The step after the participant `at` has refused. Without `patience`, the attempt ends.
+    pub(in crate::txn) fn refused(self, at: usize, patience: bool) -> Self {
+        if patience && self != Self::All { Self::Wait { at, from: at } } else { Self::Release(at) }
+    }
+
+    /// The step after a release or a wait.
+    pub(in crate::txn) fn next(self) -> Self {
+        match self {
+            Self::Release(at) => Self::Wait { at, from: 0 },
+            Self::Wait { from, .. } => Self::From(from),
+            Self::All | Self::From(_) | Self::Held => self,
+        }
+    }
 }
 
 /// The request to hold the keys of `batch`, whose commands do not matter yet. `again` renews the lease, if no lock was taken away.

@@ -1,7 +1,7 @@
 //! EXEC of a client that watches keys, if one participant has all its keys: `txn/watch/at_one.rs`.
 
 use super::client::LEASED;
-use super::exec::{End, Stage, Then, frame, terms};
+use super::exec::{End, Stage, frame, terms};
 use super::renewal::Renewing;
 use super::transaction::value;
 use super::world::World;
@@ -32,7 +32,7 @@ impl World {
                 self.end(scenario, client, Ok(reads.zip(replies.iter().map(value)).collect()));
             }
             WatchingAnswer::Shared { .. } if scenario.has(Mutant::LockCountsAsNil) => {
-                self.give_all_back(scenario, client, Then::End(End::Changed));
+                self.give_all_back(scenario, client, End::Changed);
             }
             WatchingAnswer::Shared { owners, .. } => {
                 self.clients[client].renewals.insert(server, Renewing::Refused(owners));

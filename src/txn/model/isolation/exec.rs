@@ -9,9 +9,10 @@
 //! 3. It releases the locks that it only shares.
 //! 4. The state machines of `txn::state` commit the rest. Each prepare goes on the watching connection, if there is one.
 //!
-//! The first attempt requests the locks of all participants at once. Later ones request them one after the other, and wait. An attempt that
-//! has released all its locks has left nothing, so the next one uses the same transaction ID. `at_one` covers transactions whose keys are
-//! all at one participant.
+//! weft's own [`Taking`] orders the attempts of step 1. An attempt that has released all its locks has left nothing, so the next one uses the
+//! same transaction ID. `at_one` covers transactions whose keys are all at one participant.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -22,18 +23,17 @@ use super::world::{BEHIND, World, home, share, tid};
 use super::{Key, Mutant, Op, Scenario};
 use crate::resp::{Frame, Proto, Request};
 use crate::txn::one_phase::guarded_request;
+use crate::txn::protocol::hold::Taking;
 use crate::txn::protocol::watch::Fate;
 use crate::txn::protocol::{Batch, Terms, hold, unlock};
 
 /// What a transaction waits for that holds or shares keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Stage {
-    /// The locks of all its servers, or of one.
-    Taking(Option<usize>),
-    /// The release of its locks.
-    GivingBack(Then),
-    /// Another transaction's lock at the first server. It then requests its locks at the second.
-    Waiting(usize, usize),
+    /// A step towards its locks.
+    Taking(Taking),
+    /// The release of its locks, after which it ends.
+    GivingBack(End),
     /// The values from which it computes.
     Reading,
     /// Whether anything has changed at servers where it prepares nothing.
@@ -48,14 +48,6 @@ pub(super) enum Stage {
     Renewing,
     /// The lock that the script of `at_one` met.
     WaitingForLock,
-}
-
-/// What a transaction does after it has released its locks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Then {
-    /// It waits for this server and starts over.
-    Retry(usize),
-    End(End),
 }
 
 /// Why a transaction did not run.
@@ -94,8 +86,8 @@ impl World {
             }
             (true, _) if scenario.has(Mutant::WatchesAskedFirst) => self.ask_watches(scenario, client, &[0, 1]),
             (true, _) if scenario.has(Mutant::ReadBeforeHold) => self.read_to_compute(scenario, client, op),
-            (true, servers) if scenario.has(Mutant::SharedForAMoment) => self.take_locks(scenario, client, Some(servers[0])),
-            (true, _) => self.take_locks(scenario, client, None),
+            (true, _) if scenario.has(Mutant::SharedForAMoment) => self.take_locks(scenario, client, Taking::From(0)),
+            (true, _) => self.take_locks(scenario, client, Taking::All),
         }
     }
 
@@ -111,13 +103,22 @@ impl World {
         share(&op, &self.clients[client].watched, server, scenario.has(Mutant::NothingShared))
     }
 
-    pub(super) fn take_locks(&mut self, scenario: &Scenario, client: usize, one: Option<usize>) {
-        let terms = terms(self.entry(scenario, client));
-        for server in self.places(scenario, client).into_iter().filter(|server| one.is_none_or(|one| one == *server)) {
+    /// Sends what the machine asks for at `step`.
+    pub(super) fn take_locks(&mut self, scenario: &Scenario, client: usize, step: Taking) {
+        let (terms, places, op) = (terms(self.entry(scenario, client)), self.places(scenario, client), self.op(scenario, client).unwrap());
+        self.clients[client].stage = Some(Stage::Taking(step));
+        for server in asked_at(step, places.len()).map(|at| places[at]) {
             let request = frame(&hold::request(&terms, &self.held(scenario, client, server), false));
             self.send(server, client, SHARED, &request);
         }
-        self.clients[client].stage = Some(Stage::Taking(one));
+        match step {
+            Taking::Release(_) => self.return_locks(scenario, client, &places, SHARED),
+            Taking::Held if matches!(op, Op::Compute { .. }) && !scenario.has(Mutant::ReadBeforeHold) => {
+                self.read_to_compute(scenario, client, op);
+            }
+            Taking::Held => self.exec_held(scenario, client, op),
+            Taking::All | Taking::From(_) | Taking::Wait { .. } => {}
+        }
     }
 
     /// Renews the lease of the locks that `client` holds.
@@ -143,9 +144,9 @@ impl World {
         }
     }
 
-    pub(super) fn give_all_back(&mut self, scenario: &Scenario, client: usize, then: Then) {
+    pub(super) fn give_all_back(&mut self, scenario: &Scenario, client: usize, end: End) {
         self.return_locks(scenario, client, &self.places(scenario, client), SHARED);
-        self.clients[client].stage = Some(Stage::GivingBack(then));
+        self.clients[client].stage = Some(Stage::GivingBack(end));
     }
 
     /// Continues when all replies that `client` waits for are there.
@@ -159,45 +160,37 @@ impl World {
         }
         let Some(op) = self.op(scenario, client) else { return };
         match self.clients[client].stage.clone() {
-            Some(Stage::Taking(one)) => self.taken(scenario, client, op, one),
-            Some(Stage::GivingBack(then)) => {
+            Some(Stage::Taking(step @ (Taking::All | Taking::From(_)))) => self.taken(scenario, client, op, step),
+            Some(Stage::Taking(step @ Taking::Release(_))) => {
                 (0..self.servers.len()).for_each(|server| drop(self.take(server, client, SHARED)));
-                match then {
-                    Then::Retry(at) => self.clients[client].stage = Some(Stage::Waiting(at, self.places(scenario, client)[0])),
-                    Then::End(end) => self.end(scenario, client, Err(end)),
-                }
+                self.take_locks(scenario, client, step.next());
+            }
+            Some(Stage::GivingBack(end)) => {
+                (0..self.servers.len()).for_each(|server| drop(self.take(server, client, SHARED)));
+                self.end(scenario, client, Err(end));
             }
             Some(Stage::Reading) => self.computed(scenario, client, op),
             Some(Stage::Asking) => self.asked(scenario, client, op),
             Some(Stage::Once) => self.answered_at_one(scenario, client),
-            Some(Stage::Waiting(..) | Stage::WaitingForLock | Stage::Committing | Stage::AtOnce | Stage::Renewing) | None => {}
+            Some(Stage::Taking(_) | Stage::WaitingForLock | Stage::Committing | Stage::AtOnce | Stage::Renewing) | None => {}
         }
     }
 
-    fn taken(&mut self, scenario: &Scenario, client: usize, op: Op, one: Option<usize>) {
+    fn taken(&mut self, scenario: &Scenario, client: usize, op: Op, step: Taking) {
         let places = self.places(scenario, client);
-        let asked = Vec::from_iter(places.iter().copied().filter(|server| one.is_none_or(|one| one == *server)));
-        let refused = asked.iter().copied().filter(|server| {
-            let reply = self.take(*server, client, SHARED).pop().unwrap();
-            hold::answer(&reply) != Ok(hold::Answer::Held)
-        });
-        let refused = Vec::from_iter(refused);
-        let next = one.and_then(|one| places.iter().copied().find(|server| *server > one));
-        match (one, refused.first(), next) {
-            (_, Some(_), _) if scenario.has(Mutant::LockCountsAsNil) => self.give_all_back(scenario, client, Then::End(End::Changed)),
-            (None, Some(at), _) => self.give_all_back(scenario, client, Then::Retry(*at)),
-            (Some(_), Some(at), _) => self.clients[client].stage = Some(Stage::Waiting(*at, *at)),
-            (Some(one), None, Some(next)) => {
-                if scenario.has(Mutant::SharedForAMoment) && !op.writes().iter().any(|(key, _)| home(key) == one) {
-                    self.return_locks(scenario, client, &[one], BEHIND);
-                }
-                self.take_locks(scenario, client, Some(next));
-            }
-            _ if matches!(op, Op::Compute { .. }) && !scenario.has(Mutant::ReadBeforeHold) => {
-                self.read_to_compute(scenario, client, op);
-            }
-            _ => self.exec_held(scenario, client, op),
+        let asked = asked_at(step, places.len());
+        let is_refused = |at: &usize| hold::answer(&self.take(places[*at], client, SHARED).pop().unwrap()) != Ok(hold::Answer::Held);
+        let next = match Vec::from_iter(asked.clone().filter(is_refused)).first() {
+            Some(_) if scenario.has(Mutant::LockCountsAsNil) => return self.give_all_back(scenario, client, End::Changed),
+            Some(at) if scenario.has(Mutant::WaitsOutOfOrder) => Taking::From(0).refused(*at, true),
+            Some(at) => step.refused(*at, true),
+            None => Taking::after(asked.end, places.len()),
+        };
+        let is_only_read = !op.writes().iter().any(|(key, _)| home(key) == places[asked.start]);
+        if scenario.has(Mutant::SharedForAMoment) && matches!(next, Taking::From(_)) && is_only_read {
+            self.return_locks(scenario, client, &[places[asked.start]], BEHIND);
         }
+        self.take_locks(scenario, client, next);
     }
 
     /// The check of the locks that `client` holds at `server`.
@@ -233,14 +226,14 @@ impl World {
             read.extend(op.read_at(server).zip(values.iter().map(value)));
         }
         if !has_all {
-            return self.give_all_back(scenario, client, Then::End(End::Lost));
+            return self.give_all_back(scenario, client, End::Lost);
         }
         let computed = read[0].1;
         let writes = op.writes().iter().map(|(key, addend)| (*key, addend + computed)).collect();
         self.history.decide(self.entry(scenario, client), read, writes);
         self.clients[client].computed = Some(computed);
         if scenario.has(Mutant::ReadBeforeHold) {
-            self.take_locks(scenario, client, None);
+            self.take_locks(scenario, client, Taking::All);
         } else {
             self.exec_held(scenario, client, op);
         }
@@ -273,8 +266,8 @@ impl World {
         let fate = asked.iter().filter(|replies| !replies.is_empty()).map(|replies| Fate::asked(replies)).max().unwrap_or_default();
         let locks = [0, 1].map(|server| self.take(server, client, SHARED)).concat();
         match End::of(fate.under_locks(self.has_all(scenario, client, &locks))) {
-            Some(end) => self.give_all_back(scenario, client, Then::End(end)),
-            None if scenario.has(Mutant::WatchesAskedFirst) => self.take_locks(scenario, client, None),
+            Some(end) => self.give_all_back(scenario, client, end),
+            None if scenario.has(Mutant::WatchesAskedFirst) => self.take_locks(scenario, client, Taking::All),
             None => self.commit_held(scenario, client, op),
         }
     }
@@ -313,7 +306,7 @@ impl World {
             self.servers[server].in_the_way(tid, &batch.keys).is_none()
         };
         match &self.clients[client].stage {
-            Some(Stage::Waiting(at, _)) => is_free(*at),
+            Some(Stage::Taking(Taking::Wait { at, .. })) => is_free(self.places(scenario, client)[*at]),
             Some(Stage::WaitingForLock) => is_free(self.places(scenario, client)[0]),
             _ => false,
         }
@@ -321,7 +314,7 @@ impl World {
 
     pub(super) fn come_again(&mut self, scenario: &Scenario, client: usize) {
         match self.clients[client].stage {
-            Some(Stage::Waiting(_, next)) => self.take_locks(scenario, client, Some(next)),
+            Some(Stage::Taking(step)) => self.take_locks(scenario, client, step.next()),
             _ => self.exec_at_one(scenario, client),
         }
     }
@@ -332,6 +325,15 @@ impl Op {
     fn stages_at(&self, server: usize) -> bool {
         let reads = if let Self::Compute { .. } = self { &[] } else { self.reads() };
         reads.iter().chain(self.writes().iter().map(|(key, _)| key)).any(|key| home(key) == server)
+    }
+}
+
+/// Which of `count` participants `step` asks for their locks.
+fn asked_at(step: Taking, count: usize) -> Range<usize> {
+    match step {
+        Taking::All => 0..count,
+        Taking::From(at) => at..at + 1,
+        Taking::Release(_) | Taking::Wait { .. } | Taking::Held => 0..0,
     }
 }
 

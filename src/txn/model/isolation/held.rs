@@ -111,6 +111,7 @@ fn each_rule_of_holding_is_needed() {
         (WATCHED_IN_A_TRANSFER, &[SharedForAMoment, LocksTakenForGranted], SERIALIZABLE),
         (WATCHED_IN_A_TRANSFER, &[WatchesAskedFirst], SERIALIZABLE),
         (COMPUTE, &[ReadBeforeHold], SERIALIZABLE),
+        (COMPUTE_TWICE, &[WaitsOutOfOrder], ANSWERED),
     ];
     for &(clients, mutants, rule) in table {
         must_break_rule(Scenario { mutants, ..of(clients) }, rule);

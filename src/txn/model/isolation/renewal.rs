@@ -13,6 +13,7 @@ use super::transaction::{AT_ONCE, Sent};
 use super::world::{World, home, tid};
 use super::{Mutant, Scenario};
 use crate::txn::protocol::TxnId;
+use crate::txn::protocol::hold::Taking;
 use crate::txn::protocol::renewal::{Call, Renewal};
 use crate::txn::protocol::watch::Fate;
 
@@ -59,7 +60,7 @@ impl World {
         match End::of(fates.into_iter().max().unwrap_or_default()) {
             Some(end) => self.end(scenario, client, Err(end)),
             None if self.places(scenario, client).len() == 1 => self.clients[client].stage = Some(Stage::WaitingForLock),
-            None => self.take_locks(scenario, client, None),
+            None => self.take_locks(scenario, client, Taking::All),
         }
     }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::client::LEASED;
-use super::exec::{End, Then};
+use super::exec::End;
 use super::world::{Act, World, home, participant, share, tid};
 use super::{Key, Mutant, Op, Scenario};
 use crate::resp::{Request, Value, elements};
@@ -157,7 +157,7 @@ impl World {
             // The locks that were not prepared are still held.
             Outcome::Aborted(reason) if held.is_some() => {
                 let end = if reason == Reason::WatchBroken { End::Changed } else { End::Lost };
-                return self.give_all_back(scenario, client, Then::End(end));
+                return self.give_all_back(scenario, client, end);
             }
             Outcome::Aborted(reason) if transaction >= AT_ONCE => return self.aborted_at_once(scenario, transaction, &reason),
             Outcome::Committed(replies) => {
