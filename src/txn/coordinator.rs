@@ -293,8 +293,11 @@ impl Driver {
                 Action::Resend(at, step, refused) => queue.push_back(PendingStep::Send(at, step, Some(refused))),
                 Action::Wait(at, locked) => queue.push_back(PendingStep::Wait(at, locked)),
                 Action::Tell(outcome) => {
-                    // The client may have gone.
                     let confirmed = !self.members.iter().any(ParticipantDriver::is_unconfirmed);
+                    // A success would tell the client that its watched keys were unchanged.
+                    let is_known = matches!(outcome, Outcome::Aborted(_)) || !self.members.iter().any(|member| member.unwatched.get());
+                    let outcome = if is_known { outcome } else { Outcome::Unknown };
+                    // The client may have gone.
                     let _ = tell.take().map(|tell| tell.send((outcome, confirmed)));
                 }
                 Action::Repair(at) => {

@@ -15,16 +15,17 @@ use super::durable::Confirmation;
 use super::engine::Engine;
 use super::failpoint::{self, Deed, Moment};
 use super::protocol::commit::Left;
+use super::protocol::watch::Conditional;
 use super::protocol::{
     Batch, Command, KeyLock, Kind, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare,
     reapply, record, scriptless, unlock,
 };
 use super::state::Event;
-use super::watch::at_once::{Renewable, Voted};
+use super::watch::at_once::Renewable;
 use super::watch::group::GroupWatch;
 use super::watch::{Fate, Watching};
 use crate::metrics::{Counter, ONE_IN, Timed};
-use crate::resp::{EXEC, Frame, MULTI, Proto, elements};
+use crate::resp::{Frame, Proto};
 use crate::topology::SlotMap;
 use crate::upstream::{Node, ServerRun, UpstreamError};
 
@@ -64,6 +65,8 @@ pub(super) struct ParticipantDriver {
     reached: RefCell<Option<Rc<Node>>>,
     /// Its vote counts although too few replicas have confirmed it.
     unconfirmed: Cell<bool>,
+    /// Its prepare may have run although a watched key had changed.
+    pub(super) unwatched: Cell<bool>,
     /// The server run that the last step went to.
     run: RefCell<Option<ServerRun>>,
     /// Commits without an answer: the server run that each went to, `None` if it is not known, and the slot map at that time.
@@ -89,6 +92,7 @@ impl ParticipantDriver {
             tries: Cell::new(0),
             reached: RefCell::default(),
             unconfirmed: Cell::new(false),
+            unwatched: Cell::new(false),
             run: RefCell::default(),
             unanswered: RefCell::default(),
         }
@@ -259,9 +263,17 @@ impl ParticipantDriver {
 
     /// Sends `request`, which calls `script` for `step`. A prepare goes under the group's watch, if there is one.
     async fn call(&self, target: &Target, proto: Proto, step: Step, script: Script, request: &impl Frame) -> Result<Bytes, UpstreamError> {
-        match &self.group_watch {
-            Some(watch) if step == Step::Prepare => Box::pin(watch.eval(target.node(), script, request)).await,
-            _ => target.eval(proto, script, request).await,
+        let Some(watch) = self.group_watch.as_ref().filter(|_| step == Step::Prepare) else {
+            return target.eval(proto, script, request).await;
+        };
+        match Box::pin(watch.eval(target.node(), script, request)).await {
+            Conditional::Ran(reply) => Ok(reply),
+            // Each member finds the reason by its own watch.
+            Conditional::Changed | Conditional::Lost | Conditional::Refused(_) => Ok(Bytes::from_static(b"-TRYAGAIN\r\n")),
+            doubt @ (Conditional::Unknown | Conditional::Unwatched) => {
+                self.unwatched.set(doubt == Conditional::Unwatched);
+                Err(UpstreamError::MaybeApplied)
+            }
         }
     }
 
@@ -312,15 +324,24 @@ impl ParticipantDriver {
     /// Prepare where it consumes a watch.
     async fn prepare_watched(&self, engine: &Engine, terms: &Terms, at: usize, renewable: &Renewable) -> Result<Event, Event> {
         self.reached.replace(renewable.node());
-        match renewable.prepare(terms, &self.batch, &self.run_id(engine)).await {
-            Voted::Answer(answer) => Ok(Event::Prepare(at, answer)),
-            Voted::Changed => Err(Event::WatchBroken(at)),
-            Voted::Lost => {
+        let answer = renewable.prepare(terms, &self.batch, &self.run_id(engine)).await;
+        answer.map(|answer| Event::Prepare(at, answer)).map_err(|result| self.without_vote(engine, at, result))
+    }
+
+    /// The event for a prepare under a watch whose `result` is no vote.
+    fn without_vote(&self, engine: &Engine, at: usize, result: Conditional) -> Event {
+        self.unwatched.set(result == Conditional::Unwatched);
+        match result {
+            Conditional::Changed => Event::WatchBroken(at),
+            Conditional::Lost => {
                 engine.watch_lost();
-                Err(Event::WatchBroken(at))
+                Event::WatchBroken(at)
             }
-            Voted::Unknown => Err(Event::Lost(at, Step::Prepare)),
-            Voted::Refused(refusal) => Err(Event::Refused(at, Step::Prepare, Refusal { kind: Refused::Later, ..refusal })),
+            Conditional::Refused(error) => {
+                Event::Refused(at, Step::Prepare, Refusal { kind: Refused::Later, ..error_in(&error).unwrap_or_else(Refusal::malformed) })
+            }
+            // The script may have stopped half way: only a fence can tell.
+            Conditional::Ran(_) | Conditional::Unknown | Conditional::Unwatched => Event::Lost(at, Step::Prepare),
         }
     }
 
@@ -334,32 +355,16 @@ impl ParticipantDriver {
         request: &impl Frame,
     ) -> Option<Result<Event, Event>> {
         self.reached.replace(Some(Rc::clone(watching.leased.node())));
-        let requests: [&dyn Frame; 3] = [&MULTI, request, &EXEC];
-        let lost = || {
-            engine.watch_lost();
-            Some(Err(Event::WatchBroken(at)))
+        let result = match watching.run_if_unchanged(request).await {
+            Conditional::Ran(reply) => match prepare::answer(&reply) {
+                Ok(answer) => return Some(Ok(Event::Prepare(at, answer))),
+                Err(refusal) if refusal.kind.is_passing() => return None,
+                Err(_) => Conditional::Ran(reply),
+            },
+            Conditional::Changed if watching.broken().await == Fate::Lost => Conditional::Lost,
+            result => result,
         };
-        let replies = match watching.leased.write(&requests).await {
-            Ok(replies) => replies,
-            Err(UpstreamError::NotSent) => return lost(),
-            Err(UpstreamError::MaybeApplied) => return Some(Err(Event::Lost(at, Step::Prepare))),
-        };
-        watching.leased.set_watching(false);
-        match replies.iter().find_map(error_in) {
-            Some(refusal) if refusal.kind.is_redirect() => return lost(),
-            Some(refusal) => return Some(Err(Event::Refused(at, Step::Prepare, Refusal { kind: Refused::Later, ..refusal }))),
-            None => {}
-        }
-        let inner = replies.last().and_then(|executed| elements(executed).ok().flatten());
-        let Some(answer) = inner.and_then(|inner| inner.into_iter().next()) else {
-            return if watching.broken().await == Fate::Lost { lost() } else { Some(Err(Event::WatchBroken(at))) };
-        };
-        match prepare::answer(&answer) {
-            Ok(answer) => Some(Ok(Event::Prepare(at, answer))),
-            Err(refusal) if refusal.kind.is_passing() => None,
-            // The script may have stopped half way: only a fence can tell.
-            Err(_) => Some(Err(Event::Lost(at, Step::Prepare))),
-        }
+        Some(Err(self.without_vote(engine, at, result)))
     }
 
     async fn abort(&self, engine: &Engine, terms: &Terms, at: usize) -> Result<Event, Event> {

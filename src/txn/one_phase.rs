@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::attempt::{Attempt, Redirect, Target};
 use super::error::ExecError;
 use super::protocol::snapshot::{Found, Snapshot};
+use super::protocol::watch::ran_without_multi;
 use super::protocol::{Batch, LockKeys, Refused, Script, guarded, memory, migration_guard};
 use crate::resp::{Proto, Request, elements};
 use crate::upstream::{Leased, UpstreamError, call_armed};
@@ -213,7 +214,10 @@ pub(super) fn checked_replies(replies: &[Bytes], batch: &Batch) -> Attempt<Vec<B
 /// Reads the replies to a MULTI of `count` commands on a watching connection. weft's own commands come first, and their replies are
 /// skipped. [`Attempt::Locked`]: a watched key has changed.
 pub(super) fn native_replies(replies: &[Bytes], count: usize) -> Attempt<Vec<Bytes>> {
-    let [_, queued @ .., executed] = replies else { return Attempt::Failed(ExecError::OutcomeUnknown) };
+    let [multi, queued @ .., executed] = replies else { return Attempt::Failed(ExecError::OutcomeUnknown) };
+    if queued.iter().any(|queued| ran_without_multi(multi, queued)) {
+        return Attempt::Failed(ExecError::OutcomeUnknown);
+    }
     if let Some(error) = queued.iter().find(|reply| reply.first() == Some(&b'-')) {
         return not_queued(error, count);
     }

@@ -42,13 +42,13 @@ use super::engine::{Engine, Executed};
 use super::error::ExecError;
 use super::protocol::lock::named;
 pub(super) use super::protocol::watch::Fate;
-use super::protocol::watch::WatchStep;
+use super::protocol::watch::{Conditional, WatchStep};
 use super::protocol::{Batch, part};
 use crate::metrics::Counter;
 use crate::resp::{EXEC, Frame, MULTI, Proto, Request};
 use crate::route::{Place, Site};
 use crate::topology::ShardId;
-use crate::upstream::{Leased, Upstreams};
+use crate::upstream::{Leased, UpstreamError, Upstreams};
 
 /// The watched keys of a client. Dropping it is UNWATCH. EXEC needs [`Engine::recall`] first.
 #[derive(Default)]
@@ -145,6 +145,17 @@ impl Watch {
 }
 
 impl Watching {
+    /// Lets `call` run if no watched key has changed. This consumes the watch.
+    pub(super) async fn run_if_unchanged(&mut self, call: &impl Frame) -> Conditional {
+        let result = match self.leased.write(&Conditional::requests(call)).await {
+            Ok(replies) => Conditional::read(&replies),
+            Err(UpstreamError::NotSent) => Conditional::Lost,
+            Err(UpstreamError::MaybeApplied) => Conditional::Unknown,
+        };
+        self.leased.set_watching(result == Conditional::Unwatched);
+        result
+    }
+
     async fn ask(mut self) -> Fate {
         let replies = self.leased.call(&[&MULTI, &EXEC]).await.unwrap_or_default();
         self.leased.set_watching(false);

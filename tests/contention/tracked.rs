@@ -267,6 +267,18 @@ fn a_group_is_applied_once_if_a_request_or_reply_is_lost_or_its_script_is() {
 }
 
 #[test]
+fn no_member_is_told_of_success_if_a_shard_has_refused_the_groups_multi() {
+    for mode in Mode::ALL {
+        let mut scene = Scene::start(mode, Flavor::Redis);
+        scene.shard(0).must_ok("ACL SETUSER default -multi");
+        scene.send();
+        for (client, _) in &mut scene.members {
+            assert!(matches!(client.receive(), Reply::Error(text) if text.starts_with("TXNUNKNOWN ")), "{mode:?}");
+        }
+    }
+}
+
+#[test]
 fn another_proxy_finishes_the_group_of_one_that_died() {
     must_be_finished_by(|setup| setup);
 }

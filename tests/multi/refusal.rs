@@ -92,6 +92,24 @@ fn a_transaction_that_writes_fails_whole_when_one_of_its_shards_lacks_replicas()
     });
 }
 
+/// Such a shard runs the commands behind MULTI one by one, and no watch stops them.
+#[test]
+fn a_shard_that_refuses_multi_alone_makes_outcomes_unknown() {
+    on_each_alone(|stage| {
+        let (mut client, [x, y, z]) = (stage.client(), stage.keys());
+        stage.shards().servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER default -multi"));
+        for (keys, error) in [(&[&x, &y][..], "TXNUNKNOWN "), (&[&z], "UNKNOWN ")] {
+            keys.iter().for_each(|key| client.must_ok(&["WATCH", key]));
+            stage.client().must_int(&["INCR", keys[0]], 1);
+            client.must_ok("MULTI");
+            keys.iter().for_each(|key| client.must_queue(&["INCR", key]));
+            client.must_err("EXEC", error);
+        }
+        client.must_err(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", &y], "UNKNOWN ");
+        [x, y, z].iter().for_each(|key| client.must_bulk(&["GET", key], "2"));
+    });
+}
+
 #[test]
 fn exec_while_a_shard_is_busy_with_a_script_runs_whole_or_not_at_all() {
     on_each_alone(|stage| {

@@ -1,4 +1,4 @@
-//! WATCH on one connection (protocol §6). The engine and the isolation model drive it.
+//! WATCH on one connection, and the script call that consumes it (protocol §6). The engine and the isolation model drive both.
 //!
 //! The locks are checked first. A transaction that takes a lock after that check has begun after this WATCH, and what it writes is a change.
 //! If the connection already watches other keys, their watch must survive whatever the check finds. Then WATCH waits for its answer.
@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::lock::{named, write_exists};
 use crate::affinity::Affinity;
-use crate::resp::Request;
+use crate::resp::{EXEC, Frame, MULTI, Request, elements};
 use crate::route::Place;
 
 /// The result of a watch. Of the results at several shards, the greatest counts.
@@ -36,6 +36,53 @@ impl Fate {
     pub(in crate::txn) fn under_locks(self, has_all: bool) -> Self {
         if has_all { self } else { self.max(Self::Lost) }
     }
+}
+
+/// What has become of a script call that may run only if no watched key has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::txn) enum Conditional {
+    /// No watched key had changed, and this is the call's reply.
+    Ran(Bytes),
+    /// A watched key has changed.
+    Changed,
+    /// The call did not run, and the watch is lost with its connection or its slot.
+    Lost,
+    /// The server refused the call with this error.
+    Refused(Bytes),
+    /// The call may have run.
+    Unknown,
+    /// The server refused MULTI alone. So the call may have run although a watched key has changed.
+    Unwatched,
+}
+
+impl Conditional {
+    /// What to send on the watching connection.
+    pub(in crate::txn) fn requests(call: &dyn Frame) -> [&dyn Frame; 3] {
+        [&MULTI, call, &EXEC]
+    }
+
+    /// Reads the replies to [`requests`](Self::requests).
+    pub(in crate::txn) fn read(replies: &[Bytes]) -> Self {
+        let [multi, queued, executed] = replies else { return Self::Unknown };
+        if ran_without_multi(multi, queued) {
+            return Self::Unwatched;
+        }
+        match [queued, executed].into_iter().find(|reply| reply.starts_with(b"-")) {
+            Some(error) if error.starts_with(b"-MOVED ") || error.starts_with(b"-ASK ") => Self::Lost,
+            Some(error) => Self::Refused(error.clone()),
+            None => match elements(executed) {
+                Ok(None) => Self::Changed,
+                Ok(Some(mut inner)) if inner.len() == 1 => Self::Ran(inner.swap_remove(0)),
+                _ => Self::Unknown,
+            },
+        }
+    }
+}
+
+/// Whether a command with the reply `queued` may have run by itself, because the MULTI before it was refused. A server that refuses every
+/// command gives both the same error.
+pub(in crate::txn) fn ran_without_multi(multi: &Bytes, queued: &Bytes) -> bool {
+    multi.starts_with(b"-") && multi != queued
 }
 
 /// The next round trip, or the result.
@@ -88,3 +135,30 @@ impl WatchStep {
 
 /// Room for the check of a few locks.
 const LOOK_BYTES: usize = 128;
+
+#[cfg(test)]
+mod tests {
+    use super::Conditional::{self, *};
+    use super::*;
+
+    #[test]
+    fn a_call_counts_as_refused_only_if_it_cannot_have_run() {
+        let (ok, queued, aborted, alone) = ("+OK\r\n", "+QUEUED\r\n", "-EXECABORT\r\n", "-ERR EXEC without MULTI\r\n");
+        for (replies, expected) in [
+            ([ok, queued, "*1\r\n-NOSCRIPT\r\n"], Ran("-NOSCRIPT\r\n".into())),
+            ([ok, queued, "*-1\r\n"], Changed),
+            ([ok, queued, "_\r\n"], Changed),
+            ([ok, "-MOVED 1 a:1\r\n", aborted], Lost),
+            ([ok, queued, "-ASK 1 a:1\r\n"], Lost),
+            ([ok, "-OOM\r\n", aborted], Refused("-OOM\r\n".into())),
+            ([ok, queued, aborted], Refused(aborted.into())),
+            (["-BUSY\r\n", "-BUSY\r\n", aborted], Refused("-BUSY\r\n".into())),
+            (["-NOPERM\r\n", ":1\r\n", alone], Unwatched),
+            (["-NOPERM\r\n", "-ERR half way\r\n", alone], Unwatched),
+            ([ok, queued, "*0\r\n"], Unknown),
+            ([ok, queued, ok], Unknown),
+        ] {
+            assert_eq!(Conditional::read(&replies.map(Bytes::from)), expected, "{replies:?}");
+        }
+    }
+}

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::protection::Protection;
 use super::{Fate, Watch, Watching};
-use crate::resp::{EXEC, Frame, MULTI, Proto, elements};
+use crate::resp::Proto;
 use crate::route::Place;
 use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::coordinator::{self, Parts};
@@ -24,8 +24,9 @@ use crate::txn::drive::ParticipantDriver;
 use crate::txn::engine::{Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::protocol::renewal::Renewal;
-use crate::txn::protocol::{Batch, Refusal, Terms, TxnId, answer, prepare};
-use crate::upstream::{Node, UpstreamError};
+use crate::txn::protocol::watch::Conditional;
+use crate::txn::protocol::{Batch, Terms, TxnId, prepare};
+use crate::upstream::Node;
 
 /// The watch at one participant, which prepare consumes and abort renews.
 pub(in crate::txn) struct Renewable {
@@ -43,20 +44,6 @@ struct Consumed {
     shared: Option<(Batch, Vec<TxnId>, Instant)>,
 }
 
-/// The result of the EXEC around prepare.
-pub(in crate::txn) enum Voted {
-    /// Prepare has answered.
-    Answer(prepare::Answer),
-    /// A watched key has changed.
-    Changed,
-    /// The watch was lost before prepare could run.
-    Lost,
-    /// Prepare may have run.
-    Unknown,
-    /// The server refused to run prepare.
-    Refused(Refusal),
-}
-
 impl Renewable {
     fn new(watching: Watching) -> (Self, oneshot::Receiver<Renewed>) {
         let (tell, renewal) = oneshot::channel();
@@ -68,44 +55,37 @@ impl Renewable {
         self.watching.borrow().as_ref().map(|watching| Rc::clone(watching.leased.node()))
     }
 
-    /// Prepares `batch` if no watched key has changed.
-    pub(in crate::txn) async fn prepare(&self, terms: &Terms, batch: &Batch, run_id: &str) -> Voted {
-        let Some(mut watching) = self.watching.take() else { return Voted::Lost };
+    /// Prepares `batch` if no watched key has changed. The error says why there is no answer.
+    pub(in crate::txn) async fn prepare(&self, terms: &Terms, batch: &Batch, run_id: &str) -> Result<prepare::Answer, Conditional> {
+        let Some(mut watching) = self.watching.take() else { return Err(Conditional::Lost) };
         let mut watched: SmallVec<[&[u8]; 4]> = watching.keys.iter().flat_map(|(_, keys)| keys).map(|key| &key[..]).collect();
         watched.sort_unstable();
         let request = prepare::watched(terms, batch, run_id, |key| watched.binary_search(&key).is_ok());
         drop(watched);
-        let requests: [&dyn Frame; 3] = [&MULTI, &request, &EXEC];
-        let replies = match watching.leased.write(&requests).await {
-            Ok(replies) => replies,
-            Err(UpstreamError::NotSent) => return Voted::Lost,
-            Err(UpstreamError::MaybeApplied) => return Voted::Unknown,
-        };
-        watching.leased.set_watching(false);
-        if let Some(refusal) = replies.iter().find_map(|reply| answer::error_or_lock(reply).err()) {
-            return if refusal.kind.is_redirect() { Voted::Lost } else { Voted::Refused(refusal) };
-        }
-        let inner = replies.last().and_then(|executed| elements(executed).ok().flatten());
-        let Some(reply) = inner.and_then(|inner| inner.into_iter().next()) else {
-            self.tell(Err(Fate::Changed));
-            return Voted::Changed;
+        let reply = match watching.run_if_unchanged(&request).await {
+            Conditional::Ran(reply) => reply,
+            Conditional::Changed => {
+                self.tell(Err(Fate::Changed));
+                return Err(Conditional::Changed);
+            }
+            other => return Err(other),
         };
         match prepare::watched_answer(&reply) {
             Ok((answer @ prepare::Answer::Locked(_), owners)) => {
                 self.tell(Ok(Consumed { watching, shared: Some((batch.clone(), owners, Instant::now())) }));
-                Voted::Answer(answer)
+                Ok(answer)
             }
             Ok((answer, _)) => {
                 self.watching.replace(Some(watching));
-                Voted::Answer(answer)
+                Ok(answer)
             }
             Err(refusal) if refusal.kind.is_passing() => {
                 // Nothing ran, and nothing protects the keys from changes any more.
                 prepare::watched_script(batch).load_again(&mut watching.leased).await;
-                Voted::Lost
+                Err(Conditional::Lost)
             }
             // The script may have stopped half way: only a fence can tell.
-            Err(_) => Voted::Unknown,
+            Err(_) => Err(Conditional::Unknown),
         }
     }
 

@@ -10,15 +10,15 @@ use tokio::time::{Instant, timeout_at};
 use super::protection::Protection;
 use super::{Fate, Watching};
 use crate::metrics::Counter;
-use crate::resp::{EXEC, Frame, MULTI, Pieces, Proto, Request};
+use crate::resp::{Pieces, Proto, Request};
 use crate::txn::attempt::Attempt;
 use crate::txn::engine::{Engine, Executed};
 use crate::txn::error::ExecError;
-use crate::txn::one_phase::{native_replies, refused};
+use crate::txn::one_phase::refused;
 use crate::txn::protocol::guarded::{self, WatchingAnswer};
 use crate::txn::protocol::renewal::Renewal;
+use crate::txn::protocol::watch::Conditional;
 use crate::txn::protocol::{Batch, Command, Refused};
-use crate::upstream::UpstreamError;
 
 impl Watching {
     /// Carries out `batch`, which has every watched key, if none of them has changed.
@@ -72,19 +72,11 @@ impl Watching {
             self.leased.poison();
             let _ = Box::pin(self.leased.call(&[Request::new(&["HELLO", if proto == Proto::Resp3 { "3" } else { "2" }])])).await;
         }
-        let requests: [&dyn Frame; 3] = [&MULTI, call, &EXEC];
-        let replies = match self.leased.write(&requests).await {
-            Ok(replies) => replies,
-            Err(UpstreamError::MaybeApplied) => return Err(ExecError::OutcomeUnknown),
-            Err(UpstreamError::NotSent) => return Ok(Err(engine.watch_lost())),
-        };
-        self.leased.set_watching(false);
-        let answer = match native_replies(&replies, 1) {
-            Attempt::Done(inner) => inner.into_iter().next().unwrap_or_default(),
-            Attempt::Locked(_) => return Ok(Err(Executed::WatchBroken)),
-            Attempt::Failed(error) => return Err(error),
-            // The slot has moved, and the watch is lost with it.
-            Attempt::Redirected(_) => return Ok(Err(engine.watch_lost())),
+        let answer = match self.run_if_unchanged(call).await {
+            Conditional::Ran(answer) | Conditional::Refused(answer) => answer,
+            Conditional::Changed => return Ok(Err(Executed::WatchBroken)),
+            Conditional::Lost => return Ok(Err(engine.watch_lost())),
+            Conditional::Unknown | Conditional::Unwatched => return Err(ExecError::OutcomeUnknown),
         };
         if answer.starts_with(b"-NOSCRIPT") {
             // Nothing ran, and nothing protects the keys from changes any more.

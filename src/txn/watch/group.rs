@@ -19,13 +19,14 @@ use tokio::time::Instant;
 
 use super::tracked::Tracked;
 use super::{Fate, Keys, Watch, Watching, each};
-use crate::resp::{EXEC, Frame, MULTI, Proto, Request, elements};
+use crate::resp::{Frame, Proto, Request};
 use crate::route::Site;
 use crate::txn::coordinator::Parts;
 use crate::txn::engine::{Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::protocol::Script;
-use crate::upstream::{Node, UpstreamError};
+use crate::txn::protocol::watch::Conditional;
+use crate::upstream::Node;
 
 /// The WATCH of a group at one shard. It guards one request.
 pub(in crate::txn) struct GroupWatch(Cell<Option<Watching>>);
@@ -34,28 +35,17 @@ pub(in crate::txn) struct GroupWatch(Cell<Option<Watching>>);
 pub(in crate::txn) type GroupWatches = BTreeMap<Site, Rc<GroupWatch>>;
 
 impl GroupWatch {
-    /// Sends `request`, which calls `script`, to `node`. Nothing runs if a watched key has changed or the watch is gone, and the answer
-    /// is `TRYAGAIN` then.
-    ///
-    /// # Errors
-    /// [`UpstreamError::MaybeApplied`] when the reply is lost.
-    pub(in crate::txn) async fn eval(&self, node: &Rc<Node>, script: Script, request: &impl Frame) -> Result<Bytes, UpstreamError> {
-        let Some(mut watching) = self.0.take().filter(|watching| Rc::ptr_eq(watching.leased.node(), node)) else { return Ok(NOT_RUN) };
-        let requests: [&dyn Frame; 3] = [&MULTI, request, &EXEC];
-        let executed = match watching.leased.write(&requests).await {
-            Ok(mut replies) => replies.pop().unwrap_or_default(),
-            Err(UpstreamError::NotSent) => return Ok(NOT_RUN),
-            Err(error) => return Err(error),
-        };
-        watching.leased.set_watching(false);
-        match elements(&executed).ok().flatten().and_then(|mut replies| replies.pop()) {
-            Some(reply) if reply.starts_with(b"-NOSCRIPT") => script.load_again(&mut watching.leased).await,
-            Some(reply) => return Ok(reply),
-            None if executed.starts_with(b"-EXECABORT") || Fate::asked(&[executed]) == Fate::Changed => {}
-            // The server may have refused MULTI alone, and run the script.
-            None => return Err(UpstreamError::MaybeApplied),
+    /// Sends `request`, which calls `script`, to `node`. Nothing runs if a watched key has changed or the watch is gone.
+    pub(in crate::txn) async fn eval(&self, node: &Rc<Node>, script: Script, request: &impl Frame) -> Conditional {
+        let watching = self.0.take().filter(|watching| Rc::ptr_eq(watching.leased.node(), node));
+        let Some(mut watching) = watching else { return Conditional::Lost };
+        match watching.run_if_unchanged(request).await {
+            Conditional::Ran(reply) if reply.starts_with(b"-NOSCRIPT") => {
+                script.load_again(&mut watching.leased).await;
+                Conditional::Lost
+            }
+            result => result,
         }
-        Ok(NOT_RUN)
     }
 }
 
@@ -121,5 +111,3 @@ impl Engine {
 
 /// How many groups an EXEC tries. Then it takes its locks alone, and can wait for them.
 const GROUPS_MAX: usize = 3;
-
-const NOT_RUN: Bytes = Bytes::from_static(b"-TRYAGAIN\r\n");

@@ -6,10 +6,8 @@ use super::renewal::Renewing;
 use super::transaction::value;
 use super::world::World;
 use super::{Mutant, Scenario};
-use crate::resp::Request;
-use crate::txn::attempt::Attempt;
-use crate::txn::one_phase::native_replies;
 use crate::txn::protocol::guarded::{self, WatchingAnswer};
+use crate::txn::protocol::watch::Conditional;
 
 impl World {
     /// Sends the script in MULTI and EXEC on the watching connection, which uses up the watch.
@@ -17,16 +15,16 @@ impl World {
         let server = self.places(scenario, client)[0];
         let watched = self.watched_at(client, server);
         let call = guarded::watching(&terms(self.entry(scenario, client)), &self.held(scenario, client, server), &watched);
-        self.send(server, client, LEASED, &[Request::new(&["MULTI"]), frame(&call).remove(0), Request::new(&["EXEC"])]);
+        self.send(server, client, LEASED, &Conditional::requests(&call).map(|request| frame(&request)).concat());
         self.clients[client].stage = Some(Stage::Once);
     }
 
     pub(super) fn answered_at_one(&mut self, scenario: &Scenario, client: usize) {
         let server = self.places(scenario, client)[0];
-        let Attempt::Done(inner) = native_replies(&self.take(server, client, LEASED), 1) else {
+        let Conditional::Ran(answer) = Conditional::read(&self.take(server, client, LEASED)) else {
             return self.end(scenario, client, Err(End::Changed));
         };
-        match guarded::watching_answer(&inner[0], &self.held(scenario, client, server).commands).unwrap() {
+        match guarded::watching_answer(&answer, &self.held(scenario, client, server).commands).unwrap() {
             WatchingAnswer::Done(replies) => {
                 let reads = self.op(scenario, client).unwrap().reads().iter().copied();
                 self.end(scenario, client, Ok(reads.zip(replies.iter().map(value)).collect()));
