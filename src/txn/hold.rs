@@ -17,7 +17,7 @@
 //! transaction can come between its reads and its writes.
 //!
 //! The first attempt asks all participants at once, and releases everything if one refuses. Later attempts ask one participant after the
-//! other, in the global order ([`Taking`]). They may wait for half a lease while they hold keys.
+//! other, in the global order (`Taking`). They may wait for half a lease while they hold keys.
 
 mod bundles;
 

@@ -10,9 +10,15 @@ use super::{Entry, Inner, Sent, State, Window};
 use crate::metrics::Counter;
 use crate::resp::{Proto, ReplyWriter, error_reply, to_owned_frame};
 use crate::session::{pubsub, rescue};
-use crate::txn::path::{Reader, Verdict, is_redirect};
+use crate::txn::path::{Pipelined, Reader, Verdict, is_redirect};
 use crate::upstream::reply_room::ReplyRoom;
 use crate::upstream::{ReplySink, UpstreamError};
+
+impl Entry {
+    fn pipelined(&self) -> Pipelined {
+        Pipelined { place: self.place, writes: self.class.is_write(), is_repeated: matches!(self.state, State::Again) }
+    }
+}
 
 impl Inner {
     pub(super) fn index(&self, ticket: u64) -> Option<usize> {
@@ -106,8 +112,7 @@ impl Inner {
     #[inline(always)]
     fn counts_for(&mut self, index: usize, reply: &[u8]) -> bool {
         self.close(index);
-        // An earlier request to the same participant is sent again, so this read came too early.
-        if self.again && !self.entries[index].class.is_write() && self.is_behind_again(index) {
+        if self.again && self.came_too_early(index) {
             self.entries[index].state = State::Again;
             return false;
         }
@@ -121,20 +126,18 @@ impl Inner {
         self.entries[index].state = State::Done(reply);
     }
 
-    fn is_behind_again(&self, index: usize) -> bool {
-        let place = self.entries[index].place;
-        self.entries.range(..index).any(|entry| matches!(entry.state, State::Again) && entry.place == place)
+    fn came_too_early(&self, index: usize) -> bool {
+        self.entries[index].pipelined().came_too_early(self.entries.range(..index).map(Entry::pipelined))
     }
 
     fn send_again(&mut self, index: usize) {
         self.close(index);
         self.again = true;
-        let place = self.entries[index].place;
         self.entries[index].state = State::Again;
+        let repeated = self.entries[index].pipelined();
         for entry in self.entries.range_mut(index + 1..) {
             if let State::Done(reply) = &entry.state
-                && entry.place == place
-                && !entry.class.is_write()
+                && entry.pipelined().came_too_early(std::iter::once(repeated))
             {
                 self.held = self.held.saturating_sub(reply.len());
                 entry.state = State::Again;

@@ -26,7 +26,7 @@ use super::part::reply_survives_lua;
 use crate::affinity::Affinity;
 use crate::command::differs_in_null_only;
 use crate::resp::{EXEC, MULTI, Proto};
-use crate::route::Routed;
+use crate::route::{Place, Routed};
 use crate::upstream::needs_own_conn;
 
 /// How commands and their lock check reach a participant.
@@ -78,6 +78,24 @@ pub struct InFlight {
     pub batched: bool,
     /// Reads on the connection of [`Path::Tracked`], which other reads could overtake.
     pub tracked: bool,
+}
+
+/// A request of a session's pipeline, as far as repeats concern it.
+#[derive(Clone, Copy)]
+pub struct Pipelined {
+    /// Its participant.
+    pub place: Option<Place>,
+    /// It may change data, so it never runs twice.
+    pub writes: bool,
+    /// It did not run or its reply is void, and the session will send it again.
+    pub is_repeated: bool,
+}
+
+impl Pipelined {
+    /// Whether its reply is void: it has read its participant before one of the session's `earlier` requests will.
+    pub fn came_too_early(self, mut earlier: impl Iterator<Item = Self>) -> bool {
+        !self.writes && earlier.any(|earlier| earlier.is_repeated && earlier.place == self.place)
+    }
 }
 
 /// What a driver knows of its connections. An answer may cost something, so [`Path::choose`] asks only what it needs.

@@ -19,7 +19,7 @@ use crate::resp::{Proto, Request};
 use crate::route::Routed;
 use crate::txn::attempt::Attempt;
 use crate::txn::one_phase::{Look, guarded_answer, guarded_request, native_replies, native_transaction};
-use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path, Verdict};
+use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path, Pipelined, Verdict};
 use crate::txn::protocol::snapshot::{Found, Snapshot};
 use crate::txn::protocol::watch::WatchStep;
 use crate::txn::protocol::{Batch, LockKeys};
@@ -224,7 +224,7 @@ impl World {
     /// A read that met a lock is sent again, and so is every later one to its participant.
     fn read_reads(&mut self, scenario: &Scenario, client: usize, keys: &'static [Key]) -> Course {
         let mut replies = [0, 1].map(|server| self.take(server, client, SHARED).into_iter());
-        let mut locked = [false; 2];
+        let mut repeated = Vec::new();
         for key in keys {
             let server = home(key);
             if self.clients[client].read.iter().any(|(read, _)| read == key) {
@@ -233,14 +233,15 @@ impl World {
             let pair = [replies[server].next(), replies[server].next()].map(Option::unwrap_or_default);
             let [found, reply] = if scenario.has(Mutant::ReadBeforeCheck) { [&pair[1], &pair[0]] } else { [&pair[0], &pair[1]] };
             let free = judge(Path::Checked, &[found.clone(), reply.clone()]).is_some() || scenario.has(Mutant::UncheckedRead);
-            if !free || locked[server] && !scenario.has(Mutant::LaterReadsStay) {
-                locked[server] = true;
+            let read = Pipelined { place: Some(routed(server, &Request::new(&["GET", key])).place), writes: false, is_repeated: true };
+            if !free || read.came_too_early(repeated.iter().copied()) && !scenario.has(Mutant::LaterReadsStay) {
+                repeated.push(read);
                 self.send(server, client, SHARED, &plain_read(scenario, key));
             } else {
                 self.clients[client].read.push((key, value(reply)));
             }
         }
-        if locked != [false; 2] {
+        if !repeated.is_empty() {
             return Course::Goes;
         }
         let this = &mut self.clients[client];

@@ -16,7 +16,7 @@ use crate::resp::Proto;
 use crate::txn::attempt::Attempt;
 use crate::txn::one_phase::{guarded_answer, guarded_request};
 use crate::txn::protocol::LockKeys;
-use crate::txn::protocol::path::{Connections, Duty, InFlight, Path};
+use crate::txn::protocol::path::{Connections, Duty, InFlight, Path, Pipelined};
 
 /// The commands of a pipeline that were sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -145,25 +145,27 @@ impl World {
         self.settle(scenario, client);
     }
 
-    /// As `Inner::done`: the command ran.
+    /// The command ran.
     pub(super) fn done(&mut self, scenario: &Scenario, member: PoolMember, read: Option<&Bytes>) {
-        let ops = self.piped(scenario, member.client);
-        let entries = &mut self.clients[member.client].window.entries;
-        let mut earlier = entries[..member.index].iter().zip(ops);
-        let overtook = earlier.any(|(entry, op)| *entry == Entry::Again && server_of(*op) == server_of(ops[member.index]));
-        entries[member.index] = match read {
-            Some(_) if overtook && !scenario.has(Mutant::LaterReadsStay) => Entry::Again,
-            read => Entry::Done(read.map(value)),
-        };
+        self.note(scenario, member, Entry::Done(read.map(value)));
     }
 
-    /// As `Inner::send_again`: the command did not run, or its reply is void.
+    /// The command did not run, or its reply is void.
     pub(super) fn send_again(&mut self, scenario: &Scenario, member: PoolMember) {
-        let ops = self.piped(scenario, member.client);
-        let later = self.clients[member.client].window.entries[member.index..].iter_mut().zip(&ops[member.index..]);
-        for (index, (entry, op)) in later.enumerate() {
-            let overtook = matches!(entry, Entry::Done(Some(_))) && server_of(*op) == server_of(ops[member.index]);
-            if index == 0 || overtook && !scenario.has(Mutant::LaterReadsStay) {
+        self.note(scenario, member, Entry::Again);
+    }
+
+    /// Notes what has become of a command, and asks weft's own rule which replies are void.
+    fn note(&mut self, scenario: &Scenario, member: PoolMember, entry: Entry) {
+        let (ops, entries) = (self.piped(scenario, member.client), &mut self.clients[member.client].window.entries);
+        entries[member.index] = entry;
+        let pipelined = |op: Op, entry: Entry| {
+            let command = routed(server_of(op), &op.requests(server_of(op))[0]);
+            Pipelined { place: Some(command.place), writes: command.writes(), is_repeated: entry == Entry::Again }
+        };
+        let all = Vec::from_iter(ops.iter().zip(&*entries).map(|(op, entry)| pipelined(*op, *entry)));
+        for (index, entry) in entries.iter_mut().enumerate().filter(|(_, entry)| matches!(entry, Entry::Done(_))) {
+            if all[index].came_too_early(all[..index].iter().copied()) && !scenario.has(Mutant::LaterReadsStay) {
                 *entry = Entry::Again;
             }
         }
