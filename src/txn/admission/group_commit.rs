@@ -229,7 +229,7 @@ enum Needs {
     Unchanged(LatchGuard, Vec<Tracked>),
 }
 
-/// What a member is told: nothing when it has to run alone.
+/// What a member is told: nothing when it has to go on without the group.
 type ClientOutcome = Option<Result<Executed, ExecError>>;
 
 impl Engine {
@@ -253,7 +253,7 @@ impl Engine {
         self.exec_together(bound, parts, Needs::Unchanged(latched, tracked), deadline).await
     }
 
-    /// Carries out `parts` in a group; `None` if it has to run alone, with nothing done.
+    /// Carries out `parts` in a group; `None` if it has to go on without that group, with nothing done.
     async fn exec_together(self: &Rc<Self>, bound: GroupKey, parts: &Rc<Parts>, needs: Needs, deadline: Instant) -> ClientOutcome {
         let (tell, mut told) = oneshot::channel();
         let joined = Instant::now();
@@ -385,7 +385,7 @@ impl Engine {
     }
 }
 
-/// Keeps the `members` that `stay`. The others run alone.
+/// Keeps the `members` that `stay`. The others go on without the group.
 fn retain(members: &mut Vec<GroupMember>, mut stays: impl FnMut(&GroupMember) -> bool) {
     members.extract_if(.., |member| !stays(member)).for_each(|member| member.told(None));
 }

@@ -7,7 +7,7 @@
 //!
 //! | what happens | then |
 //! |---|---|
-//! | a slot has a lock or a door, moves, or is elsewhere | a definite no: the others abort, and the group's members run alone |
+//! | a slot has a lock or a door, moves, or is elsewhere | a definite no: the others abort, and the members go on without the group |
 //! | the request or its reply is lost | a fence finds the record or leaves a tombstone, as after any prepare |
 //! | the coordinator dies | a resolver of any version does the same; the other records name the slot of this one |
 //! | the slots move apart afterwards | nothing: no step is left to do there |
@@ -79,7 +79,7 @@ impl ParticipantDriver {
                 _ => Err(Event::Lost(at, Step::Prepare)),
             },
             Err(UpstreamError::MaybeApplied) => Err(Event::Lost(at, Step::Prepare)),
-            // Each member finds the reason when it runs alone.
+            // Each member finds the reason when it finally runs alone.
             Ok(_) | Err(UpstreamError::NotSent) => Err(Event::Refused(at, Step::Prepare, Refusal::try_again())),
         }
     }

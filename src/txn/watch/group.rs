@@ -6,8 +6,8 @@
 //!
 //! So no write can fall between two of these. Each member has the latches of its keys, so none writes a key that another watches.
 //!
-//! Whatever else happens, the tracked watches are still good, and tell each member the truth about its own keys. If they seem unchanged, it
-//! joins the next group, and after some groups it goes on alone. No group waits for a lock: its owner would break the member's watch.
+//! Whatever else happens, the tracked watches are still good, and tell each member the truth about its own keys. A member whose keys seem
+//! unchanged joins the next group, and after some groups it goes on alone. No group waits for a lock: the owner would probably break the watch.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -130,7 +130,7 @@ impl Crowds {
     pub(in crate::txn) fn enter(&self, places: Databases, large: usize, now: Instant) -> (Rc<()>, bool) {
         let mut crowds = self.by_places.borrow_mut();
         let crowd = crowds.entry(places).or_default();
-        // Otherwise they are many because the shards are far away, and more round trips would only slow them down.
+        // A worker that needs no groups has many EXECs under way because the shards are far away. More round trips would slow them down.
         if large == 1 || self.needs_groups.get() && (1..=Rc::strong_count(&crowd.under_way)).contains(&large) {
             crowd.was_large = Some(now);
         }
@@ -150,8 +150,8 @@ impl Crowds {
 
     /// Returns when a group over `places` should start: when no further EXEC is expected, or after as long as the last group took.
     ///
-    /// A group costs the worker and the shards seven requests, however small it is. The same rule groups the commits of Linux's jbd2. It
-    /// follows the load: at most it doubles the time that a group takes anyway.
+    /// A small group takes as many round trips as a large one. The last group's time follows the load, so a worker with little to do
+    /// waits little.
     pub(in crate::txn) async fn gather(&self, places: &Databases) {
         let took = self.by_places.borrow().get(places).map_or(Duration::ZERO, |crowd| crowd.took);
         let _ = timeout(took.min(GATHERING_MAX), self.expected.closed()).await;
@@ -164,7 +164,7 @@ impl Crowds {
 
     /// Notes the worker's `load`, and forgets the crowds that have dispersed.
     pub(in crate::txn) fn review(&self, now: Instant, load: u32) {
-        self.needs_groups.set((self.retries.take() * RETRIES_ONE_IN > self.watches.take()) | (load >= BUSY));
+        self.needs_groups.set(self.retries.take() * RETRIES_ONE_IN > self.watches.take() || load >= BUSY);
         self.by_places.borrow_mut().retain(|_, crowd| Rc::strong_count(&crowd.under_way) > 1 || crowd.is_large(now));
     }
 }
