@@ -45,9 +45,14 @@ pub struct Latches {
 #[derive(Default)]
 struct Latch {
     exclusive: bool,
-    shared: usize,
-    queue: VecDeque<Waiter>,
+    shared: u32,
+    /// Boxed, because one transaction may hold thousands of latches that no other wants.
+    queue: Option<Box<Queue>>,
 }
+
+/// Those that wait for a latch.
+#[derive(Default)]
+struct Queue(VecDeque<Waiter>);
 
 /// A waiter in the queue. The other end is in [`Waiting`].
 struct Waiter {
@@ -182,7 +187,7 @@ impl Latches {
             return None;
         }
         let (grant, grants) = oneshot::channel();
-        push(&mut latch.queue, Waiter { exclusive: want.exclusive, grant });
+        push(&mut latch.queue.get_or_insert_default().0, Waiter { exclusive: want.exclusive, grant });
         Some(Waiting { latches: self, want, grants })
     }
 
@@ -198,6 +203,9 @@ impl Latches {
         entry.get_mut().admit();
         if entry.get().is_idle() {
             entry.remove();
+            if stripe.is_empty() {
+                stripe.shrink_to(IDLE_LATCHES_MAX);
+            }
         }
     }
 }
@@ -208,11 +216,15 @@ impl Latch {
     }
 
     fn is_idle(&self) -> bool {
-        self.is_free(true) && self.queue.is_empty()
+        self.is_free(true) && self.first().is_none()
+    }
+
+    fn first(&self) -> Option<&Waiter> {
+        self.queue.as_ref()?.0.front()
     }
 
     fn enter(&mut self, exclusive: bool) -> bool {
-        let enters = self.queue.is_empty() && self.is_free(exclusive);
+        let enters = self.first().is_none() && self.is_free(exclusive);
         if enters {
             self.hold(exclusive);
         }
@@ -236,9 +248,9 @@ impl Latch {
     }
 
     fn admit(&mut self) {
-        while let Some(first) = self.queue.front()
+        while let Some(first) = self.first()
             && self.is_free(first.exclusive)
-            && let Some(Waiter { exclusive, grant }) = self.queue.pop_front()
+            && let Some(Waiter { exclusive, grant }) = self.queue.as_mut().and_then(|queue| queue.0.pop_front())
         {
             // A waiter that was dropped is skipped.
             if grant.send(()).is_ok() {
@@ -350,13 +362,18 @@ impl Drop for Waiting<'_> {
         match self.grants.try_recv() {
             // It was admitted at the same moment.
             Ok(()) => self.latches.leave(self.want),
-            Err(_) => self.latches.settle(self.want.number, |latch| latch.queue.retain(|waiter| !waiter.grant.is_closed())),
+            Err(_) => self.latches.settle(self.want.number, |latch| {
+                latch.queue.iter_mut().for_each(|queue| queue.0.retain(|waiter| !waiter.grant.is_closed()))
+            }),
         }
     }
 }
 
 /// Separates the number of a key's WATCH queue from that of its latch.
 const LINE: &str = "line";
+
+/// An empty stripe keeps room for so many latches, and gives back what a large transaction has needed.
+const IDLE_LATCHES_MAX: usize = 14;
 
 /// Enough that the workers of a large machine seldom contend for a stripe.
 const SHELVES: usize = 256;

@@ -150,3 +150,13 @@ fn what_is_added_is_added_whole_or_not_at_all() {
 fn a_key_that_is_read_and_written_is_wanted_once() {
     assert_eq!(wanted(&[7, 3], &[3, 9]), wanted(&[3, 7], &[9]));
 }
+
+#[test]
+fn a_large_transaction_leaves_no_large_tables() {
+    let latches = Arc::new(Latches::default());
+    let room = || latches.stripes.iter().map(|stripe| stripe.lock().unwrap_or_else(PoisonError::into_inner).capacity()).sum::<usize>();
+    let latched = latches.try_take(&wanted(&Vec::from_iter(0..50_000), &[]));
+    assert!(latched.is_ok() && room() >= 50_000);
+    drop(latched);
+    assert!(room() <= SHELVES * IDLE_LATCHES_MAX, "room for {}", room());
+}
