@@ -10,6 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::blocking::Blocked;
+use super::blocking::wake::PlacedRequest;
 use super::budget::weight;
 use super::client::ReplyMode;
 use super::cross_shard::split;
@@ -169,7 +170,7 @@ impl Session {
             (Ok(Route::Several(keys)), Handling::Split(kind)) => {
                 give_way_after(keys.len()).await;
                 return match split::divide(kind, spec, &request, &keys) {
-                    Some(plan) => self.split(plan, kind, spec).await,
+                    Some(plan) => self.split(plan, kind, PlacedRequest { spec, request: &request, keys: &keys }).await,
                     None => self.reply(|reply| reply.error(&error_reply::wrong_arity(spec.name))),
                 };
             }
@@ -215,9 +216,9 @@ impl Session {
     }
 
     /// Runs a command that is split over several participants.
-    async fn split(&mut self, mut plan: split::Plan, kind: SplitKind, spec: &'static CommandSpec) {
-        let context = Rc::clone(&self.context);
-        match context.writing(&mut plan.commands, async |parts| self.run_parts(parts.clone(), kind, spec).await).await {
+    async fn split(&mut self, mut plan: split::Plan, kind: SplitKind, mut whole: PlacedRequest<'_>) {
+        let (context, parts) = (Rc::clone(&self.context), std::mem::take(&mut plan.commands));
+        match context.writing(&mut whole, async |whole| self.run_parts(parts, kind, whole.spec).await).await {
             Ok(Some(replies)) => self.window.reply_in_pieces(split::merge(&plan, &replies, self.client.proto())),
             Ok(None) => self.reply(|reply| reply.integer(0)),
             Err(error) => self.deliver(Err(error)),

@@ -8,8 +8,9 @@ use tokio::sync::oneshot;
 
 use super::SERVING_MAX;
 use super::lines::{Underway, WakeToken};
-use crate::command::{Access, Categories};
-use crate::route::Routed;
+use crate::command::{Access, Categories, CommandSpec, KeyRef};
+use crate::resp::Request;
+use crate::route::{Place, Routed};
 use crate::session::Context;
 use crate::txn::compute::CrossShardCommand;
 
@@ -20,6 +21,23 @@ pub(in crate::session) enum Effect {
     Takes,
     /// Bring what a client waits for.
     Brings,
+}
+
+impl Effect {
+    /// Whether a command of `spec` may have it on the keys that it writes.
+    fn is_possible(self, spec: &CommandSpec) -> bool {
+        match self {
+            Self::Takes => !spec.own_categories.intersects(Categories::STREAM) || spec.name == "xgroup|destroy",
+            Self::Brings => spec.own_categories.intersects(WAITED_FOR),
+        }
+    }
+}
+
+/// A request, and the places of its keys.
+pub(in crate::session) struct PlacedRequest<'a> {
+    pub(in crate::session) spec: &'static CommandSpec,
+    pub(in crate::session) request: &'a Request,
+    pub(in crate::session) keys: &'a [(KeyRef, Place)],
 }
 
 /// Commands that may write keys.
@@ -86,20 +104,27 @@ async fn wait_for(done: Option<oneshot::Receiver<()>>) {
 
 impl Writer for Routed {
     fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)> {
-        let may = match effect {
-            Effect::Takes => !self.spec.own_categories.intersects(Categories::STREAM) || self.spec.name == "xgroup|destroy",
-            Effect::Brings => self.spec.own_categories.intersects(WAITED_FOR),
-        };
+        let may = effect.is_possible(self.spec);
         let written = self.keys.iter().filter(move |key| may && key.access == Access::Write);
         written.map(|key| (self.place.db, self.request.arg_bytes(key.index as usize)))
     }
 }
 
+impl Writer for PlacedRequest<'_> {
+    fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)> {
+        written(self.request, if effect.is_possible(self.spec) { self.keys } else { &[] })
+    }
+}
+
 impl Writer for CrossShardCommand {
     fn affected(&self, _: Effect) -> impl Iterator<Item = (u32, Bytes)> {
-        let written = self.keys.iter().filter(|(key, _)| key.access == Access::Write);
-        written.map(|(key, place)| (place.db, self.request.arg_bytes(key.index as usize)))
+        written(&self.request, &self.keys)
     }
+}
+
+/// Those of the `keys` of `request` that it may write, with their databases.
+fn written(request: &Request, keys: &[(KeyRef, Place)]) -> impl Iterator<Item = (u32, Bytes)> {
+    keys.iter().filter(|(key, _)| key.access == Access::Write).map(|(key, place)| (place.db, request.arg_bytes(key.index as usize)))
 }
 
 impl<W: Writer> Writer for Vec<W> {

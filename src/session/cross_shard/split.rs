@@ -1,7 +1,6 @@
 //! Splits a command whose keys are on several participants into one or more for each, and merges their replies.
 
 use bytes::Bytes;
-use foldhash::HashMap;
 
 use crate::command::{CommandSpec, KeyRef, Keys, SplitKind};
 use crate::resp::{Proto, ReplyWriter, Request, Value, elements};
@@ -43,24 +42,22 @@ pub(in crate::session) fn divide(kind: SplitKind, spec: &'static CommandSpec, re
         return None;
     }
     let name: &[u8] = if kind == SplitKind::PairsIfAbsent { b"MSET" } else { request.arg(0) };
-    let mut parts: Vec<(Place, Vec<&[u8]>, Keys)> = Vec::new();
-    let mut last_at: HashMap<Place, usize> = HashMap::default();
-    let mut origin = Vec::with_capacity(keys.len());
-    for (key, place) in keys {
-        let part = last_at.get(place).copied().filter(|part| parts[*part].2.len() < KEYS_PER_CONNECTION).unwrap_or(parts.len());
-        if part == parts.len() {
-            parts.push((*place, vec![name], Keys::new()));
-            last_at.insert(*place, part);
+    // The sort is stable: of a key that is named twice, the later value has to win.
+    let mut by_place = Vec::from_iter(0..keys.len());
+    by_place.sort_by_key(|at| keys[*at].1);
+    let shares = || by_place.chunk_by(|one, next| keys[*one].1 == keys[*next].1).flat_map(|same| same.chunks(KEYS_PER_CONNECTION));
+    let (mut commands, mut origin, mut args) = (Vec::with_capacity(shares().count()), vec![0; keys.len()], vec![name]);
+    for share in shares() {
+        let mut refs = Keys::with_capacity(share.len());
+        args.truncate(1);
+        for &at in share {
+            let (key, _) = keys[at];
+            refs.push(KeyRef { index: args.len() as u32, ..key });
+            args.extend(request.args_from(key.index as usize).take(if pairs { 2 } else { 1 }));
+            origin[at] = commands.len();
         }
-        let (_, args, refs) = &mut parts[part];
-        refs.push(KeyRef { index: args.len() as u32, ..*key });
-        args.extend(request.args_from(key.index as usize).take(if pairs { 2 } else { 1 }));
-        origin.push(part);
+        commands.push(Routed { spec, request: Request::new(&args), place: keys[share[0]].1, keys: refs, reach: Reach::Keys });
     }
-    let commands = parts
-        .into_iter()
-        .map(|(place, args, keys)| Routed { spec, request: Request::new(&args), place, keys, reach: Reach::Keys })
-        .collect();
     Some(Plan { kind, commands, origin })
 }
 
