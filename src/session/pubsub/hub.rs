@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::notification;
 use super::subscriber_counts::SubscriberCounts;
@@ -43,11 +44,14 @@ pub struct Hub {
     waiting: RefCell<Vec<Waker>>,
 }
 
+/// The connections on which the worker subscribes to a topic: one, except for keyspace notifications.
+type Homes = SmallVec<[Rc<Subscriber>; 1]>;
+
 /// One topic with subscribers.
 #[derive(Default)]
 struct Entry {
-    listeners: Vec<Rc<Listener>>,
-    homes: Vec<Rc<Subscriber>>,
+    listeners: SmallVec<[Rc<Listener>; 1]>,
+    homes: Homes,
     /// The only one of `homes` whose messages count, except for keyspace notifications. `None` if there is only one home.
     post: Option<Rc<Subscriber>>,
 }
@@ -171,7 +175,7 @@ impl Hub {
     }
 
     /// Where to subscribe to `topic`. Also the post, if the subscription is at other shards as well.
-    fn subscribers(&self, topic: &Topic) -> (Vec<Rc<Subscriber>>, Option<Rc<Subscriber>>) {
+    fn subscribers(&self, topic: &Topic) -> (Homes, Option<Rc<Subscriber>>) {
         let Some(me) = self.me.upgrade() else { return Default::default() };
         let sink: Rc<dyn MessageSink> = me;
         let home = self.upstreams.map().owner(home_slot(topic)).and_then(|shard| self.upstreams.primary(shard));

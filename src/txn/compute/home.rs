@@ -27,7 +27,7 @@ use super::notes::Notes;
 use super::shim::{self, Setting, Token};
 use super::{CrossShardCommand, integer, payload};
 use crate::command::{Flags, Handling};
-use crate::resp::{Proto, Request, Value, elements};
+use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use crate::route::Place;
 use crate::txn::ExecError;
 use crate::txn::protocol::{Participant, memory};
@@ -116,7 +116,7 @@ pub(super) struct Script<'a> {
     participant: &'a Participant,
     commands: &'a [CrossShardCommand],
     items: &'a [Item],
-    requests: Vec<Request>,
+    requests: Vec<Bytes>,
     roles: Vec<Role>,
     db: u32,
     token: Token,
@@ -129,6 +129,8 @@ pub(super) struct Script<'a> {
 enum Role {
     /// Must not be an error.
     Scaffold,
+    /// The RESTORE of an item. It must not be an error either.
+    Copy(usize),
     /// How many copies were deleted. It must be at least this number, because the commands only read these.
     Deleted(usize),
     /// The reply to a command.
@@ -149,14 +151,14 @@ impl<'a> Script<'a> {
         commands: &'a [CrossShardCommand],
         items: &'a [Item],
     ) -> Self {
-        let (requests, token) = (vec![Request::new(&["MULTI"])], Token::random());
+        let (requests, token) = (vec![MULTI.clone()], Token::random());
         let copies = Setting::new(token, 0, 0, participant).copies();
         let mut script = Self { participant, commands, items, requests, roles: Vec::new(), db, token, copies };
-        for item in items {
+        for (index, item) in items.iter().enumerate() {
             give_way().await;
-            let Some(Image { payload, expires_ms }) = &item.copy else { continue };
-            let (name, expires) = (script.name(&item.key), expires_ms.to_string());
-            script.add(item.place.db, Role::Scaffold, &[&b"RESTORE"[..], &name, expires.as_bytes(), payload, b"REPLACE", b"ABSTTL"]);
+            let Some(restore) = script.restore(&[b"RESTORE"], item) else { continue };
+            script.select(item.place.db);
+            script.push(Role::Copy(index), restore);
         }
         for command in commands {
             give_way().await;
@@ -184,18 +186,18 @@ impl<'a> Script<'a> {
         if commands.iter().any(|command| command.spec.name == "hello") {
             script.push(Role::Scaffold, Request::new(&["HELLO", if proto == Proto::Resp3 { "3" } else { "2" }]));
         }
-        script.requests.push(Request::new(&["EXEC"]));
+        script.requests.push(EXEC.clone());
         script
     }
 
     /// The requests, to be sent all at once.
-    pub(super) fn requests(&self) -> &[Request] {
+    pub(super) fn requests(&self) -> &[Bytes] {
         &self.requests
     }
 
     /// The requests to send without MULTI, on a connection of its own. `None` unless `replies` say that the server's memory is full, and
     /// the commands may run all the same.
-    pub(super) fn apart(&self, replies: &[Bytes]) -> Option<Vec<Request>> {
+    pub(super) fn apart(&self, replies: &[Bytes]) -> Option<Vec<Bytes>> {
         let may_run = self.commands.iter().all(|command| !command.spec.flags.contains(Flags::DENYOOM));
         if !may_run || !replies.iter().any(|reply| memory::is_refusal(reply)) {
             return None;
@@ -237,8 +239,10 @@ impl<'a> Script<'a> {
         let mut worked = Worked { replies: Vec::with_capacity(self.commands.len()), after, notes: Vec::new(), final_error: None };
         for (at, (role, reply)) in self.roles.iter().zip(inner).enumerate() {
             match role {
-                Role::Scaffold | Role::Deleted(_) if reply.first() == Some(&b'-') => return Err(ExecError::Refused(reply.clone())),
-                Role::Scaffold | Role::Deleted(_) | Role::Expiry => {}
+                Role::Scaffold | Role::Copy(_) | Role::Deleted(_) if reply.first() == Some(&b'-') => {
+                    return Err(ExecError::Refused(reply.clone()));
+                }
+                Role::Scaffold | Role::Copy(_) | Role::Deleted(_) | Role::Expiry => {}
                 Role::Command => worked.replies.push(self.unnamed(&self.commands[worked.replies.len()], reply)),
                 Role::Notes => worked.notes.push((worked.replies.len() - 1, Notes::read(reply)?)),
                 Role::After(index) => worked.after[*index] = Some(Image::of(reply, &inner[at + 1])?),
@@ -259,12 +263,16 @@ impl<'a> Script<'a> {
     }
 
     /// `request`, which has this role, for a server whose memory is full. RESTORE is allowed there because its copy is deleted soon.
-    fn though_full(&self, request: &Request, role: Role) -> Request {
-        if role != Role::Scaffold || request.arg(0) != b"RESTORE" {
-            return request.clone();
-        }
-        let words: Vec<&[u8]> = [&b"EVAL"[..], RESTORE, b"1"].into_iter().chain(request.args_from(1)).collect();
-        Request::new(&words)
+    fn though_full(&self, request: &Bytes, role: Role) -> Bytes {
+        let by_script = if let Role::Copy(index) = role { self.restore(&[b"EVAL", RESTORE, b"1"], &self.items[index]) } else { None };
+        by_script.map_or_else(|| request.clone(), Request::into_bytes)
+    }
+
+    /// `call` with the arguments of the RESTORE that makes the copy of `item`; `None` if its key does not exist.
+    fn restore(&self, call: &[&[u8]], item: &Item) -> Option<Request> {
+        let Image { payload, expires_ms } = item.copy.as_ref()?;
+        let (name, expires) = (self.name(&item.key), expires_ms.to_string());
+        Some(Request::new(&[call, &[&name[..], expires.as_bytes(), payload, b"REPLACE", b"ABSTTL"]].concat()))
     }
 
     fn name(&self, key: &[u8]) -> Bytes {
@@ -287,7 +295,7 @@ impl<'a> Script<'a> {
     }
 
     fn push(&mut self, role: Role, request: Request) {
-        self.requests.push(request);
+        self.requests.push(request.into_bytes());
         self.roles.push(role);
     }
 
@@ -382,8 +390,17 @@ pub(super) fn replace(text: &Bytes, from: &[u8], to: &[u8]) -> Bytes {
 mod tests {
     use super::*;
     use crate::command::{self, Keys};
+    use crate::resp::{Limits, RequestDecoder};
     use crate::slot::Slot;
     use crate::txn::protocol::internal_keys;
+
+    fn decoded(request: &Bytes) -> Request {
+        RequestDecoder::default().decode(&mut request[..].into(), &Limits::default()).unwrap().unwrap()
+    }
+
+    fn names(requests: &[Bytes]) -> String {
+        Vec::from_iter(requests.iter().map(|request| String::from_utf8(decoded(request).arg(0).to_vec()).unwrap())).join(" ")
+    }
 
     #[tokio::test]
     async fn the_commands_see_copies_and_the_client_its_own_names() {
@@ -399,15 +416,12 @@ mod tests {
         let items = [item("a", Some(copy)), item("b", None)];
         let participant = Participant::Slot(Slot::of(b"a"), 0);
         let script = Script::new(&participant, 0, Proto::Resp2, &commands, &items).await;
-        let names: Vec<_> = script.requests().iter().map(|request| String::from_utf8(request.arg(0).to_vec()).unwrap()).collect();
-        assert_eq!(names.join(" "), "MULTI RESTORE RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK EXEC");
-        let renamed = &script.requests()[2];
+        assert_eq!(names(script.requests()), "MULTI RESTORE RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK EXEC");
+        let renamed = decoded(&script.requests()[2]);
         assert!(renamed.args_from(1).all(|name| internal_keys::is_internal(name) && Slot::of(name) == Slot::of(b"a")));
 
         let refused = vec![Bytes::from_static(b"-OOM command not allowed\r\n"); 9];
-        let apart = script.apart(&refused).unwrap();
-        let names: Vec<_> = apart.iter().map(|request| String::from_utf8(request.arg(0).to_vec()).unwrap()).collect();
-        assert_eq!(names.join(" "), "EVAL RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK");
+        assert_eq!(names(&script.apart(&refused).unwrap()), "EVAL RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK");
         let queued = vec![Bytes::from_static(b"+QUEUED\r\n"); 8];
         assert!(script.apart(&queued).is_none());
         let executed = Bytes::from_static(b"*7\r\n+OK\r\n+OK\r\n$-1\r\n:-2\r\n$5\r\nvalue\r\n:-1\r\n:1\r\n");

@@ -60,10 +60,8 @@ impl Notes {
     pub fn read(reply: &Bytes) -> Result<Self, ExecError> {
         let value = Value::parse(reply).map_err(|_| ExecError::Unreachable)?;
         let Some(words) = value.items() else { return Err(ExecError::Refused(reply.clone())) };
-        let words: Vec<Bytes> = words.iter().filter_map(|word| word.text().cloned()).collect();
-        let mut notes = Self::default();
-        for note in words.chunks_exact(3) {
-            let [kind, name, text] = [0, 1, 2].map(|index| note[index].clone());
+        let (mut words, mut notes) = (words.iter().filter_map(Value::text).cloned(), Self::default());
+        while let (Some(kind), Some(name), Some(text)) = (words.next(), words.next(), words.next()) {
             match &kind[..] {
                 b"key" => {
                     notes.keys.push(name);

@@ -124,11 +124,11 @@ impl Engine {
         .await
     }
 
-    async fn sort_reading(self: &Rc<Self>, sort: &Sort, reads: Reads, proto: Proto) -> Result<Progress, ExecError> {
+    async fn sort_reading(self: &Rc<Self>, sort: &Sort, mut reads: Reads, proto: Proto) -> Result<Progress, ExecError> {
         let together = reads.commands.windows(2).all(|pair| pair[0].place == pair[1].place);
         let replies = match together {
             true => self.batch(&reads.commands, Proto::Resp2).await?,
-            false => self.snapshot(reads.commands.clone(), Proto::Resp2).await?,
+            false => self.snapshot(std::mem::take(&mut reads.commands), Proto::Resp2).await?,
         };
         give_way_after(replies.len()).await;
         let arranged = self.arranged(sort, &reads, &replies)?;
