@@ -356,7 +356,7 @@ impl Driver {
             return Event::Free(at);
         }
         // A step that must be sent anyway, because the transaction is decided, starts a new budget.
-        self.members[at].patience.set(None);
+        self.members[at].patience.take();
         Event::GaveUp(at)
     }
 
@@ -365,9 +365,9 @@ impl Driver {
         let engine = &self.engine;
         let member = &self.members[at];
         let left = self.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()).max(BRIEFLY));
-        let mut patience = member.patience.get().unwrap_or_else(|| LockWaitBudget::new(left.min(engine.config.lease / 2)));
+        let mut patience = member.patience.take().map_or_else(|| LockWaitBudget::new(left.min(engine.config.lease / 2)), |kept| *kept);
         patience.meet(locked.owner);
-        member.patience.set(Some(patience));
+        member.patience.replace(Some(Box::new(patience)));
         if Instant::now() >= patience.deadline {
             return false;
         }

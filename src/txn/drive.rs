@@ -34,15 +34,15 @@ pub(super) mod last_agent;
 mod native;
 mod plain;
 
-/// A participant, as the driver of a state machine sees it.
+/// A participant, as the driver of a state machine sees it. A transaction may have thousands, so what few of them need is boxed.
 pub(super) struct ParticipantDriver {
     pub(super) batch: Batch,
     /// The slots of a [last agent](last_agent) with their keys. Empty for any other participant.
-    joined: Vec<Batch>,
+    joined: Box<[Batch]>,
     /// The connection that watches keys here, until prepare is sent on it.
-    pub(super) watching: RefCell<Option<Watching>>,
+    watching: RefCell<Option<Box<Watching>>>,
     /// The watch at this participant, if prepare consumes it although keys may be locked.
-    renewable: Option<Renewable>,
+    renewable: Option<Box<Renewable>>,
     /// The watch of a group at this participant's shard, which prepare needs.
     pub(super) group_watch: Option<Rc<GroupWatch>>,
     /// Try prepare without a script first: the keys are probably free.
@@ -54,11 +54,11 @@ pub(super) struct ParticipantDriver {
     /// Send prepare by the script that runs although memory is full.
     full: Cell<bool>,
     /// The record that was prepared without a script, until a step closes it.
-    staged: RefCell<Option<scriptless::StagedScriptless>>,
+    staged: Cell<Option<Box<scriptless::StagedScriptless>>>,
     /// The node that ASK named, for the next step only.
-    ask: RefCell<Option<Rc<Node>>>,
+    ask: Cell<Option<Rc<Node>>>,
     /// How long this participant may still wait for the locks of others.
-    pub(super) patience: Cell<Option<LockWaitBudget>>,
+    pub(super) patience: RefCell<Option<Box<LockWaitBudget>>>,
     /// How many steps were sent again.
     tries: Cell<u32>,
     /// The node that the last step was sent to.
@@ -78,7 +78,7 @@ impl ParticipantDriver {
     pub(super) fn new(batch: Batch) -> Self {
         Self {
             batch,
-            joined: Vec::new(),
+            joined: Box::default(),
             watching: RefCell::default(),
             renewable: None,
             group_watch: None,
@@ -86,9 +86,9 @@ impl ParticipantDriver {
             is_held: false,
             is_foreign: false,
             full: Cell::new(false),
-            staged: RefCell::default(),
-            ask: RefCell::default(),
-            patience: Cell::new(None),
+            staged: Cell::default(),
+            ask: Cell::default(),
+            patience: RefCell::default(),
             tries: Cell::new(0),
             reached: RefCell::default(),
             unconfirmed: Cell::new(false),
@@ -107,12 +107,12 @@ impl ParticipantDriver {
 
     /// The same where the client watches keys, and all keys are probably free.
     pub(super) fn watched(batch: Batch, renewable: Renewable) -> Self {
-        Self { renewable: Some(renewable), ..Self::new(batch) }
+        Self { renewable: Some(Box::new(renewable)), ..Self::new(batch) }
     }
 
     /// The same where the transaction [holds](super::hold) the keys, and the client watches keys of this shard on `watching`.
     pub(super) fn holding(batch: Batch, watching: Option<Watching>) -> Self {
-        Self { is_held: true, watching: RefCell::new(watching), ..Self::new(batch) }
+        Self { is_held: true, watching: RefCell::new(watching.map(Box::new)), ..Self::new(batch) }
     }
 
     /// A participant of another proxy's transaction, whose commands are not known.
@@ -281,7 +281,7 @@ impl ParticipantDriver {
     fn refused(&self, engine: &Engine, at: usize, step: Step, refusal: Refusal) -> Event {
         if refusal.kind == Refused::Ask {
             let address = refusal.text.split(|byte| *byte == b' ').nth(2).map(|address| String::from_utf8_lossy(address).into_owned());
-            self.ask.replace(address.and_then(|address| engine.upstreams.known(&address)));
+            self.ask.set(address.and_then(|address| engine.upstreams.known(&address)));
         }
         Event::Refused(at, step, refusal)
     }
@@ -305,7 +305,7 @@ impl ParticipantDriver {
         let request = call(terms, &self.batch, &self.run_id(engine), self.is_held);
         if let Some(watching) = watching
             // Rare: boxed, so that not every step reserves room for it.
-            && let Some(event) = Box::pin(self.prepare_watching(engine, watching, at, &request)).await
+            && let Some(event) = Box::pin(self.prepare_watching(engine, *watching, at, &request)).await
         {
             return event;
         }
@@ -391,7 +391,7 @@ impl ParticipantDriver {
         }
         let staged = match self.is_adoptable(terms) {
             true => self.adopt(engine, terms).await,
-            false => self.staged.take(),
+            false => self.staged.take().map(|staged| *staged),
         };
         if let Some(staged) = staged {
             let commands = &self.batch.commands;

@@ -56,7 +56,7 @@ impl ParticipantDriver {
         let apart = |command: Command| if command.kind == Kind::Set { Command { kind: Kind::Plain, ..command } } else { command };
         let commands = slots.iter_mut().flat_map(|slot| slot.commands.drain(..)).map(apart).collect();
         let batch = Batch { participant: slots.first()?.participant.clone(), keys: Vec::new(), commands };
-        Some(Self { joined: slots, ..Self::new(batch) })
+        Some(Self { joined: slots.into(), ..Self::new(batch) })
     }
 
     /// Whether its prepare commits it.

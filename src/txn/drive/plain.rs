@@ -26,7 +26,7 @@ impl ParticipantDriver {
         self.run.replace(run);
         match answer {
             Ok(Some(reply)) if reply.first().is_some_and(|reply| reply == ":1\r\n") => {
-                self.staged.replace(kept.map(|kept| scriptless::StagedScriptless { about, kept }));
+                self.staged.set(kept.map(|kept| Box::new(scriptless::StagedScriptless { about, kept })));
                 Some(Ok(Event::Prepare(at, prepare::Answer::Found(State::Prepared))))
             }
             Ok(_) | Err(UpstreamError::NotSent) => None,

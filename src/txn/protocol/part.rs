@@ -40,12 +40,12 @@ impl Part {
 pub fn divide(commands: Vec<Routed>) -> BTreeMap<Place, Part> {
     let mut parts: BTreeMap<Place, Part> = BTreeMap::new();
     for (position, command) in commands.into_iter().enumerate() {
-        // Most parts have one command, and a vector would begin with room for four.
-        parts
-            .entry(command.place)
-            .or_insert_with(|| Part { commands: Vec::with_capacity(1), ..Part::default() })
-            .commands
-            .push((position, command));
+        let commands = &mut parts.entry(command.place).or_default().commands;
+        // Most slots have one or two commands, and a vector would grow to four at once.
+        if commands.len() < 2 {
+            commands.reserve_exact(1);
+        }
+        commands.push((position, command));
     }
     parts
 }
@@ -106,7 +106,10 @@ pub fn batch<'a>(
 /// The locks on `keys`, exclusive if the flag is true, for a transaction that uses no other key of their groups.
 pub fn locks(affinity: &Affinity, keys: impl IntoIterator<Item = (Bytes, bool)>) -> Vec<KeyLock> {
     let mode = |written| if written { LockMode::Exclusive } else { LockMode::Shared };
-    strongest(keys.into_iter().flat_map(|(key, written)| with_group(affinity, key, mode(written), LockMode::Shared)).collect())
+    let keys = keys.into_iter();
+    let mut locks = Vec::with_capacity(keys.size_hint().0);
+    locks.extend(keys.flat_map(|(key, written)| with_group(affinity, key, mode(written), LockMode::Shared)));
+    strongest(locks)
 }
 
 /// The lock on the group of `key`, if it has one, then the lock on `key`.

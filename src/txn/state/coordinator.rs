@@ -179,7 +179,7 @@ impl Coordinator {
         };
         self.stands(at, stand);
         if absent && self.phase == Phase::Voting {
-            let reason = self.members[at].refusal.take().map_or(Reason::Resolved, Reason::Refused);
+            let reason = self.members[at].refusal.take().map_or(Reason::Resolved, |refusal| Reason::Refused(*refusal));
             self.phase = Phase::Aborting(reason, Evidence::Absence);
         }
     }
@@ -201,7 +201,7 @@ impl Coordinator {
             (Step::Prepare, Refused::Later) => self.no(at, Reason::Refused(refusal)),
             // A script that stopped half way also answers an error: only a fence tells what is there.
             (Step::Prepare, Refused::Error | Refused::Malformed) => {
-                self.members[at].refusal = Some(refusal);
+                self.members[at].refusal = Some(Box::new(refusal));
                 self.send(at, Step::Fence, actions);
             }
             (Step::Commit | Step::Reapply, Refused::Malformed) => self.lost(at, step, actions),
@@ -227,7 +227,7 @@ impl Coordinator {
     }
 
     fn wait(&mut self, at: usize, locked: Locked, step: Step, actions: &mut Actions) {
-        self.stands(at, Stand::Waiting(locked, step));
+        self.stands(at, Stand::Waiting(Box::new(locked), step));
         actions.push(Action::Wait(at, locked));
     }
 
@@ -240,7 +240,7 @@ impl Coordinator {
     /// Giving up a prepare is a no. A reapply is certain, so it is sent again until the lock is gone or it is too late.
     fn gave_up(&mut self, at: usize, actions: &mut Actions) {
         match self.members[at].stand {
-            Stand::Waiting(locked, Step::Prepare) => self.no(at, Reason::Locked(locked)),
+            Stand::Waiting(ref locked, Step::Prepare) => self.no(at, Reason::Locked(**locked)),
             Stand::Waiting(_, step) => self.send(at, step, actions),
             _ => {}
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::txn::protocol::{Locked, Refusal, Step};
 
-/// What the coordinator knows of one participant.
+/// What the coordinator knows of one participant. There may be thousands, so what is rare is boxed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ParticipantState {
     pub(super) stand: Stand,
@@ -12,7 +12,7 @@ pub(super) struct ParticipantState {
     /// A commit or reapply went unanswered, so a missing record does not prove a missing effect.
     pub(super) unanswered: bool,
     /// Why its prepare is in doubt, if a server gave an error.
-    pub(super) refusal: Option<Refusal>,
+    pub(super) refusal: Option<Box<Refusal>>,
 }
 
 /// When a participant is prepared.
@@ -33,7 +33,7 @@ pub(super) enum Stand {
     /// Prepare is under way.
     Preparing,
     /// A lock blocks prepare or reapply.
-    Waiting(Locked, Step),
+    Waiting(Box<Locked>, Step),
     /// Fence is under way.
     Fencing,
     Prepared,
