@@ -6,6 +6,7 @@
 //! `faults/matrix.rs` lists the reply for each fault in each phase.
 
 mod at_one;
+mod claims;
 mod clock;
 mod crash;
 mod databases;

@@ -1,24 +1,39 @@
 -- What the scripts share that take locks at many participants of one node. They declare no keys, because the participants are different
--- slots. If a slot is elsewhere, or moves key by key, the server refuses a command that names the missing record.
+-- slots. If a slot is elsewhere, or moves key by key, the server refuses a command that names the missing door.
 -- ARGV: tid, its start, its lease, one more argument. Then for each participant: the prefix of weft's names, the number of keys, the number
 -- of exclusive ones, and the keys, exclusive ones first.
 --
 -- The tables serve all participants: making new ones would take as long as the commands.
 local args, call, try, unpack = ARGV, redis.call, redis.pcall, unpack
 local now, tid = clock(), args[1]
-local is_late, deadline = math.abs(now - args[2]) > 300000, string.format('%d', now + args[3])
-local owner, record = tid .. ' ' .. deadline, 't:' .. tid
-local may, look, set = {}, {}, {}
+local deadline = string.format('%d', now + args[3])
+local owner, record, look, set = tid .. ' ' .. deadline, 't:' .. tid, {}, {}
 
--- Fills the tables for the keys after position `at`. Returns whether tid may use them. A server checks the user's right only to declared
--- keys, and a refusal at commit would come too late.
-local function name(prefix, at, count, exclusive)
-  look[1], look[2] = prefix .. 'x:' .. prefix, prefix .. record
-  for i = 1, count do
-    local key = args[at + i]
-    local lock = prefix .. 'x:' .. key
-    may[2 * i - 1], may[2 * i], look[2 + i] = key, '', lock
-    if i <= exclusive then look[2 + count + i], set[2 * i - 1], set[2 * i] = prefix .. 's:' .. key, lock, owner end
+-- Whether tid comes in time, and may use all keys up to position `last`. Each participant has `more` arguments beside its keys. A server
+-- checks the user's right only to declared keys, and a refusal at commit would come too late.
+local function may_claim(last, more)
+  local words, size, at = {}, 0, 7
+  while at <= last do
+    local count = number[args[at - 1]]
+    if count == 0 then return false end
+    for i = at + 1, at + count do words[size + 1], words[size + 2], size = args[i], '', size + 2 end
+    at = at + count + more
   end
-  return not is_late and count > 0 and redis.acl_check_cmd('MSET', unpack(may, 1, 2 * count))
+  return math.abs(now - args[2]) <= 300000 and redis.acl_check_cmd('MSET', unpack(words, 1, size))
+end
+
+-- Whether no door and no lock stands in the way of the keys after position `at`, and none of the further keys exists. Most slots have no
+-- gate, and then no lock needs a name.
+local function is_free(prefix, gate, at, count, exclusive, ...)
+  local door = prefix .. 'x:' .. prefix
+  if try('EXISTS', door, gate, ...) == 0 then return true end
+  for i = 1, count do look[i] = prefix .. 'x:' .. args[at + i] end
+  for i = 1, exclusive do look[count + i] = prefix .. 's:' .. args[at + i] end
+  return try('EXISTS', door, unpack(look, 1, count + exclusive)) == 0 and try('EXISTS', door, ...) == 0
+end
+
+-- The exclusive locks of the keys after position `at`, as arguments of MSET.
+local function locks(prefix, at, exclusive)
+  for i = 1, exclusive do set[2 * i - 1], set[2 * i] = prefix .. 'x:' .. args[at + i], owner end
+  return unpack(set, 1, 2 * exclusive)
 end

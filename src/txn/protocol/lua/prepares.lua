@@ -1,10 +1,11 @@
 -- weft prepares 2
 -- prepare for many participants of one node. It answers 1 for each participant that it has prepared. If anything stands in the way at
--- one, it changes nothing there and answers 0; prepare itself then finds the reason.
+-- one, it changes nothing there and answers 0; prepare itself then finds the reason. A missing answer counts as 0.
 -- ARGV: as in `claims.lua`, and behind each participant's keys the record's text after the time. The fourth is 'ordered' to stop at the first
 -- participant where anything stands in the way, or 'held' if tid must have all locks already.
 local function is_owned(prefix, at, count, exclusive)
-  local found = try('MGET', unpack(look, 2, 2 + exclusive))
+  for i = 1, exclusive do look[i] = prefix .. 'x:' .. args[at + i] end
+  local found = try('MGET', prefix .. record, unpack(look, 1, exclusive))
   if found[1] ~= false then return false end
   for i = 2, 1 + exclusive do
     if string.match(found[i] or '', '^%S+') ~= tid then return false end
@@ -16,13 +17,13 @@ local function is_owned(prefix, at, count, exclusive)
 end
 
 local head, is_held, answers, at, last = '2p' .. string.format('%d', now), args[4] == 'held', {}, 7, #args
+if not may_claim(last, 4) then return answers end
 while at <= last do
   local prefix, count, exclusive, answer = args[at - 2], number[args[at - 1]], number[args[at]], 0
-  if name(prefix, at, count, exclusive)
-    and (is_held and is_owned(prefix, at, count, exclusive) or not is_held and try('EXISTS', unpack(look, 1, 2 + count + exclusive)) == 0)
-  then
-    call('MSET', look[2], head .. args[at + count + 1], unpack(set, 1, 2 * exclusive))
-    if is_held then try('HDEL', prefix .. 'h', tid) else call('SADD', prefix .. 'g', tid) end
+  local gate, own = prefix .. 'g', prefix .. record
+  if is_held and is_owned(prefix, at, count, exclusive) or not is_held and is_free(prefix, gate, at, count, exclusive, own) then
+    call('MSET', own, head .. args[at + count + 1], locks(prefix, at, exclusive))
+    if is_held then try('HDEL', prefix .. 'h', tid) else call('SADD', gate, tid) end
     for i = exclusive + 1, count do call('HSET', prefix .. 's:' .. args[at + i], tid, deadline) end
     answer = 1
   end
