@@ -82,6 +82,7 @@ pub use permission::users::Users;
 pub use placement::{ActiveClients, MigratingClient, Placement};
 pub use pubsub::hub::Hub;
 pub use pubsub::subscriber_counts::SubscriberCounts;
+pub use task::closing::Closing;
 pub use tracking::invalidation_queue::InvalidationQueue;
 pub use tracking::totals::TrackingTotals;
 pub use tracking::tracker::Tracker;
@@ -151,6 +152,8 @@ pub struct Context {
     pub scratch: RefCell<BytesMut>,
     /// Idle clients whose buffers may be freed.
     pub resting: IdleBuffers,
+    /// The sockets of clients that have left.
+    pub closing: Closing,
     /// What the configuration says about connections.
     pub settings: LocalSettings,
     /// Clients that gave a wrong password, for the log.

@@ -24,8 +24,8 @@ use super::{Shared, Stop};
 use crate::config::{Current, Endpoint, Isolation, TopologyConfig};
 use crate::metrics::{Counter, Seldom};
 use crate::session::{
-    self, ActiveClients, Alarm, Barrier, ClientState, CommonRoom, Context, Databases, Hub, IdleBuffers, LocalSettings, MigratingClient,
-    Peer, Question, Registration, Tracker,
+    self, ActiveClients, Alarm, Barrier, ClientState, Closing, CommonRoom, Context, Databases, Hub, IdleBuffers, LocalSettings,
+    MigratingClient, Peer, Question, Registration, Tracker,
 };
 use crate::transport::keep_alive;
 use crate::txn::{Engine, Script, TxnIds, gate};
@@ -124,6 +124,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         counts: Arc::clone(&shared.counts[index]),
         scratch: RefCell::new(BytesMut::new()),
         resting: IdleBuffers::default(),
+        closing: Closing::default(),
     })
 }
 

@@ -5,6 +5,7 @@
 //! the fast path: EXEC, a request that met a lock, a command over several participants. Everything in flight is answered first, then that
 //! request runs exclusively, and then the fast path goes on. So the order of replies needs no second mechanism.
 
+pub(super) mod closing;
 mod input;
 mod socket;
 
@@ -121,7 +122,7 @@ pub(super) async fn run(
         sends_much: false,
         ended: false,
     };
-    loop {
+    'serving: loop {
         match poll_fn(|cx| downstream.poll(&mut session, cx)).await {
             FastPathExit::Alone(pending) => {
                 let room = session.claim.begin(session.running(&pending));
@@ -132,19 +133,19 @@ pub(super) async fn run(
                 if let Some(blocked) = blocked
                     && !Box::pin(downstream.wait_while_blocked(&mut session, blocked)).await
                 {
-                    return;
+                    break;
                 }
             }
             FastPathExit::Paused => {
                 if !Box::pin(downstream.wait_out_pause(&mut session)).await {
-                    return;
+                    break;
                 }
             }
             FastPathExit::Again => {
                 loop {
                     // Write the earlier replies first. They must not wait for this request, which may have to wait for a lock.
                     if !poll_fn(|cx| downstream.poll_room(&mut session, cx)).await {
-                        return;
+                        break 'serving;
                     }
                     let _running = session.context.barrier.enter().await;
                     let Some(sent) = session.window.take_again() else { break };
@@ -155,8 +156,13 @@ pub(super) async fn run(
             }
             FastPathExit::HeldUp => Box::pin(session.overtake()).await,
             FastPathExit::Move(target) => return session.depart(target, downstream.stream, downstream.input, downstream.decoder),
-            FastPathExit::Over => return,
+            FastPathExit::Over => break,
         }
+    }
+    if downstream.ended {
+        let context = Rc::clone(&session.context);
+        drop(session);
+        Box::pin(context.closing.close(downstream)).await;
     }
 }
 
@@ -242,7 +248,10 @@ impl Downstream {
             match self.poll_read(session, cx) {
                 Poll::Ready(Ok(0)) => self.ended = true,
                 Poll::Ready(Ok(_)) => {}
-                Poll::Ready(Err(_)) => return Poll::Ready(FastPathExit::Over),
+                Poll::Ready(Err(_)) => {
+                    self.ended = true;
+                    return Poll::Ready(FastPathExit::Over);
+                }
                 Poll::Pending if session.is_idle_for_long() || (self.input.is_empty() && session.is_drained()) => {
                     return Poll::Ready(FastPathExit::Over);
                 }
@@ -311,7 +320,10 @@ impl Downstream {
         }
         while self.input.len() < WAITING_BYTES_MAX {
             match self.poll_read(session, cx) {
-                Poll::Ready(Ok(0) | Err(_)) => return Poll::Ready(()),
+                Poll::Ready(Ok(0) | Err(_)) => {
+                    self.ended = true;
+                    return Poll::Ready(());
+                }
                 Poll::Ready(Ok(_)) => {}
                 Poll::Pending => return Poll::Pending,
             }
