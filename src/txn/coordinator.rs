@@ -33,7 +33,7 @@ use super::snapshot::in_order;
 use super::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
 use crate::metrics::Counter;
 use crate::resp::{Proto, error_reply};
-use crate::route::Place;
+use crate::route::{Place, Site};
 
 pub(super) mod anchor;
 pub(super) mod early_ack;
@@ -84,7 +84,7 @@ pub(super) async fn exec(
         let is_over = Instant::now() >= deadline;
         let reason = match outcome {
             Outcome::Committed(_) | Outcome::Decided if !confirmed => return Err(ExecError::Unconfirmed),
-            Outcome::Committed(replies) => return replies_of(parts, replies),
+            Outcome::Committed(replies) => return replies_of(parts, None, replies),
             Outcome::Pending | Outcome::Decided => return Err(ExecError::TxnPending),
             Outcome::Unknown => return Err(ExecError::TxnUnknown),
             Outcome::Aborted(reason) => reason,
@@ -113,6 +113,8 @@ pub(super) async fn exec(
 
 /// Makes one attempt at `parts` by `members`, while `turn` admits them. `None`: another transaction has one of the keys, or a slot is moving,
 /// and nothing was applied. A `client` may be answered [early](self::early_ack).
+///
+/// `members` are in the order of `parts`, but a [last agent](super::drive::last_agent) comes last, for all parts at its site.
 pub(super) async fn exec_once(
     engine: &Rc<Engine>,
     tid: TxnId,
@@ -123,14 +125,14 @@ pub(super) async fn exec_once(
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Option<Executed>, ExecError> {
     engine.refuse_unconfirmable(parts.keys()).await?;
-    let early = client.and_then(|client| Early::of(client, &members));
+    let (early, agent) = (client.and_then(|client| Early::of(client, &members)), members.last().and_then(ParticipantDriver::agent_of));
     let (outcome, confirmed) = within_lease(engine, turn, attempt(engine, tid, members, Order::Parallel, proto, None, early.clone())).await;
     if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
         return Ok(Some(early.tell(turn.take(), parts.values().map(|part| part.commands.len()).sum())));
     }
     match outcome {
         Outcome::Committed(_) | Outcome::Decided if !confirmed => Err(ExecError::Unconfirmed),
-        Outcome::Committed(replies) => replies_of(parts, replies).map(Some),
+        Outcome::Committed(replies) => replies_of(parts, agent, replies).map(Some),
         Outcome::Pending | Outcome::Decided => Err(ExecError::TxnPending),
         Outcome::Unknown => Err(ExecError::TxnUnknown),
         Outcome::Aborted(Reason::WatchBroken) => Ok(Some(Executed::WatchBroken)),
@@ -410,19 +412,15 @@ impl Engine {
     }
 }
 
-/// Puts the replies of the participants' batches into the order of the client's commands.
-fn replies_of(parts: &Parts, replies: Vec<Option<Vec<Bytes>>>) -> Result<Executed, ExecError> {
+/// Puts the `replies` of the participants' batches into the order of the client's commands. Those of the last `agent` come last.
+fn replies_of(parts: &Parts, agent: Option<Site>, replies: Vec<Option<Vec<Bytes>>>) -> Result<Executed, ExecError> {
     let count = parts.values().map(|part| part.commands.len()).sum();
-    let mut placed = Vec::with_capacity(count);
-    for (part, replies) in parts.values().zip(replies) {
-        let replies = replies.filter(|replies| replies.len() == part.commands.len());
-        let missing = replies.is_none() && !part.commands.is_empty();
-        if missing {
-            return Err(ExecError::TxnPending);
-        }
-        placed.extend(part.commands.iter().map(|(position, _)| *position).zip(replies.unwrap_or_default()));
+    if replies.iter().flatten().map(Vec::len).sum::<usize>() != count {
+        return Err(ExecError::TxnPending);
     }
-    Ok(Executed::Replies(in_order(count, placed.into_iter())))
+    let at = |is_agent: bool| parts.iter().filter(move |(place, _)| (agent == Some(place.site())) == is_agent);
+    let positions = at(false).chain(at(true)).flat_map(|(_, part)| part.commands.iter().map(|(position, _)| *position));
+    Ok(Executed::Replies(in_order(count, positions.zip(replies.into_iter().flatten().flatten()))))
 }
 
 /// How many steps of one transaction are under way at once: other requests at a shard wait for no more than these.

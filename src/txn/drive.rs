@@ -37,8 +37,8 @@ mod plain;
 /// A participant, as the driver of a state machine sees it. A transaction may have thousands, so what few of them need is boxed.
 pub(super) struct ParticipantDriver {
     pub(super) batch: Batch,
-    /// The slots of a [last agent](last_agent) with their keys. Empty for any other participant.
-    joined: Box<[Batch]>,
+    /// Only a [last agent](last_agent) has this.
+    agent: Option<Box<last_agent::LastAgent>>,
     /// The connection that watches keys here, until prepare is sent on it.
     watching: RefCell<Option<Box<Watching>>>,
     /// The watch at this participant, if prepare consumes it although keys may be locked.
@@ -78,7 +78,7 @@ impl ParticipantDriver {
     pub(super) fn new(batch: Batch) -> Self {
         Self {
             batch,
-            joined: Box::default(),
+            agent: None,
             watching: RefCell::default(),
             renewable: None,
             group_watch: None,
@@ -158,7 +158,7 @@ impl ParticipantDriver {
         let map = engine.upstreams.map();
         let (participant, commands) = (&self.batch.participant, &self.batch.commands);
         let event = match step {
-            Step::Prepare if self.is_last_agent() => Box::pin(self.decide(engine, terms, at)).await,
+            Step::Prepare if let Some(agent) = &self.agent => Box::pin(self.decide(engine, terms, at, agent)).await,
             Step::Prepare => self.prepare(engine, terms, at).await,
             Step::Commit => self.commit(engine, terms, at).await,
             Step::Reapply => {

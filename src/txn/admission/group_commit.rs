@@ -415,9 +415,8 @@ fn merged(members: &[GroupMember]) -> Parts {
     let (mut parts, mut before): (Parts, usize) = (BTreeMap::new(), 0);
     for member in members {
         for (place, part) in &*member.parts {
-            let commands = part.commands.iter().map(|(position, command)| (before + position, command.clone()));
             let all = parts.entry(*place).or_default();
-            all.commands.extend(commands);
+            part.commands.iter().for_each(|(position, command)| all.push(before + position, command.clone()));
             all.watched.extend_from_slice(&part.watched);
         }
         before += commands_of(&member.parts).count();

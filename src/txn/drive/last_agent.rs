@@ -18,12 +18,9 @@
 use std::rc::Rc;
 
 use super::{ParticipantDriver, unreachable};
-use crate::resp::Proto;
 use crate::route::Site;
 use crate::txn::coordinator::Parts;
 use crate::txn::engine::Engine;
-use crate::txn::error::ExecError;
-use crate::txn::protocol::part::Part;
 use crate::txn::protocol::{Batch, Command, Kind, Refusal, Script, State, Step, Terms, bundle, prepare};
 use crate::txn::state::Event;
 use crate::upstream::UpstreamError;
@@ -35,40 +32,39 @@ pub(in crate::txn) fn choose(engine: &Engine, parts: &Parts) -> Option<Site> {
     (slots >= SLOTS_MIN && engine.config.wait.is_off()).then_some(last.site())
 }
 
-/// Joins the slots of `parts` at `site` into one part. Returns the parts, and a participant for each in their order.
-pub(in crate::txn) fn join(engine: &Engine, parts: &Parts, site: Site, proto: Proto) -> Result<(Parts, Vec<ParticipantDriver>), ExecError> {
-    let (joined, mut parts): (Parts, Parts) =
-        parts.iter().map(|(place, part)| (*place, part.clone())).partition(|(place, _)| place.site() == site);
-    let batches =
-        |parts: &Parts| parts.iter().map(|(place, part)| engine.batch_of_part(*place, part, proto)).collect::<Result<Vec<_>, _>>();
-    let mut members: Vec<_> = batches(&parts)?.into_iter().map(ParticipantDriver::new).collect();
-    if let (Some(first), Some(agent)) = (joined.keys().next().copied(), ParticipantDriver::last_agent(batches(&joined)?)) {
-        members.insert(parts.range(..first).count(), agent);
-        parts.insert(first, Part { commands: joined.into_values().flat_map(|part| part.commands).collect(), ..Part::default() });
-    }
-    Ok((parts, members))
+/// The slots of a node that commit in one step.
+pub(super) struct LastAgent {
+    site: Site,
+    /// Their keys. The participant's own batch has the commands of all.
+    slots: Vec<Batch>,
 }
 
 impl ParticipantDriver {
-    /// The last agent that carries out `slots`. Its own batch is what its record holds: all commands, and no lock.
-    fn last_agent(mut slots: Vec<Batch>) -> Option<Self> {
+    /// The last agent that carries out the `slots` at `site`. Its own batch is what its record holds: all commands, and no lock.
+    pub(in crate::txn) fn last_agent(site: Site, mut slots: Vec<Batch>) -> Option<Self> {
         // SETs of different slots cannot be staged as one MSET.
         let apart = |command: Command| if command.kind == Kind::Set { Command { kind: Kind::Plain, ..command } } else { command };
-        let commands = slots.iter_mut().flat_map(|slot| slot.commands.drain(..)).map(apart).collect();
+        let mut commands = Vec::with_capacity(slots.iter().map(|slot| slot.commands.len()).sum());
+        commands.extend(slots.iter_mut().flat_map(|slot| slot.commands.drain(..)).map(apart));
         let batch = Batch { participant: slots.first()?.participant.clone(), keys: Vec::new(), commands };
-        Some(Self { joined: slots.into(), ..Self::new(batch) })
+        Some(Self { agent: Some(Box::new(LastAgent { site, slots })), ..Self::new(batch) })
     }
 
     /// Whether its prepare commits it.
     pub(in crate::txn) fn is_last_agent(&self) -> bool {
-        !self.joined.is_empty()
+        self.agent.is_some()
+    }
+
+    /// The site whose slots it carries out, if it is a last agent.
+    pub(in crate::txn) fn agent_of(&self) -> Option<Site> {
+        self.agent.as_ref().map(|agent| agent.site)
     }
 
     /// Prepare and commit in one step.
-    pub(super) async fn decide(&self, engine: &Engine, terms: &Terms, at: usize) -> Result<Event, Event> {
+    pub(super) async fn decide(&self, engine: &Engine, terms: &Terms, at: usize, agent: &LastAgent) -> Result<Event, Event> {
         let target = engine.target(&self.batch.participant, None).ok_or_else(|| unreachable(at, Step::Prepare))?;
         self.reached.replace(Some(Rc::clone(target.node())));
-        let request = bundle::decide(terms, &self.joined, &self.batch, &self.run_id(engine));
+        let request = bundle::decide(terms, &agent.slots, &self.batch, &self.run_id(engine));
         let result = self.call(&target, terms.proto, Step::Prepare, Script::Decide, &request).await;
         self.run.replace(target.run());
         match result {

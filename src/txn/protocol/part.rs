@@ -24,6 +24,16 @@ pub struct Part {
 }
 
 impl Part {
+    /// Adds `command`, which has `position` in the transaction.
+    #[inline]
+    pub(in crate::txn) fn push(&mut self, position: usize, command: Routed) {
+        // Most slots have one or two commands, and a vector would grow to four at once.
+        if self.commands.len() < 2 {
+            self.commands.reserve_exact(1);
+        }
+        self.commands.push((position, command));
+    }
+
     /// The batch for `participant`. The replies are for a client of `proto`.
     pub(in crate::txn) fn batch(&self, participant: Participant, affinity: &Affinity, proto: Proto) -> Batch {
         let commands = self.commands.iter().map(|(_, command)| command);
@@ -40,12 +50,7 @@ impl Part {
 pub fn divide(commands: Vec<Routed>) -> BTreeMap<Place, Part> {
     let mut parts: BTreeMap<Place, Part> = BTreeMap::new();
     for (position, command) in commands.into_iter().enumerate() {
-        let commands = &mut parts.entry(command.place).or_default().commands;
-        // Most slots have one or two commands, and a vector would grow to four at once.
-        if commands.len() < 2 {
-            commands.reserve_exact(1);
-        }
-        commands.push((position, command));
+        parts.entry(command.place).or_default().push(position, command);
     }
     parts
 }

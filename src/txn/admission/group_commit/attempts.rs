@@ -1,6 +1,5 @@
 //! Which attempts an admitted transaction or group makes, and for how long it waits for the locks of other proxies.
 
-use std::borrow::Cow;
 use std::rc::Rc;
 
 use tokio::time::Instant;
@@ -74,15 +73,22 @@ impl Engine {
         proto: Proto,
         turn: &mut Option<Admission>,
     ) -> Result<Executed, ExecError> {
-        let (parts, mut members) = match last_agent::choose(self, parts) {
-            Some(site) => last_agent::join(self, parts, site, proto).map(|(parts, members)| (Cow::Owned(parts), members))?,
-            None => {
-                let members = parts.iter().map(|(place, part)| self.batch_of_part(*place, part, proto).map(ParticipantDriver::eager));
-                (Cow::Borrowed(parts), members.collect::<Result<_, _>>()?)
-            }
+        let agent = last_agent::choose(self, parts);
+        let (mut members, mut joined) = (Vec::with_capacity(parts.len()), Vec::with_capacity(agent.map_or(0, |_| parts.len())));
+        let mut add = |site, mut member: ParticipantDriver| {
+            member.group_watch = watches.get(&site).cloned();
+            members.push(member);
         };
-        parts.keys().zip(&mut members).for_each(|(place, member)| member.group_watch = watches.get(&place.site()).cloned());
-        coordinator::exec_once(self, self.terms(proto).tid, &parts, members, proto, turn, None).await?.ok_or(ExecError::LockWait)
+        for (place, part) in parts {
+            let batch = self.batch_of_part(*place, part, proto)?;
+            if agent == Some(place.site()) { joined.push(batch) } else { add(place.site(), ParticipantDriver::eager(batch)) }
+        }
+        if let Some(site) = agent
+            && let Some(member) = ParticipantDriver::last_agent(site, joined)
+        {
+            add(site, member);
+        }
+        coordinator::exec_once(self, self.terms(proto).tid, parts, members, proto, turn, None).await?.ok_or(ExecError::LockWait)
     }
 
     fn counting_timeout(&self, result: Result<Executed, ExecError>) -> Result<Executed, ExecError> {
