@@ -27,7 +27,7 @@ use super::node::Node;
 use super::reply_room;
 use super::server_run::ServerRun;
 use super::shared::{DOUBT, IDLE};
-use crate::resp::{Frame, Proto, ReplyScanner, Request, read_buffer};
+use crate::resp::{Frame, MULTI, Proto, ReplyScanner, Request, read_buffer};
 use crate::topology::Pass;
 use crate::transport::ShardStream;
 
@@ -252,6 +252,12 @@ impl LeasedConn {
             }
         };
         (self.ignored, self.clean, self.used) = (0, true, since);
+        if let (Some(request), Some(reply)) = (requests.first(), answered.1.first())
+            && reply.starts_with(b"-NOPERM ")
+            && request.pieces().first() == Some(&MULTI)
+        {
+            self.link.complain_of_multi();
+        }
         Ok(answered)
     }
 

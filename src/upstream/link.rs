@@ -64,6 +64,14 @@ impl Link {
         }
     }
 
+    /// Logs now and then that the server has refused MULTI. Clients only learn that their outcome is unknown.
+    #[cold]
+    pub(super) fn complain_of_multi(&self) {
+        if let Some(times) = self.complaints.due(Instant::now()) {
+            tracing::error!(shard = %self.address, times, "weft's user lacks +multi at this shard, so no watch stops a command");
+        }
+    }
+
     /// Connects, without a handshake.
     pub(super) async fn dial(&self) -> io::Result<(Dialled<'_>, Option<Pass>)> {
         let Some(tenure) = &self.tenure else { return Ok((dial(&self.address, &self.config).await?, None)) };

@@ -1,6 +1,6 @@
 //! Refusals: commands that weft refuses to queue, and shards that cannot do their part at EXEC.
 
-use crate::support::{Client, PATIENCE, Reply, Stage, eventually, on_each, on_each_alone};
+use crate::support::{Client, Flavor, PATIENCE, Reply, Shards, Stage, Weft, eventually, on_each, on_each_alone};
 
 /// Checks that EXEC fails with an error that contains `reason`, and that none of `keys` exists.
 #[track_caller]
@@ -108,6 +108,17 @@ fn a_shard_that_refuses_multi_alone_makes_outcomes_unknown() {
         client.must_err(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", &y], "UNKNOWN ");
         [x, y, z].iter().for_each(|key| client.must_bulk(&["GET", key], "2"));
     });
+}
+
+#[test]
+fn a_shard_that_refuses_multi_is_named_in_the_log() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let mut weft = Weft::start(&shards);
+    shards.servers()[0].client().must_ok("ACL SETUSER default -multi");
+    weft.client().must_err(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", "k"], "UNKNOWN ");
+    let shard = shards.servers()[0].address().to_string();
+    let is_named = |line: &str| line.contains("lacks +multi") && line.contains(&shard);
+    eventually(PATIENCE, "the missing right is logged", || weft.process().log().lines().any(is_named));
 }
 
 #[test]
