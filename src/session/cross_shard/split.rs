@@ -45,9 +45,12 @@ pub(in crate::session) fn divide(kind: SplitKind, spec: &'static CommandSpec, re
     // The sort is stable: of a key that is named twice, the later value has to win.
     let mut by_place = Vec::from_iter(0..keys.len());
     by_place.sort_by_key(|at| keys[*at].1);
-    let shares = || by_place.chunk_by(|one, next| keys[*one].1 == keys[*next].1).flat_map(|same| same.chunks(KEYS_PER_CONNECTION));
-    let (mut commands, mut origin, mut args) = (Vec::with_capacity(shares().count()), vec![0; keys.len()], vec![name]);
-    for share in shares() {
+    let same_place = by_place.chunk_by(|one, next| keys[*one].1 == keys[*next].1);
+    let mut shares = Vec::from_iter(same_place.flat_map(|same| same.chunks(KEYS_PER_CONNECTION)));
+    // The last command of a group picks its last agent. In the order of slots, that would always be the same node.
+    shares.sort_unstable_by_key(|share| share[0]);
+    let (mut commands, mut origin, mut args) = (Vec::with_capacity(shares.len()), vec![0; keys.len()], vec![name]);
+    for share in shares {
         let mut refs = Keys::with_capacity(share.len());
         args.truncate(1);
         for &at in share {
@@ -93,5 +96,24 @@ fn integer(reply: &Bytes) -> Option<i64> {
     match Value::parse(reply) {
         Ok(Value::Integer(value)) => Some(value),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+    use crate::command::{Access, lookup};
+    use crate::topology::ShardId;
+
+    #[test]
+    fn parts_and_their_keys_keep_the_order_of_the_request() {
+        let request = Request::new(&["mset", "c", "1", "a", "2", "c", "3", "b", "4"]);
+        let place = |index: u32| Place { slot: None, shard: ShardId::new(request.arg(index as usize)[0].into()), db: 0 };
+        let keys = [1, 3, 5, 7].map(|index| (KeyRef { index, access: Access::Write }, place(index)));
+        let plan = divide(SplitKind::Pairs, lookup(&request).unwrap(), &request, &keys).unwrap();
+        let parts = plan.commands.iter().map(|part| String::from_utf8(Vec::from_iter(part.request.args_from(1)).concat()).unwrap());
+        assert_eq!(Vec::from_iter(parts), ["c1c3", "a2", "b4"]);
+        assert_eq!(plan.whole().bytes(), request.bytes());
     }
 }
