@@ -14,13 +14,17 @@ const PREFIX: &str = "__weft:{a}";
 /// A record's text after the time, with no commands.
 const TEXT: &[u8] = b"20000000000000000\x90";
 
+fn now() -> String {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().to_string()
+}
+
 /// Whether `script` takes the key `{a}` while weft's keys of these `names` exist.
 fn takes(node: &mut Client, script: Script, is_exclusive: bool, names: &[&str]) -> bool {
     node.must_ok("FLUSHALL");
     for name in names {
         node.must_int(&if *name == "g" { format!("SADD {PREFIX}g other") } else { format!("HSET {PREFIX}{name} other 1") }, 1);
     }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().to_string();
+    let now = now();
     let fourth = if script == Script::Decide { "100" } else { "free" };
     let words = ["EVAL", script.text(), "0", TID, &now, "1000", fourth, PREFIX, "1", if is_exclusive { "1" } else { "0" }, "{a}"];
     let words = Vec::from_iter(words.map(str::as_bytes).into_iter().chain((script != Script::Holds).then_some(TEXT)));
@@ -37,6 +41,22 @@ fn takes(node: &mut Client, script: Script, is_exclusive: bool, names: &[&str]) 
 /// The line of `info` that counts the server's writes.
 fn changes(info: String) -> String {
     info.lines().find(|line| line.starts_with("rdb_changes_since_last_save:")).unwrap().to_owned()
+}
+
+#[test]
+fn a_bundle_checks_the_right_to_more_keys_than_lua_passes_on_at_once() {
+    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let mut node = shards.servers()[shards.shard_of("{a}")].client();
+    node.must_ok("ACL SETUSER default resetkeys ~{a}k* ~__weft:*");
+    for (last, is_taken) in [("{a}other", false), ("{a}k", true)] {
+        let mut words = Vec::from(["EVAL", Script::Holds.text(), "0", TID, &now(), "1000", "ordered"].map(String::from));
+        for share in 0..64 {
+            // Any text may follow the tag, so these stand for different slots.
+            words.extend([format!("{PREFIX}{share}"), "64".to_owned(), "64".to_owned()]);
+            words.extend((0..64).map(|number| if share * number == 63 * 63 { last.to_owned() } else { format!("{{a}}k{number}") }));
+        }
+        assert_eq!(node.call(&words[..]), Reply::array(vec![1; if is_taken { 64 } else { 0 }]));
+    }
 }
 
 #[test]

@@ -19,7 +19,10 @@ local function may_claim(last, more)
     for i = at + 1, at + count do words[size + 1], words[size + 2], size = args[i], '', size + 2 end
     at = at + count + more
   end
-  return math.abs(now - args[2]) <= 300000 and redis.acl_check_cmd('MSET', unpack(words, 1, size))
+  for from = 1, size, 4000 do
+    if not redis.acl_check_cmd('MSET', unpack(words, from, math.min(from + 3999, size))) then return false end
+  end
+  return math.abs(now - args[2]) <= 300000
 end
 
 -- Whether no door and no lock stands in the way of the keys after position `at`, and none of the further keys exists. Most slots have no
