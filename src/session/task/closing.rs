@@ -44,9 +44,12 @@ mod tests {
                 spawn_local(async move { closing.close(socket).await });
             }
             let other = async move {
-                while let before @ 2.. = Rc::strong_count(&open) {
+                let mut before = 1 + 20 * AT_ONCE;
+                while before > 1 {
+                    let now = Rc::strong_count(&open);
+                    assert!(before - now <= 2 * AT_ONCE, "{before} were open, then {now}");
+                    before = now;
                     yield_now().await;
-                    assert!(before - Rc::strong_count(&open) <= 2 * AT_ONCE);
                 }
             };
             assert!(spawn_local(other).await.is_ok());
