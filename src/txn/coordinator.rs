@@ -414,13 +414,14 @@ impl Engine {
 
 /// Puts the `replies` of the participants' batches into the order of the client's commands. Those of the last `agent` come last.
 fn replies_of(parts: &Parts, agent: Option<Site>, replies: Vec<Option<Vec<Bytes>>>) -> Result<Executed, ExecError> {
-    let count = parts.values().map(|part| part.commands.len()).sum();
-    if replies.iter().flatten().map(Vec::len).sum::<usize>() != count {
+    let at = |is_agent: bool| parts.iter().filter(move |(place, _)| (agent == Some(place.site())) == is_agent);
+    let counts = |is_agent| at(is_agent).map(|(_, part)| part.commands.len());
+    let expected = || counts(false).chain(agent.map(|_| counts(true).sum()));
+    if !expected().eq(replies.iter().map(|replies| replies.as_ref().map_or(0, Vec::len))) {
         return Err(ExecError::TxnPending);
     }
-    let at = |is_agent: bool| parts.iter().filter(move |(place, _)| (agent == Some(place.site())) == is_agent);
     let positions = at(false).chain(at(true)).flat_map(|(_, part)| part.commands.iter().map(|(position, _)| *position));
-    Ok(Executed::Replies(in_order(count, positions.zip(replies.into_iter().flatten().flatten()))))
+    Ok(Executed::Replies(in_order(expected().sum(), positions.zip(replies.into_iter().flatten().flatten()))))
 }
 
 /// How many steps of one transaction are under way at once: other requests at a shard wait for no more than these.
@@ -434,4 +435,31 @@ const ASK_BYTES_MAX: usize = 16 * 1024;
 
 fn millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+    use crate::command::{Keys, lookup};
+    use crate::resp::Request;
+    use crate::route::Routed;
+    use crate::slot::Slot;
+    use crate::topology::ShardId;
+    use crate::txn::protocol::part::divide;
+
+    #[test]
+    fn replies_count_only_if_each_participant_has_as_many_as_commands() {
+        let request = Request::new(&["PING"]);
+        let place = |(slot, shard)| Place { slot: Slot::new(slot), shard: ShardId::new(shard), db: 0 };
+        let command = |at| Routed::new(lookup(&request).unwrap(), request.clone(), place(at), Keys::new());
+        let parts = divide([(3, 0), (2, 1), (1, 0)].map(command).into());
+        let texts = |letters: &'static str| Vec::from_iter(letters.as_bytes().chunks(1).map(Bytes::from_static));
+        let of = |agent, replies: &[&'static str]| replies_of(&parts, agent, replies.iter().map(|some| Some(texts(some))).collect());
+        let (agent, in_order) = (Some(place((1, 0)).site()), Ok(Executed::Replies(texts("abc"))));
+        assert_eq!(of(None, &["c", "b", "a"]), in_order);
+        assert_eq!(of(agent, &["b", "ca"]), in_order);
+        assert_eq!(of(None, &["cb", "", "a"]), Err(ExecError::TxnPending));
+        assert_eq!(of(agent, &["bc", "a"]), Err(ExecError::TxnPending));
+    }
 }
