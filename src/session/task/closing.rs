@@ -24,7 +24,7 @@ impl Closing {
     }
 }
 
-/// A few milliseconds of work. A worker accepts at most 128 clients in one turn, so sockets cannot pile up.
+/// A few milliseconds of work. The sockets that wait keep their descriptors, although they no longer count as clients.
 const AT_ONCE: usize = 256;
 
 #[cfg(test)]
