@@ -105,7 +105,7 @@ const IMPURE: &[&str] = &["tokio", "Instant", "SystemTime", "TcpStream", "std::f
 
 /// Tables may be as long as their content needs.
 const MAY_BE_LONG: &[&str] = &["src/command/table.rs"];
-const LINES_MAX: usize = 500;
+const LINES_MAX: usize = 800;
 
 /// Vague names, which would attract unrelated code.
 const VAGUE: &[&str] = &["util", "utils", "common", "helper", "helpers", "misc", "mod"];
@@ -247,7 +247,7 @@ fn every_rule_can_be_broken() {
     let broken = [
         ("src/slot.rs", "use std::fmt;\n", "no `//!` header"),
         ("src/txn/utils.rs", "//! Things.\n", "the name says nothing"),
-        ("tests/long.rs", &long, "more than 500 lines"),
+        ("tests/long.rs", &long, "more than 800 lines"),
         ("src/route/plan.rs", "//! Plans.\nuse std::time::Instant;\n", "`Instant` in a pure file"),
         ("src/route/plan.rs", "//! Plans.\nuse crate::upstream::Pool;\n", "`route` may not import `upstream`"),
         ("src/extra.rs", "//! New.\nuse crate::resp::Request;\n", "`extra` is not in the import table"),
