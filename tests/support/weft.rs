@@ -307,9 +307,9 @@ impl Setup {
     }
 }
 
-/// The program under test.
+/// The program under test. `WEFT_PROGRAM` names another build, to see that the test of a bug fails on it.
 pub(crate) fn binary() -> PathBuf {
-    PathBuf::from(env!("CARGO_BIN_EXE_weft"))
+    std::env::var_os("WEFT_PROGRAM").map_or_else(|| env!("CARGO_BIN_EXE_weft").into(), PathBuf::from)
 }
 
 /// Waits until it answers; `false` if it exits instead.
