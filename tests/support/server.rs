@@ -15,9 +15,9 @@ use super::{Client, Clock, PATIENCE, Process, eventually_some};
 pub(crate) enum Flavor {
     /// `redis-server`, as the system packages it.
     Redis,
-    /// `redis-server` 8, from `tests/.venv`. It has commands that weft's table lacks.
+    /// `redis-server` 8.8, from `tests/.venv`. It has commands that weft's table lacks.
     Redis8,
-    /// `valkey-server` 9, from `tests/.venv`.
+    /// `valkey-server` 9.1, from `tests/.venv`.
     Valkey,
 }
 
