@@ -304,6 +304,8 @@ pub const SCRIPT_KILLED: &[u8] = b"Script killed by user";
 pub const REGISTERED_LATE: &str = ".register_function can only be called on FUNCTION LOAD command";
 /// A client names a key of weft's own.
 pub const INTERNAL_KEY: &str = "ERR keys that begin with '__weft:' are reserved for weft";
+/// A client subscribes to a channel by which weft counts subscribers.
+pub const MARKER_CHANNEL: &str = "ERR channels that begin with '__weft:n1:' are reserved for weft";
 
 /// WEFT RELOAD, when the configuration cannot be used.
 pub fn not_reloaded(reason: &str) -> String {
