@@ -18,6 +18,8 @@ pub struct StaticConfig {
     pub affinity: Vec<Rule>,
     /// Places keys as twemproxy does, not by their slots. Its servers are `shards`.
     pub pool: Option<Pool>,
+    /// Whether a first layout may leave many keys where weft does not look. The command line says so, not the file.
+    pub accepts_strays: bool,
 }
 
 impl StaticConfig {

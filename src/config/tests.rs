@@ -25,7 +25,13 @@ fn the_sample_is_the_defaults_with_three_static_shards() {
         slots: vec![],
     };
     let shards = vec![shard("a", 7001), shard("b", 7002), shard("c", 7003)];
-    let topology = TopologyConfig::Static(StaticConfig { databases: StaticConfig::DATABASES, shards, affinity: vec![], pool: None });
+    let topology = TopologyConfig::Static(StaticConfig {
+        databases: StaticConfig::DATABASES,
+        shards,
+        affinity: vec![],
+        pool: None,
+        accepts_strays: false,
+    });
     assert_eq!(Config::parse(SAMPLE, "proxy.yaml"), Ok(Config::with_topology(topology)));
 }
 

@@ -92,6 +92,7 @@ impl Shards {
         match self.mode {
             Mode::Static => TopologyConfig::Static(StaticConfig {
                 pool: None,
+                accepts_strays: false,
                 affinity: Vec::new(),
                 databases: StaticConfig::DATABASES,
                 shards: self

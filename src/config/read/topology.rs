@@ -89,7 +89,7 @@ impl Reader<'_> {
             }),
         )?;
         self.must_cover(key, &shards)?;
-        Ok(StaticConfig { databases: u16::try_from(databases).unwrap_or(u16::MAX), shards, affinity, pool })
+        Ok(StaticConfig { databases: u16::try_from(databases).unwrap_or(u16::MAX), shards, affinity, pool, accepts_strays: false })
     }
 
     fn pool(&self, raw: &RawStatic, has_rules: bool) -> Result<Option<Pool>, ConfigError> {

@@ -202,7 +202,13 @@ mod tests {
     }
 
     fn three() -> Layout {
-        Layout::of(&StaticConfig { databases: 1, shards: ["a", "b", "c"].map(shard).into(), affinity: Vec::new(), pool: None })
+        Layout::of(&StaticConfig {
+            databases: 1,
+            shards: ["a", "b", "c"].map(shard).into(),
+            affinity: Vec::new(),
+            pool: None,
+            accepts_strays: false,
+        })
     }
 
     /// How many slots move for `change`, and how many each shard has then.
