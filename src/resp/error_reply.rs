@@ -268,7 +268,10 @@ pub const UPSTREAM_UNAVAILABLE: &str = "UNAVAILABLE the shard cannot be reached;
 pub const NOT_EVERYWHERE: &str = "UNAVAILABLE a shard cannot be reached; other shards may have carried the command out";
 /// A shard's SCAN position does not fit into the cursor next to the number of the shard.
 pub const CURSOR_TOO_WIDE: &str = "ERR a shard's SCAN cursor is too large for weft";
-/// A shard did not accept a value that another shard has computed, because its version is older.
+/// A command over several shards would replace or move a time series whose DUMP is not all of it. Nothing was applied.
+pub const SERIES_WITH_RULES: &str =
+    "ERR a time series with compaction rules cannot be changed by a command that is computed over shards; nothing was applied";
+/// A shard did not accept a computed value at commit, although its server had accepted it before prepare.
 pub const COMPUTED_NOT_TAKEN: &str =
     "ERR a shard did not accept a value that another shard has computed, and has its old one; are the servers of different versions?";
 /// The prefix of the errors below when weft makes a script end with one. The token of the call follows.
@@ -391,6 +394,16 @@ pub fn watch_limit(limit: &str, max: usize) -> String {
 /// A command over several shards whose keys hold more bytes than the configuration allows to move. Nothing was applied.
 pub fn compute_limit(max: usize) -> String {
     limited("the keys lie on several shards and hold too many bytes to be computed on one", "compute_bytes_max", max)
+}
+
+/// A server has answered `error` to a value of another shard. Nothing was applied.
+pub fn value_not_taken(error: &str) -> String {
+    format!("{error}: a shard cannot read a value of another shard, whose server has another version or other modules; nothing was applied")
+}
+
+/// A value whose DUMP has `bytes` would go to a server that takes only `max`. Nothing was applied.
+pub fn value_too_long(bytes: usize, max: usize) -> String {
+    format!("ERR a value of {bytes} bytes must go to a shard whose proto-max-bulk-len is {max}; nothing was applied")
 }
 
 /// A script that uses more undeclared keys than the configuration allows. Nothing was applied.

@@ -46,6 +46,15 @@ impl Shards {
         }
     }
 
+    /// A shard for each of `servers`: its flavor and its command-line options.
+    #[track_caller]
+    pub(crate) fn mixed(mode: Mode, servers: &[(Flavor, &[&str])]) -> Self {
+        match mode {
+            Mode::Static => Self { mode, servers: servers.iter().map(|(flavor, options)| Server::start(*flavor, options)).collect() },
+            Mode::Cluster => Self::cluster_of(servers.iter().map(|(flavor, options)| node(*flavor, options, None)).collect()),
+        }
+    }
+
     /// Independent servers.
     #[track_caller]
     pub(crate) fn fixed(flavor: Flavor, count: usize) -> Self {
