@@ -280,7 +280,7 @@ impl Engine {
             return Box::pin(self.exec_holding(Rc::unwrap_or_clone(shared), watch, proto, client)).await;
         }
         if let Some((place, part)) = parts.first_key_value().filter(|_| path == Some(Path::Scripted) && parts.len() == 1)
-            && let Some(watching) = watch.take(*place)
+            && let Some(watching) = watch.take_apart(*place)
         {
             let batch = self.batch_of_part(*place, part, proto)?;
             let node = part.commands.iter().any(|(_, command)| command.writes()).then(|| self.upstreams.primary(place.shard)).flatten();

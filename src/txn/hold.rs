@@ -27,7 +27,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use futures::future::{join, join_all, try_join_all};
+use futures::future::{join_all, try_join_all};
 use futures::stream;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
@@ -285,15 +285,10 @@ impl Hold {
         batches.flat_map(|(_, batch)| looks(self.terms.tid, batch))
     }
 
-    /// Whether the transaction still holds all keys at the shards of `watch`, and no watched key has changed.
-    async fn ask(&self, watch: Watch) -> Fate {
-        let shards: BTreeSet<Site> = watch.places().map(|(place, _)| place.site()).collect();
-        let held = shards.into_iter().map(async |(shard, db)| {
-            let node = self.engine.upstreams.primary(shard)?;
-            read_node(&node, db, Proto::Resp2, &self.locks_at(shard, db).collect::<Vec<_>>()).await.ok()
-        });
-        let (fate, held) = join(watch.ask(), join_all(held)).await;
-        fate.under_locks(held.iter().all(|replies| replies.as_ref().is_some_and(|replies| has_all(self.terms.tid, replies))))
+    /// Requests that read the locks at `places`; [`has_all`] takes the replies.
+    fn locks_of(&self, places: BTreeSet<Place>) -> Vec<Request> {
+        let held = places.iter().filter_map(|place| self.batches.binary_search_by_key(place, |(held, _)| *held).ok());
+        held.flat_map(|at| looks(self.terms.tid, &self.batches[at].1)).collect()
     }
 
     /// Carries out `commands` on all their participants or on none, if no key of `watch` has changed, and releases all keys. The commands
@@ -318,21 +313,23 @@ impl Hold {
             let Ok(at) = self.batches.binary_search_by_key(place, |(held, _)| *held) else { return Ok(None) };
             let held = &self.batches[at].1;
             let batch = self.engine.batch_of_part(*place, part, proto)?;
-            let watching = watch.as_mut().and_then(|watch| watch.take(*place));
+            let watching = watch.as_mut().and_then(|watch| watch.take_apart(*place));
             members.push(ParticipantDriver::holding(Batch { keys: held.keys.clone(), ..batch }, watching));
         }
-        // Watches at places where nothing is prepared are asked separately.
+        // A prepare vouches for the watch of its own participant only. All other watches are asked first.
         match watch {
-            Some(watch) if !watch.is_empty() => match self.ask(watch).await {
-                Fate::Unchanged => {}
-                fate => {
-                    if fate == Fate::Lost {
-                        self.engine.watch_lost();
+            Some(watch) if !watch.is_empty() => {
+                match watch.ask(&self.engine.upstreams, self.terms.tid, |places| self.locks_of(places)).await {
+                    Fate::Unchanged => {}
+                    fate => {
+                        if fate == Fate::Lost {
+                            self.engine.watch_lost();
+                        }
+                        self.release().await;
+                        return Ok(Some(Executed::WatchBroken));
                     }
-                    self.release().await;
-                    return Ok(Some(Executed::WatchBroken));
                 }
-            },
+            }
             _ => {}
         }
         // The transaction has its place in the order, so keys that it only read can be released.

@@ -14,8 +14,9 @@
 //! (`protection`).
 //!
 //! After that, the locks come first. EXEC [holds](super::hold) all keys,
-//! which may take several attempts, and only then checks the watches. The first prepare at each shard runs inside `MULTI … EXEC` on the
-//! watching connection. Nil there means that a watched key has changed, because no lock can block any more.
+//! which may take several attempts, and only then checks the watches. A prepare runs inside `MULTI … EXEC` on a connection that watches
+//! its participant alone. Nil there means that a watched key has changed, because no lock can block any more. Other connections are asked
+//! before.
 //!
 //! WATCH itself waits for transactions that hold one of the keys. A transaction may be answered before all of its shards have applied it.
 //! Its writes must not break the watch of a client that was told of them before.
@@ -28,6 +29,7 @@ pub(super) mod parking;
 mod protection;
 pub(super) mod tracked;
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -40,15 +42,16 @@ use super::admission::{ContentionHint, QueueTicket};
 use super::attempt::Redirect;
 use super::engine::{Engine, Executed};
 use super::error::ExecError;
+use super::protocol::hold::has_all;
 use super::protocol::lock::named;
 pub(super) use super::protocol::watch::Fate;
 use super::protocol::watch::{Conditional, WatchStep};
-use super::protocol::{Batch, part};
+use super::protocol::{Batch, TxnId, part};
 use crate::metrics::Counter;
 use crate::resp::{EXEC, Frame, MULTI, Proto, Request};
 use crate::route::{Place, Site};
 use crate::topology::ShardId;
-use crate::upstream::{Leased, UpstreamError, Upstreams};
+use crate::upstream::{Leased, UpstreamError, Upstreams, read_node};
 
 /// The watched keys of a client. Dropping it is UNWATCH. EXEC needs [`Engine::recall`] first.
 #[derive(Default)]
@@ -130,15 +133,28 @@ impl Watch {
         }
     }
 
-    /// Takes the connection that watches at the shard and database of `place`.
-    pub(super) fn take(&mut self, place: Place) -> Option<Watching> {
-        let index = self.connections.iter().position(|watching| watching.is_at(place))?;
+    /// Takes the connection that watches keys of the participant at `place`, and no others.
+    pub(super) fn take_apart(&mut self, place: Place) -> Option<Watching> {
+        let index = self.connections.iter().position(|watching| watching.keys.iter().all(|(other, _)| *other == place))?;
         Some(self.connections.swap_remove(index))
     }
 
-    /// Asks all connections whether a watched key has changed. This ends the watch.
-    pub(super) async fn ask(self) -> Fate {
-        let (own, tracked) = (self.connections.into_iter().map(Watching::ask), self.tracked.iter().map(Tracked::ask));
+    /// Asks whether a watched key has changed, while `tid` holds the keys. `looks` read its locks at some places. This ends the watch.
+    ///
+    /// The locks must be at the node that watches. A hold follows a slot that has moved, and the old node hears of no write to an absent
+    /// key at the new one.
+    pub(super) async fn ask(self, upstreams: &Upstreams, tid: TxnId, looks: impl Fn(BTreeSet<Place>) -> Vec<Request>) -> Fate {
+        let own = self.connections.into_iter().map(async |watching| {
+            let looks = looks(watching.keys.iter().map(|(place, _)| *place).collect());
+            let (fate, found) = watching.ask_after(&looks).await;
+            fate.under_locks(has_all(tid, &found))
+        });
+        let tracked = self.tracked.iter().map(async |tracked| {
+            let Some(node) = upstreams.primary(tracked.place.shard) else { return Fate::Lost };
+            let looks = looks([tracked.place].into());
+            let (fate, found) = join(tracked.ask(), read_node(&node, tracked.place.db, Proto::Resp2, &looks)).await;
+            fate.under_locks(found.is_ok_and(|found| has_all(tid, &found)))
+        });
         let (own, tracked) = join(join_all(own), join_all(tracked)).await;
         own.into_iter().chain(tracked).max().unwrap_or_default()
     }
@@ -156,13 +172,21 @@ impl Watching {
         result
     }
 
-    async fn ask(mut self) -> Fate {
-        let replies = self.leased.call(&[&MULTI, &EXEC]).await.unwrap_or_default();
+    async fn ask(self) -> Fate {
+        self.ask_after(&[]).await.0
+    }
+
+    /// Sends `looks`, and then asks whether a watched key has changed. Also returns the replies to `looks`. This consumes the watch.
+    async fn ask_after(mut self, looks: &[Request]) -> (Fate, Vec<Bytes>) {
+        let requests: Vec<&Bytes> = looks.iter().map(Request::bytes).chain([&MULTI, &EXEC]).collect();
+        let mut replies = self.leased.call(&requests).await.unwrap_or_default();
         self.leased.set_watching(false);
-        match Fate::asked(&replies) {
+        let fate = match Fate::asked(&replies) {
             Fate::Changed => self.broken().await,
             fate => fate,
-        }
+        };
+        replies.truncate(looks.len());
+        (fate, replies)
     }
 
     /// What has broken the watch, after EXEC answered nil. A node deletes each key that it hands over with a slot, and that breaks watches as

@@ -17,7 +17,6 @@ use tokio::time::{Instant, timeout_at};
 use super::protection::Protection;
 use super::{Fate, Watch, Watching};
 use crate::resp::Proto;
-use crate::route::Place;
 use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::coordinator::{self, Parts};
 use crate::txn::drive::ParticipantDriver;
@@ -110,12 +109,6 @@ impl Watch {
     /// Whether each connection watches keys of one participant only.
     pub(in crate::txn) fn is_apart(&self) -> bool {
         self.connections.iter().all(|watching| watching.keys.windows(2).all(|pair| pair[0].0 == pair[1].0))
-    }
-
-    /// Takes the connection that watches keys of the participant at `place`, and no others.
-    fn take_apart(&mut self, place: Place) -> Option<Watching> {
-        let index = self.connections.iter().position(|watching| watching.keys.iter().all(|(other, _)| *other == place))?;
-        Some(self.connections.swap_remove(index))
     }
 }
 
