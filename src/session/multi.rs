@@ -9,10 +9,12 @@
 
 mod queue;
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 
 use self::queue::Element;
 pub(super) use self::queue::Queue;
@@ -21,11 +23,13 @@ use super::cross_shard::split;
 use super::dispatch::Step;
 use super::operator::slow_log::Words;
 use super::window::{RequestClass, Shape, Window};
-use super::{Mode, Pending, Session, local, pubsub, rescue};
+use super::{Context, Mode, Pending, Session, local, pubsub, rescue};
 use crate::command::{self, CommandSpec, Flags, Handling, KeyError, Scope, Sort, SplitKind};
 use crate::metrics::Counter;
 use crate::resp::{ReplyWriter, Request, error_reply};
 use crate::route::{self, Located, Place, RouteError, Routed};
+use crate::slot::Slot;
+use crate::topology::ShardId;
 use crate::txn::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::watch::Watch;
 use crate::txn::{ContentionHint, ExecError, Executed, PendingAcks};
@@ -306,6 +310,12 @@ impl Session {
             self.reply_aloud(|reply| reply.error(error_reply::EXECABORT));
             return false;
         }
+        if queue.keyless().next().is_some()
+            && let Err(error) = Box::pin(context.vet(&queue)).await
+        {
+            self.reply_aloud(|reply| rescue::transaction(reply, &error));
+            return false;
+        }
         let broken = match &mut watch {
             Some(watch) => context.engine.recall(watch).await,
             None => None,
@@ -434,6 +444,23 @@ impl Session {
                 self.window.with_out(|out| out.truncate(before));
             }
         }
+    }
+}
+
+impl Context {
+    /// Refuses `queue` if a shard would refuse one of its commands without keys. These run when the others have been applied.
+    async fn vet(&self, queue: &Queue) -> Result<(), ExecError> {
+        let (map, mut asked) = (self.upstreams.map(), BTreeMap::<ShardId, Vec<&Request>>::new());
+        for Pending { spec, request } in queue.keyless() {
+            let shards: Vec<ShardId> = match spec.name {
+                "publish" => map.owner(Slot::FIRST).into_iter().collect(),
+                "spublish" => map.owner(Slot::of(request.arg(1))).into_iter().collect(),
+                _ if spec.handling == Handling::AnyShard => map.ids().take(1).collect(),
+                _ => map.ids().collect(),
+            };
+            shards.into_iter().for_each(|shard| asked.entry(shard).or_default().push(request));
+        }
+        try_join_all(asked.iter().map(|(shard, commands)| self.engine.vet(*shard, commands))).await.map(drop)
     }
 }
 

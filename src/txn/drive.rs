@@ -17,7 +17,7 @@ use super::failpoint::{self, Deed, Moment};
 use super::protocol::commit::Left;
 use super::protocol::watch::Conditional;
 use super::protocol::{
-    Batch, Command, KeyLock, Kind, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare,
+    Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare,
     reapply, record, scriptless, unlock,
 };
 use super::state::Event;
@@ -122,7 +122,7 @@ impl ParticipantDriver {
 
     /// Whether every reply to its commands can only be `OK`.
     pub(super) fn answers_ok(&self) -> bool {
-        self.batch.commands.iter().all(|command| command.kind == Kind::Set)
+        self.batch.has_only_sets()
     }
 
     /// Whether too few replicas have confirmed the transaction's state here.
@@ -389,19 +389,16 @@ impl ParticipantDriver {
             // Commit must not depend on this: a node refuses it while the slot moves key by key.
             let _ = Box::pin(target.eval(Proto::Resp2, Script::Resolving, &commit::resolving(terms.tid, &self.batch.participant))).await;
         }
-        let staged = match self.is_adoptable(terms) {
+        let staged = match self.is_adoptable() {
             true => self.adopt(engine, terms).await,
             false => self.staged.take().map(|staged| *staged),
         };
         if let Some(staged) = staged {
             let commands = &self.batch.commands;
-            let replies = Command::staged_len(commands);
             let write = |out: &mut Vec<u8>| scriptless::commit(out, terms, &self.batch, &staged.about);
-            if let Some(answer) =
-                self.close(staged.kept, (scriptless::commit_requests(&self.batch), replies), write, at, Step::Commit).await
-            {
+            if let Some(answer) = self.close(staged.kept, (scriptless::COMMIT_REQUESTS, 1), write, at, Step::Commit).await {
                 let replies = answer?;
-                engine.counts.count_joined(scriptless::joined(commands));
+                engine.counts.count_joined(Command::joined_as_one(commands));
                 return Ok(Event::Commit(at, State::Committed(Some(replies)).restored(commands)));
             }
         }

@@ -20,7 +20,7 @@ use super::error::ExecError;
 use super::one_phase;
 use super::protocol::part::{self, Part, divide};
 use super::protocol::path::{Batcher, Duty, InFlight, Path};
-use super::protocol::{Batch, LockKeys, Participant, Script, Terms, TxnId, TxnIds};
+use super::protocol::{Batch, LockKeys, Participant, Script, Terms, TxnId, TxnIds, denial};
 use super::recovery::Forgettable;
 use super::watch::Watch;
 use super::watch::lot::Lots;
@@ -236,9 +236,27 @@ impl Engine {
         // Boxed, so that a transaction over shards reserves no room for the other kinds.
         match () {
             () if same => self.counted(Box::pin(self.exec_at_one(&commands, proto)).await),
-            () if !commands.iter().any(Routed::writes) => Box::pin(self.snapshot(commands, proto)).await.map(Executed::Replies),
+            () if !commands.iter().any(Routed::writes) => {
+                let scripts = scripts_among(&commands);
+                undenied(Box::pin(self.snapshot(commands, proto)).await?, &scripts).map(Executed::Replies)
+            }
             () => group_commit::exec(self, divide(commands), proto, client).await,
         }
+    }
+
+    /// Asks `shard` whether it would queue `commands` after MULTI. They have no keys, and run after the others of their transaction.
+    ///
+    /// # Errors
+    /// [`ExecError::Refused`] if it would not. A shard that does not tell gives its error to the command itself.
+    pub async fn vet(&self, shard: ShardId, commands: &[&Request]) -> Result<(), ExecError> {
+        let request = denial::request(commands);
+        let ask = async |request| self.one_shard(shard, request, 0, Proto::Resp2).await.unwrap_or_default();
+        let (mut reply, load) = (ask(&request).await, Script::Vet.load());
+        if reply.starts_with(b"-NOSCRIPT") {
+            ask(&load).await;
+            reply = ask(&request).await;
+        }
+        if denial::is_denial(&reply) { Err(ExecError::Refused(reply)) } else { Ok(()) }
     }
 
     /// Like [`exec`](Self::exec), if no key of `watch` has changed. It notes in `hint` how the client should watch next time.
@@ -323,11 +341,13 @@ impl Engine {
     async fn exec_at_one(&self, commands: &[Routed], proto: Proto) -> Result<Executed, ExecError> {
         let writes = commands.iter().any(Routed::writes);
         let Some(place) = commands.first().map(|command| command.place).filter(|_| writes) else {
-            return self.batch(commands, proto).await.map(Executed::Replies);
+            return undenied(self.batch(commands, proto).await?, &scripts_among(commands)).map(Executed::Replies);
         };
         self.refuse_unconfirmable(std::iter::once(&place)).await?;
         let participant = part::participant(&self.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
         let (replies, node) = self.batch_at(commands, proto, !self.config.wait.is_off()).await?;
+        // A server's refusal to queue a lone command has become its reply.
+        let replies = if commands.len() == 1 { undenied(replies, &scripts_among(commands))? } else { replies };
         self.confirmed(Ok(Executed::Replies(replies)), node, &participant).await
     }
 
@@ -464,6 +484,20 @@ impl Engine {
     /// The time of day in milliseconds since 1970.
     pub(super) fn unix_ms(&self) -> u64 {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64
+    }
+}
+
+/// The positions of the scripts in `commands`.
+fn scripts_among(commands: &[Routed]) -> Vec<usize> {
+    commands.iter().enumerate().filter(|(_, command)| command.is_script()).map(|(position, _)| position).collect()
+}
+
+/// The `replies` of a transaction, unless a server has refused one of its commands, none of which has changed anything then. The `scripts`
+/// may reply anything.
+fn undenied(replies: Vec<Bytes>, scripts: &[usize]) -> Result<Vec<Bytes>, ExecError> {
+    match replies.iter().enumerate().find(|(position, reply)| denial::is_denied(reply) && scripts.binary_search(position).is_err()) {
+        Some((_, denial)) => Err(ExecError::Refused(denial.clone())),
+        None => Ok(replies),
     }
 }
 

@@ -9,6 +9,7 @@
 //! | a record's text | `record` |
 //! | a step, as `request` and `answer` | [`hold`], [`prepare`], [`commit`], [`reapply`], [`abort`], [`fence`] (and inspect), [`unlock`], [`forget`] |
 //! | commands in one step, without a record | [`guarded`] |
+//! | commands that a server would refuse | `denial` |
 //! | how commands reach a participant | [`path`]; `snapshot` for reads of several, `watch` and `renewal` for WATCH |
 //! | a step for many slots in one request | `bundle` |
 //! | steps without scripts | `scriptless`, on a connection that watches records ([`StepBatcher`](crate::upstream::StepBatcher)) |
@@ -18,6 +19,7 @@
 pub(super) mod answer;
 mod batch;
 pub(super) mod bundle;
+pub(super) mod denial;
 mod id;
 mod participant;
 pub(super) mod record;

@@ -125,15 +125,10 @@ impl StepBatcher {
     /// Sends a prepare: the `requests` requests that `write` appends. Returns the first reply, or `None` if nothing ran, and the server run
     /// that it was sent to.
     ///
-    /// Must be called right after [`now_ms`](Self::now_ms) has returned a time, without an `await` in between. With `kept`, the connection
-    /// watches the record. Closing such a record by other means than [`WatchedRecord::close`] breaks the watch.
-    pub async fn prepare(
-        &self,
-        kept: Option<&WatchedRecord>,
-        requests: usize,
-        write: impl FnOnce(&mut Vec<u8>),
-    ) -> (Answer, Option<ServerRun>) {
-        self.step(kept.map_or(UNKEPT, |kept| ticket(kept.number, false)), requests, 1, write).await
+    /// Must be called right after [`now_ms`](Self::now_ms) has returned a time, without an `await` in between. The connection then
+    /// watches the record `kept`. Closing it by other means than [`WatchedRecord::close`] breaks the watch.
+    pub async fn prepare(&self, kept: &WatchedRecord, requests: usize, write: impl FnOnce(&mut Vec<u8>)) -> (Answer, Option<ServerRun>) {
+        self.step(ticket(kept.number, false), requests, 1, write).await
     }
 
     async fn step(&self, ticket: u64, requests: usize, wanted: usize, write: impl FnOnce(&mut Vec<u8>)) -> (Answer, Option<ServerRun>) {
@@ -224,9 +219,6 @@ impl Drop for WatchedRecord {
         self.step_batcher.watch.records.borrow_mut().retain(|record| record.number != self.number);
     }
 }
-
-/// The ticket of a step that the guard ignores.
-const UNKEPT: u64 = u64::MAX;
 
 /// The ticket by which the guard knows a step: the record's number, and whether the step closes it.
 fn ticket(number: u64, closes: bool) -> u64 {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::command::CommandSpec;
+use crate::command::{CommandSpec, Handling};
 use crate::resp::{Proto, Request};
 use crate::route::{Place, Routed};
 use crate::session::Pending;
@@ -87,6 +87,15 @@ impl Queue {
     /// The commands that EXEC would run.
     pub(in crate::session) fn commands(&self) -> impl Iterator<Item = (&'static CommandSpec, &Request)> {
         self.elements.iter().flat_map(Element::requests)
+    }
+
+    /// The commands without keys that weft passes on to shards.
+    pub(super) fn keyless(&self) -> impl Iterator<Item = &Pending> {
+        let local = self.elements.iter().filter_map(|element| if let Element::Local(pending) = element { Some(pending) } else { None });
+        local.filter(|Pending { spec, .. }| match spec.handling {
+            Handling::PubSub => matches!(spec.name, "publish" | "spublish"),
+            handling => handling != Handling::Local,
+        })
     }
 
     /// Whether any of the commands has keys.

@@ -19,14 +19,13 @@ impl ParticipantDriver {
         let now_ms = step_batcher.now_ms().filter(|now_ms| now_ms.abs_diff(tid.start_ms) < scriptless::CLOCKS_APART_MS)?;
         let about = scriptless::about(terms, batch, &self.run_id(engine), now_ms);
         self.reached.replace(Some(Rc::clone(target.node())));
-        // A record that a script will commit is not watched: the script's write would break the watch for the other records.
-        let kept = scriptless::can_commit(terms, batch).then(|| step_batcher.keep(internal_keys::record(&batch.participant, tid)));
+        let kept = step_batcher.keep(internal_keys::record(&batch.participant, tid));
         let write = |out: &mut Vec<u8>| scriptless::prepare(out, terms, batch, &about, now_ms + u64::from(terms.lease_ms));
-        let (answer, run) = step_batcher.prepare(kept.as_ref(), scriptless::prepare_requests(batch), write).await;
+        let (answer, run) = step_batcher.prepare(&kept, scriptless::prepare_requests(batch), write).await;
         self.run.replace(run);
         match answer {
             Ok(Some(reply)) if reply.first().is_some_and(|reply| reply == ":1\r\n") => {
-                self.staged.set(kept.map(|kept| Box::new(scriptless::StagedScriptless { about, kept })));
+                self.staged.set(Some(Box::new(scriptless::StagedScriptless { about, kept })));
                 Some(Ok(Event::Prepare(at, prepare::Answer::Found(State::Prepared))))
             }
             Ok(_) | Err(UpstreamError::NotSent) => None,
@@ -54,12 +53,11 @@ impl ParticipantDriver {
 
     /// Whether to commit without a script, although prepare was one on the watching connection. That takes one more round trip, which pays
     /// only if the steps of several clients share it.
-    pub(super) fn is_adoptable(&self, terms: &Terms) -> bool {
+    pub(super) fn is_adoptable(&self) -> bool {
         self.renewable.is_some()
             && self.tries.get() == 0
             && self.reached.borrow().as_ref().is_some_and(|node| node.watching() >= WATCHERS_MIN)
             && scriptless::fits(&self.batch)
-            && scriptless::can_commit(terms, &self.batch)
     }
 
     /// Lets the step batcher watch the prepared record.

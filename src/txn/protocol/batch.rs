@@ -154,16 +154,6 @@ impl Command {
         Self::staged(commands).count()
     }
 
-    /// Writes the staged commands as separate requests.
-    pub(super) fn write_staged(commands: &[Self], out: &mut FrameWriter) {
-        for staged in Self::staged(commands) {
-            match staged {
-                StagedCommand::One(command) => out.copy(command.request.bytes()),
-                StagedCommand::Sets(sets) => Self::write_mset(sets, 0, out),
-            }
-        }
-    }
-
     /// Counts those of `commands` that are staged as MSETs.
     pub(in crate::txn) fn joined(commands: &[Self]) -> Joined {
         let joined = |staged| if let StagedCommand::Sets(sets) = staged { Self::joined_as_one(sets) } else { Joined::default() };
@@ -243,6 +233,11 @@ impl Batch {
     /// Whether a command must run natively.
     pub(in crate::txn) fn is_native(&self) -> bool {
         self.commands.iter().any(|command| command.kind == Kind::Native)
+    }
+
+    /// Whether all commands are SETs without options, or MSETs.
+    pub(in crate::txn) fn has_only_sets(&self) -> bool {
+        self.commands.iter().all(|command| command.kind == Kind::Set)
     }
 
     /// Writes the commands as a part of an argument, as the record stores them: msgpack, an array of arrays of kind and arguments.

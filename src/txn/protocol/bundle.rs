@@ -41,13 +41,14 @@ pub(in crate::txn) fn fits(batch: &Batch) -> bool {
 /// The prepare of several batches at one shard, each with its own terms, by `script`. `run_id` is the shard's.
 pub(in crate::txn) fn prepares(script: Script, batches: &[&Batch], terms: &[&Terms], run_id: &str, requires: Requires) -> Pieces {
     let size = batches.iter().zip(terms).map(|(batch, terms)| ABOUT_BYTES + terms.participants.len() + batch.packed_len()).sum();
-    let mut call = begin(script, 4 + batches.len(), batches, size);
+    let mut call = begin(script, 5 + batches.len(), batches, size);
     terms.first().inspect(|terms| write_terms(&mut call, terms));
     call.arg(requires.word());
     for (batch, terms) in batches.iter().zip(terms) {
         write_keys(&mut call, batch);
         prepare::write_text(&mut call, &record::about(terms, batch, run_id), batch);
     }
+    call.arg(if batches.iter().all(|batch| batch.has_only_sets()) { b"sets" } else { b"any" });
     call.finish()
 }
 

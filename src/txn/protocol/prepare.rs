@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use super::answer::{self, Said};
 use super::memory;
 use super::script::Locks;
-use super::{Batch, KeyLock, Locked, Refusal, Script, State, Terms, TxnId, record};
+use super::{Batch, KeyLock, Locked, Refusal, Refused, Script, State, Terms, TxnId, denial, record};
 use crate::resp::{FrameWriter, Pieces};
 
 /// A participant's answer to prepare.
@@ -62,7 +62,9 @@ pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
     if frame == YES {
         return Ok(Answer::Found(State::Prepared));
     }
-    match answer::read(frame)? {
+    // A denial comes before the first write, so it is a definite no, and needs no fence.
+    let definite = |refusal: Refusal| if denial::is_denial(&refusal.text) { Refusal { kind: Refused::Later, ..refusal } } else { refusal };
+    match answer::read(frame).map_err(definite)? {
         Said::Locked(locked) => Ok(Answer::Locked(locked)),
         Said::Word(word, rest) => match word.as_ref() {
             b"exists" => Ok(Answer::Exists),

@@ -83,11 +83,13 @@ pub enum Script {
     Unlocks,
     /// Absent to committed, for many slots with one record.
     Decide,
+    /// Asks whether the server would queue commands.
+    Vet,
 }
 
 impl Script {
     /// Every script. They are loaded at each node when a connection to it is made.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 34] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -121,6 +123,7 @@ impl Script {
         Self::Holds,
         Self::Unlocks,
         Self::Decide,
+        Self::Vet,
     ];
 
     /// The whole text.
@@ -178,8 +181,12 @@ impl Script {
                     "reapply"
                 )
             }
-            Self::Prepares => source!("#!lua flags=allow-cross-slot-keys\n", "clock", "number", "claims", "prepares"),
-            Self::PreparesFull => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "number", "claims", "prepares"),
+            Self::Prepares => {
+                source!("#!lua flags=allow-cross-slot-keys\n", "clock", "number", "claims", "denial", "staged_denial", "prepares")
+            }
+            Self::PreparesFull => {
+                source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "number", "claims", "denial", "staged_denial", "prepares")
+            }
             Self::Commits => {
                 source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "run", "ledger", "finish", "batch", "number", "commits")
             }
@@ -188,9 +195,21 @@ impl Script {
             Self::Holds => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "number", "claims", "holds"),
             Self::Unlocks => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "number", "unlocks"),
             Self::Decide => {
-                source!("#!lua flags=allow-cross-slot-keys\n", "clock", "number", "run", "ledger", "finish", "batch", "claims", "decide")
+                source!(
+                    "#!lua flags=allow-cross-slot-keys\n",
+                    "clock",
+                    "number",
+                    "run",
+                    "ledger",
+                    "finish",
+                    "batch",
+                    "claims",
+                    "denial",
+                    "decide"
+                )
             }
-            Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "usual_runs", "run", "runs"),
+            Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "usual_runs", "run", "denial", "runs"),
+            Self::Vet => source!("#!lua flags=no-writes\n", "denial", "vet"),
             Self::Migrating => source!("#!lua\n", "run", "migrating"),
             Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
             Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),
@@ -330,14 +349,14 @@ use source;
 
 macro_rules! guarded {
     ($flags:literal) => {
-        source!($flags, "clock", "held", "run", "plainly", "guarded")
+        source!($flags, "clock", "held", "run", "denial", "plainly", "guarded")
     };
 }
 use guarded;
 
 macro_rules! watching {
     ($flags:literal) => {
-        source!($flags, "usual_watching", "clock", "held", "run", "share", "watching", "guarded")
+        source!($flags, "denial", "usual_watching", "clock", "held", "run", "share", "watching", "guarded")
     };
 }
 use watching;
@@ -346,6 +365,9 @@ macro_rules! prepare {
     ($flags:literal) => {
         source!(
             $flags,
+            "denial",
+            "staged_denial",
+            "prepare_denied",
             "usual_prepare",
             "usual_held",
             "clock",
@@ -365,7 +387,23 @@ use prepare;
 
 macro_rules! prepare_watched {
     ($flags:literal) => {
-        source!($flags, "usual_prepare", "clock", "held", "many", "record", "state", "take", "stage", "obstacle", "share", "preparewatched")
+        source!(
+            $flags,
+            "denial",
+            "staged_denial",
+            "prepare_denied",
+            "usual_prepare",
+            "clock",
+            "held",
+            "many",
+            "record",
+            "state",
+            "take",
+            "stage",
+            "obstacle",
+            "share",
+            "preparewatched"
+        )
     };
 }
 use prepare_watched;

@@ -1,34 +1,23 @@
 //! prepare, commit and abort as plain commands, for a participant whose records are [watched](crate::upstream::StepBatcher).
 //!
-//! They do what the scripts do, at a fraction of the cost to the shard, for small batches that write all their keys. Plain commands cannot
-//! put their replies into the record. So they commit only commands with known replies (SETs without options, and MSETs), or any commands if
-//! no replies are to be kept. If a step is refused here, the proxy sends the script, whose answer says why.
+//! They do what the scripts do, at a fraction of the cost to the shard, for small batches of SETs without options and MSETs. Plain commands
+//! can neither put other replies into the record, nor ask whether the server would refuse another command. If a step is refused here, the
+//! proxy sends the script, whose answer says why.
 
 use std::sync::LazyLock;
 
-use smallvec::SmallVec;
-
-use super::batch::array;
 use super::internal_keys::{EXCLUSIVE, GATE, LEDGER, RECORD, SHARED, write};
-use super::{Batch, Command, Kind, LockMode, Participant, Terms, internal_keys, record};
-use crate::metrics::Joined;
-use crate::resp::{FrameWriter, Proto};
+use super::{Batch, Command, LockMode, Participant, Terms, internal_keys, record};
+use crate::resp::FrameWriter;
 use crate::upstream::{Names, WatchedRecord};
 
-/// Whether plain commands can prepare `batch`.
+/// Whether plain commands can prepare and commit `batch`: one MSET does all that its commands do.
 pub(in crate::txn) fn fits(batch: &Batch) -> bool {
     (1..=KEYS_MAX).contains(&batch.keys.len())
+        && batch.has_only_sets()
         && batch.keys.iter().all(|lock| lock.mode == LockMode::Exclusive)
+        && Command::staged_len(&batch.commands) == 1
         && batch.packed_len() <= BYTES_MAX
-}
-
-/// Whether plain commands can commit `batch`.
-pub(in crate::txn) fn can_commit(terms: &Terms, batch: &Batch) -> bool {
-    batch.commands.iter().all(|command| match command.kind {
-        Kind::Set => true,
-        Kind::Plain | Kind::Lean | Kind::WideInteger(_) => terms.kept_reply_bytes_max == 0 && terms.proto == Proto::Resp2,
-        Kind::Native => false,
-    })
 }
 
 /// The keys that are watched beside the records of a static shard. They have the same names in every database of every shard.
@@ -92,21 +81,12 @@ pub(in crate::txn) fn prepare_requests(batch: &Batch) -> usize {
     2 + batch.keys.len()
 }
 
-/// Writes the commit of `batch`, whose record says `about`. First come the replies to its staged commands.
-///
-/// SETs and the record are one MSET.
+/// Writes the commit of `batch`, whose record says `about`. The SETs and the record are one MSET, which comes first.
 pub(in crate::txn) fn commit(out: &mut Vec<u8>, terms: &Terms, batch: &Batch, about: &[u8]) {
-    let (at, name, commands) = (&batch.participant, terms.tid.name(), &batch.commands);
-    let replies = packed_ok(Command::staged_len(commands));
-    let replies = if replies.len() <= terms.kept_reply_bytes_max as usize { &replies[..] } else { &[] };
+    let (at, name) = (&batch.participant, terms.tid.name());
+    let replies = if PACKED_OK.len() <= terms.kept_reply_bytes_max as usize { PACKED_OK } else { &[] };
     FrameWriter::append(out, |call| {
-        if are_sets(commands) {
-            Command::write_mset(commands, 1, call);
-        } else {
-            Command::write_staged(commands, call);
-            call.begin(3);
-            call.arg(b"SET");
-        }
+        Command::write_mset(&batch.commands, 1, call);
         write(call, at, RECORD, name.as_bytes());
         call.arg_of(2 + about.len() + replies.len(), |arg| [b"2c", about, replies].into_iter().for_each(|part| arg.copy(part)));
         call.begin(1 + batch.keys.len());
@@ -119,11 +99,6 @@ pub(in crate::txn) fn commit(out: &mut Vec<u8>, terms: &Terms, batch: &Batch, ab
         write(call, at, LEDGER, b"");
         call.arg(name.as_bytes());
     });
-}
-
-/// Counts those of `commands` that [`commit`] carries out as MSETs.
-pub(in crate::txn) fn joined(commands: &[Command]) -> Joined {
-    if are_sets(commands) { Command::joined_as_one(commands) } else { Command::joined(commands) }
 }
 
 /// Writes the abort of `batch`.
@@ -139,17 +114,10 @@ pub(in crate::txn) fn abort(out: &mut Vec<u8>, terms: &Terms, batch: &Batch) {
 }
 
 /// How many requests [`commit`] writes.
-pub(in crate::txn) fn commit_requests(batch: &Batch) -> usize {
-    2 + Command::staged_len(&batch.commands) + usize::from(!are_sets(&batch.commands))
-}
+pub(in crate::txn) const COMMIT_REQUESTS: usize = 3;
 
 /// How many requests [`abort`] writes.
 pub(in crate::txn) const ABORT_REQUESTS: usize = 2;
-
-/// Whether `commands` are staged as one MSET, or are a single command that can be one.
-fn are_sets(commands: &[Command]) -> bool {
-    Command::staged_len(commands) == 1 && commands[0].kind == Kind::Set
-}
 
 fn in_gate(call: &mut FrameWriter, command: &[u8], at: &Participant, tid: &[u8]) {
     call.begin(3);
@@ -158,12 +126,8 @@ fn in_gate(call: &mut FrameWriter, command: &[u8], at: &Participant, tid: &[u8])
     call.arg(tid);
 }
 
-/// `count` replies `OK`, as a script packs them.
-fn packed_ok(count: usize) -> SmallVec<[u8; 32]> {
-    let mut packed = SmallVec::from_slice(&array(count));
-    (0..count).for_each(|_| packed.extend_from_slice(b"\x81\xa2ok\xa2OK"));
-    packed
-}
+/// The one reply `OK`, as a script packs it.
+const PACKED_OK: &[u8] = b"\xdd\0\0\0\x01\x81\xa2ok\xa2OK";
 
 /// A transaction whose start is further from the shard's clock uses the script, which refuses it from five minutes on.
 pub(in crate::txn) const CLOCKS_APART_MS: u64 = 240_000;

@@ -24,7 +24,7 @@ use crate::txn::engine::{Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::protocol::renewal::Renewal;
 use crate::txn::protocol::watch::Conditional;
-use crate::txn::protocol::{Batch, Terms, TxnId, prepare};
+use crate::txn::protocol::{Batch, Terms, TxnId, denial, prepare};
 use crate::upstream::Node;
 
 /// The watch at one participant, which prepare consumes and abort renews.
@@ -78,6 +78,7 @@ impl Renewable {
                 self.watching.replace(Some(watching));
                 Ok(answer)
             }
+            Err(refusal) if denial::is_denial(&refusal.text) => Err(Conditional::Refused(reply)),
             Err(refusal) if refusal.kind.is_passing() => {
                 // Nothing ran, and nothing protects the keys from changes any more.
                 prepare::watched_script(batch).load_again(&mut watching.leased).await;

@@ -1,5 +1,5 @@
 -- weft guarded 2
--- Runs commands in one step, unless another transaction's lock blocks them.
+-- Runs commands in one step, unless another transaction's lock blocks them or the server would refuse one.
 -- KEYS: the locks that must be free, then the keys of the commands.
 -- ARGV, after the `first`: the number of locks, RESP version, then for each command the number of its arguments, its kind, its arguments.
 local locks, proto = tonumber(ARGV[first + 1]), ARGV[first + 2]
@@ -14,6 +14,13 @@ for i = 1, locks, 4000 do
 end
 
 local replies, at = {}, first + 3
+while at < #ARGV do
+  local behind = at + 2 + ARGV[at]
+  local refusal = denial(ARGV, at + 2, behind - 1)
+  if refusal then return refusal end
+  at = behind
+end
+at = first + 3
 if proto == '3' then redis.setresp(3) end
 while at < #ARGV do
   local argc = tonumber(ARGV[at])

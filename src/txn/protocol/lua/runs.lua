@@ -9,12 +9,7 @@
 local unpack, type, proto, again, replies = unpack, type, args[1], { ok = 'WEFTAGAIN' }, {}
 for i = 1, count do replies[i] = true end
 
--- A server checks the user's right only to declared keys before a script runs. guarded declares them, and gets the server's own refusal.
-local function is_allowed(first, last)
-  local is_known, allowed = pcall(redis.acl_check_cmd, unpack(args, first, last))
-  return is_known and allowed
-end
-
+-- A run with a command that the server would refuse goes back, and guarded tells why.
 local function long_run(at, locks)
   local is_free, last = true, at + locks
   for from = at + 1, last, 4000 do
@@ -24,7 +19,7 @@ local function long_run(at, locks)
   at = last + 2
   for _ = 1, commands do
     local behind = at + 2 + args[at]
-    is_free, at = is_free and is_allowed(at + 2, behind - 1), behind
+    is_free, at = is_free and not denial(args, at + 2, behind - 1), behind
   end
   at = last + 2
   for _ = 1, commands do
@@ -54,7 +49,7 @@ local function all_runs()
       local reply, behind = again, at + 3 - head
       if call('EXISTS', args[at + 1], args[at + 2]) == 0 then
         reply = call(unpack(args, at + 3, behind - 1)) or false
-        if type(reply) == 'table' and reply.err and not is_allowed(at + 3, behind - 1) then reply = again end
+        if type(reply) == 'table' and reply.err and denial(args, at + 3, behind - 1) then reply = again end
       end
       count = count + 1
       replies[count], at = reply, behind

@@ -1,0 +1,36 @@
+//! Commands that a server refuses to queue after MULTI: it lacks them, has renamed them, or forbids them to weft's user.
+//!
+//! On one server such a command aborts its whole transaction. Inside a script it only fails. So every script that runs or stages a client's
+//! commands asks the server first (`lua/denial.lua`), and answers with the server's words for the refusal.
+
+use bytes::Bytes;
+
+use super::Script;
+use crate::resp::Request;
+
+/// Whether `error`, with or without its leading `-`, says that a script has run nothing because the server would refuse a command.
+pub(in crate::txn) fn is_denial(error: &[u8]) -> bool {
+    let text = error.strip_prefix(b"-").unwrap_or(error);
+    NEVER_RAN.iter().chain([&WRONG_ARITY]).any(|start| text.starts_with(start))
+}
+
+/// Whether `reply`, to a command that is no script, says that the server has refused it. Commands that run can complain of their
+/// arguments' number, too.
+pub(in crate::txn) fn is_denied(reply: &Bytes) -> bool {
+    reply.strip_prefix(b"-").is_some_and(|text| NEVER_RAN.iter().any(|start| text.starts_with(start)))
+}
+
+/// The request that asks whether the server would queue `commands`, which have no keys. Only a subcommand or a channel matters among their
+/// arguments.
+pub(in crate::txn) fn request(commands: &[&Request]) -> Request {
+    let counts: Vec<String> = commands.iter().map(|command| command.argc().to_string()).collect();
+    let mut args: Vec<&[u8]> = Vec::new();
+    for (command, count) in commands.iter().zip(&counts) {
+        args.push(count.as_bytes());
+        args.extend(command.args_from(0).enumerate().map(|(index, arg)| if index < 2 { arg } else { b"" }));
+    }
+    Script::Vet.call(&[""; 0], &args)
+}
+
+const NEVER_RAN: [&[u8]; 3] = [b"ERR unknown command ", b"ERR unknown subcommand '", b"NOPERM "];
+const WRONG_ARITY: &[u8] = b"ERR wrong number of arguments for ";
