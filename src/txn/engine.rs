@@ -23,6 +23,7 @@ use super::protocol::path::{Batcher, Duty, InFlight, Path};
 use super::protocol::{Batch, LockKeys, Participant, Script, Terms, TxnId, TxnIds, denial};
 use super::recovery::Forgettable;
 use super::watch::Watch;
+use super::watch::expiry::without_revivals;
 use super::watch::lot::Lots;
 use super::watch::parking::Thinking;
 use super::watch::tracked::Crowds;
@@ -264,6 +265,26 @@ impl Engine {
     /// # Errors
     /// See [`ExecError`].
     pub async fn exec_watching(
+        self: &Rc<Self>,
+        mut commands: Vec<Routed>,
+        watch: Watch,
+        hint: &mut ContentionHint,
+        proto: Proto,
+        client: Option<&Rc<PendingAcks>>,
+    ) -> Result<Executed, ExecError> {
+        let mut revived = 0;
+        // Rare: boxed, so that not every EXEC reserves room for it.
+        if self.expires_soon(&watch) {
+            let Some(revivals) = Box::pin(self.revivals(&commands, &watch)).await? else { return self.counted(Ok(self.watch_lost())) };
+            revived = revivals.len();
+            commands.splice(..0, revivals);
+        }
+        let executed = self.exec_if_unchanged(commands, watch, hint, proto, client).await?;
+        Ok(if revived > 0 { Box::pin(without_revivals(executed, revived)).await } else { executed })
+    }
+
+    /// Chooses the way of an EXEC after WATCH.
+    async fn exec_if_unchanged(
         self: &Rc<Self>,
         commands: Vec<Routed>,
         mut watch: Watch,

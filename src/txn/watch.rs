@@ -23,6 +23,7 @@
 
 pub(super) mod at_once;
 mod at_one;
+pub(super) mod expiry;
 pub(super) mod group;
 pub(super) mod lot;
 pub(super) mod parking;
@@ -31,6 +32,7 @@ pub(super) mod tracked;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
@@ -48,7 +50,7 @@ pub(super) use super::protocol::watch::Fate;
 use super::protocol::watch::{Conditional, WatchStep};
 use super::protocol::{Batch, TxnId, part};
 use crate::metrics::Counter;
-use crate::resp::{EXEC, Frame, MULTI, Proto, Request};
+use crate::resp::{EXEC, Frame, MULTI, Proto, Request, Value};
 use crate::route::{Place, Site};
 use crate::topology::ShardId;
 use crate::upstream::{Leased, UpstreamError, Upstreams, read_node};
@@ -67,6 +69,8 @@ pub struct Watch {
     placement: u64,
     /// How many keys the client has watched.
     len: usize,
+    /// No watched key expires before this.
+    expires: Option<Instant>,
     /// Its place in the queue of clients that contend for the keys.
     ticket: Option<QueueTicket>,
 }
@@ -78,6 +82,8 @@ pub(super) struct Watching {
     proto: Proto,
     pub(super) leased: Leased,
     keys: Keys,
+    /// The least time that a key of the last WATCH had left.
+    time_left: Option<Duration>,
 }
 
 impl Watch {
@@ -212,7 +218,15 @@ impl Watching {
         let (map, mut step) = (engine.upstreams.map(), WatchStep::first(!self.keys.is_empty()));
         self.leased.set_watching(true);
         while step != WatchStep::Watched {
-            step = step.next(&self.call(&step.requests(map.affinity(), keys)).await?);
+            let mut requests = step.requests(map.affinity(), keys);
+            let own = requests.len();
+            if step.watches() {
+                requests.extend(keys.iter().flat_map(|(_, names)| names).map(|key| expiry::question(key).into_bytes()));
+            }
+            let mut replies = self.leased.call(&requests).await.map_err(|_| Obstacle::Lost)?;
+            let answers = replies.drain(own..).map(|answer| Value::parse(&answer).ok().and_then(|answer| answer.integer()));
+            self.time_left = self.time_left.into_iter().chain(answers.filter_map(expiry::time_left)).min();
+            step = step.next(&unrefused(replies)?);
             if let WatchStep::Locked(at) = step {
                 let (place, names) = keys.get(at).ok_or(Obstacle::Lost)?;
                 let participant = part::participant(&map, *place).ok_or(Obstacle::Moved(Redirect::Refresh))?;
@@ -224,11 +238,14 @@ impl Watching {
     }
 
     async fn call(&mut self, requests: &[impl Frame]) -> Result<Vec<Bytes>, Obstacle> {
-        let replies = self.leased.call(requests).await.map_err(|_| Obstacle::Lost)?;
-        match replies.iter().find(|reply| reply.first() == Some(&b'-')) {
-            None => Ok(replies),
-            Some(error) => Err(Redirect::parse(error).map_or_else(|| Obstacle::Refused(error.clone()), Obstacle::Moved)),
-        }
+        unrefused(self.leased.call(requests).await.map_err(|_| Obstacle::Lost)?)
+    }
+}
+
+fn unrefused(replies: Vec<Bytes>) -> Result<Vec<Bytes>, Obstacle> {
+    match replies.iter().find(|reply| reply.first() == Some(&b'-')) {
+        None => Ok(replies),
+        Some(error) => Err(Redirect::parse(error).map_or_else(|| Obstacle::Refused(error.clone()), Obstacle::Moved)),
     }
 }
 
@@ -282,14 +299,18 @@ impl Engine {
         }
         // The hint serves one watch: a client that ends its watches without a write would fill the servers' tracking tables.
         let tracks = (std::mem::take(&mut contention_hint.tracks) || !held.tracked.is_empty()) && held.connections.is_empty();
+        let asked = Instant::now();
         let outcome = match tracks {
             true if let Some(tracked) = self.track(&keys).await => {
+                held.note_expiry(asked, tracked.iter().filter_map(|tracked| tracked.time_left).min());
                 held.tracked.extend(tracked);
                 held.expected = Some(self.crowds.expect());
                 Ok(())
             }
             _ => self.watch_all(&mut held.connections, keys, proto).await,
         };
+        let left = held.connections.iter_mut().filter_map(|watching| watching.time_left.take()).min();
+        held.note_expiry(asked, left);
         // Only at the first WATCH: repeated ones must not prolong the turn for ever.
         held.ticket.iter().filter(|_| !is_queued).for_each(|ticket| ticket.prolong(self.config.watch_turn));
         held.len += count(held) - before;
@@ -388,7 +409,7 @@ impl Engine {
     async fn begin_watching(&self, shard: ShardId, db: u32, proto: Proto) -> Option<Watching> {
         let node = self.upstreams.primary(shard)?;
         let leased = node.lease_to_watch(db, proto, self.config.lock_wait_timeout).await.ok()?;
-        Some(Watching { shard, db, proto, leased, keys: Vec::new() })
+        Some(Watching { shard, db, proto, leased, keys: Vec::new(), time_left: None })
     }
 
     /// The result of an EXEC whose watch was lost.

@@ -85,11 +85,13 @@ pub enum Script {
     Decide,
     /// Asks whether the server would queue commands.
     Vet,
+    /// Copies watched keys that expire soon.
+    Expiring,
 }
 
 impl Script {
     /// Every script. They are loaded at each node when a connection to it is made.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 35] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -124,6 +126,7 @@ impl Script {
         Self::Unlocks,
         Self::Decide,
         Self::Vet,
+        Self::Expiring,
     ];
 
     /// The whole text.
@@ -210,6 +213,7 @@ impl Script {
             }
             Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "usual_runs", "run", "denial", "runs"),
             Self::Vet => source!("#!lua flags=no-writes\n", "denial", "vet"),
+            Self::Expiring => source!("#!lua flags=no-writes\n", "clock", "denial", "expiring"),
             Self::Migrating => source!("#!lua\n", "run", "migrating"),
             Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
             Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),

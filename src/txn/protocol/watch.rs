@@ -105,6 +105,11 @@ impl WatchStep {
         if watches_others { Self::Look } else { Self::LookAndWatch }
     }
 
+    /// Whether this step sends WATCH.
+    pub(in crate::txn) fn watches(self) -> bool {
+        matches!(self, Self::LookAndWatch | Self::Watch)
+    }
+
     /// What this step sends for `keys`, which are grouped by participant.
     pub(in crate::txn) fn requests(self, affinity: &Affinity, keys: &[(Place, Vec<Bytes>)]) -> SmallVec<[Bytes; 2]> {
         let looks = keys.iter().map(|(place, names)| {

@@ -16,7 +16,7 @@ use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{EAGER_LOOKS, Fate, Keys};
+use super::{EAGER_LOOKS, Fate, Keys, expiry};
 use crate::affinity::Affinity;
 use crate::metrics::Counter;
 use crate::route::Place;
@@ -34,6 +34,8 @@ pub(in crate::txn) struct Tracked {
     pub(super) names: Rc<[Bytes]>,
     conn: Rc<WatchConn>,
     begun: Begun,
+    /// The least time that a key had left then.
+    pub(super) time_left: Option<Duration>,
 }
 
 impl Tracked {
@@ -86,9 +88,12 @@ impl Engine {
             let names: Rc<[Bytes]> = names[..].into();
             for _ in 0..EAGER_LOOKS {
                 let look = |out: &mut Vec<u8>| write_exists(out, place.slot, map.affinity(), names.iter().map(|name| &name[..]));
-                let begun = conn.watch(&names, look).await.ok()?;
+                let begun = conn.watch(&names, look);
+                let answers = join_all(names.iter().map(|name| conn.look(|out| out.extend_from_slice(expiry::question(name).bytes()))));
+                let begun = begun.await.ok()?;
                 if begun.is_free {
-                    return Some(Tracked { place: *place, names, conn, begun });
+                    let time_left = answers.await.into_iter().filter_map(|answer| expiry::time_left(answer.ok())).min();
+                    return Some(Tracked { place: *place, names, conn, begun, time_left });
                 }
             }
             None

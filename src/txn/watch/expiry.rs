@@ -1,0 +1,118 @@
+//! Watched keys that expire while EXEC runs (protocol §6).
+//!
+//! A watch vouches for a key at prepare, and the commands run at commit. No lock stops an expiry in between. A client that has read a
+//! counter would then make it again, without its time to live.
+//!
+//! WATCH learns when its first key expires. That stays true, since a new time to live breaks the watch. If it is soon, EXEC copies the keys
+//! that its commands use, and puts a *revival* before them: a RESTORE without REPLACE. It fails while the key lives. Otherwise the key is
+//! back for the commands, and expires again at once unless they give it more time.
+//!
+//! A revival is a staged command like any other, so a resolver of any version runs it, however late. PERSIST at prepare would instead
+//! break other clients' watches, and need an abort that undoes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use super::Watch;
+use crate::command::{self, Access, KeyRef, Keys};
+use crate::resp::{Proto, Request, Value};
+use crate::route::{Place, Routed};
+use crate::txn::attempt::Redirect;
+use crate::txn::engine::{Engine, Executed};
+use crate::txn::error::ExecError;
+use crate::txn::protocol::{Script, part};
+
+/// The request for the time that `key` has left. It must follow the request that watches the key, on the same connection.
+pub(super) fn question(key: &[u8]) -> Request {
+    Request::new(&[b"PTTL", key])
+}
+
+/// The time left by the `answer` to a [`question`]; `None` if the key does not expire. Without an answer, it may do so at any moment.
+pub(super) fn time_left(answer: Option<i64>) -> Option<Duration> {
+    u64::try_from(answer.unwrap_or(0)).ok().map(Duration::from_millis)
+}
+
+impl Watch {
+    /// Notes that a key had so much time `left` at some moment after `asked`.
+    pub(super) fn note_expiry(&mut self, asked: Instant, left: Option<Duration>) {
+        self.expires = self.expires.into_iter().chain(left.and_then(|left| asked.checked_add(left))).min();
+    }
+}
+
+impl Engine {
+    /// Whether a key of `watch` may expire before its client has stopped waiting for EXEC.
+    pub(in crate::txn) fn expires_soon(&self, watch: &Watch) -> bool {
+        watch.expires.is_some_and(|expires| expires < Instant::now() + self.soon())
+    }
+
+    fn soon(&self) -> Duration {
+        self.config.lock_wait_timeout + self.config.patience
+    }
+
+    /// The revivals that `commands` need for the keys of `watch`. `None`: a slot moves, and the watch is lost.
+    pub(in crate::txn) async fn revivals(&self, commands: &[Routed], watch: &Watch) -> Result<Option<Vec<Routed>>, ExecError> {
+        // A SET does the same whether its key exists or not. A script may use keys that it does not name.
+        let dependent = || commands.iter().filter(|one| !command::is_mset(one.spec, &one.request));
+        let named: BTreeSet<(Place, &[u8])> = dependent().flat_map(|one| one.key_names().map(|key| (one.place, key))).collect();
+        let scripted: BTreeSet<Place> = dependent().filter(|one| one.is_script()).map(|one| one.place).collect();
+        let mut used: BTreeMap<Place, BTreeSet<&[u8]>> = BTreeMap::new();
+        for (place, key) in watch.keys().filter(|(place, key)| scripted.contains(place) || named.contains(&(**place, *key))) {
+            used.entry(*place).or_default().insert(key);
+        }
+        let found = try_join_all(used.into_iter().map(|(place, keys)| self.revivals_at(place, Vec::from_iter(keys)))).await?;
+        Ok(found.into_iter().collect::<Option<Vec<_>>>().map(|found| found.into_iter().flatten().collect()))
+    }
+
+    async fn revivals_at(&self, place: Place, keys: Vec<&[u8]>) -> Result<Option<Vec<Routed>>, ExecError> {
+        let participant = part::participant(&self.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
+        let target = self.target(&participant, None).ok_or(ExecError::Unreachable)?;
+        let terms = [self.soon().as_millis(), SMALL_BYTES, self.config.lease.as_millis(), self.config.compute_bytes_max as u128];
+        let request = Script::Expiring.call(&keys, &terms.map(|term| term.to_string()));
+        let reply = target.eval(Proto::Resp2, Script::Expiring, &request).await.map_err(|_| ExecError::Unreachable)?;
+        if Redirect::parse(&reply).is_some() {
+            return Ok(None);
+        }
+        let Ok(Value::Array(answers)) = Value::parse(&reply) else { return Err(ExecError::Refused(reply)) };
+        // Without a copy, EXEC lets the key expire first, and answers nil.
+        let near = answers.iter().filter_map(|answer| time_left(Some(answer.integer()?))).filter(|left| *left < WAITED_OUT);
+        if let Some(left) = near.min() {
+            sleep(left + TICK).await;
+        }
+        Ok(Some(keys.into_iter().zip(&answers).filter_map(|(key, answer)| Some(revival(place, key, answer.text()?))).collect()))
+    }
+}
+
+fn revival(place: Place, key: &[u8], copy: &Bytes) -> Routed {
+    let request = Request::new(&[b"RESTORE", key, REVIVED_MS.to_string().as_bytes(), copy]);
+    Routed::new(&command::RESTORE_THOUGH_FULL, request, place, Keys::from_slice(&[KeyRef { index: 1, access: Access::Write }]))
+}
+
+/// `executed` without the replies to its first commands, so many `revivals`. It returns when the keys that came back have expired again.
+pub(in crate::txn) async fn without_revivals(mut executed: Executed, revivals: usize) -> Executed {
+    if let Executed::Replies(replies) = &mut executed
+        && replies.drain(..revivals.min(replies.len())).any(|reply| {
+            reply
+                == "+OK
+"
+        })
+    {
+        sleep(Duration::from_millis(REVIVED_MS) + TICK).await;
+    }
+    executed
+}
+
+/// A server's clock stands still inside a script or an EXEC. Redis 7.0 may tick once inside RESTORE, so one millisecond is too little.
+const REVIVED_MS: u64 = 2;
+
+/// A server takes a key for expired only after its last millisecond.
+const TICK: Duration = Duration::from_millis(2);
+
+/// A larger key is copied only if it expires within a lease: a copy takes time in proportion to its size.
+const SMALL_BYTES: u128 = 64 * 1024;
+
+/// Many times what a commit takes, and too short for a client to give up.
+const WAITED_OUT: Duration = Duration::from_millis(50);
