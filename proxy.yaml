@@ -115,7 +115,7 @@ transactions:
   # Run cross-shard transactions although a shard's maxmemory-policy is allkeys-*, which may evict their records and locks.
   allow_eviction: false
   # Replies kept with a committed transaction for a proxy that missed them; larger ones are not kept. Who asks for one that was not kept, because
-  # the connection to a shard was lost, is told TXNPENDING. With 0 static shards commit most transactions of RESP2 clients without a script.
+  # the connection to a shard was lost, is told TXNPENDING.
   kept_reply_bytes_max: 65536
   # SUNIONSTORE, RENAME ... over several shards: bytes of values that one of them may move to the shard that computes it.
   compute_bytes_max: 67108864
