@@ -1,5 +1,8 @@
 //! Publish and subscribe, through several proxies before several shards.
 
+mod counts;
+mod refusals;
+
 use std::time::{Duration, Instant};
 
 use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Server, Shards, Way, Weft, eventually, on_each};

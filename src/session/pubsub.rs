@@ -3,7 +3,9 @@
 //! **Subscriptions.** A worker has one connection to each shard for all subscriptions of its clients ([`hub`]). A client's subscription is
 //! an entry there. weft confirms it to the client after the shard has confirmed it. So the client gets everything that any proxy publishes
 //! after the confirmation. Unsubscribing is confirmed the same way. Clients need not wait for it: [`precedence`] keeps later commands of
-//! their host behind a SUBSCRIBE.
+//! their host behind a SUBSCRIBE. If the shard refuses one of its names, the client gets that error and none of the subscriptions.
+//!
+//! **Counts.** The confirmation also waits until the shard counts the client, or no longer does. So PUBSUB is exact ([`questions`]).
 //!
 //! **Order.** All messages are published at one shard and arrive in one order, whatever their channels. Shard channels (SPUBLISH) are
 //! spread over the shards, and each has an order of its own. Messages go between a client's replies, never into one. A client that does not
@@ -16,6 +18,7 @@
 pub(super) mod hub;
 mod notification;
 pub(super) mod precedence;
+mod questions;
 pub(super) mod subscriber_counts;
 
 use std::cell::Cell;
@@ -24,7 +27,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::join_all;
 
 use self::hub::{Hub, Listener, home_slot};
 use super::budget::weight::LISTENER_BYTES;
@@ -186,7 +188,8 @@ impl Session {
             "unsubscribe" | "punsubscribe" | "sunsubscribe" => return self.unsubscribe(kind_of(spec), &request).await,
             "publish" => context.publish(TopicKind::Channel, spec, &request, proto).await,
             "spublish" => context.publish(TopicKind::Shard, spec, &request, proto).await,
-            "pubsub|channels" | "pubsub|shardchannels" => context.channels(&request, proto).await,
+            "pubsub|channels" => context.channels(TopicKind::Channel, &request, proto).await,
+            "pubsub|shardchannels" => context.channels(TopicKind::Shard, &request, proto).await,
             "pubsub|numsub" => context.subscribers(TopicKind::Channel, &request, proto).await,
             "pubsub|shardnumsub" => context.subscribers(TopicKind::Shard, &request, proto).await,
             "pubsub|numpat" => context.patterns(&request, proto).await,
@@ -220,7 +223,10 @@ impl Session {
         let hub = Rc::clone(&self.context.hub);
         let topics: Vec<Topic> =
             (1..request.argc()).map(|index| Topic { kind, name: Bytes::copy_from_slice(request.arg(index)) }).collect();
-        let _subscribing = hub.census().subscribing(&topics);
+        if topics.iter().any(Topic::is_marker) {
+            return self.reply(|reply| reply.error(error_reply::MARKER_CHANNEL));
+        }
+        let subscribing = hub.census().subscribing(&topics);
         // A subscriber that the publisher's shard counts must get the message, however early it arrives. So it goes after the confirmation.
         let messages = self.window.withhold();
         let new: Vec<&Topic> = topics.iter().filter(|topic| !self.subscriptions.topics.contains(topic)).collect();
@@ -231,15 +237,29 @@ impl Session {
         self.claim.set(self.claim.bytes().saturating_sub(reserved));
         let counts = self.subscriptions.add(&topics, reserved).await;
         let patience = self.context.config.upstream.reply_timeout;
-        if tokio::time::timeout(patience, hub.confirmed(&topics)).await.is_err() {
+        let confirmed = async {
+            hub.heard(&topics).await?;
+            // PUBLISH need not wait for the count.
+            drop(subscribing);
+            hub.counted(&topics).await
+        };
+        let outcome = tokio::time::timeout(patience, confirmed).await;
+        if outcome != Ok(Ok(())) {
             for topic in new {
                 self.subscriptions.remove(topic);
             }
+            let text = match outcome {
+                Ok(Err(refusal)) => {
+                    let _ = tokio::time::timeout(patience, hub.settled(&topics)).await;
+                    refusal
+                }
+                _ => error_reply::UPSTREAM_UNAVAILABLE.to_owned(),
+            };
             // A RESP3 client understands any message. What it caches may depend on one.
             if self.subscriptions.topics.is_empty() && self.client.proto() == Proto::Resp2 {
                 messages.discard();
             }
-            return self.reply(|reply| reply.error(error_reply::UPSTREAM_UNAVAILABLE));
+            return self.reply(|reply| reply.error(&text));
         }
         self.tell_all(kind, SUBSCRIBED, &topics, counts).await;
     }
@@ -335,59 +355,12 @@ impl Context {
             }
         }
     }
-
-    /// The channel names that all shards know together.
-    async fn channels(&self, request: &Request, proto: Proto) -> Result<Bytes, ExecError> {
-        let replies = self.engine.every_shard(request, 0, Proto::Resp2).await?;
-        let mut names: BTreeSet<Bytes> = BTreeSet::new();
-        for reply in &replies {
-            let value = Value::parse(reply).map_err(|_| ExecError::Unreachable)?;
-            names.extend(value.items().ok_or_else(|| ExecError::Refused(reply.clone()))?.iter().filter_map(Value::text).cloned());
-        }
-        Ok(written(proto, |reply| {
-            reply.array(names.len());
-            names.iter().for_each(|name| reply.bulk(name));
-        }))
-    }
-
-    /// How many subscribers each name in the request has. The shard that a name is published at tells that.
-    async fn subscribers(&self, kind: TopicKind, request: &Request, proto: Proto) -> Result<Bytes, ExecError> {
-        let topics: Vec<Topic> = (2..request.argc()).map(|index| Topic { kind, name: request.arg_bytes(index) }).collect();
-        let replies = join_all(topics.iter().map(async |topic| {
-            let question = Request::new(&[request.arg(0), request.arg(1), &topic.name]);
-            let reply = self.ask(topic, &question).await?;
-            let count = reply.items().and_then(|items| items.get(1)?.integer());
-            count.ok_or(ExecError::Unreachable).map(|count| count + self.hub.census().excess(topic))
-        }));
-        let counts = replies.await.into_iter().collect::<Result<Vec<i64>, ExecError>>()?;
-        Ok(written(proto, |reply| {
-            reply.array(counts.len() * 2);
-            for (topic, count) in topics.iter().zip(&counts) {
-                reply.bulk(&topic.name);
-                reply.integer(*count);
-            }
-        }))
-    }
-
-    /// How many different patterns have subscribers.
-    async fn patterns(&self, request: &Request, proto: Proto) -> Result<Bytes, ExecError> {
-        let any = Topic { kind: TopicKind::Pattern, name: Bytes::new() };
-        let count = self.ask(&any, request).await?.integer().ok_or(ExecError::Unreachable)?;
-        Ok(written(proto, |reply| reply.integer(count)))
-    }
-
-    /// Sends a question about `topic` to the shard that it is published at.
-    async fn ask(&self, topic: &Topic, question: &Request) -> Result<Value, ExecError> {
-        let shard = self.upstreams.map().owner(home_slot(topic)).ok_or(ExecError::Unreachable)?;
-        let reply = self.engine.one_shard(shard, question, 0, Proto::Resp2).await?;
-        Value::parse(&reply).map_err(|_| ExecError::Unreachable)
-    }
 }
 
-/// The number of receivers in `reply`, plus `excess`.
+/// The number of receivers in `reply`, plus `excess`. If the shard has none, no worker listens there, whatever its clients want.
 pub(super) fn add(reply: &[u8], excess: i64) -> Bytes {
     match Value::parse(&Bytes::copy_from_slice(reply)) {
-        Ok(Value::Integer(count)) => written(Proto::Resp2, |reply| reply.integer((count + excess).max(0))),
+        Ok(Value::Integer(count @ 1..)) => written(Proto::Resp2, |reply| reply.integer((count + excess).max(0))),
         _ => Bytes::copy_from_slice(reply),
     }
 }

@@ -103,13 +103,13 @@ impl Hub {
         entry.listeners.push(Rc::clone(listener));
         let is_first = entry.listeners.len() == 1;
         self.census.change(topic, 1, is_first.into());
-        if !is_first {
-            return 0;
+        if is_first {
+            (entry.homes, entry.post) = self.subscribers(topic);
         }
-        (entry.homes, entry.post) = self.subscribers(topic);
-        entry.homes.iter().for_each(|home| home.listen(topic));
-        self.kept.set(self.kept.bytes() + weight(topic));
-        weight(topic)
+        entry.listen(topic);
+        let price = if is_first { weight(topic) } else { 0 };
+        self.kept.set(self.kept.bytes() + price);
+        price
     }
 
     /// Unsubscribes `listener` from `topic`.
@@ -119,20 +119,28 @@ impl Hub {
         entry.listeners.retain(|other| !Rc::ptr_eq(other, listener));
         let was_last = entry.listeners.is_empty();
         self.census.change(topic, -1, -i64::from(was_last));
+        entry.listen(topic);
         if was_last {
-            entry.homes.iter().for_each(|home| home.ignore(topic));
             entries.remove(topic);
             self.kept.set(self.kept.bytes() - weight(topic));
         }
     }
 
-    /// Ready when every shard of `topics` has confirmed the subscription.
-    pub(super) async fn confirmed(&self, topics: &[Topic]) {
-        self.all(topics, |topic| {
-            let is_heard = |entry: &Entry| !entry.homes.is_empty() && entry.homes.iter().all(|home| home.is_listening(topic));
-            self.entries.borrow().get(topic).is_some_and(is_heard)
-        })
-        .await;
+    /// Ready when every shard of `topics` sends their messages to the worker. The error is the text of a shard's refusal.
+    pub(super) async fn heard(&self, topics: &[Topic]) -> Result<(), String> {
+        loop {
+            self.each(topics.len(), |at| self.poll_confirmed(&topics[at], 1)).await?;
+            // A connection may have been lost meanwhile.
+            if topics.iter().all(|topic| self.poll_confirmed(topic, 1) == Poll::Ready(Ok(()))) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Ready when the shards count the clients that subscribe to `topics` now. The error is the text of a shard's refusal.
+    pub(super) async fn counted(&self, topics: &[Topic]) -> Result<(), String> {
+        let clients = self.clients(topics);
+        self.each(topics.len(), |at| self.poll_confirmed(&topics[at], clients[at])).await
     }
 
     /// Whether a subscription to `topic` can be expected to be confirmed soon.
@@ -140,36 +148,50 @@ impl Hub {
         self.subscribers(topic).0.iter().all(|home| home.is_answered())
     }
 
-    /// Ready when the shards have confirmed all changes to the worker's subscriptions to `topics`. Shards that cannot be reached do not
-    /// count.
+    /// Ready when the shards no longer count the clients that have left `topics`. Shards that refuse that or cannot be reached do not count.
     pub(super) async fn settled(&self, topics: &[Topic]) {
-        self.all(topics, |topic| self.subscribers(topic).0.iter().all(|home| home.is_settled(topic))).await;
+        let clients = self.clients(topics);
+        let is_settled = |at: usize| self.subscribers(&topics[at]).0.iter().all(|home| home.is_down_to(&topics[at], clients[at]));
+        let _ = self.each(topics.len(), |at| if is_settled(at) { Poll::Ready(Ok(())) } else { Poll::Pending }).await;
     }
 
-    /// Ready when `holds` is true for all of `topics`. After a confirmation it resumes at the first topic for which that was false. At the
-    /// end it checks all topics again, because a connection may have been lost meanwhile.
-    async fn all(&self, topics: &[Topic], holds: impl Fn(&Topic) -> bool) {
-        let mut first = 0;
-        poll_fn(|cx| {
-            let missing = |from: usize| topics[from..].iter().position(|topic| !holds(topic)).map(|at| from + at);
-            match missing(first).or_else(|| missing(0)) {
-                Some(at) => first = at,
-                None => return Poll::Ready(()),
-            }
-            self.waiting.borrow_mut().push(cx.waker().clone());
-            Poll::Pending
-        })
-        .await;
+    /// How many clients subscribe to each of `topics`. A wait for these numbers ends although other clients keep coming and going.
+    fn clients(&self, topics: &[Topic]) -> Vec<u32> {
+        let entries = self.entries.borrow();
+        topics.iter().map(|topic| entries.get(topic).map_or(0, Entry::clients)).collect()
+    }
+
+    /// Ready when every shard of `topic` has confirmed it for so many `clients`, or when one has refused.
+    fn poll_confirmed(&self, topic: &Topic, clients: u32) -> Poll<Result<(), String>> {
+        let entries = self.entries.borrow();
+        let Some(entry) = entries.get(topic).filter(|entry| !entry.homes.is_empty()) else { return Poll::Pending };
+        let mut answers = entry.homes.iter().map(|home| home.poll_confirmed(topic, clients));
+        answers.find(|answer| *answer != Poll::Ready(Ok(()))).unwrap_or(Poll::Ready(Ok(())))
+    }
+
+    /// Ready when `poll` has been ready for each number below `count` in turn, or at its first error. Each answer of a shard polls again.
+    async fn each(&self, count: usize, poll: impl Fn(usize) -> Poll<Result<(), String>>) -> Result<(), String> {
+        for at in 0..count {
+            poll_fn(|cx| {
+                let answer = poll(at);
+                if answer.is_pending() {
+                    self.waiting.borrow_mut().push(cx.waker().clone());
+                }
+                answer
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     /// Moves subscriptions to the shards that they belong to under the current topology.
     pub fn follow_topology(&self) {
         for (topic, entry) in &mut *self.entries.borrow_mut() {
             let (homes, post) = self.subscribers(topic);
-            let is_in = |homes: &[Rc<Subscriber>], home| homes.iter().any(|other| Rc::ptr_eq(other, home));
-            entry.homes.iter().filter(|home| !is_in(&homes, home)).for_each(|home| home.ignore(topic));
-            homes.iter().filter(|home| !is_in(&entry.homes, home)).for_each(|home| home.listen(topic));
+            let is_left = |home: &&Rc<Subscriber>| !homes.iter().any(|other| Rc::ptr_eq(other, home));
+            entry.homes.iter().filter(is_left).for_each(|home| home.listen(topic, 0));
             (entry.homes, entry.post) = (homes, post);
+            entry.listen(topic);
         }
         self.wake();
     }
@@ -215,6 +237,18 @@ fn may_be_notified(topic: &Topic) -> bool {
 }
 
 impl Entry {
+    fn clients(&self) -> u32 {
+        u32::try_from(self.listeners.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Tells the homes how many clients subscribe to `topic`. Of several homes, only the post is asked for counts.
+    fn listen(&self, topic: &Topic) {
+        for home in &self.homes {
+            let counts = self.post.as_ref().is_none_or(|post| Rc::ptr_eq(post, home));
+            home.listen(topic, if counts { self.clients() } else { self.clients().min(1) });
+        }
+    }
+
     /// Whether clients get a message that `from` received on a topic of keyspace notifications. Only the shard with the key sends a
     /// notification. All other messages are taken from the post.
     fn believes(&self, map: &SlotMap, from: &Subscriber, frame: &Bytes) -> bool {
@@ -241,11 +275,11 @@ impl MessageSink for Hub {
         }
     }
 
-    fn confirmed(&self) {
+    fn answered(&self) {
         self.wake();
     }
 
-    fn refused(&self) {
+    fn moved(&self) {
         self.topology.request_refresh();
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A shard counts connections as subscribers. Each worker has one connection, however many of its clients subscribe. For its own process,
 //! weft knows both numbers and corrects the count. For other processes, the count is the number of their workers with subscribers. That is
-//! never more than the number of their clients, and zero only if they have none.
+//! never more than the number of their clients, and zero only if they have none. PUBSUB NUMSUB is exact ([`super::questions`]), but PUBLISH
+//! would need its script for each message, and a search for the patterns that match.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -75,11 +76,6 @@ impl SubscriberCounts {
         }
     }
 
-    /// What to add to the number of subscribers that a shard reports for `topic` alone.
-    pub(super) fn excess(&self, topic: &Topic) -> i64 {
-        self.lock().of(topic.kind).get(topic).map_or(0, |count| count.clients - count.workers)
-    }
-
     /// What to add to the number of receivers that a shard reports for a message on `channel`.
     pub(super) fn excess_receivers(&self, channel: &Topic) -> i64 {
         let all = self.lock();
@@ -145,10 +141,9 @@ mod tests {
         for (topic, clients, workers) in [(&channel, 3, 2), (&pattern, 5, 1)] {
             census.change(topic, clients, workers);
         }
-        assert_eq!(census.excess(&channel), 1);
         assert_eq!(census.excess_receivers(&channel), 1 + 4);
         census.change(&channel, -3, -2);
-        assert_eq!(census.excess(&channel), 0);
+        assert_eq!(census.excess_receivers(&channel), 4);
         let counts = census.lock();
         assert_eq!((counts.channels.len(), counts.patterns.len()), (0, 1));
     }
