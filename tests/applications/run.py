@@ -47,16 +47,18 @@ def applications(packages):
     def of_python(name):
         return [python, "-c", f"import importlib.metadata as packages; print(packages.version('{name}'))"]
 
-    def of_node(name):
-        return ["node", "-p", "require(process.argv[1]).version", packages / name / "node_modules" / name / "package.json"]
+    def of_node(name, folder="node"):
+        return ["node", "-p", "require(process.argv[1]).version", packages / folder / "node_modules" / name / "package.json"]
 
     def of_ruby(name, module):
         return ["ruby", "-e", f"require '{name}'; require '{name}/version'; puts {module}::VERSION"]
 
+    node = ["env", f"NODE_PATH={packages}/node/node_modules", "node"]
     redisson = ["java", HERE / "WithRedisson.java"]
     return {
-        "bullmq": Application([HERE / "with_bullmq.sh", packages / "bullmq"], of_node("bullmq")),
-        "bull": Application(["env", f"NODE_PATH={packages}/bull/node_modules", "node", HERE / "with_bull.js"], of_node("bull")),
+        "bullmq": Application([HERE / "with_bullmq.sh", packages / "bullmq"], of_node("bullmq", "bullmq")),
+        "bull": Application([*node, HERE / "with_bull.js"], of_node("bull")),
+        "socket.io": Application([*node, HERE / "with_socket_io.js"], of_node("socket.io")),
         "django-cacheops": Application([python, HERE / "with_cacheops.py"], of_python("django-cacheops")),
         "channels_redis": Application([python, HERE.parent / "channels_redis/drive.py"], of_python("channels_redis")),
         "limits": Application([python, HERE / "with_limits.py"], of_python("limits")),

@@ -30,7 +30,7 @@ node_packages() {
     npm ci --prefix "$2" --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null
     cp "$1/package-lock.json" "$2/node_modules/made-from"
 }
-node_packages tests/applications "$folder/bull"
+node_packages tests/applications "$folder/node"
 node_packages tests/clients/node "$folder/bullmq"
 # An ES module finds packages only in the folders above its own file.
 cp tests/clients/node/bullmq_*.js "$folder/bullmq"
