@@ -98,6 +98,7 @@
 //! | what is the default of a setting? | [`config`] |
 //! | which settings change while weft runs? | `config/running.rs` |
 //! | how much memory may clients take? | `session/budget.rs`, [`config::LimitsConfig`] |
+//! | how are the subscribers of all proxies counted? | `upstream/subscriber/topic.rs`, `session/pubsub/questions.rs` |
 //! | which clients are told that a key has changed? | `session/tracking.rs` |
 //! | what may a client do? | [`acl`], `session/permission.rs`; in scripts `txn/compute/lua/rights.lua` |
 //! | which clients see the commands of others? | `session/monitor.rs` |
