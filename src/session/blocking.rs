@@ -24,15 +24,17 @@ pub(super) mod lines;
 mod take;
 pub(super) mod wake;
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use tokio::time::Instant;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
 use self::form::{Form, Operation, is_nothing};
-use self::lines::{Family, Line, PlaceInLine, Release, WakeToken};
+use self::lines::{Family, Line, PlaceInLine, Release, Tokens, WakeToken};
 use super::budget::{Kept, weight};
 use super::tracking::Touched;
 use super::{Context, Pending, Session, rescue};
@@ -50,10 +52,10 @@ pub(super) struct Blocked {
     pause: Duration,
     /// How many tries there were.
     tries: u32,
-    /// The last try failed in a way that says nothing about the keys.
+    /// The last try says nothing about some keys: it failed, or ended at a key where another client is ahead.
     is_unsure: bool,
-    /// What the streams looked like when a look last found nothing.
-    seen: Vec<Bytes>,
+    /// A digest of the streams' last entries at the last look. `None` if the next try is worthwhile without a look.
+    seen: Option<u64>,
     /// When a stream becomes another type, the client waits on, as if the key did not exist. XREAD does that.
     bears_other_types: bool,
     /// The client has turned replies off.
@@ -112,9 +114,33 @@ impl Blocked {
     pub(super) async fn rest(&mut self, next: Option<Instant>) {
         let until = [next, self.deadline].into_iter().flatten().min();
         tokio::select! {
-            () = self.place.rung() => self.pause = PAUSE_MIN,
+            () = self.place.rung() => {
+                self.pause = PAUSE_MIN;
+                // A consumer may have got its turn, or its group may have changed. A look shows neither.
+                self.seen.take_if(|_| self.form.group.is_some());
+            }
             () = sleep_until(until) => {}
         }
+    }
+
+    /// Before a last try, waits until the clients have tried that are ahead at the keys with these `numbers`, at most until `last`.
+    async fn let_others_try(&self, numbers: &[usize], tokens: &mut Tokens, last: Instant) {
+        let (token, done) = oneshot::channel();
+        let mut given = tokens.clone();
+        given.add(WakeToken::new(token).into());
+        self.place.give_way(numbers, given);
+        tokio::select! {
+            // Closed: the clients ahead have tried.
+            _ = timeout_at(last, done) => {}
+            // The token came back to this client, which is first now.
+            () = self.place.rung() => {}
+        }
+        tokens.add(self.place.tokens());
+    }
+
+    /// The numbers of the keys at which other clients are ahead.
+    fn behind(&self) -> Vec<usize> {
+        (0..self.form.keys.len()).filter(|number| !self.place.is_next_at(*number)).collect()
     }
 
     /// The key to which a try may move an element.
@@ -168,7 +194,7 @@ impl Session {
             }
         };
         let db = self.client.profile.db;
-        let lines = form.keys.iter().map(|key| Line { family: form.family, db, key: key.clone() }).collect();
+        let lines = form.keys.iter().map(|key| Line { db, key: key.clone(), family: form.family, group: form.group.clone() }).collect();
         let place = self.context.waiting.join(self.client.id(), lines);
         let begun = match self.fix_ends(&mut form).await {
             Ok(fixed) => fixed,
@@ -183,7 +209,7 @@ impl Session {
             pause: PAUSE_MIN,
             tries: u32::from(begun),
             is_unsure: false,
-            seen: Vec::new(),
+            seen: None,
             bears_other_types: form.family == Family::Stream && !spec.is_write(),
             muted: false,
             touched: Touched::default(),
@@ -214,14 +240,21 @@ impl Session {
 
     async fn attempt(&mut self, blocked: &mut Blocked) -> bool {
         let mut tokens = blocked.place.tokens();
-        let moving = blocked.destination(self.client.profile.db).map(|place| self.context.waiting.set_out([place]));
+        let mut moving = blocked.destination(self.client.profile.db).map(|place| self.context.waiting.set_out([place]));
         let is_over = blocked.is_over();
         let result = match blocked.place.released() {
             Some(Release::Error) => Err(ExecError::Rejected(error_reply::UNBLOCKED.to_owned())),
             Some(Release::TimedOut) => Ok(null(self.client.proto())),
             None => match self.try_now(blocked, &mut tokens).await {
                 Some(result) => result,
-                None if is_over => Ok(null(self.client.proto())),
+                None if is_over => {
+                    moving = None;
+                    // If there was nothing for this client, there is nothing for those behind it.
+                    if !blocked.is_unsure {
+                        tokens = Tokens::default();
+                    }
+                    Ok(null(self.client.proto()))
+                }
                 None => return false,
             },
         };
@@ -233,34 +266,49 @@ impl Session {
     }
 
     /// Tries once. `None` if the client has to wait on.
-    async fn try_now(&mut self, blocked: &mut Blocked, tokens: &mut Vec<WakeToken>) -> Option<Result<Bytes, ExecError>> {
+    async fn try_now(&mut self, blocked: &mut Blocked, tokens: &mut Tokens) -> Option<Result<Bytes, ExecError>> {
+        blocked.is_unsure = false;
         let result = match &blocked.form.operation {
             Operation::Pop(_) | Operation::Move(_) => self.take(blocked, tokens).await,
             Operation::Read(request) => {
                 let request = request.clone();
-                self.read(blocked, &request).await
+                self.read(blocked, request, tokens).await
             }
         };
-        blocked.is_unsure = match &result {
+        let has_failed = match &result {
             Ok(Some(reply)) => reply.starts_with(b"-") && blocked.bears(reply),
             Err(ExecError::Unreachable | ExecError::LockWait) => blocked.tries > 0,
             Err(ExecError::Refused(error)) => blocked.bears(error),
             _ => false,
         };
         blocked.tries = blocked.tries.saturating_add(1);
-        if blocked.is_unsure { None } else { result.transpose() }
+        if has_failed {
+            (blocked.is_unsure, blocked.seen) = (true, None);
+            return None;
+        }
+        result.transpose()
     }
 
-    /// Reads streams by `request`, which is XREAD or XREADGROUP.
-    async fn read(&self, blocked: &mut Blocked, request: &Request) -> Result<Option<Bytes>, ExecError> {
+    /// Reads streams by `request`, which is XREAD or XREADGROUP. A consumer leaves new entries to those of its group that came before it.
+    async fn read(&self, blocked: &mut Blocked, request: Request, tokens: &mut Tokens) -> Result<Option<Bytes>, ExecError> {
         let (context, proto, db) = (Rc::clone(&self.context), self.client.proto(), self.client.profile.db);
-        if blocked.tries > 0 && !blocked.is_over() && !context.have_changed(blocked, db).await {
+        if blocked.seen.is_some() && !blocked.is_over() && !context.have_changed(blocked, db).await {
             return Ok(None);
         }
+        blocked.seen.get_or_insert_default();
+        let spared = if blocked.tries == 0 { blocked.behind() } else { Vec::new() };
+        let request = match blocked.form.group {
+            Some(_) if !spared.is_empty() => form::sparing(&request, blocked.form.keys.len(), &spared),
+            Some(_) if blocked.tries > 0 => match context.turns(blocked, tokens, db).await {
+                turns if turns.contains(&true) => form::narrowed(&request, &turns),
+                _ => return Ok(None),
+            },
+            _ => request,
+        };
         // Look whether the streams exist when the command begins. They may be gone when the try reaches them.
         let found = async { blocked.loses_streams() && blocked.tries == 0 && context.are_streams(&blocked.form.keys, db).await };
-        let (found, frame) = join(found, context.try_once(request, db, proto)).await;
-        let frame = frame?;
+        let (found, frame) = join(found, context.try_once(&request, db, proto)).await;
+        let frame = if spared.is_empty() { frame? } else { form::without_empty_streams(frame?, proto) };
         if blocked.loses_streams() && is_about_streams(&frame) && (found || blocked.tries > 0) {
             return match context.are_streams(&blocked.form.keys, db).await {
                 false => Err(ExecError::Rejected(error_reply::STREAM_GONE.to_owned())),
@@ -297,16 +345,33 @@ impl Session {
 impl Context {
     /// Whether the client's streams have changed since the last look. There is no lock check, so this is only a hint.
     async fn have_changed(&self, blocked: &mut Blocked, db: u32) -> bool {
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
         let looks = look_at_each(&blocked.form.keys, async |key| {
-            self.single(&Request::new(&[b"XREVRANGE", &key[..], b"+", b"-", b"COUNT", b"1"]), db, Proto::Resp2, false).await.ok()
+            let last = self.single(&Request::new(&[b"XREVRANGE", &key[..], b"+", b"-", b"COUNT", b"1"]), db, Proto::Resp2, false).await;
+            Some(hasher.hash_one(last.ok()?))
         });
         let looks = looks.await;
         if looks.len() < blocked.form.keys.len() {
             return false;
         }
-        let changed = looks != blocked.seen || blocked.tries.is_multiple_of(LOOKS);
-        blocked.seen = looks;
-        changed
+        let digest = hasher.hash_one(looks);
+        blocked.seen.replace(digest) != Some(digest) || blocked.tries.is_multiple_of(LOOKS)
+    }
+
+    /// For each stream of a consumer that has waited, whether it reads the stream now. If its time is over, those ahead of it try first.
+    async fn turns(&self, blocked: &Blocked, tokens: &mut Tokens, db: u32) -> Vec<bool> {
+        let (keys, behind) = (&blocked.form.keys, blocked.behind());
+        if !behind.is_empty() && blocked.is_over() {
+            blocked.let_others_try(&behind, tokens, Instant::now() + SERVING_MAX).await;
+        }
+        let mut turns: Vec<bool> = (0..keys.len()).map(|number| blocked.place.is_next_at(number)).collect();
+        let own: Vec<Bytes> = keys.iter().zip(&turns).filter(|(_, is_own)| **is_own).map(|(key, _)| key.clone()).collect();
+        if own.len() > 1 {
+            // A shard that is away must not keep the entries of other shards from this consumer and those behind it.
+            let answers = look_at_each(&own, async |key| Some(self.kind(key, db).await.is_some_and(|kind| kind.starts_with(b"+")))).await;
+            turns.iter_mut().filter(|is_own| **is_own).zip(answers).for_each(|(is_own, answers)| *is_own = answers);
+        }
+        turns
     }
 
     /// Whether `keys` are streams. There is no lock check, so this is only a hint.
@@ -361,7 +426,7 @@ impl Context {
 }
 
 /// What `look` finds at each of `keys`, up to the first key for which it has no answer.
-async fn look_at_each(keys: &[Bytes], look: impl AsyncFn(&Bytes) -> Option<Bytes>) -> Vec<Bytes> {
+async fn look_at_each<T>(keys: &[Bytes], look: impl AsyncFn(&Bytes) -> Option<T>) -> Vec<T> {
     let mut found = Vec::with_capacity(keys.len());
     for some in keys.chunks(LOOKS_AT_ONCE) {
         for answer in join_all(some.iter().map(|key| look(key))).await {

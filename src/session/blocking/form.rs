@@ -2,6 +2,7 @@
 //!
 //! Pure. The order in which arguments are checked, and the texts of the errors, are those of Redis 7.0.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +19,8 @@ pub(super) struct Form {
     pub(super) family: Family,
     /// The keys that the command waits for. It succeeds when one of them has something.
     pub(super) keys: Vec<Bytes>,
+    /// The consumer group, if it is an XREADGROUP that asks only for new entries.
+    pub(super) group: Option<Arc<[u8]>>,
     /// What the command does then.
     pub(super) operation: Operation,
 }
@@ -99,6 +102,40 @@ impl Try {
     }
 }
 
+/// `request`, an XREADGROUP of `count` streams, so that it takes nothing from the streams with the `numbers`.
+///
+/// It asks them for the consumer's pending entries after the last id but one. So the server still checks these streams and their groups.
+pub(super) fn sparing(request: &Request, count: usize, numbers: &[usize]) -> Request {
+    let mut args: Vec<&[u8]> = request.args_from(0).collect();
+    let first = args.len() - count;
+    numbers.iter().for_each(|number| args[first + number] = b"18446744073709551615-18446744073709551614");
+    Request::new(&args)
+}
+
+/// `request`, an XREADGROUP, with only those of its streams for which `stays` says so.
+pub(super) fn narrowed(request: &Request, stays: &[bool]) -> Request {
+    let options = std::iter::repeat_n(&true, request.argc() - 2 * stays.len());
+    let args = request.args_from(0).zip(options.chain(stays).chain(stays));
+    Request::new(&args.filter_map(|(arg, stays)| stays.then_some(arg)).collect::<Vec<_>>())
+}
+
+/// The reply `frame` of an XREADGROUP without the streams that have no entries.
+pub(super) fn without_empty_streams(frame: Bytes, proto: Proto) -> Bytes {
+    let Ok(Some(parts)) = elements(&frame) else { return frame };
+    let has_entries = |stream: &&[Bytes]| match proto {
+        Proto::Resp2 => !items(stream[0].clone()).last().is_some_and(|entries| is_nothing(entries)),
+        Proto::Resp3 => !is_nothing(&stream[1]),
+    };
+    let streams: Vec<&[Bytes]> = parts.chunks_exact(if proto == Proto::Resp2 { 1 } else { 2 }).filter(has_entries).collect();
+    let mut out = Vec::new();
+    match proto {
+        Proto::Resp2 => ReplyWriter::new(&mut out, proto).array(streams.len()),
+        Proto::Resp3 => ReplyWriter::new(&mut out, proto).map(streams.len()),
+    }
+    streams.into_iter().flatten().for_each(|part| out.extend_from_slice(part));
+    out.into()
+}
+
 /// The elements of `frame`. If it has none, `frame` itself.
 fn items(frame: Bytes) -> Vec<Bytes> {
     elements(&frame).ok().flatten().unwrap_or_else(|| vec![frame])
@@ -134,14 +171,14 @@ fn pops(request: &Request, family: Family, [single, several, side]: [&'static st
     let last = request.argc() - 1;
     let pop = Pop { single: Some(single), several, options: vec![Bytes::from_static(side.as_bytes())] };
     let keys = (1..last).map(|index| request.arg_bytes(index)).collect();
-    Ok(Form { timeout: seconds(request.arg(last))?, family, keys, operation: Operation::Pop(pop) })
+    Ok(Form { timeout: seconds(request.arg(last))?, family, keys, group: None, operation: Operation::Pop(pop) })
 }
 
 /// `BLMOVE source destination from to timeout`
 fn moves(request: &Request, sides: &[&[u8]; 2], timeout: usize) -> Result<Form, &'static str> {
     let command = Request::new(&[b"LMOVE", request.arg(1), request.arg(2), sides[0], sides[1]]);
     let (timeout, keys) = (seconds(request.arg(timeout))?, vec![request.arg_bytes(1)]);
-    Ok(Form { timeout, family: Family::List, keys, operation: Operation::Move(command) })
+    Ok(Form { timeout, family: Family::List, keys, group: None, operation: Operation::Move(command) })
 }
 
 /// `BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]`
@@ -162,12 +199,12 @@ fn pops_several(request: &Request, several: &'static str, family: Family, sides:
     }
     let args = |range: std::ops::Range<usize>| range.map(|index| request.arg_bytes(index)).collect();
     let pop = Pop { single: None, several, options: args(side..request.argc()) };
-    Ok(Form { timeout: seconds(request.arg(1))?, family, keys: args(3..side), operation: Operation::Pop(pop) })
+    Ok(Form { timeout: seconds(request.arg(1))?, family, keys: args(3..side), group: None, operation: Operation::Pop(pop) })
 }
 
 /// `XREAD [COUNT count] BLOCK milliseconds STREAMS key [key ...] id [id ...]`, and XREADGROUP.
 fn streams(request: &Request) -> Result<Form, &'static str> {
-    let (mut timeout, mut index) = (None, 1);
+    let (mut timeout, mut group, mut index) = (None, None, 1);
     let mut args: Vec<&[u8]> = vec![request.arg(0)];
     while index < request.argc() && !is_one_of(request.arg(index), ["STREAMS"]) {
         let values = match request.arg(index) {
@@ -177,7 +214,10 @@ fn streams(request: &Request) -> Result<Form, &'static str> {
                 continue;
             }
             word if is_one_of(word, ["COUNT"]) => 1,
-            word if is_one_of(word, ["GROUP"]) => 2,
+            word if is_one_of(word, ["GROUP"]) => {
+                group = request.args_from(index + 1).next();
+                2
+            }
             _ => 0,
         };
         args.extend(request.args_from(index).take(values + 1));
@@ -188,8 +228,9 @@ fn streams(request: &Request) -> Result<Form, &'static str> {
     }
     args.extend(request.args_from(index));
     let first = index + 1;
-    let keys = (first..first + (request.argc() - first) / 2).map(|index| request.arg_bytes(index)).collect();
-    Ok(Form { timeout, family: Family::Stream, keys, operation: Operation::Read(Request::new(&args)) })
+    let keys: Vec<Bytes> = (first..first + (request.argc() - first) / 2).map(|index| request.arg_bytes(index)).collect();
+    let group = group.filter(|_| request.args_from(first + keys.len()).all(|id| id == b">")).map(Arc::from);
+    Ok(Form { timeout, family: Family::Stream, keys, group, operation: Operation::Read(Request::new(&args)) })
 }
 
 fn is_one_of<const N: usize>(arg: &[u8], words: [&str; N]) -> bool {

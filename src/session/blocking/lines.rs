@@ -1,14 +1,14 @@
 //! Which client waits for which key, in the order of arrival: one registry for the whole process.
 //!
 //! A client that waits to take something from a key joins the key's queue, and only the first client in the queue tries. So clients are
-//! served in the order in which they came, and a thousand of them ask a shard no more often than one. Clients that read streams take
-//! nothing away, so they do not wait for each other. A writer in this process wakes the clients that wait for its keys. The shards report
-//! the writes of other processes, or the clients poll.
+//! served in the order in which they came, and a thousand of them ask a shard no more often than one. Each consumer group of a stream has
+//! a queue of its own. Clients in XREAD take nothing away, so they do not wait for each other. A writer in this process wakes the clients
+//! that wait for its keys. The shards report the writes of other processes, or the clients poll.
 //!
 //! In Redis, a writer gets its reply when all clients that the write serves have been served, including chains of moves. Here a [`WakeToken`]
 //! does that:
 //!
-//! - The writer of a list or sorted set hands a token to the first client in the key's queue.
+//! - The writer hands a token to the first client in each queue of the key.
 //! - That client holds the token while it tries. Then it passes it to the next client in the queue and, after a move, to the first at the
 //!   destination.
 //! - The writer's wait ends when no client holds the token any more, whatever happened to the clients that did.
@@ -17,36 +17,47 @@
 //! get the token. A command that would delete a stream first lets earlier clients read it: see [`arrival`].
 
 mod arrival;
+mod tokens;
 mod underway;
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
+pub(in crate::session) use self::tokens::{Tokens, WakeToken};
+use self::underway::InFlight;
 pub(in crate::session) use self::underway::Underway;
 
 /// What a client waits for a key to become.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::session) enum Family {
     /// A list with an element.
     List,
     /// A sorted set with a member.
     SortedSet,
-    /// A stream with a new entry. Its readers do not wait for each other.
+    /// A stream with a new entry.
     Stream,
 }
 
-const FAMILIES: [Family; 3] = [Family::List, Family::SortedSet, Family::Stream];
-
-/// Names a queue: the clients that wait for the same type of value under the same key of the same database.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// Names a queue: the clients that wait for the same type of value under the same key of the same database. The queues of a key are
+/// neighbours in the order of names.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::session) struct Line {
-    pub(in crate::session) family: Family,
     pub(in crate::session) db: u32,
     pub(in crate::session) key: Bytes,
+    pub(in crate::session) family: Family,
+    /// The consumer group whose new entries the clients wait for.
+    pub(in crate::session) group: Option<Arc<[u8]>>,
+}
+
+impl Line {
+    /// Whether what comes goes to one client, so that the clients take turns.
+    fn has_turns(&self) -> bool {
+        self.family != Family::Stream || self.group.is_some()
+    }
 }
 
 /// All clients of the process that wait in a blocking command.
@@ -63,33 +74,31 @@ pub struct WaitingRoom {
 
 #[derive(Debug, Default)]
 struct Lines {
-    by_key: HashMap<Line, VecDeque<Arc<Waiter>>>,
+    by_key: BTreeMap<Line, Queue>,
     by_client: HashMap<u64, Arc<Waiter>>,
-    /// For each write or move in flight, by its number: the keys to which it may have brought something.
-    underway: HashMap<u64, HashSet<Key>>,
-    /// The number of the next write or move.
-    set_out: u64,
+    in_flight: InFlight,
+    /// How many clients have come so far.
+    come: u64,
 }
+
+/// Clients in the order of their numbers.
+type Queue = VecDeque<Arc<Waiter>>;
 
 /// A key and its database.
 type Key = (u32, Bytes);
 
 #[derive(Debug)]
 struct Waiter {
+    /// How many clients came before this one.
+    number: u64,
     bell: Notify,
     /// The tokens that this client holds while it tries. Writers wait for them.
-    tokens: Mutex<Vec<WakeToken>>,
+    tokens: Mutex<Tokens>,
     /// `Some` until the client has read the stream that it came to. It contains the tokens of commands that let it read first.
-    arrival: Mutex<Option<Vec<WakeToken>>>,
+    arrival: Mutex<Option<Tokens>>,
     /// One of [`Release`], as a number. 0 is none.
     release: AtomicU8,
 }
-
-/// Held by the clients that have yet to try because of one write. The writer waits at the other end until all clones are dropped.
-pub(in crate::session) type WakeToken = Arc<oneshot::Sender<()>>;
-
-/// The types from which clients take something away, each element by one client.
-const TAKEN: [Family; 2] = [Family::List, Family::SortedSet];
 
 /// How CLIENT UNBLOCK ends a client's wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,11 +127,9 @@ impl WaitingRoom {
 
     /// Something may have come to `key` of database `db`. Wakes the clients that may try next.
     pub(in crate::session) fn signal_key_ready(&self, db: u32, key: &Bytes) {
-        let lines = self.lock();
-        for family in FAMILIES {
-            let Some(line) = lines.by_key.get(&Line { family, db, key: key.clone() }) else { continue };
-            let served = if family == Family::Stream { line.len() } else { 1 };
-            line.iter().take(served).for_each(|waiter| waiter.bell.notify_one());
+        for (line, queue) in self.lock().at(db, key) {
+            let served = if line.has_turns() { 1 } else { queue.len() };
+            queue.iter().take(served).for_each(|waiter| waiter.bell.notify_one());
         }
     }
 
@@ -133,14 +140,12 @@ impl WaitingRoom {
 
     /// Whether a client waits for `key` of database `db`, whatever type it waits for.
     pub(in crate::session) fn is_waited_for(&self, db: u32, key: &Bytes) -> bool {
-        let lines = self.lock();
-        FAMILIES.iter().any(|&family| lines.by_key.contains_key(&Line { family, db, key: key.clone() }))
+        self.lock().at(db, key).next().is_some()
     }
 
     /// Whether a client waits to take something away from `key` of database `db`.
     pub(in crate::session) fn awaits(&self, db: u32, key: &Bytes) -> bool {
-        let lines = self.lock();
-        TAKEN.iter().any(|&family| lines.by_key.contains_key(&Line { family, db, key: key.clone() }))
+        self.lock().at(db, key).any(|(line, _)| line.has_turns())
     }
 
     /// Ends the wait of client `id`. Returns false if it did not wait, or was released before.
@@ -156,8 +161,10 @@ impl WaitingRoom {
     /// Puts client `id` at the end of the queues `lines`. It leaves them when the returned place is dropped.
     pub(in crate::session) fn join(self: &Arc<Self>, id: u64, lines: Vec<Line>) -> PlaceInLine {
         let arrival = Mutex::new(self.arrive(&lines));
-        let waiter = Arc::new(Waiter { bell: Notify::new(), tokens: Mutex::default(), arrival, release: AtomicU8::new(0) });
         let mut all = self.lock();
+        let waiter =
+            Arc::new(Waiter { number: all.come, bell: Notify::new(), tokens: Mutex::default(), arrival, release: AtomicU8::new(0) });
+        all.come += 1;
         for line in &lines {
             let line = all.by_key.entry(line.clone()).or_default();
             // A key that the command names twice is waited for once.
@@ -177,34 +184,46 @@ impl WaitingRoom {
 }
 
 impl Lines {
-    /// Hands `tokens` to the client that may try `key` of database `db` next, if there is one.
-    fn hand(&self, (db, key): &Key, tokens: &[WakeToken]) {
-        for family in TAKEN {
-            let line = self.by_key.get(&Line { family, db: *db, key: key.clone() });
-            line.and_then(VecDeque::front).into_iter().for_each(|first| first.take_over(tokens));
-        }
+    /// The queues of `key` of database `db`.
+    fn at<'a>(&'a self, db: u32, key: &Bytes) -> impl Iterator<Item = (&'a Line, &'a Queue)> + use<'a> {
+        let first = Line { db, key: key.clone(), family: Family::List, group: None };
+        self.by_key.range(&first..).take_while(move |(line, _)| line.db == first.db && line.key == first.key)
     }
 
-    /// Takes `waiter` out of the queues `lines`, and hands `tokens` to the next client in each.
-    fn remove(&mut self, waiter: &Arc<Waiter>, lines: &[Line], tokens: &[WakeToken]) {
-        for key in lines {
-            let Some(line) = self.by_key.get_mut(key) else { continue };
-            line.retain(|other| !Arc::ptr_eq(other, waiter));
-            match line.front() {
-                Some(next) => next.take_over(tokens),
-                None => drop(self.by_key.remove(key)),
+    /// The clients whose turn it is at `key`.
+    fn firsts<'a>(&'a self, (db, key): &Key) -> impl Iterator<Item = &'a Arc<Waiter>> + use<'a> {
+        self.at(*db, key).filter(|(line, _)| line.has_turns()).filter_map(|(_, queue)| queue.front())
+    }
+
+    /// Takes `waiter` out of the queues `lines`. Returns the clients that get its turns.
+    fn remove(&mut self, waiter: &Waiter, lines: &[Line]) -> Vec<Arc<Waiter>> {
+        let mut next = Vec::new();
+        for line in lines {
+            let Some(queue) = self.by_key.get_mut(line) else { continue };
+            let Ok(at) = queue.binary_search_by_key(&waiter.number, |other| other.number) else { continue };
+            queue.remove(at);
+            match queue.front() {
+                Some(first) if at == 0 && line.has_turns() => next.push(Arc::clone(first)),
+                Some(_) => {}
+                None => drop(self.by_key.remove(line)),
             }
         }
+        next
+    }
+}
+
+/// Hands `tokens` to each of `waiters` once, and wakes it.
+fn hand(tokens: Tokens, mut waiters: Vec<Arc<Waiter>>) {
+    waiters.sort_unstable_by_key(|waiter| waiter.number);
+    waiters.dedup_by_key(|waiter| waiter.number);
+    for (waiter, tokens) in waiters.iter().zip(std::iter::repeat_n(tokens, waiters.len())) {
+        waiter.tokens().add(tokens);
+        waiter.bell.notify_one();
     }
 }
 
 impl Waiter {
-    fn take_over(&self, tokens: &[WakeToken]) {
-        self.tokens().extend_from_slice(tokens);
-        self.bell.notify_one();
-    }
-
-    fn tokens(&self) -> MutexGuard<'_, Vec<WakeToken>> {
+    fn tokens(&self) -> MutexGuard<'_, Tokens> {
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -231,7 +250,7 @@ impl PlaceInLine {
 
     /// Whether this client may try the queue `line` now.
     pub(in crate::session) fn is_next(&self, line: &Line) -> bool {
-        line.family == Family::Stream
+        !line.has_turns()
             || self.room.lock().by_key.get(line).and_then(VecDeque::front).is_some_and(|first| Arc::ptr_eq(first, &self.waiter))
     }
 
@@ -240,11 +259,10 @@ impl PlaceInLine {
         self.lines.get(number).is_some_and(|line| self.is_next(line))
     }
 
-    /// Lets the first client in the queue of the key with this `number` try, and hands it `tokens`.
-    pub(in crate::session) fn give_way(&self, number: usize, tokens: &[WakeToken]) {
+    /// Lets the clients try that are first in the queues of the keys with these `numbers`, and hands them `tokens`.
+    pub(in crate::session) fn give_way(&self, numbers: &[usize], tokens: Tokens) {
         let lines = self.room.lock();
-        let first = self.lines.get(number).and_then(|line| lines.by_key.get(line)?.front());
-        first.into_iter().for_each(|first| first.take_over(tokens));
+        hand(tokens, numbers.iter().filter_map(|number| lines.by_key.get(self.lines.get(*number)?)?.front().cloned()).collect());
     }
 
     /// Ready when the client was woken since the last call.
@@ -253,7 +271,7 @@ impl PlaceInLine {
     }
 
     /// Takes the tokens that this client was handed. The client is about to try.
-    pub(in crate::session) fn tokens(&self) -> Vec<WakeToken> {
+    pub(in crate::session) fn tokens(&self) -> Tokens {
         std::mem::take(&mut self.waiter.tokens())
     }
 
@@ -261,13 +279,14 @@ impl PlaceInLine {
     /// to the first client where the move went.
     ///
     /// All this happens under one lock. Otherwise a writer could look for the client that has the moved element, and find none.
-    pub(in crate::session) fn leave(&mut self, moving: Option<&Underway>, mut tokens: Vec<WakeToken>) {
+    pub(in crate::session) fn leave(&mut self, moving: Option<&Underway>, mut tokens: Tokens) {
         let mut lines = self.room.lock();
-        tokens.append(&mut self.waiter.tokens());
-        lines.remove(&self.waiter, &self.lines, &tokens);
-        if let Some(moving) = moving {
-            lines.moved_on(&self.lines, moving, &tokens);
+        tokens.add(self.tokens());
+        let mut next = lines.remove(&self.waiter, &self.lines);
+        for place in moving.map(|moving| lines.in_flight.moved_on(&self.lines, moving)).unwrap_or_default() {
+            next.extend(lines.firsts(&place).cloned());
         }
+        hand(tokens, next);
         drop(lines);
         self.lines.clear();
     }
@@ -289,7 +308,7 @@ impl Drop for PlaceInLine {
             self.room.blocked.fetch_sub(1, Ordering::Relaxed);
         }
         let mut all = self.room.lock();
-        all.remove(&self.waiter, &self.lines, &self.tokens());
+        hand(self.tokens(), all.remove(&self.waiter, &self.lines));
         all.by_client.remove(&self.id);
         self.room.count.store(all.by_client.len(), Ordering::Relaxed);
     }
@@ -297,10 +316,12 @@ impl Drop for PlaceInLine {
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::oneshot;
+
     use super::*;
 
     fn line(family: Family, key: &'static str) -> Line {
-        Line { family, db: 0, key: Bytes::from_static(key.as_bytes()) }
+        Line { family, db: 0, key: Bytes::from_static(key.as_bytes()), group: None }
     }
 
     #[test]
@@ -326,7 +347,7 @@ mod tests {
         let (token, mut done) = oneshot::channel();
         room.set_out([(0, a.key)]).arrive([], Arc::new(token));
         let carried = first.tokens();
-        assert!(carried.len() == 1 && second.tokens().is_empty());
+        assert!(carried.len() == 1 && second.tokens().len() == 0);
         // It was served, and has moved something to the other key.
         first.leave(Some(&room.set_out([(0, b.key)])), carried);
         assert_eq!(done.try_recv(), Err(oneshot::error::TryRecvError::Empty));

@@ -14,11 +14,10 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::form::{Operation, Pop, is_nothing};
-use super::lines::{Family, WakeToken};
+use super::lines::{Family, Tokens};
 use super::{Blocked, SERVING_MAX, look_at_each};
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed};
@@ -48,7 +47,7 @@ enum Held {
 
 impl Session {
     /// Tries to take something for a client that holds `tokens`. A client whose time-out is over gets its last try.
-    pub(super) async fn take(&self, blocked: &Blocked, tokens: &mut Vec<WakeToken>) -> Result<Option<Bytes>, ExecError> {
+    pub(super) async fn take(&self, blocked: &mut Blocked, tokens: &mut Tokens) -> Result<Option<Bytes>, ExecError> {
         let (context, db, proto) = (Rc::clone(&self.context), self.client.profile.db, self.client.proto());
         let last = blocked.is_over().then(|| Instant::now() + SERVING_MAX);
         loop {
@@ -58,19 +57,12 @@ impl Session {
                 Taken::Others(key) => key,
             };
             let Some(last) = last.filter(|last| Instant::now() < *last) else {
-                blocked.place.give_way(others, tokens);
+                blocked.place.give_way(&[others], tokens.clone());
+                // A later key may have something too, and no write need follow that would wake the client.
+                blocked.is_unsure = true;
                 return Ok(None);
             };
-            let (token, done) = oneshot::channel::<()>();
-            tokens.push(WakeToken::new(token));
-            blocked.place.give_way(others, &std::mem::take(tokens));
-            tokio::select! {
-                // Closed: the clients ahead have tried.
-                _ = timeout_at(last, done) => {}
-                // The token came back to this client, which is first now.
-                () = blocked.place.rung() => {}
-            }
-            tokens.extend(blocked.place.tokens());
+            blocked.let_others_try(&[others], tokens, last).await;
         }
     }
 }

@@ -28,7 +28,7 @@ impl Effect {
     fn is_possible(self, spec: &CommandSpec) -> bool {
         match self {
             Self::Takes => !spec.own_categories.intersects(Categories::STREAM) || spec.name == "xgroup|destroy",
-            Self::Brings => spec.own_categories.intersects(WAITED_FOR),
+            Self::Brings => spec.own_categories.intersects(WAITED_FOR) && !OF_CONSUMERS.contains(&spec.name),
         }
     }
 }
@@ -136,3 +136,6 @@ impl<W: Writer> Writer for Vec<W> {
 /// The categories of commands that can bring what a client waits for.
 const WAITED_FOR: Categories =
     Categories::LIST.union(Categories::SORTEDSET).union(Categories::STREAM).union(Categories::KEYSPACE).union(Categories::SCRIPTING);
+
+/// The commands among them that bring nothing, and that consumers of a stream send all the time.
+const OF_CONSUMERS: [&str; 6] = ["xack", "xautoclaim", "xclaim", "xdel", "xreadgroup", "xtrim"];

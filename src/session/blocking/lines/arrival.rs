@@ -12,7 +12,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
-use super::{Family, Key, Line, PlaceInLine, Waiter, WaitingRoom, WakeToken};
+use super::{Family, Key, Line, PlaceInLine, Tokens, Waiter, WaitingRoom, WakeToken};
 
 /// Ready when the clients have read that came before. The channel then closes; nothing is sent on it.
 pub(in crate::session) type Arrivals = oneshot::Receiver<()>;
@@ -26,7 +26,9 @@ impl WaitingRoom {
     /// Waits for the clients that have come to one of the streams `keys`. `None` if there are none.
     pub(in crate::session) fn arrivals(&self, keys: impl Iterator<Item = Key>) -> Option<Arrivals> {
         let lines = self.has_arrivals().then(|| self.lock())?;
-        waited_for(keys.filter_map(|(db, key)| lines.by_key.get(&Line { family: Family::Stream, db, key })).flatten())
+        waited_for(
+            keys.flat_map(|(db, key)| lines.at(db, &key)).filter(|(line, _)| line.family == Family::Stream).flat_map(|(_, queue)| queue),
+        )
     }
 
     /// Waits for the clients that have come to any stream. `None` if there are none.
@@ -35,12 +37,12 @@ impl WaitingRoom {
         waited_for(lines.by_client.values())
     }
 
-    /// Notes that a client comes to `lines`. If a stream is among them, returns the list for the tokens of commands that let it read
+    /// Notes that a client comes to `lines`. If a stream is among them, returns the set for the tokens of commands that let it read
     /// first.
-    pub(super) fn arrive(&self, lines: &[Line]) -> Option<Vec<WakeToken>> {
+    pub(super) fn arrive(&self, lines: &[Line]) -> Option<Tokens> {
         lines.iter().any(|line| line.family == Family::Stream).then(|| {
             self.arriving.fetch_add(1, Ordering::Relaxed);
-            Vec::new()
+            Tokens::default()
         })
     }
 }
@@ -55,7 +57,7 @@ impl PlaceInLine {
 }
 
 impl Waiter {
-    fn arrival(&self) -> MutexGuard<'_, Option<Vec<WakeToken>>> {
+    fn arrival(&self) -> MutexGuard<'_, Option<Tokens>> {
         self.arrival.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -64,7 +66,7 @@ fn waited_for<'a>(waiters: impl Iterator<Item = &'a Arc<Waiter>>) -> Option<Arri
     let (token, done) = oneshot::channel();
     let token = WakeToken::new(token);
     for waiter in waiters {
-        waiter.arrival().iter_mut().for_each(|tokens| tokens.push(WakeToken::clone(&token)));
+        waiter.arrival().iter_mut().for_each(|tokens| tokens.add(WakeToken::clone(&token).into()));
     }
     (WakeToken::strong_count(&token) > 1).then_some(done)
 }
@@ -79,7 +81,7 @@ mod tests {
     #[test]
     fn who_takes_a_stream_away_waits_for_those_who_came_before_and_for_nobody_else() {
         let room = Arc::new(WaitingRoom::default());
-        let line = |family, key: &'static str| vec![Line { family, db: 0, key: Bytes::from_static(key.as_bytes()) }];
+        let line = |family, key: &'static str| vec![Line { family, db: 0, key: Bytes::from_static(key.as_bytes()), group: None }];
         let arrivals = |key: &'static str| room.arrivals([(0, Bytes::from_static(key.as_bytes()))].into_iter());
         let _list = room.join(1, line(Family::List, "k"));
         assert!(!room.has_arrivals() && arrivals("k").is_none());

@@ -11,9 +11,10 @@
 //!
 //! A key too many costs one look. The keys are forgotten with the write, so a circle of moves ends like any other chain.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::{Key, Line, Lines, WaitingRoom, WakeToken};
+use super::{Key, Line, WaitingRoom, WakeToken, hand};
 
 /// A write, or a move by a waiting client, that is not answered yet.
 #[derive(Debug)]
@@ -22,13 +23,24 @@ pub(in crate::session) struct Underway {
     number: u64,
 }
 
+/// All writes and moves in flight.
+#[derive(Debug, Default)]
+pub(super) struct InFlight {
+    /// For each of them, by its number: the keys to which it may have brought something.
+    places: HashMap<u64, Vec<Key>>,
+    /// The same by key, so that a move does not look at all others.
+    numbers: HashMap<Key, HashSet<u64>>,
+    /// The number of the next one.
+    next: u64,
+}
+
 impl WaitingRoom {
     /// Registers a command that is about to bring something to `keys`.
     pub(in crate::session) fn set_out(self: &Arc<Self>, keys: impl IntoIterator<Item = Key>) -> Underway {
-        let mut lines = self.lock();
-        let number = lines.set_out;
-        lines.set_out += 1;
-        lines.underway.insert(number, keys.into_iter().collect());
+        let in_flight = &mut self.lock().in_flight;
+        let number = in_flight.next;
+        in_flight.next += 1;
+        in_flight.add(number, keys);
         Underway { room: Arc::clone(self), number }
     }
 }
@@ -37,29 +49,42 @@ impl Underway {
     /// The write was answered, and may have brought something to `keys` too. Hands `token` to the clients that may have what it brought.
     pub(in crate::session) fn arrive(self, keys: impl IntoIterator<Item = Key>, token: WakeToken) {
         let mut lines = self.room.lock();
-        let mut places = lines.underway.remove(&self.number).unwrap_or_default();
-        places.extend(keys);
-        places.iter().for_each(|place| lines.hand(place, std::slice::from_ref(&token)));
+        let places = lines.in_flight.remove(self.number).into_iter().chain(keys);
+        hand(token.into(), places.flat_map(|place| lines.firsts(&place)).cloned().collect());
     }
 }
 
 impl Drop for Underway {
     fn drop(&mut self) {
-        self.room.lock().underway.remove(&self.number);
+        self.room.lock().in_flight.remove(self.number);
     }
 }
 
-impl Lines {
-    /// A client has taken something from one of `lines`, and its move is over. Hands `tokens` to the first clients where the element may
-    /// be now.
-    pub(super) fn moved_on(&mut self, lines: &[Line], moving: &Underway, tokens: &[WakeToken]) {
-        let places = self.underway.remove(&moving.number).unwrap_or_default();
-        for others in self.underway.values_mut() {
-            if lines.iter().any(|line| others.contains(&(line.db, line.key.clone()))) {
-                others.extend(places.iter().cloned());
+impl InFlight {
+    /// A client has taken something from one of `lines`, and its move is over. Returns where the element may be now.
+    pub(super) fn moved_on(&mut self, lines: &[Line], moving: &Underway) -> Vec<Key> {
+        let places = self.remove(moving.number);
+        let bringing: Vec<u64> =
+            lines.iter().filter_map(|line| self.numbers.get(&(line.db, line.key.clone()))).flatten().copied().collect();
+        for number in bringing {
+            self.add(number, places.iter().cloned());
+        }
+        places
+    }
+
+    fn add(&mut self, number: u64, keys: impl IntoIterator<Item = Key>) {
+        let new = keys.into_iter().filter(|key| self.numbers.entry(key.clone()).or_default().insert(number));
+        self.places.entry(number).or_default().extend(new);
+    }
+
+    fn remove(&mut self, number: u64) -> Vec<Key> {
+        let places = self.places.remove(&number).unwrap_or_default();
+        for place in &places {
+            if self.numbers.get_mut(place).is_some_and(|numbers| numbers.remove(&number) && numbers.is_empty()) {
+                self.numbers.remove(place);
             }
         }
-        places.iter().for_each(|place| self.hand(place, tokens));
+        places
     }
 }
 
@@ -68,11 +93,11 @@ mod tests {
     use bytes::Bytes;
     use tokio::sync::oneshot::{self, error::TryRecvError};
 
-    use super::super::{Family, PlaceInLine};
+    use super::super::{Family, PlaceInLine, Tokens};
     use super::*;
 
     fn wait(room: &Arc<WaitingRoom>, id: u64, key: &'static str) -> PlaceInLine {
-        room.join(id, vec![Line { family: Family::List, db: 0, key: Bytes::from_static(key.as_bytes()) }])
+        room.join(id, vec![Line { family: Family::List, db: 0, key: Bytes::from_static(key.as_bytes()), group: None }])
     }
 
     fn to(room: &Arc<WaitingRoom>, key: &'static str) -> Underway {
@@ -81,7 +106,8 @@ mod tests {
 
     fn must_be_empty(room: &WaitingRoom) {
         let lines = room.lock();
-        assert!(lines.underway.is_empty() && lines.by_key.is_empty() && lines.by_client.is_empty());
+        assert!(lines.in_flight.places.is_empty() && lines.in_flight.numbers.is_empty());
+        assert!(lines.by_key.is_empty() && lines.by_client.is_empty());
     }
 
     #[test]
@@ -91,8 +117,8 @@ mod tests {
         let write = to(&room, "a");
         // Both have found the element by themselves, and the second was even answered before the first.
         let (one, other) = (to(&room, "b"), to(&room, "c"));
-        second.leave(Some(&other), Vec::new());
-        first.leave(Some(&one), Vec::new());
+        second.leave(Some(&other), Tokens::default());
+        first.leave(Some(&one), Tokens::default());
         let (token, mut done) = oneshot::channel();
         write.arrive([], Arc::new(token));
         assert_eq!(done.try_recv(), Err(TryRecvError::Empty));
@@ -108,11 +134,11 @@ mod tests {
         let (mut first, mut second, third) = (wait(&room, 1, "a"), wait(&room, 2, "b"), wait(&room, 3, "c"));
         let write = to(&room, "a");
         let (one, other) = (to(&room, "b"), to(&room, "c"));
-        second.leave(Some(&other), Vec::new());
+        second.leave(Some(&other), Tokens::default());
         // The first client's move is not answered when the write is.
         let (token, mut done) = oneshot::channel();
         write.arrive([], Arc::new(token));
-        first.leave(Some(&one), Vec::new());
+        first.leave(Some(&one), Tokens::default());
         assert_eq!(done.try_recv(), Err(TryRecvError::Empty));
         drop(third);
         assert_eq!(done.try_recv(), Err(TryRecvError::Closed));
@@ -126,7 +152,7 @@ mod tests {
         let (mut first, mut second) = (wait(&room, 1, "a"), wait(&room, 2, "b"));
         let write = to(&room, "a");
         let (one, other) = (to(&room, "b"), to(&room, "a"));
-        first.leave(Some(&one), Vec::new());
+        first.leave(Some(&one), Tokens::default());
         let (token, mut done) = oneshot::channel();
         write.arrive([], Arc::new(token));
         assert_eq!(done.try_recv(), Err(TryRecvError::Empty));
