@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::config::{Config, ConfigError, Running};
+use crate::config::{Config, ConfigError, Running, TopologyConfig};
 use crate::dev::DevOptions;
 use crate::reshard::{Order, Pace};
 use crate::topology::{Disagreement, Mode, UnfitShards};
@@ -24,6 +24,9 @@ pub struct Cli {
     /// Take the listening sockets over from the weft that serves now; it drains and ends. Needs `hand_over` in the file
     #[arg(long)]
     take_over: bool,
+    /// Store a first layout at static shards although many of their keys lie where weft will not look for them
+    #[arg(long)]
+    accept_strays: bool,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -35,9 +38,12 @@ enum Command {
         /// The file to check
         #[arg(long, value_name = "FILE", required_unless_present = "import")]
         config: Option<PathBuf>,
-        /// Ask the static shards whether they agree with the file, and print their layout instead
+        /// Ask the static shards whether they and their keys agree with the file, and print their layout instead
         #[arg(long, conflicts_with = "import")]
         shards: bool,
+        /// Only warn if many keys of the shards lie where weft does not look for them
+        #[arg(long, requires = "shards")]
+        accept_strays: bool,
         /// Print the configuration with which weft takes the place of the twemproxy of this file
         #[arg(long, value_name = "FILE", conflicts_with = "config")]
         import: Option<PathBuf>,
@@ -84,12 +90,12 @@ impl Cli {
     pub fn run(self) -> anyhow::Result<()> {
         match (self.command, self.config) {
             (Some(Command::Check { import: Some(file), pool, .. }), _) => print(&crate::config::import(&file, pool.as_deref())?),
-            (Some(Command::Check { config: Some(config), shards, .. }), _) => {
-                let running = Running::new(Config::load(&config)?, Some(&config), |_| {});
+            (Some(Command::Check { config: Some(config), shards, accept_strays, .. }), _) => {
+                let running = Running::new(load(&config, accept_strays)?, Some(&config), |_| {});
                 crate::server::check(&running)?;
                 running.current().check_certificates(&config)?;
                 if shards {
-                    return crate::reshard::run(running.current(), Order::Status, Pace::default())
+                    return crate::reshard::run(running.current(), Order::Check, Pace::default())
                         .map_err(located(running.current(), &config));
                 }
                 print(&running.current().to_string())
@@ -101,7 +107,7 @@ impl Cli {
                 args.run(config).map_err(located(config, &path))
             }
             (None, Some(path)) => {
-                let config = Config::load(&path)?;
+                let config = load(&path, self.accept_strays)?;
                 if self.take_over && config.hand_over.is_none() {
                     let remedy = "name a unix socket there, as /run/weft/hand-over.sock".to_owned();
                     let problem = "--take-over needs it".to_owned();
@@ -117,9 +123,18 @@ impl Cli {
     }
 }
 
+/// The configuration in the file at `path`, with what the command line adds.
+fn load(path: &Path, accepts_strays: bool) -> Result<Config, ConfigError> {
+    let mut config = Config::load(path)?;
+    if let TopologyConfig::Static(file) = &mut config.topology {
+        file.accepts_strays = accepts_strays;
+    }
+    Ok(config)
+}
+
 /// Turns a disagreement with the shards into an error at its line of `config`, which was read from `path`.
 fn located(config: &Config, path: &Path) -> impl FnOnce(anyhow::Error) -> anyhow::Error {
-    |error| match error.downcast_ref().and_then(UnfitShards::disagreement).cloned() {
+    |error| match error.downcast_ref().and_then(UnfitShards::disagreement).or(error.downcast_ref()).cloned() {
         Some(Disagreement { shard, problem, remedy }) => config.error_at_shard(path, &shard, problem, remedy).into(),
         None => error,
     }

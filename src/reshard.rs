@@ -2,9 +2,12 @@
 //!
 //! The command talks to the shards alone. All of its state is in the [layout](crate::topology::layout), so another run can take over at any
 //! moment. Slots move in steps (`step`). Their keys are copied in the background (`copy`), and then all proxies change over at once.
+//! It deletes and overwrites only what it has copied itself (`inventory`).
 
+mod check;
 mod copy;
 mod fleet;
+mod inventory;
 mod proxies;
 mod step;
 
@@ -33,6 +36,8 @@ pub enum Order {
     Pause,
     /// Print the layout.
     Status,
+    /// Print the layout, and sample whether keys lie where it says.
+    Check,
     /// Delete the layout.
     Forget,
 }
@@ -44,6 +49,8 @@ pub struct Pace {
     pub rate: Option<u64>,
     /// How long a switch may hold clients up.
     pub hold_ms: Option<u64>,
+    /// Whether to delete keys of the moving slots that lie on the wrong shard and are no copies. It counts only for this run.
+    pub deletes_strays: bool,
 }
 
 /// A failure that another attempt would meet too.
@@ -63,7 +70,9 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
         if matches!(order, Order::Forget) {
             return forget(config, file).await;
         }
-        let fleet = Fleet::new(config, file, Topology::observe(file, &config.upstream).await?)?;
+        // Only a change can store a first layout.
+        let observed = StaticConfig { accepts_strays: !matches!(order, Order::Begin(_)), ..file.clone() };
+        let fleet = Fleet::new(config, file, Topology::observe(&observed, &config.upstream).await?)?;
         let (layout, mover) = (fleet.layout(), new_mover());
         let under_way = |layout: &Layout| layout.reshard.as_ref().map(drop).context("no reshard is under way");
         match order {
@@ -75,14 +84,17 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
                 say(&status(&fleet.layout()));
                 return Ok(());
             }
-            Order::Status | Order::Forget => {
+            Order::Status | Order::Check | Order::Forget => {
                 say(&status(&layout));
+                if matches!(order, Order::Check) {
+                    check::strays(&fleet).await?;
+                }
                 let silent: Vec<String> = fleet.topology.silent().iter().map(ToString::to_string).collect();
                 ensure!(silent.is_empty(), "no answer from {}", silent.join(", "));
                 return Ok(());
             }
         }
-        carry_out(&fleet, mover).await.context("stopped, with every key in its place; go on with --resume, or end with --cancel")
+        carry_out(&fleet, mover, pace).await.context("stopped, with every key in its place; go on with --resume, or end with --cancel")
     })
 }
 
@@ -116,7 +128,7 @@ async fn admit(fleet: &Fleet, shard: &StaticShard, runs: &mut Vec<String>) -> Re
 }
 
 /// Carries out one step after the other, and begins a step again after a failure.
-async fn carry_out(fleet: &Fleet, mut mover: u64) -> Result<()> {
+async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace) -> Result<()> {
     let (mut failing_since, mut next) = (None, mover);
     loop {
         let layout = fleet.layout();
@@ -134,7 +146,7 @@ async fn carry_out(fleet: &Fleet, mut mover: u64) -> Result<()> {
                 fleet.reconnect();
                 fleet.decide(&layout, &layout.for_mover(next)).await?;
             }
-            step::carry_out(fleet, next).await
+            step::carry_out(fleet, next, pace.deletes_strays).await
         };
         match attempt.await {
             Ok(()) => failing_since = None,

@@ -2,6 +2,7 @@
 
 mod interrupted;
 mod layout;
+mod strays;
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -103,3 +103,29 @@ fn a_reshard_leads_to_slots() {
     keys().iter().for_each(|key| servers[map.owner(weft::slot::Slot::of(key)).unwrap().index()].must_bulk(&[b"GET", &key[..]], "v"));
     client.must_reply("DBSIZE", size);
 }
+
+#[test]
+fn a_file_with_another_hash_than_twemproxys_is_refused() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let mut weft = take_over(&shards, "  hash: md5\n", ["a", "b", "c"]);
+    weft.process().kill();
+    crate::reshard::must_reshard(&weft, "--forget");
+    let file = std::fs::read_to_string(weft.folder().join("proxy.yaml")).unwrap();
+    let topology = file.split_once("topology:").unwrap().1.split_once("workers:").unwrap().0;
+    let mut wrong = Weft::setup(&shards).before(&topology.replace("md5", "murmur")).begin();
+    assert!(wrong.process().must_exit().code() == Some(64) && wrong.process().log().contains("sampled keys"));
+}
+
+#[test]
+fn a_reshard_to_slots_leaves_the_keys_that_twemproxy_would_not_find() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let weft = take_over(&shards, "", ["a", "b", "c"]);
+    let map = crate::reshard::layout_at(&shards.servers()[0]).unwrap().map(&[]);
+    let is_stray = |key: &String| map.locate(key.as_bytes()).unwrap().1.index() != 0;
+    let strays: Vec<String> = (0..50).map(|number| format!("{number}-stray")).filter(is_stray).collect();
+    let mut first = shards.servers()[0].client();
+    strays.iter().for_each(|key| first.must_ok(&format!("SET {key} v")));
+    crate::reshard::must_reshard(&weft, "--to-slots --hold-ms 5000");
+    first.must_int(&format!("EXISTS {}", strays.join(" ")), strays.len() as i64);
+    must_find_all(&mut weft.client(), "slots");
+}

@@ -49,6 +49,9 @@ pub(super) struct ReshardArgs {
     /// Give a switch up, and try it again, if it holds clients for longer [default: 1000]
     #[arg(long, value_name = "MS", value_parser = value_parser!(u64).range(50..=60_000))]
     hold_ms: Option<u64>,
+    /// Also delete keys of the moving slots that lie on the wrong shard and are no copies of this reshard
+    #[arg(long, conflicts_with_all = ["status", "pause", "forget"])]
+    delete_strays: bool,
 }
 
 impl ReshardArgs {
@@ -65,7 +68,7 @@ impl ReshardArgs {
             () if self.forget => Order::Forget,
             () => Order::Begin(Change { add: self.add, remove: self.remove, weights: self.weights }),
         };
-        crate::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms })
+        crate::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms, deletes_strays: self.delete_strays })
     }
 }
 

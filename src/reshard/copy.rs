@@ -16,10 +16,10 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 
 use super::fleet::Fleet;
-use super::{Lasting, say};
+use super::{Lasting, inventory, say};
 use crate::resp::{Request, Value};
 use crate::route::is_internal;
-use crate::topology::layout::{Layout, Step};
+use crate::topology::layout::{Layout, Step, key_text};
 use crate::topology::{ShardId, SlotMap};
 use crate::upstream::Leased;
 
@@ -83,18 +83,52 @@ impl Copier {
         self.has_failed
     }
 
-    /// Deletes the keys of the step at `shards` that belong elsewhere in `layout`.
-    pub(super) async fn purge(&mut self, layout: &Layout, shards: &[String]) -> Result<()> {
+    /// Of each key that was copied, deletes the one that `layout` does not use: the copy before the switch, and the original after it.
+    pub(super) async fn purge(&mut self, layout: &Layout) -> Result<()> {
         for server in self.servers.values_mut() {
             server.call(&["CLIENT", "TRACKING", "OFF"]).await?;
         }
-        let map = if layout.switches == self.switches { self.before.clone() } else { self.after.clone() };
+        let map = self.map_of(layout);
+        for target in self.targets() {
+            let delete = async |this: &mut Self, db, entries: &[Bytes]| {
+                let mut unused: BTreeMap<(ShardId, &str), Vec<Bytes>> = BTreeMap::new();
+                for (name, key) in entries.iter().filter_map(|entry| inventory::parse(entry)) {
+                    let source = map.shard_named(name).filter(|source| *source != target && this.sources.contains(source));
+                    let Some((source, owner)) = source.zip(this.owner(&map, key)) else { continue };
+                    unused.entry((if owner == target { source } else { target }, name)).or_default().push(Bytes::copy_from_slice(key));
+                }
+                for ((shard, source), keys) in unused {
+                    this.change(DELETE, shard, db, source, keys).await?;
+                }
+                Ok(())
+            };
+            self.scan(target, &["SSCAN", inventory::KEY], "deleted that were copied to", |_, _| true, delete).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes all keys of the step at `shards` that belong elsewhere in `layout`, whoever has put them there.
+    pub(super) async fn sweep(&mut self, layout: &Layout, shards: &[String]) -> Result<()> {
+        let map = self.map_of(layout);
         for shard in shards.iter().filter_map(|name| map.shard_named(name)).collect::<BTreeSet<_>>() {
             let is_astray = |this: &Self, key: &[u8]| this.owner(&map, key).is_some_and(|owner| owner != shard);
-            let delete = async |this: &mut Self, db, keys: &[Bytes]| {
-                this.write(shard, db, keys.iter().flat_map(|key| [key.clone(), Bytes::new(), Bytes::new()]).collect()).await
+            let delete = async |this: &mut Self, db, keys: &[Bytes]| this.change(DELETE, shard, db, "", keys.to_vec()).await.map(drop);
+            self.scan(shard, &["SCAN"], "deleted at", is_astray, delete).await?;
+        }
+        Ok(())
+    }
+
+    /// Prints how many strays the switch brings to light. The targets must have no copies.
+    pub(super) async fn report_strays(&mut self) -> Result<()> {
+        for target in self.targets() {
+            let appears = |this: &Self, key: &[u8]| {
+                !is_internal(key) && this.owner(&this.after, key) == Some(target) && this.owner(&this.before, key) != Some(target)
             };
-            self.scan(shard, "deleted at", is_astray, delete).await?;
+            let count = self.scan(target, &["SCAN"], "found at", appears, async |_: &mut Self, _, _: &[Bytes]| Ok(())).await?;
+            if count > 0 {
+                let name = &self.server(target)?.name;
+                say(&format!("warning: `{name}` has {count} stray keys of these slots; they stay, and clients find them after the switch"));
+            }
         }
         Ok(())
     }
@@ -106,14 +140,14 @@ impl Copier {
             server.conn.take_pushes();
             server.call(&["CLIENT", "TRACKING", "ON", "BCAST"]).await?;
             let copy = async |this: &mut Self, db, keys: &[Bytes]| this.copy(source, db, keys).await;
-            self.copied += self.scan(source, "copied from", |this, key| this.target(source, key).is_some(), copy).await?;
+            self.copied += self.scan(source, &["SCAN"], "copied from", |this, key| this.target(source, key).is_some(), copy).await?;
         }
         Ok(())
     }
 
     /// Returns when the targets that rely on snapshots have the copies in one. Otherwise a crash would take keys that were safe at the source.
     pub(super) async fn save(&mut self) -> Result<()> {
-        for target in self.step.targets.iter().filter_map(|name| self.before.shard_named(name)).collect::<Vec<_>>() {
+        for target in self.targets() {
             let server = self.server(target)?;
             // Managed services refuse CONFIG, and have replicas instead.
             let points = server.call(&["CONFIG", "GET", "save"]).await.ok().and_then(|save| save.pairs()?.first()?.1.text().cloned());
@@ -234,10 +268,12 @@ impl Copier {
         Ok(())
     }
 
-    /// Gives `treat` all keys of `shard` that are `wanted`, at the allowed rate. Returns their number.
+    /// Gives `treat` all names that `command` lists in the databases of `shard` and that are `wanted`, at the allowed rate.
+    /// Returns their number.
     async fn scan(
         &mut self,
         shard: ShardId,
+        command: &[&str],
         deed: &str,
         wanted: impl Fn(&Self, &[u8]) -> bool,
         treat: impl AsyncFn(&mut Self, u32, &[Bytes]) -> Result<()>,
@@ -245,9 +281,10 @@ impl Copier {
         self.server(shard)?.info().await?;
         let (mut count, page) = (0, self.rate.map_or(PAGE, |rate| rate.div_ceil(10).min(PAGE)).to_string());
         for db in self.server(shard)?.databases.clone() {
-            let mut cursor = None;
+            let mut cursor: Option<Bytes> = None;
             while cursor.as_deref() != Some(&b"0"[..]) {
-                let scan = Request::new(&[&b"SCAN"[..], cursor.as_deref().unwrap_or(b"0"), b"COUNT", page.as_bytes()]);
+                let rest = [cursor.as_deref().unwrap_or(b"0"), b"COUNT", page.as_bytes()];
+                let scan = Request::new(&command.iter().map(|word| word.as_bytes()).chain(rest).collect::<Vec<_>>());
                 let found =
                     self.server(shard)?.ask(&[Request::new(&["SELECT", &db.to_string()]), scan, Request::new(&["SELECT", "0"])]).await?;
                 let Some([Value::Bulk(next), Value::Array(keys)]) = found[1].items() else { bail!("SCAN has an unknown reply") };
@@ -286,15 +323,32 @@ impl Copier {
                 targets.entry(target).or_default().extend([key, expiry, value].map(Bytes::clone));
             }
             for (target, words) in targets {
-                self.write(target, db, words).await?;
+                let from = self.server(source)?.name.clone();
+                if let Some(stray) = self.change(WRITE, target, db, &from, words).await?.text() {
+                    let (key, to) = (key_text(db, stray), &self.server(target)?.name);
+                    bail!(Lasting(format!(
+                        "clients use {key} at `{from}`, and `{to}` has a stray key of that name; rename or delete it there, \
+                         or pass --delete-strays to delete all strays of the moving slots"
+                    )));
+                }
             }
         }
         Ok(())
     }
 
-    async fn write(&mut self, shard: ShardId, db: u32, words: Vec<Bytes>) -> Result<()> {
-        let head = vec!["EVAL".into(), include_str!("write.lua").into(), "0".into(), self.mover.clone(), db.to_string().into()];
-        self.server(shard)?.call(&[head, words].concat()).await.map(drop)
+    /// Runs `script` at `shard`, for keys of database `db` that come from `source`.
+    async fn change(&mut self, script: &'static str, shard: ShardId, db: u32, source: &str, words: Vec<Bytes>) -> Result<Value> {
+        let head = vec!["EVAL".into(), script.into(), "0".into(), self.mover.clone(), db.to_string().into(), source.to_owned().into()];
+        self.server(shard)?.call(&[head, words].concat()).await
+    }
+
+    fn targets(&self) -> Vec<ShardId> {
+        self.step.targets.iter().filter_map(|name| self.before.shard_named(name)).collect()
+    }
+
+    /// Where `layout` has the keys. It is the layout with which this attempt began, or a later one of the step.
+    fn map_of(&self, layout: &Layout) -> SlotMap {
+        if layout.switches == self.switches { self.before.clone() } else { self.after.clone() }
     }
 
     /// The shard of `key` in `map`, if it is a key of the step. The texts of clients' scripts are where the empty key is.
@@ -341,6 +395,9 @@ fn have_run(before: &str, after: &str, commands: &[&str]) -> bool {
     let counts = |line: &&str| line.strip_prefix("cmdstat_").is_some_and(|rest| commands.iter().any(|name| rest.starts_with(name)));
     before.lines().filter(counts).collect::<BTreeSet<_>>() != after.lines().filter(counts).collect()
 }
+
+const WRITE: &str = concat!(include_str!("attempt.lua"), include_str!("write.lua"));
+const DELETE: &str = concat!(include_str!("attempt.lua"), include_str!("delete.lua"));
 
 /// The beginnings of the names of commands that change keys without naming them to trackers.
 const UNTRACKED: [&str; 7] = ["xreadgroup", "xack", "xclaim", "xautoclaim", "xgroup", "xsetid", "xdelex"];

@@ -11,37 +11,58 @@ use tokio::time::{Instant, sleep};
 use super::copy::Copier;
 use super::fleet::Fleet;
 use super::proxies::{self, Proxies};
-use super::{Lasting, progress, say};
+use super::{Lasting, inventory, progress, say};
 use crate::topology::layout::{Layout, Phase, Step, ranges_text};
 
-/// Carries out the present step, and decides what follows it. Fails unless the layout names `mover`.
-pub(super) async fn carry_out(fleet: &Fleet, mover: u64) -> Result<()> {
+/// Carries out the present step. If there is none, decides what follows. Fails unless the layout names `mover`.
+pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool) -> Result<()> {
     let mut layout = own(fleet, mover)?;
     fleet.spread(&layout).await?;
-    if let Some(step) = layout.step().cloned() {
-        let mut copier = Copier::new(fleet, &layout, &step).await?;
-        let mut untidy = [&step.sources[..], &step.targets].concat();
-        // Proxies have to hide copies before there are any.
-        attentive(fleet, &layout).await?;
-        if step.phase != Phase::Cleaning {
-            say(&format!("moving {} from {} to {}", ranges_text(&step.slots), step.sources.join(", "), step.targets.join(", ")));
-            copier.purge(&layout, &step.targets).await?;
-            copier.copy_all().await?;
-            copier.save().await?;
-            layout = change_over(fleet, mover, &step, &mut copier).await?;
-            fleet.spread(&layout).await?;
-            attentive(fleet, &layout).await?;
-            // No failover may take the switch back once the old keys are deleted.
-            copier.replicate().await?;
-            untidy = step.sources;
+    let Some(step) = layout.step().cloned() else { return go_on(fleet, &layout).await };
+    let mut copier = Copier::new(fleet, &layout, &step).await?;
+    // Proxies have to hide copies before there are any.
+    attentive(fleet, &layout).await?;
+    let mut has_inventory = inventory::exists(fleet, &layout, &step).await?;
+    if step.phase != Phase::Cleaning {
+        say(&format!("moving {} from {} to {}", ranges_text(&step.slots), step.sources.join(", "), step.targets.join(", ")));
+        copier.purge(&layout).await?;
+        if deletes_strays || !has_inventory {
+            copier.sweep(&layout, &step.targets).await?;
+        } else {
+            copier.report_strays().await?;
         }
-        copier.purge(&layout, &untidy).await?;
+        if !std::mem::replace(&mut has_inventory, true) {
+            inventory::renew(fleet, &layout, Some(&step)).await?;
+        }
+        copier.copy_all().await?;
+        copier.save().await?;
+        layout = change_over(fleet, mover, &step, &mut copier).await?;
+        fleet.spread(&layout).await?;
+        attentive(fleet, &layout).await?;
     }
+    // No failover may take the switch back once the old keys are deleted.
+    copier.replicate().await?;
+    copier.purge(&layout).await?;
+    if deletes_strays || !has_inventory {
+        copier.sweep(&layout, &[step.sources, step.targets].concat()).await?;
+    }
+    // Nor may it bring them back once the inventory is gone.
+    copier.replicate().await?;
+    fleet.decide(&layout, &layout.with(|reshard| reshard.step = None)).await
+}
+
+/// Decides the next step, or the end of the reshard.
+async fn go_on(fleet: &Fleet, layout: &Layout) -> Result<()> {
     let (next, mut removed) = (layout.stepped(), Vec::new());
-    for member in layout.members.iter().filter(|member| next.member(&member.name).is_none()) {
-        removed.push((&member.name, fleet.control(&member.name).await?));
+    inventory::renew(fleet, layout, next.step()).await?;
+    for name in layout.members.iter().map(|member| &member.name).filter(|name| next.member(name).is_none()) {
+        let mut server = fleet.control(name).await?;
+        if let Some(finding) = fleet.register.sample(&next, name, &mut server).await?.finding() {
+            say(&format!("warning: `{name}` is not empty: {finding}; they were not moved, so keep the server if they matter"));
+        }
+        removed.push((name, server));
     }
-    fleet.decide(&layout, &next).await?;
+    fleet.decide(layout, &next).await?;
     for (name, mut server) in removed {
         fleet.register.store(name, layout.epoch, &next, &mut server).await?;
     }

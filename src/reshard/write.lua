@@ -1,13 +1,15 @@
--- Writes copies of keys, if the shard's layout still names this attempt. An empty value deletes its key, also when memory is full.
--- ARGV: the attempt, the database, then the name, the time of expiry and the value of each key.
-if string.match(redis.call('GETRANGE', '__weft:m', 0, 63), '^1 %d+ (%d+) ') ~= ARGV[1] then
-  return { err = 'TRYAGAIN the layout has changed meanwhile' }
-end
+-- Writes copies of keys, and lists them in the inventory. An empty value deletes its copy, also when memory is full. Stops at a client's key
+-- that is no copy, and answers its name. ARGV: the attempt, the database, the source, then each key's name, time of expiry and value.
 redis.call('SELECT', ARGV[2])
-for i = 3, #ARGV, 3 do
-  if ARGV[i + 2] == '' then
-    redis.call('UNLINK', ARGV[i])
+for i = 4, #ARGV, 3 do
+  local key, entry = ARGV[i], ARGV[3] .. ' ' .. ARGV[i]
+  if redis.call('EXISTS', key) == 1 and redis.call('SISMEMBER', '__weft:o', entry) == 0 and string.sub(key, 1, 7) ~= '__weft:' then
+    return key
+  elseif ARGV[i + 2] == '' then
+    redis.call('UNLINK', key)
+    redis.call('SREM', '__weft:o', entry)
   else
-    redis.call('RESTORE', ARGV[i], ARGV[i + 1], ARGV[i + 2], 'REPLACE', 'ABSTTL')
+    redis.call('RESTORE', key, ARGV[i + 1], ARGV[i + 2], 'REPLACE', 'ABSTTL')
+    redis.call('SADD', '__weft:o', entry)
   end
 end

@@ -18,6 +18,7 @@ use futures::future::join_all;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::facts::Unfit;
 use super::inquiry::{AskError, connect_primary};
 use super::layout::{Layout, Phase};
 use super::primaries::Primary;
@@ -46,9 +47,14 @@ impl Follower {
     /// Asks every shard, also those that only the others know of. Returns the failures that waiting would not change.
     pub(super) async fn survey(&mut self) -> Vec<(NodeAddr, AskError)> {
         loop {
-            let layout = self.register.layout();
+            let (layout, was_confirmed) = (self.register.layout(), self.register.is_confirmed());
             self.apply(&layout, layout.is_switching().then_some(Hold::All));
             let looks = join_all(self.new.values_mut().map(|primary| primary.look(true))).await;
+            // A server that has only lost the layout may have been refused for its strays before another one told the layout.
+            let is_refused = |look: &Result<(), (NodeAddr, AskError)>| matches!(look, Err((_, AskError::Unfit(Unfit::Layout(_)))));
+            if !was_confirmed && self.register.is_confirmed() && looks.iter().any(is_refused) {
+                continue;
+            }
             if self.register.layout().map(&[]).places_like(&layout.map(&[])) && self.register.layout().origin == layout.origin {
                 let mut failed: Vec<_> = looks.into_iter().filter_map(Result::err).filter(|(_, error)| error.is_lasting()).collect();
                 failed.sort_by_key(|(address, _)| self.published.map.borrow().find(address));

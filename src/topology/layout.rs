@@ -4,6 +4,7 @@
 //! change is a higher epoch, and the layout before it names the one shard that decides it. Every other copy only spreads the news.
 
 mod plan;
+mod sample;
 mod stored;
 
 use std::ops::RangeInclusive;
@@ -11,6 +12,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 pub use self::plan::Change;
+pub use self::sample::{Sample, key_text};
 pub use self::stored::{Head, KEY, STORE};
 use super::placement::share;
 use super::slot_map::{Mode, Shard, SlotMap};

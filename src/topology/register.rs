@@ -3,12 +3,15 @@
 //! A file agrees with a layout that was never resharded if it gives each server the same keys. After a reshard the file only says where the
 //! servers are. So a proxy that restarts with the file of before serves. It must not list a shard that the layout has never had.
 
-use std::collections::HashSet;
+mod strays;
+
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use redis::aio::MultiplexedConnection;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::facts::Unfit;
 use super::inquiry::AskError;
@@ -24,10 +27,13 @@ pub struct Register {
     pub(super) obeyed: watch::Sender<u64>,
     /// Whether the process may write the layout to servers that lack it.
     pub(super) spreads: AtomicBool,
-    /// The shards that have not been seen without a layout. It is empty too once any shard has confirmed the known one.
-    unconfirmed: Mutex<HashSet<String>>,
+    /// It is empty too once any shard has confirmed the known layout.
+    unconfirmed: Mutex<Unconfirmed>,
     name: String,
 }
+
+/// The shards that have not been seen ready for a first layout. For one that has many strays: when it was refused, and why.
+type Unconfirmed = HashMap<String, Option<(Instant, Disagreement)>>;
 
 /// How the file contradicts the shards.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,7 +55,7 @@ impl Register {
             known: watch::Sender::new(Arc::new(Layout::of(file))),
             obeyed: watch::Sender::new(0),
             spreads: AtomicBool::new(false),
-            unconfirmed: Mutex::new(file.shards.iter().map(|shard| shard.name.clone()).collect()),
+            unconfirmed: Mutex::new(file.shards.iter().map(|shard| (shard.name.clone(), None)).collect()),
             name: format!("weft-{:016x}-{:x}", getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)), layout::digest(&rules.join(" "))),
         })
     }
@@ -94,7 +100,7 @@ impl Register {
         };
         let (head, known) = (Head::parse(&stored), self.layout());
         if stored.is_empty() {
-            self.unconfirmed().remove(shard);
+            self.vet(shard, server).await.map_err(Unfit::Layout)?;
         } else if head.is_some_and(|head| head.epoch <= known.epoch && fits(&known, shard, head)) {
             self.unconfirmed().clear();
         } else {
@@ -102,7 +108,7 @@ impl Register {
             return stored.map_or(Ok(()), |stored| self.learn(shard, &stored));
         }
         let is_behind = head.is_none_or(|head| head.epoch < known.epoch);
-        if is_behind && self.spreads.load(Ordering::Relaxed) && self.unconfirmed().is_empty() {
+        if is_behind && self.spreads.load(Ordering::Relaxed) && self.is_confirmed() {
             match self.store(shard, known.epoch - 1, &known, server).await {
                 Err(AskError::Redis(_)) => {}
                 stored => return stored.map(drop),
@@ -127,7 +133,7 @@ impl Register {
             return refuse(shard, format!("its server has `{KEY}` in an unknown format"), "use the version of weft that has written it");
         };
         let known = self.layout();
-        let is_news = theirs.epoch > known.epoch && (theirs.origin == known.origin || !self.unconfirmed().is_empty());
+        let is_news = theirs.epoch > known.epoch && (theirs.origin == known.origin || !self.is_confirmed());
         let is_new = |listed: &&StaticShard| theirs.member(&listed.name).is_none() && !theirs.removed.contains(&listed.name);
         if let Some(new) = self.file.shards.iter().find(is_new).filter(|_| is_news || theirs.members.len() < known.members.len())
             && (is_news || theirs.origin != known.origin)
@@ -150,7 +156,7 @@ impl Register {
         Ok(())
     }
 
-    fn unconfirmed(&self) -> std::sync::MutexGuard<'_, HashSet<String>> {
+    fn unconfirmed(&self) -> std::sync::MutexGuard<'_, Unconfirmed> {
         self.unconfirmed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -166,5 +172,5 @@ fn summary(layout: &Layout) -> String {
     members.chain(layout.pool.iter().map(|(pool, _)| serde_json::json!(pool).to_string())).collect::<Vec<_>>().join(", ")
 }
 
-const REMEDY: &str =
-    "list the shards as before, and change them with `weft reshard`; if their data does not matter, run `weft reshard --forget`";
+const REMEDY: &str = "list the shards as before. Then `weft check --shards` tells whether weft finds their keys, and what to do if not. Only \
+    if it does, change the shards with `weft reshard`. If their data does not matter, run `weft reshard --forget`";

@@ -74,7 +74,7 @@ fn a_step_begins_again_when_its_source_or_its_target_has_died() {
 }
 
 /// Starts a reshard whose request to enter `phase`, or the reply to it, is held on its `way`.
-fn held_at(shards: &Shards, new: &Server, phase: &str, way: Way) -> (FaultProxy, Weft, Process) {
+pub(super) fn held_at(shards: &Shards, new: &Server, phase: &str, way: Way) -> (FaultProxy, Weft, Process) {
     let wire = FaultProxy::start(shards.servers()[0].address());
     let mut file = Weft::setup(shards).through(&wire, &shards.servers()[0]).start();
     file.process().kill();

@@ -4,7 +4,7 @@ use super::*;
 use crate::support::FaultProxy;
 
 /// The value of `topology` for `servers`, each in a line of its own from line 5 on.
-fn listing(servers: &[(&str, &Server)]) -> String {
+pub(super) fn listing(servers: &[(&str, &Server)]) -> String {
     let lines = servers.iter().map(|(name, server)| format!("\n      - {{name: {name}, address: \"{}\"}}", server.address()));
     format!("\n  static:\n    shards:{}", lines.collect::<String>())
 }
@@ -40,11 +40,12 @@ fn a_file_that_places_keys_otherwise_is_refused_at_its_line() {
     must_refuse(&renamed, "--forget", "stop it first");
     renamed.process().kill();
     must_reshard(&renamed, "--forget");
+    [a, b].iter().for_each(|(_, server)| server.client().must_ok("FLUSHALL"));
     setup(&[c, b, a]).start().client().must_ok("SET k v");
 }
 
 #[track_caller]
-fn must_refuse(weft: &Weft, args: &str, why: &str) {
+pub(super) fn must_refuse(weft: &Weft, args: &str, why: &str) {
     let mut run = begin(weft.folder(), args);
     assert!(run.must_exit().code() == Some(1) && run.log().contains(why), "{}", run.log());
 }

@@ -47,7 +47,7 @@ _weft() {
 
     case "${cmd}" in
         weft)
-            opts="-h -V --config --take-over --help --version check dev reshard help"
+            opts="-h -V --config --take-over --accept-strays --help --version check dev reshard help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -65,7 +65,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__check)
-            opts="-h --config --shards --import --pool --help"
+            opts="-h --config --shards --accept-strays --import --pool --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -195,7 +195,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__reshard)
-            opts="-h --config --add --remove --weights --to-slots --status --pause --resume --cancel --forget --rate --hold-ms --help"
+            opts="-h --config --add --remove --weights --to-slots --status --pause --resume --cancel --forget --rate --hold-ms --delete-strays --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

@@ -1,6 +1,6 @@
 # Print an optspec for argparse to handle cmd's options that are independent of any subcommand.
 function __fish_weft_global_optspecs
-    string join \n config= take-over h/help V/version
+    string join \n config= take-over accept-strays h/help V/version
 end
 
 function __fish_weft_needs_command
@@ -26,6 +26,7 @@ end
 
 complete -c weft -n "__fish_weft_needs_command" -l config -d 'Serve as this file says; `proxy.yaml` of the repository documents every key' -r -F
 complete -c weft -n "__fish_weft_needs_command" -l take-over -d 'Take the listening sockets over from the weft that serves now; it drains and ends. Needs `hand_over` in the file'
+complete -c weft -n "__fish_weft_needs_command" -l accept-strays -d 'Store a first layout at static shards although many of their keys lie where weft will not look for them'
 complete -c weft -n "__fish_weft_needs_command" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_needs_command" -s V -l version -d 'Print version'
 complete -c weft -n "__fish_weft_needs_command" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
@@ -35,7 +36,8 @@ complete -c weft -n "__fish_weft_needs_command" -f -a "help" -d 'Print this mess
 complete -c weft -n "__fish_weft_using_subcommand check" -l config -d 'The file to check' -r -F
 complete -c weft -n "__fish_weft_using_subcommand check" -l import -d 'Print the configuration with which weft takes the place of the twemproxy of this file' -r -F
 complete -c weft -n "__fish_weft_using_subcommand check" -l pool -d 'The pool to import, if the file has several' -r
-complete -c weft -n "__fish_weft_using_subcommand check" -l shards -d 'Ask the static shards whether they agree with the file, and print their layout instead'
+complete -c weft -n "__fish_weft_using_subcommand check" -l shards -d 'Ask the static shards whether they and their keys agree with the file, and print their layout instead'
+complete -c weft -n "__fish_weft_using_subcommand check" -l accept-strays -d 'Only warn if many keys of the shards lie where weft does not look for them'
 complete -c weft -n "__fish_weft_using_subcommand check" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand dev" -l shards -d 'How many shards' -r
 complete -c weft -n "__fish_weft_using_subcommand dev" -l mode -d 'Single servers, or a Redis Cluster' -r -f -a "static\t''
@@ -57,6 +59,7 @@ complete -c weft -n "__fish_weft_using_subcommand reshard" -l pause -d 'Stop the
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l resume -d 'Go on with a change that was paused or interrupted'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l cancel -d 'End a change with the slots where they are now'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l forget -d 'Delete the layout at the shards, so that the next proxy places keys as its file says. Moves no key'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l delete-strays -d 'Also delete keys of the moving slots that lie on the wrong shard and are no copies of this reshard'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard help" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard help" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'

@@ -174,6 +174,11 @@ impl Layout {
 }
 
 impl Step {
+    /// Whether `shard` is one of its sources or targets.
+    pub fn involves(&self, shard: &str) -> bool {
+        self.sources.iter().chain(&self.targets).any(|name| name == shard)
+    }
+
     /// Whether `slot` is among its slots.
     pub fn has(&self, slot: crate::slot::Slot) -> bool {
         has(&self.slots, slot.index() as u16)

@@ -6,7 +6,7 @@
 -- third is true if the list lacks it: its record may be lost, and the number lacks its locks.
 local function own(found, prefix, db)
   local gate, ledger = prefix .. 'g', prefix .. 'r'
-  local count = redis.pcall('EXISTS', gate, ledger, prefix .. 'h', prefix .. 'k', prefix .. 'm',
+  local count = redis.pcall('EXISTS', gate, ledger, prefix .. 'h', prefix .. 'k', prefix .. 'm', prefix .. 'o',
     prefix .. 'x:' .. prefix, prefix .. 'l:loaded', prefix .. 'l:run')
   if type(count) == 'table' then found[#found + 1] = string.format('%d %s', db, prefix) end
   if count == 0 or type(count) == 'table' then return 0 end
