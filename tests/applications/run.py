@@ -65,6 +65,7 @@ def applications(packages):
         # Symfony's components do not know their own version.
         "symfony-cache": Application(["php", HERE / "with_symfony.php"], ["dpkg-query", "-Wf", "${Version}", "php-symfony-cache"]),
         "sidekiq": Application(["ruby", HERE / "with_sidekiq.rb"], of_ruby("sidekiq", "Sidekiq")),
+        "sidekiq-queues": Application(["ruby", HERE / "with_sidekiq_queues.rb"], of_ruby("sidekiq", "Sidekiq")),
         "message_bus": Application(["ruby", HERE / "with_message_bus.rb"], of_ruby("message_bus", "MessageBus"), "RUBYLIB"),
         "redisson": Application(redisson, [*redisson, "--version"], "CLASSPATH"),
     }
