@@ -238,7 +238,7 @@ impl Engine {
         match () {
             () if same => self.counted(Box::pin(self.exec_at_one(&commands, proto)).await),
             () if !commands.iter().any(Routed::writes) => {
-                let scripts = scripts_among(&commands);
+                let scripts: Vec<usize> = (0..commands.len()).filter(|position| commands[*position].is_script()).collect();
                 undenied(Box::pin(self.snapshot(commands, proto)).await?, &scripts).map(Executed::Replies)
             }
             () => group_commit::exec(self, divide(commands), proto, client).await,
@@ -362,13 +362,11 @@ impl Engine {
     async fn exec_at_one(&self, commands: &[Routed], proto: Proto) -> Result<Executed, ExecError> {
         let writes = commands.iter().any(Routed::writes);
         let Some(place) = commands.first().map(|command| command.place).filter(|_| writes) else {
-            return undenied(self.batch(commands, proto).await?, &scripts_among(commands)).map(Executed::Replies);
+            return self.batch(commands, proto).await.map(Executed::Replies);
         };
         self.refuse_unconfirmable(std::iter::once(&place)).await?;
         let participant = part::participant(&self.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
         let (replies, node) = self.batch_at(commands, proto, !self.config.wait.is_off()).await?;
-        // A server's refusal to queue a lone command has become its reply.
-        let replies = if commands.len() == 1 { undenied(replies, &scripts_among(commands))? } else { replies };
         self.confirmed(Ok(Executed::Replies(replies)), node, &participant).await
     }
 
@@ -508,13 +506,7 @@ impl Engine {
     }
 }
 
-/// The positions of the scripts in `commands`.
-fn scripts_among(commands: &[Routed]) -> Vec<usize> {
-    commands.iter().enumerate().filter(|(_, command)| command.is_script()).map(|(position, _)| position).collect()
-}
-
-/// The `replies` of a transaction, unless a server has refused one of its commands, none of which has changed anything then. The `scripts`
-/// may reply anything.
+/// The `replies` of a snapshot, unless a server has refused one of its commands. Those at the positions `scripts` may reply anything.
 fn undenied(replies: Vec<Bytes>, scripts: &[usize]) -> Result<Vec<Bytes>, ExecError> {
     match replies.iter().enumerate().find(|(position, reply)| denial::is_denied(reply) && scripts.binary_search(position).is_err()) {
         Some((_, denial)) => Err(ExecError::Refused(denial.clone())),

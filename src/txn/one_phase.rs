@@ -13,7 +13,7 @@ use super::attempt::{Attempt, Redirect, Target};
 use super::error::ExecError;
 use super::protocol::snapshot::{Found, Snapshot};
 use super::protocol::watch::ran_without_multi;
-use super::protocol::{Batch, LockKeys, Refused, Script, guarded, memory, migration_guard};
+use super::protocol::{Batch, LockKeys, Refused, Script, denial, guarded, memory, migration_guard};
 use crate::resp::{Proto, Request, elements};
 use crate::upstream::{Leased, UpstreamError, call_armed};
 
@@ -229,11 +229,12 @@ pub(super) fn native_replies(replies: &[Bytes], count: usize) -> Attempt<Vec<Byt
     }
 }
 
-/// The result for a command that the server refused to queue; nothing ran. If it is the only command, the error is its reply.
+/// The result for a command that the server refused to queue; nothing ran. If it is the only command, the error is its reply, unless
+/// it is one that aborts a transaction.
 pub(super) fn not_queued(error: &Bytes, commands: usize) -> Attempt<Vec<Bytes>> {
     match Redirect::parse(error) {
         Some(redirect) => Attempt::Redirected(redirect),
-        None if commands == 1 => Attempt::Done(vec![error.clone()]),
+        None if commands == 1 && !denial::is_denial(error) => Attempt::Done(vec![error.clone()]),
         None => Attempt::Failed(ExecError::Refused(error.clone())),
     }
 }

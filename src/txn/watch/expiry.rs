@@ -94,11 +94,7 @@ fn revival(place: Place, key: &[u8], copy: &Bytes) -> Routed {
 /// `executed` without the replies to its first commands, so many `revivals`. It returns when the keys that came back have expired again.
 pub(in crate::txn) async fn without_revivals(mut executed: Executed, revivals: usize) -> Executed {
     if let Executed::Replies(replies) = &mut executed
-        && replies.drain(..revivals.min(replies.len())).any(|reply| {
-            reply
-                == "+OK
-"
-        })
+        && replies.drain(..revivals.min(replies.len())).any(|reply| reply == "+OK\r\n")
     {
         sleep(Duration::from_millis(REVIVED_MS) + TICK).await;
     }
