@@ -1,5 +1,7 @@
 //! The whole keyspace through weft: every key of every shard, and none of weft's internal keys.
 
+mod moves;
+
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;

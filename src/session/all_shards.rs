@@ -37,7 +37,7 @@ pub(super) use scripts::Called;
 pub use scripts::Scripts;
 
 use super::{Databases, Pending, Session, local};
-use crate::command::{Flags, Handling};
+use crate::command::{Flags, Handling, Survey};
 use crate::resp::{Proto, ReplyWriter, Request, elements, error_reply};
 use crate::route;
 use crate::txn::ExecError;
@@ -46,7 +46,11 @@ impl Session {
     /// Runs a command for all shards.
     pub(super) async fn everywhere(&mut self, Pending { spec, request }: Pending) {
         if let Handling::Keyspace(survey) = spec.handling {
-            return match self.survey(survey, &request).await {
+            // KEYS and the first page of SCAN need a map with all nodes of a cluster. Counts see to that themselves.
+            let lists = survey == Survey::Names || survey == Survey::Scan && request.arg(1) == b"0";
+            let ask = || self.survey(survey, &request);
+            let reply = if lists { self.context.engine.between_handovers(ask).await } else { ask().await };
+            return match reply {
                 Ok(reply) => self.window.reply_with([reply]),
                 Err(error) => self.deliver(Err(error)),
             };

@@ -27,7 +27,7 @@ impl Context {
             _ if kind.is_empty() => Request::new(&[&b"KEYS"[..], pattern]),
             _ => return self.scan_all(db, kind, pattern).await,
         };
-        let replies = self.engine.every_shard(&request, db, Proto::Resp2).await?;
+        let replies = self.engine.between_handovers(|| self.engine.every_shard(&request, db, Proto::Resp2)).await?;
         // KEYS may be renamed.
         if command == b"keys" && replies.iter().any(|reply| reply.starts_with(b"-")) {
             return self.scan_all(db, kind, pattern).await;

@@ -66,13 +66,13 @@ impl Engine {
     /// As [`settle`](Self::settle).
     pub async fn keyspaces(&self, db: Option<u32>) -> Result<Vec<String>, ExecError> {
         let deadline = Instant::now() + self.config.lock_wait_timeout;
-        let ask = |shard| self.keyspace(shard, db);
-        let (mut keyspaces, standing): (Vec<_>, Vec<_>) = try_join_all(self.upstreams.map().ids().map(ask)).await?.into_iter().unzip();
+        let ask = || self.between_handovers(async || try_join_all(self.upstreams.map().ids().map(|shard| self.keyspace(shard, db))).await);
+        let (mut keyspaces, standing): (Vec<_>, Vec<_>) = ask().await?.into_iter().unzip();
         let standing = standing.concat();
         if !standing.is_empty() {
             self.outlast(standing, deadline).await?;
             // Later transactions were not answered when this began.
-            keyspaces = try_join_all(self.upstreams.map().ids().map(ask)).await?.into_iter().map(|(text, _)| text).collect();
+            keyspaces = ask().await?.into_iter().map(|(text, _)| text).collect();
         }
         Ok(keyspaces)
     }

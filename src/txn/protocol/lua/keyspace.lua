@@ -13,7 +13,25 @@ each_participant(function(prefix, db)
   end
   counts[db] = listed[db] or (counts[db] or 0) + count
 end)
-local keyspace = string.gsub(redis.call('INFO', 'keyspace'), 'db(%d+):keys=(%d+)', function(db, keys)
-  return string.format('db%s:keys=%d', db, math.max(0, keys - (counts[tonumber(db)] or 0)))
+-- INFO of Redis also counts the keys of slots that it is importing atomically, or has given away and not deleted yet. DBSIZE and KEYS do
+-- not. Only a list of all names tells how many of the others expire.
+local function expiring(size, at_most)
+  local names = size <= LISTED_MAX and redis.pcall('KEYS', '*')
+  if not names or names.err then return math.min(size, at_most) end
+  local count = 0
+  for _, name in ipairs(names) do
+    local time = redis.pcall('PEXPIRETIME', name)
+    if type(time) == 'number' and time >= 0 then count = count + 1 end
+  end
+  return count
+end
+local only = tonumber(ARGV[1])
+local keyspace = string.gsub(redis.call('INFO', 'keyspace'), 'db(%d+):keys=(%d+),expires=(%d+)', function(db, keys, expires)
+  db, keys, expires = tonumber(db), tonumber(keys), tonumber(expires)
+  if only and db ~= only then return nil end
+  if not only then redis.call('SELECT', db) end
+  local size = redis.call('DBSIZE')
+  if size < keys and expires > 0 then expires = expiring(size, expires) end
+  return string.format('db%d:keys=%d,expires=%d', db, math.max(0, size - (counts[db] or 0)), expires)
 end)
 return { keyspace, found, exact }

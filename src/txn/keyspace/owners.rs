@@ -1,0 +1,68 @@
+//! Asks the nodes of a cluster about all their keys while each slot is at exactly one of them.
+//!
+//! A node hides the keys of a slot that moves atomically, unless it owns the slot. But at the handover both nodes own it for a moment. And a
+//! slot may move between the answers of two nodes, or to a node that the map lacks. Its keys would then count twice, or not at all.
+//!
+//! So each node tells which slots it owns, before and after the question. If those differ or do not add up, the question is asked again.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::resp::{Proto, Request, Value};
+use crate::topology::Mode;
+use crate::txn::engine::Engine;
+use crate::txn::error::ExecError;
+
+impl Engine {
+    /// What `ask` learns from all shards while no slot changes its node. If slots keep changing for two seconds, its last answer.
+    ///
+    /// # Errors
+    /// That of `ask`, or of a shard that does not answer.
+    pub async fn between_handovers<T>(&self, ask: impl AsyncFn() -> Result<T, ExecError>) -> Result<T, ExecError> {
+        if self.upstreams.map().mode() != Mode::Cluster {
+            return ask().await;
+        }
+        let deadline = Instant::now() + WAIT_MAX;
+        let (mut claims, mut tries) = (self.claims().await?, 0);
+        while Instant::now() < deadline {
+            if slots(&claims).is_none_or(|slots| slots == self.upstreams.map().covered()) {
+                let answer = ask().await?;
+                let before = std::mem::replace(&mut claims, self.claims().await?);
+                if before == claims || Instant::now() >= deadline {
+                    return Ok(answer);
+                }
+            } else {
+                self.topology.request_refresh();
+                self.pause(tries).await;
+                (claims, tries) = (self.claims().await?, tries + 1);
+            }
+        }
+        ask().await
+    }
+
+    /// Each primary's reply to [`OWN_SLOTS`].
+    async fn claims(&self) -> Result<Vec<Bytes>, ExecError> {
+        self.every_shard(&Request::new(&["EVAL", OWN_SLOTS, "0"]), 0, Proto::Resp2).await
+    }
+}
+
+/// How many slots the nodes claim together. `None` if one of them does not tell.
+fn slots(claims: &[Bytes]) -> Option<usize> {
+    let length = |range: &str| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        Some(usize::from(last.parse::<u16>().ok()?.checked_sub(first.parse().ok()?)?) + 1)
+    };
+    let of_node = |claim: &Bytes| -> Option<usize> {
+        std::str::from_utf8(Value::parse(claim).ok()?.text()?).ok()?.split_whitespace().map(length).sum()
+    };
+    claims.iter().map(of_node).sum()
+}
+
+/// The ranges of slots in a node's own line of CLUSTER NODES. The lines of the others stay at the node.
+const OWN_SLOTS: &str = "#!lua flags=no-writes\n\
+    return string.match(redis.call('CLUSTER', 'NODES'), ' myself,[^\\n]-connected([%d %-]*)')";
+
+/// A handover takes a round trip between nodes. A cluster whose nodes disagree for good must still get answers.
+const WAIT_MAX: Duration = Duration::from_secs(2);

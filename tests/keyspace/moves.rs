@@ -1,0 +1,122 @@
+//! Each key counts once while its slot moves atomically.
+
+use weft::slot::Slot;
+use weft::txn::Script;
+
+use super::*;
+use crate::support::{Fault, FaultProxy, Way};
+
+/// Sets 50 keys with a time to live in one slot of the first node, and one without on each node. Returns their names and that slot.
+fn fill(shards: &Shards, client: &mut Client) -> (BTreeSet<String>, Slot) {
+    let tag = shards.key_on(0, "moves");
+    let moving = set((0..50).map(|number| format!("{{{tag}}}{number}")));
+    moving.iter().for_each(|key| client.must_ok(&format!("SET {key} v EX 10000")));
+    let staying = [0, 1].map(|index| shards.key_on(index, "stays"));
+    staying.iter().for_each(|key| client.must_ok(&format!("SET {key} v")));
+    (set(moving.into_iter().chain(staying)), Slot::of(tag.as_bytes()))
+}
+
+/// Moves `slot` atomically, and waits until its new node owns it and the old one has let go.
+fn move_slot(flavor: Flavor, slot: Slot, source: &mut Client, target: &mut Client) {
+    if flavor == Flavor::Valkey {
+        let id = target.call("CLUSTER MYID").text().unwrap();
+        source.must_ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"));
+    } else {
+        assert!(target.call(&format!("CLUSTER MIGRATION IMPORT {slot} {slot}")).text().is_some());
+    }
+    let has_it = |node: &mut Client| node.call(&format!("EXISTS {{{}}}", slot.tag())) == 0.into();
+    eventually(PATIENCE, "the slot has moved", || has_it(target) && !has_it(source));
+}
+
+#[track_caller]
+fn must_see(client: &mut Client, keys: &BTreeSet<String>) {
+    client.must_int("DBSIZE", 52);
+    let info = client.call("INFO keyspace").text().unwrap();
+    assert!(info.contains("db0:keys=52,expires=50,"), "{info}");
+    for mut found in [names(&client.call("KEYS *")), scan(client, "COUNT 20")] {
+        found.sort_unstable();
+        assert!(found.iter().eq(keys), "{found:?}");
+    }
+    assert!(keys.contains(&client.call("RANDOMKEY").text().unwrap()));
+    client.must_int(&["EVAL", "return redis.call('DBSIZE')", "0"], 52);
+}
+
+/// How many keys `node` stores, with those of slots that it does not own.
+fn stored(node: &mut Client) -> i64 {
+    weft::txn::sizes(&node.call("INFO keyspace").text().unwrap()).map(|(_, count)| count).sum()
+}
+
+#[test]
+fn keys_that_the_target_has_received_do_not_count_yet() {
+    let shards = Shards::cluster(Flavor::Redis8, 2);
+    let weft = Weft::start(&shards);
+    let (mut client, [mut source, mut target]) = (weft.client(), [0, 1].map(|index| shards.servers()[index].client()));
+    let (keys, slot) = fill(&shards, &mut client);
+    // Large values pass the source's buffer at once, and the snapshot outlasts the test.
+    source.must_ok("CONFIG SET rdb-key-save-delay 900000 rdbcompression no");
+    let large = "v".repeat(64 * 1024);
+    keys.iter().for_each(|key| client.must_ok(&["SET", key, &large, "KEEPTTL"]));
+    let before = stored(&mut target);
+    target.call(&format!("CLUSTER MIGRATION IMPORT {slot} {slot}"));
+    eventually(PATIENCE, "keys arrive", || stored(&mut target) > before);
+    must_see(&mut client, &keys);
+    target.call("CLUSTER MIGRATION CANCEL ALL");
+}
+
+#[test]
+fn keys_that_the_source_has_not_deleted_yet_count_no_more() {
+    let shards = Shards::cluster(Flavor::Redis8, 2);
+    let weft = Weft::setup(&shards).believing_its_map().start();
+    let (mut client, [mut source, mut target]) = (weft.client(), [0, 1].map(|index| shards.servers()[index].client()));
+    let (keys, slot) = fill(&shards, &mut client);
+    // A negative delay stops the deletion.
+    source.must_ok("DEBUG ASM-TRIM-METHOD active -1");
+    move_slot(Flavor::Redis8, slot, &mut source, &mut target);
+    must_see(&mut client, &keys);
+    assert!(stored(&mut source) > 50, "the source had them all the time");
+}
+
+#[test]
+fn a_slot_that_moves_between_the_answers_of_two_nodes_counts_once() {
+    for flavor in [Flavor::Redis8, Flavor::Valkey] {
+        let mut shards = Shards::cluster(flavor, 2);
+        let wires: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
+        shards.announce(&wires);
+        let weft = Weft::start(&shards);
+        let (mut client, [mut first, mut second]) = (weft.client(), [0, 1].map(|index| shards.servers()[index].client()));
+        let (keys, slot) = fill(&shards, &mut client);
+        must_see(&mut client, &keys);
+        let mut while_held = |command: &str, held: &str, meanwhile: &mut dyn FnMut()| {
+            wires[1].set(Way::Requests, held, Fault::Hold);
+            client.send(command);
+            wires[1].must_spring();
+            meanwhile();
+            wires[1].release();
+            client.receive()
+        };
+        // First both nodes have the slot when they answer, then neither has.
+        let size = while_held("DBSIZE", Script::Keyspace.sha1(), &mut || move_slot(flavor, slot, &mut first, &mut second));
+        assert_eq!(size, 52.into(), "{flavor:?}");
+        let found = while_held("KEYS *?*", "*?*", &mut || move_slot(flavor, slot, &mut second, &mut first));
+        assert_eq!(set(names(&found)), keys, "{flavor:?}");
+    }
+}
+
+#[test]
+fn keys_count_at_a_node_that_had_no_slot_before() {
+    let shards = Shards::cluster(Flavor::Valkey, 2);
+    let wefts = [(); 3].map(|()| Weft::setup(&shards).believing_its_map().start());
+    let (keys, slot) = fill(&shards, &mut wefts[0].client());
+    let new = Shards::removed_node(Flavor::Valkey);
+    let (mut source, mut target) = (shards.servers()[0].client(), new.client());
+    let bus = target.call("CLUSTER NODES").text().unwrap().split(['@', ',', ' ']).nth(2).unwrap().to_owned();
+    shards.servers().iter().for_each(|server| server.client().must_ok(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", new.address().port())));
+    let id = target.call("CLUSTER MYID").text().unwrap();
+    eventually(PATIENCE, "the node has joined", || {
+        source.call("CLUSTER NODES").text().unwrap().contains(&id) && target.call("CLUSTER INFO").text().unwrap().contains("state:ok")
+    });
+    move_slot(Flavor::Valkey, slot, &mut source, &mut target);
+    wefts[0].client().must_int("DBSIZE", 52);
+    assert_eq!(set(names(&wefts[1].client().call("KEYS *"))), keys);
+    assert_eq!(set(scan(&mut wefts[2].client(), "")), keys);
+}
