@@ -150,10 +150,10 @@ fn a_large_database_is_counted_without_wefts_own_keys() {
         let shards = Shards::start(mode, Flavor::Redis, 2);
         // On a busy machine, filling a node blocks it for seconds. The other node must not take it for dead.
         shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET cluster-node-timeout 60000"));
+        let weft = Weft::start(&shards);
         for server in shards.servers() {
             server.client().must_ok("DEBUG POPULATE 150000");
         }
-        let weft = Weft::start(&shards);
         let mut client = weft.client();
         let keys: Vec<String> = (0..40).map(|number| format!("k{number}")).collect();
         client.must_ok(&format!("MSET {} v", keys.join(" v ")));
@@ -171,9 +171,9 @@ fn a_large_database_is_counted_without_wefts_own_keys() {
 fn locks_without_a_record_are_not_counted() {
     for (mode, others) in Mode::ALL.into_iter().flat_map(|mode| [(mode, 0), (mode, 25_000)]) {
         let shards = Shards::start(mode, Flavor::Redis, 2);
-        shards.servers().iter().for_each(|server| server.client().must_ok(&format!("DEBUG POPULATE {others}")));
         let (here, there) = (shards.key_on(0, "k"), shards.key_on(1, "k"));
         let mut dying = Weft::setup(&shards).set("transactions.lease_ms", 60_000).env("WEFT_FAILPOINT", "after-hold").start();
+        shards.servers().iter().for_each(|server| server.client().must_ok(&format!("DEBUG POPULATE {others}")));
         let mut client = dying.client();
         client.must_int(&format!("SADD {there} a"), 1);
         client.send(&format!("SINTERSTORE {here} {there}"));
