@@ -6,6 +6,7 @@ mod functions;
 mod isolation;
 mod refusal;
 mod search;
+mod undo;
 mod whole;
 
 use weft::affinity::Affinity;

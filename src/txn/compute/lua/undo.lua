@@ -1,12 +1,14 @@
 -- Notes how to undo the script's writes, in case weft refuses one of its commands: then nothing of the script may stay. Before the first
 -- write to a small value it notes the whole value, as DUMP returns it. Of a large value it notes what a command changes, if the command is
--- among `ways`. The undo steps run from the last to the first. Command names have unusual capitals, by which weft recognizes them in the
--- output of MONITOR.
+-- among `ways` and has only options that are known here. The undo steps run from the last to the first. They leave a key alone that is as
+-- it was, so that its watches hold. Command names have unusual capitals, by which weft recognizes them in the output of MONITOR.
 local steps, kept, counted = {}, {}, {}
+-- For each command a letter for its way, the position of its first element and the distance to the next, and after a slash the most words
+-- that it is known to have.
 local ways = [[ set=g setex=g psetex=g setnx=g getset=g incr=g decr=g incrby=g decrby=g incrbyfloat=g append=g setrange=g getdel=g getex=g
-  hset=f3,2 hmset=f3,2 hsetnx=f3,2 hincrby=f3,2 hincrbyfloat=f3,2 hdel=f3,1 sadd=m3,1 srem=m3,1 zadd=z zrem=z3,1 zincrby=z4,2
-  zpopmin=p zpopmax=p zremrangebyrank=r zremrangebyscore=r lpush=l rpush=l lpushx=l rpushx=l lpop=l rpop=l lset=l ltrim=l lrem=l rpoplpush=l
-  lmove=l xadd=x expire=t pexpire=t persist=t ]]
+  hset=f3,2 hmset=f3,2 hsetnx=f3,2/4 hincrby=f3,2/4 hincrbyfloat=f3,2/4 hdel=f3,1 sadd=m3,1 srem=m3,1 zadd=z zrem=z3,1 zincrby=z4,2/4
+  zpopmin=p/3 zpopmax=p/3 zremrangebyrank=r/4 zremrangebyscore=r/4 lpush=l rpush=l lpushx=l rpushx=l lpop=l/3 rpop=l/3 lset=l/4 ltrim=l/4
+  lrem=l/4 rpoplpush=l/3 lmove=l/5 xadd=x expire=t pexpire=t persist=t/2 ts.add=s ts.incrby=s ts.decrby=s ]]
 local large = { f = 'hashtable', m = 'hashtable', z = 'skiplist', p = 'skiplist', r = 'skiplist', l = 'quicklist', x = 'stream' }
 local expiring_fields = (real.REDIS_VERSION_NUM or 0) >= 0x070400 or (real.VALKEY_VERSION_NUM or 0) >= 0x090000
 local function ask(...)
@@ -15,18 +17,93 @@ local function ask(...)
 end
 local function step(...) steps[#steps + 1] = { ... } end
 
+-- The argument at `index` as an integer, or `default`. A greater count would not come back from Lua in digits, and no value is that long.
+local function integer(args, index, default)
+  local number = tonumber(args[index])
+  return number and number == number and math.floor(math.max(math.min(number, 2 ^ 48), -2 ^ 48)) or default
+end
+
+-- The position of the first word from `index` on that is not among `options`.
+local function behind(options, args, index)
+  while find(options, ' ' .. option(args, index) .. ' ', 1, true) do index = index + 1 end
+  return index
+end
+
+-- The digits of a time, which Lua may have rounded up beyond the latest one.
+local function moment(time) return format('%.0f', math.min(math.max(time, 0), 2 ^ 63 - 1024)) end
+
+-- The reply to a command that answers names and values, as a table.
+local function facts_of(...)
+  local facts, info = {}, ask(...) or {}
+  for at = 1, #info, 2 do facts[type(info[at]) == 'table' and info[at].ok or info[at]] = info[at + 1] end
+  return facts
+end
+
+-- Notes the compaction rules from and to a time series. Its DUMP leaves them out.
+local function keep_rules(name)
+  for _, source in ipairs({ name, facts_of('tS.INFO', name).sourceKey or nil }) do
+    for _, rule in ipairs(facts_of('tS.INFO', source).rules or {}) do
+      if source == name or rule[1] == name then
+        step('tS.CREATERULE', source, rule[1], 'AGGREGATION', rule[3].ok or rule[3], rule[2], rule[4])
+      end
+    end
+  end
+end
+
 -- Notes the whole value of `name`. If it is a string and `is_text`, GET replaces the slower DUMP.
 local function keep(name, is_text)
   kept[name] = 'all'
   local expires = ask('pEXPIRETIME', name)
   if expires == -2 then return step('uNLINK', name) end
-  local text = is_text and ask('gET', name)
+  local value = is_text and ask('gET', name)
   -- Servers store numbers in a form of their own, which DUMP preserves.
-  if not text or find(text, '^%-?%d+$') then
-    return step('rESTORE', name, expires > 0 and expires or 0, ask('dUMP', name), 'REPLACE', 'ABSTTL')
+  is_text = value and not find(value, '^%-?%d+$')
+  value = is_text and value or ask('dUMP', name)
+  -- The DUMP of a module's value begins with 7.
+  local is_series = not is_text and byte(value or '') == 7 and ask('tYPE', name).ok == 'TSDB-TYPE'
+  if is_series then keep_rules(name) end
+  local encoding = not is_text and ask('oBJECT', 'ENCODING', name)
+  steps[#steps + 1] = function()
+    local is_same = ask(is_text and 'gET' or 'dUMP', name) == value and (is_text or ask('oBJECT', 'ENCODING', name) == encoding)
+    if is_same and not is_series and ask('pEXPIRETIME', name) == expires then return end
+    if not is_text then return ask('rESTORE', name, moment(expires), value, 'REPLACE', 'ABSTTL') end
+    ask('sET', name, value)
+    if expires > 0 then ask('pEXPIREAT', name, moment(expires)) end
   end
-  if expires > 0 then step('pEXPIREAT', name, expires) end
-  step('sET', name, text)
+end
+
+local function keep_expiry(name)
+  local expires = ask('pEXPIRETIME', name)
+  steps[#steps + 1] = function()
+    if ask('pEXPIRETIME', name) == expires then return end
+    if expires > 0 then ask('pEXPIREAT', name, moment(expires)) else ask('pERSIST', name) end
+  end
+end
+
+-- Returns a function that needs the time of a new sample. Only the module itself can take a sample out of the buckets of its rules.
+local function keep_sample(name, command, args)
+  local old = command == 'ts.add' and (ask('tS.RANGE', name, args[3], args[3]) or {})[1] or ask('tS.GET', name) or {}
+  return function(time)
+    if time ~= old[1] then return step('tS.DEL', name, time, time) end
+    step('tS.ADD', name, time, old[2].ok or old[2], 'ON_DUPLICATE', 'LAST')
+  end
+end
+
+-- The value of a field of a hash, and when it expires.
+local function field_of(name, field)
+  local value = ask('hGET', name, field)
+  local expires = value and expiring_fields and ask('hPEXPIRETIME', name, 'FIELDS', 1, field)
+  return value, expires and expires[1] or -1
+end
+
+local function keep_field(name, field)
+  local value, expires = field_of(name, field)
+  steps[#steps + 1] = function()
+    local value_now, expires_now = field_of(name, field)
+    if value_now == value and expires_now == expires then return end
+    if value then ask('hSET', name, field, value) else ask('hDEL', name, field) end
+    if expires > 0 then ask('hPEXPIREAT', name, moment(expires), 'FIELDS', 1, field) end
+  end
 end
 
 local function keep_scores(name, pairs)
@@ -37,10 +114,7 @@ local function keep_elements(name, way, args, first, last, every)
   for index = first, last, every do
     local element = args[index]
     if way == 'f' then
-      local value = ask('hGET', name, element)
-      local expires = value and expiring_fields and ask('hPEXPIRETIME', name, 'FIELDS', 1, element)
-      if expires and expires[1] > 0 then step('hPEXPIREAT', name, expires[1], 'FIELDS', 1, element) end
-      if value then step('hSET', name, element, value) else step('hDEL', name, element) end
+      keep_field(name, element)
     elseif way == 'm' then
       step(ask('sISMEMBER', name, element) == 1 and 'sADD' or 'sREM', name, element)
     else
@@ -70,27 +144,30 @@ end
 local function keep_list(name, command, args)
   local length, side = ask('lLEN', name), upper(sub(command, 1, 1))
   if command == 'rpoplpush' or command == 'lmove' then
-    local moves = command == 'lmove'
-    if args[2] == args[3] then return keep(name) end
-    if name == args[2] then return keep_popped(name, length, moves and upper(sub(args[4] or 'L', 1, 1)) or 'R', 1) end
-    keep_pushed(name, length, moves and upper(sub(args[5] or 'L', 1, 1)) or 'L')
+    local sides = { left = 'L', right = 'R' }
+    local from, to = 'R', 'L'
+    if command == 'lmove' then from, to = sides[option(args, 4)], sides[option(args, 5)] end
+    if args[2] == args[3] or not from or not to then return keep(name) end
+    if name == args[2] then return keep_popped(name, length, from, 1) end
+    keep_pushed(name, length, to)
   elseif find(command, 'push', 1, true) then
     keep_pushed(name, length, side)
   elseif find(command, 'pop', 1, true) then
-    keep_popped(name, length, side, math.max(tonumber(args[3]) or 1, 1))
+    keep_popped(name, length, side, math.max(integer(args, 3, 1), 1))
   elseif command == 'lset' then
     local value = ask('lINDEX', name, args[3])
-    if value then step('lSET', name, args[3], value) end
+    -- Some servers cut a huge index to 32 bits for LSET, and not for LINDEX.
+    if value then step('lSET', name, args[3], value) else keep(name) end
   elseif command == 'ltrim' then
-    local from, to = tonumber(args[3]) or 0, tonumber(args[4]) or -1
+    local from, to = integer(args, 3, 0), integer(args, 4, -1)
     from, to = from < 0 and math.max(length + from, 0) or from, to < 0 and length + to or to
     if from > to or from >= length then return keep(name) end
-    local behind = ask('lRANGE', name, to + 1, -1)
+    local rest = ask('lRANGE', name, to + 1, -1)
     -- The second of two steps finds another length.
     if from > 0 then keep_taken(name, length, 'L', ask('lRANGE', name, 0, from - 1)) end
-    if #behind > 0 then keep_taken(name, length, 'R', behind) end
+    if #rest > 0 then keep_taken(name, length, 'R', rest) end
   elseif command == 'lrem' then
-    local times, value = tonumber(args[3]) or 0, args[4]
+    local times, value = integer(args, 3, 0), args[4]
     local places = ask('lPOS', name, value, 'RANK', times < 0 and -1 or 1, 'COUNT', math.abs(times)) or {}
     table.sort(places)
     steps[#steps + 1] = function()
@@ -112,50 +189,45 @@ local function keep_list(name, command, args)
   end
 end
 
--- Returns the number of arguments now, and a function that needs the ID. With an approximate MAXLEN the server decides when it trims. It
--- could have trimmed just before the script. So this trims now, which needs no undo, and removes the option from the XADD. The stream may
--- end up one entry longer.
+-- Returns the number of arguments now, and a function that needs the ID. XDEL undoes only an XADD that adds one entry and does nothing else.
+--
+-- With an approximate MAXLEN the server decides when it trims. It could have trimmed just before the script. So for a long stream this
+-- trims now, which needs no undo, and removes the option from the XADD. The stream may end up one entry longer.
 local function keep_stream(name, args, n)
-  local index = 3
-  while index < n do
-    local word = lower(args[index])
-    if word == 'maxlen' or word == 'minid' then
-      local about = args[index + 1] == '~'
-      local at = index + ((about or args[index + 1] == '=') and 2 or 1)
-      local excess = word == 'maxlen' and ask('xLEN', name) - (tonumber(args[at]) or 0)
-      if excess and excess >= 0 and excess < 200 and about then
-        local last = lower(args[at + 1] or '') == 'limit' and at + 2 or at
-        ask('xTRIM', name, unpack(args, index, last))
-        for _ = index, last do table.remove(args, index) end
-        n = n - (last - index + 1)
-      elseif not excess or excess >= 0 then
-        keep(name)
-        return n
-      end
-      break
-    elseif word ~= 'nomkstream' then
-      break
+  local harmless = ' nomkstream keepref '
+  local first = behind(harmless, args, 3)
+  local id, last, most, is_rough = first, nil, nil, args[first + 1] == '~'
+  if option(args, first) == 'maxlen' then
+    local at = first + ((is_rough or args[first + 1] == '=') and 2 or 1)
+    most, last = integer(args, at, 0), option(args, at + 1) == 'limit' and at + 2 or at
+    id = behind(harmless, args, last + 1)
+  end
+  local length = most and ask('xLEN', name)
+  local is_plain = args[id] == '*' or find(option(args, id), '^%d')
+  if is_plain and most and length >= most then
+    is_plain = is_rough and length > 1000 and length - most < 200 and args[id] == '*' and n > id and (n - id) % 2 == 0
+      and ask('xTRIM', name, unpack(args, first, last))
+    for _ = first, is_plain and last or 0 do
+      table.remove(args, first)
+      n = n - 1
     end
-    index = index + 1
   end
-  return n, function(id)
-    if id then step('xDEL', name, id) end
+  if not is_plain then
+    keep(name)
+    return n
   end
-end
-
-local function stream_facts(name)
-  local facts, info = {}, ask('xINFO', 'STREAM', name) or {}
-  for at = 1, #info, 2 do facts[info[at]] = info[at + 1] end
-  return facts
+  return n, function(added)
+    if added then step('xDEL', name, added) end
+  end
 end
 
 -- Notes the counters of a stream, which XDEL does not take back. Returns false if only the whole value can restore them.
 local function keep_counters(name)
-  local facts = stream_facts(name)
+  local facts = facts_of('xINFO', 'STREAM', name)
   local last, deleted = facts['last-generated-id'], facts['max-deleted-entry-id']
   if not last or last == '0-0' then return false end
   steps[#steps + 1] = function()
-    local now = stream_facts(name)['last-generated-id']
+    local now = facts_of('xINFO', 'STREAM', name)['last-generated-id']
     if now == last then return end
     -- A server takes no last ID below the last deleted one, so that goes back first. No command resets it to none: that trace stays.
     ask('xSETID', name, now, 'ENTRIESADDED', facts['entries-added'], 'MAXDELETEDID', deleted == '0-0' and '0-1' or deleted)
@@ -164,22 +236,37 @@ local function keep_counters(name)
   return true
 end
 
+-- Whether what `command` does to `name` can be noted in its `way`.
+local function fits(way, name, command, args, n)
+  if way == 't' then return command == 'persist' or integer(args, 3, 0) > 0 and behind(' nx xx gt lt ', args, 4) > n end
+  if way == 's' then
+    local facts = facts_of('tS.INFO', name)
+    return facts.sourceKey or facts.rules and facts.rules[1]
+  end
+  if not large[way] or ask('oBJECT', 'ENCODING', name) ~= large[way] then return false end
+  if way ~= 'x' or counted[name] then return true end
+  counted[name] = true
+  return keep_counters(name)
+end
+
 -- Called before `command` writes the keys `names`. Returns the number of words in `args` now, and a function that needs the reply if the
 -- command succeeds.
 local function note(command, args, n, names)
   local done
   local _, at = find(ways, ' ' .. command .. '=', 1, true)
-  local way, first, every = match(ways, '^(%l)(%d*),?(%d*)', at and at + 1 or #ways)
+  local way, first, every, most = match(ways, '^(%l)(%d*),?(%d*)/?(%d*)', at and at + 1 or #ways)
+  if n > (tonumber(most) or n) then way = nil end
+  if command == 'zadd' then
+    first, every = behind(' nx xx gt lt ch incr ', args, 3) + 1, 2
+    if not tonumber(args[first - 1]) then way = nil end
+  end
   if resp == 3 then real.setresp(2) end
   for _, name in ipairs(names) do
     if kept[name] ~= 'all' then
-      local in_part = way == 't' and (command == 'persist' or (tonumber(args[3]) or 0) > 0)
-      in_part = in_part or large[way] and ask('oBJECT', 'ENCODING', name) == large[way]
-      if in_part and way == 'x' and not counted[name] then in_part, counted[name] = keep_counters(name), true end
+      local in_part = fits(way, name, command, args, n)
       if in_part and not kept[name] then
         kept[name] = 'part'
-        local expires = ask('pEXPIRETIME', name)
-        if expires > 0 then step('pEXPIREAT', name, expires) else step('pERSIST', name) end
+        keep_expiry(name)
       end
       if not in_part then
         keep(name, way == 'g')
@@ -187,18 +274,15 @@ local function note(command, args, n, names)
         keep_list(name, command, args)
       elseif way == 'x' then
         n, done = keep_stream(name, args, n)
+      elseif way == 's' then
+        done = keep_sample(name, command, args)
       elseif way == 'p' then
-        local last = math.max(tonumber(args[3]) or 1, 1) - 1
+        local last = math.max(integer(args, 3, 1), 1) - 1
         keep_scores(name, command == 'zpopmin' and ask('zRANGE', name, 0, last, 'WITHSCORES') or ask('zRANGE', name, -last - 1, -1, 'WITHSCORES'))
       elseif way == 'r' then
         keep_scores(name, ask(command == 'zremrangebyrank' and 'zRANGE' or 'zRANGEBYSCORE', name, args[3], args[4], 'WITHSCORES'))
       elseif way ~= 't' then
-        local from = tonumber(first) or 3
-        if command == 'zadd' then
-          while from < n and find(' nx xx gt lt ch incr ', ' ' .. lower(args[from]) .. ' ', 1, true) do from = from + 1 end
-          from, every = from + 1, 2
-        end
-        keep_elements(name, way, args, from, n, tonumber(every))
+        keep_elements(name, way, args, tonumber(first), n, tonumber(every))
       end
     end
   end

@@ -1,0 +1,167 @@
+//! Each command that the undo log knows, with each of its options on the latest servers. A script that is undone leaves no trace, and one
+//! that runs again has the effect of one run on a plain server.
+
+use super::{Reply, eval, must_refuse};
+use crate::support::{Client, Flavor, Server, Shards, Weft};
+
+/// How to fill the key K: a command that is called so many times, with the number of the call for `#`, and further commands.
+type Fill = (&'static str, usize, &'static str);
+
+/// Values, and writes to them. `|` separates the scripts, `;` the commands of one. `BIG` is the greatest integer.
+const ROWS: [(&[Fill], &str); 7] = [
+    (
+        &[
+            ("SET K text", 1, "PEXPIREAT K 9999999999999"),
+            ("SET K 5", 1, ""),
+            ("SET K text", 1, "PEXPIREAT K 900000000000000000"),
+            ("", 0, ""),
+        ],
+        "SET K w|SET K w NX|SET K w XX GET|SET K w KEEPTTL|SET K w PXAT 8888888888888|SET K w PXAT 1|SET K w IFEQ text|SET K w IFEQ q GET|\
+         SET K w IFNE q|SET K w IFDNE 0000000000000000|SETNX K w|GETSET K w|INCR K|DECR K|INCRBY K 2|DECRBY K 2|INCRBYFLOAT K 1.5|APPEND K w|\
+         SETRANGE K 9 w|GETDEL K|GETEX K PERSIST|GETEX K PXAT 1|DELEX K IFEQ text|DELIFEQ K text|INCREX K BYINT 2|MSETEX 1 K w KEEPTTL|\
+         PERSIST K|EXPIRE K 0|EXPIRE K -1 LT|PEXPIRE K 5000 XX GT;PERSIST K|EXPIRE K 50 NX;PERSIST K|SETEX K 50 w;PERSIST K|PSETEX K 5000 w;DEL K",
+    ),
+    (
+        &[
+            ("HSET K f# #", 600, "HPEXPIREAT K 9999999999999 FIELDS 2 f1 f2;PEXPIREAT K 9999999999999"),
+            ("HSET K f# #", 2, "HPEXPIREAT K 9999999999999 FIELDS 1 f1"),
+        ],
+        "HSET K f1 w new w|HSET K f1 1|HMSET K f1 w f1 x f3 y|HSET K f1|HSETNX K f1 w|HSETNX K new w|HINCRBY K f1 2|HINCRBYFLOAT K f2 1.5|\
+         HDEL K f1 f2 f3 no|HDEL K f1;HSET K f1 1|HPERSIST K FIELDS 1 f1|HPEXPIREAT K 1 FIELDS 2 f1 f3|HSET K f3 w;HPEXPIREAT K 8888888888888 FIELDS 1 f3|\
+         HGETDEL K FIELDS 1 f1|HGETEX K PERSIST FIELDS 1 f1|HSETEX K KEEPTTL FIELDS 1 f1 w|HSETEX K PXAT 8888888888888 FIELDS 1 new w;HDEL K f2",
+    ),
+    (&[("SADD K m#", 600, "")], "SADD K m1 new new|SREM K m1 no m1|SREM K m1;SADD K m1"),
+    (
+        &[("ZADD K # m#", 200, "PEXPIREAT K 9999999999999")],
+        "ZADD K 5 m1 7 new|ZADD K NX CH 5 m1 7 new|ZADD K xx gt 5 m1 1 m9|ZADD K LT INCR -1 m3|ZADD K +inf m1 -inf m2|ZADD K LATER 5 m1|ZADD K NX|\
+         ZINCRBY K 0.1 m3|ZREM K m1 no|ZPOPMIN K|ZPOPMIN K 0|ZPOPMAX K 3|ZPOPMIN K BIG|ZPOPMAX K BIG|ZPOPMIN K nan|ZREMRANGEBYRANK K 5 BIG|\
+         ZREMRANGEBYSCORE K (5 +inf|ZREMRANGEBYSCORE K -inf +inf",
+    ),
+    (
+        &[("RPUSH K a-long-element-so-that-the-list-has-several-nodes-# e", 300, "PEXPIREAT K 9999999999999")],
+        "LPUSH K a b|RPUSH K a b|LPUSHX K a|RPUSHX K a|LPOP K|RPOP K 3|LPOP K 0|LPOP K BIG|RPOP K BIG|LPOP K 1.5|LSET K -2 w|LSET K BIG w|\
+         LTRIM K 5 -7|LTRIM K 5 BIG|LTRIM K -BIG 5|LTRIM K 1 1.5|LTRIM K 5 3|LREM K 0 e|LREM K -2 e|LREM K BIG e|LREM K -BIG e|RPOPLPUSH K K|\
+         RPOPLPUSH K O|LMOVE K O left RIGHT|LMOVE K O UP DOWN|RPUSH O a;LMOVE O K RIGHT right|LINSERT K AFTER e w",
+    ),
+    (
+        &[("XADD K #-1 f v", 250, "XDEL K 5-1;XGROUP CREATE K g 0;XREADGROUP GROUP g c COUNT 120 STREAMS K >;XACK K g 1-1 2-1")],
+        "XADD K 999-1 f v|XADD K 999-* f v|XADD K 1-1 f v|XADD K NOMKSTREAM KEEPREF 999-1 f v|XADD K MAXLEN 1000 999-1 f v|XADD K MAXLEN 9 999-1 f v|\
+         XADD K MAXLEN = 9 999-1 f v|XADD K MAXLEN ~ 100 999-1 f v|XADD K MAXLEN ~ 100 LIMIT 200 999-1 f v|XADD K LIMIT 200 MAXLEN ~ 100 999-1 f v|\
+         XADD K MAXLEN ~ many 999-1 f v|XADD K MAXLEN ~ 100 1-1 f v|XADD K MINID 9 999-1 f v|XADD K MINID ~ 200 999-1 f v|\
+         XADD K KEEPREF MAXLEN 9 999-1 f v|XADD K DELREF MAXLEN 9 999-1 f v|XADD K ACKED MAXLEN 9 999-1 f v|XADD K MAXLEN 9 DELREF 999-1 f v|\
+         XADD K MAXLEN ~ 100 ACKED 999-1 f v|XADD K ACKED MINID 9 999-1 f v|XADD K 998-1 f v;XADD K MAXLEN 1 999-1 f v|XADD K LATER 999-1 f v|\
+         XTRIM K MAXLEN 9 DELREF|XDELEX K DELREF IDS 1 3-1|XACKDEL K g IDS 1 3-1|XCFGSET K IDMP-MAXSIZE 5",
+    ),
+    (&[("ARSET K # v", 5, "ARINSERT K w")], "ARSET K 1 w|ARDEL K 1|ARINSERT K x|ARSEEK K 9"),
+];
+
+/// Returns all that clients can see of KEYS, except the times that depend on the clock.
+const STATE: &str = "
+    local function timeless(value)
+        if type(value) ~= 'table' then return (type(value) ~= 'number' or value < 1e12) and value end
+        for at, item in ipairs(value) do value[at] = not string.find(tostring(value[at - 1]), '^radix') and timeless(item) end
+        return value
+    end
+    local state = {}
+    for _, key in ipairs(KEYS) do
+        local kind, value = redis.call('TYPE', key).ok, nil
+        if kind == 'hash' or kind == 'set' then
+            value = redis.call(kind == 'set' and 'SMEMBERS' or 'HKEYS', key)
+            table.sort(value)
+            for at, field in ipairs(kind == 'hash' and value or {}) do
+                value[at] = { field, redis.call('HGET', key, field), redis.pcall('HPEXPIRETIME', key, 'FIELDS', 1, field)[1] }
+            end
+        end
+        value = value or kind == 'zset' and redis.call('ZRANGE', key, 0, -1, 'WITHSCORES') or kind == 'list' and redis.call('LRANGE', key, 0, -1)
+            or kind == 'stream' and timeless(redis.call('XINFO', 'STREAM', key, 'FULL', 'COUNT', 0)) or redis.call('DUMP', key)
+        state[#state + 1] = { kind, value, redis.call('PEXPIRETIME', key) }
+    end
+    return state";
+
+const KEYS: [&str; 2] = ["{k}", "{k}other"];
+
+/// Lua that calls `commands` and goes on after their errors.
+fn calls(commands: &str) -> String {
+    let word = |word: &str| match word {
+        "K" => "KEYS[1]".to_owned(),
+        "O" => "KEYS[2]".to_owned(),
+        _ => format!("'{}'", word.replace('#', "'..number..'").replace("BIG", &i64::MAX.to_string())),
+    };
+    let call = |command: &str| format!("redis.pcall({}) ", Vec::from_iter(command.split_whitespace().map(word)).join(","));
+    commands.split(';').filter(|command| !command.is_empty()).map(call).collect()
+}
+
+/// Runs `test` with a client of a weft before two shards of `flavor`, one of the shard of [`KEYS`], and a key of the other shard.
+fn before_two(flavor: Flavor, test: impl FnOnce(&mut Client, &mut Client, &str)) {
+    let shards = Shards::fixed(flavor, 2);
+    let (weft, home) = (Weft::start(&shards), shards.shard_of(KEYS[0]));
+    test(&mut weft.client(), &mut shards.servers()[home].client(), &shards.key_on(1 - home, "foreign"));
+}
+
+fn must_undo_every_row(flavor: Flavor) {
+    let alone = Server::start(flavor, &[]);
+    let mut plain = alone.client();
+    before_two(flavor, |client, shard, foreign| {
+        let mut faults = Vec::new();
+        for ((each, times, then), cases) in ROWS.iter().flat_map(|(fills, cases)| fills.iter().map(move |fill| (fill, cases))) {
+            let fill = format!("redis.call('DEL', unpack(KEYS)) for number = 1, {times} do {} end {}", calls(each), calls(then));
+            for case in cases.split('|') {
+                assert_eq!([&mut *shard, &mut plain].map(|server| eval(server, &fill, &KEYS, &[])), [Reply::Nil, Reply::Nil]);
+                let before = eval(shard, STATE, &KEYS, &[]);
+                assert!(before.items().is_some(), "{before:?}");
+                let refused = eval(client, &format!("{} redis.call('FLUSHALL')", calls(case)), &KEYS, &[]);
+                if !matches!(&refused, Reply::Error(text) if text.starts_with("CROSSSLOT")) || eval(shard, STATE, &KEYS, &[]) != before {
+                    faults.push(format!("{case} after {each} is not undone: {refused:?}"));
+                }
+                let script = format!("{} return redis.call('GET', ARGV[1])", calls(case));
+                let replies = [&mut *client, &mut plain].map(|client| eval(client, &script, &KEYS, &[foreign]));
+                if replies[0] != replies[1] || eval(shard, STATE, &KEYS, &[]) != eval(&mut plain, STATE, &KEYS, &[]) {
+                    faults.push(format!("{case} after {each} differs: {replies:?}"));
+                }
+            }
+        }
+        assert!(faults.is_empty(), "{}", faults.join("\n"));
+    });
+}
+
+#[test]
+fn every_row_is_undone_on_redis_7() {
+    must_undo_every_row(Flavor::Redis);
+}
+
+#[test]
+fn every_row_is_undone_on_redis_8() {
+    must_undo_every_row(Flavor::Redis8);
+}
+
+#[test]
+fn every_row_is_undone_on_valkey() {
+    must_undo_every_row(Flavor::Valkey);
+}
+
+#[test]
+fn an_idempotent_entry_is_added_once_and_its_duplicate_deletes_nothing() {
+    before_two(Flavor::Redis8, |client, _, foreign| {
+        for options in ["IDMP shop order", "IDMPAUTO shop", "MAXLEN 100 IDMP shop order", "NOMKSTREAM KEEPREF IDMP shop order"] {
+            eval(client, &calls("DEL K;XADD K 1-1 f v"), &KEYS, &[]);
+            let add = calls(&format!("XADD K {options} * f w"));
+            for _original_and_duplicate in 0..2 {
+                eval(client, &format!("{add} return redis.call('INCR', ARGV[1])"), &KEYS, &[foreign]);
+                client.must_int(&["XLEN", KEYS[0]], 2);
+                must_refuse(&eval(client, &format!("{add} redis.call('FLUSHALL')"), &KEYS, &[]), "CROSSSLOT");
+                client.must_int(&["XLEN", KEYS[0]], 2);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_long_stream_is_trimmed_roughly_without_a_dump() {
+    before_two(Flavor::Redis, |client, shard, _| {
+        eval(shard, &format!("for number = 1, 1150 do {} end", calls("XADD K #-1 f v")), &KEYS, &[]);
+        // The shim leaves a script alone that visibly uses only its KEYS.
+        let add = "local key = KEYS[1] return redis.call('XADD', key, 'MAXLEN', '~', 1000, '*', 'f', 'v') and redis.call('XLEN', key)";
+        assert_eq!(eval(client, add, &KEYS, &[]), Reply::Integer(1051));
+        assert!(!shard.call("INFO commandstats").text().unwrap().contains("cmdstat_dump"));
+    });
+}
