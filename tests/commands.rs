@@ -13,3 +13,4 @@ mod scripts_over_shards;
 mod several_keys;
 mod sort;
 mod values;
+mod write_back;

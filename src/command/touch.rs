@@ -1,42 +1,117 @@
-//! Which keys a command has certainly *touched*, by its reply. A server breaks the watches of a touched key, even if the value is as before.
+//! What a writing command has done to a key, by its reply. A server breaks the watches of a written key, even if the value is as before.
 //!
-//! This matters only where a transaction leaves a value as it was. So commands that only remove are missing: another command has then put
-//! back what they removed. In doubt a key counts as untouched, because a nil without a write would be untrue.
+//! weft writes the copy of a key back according to this. A wrong [`Effect::Nothing`] would lose a write, and a wrong [`Effect::Written`]
+//! would be a nil without a write. So whatever the reply leaves open is [`Effect::Perhaps`].
+//!
+//! A script notes only one of its calls that are alike in name, keys, number of words and kind of reply. So [`Effect::Nothing`] must not
+//! depend on anything else, such as an option.
 
-use super::{Access, Keys, keys, lookup};
-use crate::resp::Request;
+use bytes::Bytes;
 
-/// The keys that `request` has touched if it was answered `reply`.
-pub fn touched<'a>(request: &'a Request, reply: &[u8]) -> Vec<&'a [u8]> {
-    let mut found = Keys::new();
-    let Some(spec) = lookup(request).ok().filter(|spec| !reply.starts_with(b"-") && keys(spec, request, &mut found).is_ok()) else {
-        return Vec::new();
-    };
-    let is_null = matches!(reply, b"$-1\r\n" | b"*-1\r\n" | b"_\r\n");
-    let is_positive = matches!(reply, [b':', b'1'..=b'9', ..]);
-    let has = |option: &[u8]| request.args_from(3).any(|word| word.eq_ignore_ascii_case(option));
-    let touches = match spec.name {
-        "set" if has(b"get") => !has(if is_null { b"xx" } else { b"nx" }),
-        "setrange" => !request.arg(3).is_empty(),
-        "setbit" => reply.get(1..2) != Some(request.arg(3)),
-        "zincrby" => std::str::from_utf8(request.arg(2)).is_ok_and(|by| by.parse::<f64>().is_ok_and(|by| by != 0.0)),
-        "getex" => !is_null && request.argc() > 3,
-        "rename" => request.arg(1) != request.arg(2),
+use super::lookup::{index_of, named};
+use crate::resp::{Request, Value};
+
+/// What a command has done to a key. Of several commands the greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// The key is as before.
+    Nothing,
+    /// Only a comparison of the values tells.
+    Perhaps,
+    /// The key was written, perhaps with the value that it had.
+    Written,
+}
+
+/// What `request` has done to `key`, one of the keys that it may write, if it was answered `reply`.
+pub fn effect(request: &Request, reply: &Bytes, key: &[u8]) -> Effect {
+    if reply.starts_with(b"-") {
+        return Effect::Nothing;
+    }
+    let arg = |index: usize| request.args_from(index).next().unwrap_or_default();
+    let (name, kind) = (arg(0).to_ascii_lowercase(), Kind::of(reply));
+    let is_in = |names: &str| names.split(' ').any(|listed| listed.as_bytes() == name);
+    let has = |option: &[u8]| request.args_from(2).any(|word| word.eq_ignore_ascii_case(option));
+    let is_written = match &name[..] {
+        _ if kind <= Kind::Zero && (is_in(IF_ANY) || is_in(SOME_IF_ANY)) => return Effect::Nothing,
+        b"rename" | b"smove" if arg(1) == arg(2) => return Effect::Nothing,
+        b"getex" if request.argc() == 2 => return Effect::Nothing,
+        b"set" => is_set(request, kind),
+        b"setrange" => !arg(3).is_empty(),
+        b"setbit" => reply.get(1..2) != Some(arg(3)),
+        b"zincrby" => std::str::from_utf8(arg(2)).is_ok_and(|by| by.parse::<f64>().is_ok_and(|by| by != 0.0)),
+        b"getex" | b"hgetex" => [&b"ex"[..], b"px", b"exat", b"pxat"].iter().any(|option| arg(2).eq_ignore_ascii_case(option)),
+        b"increx" => has(b"saturate") || !(has(b"lbound") || has(b"ubound")),
         // The destination may have had the member.
-        "smove" if is_positive && request.arg(1) != request.arg(2) => return vec![request.arg(1)],
-        name => is_in(ALWAYS, name) || (!is_null && is_in(UNLESS_NULL, name)) || (is_positive && is_in(IF_POSITIVE, name)),
+        b"smove" => key == arg(1),
+        _ if is_in(ALWAYS) || is_in(IF_ANY) => true,
+        _ if is_in(IF_POSITIVE) => kind == Kind::Positive,
+        _ if is_in(SOME_IF_ANY) || is_in(UNTOLD) || named(&name).and_then(index_of).is_some() => false,
+        // A server counts each key as written that a module has opened for writing.
+        _ => kind > Kind::Zero,
     };
-    found.iter().filter(|key| touches && key.access == Access::Write).map(|key| request.arg(key.index as usize)).collect()
+    if is_written { Effect::Written } else { Effect::Perhaps }
 }
 
-fn is_in(names: &str, name: &str) -> bool {
-    names.split(' ').any(|listed| listed == name)
+/// Whether `request`, a SET with a reply of `kind`, has certainly stored its value.
+fn is_set(request: &Request, kind: Kind) -> bool {
+    let (mut options, mut gets, mut condition) = (request.args_from(3).map(<[u8]>::to_ascii_lowercase), false, None);
+    while let Some(option) = options.next() {
+        match &option[..] {
+            b"get" => gets = true,
+            b"nx" => condition = Some(kind == Kind::Null),
+            b"xx" => condition = Some(kind != Kind::Null),
+            b"keepttl" => {}
+            b"ex" | b"px" | b"exat" | b"pxat" => drop(options.next()),
+            // IFEQ and its like: the kind of the old value does not tell whether the condition held.
+            _ => condition = options.next().map(|_| false),
+        }
+    }
+    if gets { condition.unwrap_or(true) } else { kind != Kind::Null }
 }
 
-const ALWAYS: &str = "append decr decrby getset hincrby hincrbyfloat hmset hset incr incrby incrbyfloat lset mset pfmerge psetex \
-                      restore setex";
-const UNLESS_NULL: &str = "blmove brpoplpush lmove rpoplpush set xadd";
-/// SREM is here because it can undo an SMOVE.
-const IF_POSITIVE: &str = "bitop copy expire expireat geoadd georadius georadiusbymember geosearchstore hsetnx linsert lpush lpushx \
-                           msetnx pexpire pexpireat pfadd renamenx rpush rpushx sadd sdiffstore setnx sinterstore sort srem sunionstore \
-                           zadd zdiffstore zinterstore zrangestore zunionstore";
+/// The kind of a reply. That of an array is the greatest among its elements. `txn/compute/lua/copies.lua` tells the same kinds apart.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Null,
+    /// An integer that is 0 or less.
+    Zero,
+    Positive,
+    Other,
+}
+
+impl Kind {
+    fn of(reply: &Bytes) -> Self {
+        let of_element = |element: &Value| match element.integer() {
+            Some(1..) => Self::Positive,
+            Some(_) => Self::Zero,
+            None if matches!(element, Value::Null) => Self::Null,
+            None => Self::Other,
+        };
+        match &reply[..] {
+            b"$-1\r\n" | b"*-1\r\n" | b"_\r\n" | b"#f\r\n" => Self::Null,
+            [b':', b'1'..=b'9', ..] => Self::Positive,
+            [b':', ..] => Self::Zero,
+            [b'*', ..] => match Value::parse(reply).ok().as_ref().and_then(Value::items) {
+                Some(elements) => elements.iter().map(of_element).max().unwrap_or(Self::Null),
+                None => Self::Other,
+            },
+            _ => Self::Other,
+        }
+    }
+}
+
+/// These write their keys unless they fail.
+const ALWAYS: &str = "append armset arinsert arring arset decr decrby getset hincrby hincrbyfloat hmset hset incr incrby incrbyfloat lpush \
+                      lset mset pfmerge psetex rename restore rpush setex vadd vrem vsetattr";
+/// These write their keys, or else answer a null or no positive number.
+const IF_ANY: &str = "ardel ardelrange arseek blmove brpoplpush copy delex delifeq expire expireat getdel getex hdel hexpire hexpireat \
+                      hgetdel hgetex hpersist hpexpire hpexpireat hsetex hsetnx linsert lmove lpop lpushx lrem move msetex msetnx persist \
+                      pexpire pexpireat renamenx rpop rpoplpush rpushx sadd setnx smove srem xadd xdel xtrim zpopmax zpopmin zrem \
+                      zremrangebylex zremrangebyrank zremrangebyscore";
+/// With such a reply these have done nothing either. With another one they may have left a key alone.
+const SOME_IF_ANY: &str = "blmpop blpop brpop bzmpop bzpopmax bzpopmin del lmpop spop unlink xack xdelex zmpop";
+/// A positive number says that these have written. They may also write when they answer anything else.
+const IF_POSITIVE: &str = "bitop geoadd georadius georadiusbymember geosearchstore pfadd sdiffstore sinterstore sort sunionstore zadd \
+                           zdiffstore zinterstore zrangestore zunionstore";
+/// The replies to these tell nothing, as do those to the other commands of the table.
+const UNTOLD: &str = "xackdel xcfgset xidmprecord xnack";

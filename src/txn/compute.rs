@@ -14,6 +14,8 @@
 //! sees a copy, and no copy survives. Since the server itself computes, replies, errors and encodings are its own. Internal names in a
 //! reply are replaced by the client's names.
 //!
+//! `written` tells which keys go back, by what the commands have done. `trial` has their servers try these values before the decision.
+//!
 //! `home` builds that MULTI and reads its result. It also handles a server with full memory, which accepts the commands but no MULTI.
 //! [`shim`] shows a script the clients' names of the keys, and confines the script to them. [`Search`] tells whether a run
 //! that has guessed at undeclared keys may count.
@@ -23,8 +25,8 @@
 //!
 //! # What it costs
 //!
-//! Each value travels to the proxy and to the home, and written values travel once more; `compute_bytes_max` bounds that. A computation
-//! that writes takes five round trips, a read-only one three. The home is the participant that has most of the bytes.
+//! Each value travels to the proxy and to the home, and written values travel twice more; `compute_bytes_max` bounds that. A computation
+//! that writes takes six round trips, a read-only one three. The home is the participant that has most of the bytes.
 
 pub(super) mod guard;
 mod home;
@@ -36,7 +38,8 @@ pub mod shim;
 mod sort;
 pub mod source;
 mod steps;
-mod touched;
+mod trial;
+mod written;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -50,7 +53,6 @@ pub use self::search::Search;
 use self::shim::Caller;
 use self::source::Source;
 use self::steps::Steps;
-use self::touched::Touched;
 use super::attempt::Redirect;
 use super::engine::{Engine, Executed};
 use super::error::ExecError;
@@ -305,7 +307,9 @@ impl Engine {
         let Some(replies) = steps.replies(self, &worked.replies, proto)? else { return Ok(Round::More) };
         give_way_after(items.len()).await;
         done!(self.make_room(steps, worked.after.iter().flatten().flatten()));
-        Ok(Round::Done((stage(commands, items, &worked).await?, replies)))
+        let changes = written::changes(commands, items, &worked).await?;
+        done!(self.try_out(&changes).await);
+        Ok(Round::Done((written::stage(commands, &changes).await?, replies)))
     }
 
     /// The result of `commands` on `items`: that of the last run of `search` if it still holds, or else that of a new one.
@@ -328,9 +332,14 @@ impl Engine {
     async fn work(&self, commands: &[CrossShardCommand], items: &[Item], tries: u32, proto: Proto) -> Result<Round<Worked>, ExecError> {
         let map = self.upstreams.map();
         // The commands may consist of a script without keys.
-        let place = home::place(items, tries as usize).or_else(|| Place::of(&map, 0, b"")).ok_or(ExecError::Unreachable)?;
+        let places = home::places(items);
+        let place = places.get(tries as usize % places.len().max(1)).copied();
+        let place = place.or_else(|| Place::of(&map, 0, b"")).ok_or(ExecError::Unreachable)?;
         let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
         let node = self.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
+        if let Err(error) = trial::within_bulk_limit(&node, items.iter().filter_map(|item| item.copy.as_ref())).await {
+            return if (tries as usize) + 1 < places.len() { Ok(Round::Again) } else { Err(error) };
+        }
         let script = home::Script::new(&participant, place.db, proto, commands, items).await;
         give_way_after(items.len()).await;
         let replies = match commands.iter().any(CrossShardCommand::is_script) {
@@ -408,44 +417,6 @@ async fn fill(items: &mut [Item], replies: &[Bytes]) -> Result<(), ExecError> {
         item.copy = Image::of(&pair[0], &pair[1])?;
     }
     Ok(())
-}
-
-/// The commands that give the keys the values of their copies.
-async fn stage(commands: &[CrossShardCommand], items: &[Item], worked: &Worked) -> Result<Vec<Routed>, ExecError> {
-    let refused = |(command, reply): (&CrossShardCommand, &Bytes)| !command.is_script() && reply.first() == Some(&b'-');
-    // A failed command has changed nothing, even if the copy of a hash table lists its fields in another order.
-    if commands.iter().zip(&worked.replies).all(refused) {
-        return Ok(Vec::new());
-    }
-    // The home's server has judged the commands by its own memory. A script may need memory at another server.
-    let needs_memory = commands.iter().any(|command| command.is_script() || command.spec.flags.contains(Flags::DENYOOM));
-    let (mut staged, mut touched) = (Vec::new(), None);
-    for (item, after) in items.iter().zip(&worked.after) {
-        give_way().await;
-        let Some(after) = after else { continue };
-        if home::is_same(after.as_ref(), item.copy.as_ref()) {
-            if touched.is_none() {
-                touched = Some(Touched::by(commands, worked).await);
-            }
-            if !touched.as_ref().is_some_and(|touched| touched.has(item)) {
-                continue;
-            }
-            // The key is written all the same, so that its watches break.
-            if after.is_none() {
-                staged.push(on_key(item, &[b"SET", &item.key, b""])?);
-            }
-        }
-        match after {
-            None => staged.push(on_key(item, &[b"UNLINK", &item.key])?),
-            Some(Image { payload, expires_ms }) => {
-                let expires = expires_ms.to_string();
-                let restore = on_key(item, &[b"RESTORE", &item.key, expires.as_bytes(), payload, b"REPLACE", b"ABSTTL"])?;
-                let grows = item.copy.as_ref().is_none_or(|before| before.payload.len() < payload.len());
-                staged.push(if needs_memory && grows { restore } else { Routed { spec: &command::RESTORE_THOUGH_FULL, ..restore } });
-            }
-        }
-    }
-    Ok(staged)
 }
 
 /// A command on the one key of `item`.

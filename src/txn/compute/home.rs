@@ -25,7 +25,7 @@ use memchr::memmem;
 
 use super::notes::Notes;
 use super::shim::{self, Setting, Token};
-use super::{CrossShardCommand, integer, payload};
+use super::{CrossShardCommand, integer, payload, trial};
 use crate::command::{Flags, Handling};
 use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use crate::route::Place;
@@ -53,6 +53,11 @@ pub(super) struct Image {
 }
 
 impl Image {
+    /// `None` for a hash without fields, which no server restores. Valkey's COPY makes one of a hash whose fields have all expired.
+    pub(super) fn new(payload: Bytes, expires_ms: i64) -> Option<Self> {
+        (!payload::is_empty_hash(&payload)).then_some(Self { payload, expires_ms })
+    }
+
     /// Reads the replies to DUMP and PEXPIRETIME.
     pub(super) fn of(dump: &Bytes, expires: &Bytes) -> Result<Option<Self>, ExecError> {
         let error = [dump, expires].into_iter().find(|reply| reply.first() == Some(&b'-'));
@@ -65,10 +70,10 @@ impl Image {
             _ => return Err(ExecError::Unreachable),
         };
         match integer(expires) {
-            Some(-1) => Ok(Some(Self { payload, expires_ms: 0 })),
+            Some(-1) => Ok(Self::new(payload, 0)),
             // The key expired between the two commands.
             Some(-2) => Ok(None),
-            Some(expires_ms) => Ok(Some(Self { payload, expires_ms })),
+            Some(expires_ms) => Ok(Self::new(payload, expires_ms)),
             None => Err(ExecError::Unreachable),
         }
     }
@@ -101,14 +106,14 @@ impl Worked {
     }
 }
 
-/// Where to compute: at the participant with most of the bytes, or at another one after `tries` failures.
-pub(super) fn place(items: &[Item], tries: usize) -> Option<Place> {
+/// Where to compute: at the participant with most of the bytes, and at the next one after each failure.
+pub(super) fn places(items: &[Item]) -> Vec<Place> {
     let size = |item: &Item| item.copy.as_ref().map_or(0, |copy| copy.payload.len());
     let mut places: BTreeMap<Place, usize> = BTreeMap::new();
     items.iter().for_each(|item| *places.entry(item.place).or_default() += size(item));
     let mut places = Vec::from_iter(places);
     places.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
-    places.get(tries % places.len().max(1)).map(|(place, _)| *place)
+    places.into_iter().map(|(place, _)| place).collect()
 }
 
 /// The requests, and the role of each reply.
@@ -239,9 +244,8 @@ impl<'a> Script<'a> {
         let mut worked = Worked { replies: Vec::with_capacity(self.commands.len()), after, notes: Vec::new(), final_error: None };
         for (at, (role, reply)) in self.roles.iter().zip(inner).enumerate() {
             match role {
-                Role::Scaffold | Role::Copy(_) | Role::Deleted(_) if reply.first() == Some(&b'-') => {
-                    return Err(ExecError::Refused(reply.clone()));
-                }
+                Role::Scaffold | Role::Deleted(_) if reply.first() == Some(&b'-') => return Err(ExecError::Refused(reply.clone())),
+                Role::Copy(_) if reply.first() == Some(&b'-') => return Err(trial::refusal(reply)),
                 Role::Scaffold | Role::Copy(_) | Role::Deleted(_) | Role::Expiry => {}
                 Role::Command => worked.replies.push(self.unnamed(&self.commands[worked.replies.len()], reply)),
                 Role::Notes => worked.notes.push((worked.replies.len() - 1, Notes::read(reply)?)),
@@ -354,7 +358,7 @@ impl<'a> Script<'a> {
 const UNLINKED_MAX: usize = 128;
 
 /// A RESTORE that a full memory does not refuse.
-const RESTORE: &[u8] = b"#!lua flags=allow-oom\nreturn redis.call('RESTORE', KEYS[1], unpack(ARGV))";
+pub(super) const RESTORE: &[u8] = b"#!lua flags=allow-oom\nreturn redis.pcall('RESTORE', KEYS[1], unpack(ARGV))";
 
 /// The range in `reply` of the bulk string whose text begins at `text`, with its head and end; `None` if no bulk string begins there.
 fn string_at(reply: &[u8], text: usize) -> Option<Range<usize>> {

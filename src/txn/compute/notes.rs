@@ -23,7 +23,7 @@ pub struct Notes {
     pub picks: Vec<Bytes>,
     /// The script's questions about all keys, as the shim names them.
     pub views: Vec<Bytes>,
-    /// Writes on copies, with their values cut, each with a reply of the same kind as its own.
+    /// Writes on copies. Of each, two arrays: the keys that it may have written, and its words, cut. Then a reply of the same kind as its own.
     pub writes: Vec<[Bytes; 2]>,
     /// What others are to hear of, in order. The messages that it published: PUBLISH or SPUBLISH, the channel and the text. Its calls,
     /// while a client monitors: [`CALL`], the database and the request. What its caller may not do: [`DENIED`].
@@ -44,9 +44,9 @@ impl Guess {
     fn read(text: &Bytes) -> Self {
         let image = || {
             let (expires, payload) = text.split_at(memchr::memchr(b' ', text)?);
-            Some(Image { payload: text.slice_ref(&payload[1..]), expires_ms: std::str::from_utf8(expires).ok()?.parse().ok()? })
+            Some(Image::new(text.slice_ref(&payload[1..]), std::str::from_utf8(expires).ok()?.parse().ok()?))
         };
-        if text.is_empty() { Self::Absent(None) } else { image().map_or(Self::StandIn, |image| Self::Absent(Some(image))) }
+        if text.is_empty() { Self::Absent(None) } else { image().map_or(Self::StandIn, Self::Absent) }
     }
 }
 

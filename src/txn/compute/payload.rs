@@ -1,37 +1,72 @@
-//! Parses the payloads of DUMP as far as it takes to compare two values.
+//! Parses the payloads of DUMP as far as it takes to compare two values, and to recognize those that need care.
 //!
-//! DUMP writes sets and hashes that are stored as hash tables in the tables' order, which a RESTORE may change. Taking that for a change
-//! would write the key, and break the watches of other clients.
+//! DUMP writes sets and hashes that are stored as hash tables in the tables' order, which a RESTORE may change. It ends each payload with
+//! its server's version. Taking either for a change would write the key, and break the watches of other clients.
 
 /// Whether two payloads hold the same value.
 pub(super) fn is_same(one: &[u8], other: &[u8]) -> bool {
-    one == other || (one.len() == other.len() && sorted(one).is_some_and(|one| sorted(other) == Some(one)))
+    let (Some(one), Some(other)) = (body(one), body(other)) else { return one == other };
+    one == other || sorted(one).is_some_and(|one| sorted(other) == Some(one))
 }
 
-/// The members of a set, or the fields and values of a hash, sorted; `None` for any other value.
-fn sorted(payload: &[u8]) -> Option<Vec<&[u8]>> {
-    // After the value come two bytes of the format's version and eight of a checksum.
-    let (kind, value) = payload.get(..payload.len().checked_sub(10)?)?.split_first()?;
-    let strings = match *kind {
-        SET => 1,
-        HASH => 2,
+/// Whether `payload` holds a hash without fields.
+pub(super) fn is_empty_hash(payload: &[u8]) -> bool {
+    matches!(body(payload), Some([HASH | VALKEY_EXPIRING_HASH, 0]))
+}
+
+/// Whether `payload` holds a series of the module RedisTimeSeries.
+pub(super) fn is_time_series(payload: &[u8]) -> bool {
+    // A module's type has a name of nine letters with six bits each. Its version fills the last ten bits.
+    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let Some(id) = payload.strip_prefix(&[MODULE, 0x81]).and_then(<[u8]>::first_chunk).copied().map(u64::from_be_bytes) else {
+        return false;
+    };
+    (0..9).map(|letter| LETTERS[(id >> (58 - 6 * letter)) as usize & 63]).eq(*b"TSDB-TYPE")
+}
+
+/// The type and the value. After them come two bytes of the format's version and eight of a checksum.
+fn body(payload: &[u8]) -> Option<&[u8]> {
+    payload.get(..payload.len().checked_sub(10)?)
+}
+
+/// A member of a set, or a field of a hash with its value; and the time when a field of Redis expires, or 0.
+type Member<'a> = (&'a [u8], u64);
+
+/// The type and the sorted members of a set or hash that is stored as a hash table; `None` for any other value.
+fn sorted(body: &[u8]) -> Option<(u8, Vec<Member<'_>>)> {
+    let (&kind, value) = body.split_first()?;
+    let (earliest, value) = match kind {
+        SET | HASH | VALKEY_EXPIRING_HASH => (None, value),
+        REDIS_EXPIRING_HASH => value.split_first_chunk().map(|(time, value)| (Some(u64::from_le_bytes(*time)), value))?,
         _ => return None,
     };
     let (Length::Plain(count), mut rest) = length(value)? else { return None };
     let mut members = Vec::new();
     for _ in 0..count {
-        let member = rest;
-        for _ in 0..strings {
-            rest = behind_string(rest)?;
+        let mut expires = 0;
+        if let Some(earliest) = earliest {
+            let (Length::Plain(later), behind) = length(rest)? else { return None };
+            (expires, rest) = (if later == 0 { 0 } else { earliest.checked_add(later as u64)? }, behind);
         }
-        members.push(&member[..member.len() - rest.len()]);
+        let member = rest;
+        rest = match kind {
+            SET => behind_string(rest)?,
+            VALKEY_EXPIRING_HASH => behind_string(behind_string(rest)?)?.get(8..)?,
+            _ => behind_string(behind_string(rest)?)?,
+        };
+        members.push((&member[..member.len() - rest.len()], expires));
     }
     members.sort_unstable();
-    rest.is_empty().then_some(members)
+    rest.is_empty().then_some((kind, members))
 }
 
 const SET: u8 = 2;
 const HASH: u8 = 4;
+const MODULE: u8 = 7;
+/// Eight bytes after each value say when its field expires.
+const VALKEY_EXPIRING_HASH: u8 = 22;
+/// It begins with the earliest time when a field expires. A length before each field counts from there, or is 0 for never.
+const REDIS_EXPIRING_HASH: u8 = 24;
 
 /// A length, or how a string is packed.
 enum Length {
@@ -99,7 +134,7 @@ mod tests {
             [&b""[..], b"\x02", b"\x02\x05\x01a", b"\x02\x81\xff\xff\xff\xff\xff\xff\xff\xff", b"\x02\x01\xc3\xff", b"\x02\x01\xff"]
         {
             let (one, other) = (payload(nonsense), payload(&nonsense.iter().rev().copied().collect::<Vec<_>>()));
-            assert!(sorted(&one).is_none());
+            assert!(sorted(nonsense).is_none());
             assert_eq!(is_same(&one, &other), one == other);
         }
         assert!(!is_same(b"", b"x"));

@@ -112,21 +112,36 @@ local function survey(command, args, n)
   end
   return command == 'keys' and found or { '0', found }
 end
--- Notes a write and the kind of its reply, from which weft tells whether it has touched its keys. Values are cut, and the like of an
+-- The kind of a reply, as `command::touch` defines it: a null, a number up to 0, a positive number, anything else.
+local kinds = { '_', ':0', ':1', '+' }
+local function kind_of(reply, is_element)
+  if not reply then return 1 end
+  if type(reply) == 'number' then return reply > 0 and 3 or 2 end
+  if type(reply) ~= 'table' or is_element then return 4 end
+  local kind = 1
+  for index, element in pairs(reply) do
+    kind = type(index) == 'number' and math.max(kind, kind_of(element, true)) or 4
+    if kind == 4 then break end
+  end
+  return kind
+end
+local function as_array(words)
+  local strings = {}
+  for index, text in ipairs(words) do strings[index] = '$' .. #text .. '\r\n' .. text .. '\r\n' end
+  return '*' .. #words .. '\r\n' .. table.concat(strings)
+end
+-- Notes a write, its keys and the kind of its reply. weft writes back only keys that these notes name. Values are cut, and the like of an
 -- earlier write is left out.
 local noted = {}
 local function note(name, args, n, written)
-  return n, written[1] and name ~= 'del' and name ~= 'unlink' and function(reply)
-    local kind = type(reply) == 'number' and (reply > 0 and ':1' or ':0') or reply and '+' or '_'
-    local like = name .. n .. kind .. table.concat(written, ' ')
+  return n, written[1] and function(reply)
+    local kind, keys = kinds[kind_of(reply)], as_array(written)
+    local like = name .. n .. kind .. keys
     if noted[like] then return end
     noted[like] = true
     local words = {}
-    for index = 1, n do
-      local value = clients[args[index]] or sub(args[index], 1, 24)
-      words[index] = '$' .. #value .. '\r\n' .. value .. '\r\n'
-    end
-    tell('write', kind .. '\r\n', '*' .. n .. '\r\n' .. table.concat(words))
+    for index = 1, n do words[index] = clients[args[index]] or sub(args[index], 1, 24) end
+    tell('write', kind .. '\r\n', keys .. as_array(words))
   end
 end
 local function take_back() end
