@@ -5,6 +5,7 @@
 //! request against one snapshot and never wait for a refresh. A redirect in a reply is only a reason to ask the known nodes again. weft
 //! dials only addresses that the configuration or a node's own answer has named.
 
+mod cluster;
 mod discovery;
 mod facts;
 mod follower;
