@@ -69,6 +69,11 @@ pub enum AskError {
 }
 
 impl AskError {
+    /// Whether the server has answered that it is a replica.
+    pub(super) fn is_replica(&self) -> bool {
+        matches!(self, Self::Unfit(Unfit::Replica))
+    }
+
     /// Whether the error lasts until an operator changes the configuration or the server. Any other error may pass by itself.
     pub(super) fn is_lasting(&self) -> bool {
         match self {
@@ -147,6 +152,15 @@ pub(super) async fn ask_server(
     let (connection, answer) =
         timeout(upstream.connect_timeout, asked).await.map_err(|_| AskError::TimedOut(upstream.connect_timeout))??;
     Ok((connection, answer.facts))
+}
+
+/// Asks the independent server at `address` about itself, on a new connection.
+///
+/// # Errors
+/// It gives no answer, or is not a primary that weft can use.
+pub(super) async fn ask_primary(upstream: &UpstreamConfig, address: &NodeAddr) -> Result<ServerFacts, AskError> {
+    let asked = timeout(upstream.connect_timeout, ask_one(upstream, Mode::Static, None, address, Question::Facts)).await;
+    Ok(asked.map_err(|_| AskError::TimedOut(upstream.connect_timeout))??.1.facts)
 }
 
 /// A connection to the server that is the primary of the static shard `name` in `map`.

@@ -105,16 +105,17 @@ impl Primary {
     /// # Errors
     /// There is no primary that weft can use.
     pub(super) async fn look(&mut self, is_hinted: bool) -> Result<(), (NodeAddr, AskError)> {
-        let mut is_named = true;
         if let Some(sentinels) = &mut self.sentinels {
             let address = sentinels.primary(is_hinted).await.map_err(|error| (self.address.clone(), error))?;
-            is_named = address == self.address;
-            if !is_named {
+            if address != self.address {
                 let before = std::mem::replace(&mut self.address, address);
                 self.published.forget(&before);
+                if let Some(server) = self.leave() {
+                    info!(shard = self.name, %server, next = %self.address, "the sentinels name another primary");
+                }
             }
         }
-        let Search { servers, found } = self.search(is_named).await;
+        let Search { servers, found } = self.search().await;
         let next = match &found {
             Ok((server, facts)) => Some(Successor { server: *server, run: Some(facts.run_id.clone()) }),
             // It may come back. Until then clients hear at once that it is away.
@@ -124,8 +125,17 @@ impl Primary {
             }
             Err(_) => None,
         };
-        if !self.is_led_by(next.as_ref()) {
-            self.leave(next.as_ref());
+        if !self.is_led_by(next.as_ref())
+            && let Some(server) = self.leave()
+        {
+            match &next {
+                Some(next) => {
+                    info!(shard = self.name, %server, next = %next.server, "the shard has another server, or its server has restarted")
+                }
+                None => {
+                    warn!(shard = self.name, %server, "the shard's server is a replica now, or has other keys; clients wait for a primary")
+                }
+            }
         }
         self.succeed(next).await;
         match found {
@@ -136,12 +146,9 @@ impl Primary {
             }
             Err(error) => {
                 self.published.fails(&self.address, &error);
-                if let Some(sentinels) = &mut self.sentinels {
-                    sentinels.forget_epoch();
-                    if is_replica(&error) {
-                        // It is about to be promoted.
-                        return Ok(());
-                    }
+                if self.sentinels.is_some() && error.is_replica() {
+                    // The sentinels are about to promote it, or to name another one.
+                    return Ok(());
                 }
                 Err((self.address.clone(), error))
             }
@@ -160,20 +167,15 @@ impl Primary {
         }
     }
 
-    /// Ends the present tenure.
-    fn leave(&mut self, next: Option<&Successor>) {
-        let Some(server) = self.tenure.server() else { return };
-        match next {
-            Some(next) => {
-                info!(shard = self.name, %server, next = %next.server, "the shard has another server, or its server has restarted")
-            }
-            None => warn!(shard = self.name, %server, "the shard's server is a replica now, or has other keys; clients wait for a primary"),
-        }
+    /// Ends the present tenure, if it has a server. Returns that server.
+    fn leave(&mut self) -> Option<SocketAddr> {
+        let server = self.tenure.server()?;
         let vacant = Tenure::new(None, None, Arc::clone(&self.wake));
         let left = std::mem::replace(&mut self.tenure, vacant);
         left.end();
         self.left = Some(left);
         self.publish();
+        Some(server)
     }
 
     /// Begins the tenure of `next` if the shard has no server, as soon as no connection leads to the one before.
@@ -194,9 +196,9 @@ impl Primary {
         self.published.change_map(|map| self.enter(map.clone()));
     }
 
-    /// Looks for a primary where the shard's address leads. `is_named`: that is the address of the present server, or has been.
-    async fn search(&self, is_named: bool) -> Search {
-        let (present, limit) = (self.tenure.server().filter(|_| is_named), self.upstream.connect_timeout);
+    /// Looks for a primary where the shard's address leads.
+    async fn search(&self) -> Search {
+        let (present, limit) = (self.tenure.server(), self.upstream.connect_timeout);
         let resolved = timeout(limit, lookup_host((self.address.host(), self.address.port()))).await;
         let (mut servers, mut failure) = match resolved.unwrap_or_else(|late| Err(late.into())) {
             Ok(servers) => (servers.take(SERVERS_MAX).collect::<Vec<_>>(), AskError::Nameless),
@@ -223,10 +225,6 @@ impl Primary {
         }
         Search { servers, found: Err(failure) }
     }
-}
-
-fn is_replica(error: &AskError) -> bool {
-    matches!(error, AskError::Unfit(Unfit::Replica))
 }
 
 /// How often a shard's server is asked about itself.

@@ -1,51 +1,81 @@
 //! Asks Redis Sentinel which server is the primary of a static shard.
 //!
-//! The sentinels are asked at the start, after every `+switch-master` that one of them tells, after other hints, and now and then. A sentinel
-//! that was away may name an older primary. So all are asked at once, and the answer with the highest configuration epoch counts. While none
-//! answers, the primary that is known stays in use.
+//! The sentinels are asked at the start, after each event of a failover that one of them tells, after other hints, and now and then. All
+//! are asked at once, with `SENTINEL GET-MASTER-ADDR-BY-NAME`. Only that names the new primary from its promotion on. A server that they
+//! name is asked for its role before it replaces the known one.
+//!
+//! | the answers | the primary |
+//! |---|---|
+//! | more than half of all sentinels name one address | that address, also if it does not answer; not if it is a replica |
+//! | fewer agree | the address that most of them name, if it answers as a primary |
+//! | several addresses are named equally often | the one that answers as a primary; then the higher epoch, as among sentinels; then the known one |
+//! | none answers, or none of this gives a primary | the known one |
+//!
+//! No epoch is remembered, because sentinels that lose their files begin with 0 again.
+//!
+//! A sentinel that the majority has outvoted is *stale* until it names another address. It does not win because the others are away. Its
+//! answer counts only if no other answers and the known server is no primary any more.
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
-use super::inquiry::{AskError, connect, subscriber};
+use super::inquiry::{AskError, ask_primary, connect, subscriber};
 use crate::config::{SentinelConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 
 /// The sentinels of one shard.
 pub(super) struct Sentinels {
     config: SentinelConfig,
-    /// How to connect to them.
+    /// How to connect to them, and to the servers that they name.
     upstream: UpstreamConfig,
-    known: Option<Known>,
+    servers: UpstreamConfig,
+    /// The primary in use.
+    known: Option<NodeAddr>,
+    /// Until then, only a hint makes them be asked again.
+    due: Instant,
+    /// What the stale sentinels name, by their places in the configuration.
+    stale: HashMap<usize, NodeAddr>,
     is_silent: bool,
     /// A task for each sentinel, which hears of failovers.
     _listeners: JoinSet<()>,
 }
 
-/// What the sentinels said last.
-struct Known {
+/// The answer of one sentinel.
+struct Vote {
+    /// Its place in the configuration.
+    sentinel: usize,
     address: NodeAddr,
     epoch: u64,
-    asked: Instant,
 }
 
 impl Sentinels {
     /// The sentinels that `config` names. `wake` is notified when they report a failover.
-    pub(super) fn new(config: &SentinelConfig, upstream: &UpstreamConfig, wake: &Arc<Notify>) -> Self {
-        let upstream = UpstreamConfig { credentials: config.credentials.clone(), ..upstream.clone() };
+    pub(super) fn new(config: &SentinelConfig, servers: &UpstreamConfig, wake: &Arc<Notify>) -> Self {
+        let upstream = UpstreamConfig { credentials: config.credentials.clone(), ..servers.clone() };
         let mut listeners = JoinSet::new();
         for sentinel in &config.sentinels {
             listeners.spawn(listen(sentinel.clone(), config.master.clone(), upstream.clone(), Arc::clone(wake)));
         }
-        Self { config: config.clone(), upstream, known: None, is_silent: false, _listeners: listeners }
+        Self {
+            config: config.clone(),
+            upstream,
+            servers: servers.clone(),
+            known: None,
+            due: Instant::now(),
+            stale: HashMap::new(),
+            is_silent: false,
+            _listeners: listeners,
+        }
     }
 
     /// The address of the primary. Without a hint, the last answer counts for [`ANSWER_AGE_MAX`].
@@ -53,70 +83,114 @@ impl Sentinels {
     /// # Errors
     /// No sentinel has ever named it.
     pub(super) async fn primary(&mut self, is_hinted: bool) -> Result<NodeAddr, AskError> {
-        if let Some(known) = self.known.as_ref().filter(|known| !is_hinted && known.asked.elapsed() < ANSWER_AGE_MAX) {
-            return Ok(known.address.clone());
+        if let Some(known) = self.known.clone().filter(|_| !is_hinted && Instant::now() < self.due) {
+            return Ok(known);
         }
-        let answer = self.ask().await;
-        let master = &self.config.master;
-        match (answer, &mut self.known) {
-            (Ok((epoch, address)), known) => {
-                if std::mem::take(&mut self.is_silent) {
-                    info!(master, "a sentinel answers again");
-                }
-                match known {
-                    // It does not know of the last failover yet.
-                    Some(known) if epoch < known.epoch => known.asked = Instant::now(),
-                    _ => *known = Some(Known { address: address.clone(), epoch, asked: Instant::now() }),
-                }
-                Ok(known.as_ref().map_or(address, |known| known.address.clone()))
+        let (votes, failure) = self.ask().await;
+        self.due = Instant::now() + ANSWER_AGE_MAX;
+        let (master, was_silent) = (&self.config.master, std::mem::replace(&mut self.is_silent, votes.is_empty()));
+        let Some(first) = votes.first() else {
+            let error = AskError::Sentinels(master.clone(), Box::new(failure));
+            let Some(known) = self.known.clone() else { return Err(error) };
+            if !was_silent {
+                warn!(master, %error, primary = %known, "the known primary stays in use");
             }
-            (Err(error), Some(known)) => {
-                if !std::mem::replace(&mut self.is_silent, true) {
-                    warn!(master, %error, primary = %known.address, "the known primary stays in use");
-                }
-                known.asked = Instant::now();
-                Ok(known.address.clone())
-            }
-            (Err(error), None) => Err(error),
+            return Ok(known);
+        };
+        if was_silent {
+            info!(master, "a sentinel answers again");
         }
+        let address = self.choose(&votes).await.unwrap_or_else(|| {
+            // No event tells when a server that they name becomes a primary.
+            self.due = Instant::now();
+            self.known.as_ref().unwrap_or(&first.address).clone()
+        });
+        Ok(self.known.insert(address).clone())
     }
 
-    /// Believes the sentinels' next answer, whatever its epoch: the known primary cannot be used. A master that was removed and added again
-    /// begins with epoch 0.
-    pub(super) fn forget_epoch(&mut self) {
-        self.known.iter_mut().for_each(|known| known.epoch = 0);
+    /// The primary according to `votes`; `None` if they name no server that may replace the known one.
+    async fn choose(&mut self, votes: &[Vote]) -> Option<NodeAddr> {
+        self.stale.retain(|sentinel, address| votes.iter().all(|vote| vote.sentinel != *sentinel || vote.address == *address));
+        if let Some(address) = self.majority(votes) {
+            let is_new = self.known.as_ref().is_some_and(|known| known != address);
+            if is_new && ask_primary(&self.servers, address).await.is_err_and(|error| error.is_replica()) {
+                return None;
+            }
+            self.stale.retain(|_, named| named != address);
+            for vote in votes.iter().filter(|vote| vote.address != *address) {
+                if self.stale.insert(vote.sentinel, vote.address.clone()).is_none() && !is_new {
+                    let sentinel = self.config.sentinels.get(vote.sentinel).map(ToString::to_string);
+                    info!(master = self.config.master, sentinel, names = %vote.address, "a sentinel disagrees with the majority");
+                }
+            }
+            return Some(address.clone());
+        }
+        let mut counted: Vec<&Vote> = votes.iter().filter(|vote| !self.stale.contains_key(&vote.sentinel)).collect();
+        if counted.is_empty() {
+            match &self.known {
+                Some(known) if ask_primary(&self.servers, known).await.is_ok() => return Some(known.clone()),
+                _ => counted = votes.iter().collect(),
+            }
+        }
+        if counted.iter().all(|vote| Some(&vote.address) == self.known.as_ref()) {
+            return self.known.clone();
+        }
+        self.plurality(&counted).await
     }
 
-    /// Asks all sentinels at once. After the first answer the others get [`GRACE`] more.
-    async fn ask(&self) -> Result<(u64, NodeAddr), AskError> {
+    /// The address that more than half of all sentinels name.
+    fn majority<'a>(&self, votes: &'a [Vote]) -> Option<&'a NodeAddr> {
+        let count = |address: &NodeAddr| votes.iter().filter(|vote| vote.address == *address).count();
+        votes.iter().map(|vote| &vote.address).find(|address| 2 * count(address) > self.config.sentinels.len())
+    }
+
+    /// The primary among the servers with the most `votes`. Sentinels may spell one server in several ways, so its run tells it.
+    async fn plurality(&self, votes: &[&Vote]) -> Option<NodeAddr> {
+        let addresses: BTreeSet<&NodeAddr> = votes.iter().map(|vote| &vote.address).collect();
+        let ask = async |address| Some((address, ask_primary(&self.servers, address).await.ok()?.run_id));
+        let runs: HashMap<&NodeAddr, String> = join_all(addresses.into_iter().map(ask)).await.into_iter().flatten().collect();
+        let run = |vote: &Vote| runs.get(&vote.address).filter(|run| !run.is_empty());
+        let count =
+            |one: &Vote| votes.iter().filter(|other| other.address == one.address || run(one).is_some() && run(one) == run(other)).count();
+        let most = votes.iter().map(|vote| count(vote)).max()?;
+        let leading = votes.iter().filter(|vote| count(vote) == most && runs.contains_key(&vote.address));
+        let best = leading.max_by_key(|vote| (vote.epoch, Some(&vote.address) == self.known.as_ref(), Reverse(vote.sentinel)));
+        best.map(|vote| vote.address.clone())
+    }
+
+    /// Asks all sentinels at once. Returns their answers, and a reason why some gave none.
+    ///
+    /// A slow sentinel is waited for as long as it could change the result. Otherwise the fastest one would decide.
+    async fn ask(&self) -> (Vec<Vote>, AskError) {
         let limit = self.upstream.connect_timeout;
-        let ask = |sentinel| async move { timeout(limit, self.ask_one(sentinel)).await.unwrap_or(Err(AskError::TimedOut(limit))) };
-        let mut pending: FuturesUnordered<_> = self.config.sentinels.iter().map(ask).collect();
-        let (mut deadline, mut best) = (tokio::time::Instant::now() + limit, Err(AskError::TimedOut(limit)));
+        let mut pending: FuturesUnordered<_> =
+            self.config.sentinels.iter().enumerate().map(|(at, address)| self.ask_one(at, address)).collect();
+        let (mut deadline, mut votes, mut failure) = (Instant::now() + limit, Vec::new(), AskError::TimedOut(limit));
         while let Ok(Some(answer)) = timeout_at(deadline, pending.next()).await {
-            let is_better = match (&answer, &best) {
-                (Ok((epoch, _)), Ok((newest, _))) => epoch > newest,
-                (Err(_), Ok(_)) => false,
-                (_, Err(_)) => true,
-            };
-            if answer.is_ok() && best.is_err() {
-                deadline = deadline.min(tokio::time::Instant::now() + GRACE);
+            match answer {
+                Ok(vote) => votes.push(vote),
+                Err(error) => failure = error,
             }
-            if is_better {
-                best = answer;
+            match self.majority(&votes) {
+                // Each moment at the old primary may lose writes.
+                Some(address) if self.known.as_ref().is_some_and(|known| known != address) => break,
+                Some(_) => deadline = deadline.min(Instant::now() + GRACE),
+                None => {}
             }
         }
-        best.map_err(|error| AskError::Sentinels(self.config.master.clone(), Box::new(error)))
+        (votes, failure)
     }
 
-    async fn ask_one(&self, sentinel: &NodeAddr) -> Result<(u64, NodeAddr), AskError> {
-        let mut connection = connect(&self.upstream, sentinel).await?;
-        let master: HashMap<String, String> =
-            redis::cmd("SENTINEL").arg("MASTER").arg(&self.config.master).query_async(&mut connection).await?;
-        let field = |name: &str| master.get(name).map(String::as_str).unwrap_or_default();
-        let address = field("port").parse().ok().and_then(|port| NodeAddr::new(field("ip"), port));
+    async fn ask_one(&self, sentinel: usize, at: &NodeAddr) -> Result<Vote, AskError> {
+        let mut connection = connect(&self.upstream, at).await?;
+        let question = |name: &str| redis::cmd("SENTINEL").arg(name).arg(&self.config.master).clone();
+        let named = question("GET-MASTER-ADDR-BY-NAME").query_async::<Option<(String, String)>>(&mut connection).await;
+        // Its epoch breaks ties. Its address lags during a failover, and serves only a user who may ask nothing else.
+        let state: HashMap<String, String> = question("MASTER").query_async(&mut connection).await.unwrap_or_default();
+        let named = named.or_else(|error| state.get("ip").cloned().zip(state.get("port").cloned()).map(Some).ok_or(error))?;
+        let address = named.and_then(|(host, port)| NodeAddr::new(&host, port.parse().ok()?));
         let address = address.ok_or_else(|| AskError::NoMaster(self.config.master.clone()))?;
-        Ok((field("config-epoch").parse().unwrap_or(0), address))
+        Ok(Vote { sentinel, address, epoch: state.get("config-epoch").and_then(|epoch| epoch.parse().ok()).unwrap_or(0) })
     }
 }
 
@@ -126,13 +200,17 @@ async fn listen(sentinel: NodeAddr, master: String, upstream: UpstreamConfig, wa
         let subscribed = async {
             let mut sentinel = subscriber(&upstream, &sentinel).await?;
             sentinel.subscribe("+switch-master").await?;
+            // The sentinel that leads a failover tells `+switch-master` only when all replicas follow. weft's user may lack these channels.
+            for event in ["+promoted-slave", "+monitor"] {
+                let _ = sentinel.subscribe(event).await;
+            }
             Ok::<_, AskError>(sentinel.into_on_message())
         };
         if let Ok(Ok(mut messages)) = timeout(upstream.connect_timeout, subscribed).await {
             wake.notify_one();
             while let Some(message) = messages.next().await {
-                // `<master> <old ip> <old port> <new ip> <new port>`
-                if message.get_payload_bytes().split(|byte| *byte == b' ').next() == Some(master.as_bytes()) {
+                // Each event has the master's name among its words.
+                if message.get_payload_bytes().split(|byte| *byte == b' ').any(|word| word == master.as_bytes()) {
                     wake.notify_one();
                 }
             }
@@ -144,7 +222,7 @@ async fn listen(sentinel: NodeAddr, master: String, upstream: UpstreamConfig, wa
 /// How long the sentinels' answer counts if nothing hints at a change.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// How long to wait for the other sentinels after the first answer.
+/// How long to wait for the other sentinels when the majority names the known primary. Their answers tell which are stale.
 const GRACE: Duration = Duration::from_millis(100);
 
 /// The pause before the next attempt to hear a sentinel.
