@@ -1,10 +1,13 @@
-//! The server of a static shard changes while clients work: by a failover behind a fixed address, by a name that moves, by Sentinel.
+//! The server of a shard changes while clients work: by a failover behind a fixed address, by a name that moves, by Sentinel, in a cluster.
 //!
-//! Clients increment keys and read them back. So each test proves that no acknowledged write is lost, none is applied twice, and no read is
+//! In [`Work`], clients increment keys and read them back. So it proves that no acknowledged write is lost, none is applied twice, and no read is
 //! older than the last write.
 
 mod address;
+mod majority;
 mod name;
+mod nodes;
+mod numbers;
 pub(crate) mod sentinel;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -1,55 +1,72 @@
 //! The control plane of a cluster.
 //!
-//! One task queries the nodes periodically, and soon after a request.
-//! [`request_refresh`](super::Topology::request_refresh) costs an atomic operation. Requests that come during a round count as one. [`REFRESH_PAUSE`] separates two
-//! rounds, so that many redirects do not cause as many queries.
+//! One task queries the nodes periodically, and soon after a request. [`request_refresh`](super::Topology::request_refresh) costs an atomic
+//! operation. Requests that come during a round count as one. [`REFRESH_PAUSE`] separates two rounds, so that many redirects do not cause as
+//! many queries.
 //!
-//! Each round asks several nodes, because any one may be cut off from the others and not know it. The view with the highest cluster epoch
-//! wins, then the one that covers most slots, then the one that most nodes share. While no node answers, the last map stays, because its
-//! shards may still serve. It also stays while only nodes without a cluster answer, such as a seed that was removed from it.
+//! Each round asks several nodes, because any one may be cut off from the others and not know it. The [`Census`] judges their answers.
+//!
+//! When no node of the known cluster answers, the next rounds ask all of its nodes, and give each its full time. If that lasts, the cluster
+//! at the seeds replaces the known one, as after a restart of weft. That finds a cluster that was built anew. If the known one was only
+//! down, weft goes back to it when it answers at a seed again.
 
+use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::inquiry::{Answer, AskError, Inquiry, Question, View};
+use super::census::{Census, Round};
+use super::inquiry::{AskError, Inquiry, Question};
 use super::published::{Facts, Published};
-use super::slot_map::{Mode, SlotMap};
 use crate::config::{ClusterConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::slot::SLOT_COUNT;
-
-/// The shortest time between two rounds.
-const REFRESH_PAUSE: Duration = Duration::from_millis(100);
 
 /// Learns the slot map from a cluster.
 pub(super) struct Control {
     inquiry: Inquiry,
     config: ClusterConfig,
+    /// How long a node may take for its answer.
+    patience: Duration,
     published: Arc<Published>,
+    census: Census,
+    /// Since when no node of the known cluster has given a view.
+    lost: Option<Instant>,
     /// The number of rounds so far. It rotates which nodes are asked for their view.
     round: usize,
 }
 
+/// Nodes that gave no usable answer, with the reasons.
+type Failures = Vec<(NodeAddr, AskError)>;
+
 impl Control {
     pub(super) fn new(config: &ClusterConfig, upstream: &UpstreamConfig, published: &Arc<Published>) -> Self {
-        Self { inquiry: Inquiry::new(upstream.clone(), Mode::Cluster), config: config.clone(), published: Arc::clone(published), round: 0 }
+        Self {
+            inquiry: Inquiry::new(upstream.clone()),
+            config: config.clone(),
+            patience: upstream.connect_timeout,
+            published: Arc::clone(published),
+            census: Census::new(config.seeds.clone()),
+            lost: None,
+            round: 0,
+        }
     }
 
     /// The first round asks the configured nodes and repeats until there is a map. The second asks the primaries in that map.
-    pub(super) async fn first_rounds(&mut self, patience: Duration) -> Result<(), Vec<(NodeAddr, AskError)>> {
+    ///
+    /// # Errors
+    /// Each of the seeds is a server that weft cannot use.
+    pub(super) async fn first_rounds(&mut self) -> Result<(), Failures> {
         loop {
-            let questions = self.questions();
-            let asked = questions.len();
-            let answers = self.inquiry.ask(questions, patience).await;
-            let unfit: Vec<_> = self.take_in(answers).into_iter().filter(|(_, error)| error.is_lasting()).collect();
+            let (asked, mut unfit) = self.round().await;
             if !self.published.map.borrow().shards().is_empty() {
                 self.round().await;
                 return Ok(());
             }
+            unfit.retain(|(_, error)| error.is_lasting());
             if unfit.len() == asked {
                 return Err(unfit);
             }
@@ -61,68 +78,73 @@ impl Control {
     pub(super) async fn run(mut self, wake: Arc<Notify>) {
         loop {
             sleep(REFRESH_PAUSE).await;
+            let interval = self.config.refresh_interval;
             tokio::select! {
                 () = wake.notified() => {}
-                () = sleep(self.config.refresh_interval) => {}
+                () = sleep(if self.lost.is_some() { interval.min(SEARCH_INTERVAL) } else { interval }) => {}
             }
             self.round().await;
         }
     }
 
-    async fn round(&mut self) {
+    /// Asks the nodes and publishes what has changed. Returns how many were asked, and the failures.
+    async fn round(&mut self) -> (usize, Failures) {
         self.round = self.round.wrapping_add(1);
-        let answers = self.inquiry.ask(self.questions(), GRACE).await;
-        self.take_in(answers);
-    }
-
-    /// Every primary for its facts, and up to [`VIEWS_MAX`] of the primaries and seeds, in rotation, for their view.
-    fn questions(&self) -> Vec<(NodeAddr, Question)> {
-        let map = self.published.map.borrow();
-        let mut nodes: Vec<NodeAddr> = map.shards().iter().map(|shard| shard.address.clone()).collect();
-        let primaries = nodes.len();
-        for seed in &self.config.seeds {
-            if !nodes.contains(seed) {
-                nodes.push(seed.clone());
-            }
-        }
-        let count = nodes.len();
-        let turn = |index: usize| (index + count - self.round * VIEWS_MAX % count) % count;
-        let question = |index: usize| if turn(index) < VIEWS_MAX { Question::View } else { Question::Facts };
-        let asked = nodes.into_iter().enumerate().map(|(index, node)| (index, node, question(index)));
-        // A seed that is not a primary is only asked for its view.
-        asked.filter(|(index, _, question)| *index < primaries || *question == Question::View).map(|(_, node, q)| (node, q)).collect()
-    }
-
-    /// Publishes the changes from the answers; returns the failures.
-    fn take_in(&mut self, answers: Vec<(NodeAddr, Result<Answer, AskError>)>) -> Vec<(NodeAddr, AskError)> {
-        let (mut views, mut failed, mut facts) = (Vec::new(), Vec::new(), Facts::new());
-        for (node, answer) in answers {
+        let is_search = self.lost.is_some() || self.published.map.borrow().shards().is_empty();
+        let questions = self.questions(is_search);
+        let (mut round, mut failed) =
+            (Round { asked: questions.iter().map(|(node, _)| node.clone()).collect(), answers: [].into() }, Vec::new());
+        for (node, answer) in self.inquiry.ask(questions, if is_search { self.patience } else { GRACE }).await {
             match answer {
-                Ok(answer) => {
-                    self.published.answers(&node);
-                    views.extend(answer.view);
-                    facts.insert(node, answer.facts);
-                }
-                Err(error) => {
-                    self.published.fails(&node, &error);
-                    failed.push((node, error));
-                }
+                Ok(answer) => drop(round.answers.insert(node, answer)),
+                Err(error) => failed.push((node, error)),
             }
         }
-        let is_covered = self.published.map.borrow().covered() > 0;
-        if let Some(map) = best(views).filter(|map| map.covered() > 0 || !is_covered) {
-            self.publish(map);
-        }
-        let map = Arc::clone(&self.published.map.borrow());
-        self.published.change_facts(|all| {
-            all.append(&mut facts);
-            all.retain(|node, _| map.shards().iter().any(|shard| shard.address == *node));
-        });
-        failed
+        self.judge(&round, &failed);
+        self.publish_map();
+        self.publish_health(&round, &failed);
+        (round.asked.len(), failed)
     }
 
-    fn publish(&self, map: SlotMap) {
-        if !self.published.change_map(|_| map) {
+    /// Every primary and every lead for its facts, and up to [`VIEWS_MAX`] of these and the seeds, in rotation, for their view. A search
+    /// asks all nodes for their view.
+    fn questions(&self, is_search: bool) -> Vec<(NodeAddr, Question)> {
+        let (map, mut seen) = (self.published.map.borrow(), HashSet::new());
+        let always = map.shards().iter().map(|shard| &shard.address).chain(self.census.leads());
+        let mut nodes: Vec<&NodeAddr> = always.filter(|node| seen.insert(*node)).collect();
+        let always = nodes.len();
+        nodes.extend(self.config.seeds.iter().chain(self.census.addresses().filter(|_| is_search)).filter(|node| seen.insert(*node)));
+        let count = nodes.len();
+        let turn = |index: usize| (index + count - self.round.wrapping_mul(VIEWS_MAX) % count) % count;
+        let question = |(index, node): (usize, &NodeAddr)| match is_search || turn(index) < VIEWS_MAX {
+            true => Some((node.clone(), Question::View)),
+            false => (index < always).then(|| (node.clone(), Question::Facts)),
+        };
+        nodes.into_iter().enumerate().filter_map(question).collect()
+    }
+
+    /// Gives `round` to the census. Changes over to the cluster at the seeds if none is known, or if the known one has been lost for long.
+    fn judge(&mut self, round: &Round, failed: &Failures) {
+        if !self.census.has_slots() {
+            self.census.adopt(round);
+        } else if self.census.go_back(round) {
+            warn!("the former cluster answers at a seed again, and replaces the present one");
+        }
+        if self.census.take_in(round) {
+            self.lost = None;
+            return;
+        }
+        let is_absent = |at| round.answers.contains_key(at) || failed.iter().any(|(node, error)| node == at && error.is_absence());
+        let limit = if self.census.addresses().all(is_absent) { ABSENCE_MAX } else { SILENCE_MAX };
+        if self.lost.get_or_insert_with(Instant::now).elapsed() >= limit && self.census.adopt(round) {
+            warn!("no known node of the cluster answers; the cluster at the seeds replaces it");
+            self.census.take_in(round);
+            self.lost = None;
+        }
+    }
+
+    fn publish_map(&self) {
+        if !self.published.change_map(|before| self.census.map().succeeding(before)) {
             return;
         }
         let map = self.published.map.borrow();
@@ -131,47 +153,47 @@ impl Control {
             warn!(covered = map.covered(), of = SLOT_COUNT, "some slots have no owner");
         }
     }
+
+    /// Publishes which nodes answer, and the facts of the primaries. Forgets addresses that are of no use any more.
+    fn publish_health(&mut self, round: &Round, failed: &Failures) {
+        let (map, mut facts) = (Arc::clone(&self.published.map.borrow()), Facts::new());
+        let shards_at = |node| map.shards().iter().filter(move |shard| shard.address == node);
+        let is_wanted = |node: &NodeAddr| {
+            map.shards().iter().map(|shard| &shard.address).chain(&self.config.seeds).chain(self.census.leads()).any(|at| at == node)
+        };
+        for (node, answer) in &round.answers {
+            if shards_at(node.clone()).any(|shard| self.census.is_from(&shard.name, answer)) {
+                facts.insert(node.clone(), answer.facts.clone());
+            }
+            match shards_at(node.clone()).all(|shard| self.census.is_from(&shard.name, answer)) {
+                true => self.published.answers(node),
+                false => self.published.fails(node, &AskError::OtherNode),
+            }
+        }
+        failed.iter().filter(|(node, _)| is_wanted(node)).for_each(|(node, error)| self.published.fails(node, error));
+        self.published.silent.send_modify(|silent| silent.retain(is_wanted));
+        self.published.change_facts(|all| {
+            all.append(&mut facts);
+            all.retain(|node, _| map.shards().iter().any(|shard| shard.address == *node));
+        });
+        self.inquiry.retain(is_wanted);
+    }
 }
 
-/// The best view. A node that was removed from the cluster may have the highest epoch but knows no slots.
-fn best(views: Vec<View>) -> Option<SlotMap> {
-    let rank = |view: &View| {
-        let sharing = views.iter().filter(|other| other.map.agrees_with(&view.map)).count();
-        (view.map.covered() > 0, view.cluster_epoch, view.map.covered(), sharing)
-    };
-    let best = (0..views.len()).max_by_key(|index| rank(&views[*index]))?;
-    views.into_iter().nth(best).map(|view| view.map)
-}
+/// The shortest time between two rounds.
+const REFRESH_PAUSE: Duration = Duration::from_millis(100);
+
+/// The longest time between two rounds while the cluster is lost.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the known cluster may be lost before another replaces it, if it is certain that none of its nodes is at its address.
+const ABSENCE_MAX: Duration = Duration::from_secs(5);
+
+/// The same if some are only silent. They may be paused, busy or cut off.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// How long to wait for the other nodes after the first answer: a few round trips between data centres.
 const GRACE: Duration = Duration::from_millis(250);
 
 /// How many views a round collects. A view grows with the cluster, so asking every node would cost its square.
 const VIEWS_MAX: usize = 8;
-
-#[cfg(test)]
-mod tests {
-    #![expect(clippy::unwrap_used, reason = "tests")]
-
-    use super::*;
-    use crate::topology::Shard;
-
-    fn view(cluster_epoch: u64, name: &str, last_slot: u16) -> View {
-        let shard = Shard { name: name.into(), address: NodeAddr::new("h", 1).unwrap(), replicas: vec![] };
-        View { cluster_epoch, map: SlotMap::new(Mode::Cluster, vec![(shard, vec![0..=last_slot])]) }
-    }
-
-    fn best_name(views: Vec<View>) -> Option<String> {
-        best(views).map(|map| map.shards()[0].name.clone())
-    }
-
-    #[test]
-    fn the_newest_then_fullest_then_most_shared_view_is_believed() {
-        assert_eq!(best_name(vec![]), None);
-        assert_eq!(best_name(vec![view(3, "old", 16383), view(4, "new", 9)]).unwrap(), "new");
-        let empty = View { cluster_epoch: 9, map: SlotMap::new(Mode::Cluster, Vec::new()) };
-        assert_eq!(best_name(vec![empty, view(3, "old", 16383)]).unwrap(), "old");
-        assert_eq!(best_name(vec![view(3, "partial", 9), view(3, "full", 16383), view(3, "partial", 9)]).unwrap(), "full");
-        assert_eq!(best_name(vec![view(3, "many", 9), view(3, "one", 9), view(3, "many", 9)]).unwrap(), "many");
-    }
-}

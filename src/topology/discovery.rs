@@ -1,4 +1,4 @@
-//! From a node's reply to a [`SlotMap`]: `CLUSTER SHARDS` (7.0 and later), or `CLUSTER SLOTS` where the former is denied.
+//! From a node's reply to a [`Report`]: `CLUSTER SHARDS` (7.0 and later), or `CLUSTER SLOTS` where the former is denied.
 //!
 //! The reply is input like any other. A reply that cannot be interpreted is an error, never a panic or a guess. These cases occur with real
 //! nodes:
@@ -6,12 +6,14 @@
 //! - A node that has met no other does not know its own address (empty ip). One with an unknown endpoint reports an empty one or null. In both
 //!   cases the node is reached at the host that was just asked.
 //! - A node without a hostname, where hostnames are preferred, reports `?`. It is reached at its IP address.
+//! - A node whose address another one has taken is reported without any.
 //! - A primary stays the owner of its slots while it fails, because no other node may serve them.
 //! - CLUSTER SHARDS names a node's port for TLS beside the other one, and CLUSTER SLOTS the port of the kind that it was asked on.
 //! - Replicas that are not online are left out.
-//! - Primaries without slots are kept, because an ASK may lead there, unless they have failed. A failed one whose replica took over stays
-//!   in the cluster's memory until it comes back. It must not block commands for every shard.
+//! - Primaries without slots are kept, because an ASK may lead there, unless they have failed or have no address. A failed one whose
+//!   replica took over stays in the cluster's memory until it comes back. It must not block commands for every shard.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use redis::Value;
@@ -27,10 +29,56 @@ pub struct DiscoveryError {
     what: &'static str,
 }
 
+/// What one node says about its cluster.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Report {
+    /// Every node by its ID, whatever its health, and where it is said to be.
+    pub(super) nodes: BTreeMap<String, Option<NodeAddr>>,
+    /// In the order of their first slots. Nodes report them in any order, so this makes two reports comparable.
+    pub(super) shards: Vec<Group>,
+}
+
+/// A shard, by the IDs of its nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Group {
+    pub(super) primary: String,
+    replicas: Vec<String>,
+    ranges: Vec<RangeInclusive<u16>>,
+}
+
+impl Report {
+    /// The map with each node where `address_of` says. A node without an address is left out.
+    pub(super) fn map(&self, address_of: impl Fn(&str) -> Option<NodeAddr>) -> SlotMap {
+        let shard = |group: &Group| {
+            let mut replicas: Vec<NodeAddr> = group.replicas.iter().filter_map(|id| address_of(id)).collect();
+            replicas.sort_unstable();
+            Some((Shard { name: group.primary.clone(), address: address_of(&group.primary)?, replicas }, group.ranges.clone()))
+        };
+        SlotMap::new(Mode::Cluster, self.shards.iter().filter_map(shard).collect())
+    }
+
+    /// How many slots have an owner.
+    pub(super) fn covered(&self) -> usize {
+        self.shards.iter().flat_map(|group| &group.ranges).map(ExactSizeIterator::len).sum()
+    }
+
+    /// How many nodes `other` names too.
+    pub(super) fn shared_with(&self, other: &Self) -> usize {
+        self.nodes.keys().filter(|id| other.nodes.contains_key(*id)).count()
+    }
+
+    fn sorted(mut self) -> Self {
+        self.shards.iter_mut().for_each(|group| group.replicas.sort_unstable());
+        let first = |group: &Group| group.ranges.iter().map(|range| *range.start()).min().unwrap_or(u16::MAX);
+        self.shards.sort_by(|a, b| (first(a), &a.primary).cmp(&(first(b), &b.primary)));
+        self
+    }
+}
+
 /// Reads the reply to `CLUSTER SHARDS` from the node `asked`. `is_tls` says which of a node's two ports to use.
-pub fn from_shards(reply: &Value, asked: &NodeAddr, is_tls: bool) -> Result<SlotMap, DiscoveryError> {
+pub(super) fn from_shards(reply: &Value, asked: &NodeAddr, is_tls: bool) -> Result<Report, DiscoveryError> {
     let fail = |what| DiscoveryError { command: "CLUSTER SHARDS", what };
-    let mut shards = Vec::new();
+    let mut report = Report::default();
     for entry in items(reply).ok_or(fail("not an array"))? {
         let bounds = items(field(entry, "slots").ok_or(fail("no slots"))?).ok_or(fail("slots are not an array"))?;
         let (pairs, []) = bounds.as_chunks::<2>() else { return Err(fail("an odd number of slot bounds")) };
@@ -38,36 +86,36 @@ pub fn from_shards(reply: &Value, asked: &NodeAddr, is_tls: bool) -> Result<Slot
         let nodes = items(field(entry, "nodes").ok_or(fail("no nodes"))?).ok_or(fail("nodes are not an array"))?;
         let nodes = nodes.iter().map(|node| Node::of_shards(node, asked, is_tls)).collect::<Option<Vec<_>>>().ok_or(fail("not a node"))?;
         // A shard that lost its last node is reported without a primary. Its slots then have no owner.
-        if let Some(shard) = shard(nodes, ranges.is_empty()) {
-            shards.push((shard, ranges));
-        }
+        report.shards.extend(group(&nodes, ranges));
+        report.nodes.extend(nodes.into_iter().map(|node| (node.id, node.address)));
     }
-    Ok(assemble(shards))
+    Ok(report.sorted())
 }
 
 /// Reads the reply to `CLUSTER SLOTS` from the node `asked`.
-pub fn from_slots(reply: &Value, asked: &NodeAddr) -> Result<SlotMap, DiscoveryError> {
+pub(super) fn from_slots(reply: &Value, asked: &NodeAddr) -> Result<Report, DiscoveryError> {
     let fail = |what| DiscoveryError { command: "CLUSTER SLOTS", what };
-    let mut shards: Vec<(Shard, Vec<RangeInclusive<u16>>)> = Vec::new();
+    let mut report = Report::default();
     for entry in items(reply).ok_or(fail("not an array"))? {
         let Some([first, last, primary, replicas @ ..]) = items(entry) else { return Err(fail("an entry without a primary")) };
         let range = range(first, last).ok_or(fail("not a slot range"))?;
-        let (name, address) = node_of_slots(primary, asked).ok_or(fail("not a node"))?;
-        if let Some((_, ranges)) = shards.iter_mut().find(|(shard, _)| shard.name == name) {
-            ranges.push(range);
+        let (primary, address) = node_of_slots(primary, asked).ok_or(fail("not a node"))?;
+        if let Some(group) = report.shards.iter_mut().find(|group| group.primary == primary) {
+            group.ranges.push(range);
             continue;
         }
-        let replicas = replicas.iter().map(|node| node_of_slots(node, asked).map(|(_, address)| address));
-        let replicas = replicas.collect::<Option<_>>().ok_or(fail("not a node"))?;
-        shards.push((Shard { name, address, replicas }, vec![range]));
+        let replicas: Vec<_> = replicas.iter().map(|node| node_of_slots(node, asked)).collect::<Option<_>>().ok_or(fail("not a node"))?;
+        report.nodes.insert(primary.clone(), address);
+        report.shards.push(Group { primary, replicas: replicas.iter().map(|(id, _)| id.clone()).collect(), ranges: vec![range] });
+        report.nodes.extend(replicas);
     }
-    Ok(assemble(shards))
+    Ok(report.sorted())
 }
 
 /// One node of `CLUSTER SHARDS`.
 struct Node {
     id: String,
-    address: NodeAddr,
+    address: Option<NodeAddr>,
     primary: bool,
     health: Health,
 }
@@ -83,7 +131,7 @@ enum Health {
 impl Node {
     fn of_shards(node: &Value, asked: &NodeAddr, is_tls: bool) -> Option<Self> {
         let (port, other) = if is_tls { ("tls-port", "port") } else { ("port", "tls-port") };
-        let port = field(node, port).or_else(|| field(node, other))?;
+        let port = field(node, port).or_else(|| field(node, other)).unwrap_or(&Value::Int(0));
         // The endpoint is the address that the cluster wants clients to use.
         let host = match field(node, "endpoint").and_then(text).unwrap_or_default() {
             "?" => field(node, "ip").and_then(text).unwrap_or_default(),
@@ -103,31 +151,16 @@ impl Node {
 }
 
 /// The healthiest primary with its online replicas. A failed primary may be reported next to the one that took over, or in a shard of its
-/// own, which is `idle`.
-fn shard(nodes: Vec<Node>, idle: bool) -> Option<Shard> {
-    let primaries = nodes.iter().filter(|node| node.primary && !(idle && node.health == Health::Failed));
-    let primary = primaries.min_by_key(|node| node.health)?;
-    let replicas = nodes.iter().filter(|node| !node.primary && node.health == Health::Online);
-    Some(Shard {
-        name: primary.id.clone(),
-        address: primary.address.clone(),
-        replicas: replicas.map(|node| node.address.clone()).collect(),
-    })
-}
-
-/// Builds the map, with shards in the order of their first slots. Nodes report them in any order, so this makes two nodes' replies
-/// comparable.
-fn assemble(mut shards: Vec<(Shard, Vec<RangeInclusive<u16>>)>) -> SlotMap {
-    for (shard, _) in &mut shards {
-        shard.replicas.sort_unstable();
-    }
-    let first = |ranges: &[RangeInclusive<u16>]| ranges.iter().map(|range| *range.start()).min().unwrap_or(u16::MAX);
-    shards.sort_by(|(a, a_slots), (b, b_slots)| (first(a_slots), &a.name).cmp(&(first(b_slots), &b.name)));
-    SlotMap::new(Mode::Cluster, shards)
+/// own without slots.
+fn group(nodes: &[Node], ranges: Vec<RangeInclusive<u16>>) -> Option<Group> {
+    let is_gone = |node: &Node| ranges.is_empty() && (node.health == Health::Failed || node.address.is_none());
+    let primary = nodes.iter().filter(|node| node.primary && !is_gone(node)).min_by_key(|node| node.health)?;
+    let replicas = nodes.iter().filter(|node| !node.primary && node.health == Health::Online && node.address.is_some());
+    Some(Group { primary: primary.id.clone(), replicas: replicas.map(|node| node.id.clone()).collect(), ranges })
 }
 
 /// One node of `CLUSTER SLOTS`: endpoint, port, id, metadata.
-fn node_of_slots(node: &Value, asked: &NodeAddr) -> Option<(String, NodeAddr)> {
+fn node_of_slots(node: &Value, asked: &NodeAddr) -> Option<(String, Option<NodeAddr>)> {
     let [endpoint, port, id, more @ ..] = items(node)? else { return None };
     let host = match text(endpoint).unwrap_or_default() {
         "?" => more.first().and_then(|more| field(more, "ip")).and_then(text).unwrap_or_default(),
@@ -136,10 +169,14 @@ fn node_of_slots(node: &Value, asked: &NodeAddr) -> Option<(String, NodeAddr)> {
     Some((text(id)?.to_owned(), address(host, port, asked)?))
 }
 
-fn address(host: &str, port: &Value, asked: &NodeAddr) -> Option<NodeAddr> {
+/// The address of a node, which has none if its port is 0. The outer `None` is for what is no address.
+fn address(host: &str, port: &Value, asked: &NodeAddr) -> Option<Option<NodeAddr>> {
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     let host = if host.is_empty() { asked.host() } else { host };
-    NodeAddr::new(host, number(port)?)
+    match number(port)? {
+        0 => Some(None),
+        port => NodeAddr::new(host, port).map(Some),
+    }
 }
 
 fn range(first: &Value, last: &Value) -> Option<RangeInclusive<u16>> {

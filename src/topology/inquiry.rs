@@ -11,7 +11,7 @@ use redis::aio::{MultiplexedConnection, PubSub};
 use redis::{AsyncConnectionConfig, ErrorKind, RedisConnectionInfo, RedisError, Value};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::discovery::{self, DiscoveryError};
+use super::discovery::{self, DiscoveryError, Report};
 use super::facts::{ServerFacts, Unfit};
 use super::sentinels::Sentinels;
 use super::slot_map::{Mode, SlotMap};
@@ -22,6 +22,8 @@ use crate::transport::{Dialled, dial, dial_server};
 /// The answer of one node.
 pub(super) struct Answer {
     pub(super) facts: ServerFacts,
+    /// Its ID in its cluster, if it tells one that its view has too.
+    pub(super) id: Option<String>,
     /// Only if the question asked for it.
     pub(super) view: Option<View>,
 }
@@ -30,7 +32,7 @@ pub(super) struct Answer {
 pub(super) struct View {
     /// The cluster's own `currentEpoch`. The best informed nodes have the highest.
     pub(super) cluster_epoch: u64,
-    pub(super) map: SlotMap,
+    pub(super) report: Report,
 }
 
 /// Why a node gave no usable answer.
@@ -63,12 +65,23 @@ pub enum AskError {
     /// `INFO` reports no version.
     #[error("it does not answer INFO as Redis does")]
     NotRedis,
+    /// Another node has the address of a cluster's node.
+    #[error("another node answers at its address")]
+    OtherNode,
     /// It is not a server weft can use.
     #[error("{0}")]
     Unfit(#[from] Unfit),
 }
 
 impl AskError {
+    /// Whether it is certain that no node of a cluster is at the address. A node that is silent or refuses the question may be there.
+    pub(super) fn is_absence(&self) -> bool {
+        match self {
+            Self::Redis(error) => error.is_connection_refusal(),
+            _ => matches!(self, Self::Unfit(_) | Self::NotRedis),
+        }
+    }
+
     /// Whether the server has answered that it is a replica.
     pub(super) fn is_replica(&self) -> bool {
         matches!(self, Self::Unfit(Unfit::Replica))
@@ -79,7 +92,7 @@ impl AskError {
         match self {
             Self::Unfit(_) | Self::NotRedis | Self::Sentinels(..) | Self::NoMaster(_) => true,
             Self::Redis(error) => error.kind() == ErrorKind::AuthenticationFailed || matches!(error.code(), Some("NOAUTH" | "NOPERM")),
-            Self::TimedOut(_) | Self::Discovery(_) | Self::Unresolved(_) | Self::Nameless | Self::NoPrimary => false,
+            Self::TimedOut(_) | Self::Discovery(_) | Self::Unresolved(_) | Self::Nameless | Self::NoPrimary | Self::OtherNode => false,
         }
     }
 }
@@ -93,16 +106,23 @@ pub(super) enum Question {
     View,
 }
 
-/// Connections to the nodes that were asked before.
+/// Connections to the nodes of a cluster that were asked before.
 pub(super) struct Inquiry {
     upstream: UpstreamConfig,
-    mode: Mode,
-    connections: HashMap<NodeAddr, MultiplexedConnection>,
+    connections: HashMap<NodeAddr, Line>,
 }
 
+/// A connection to a cluster's node, and the ID that the node has told on it.
+type Line = (MultiplexedConnection, Option<String>);
+
 impl Inquiry {
-    pub(super) fn new(upstream: UpstreamConfig, mode: Mode) -> Self {
-        Self { upstream, mode, connections: HashMap::new() }
+    pub(super) fn new(upstream: UpstreamConfig) -> Self {
+        Self { upstream, connections: HashMap::new() }
+    }
+
+    /// Closes the connections to nodes for which `is_wanted` is false.
+    pub(super) fn retain(&mut self, is_wanted: impl Fn(&NodeAddr) -> bool) {
+        self.connections.retain(|node, _| is_wanted(node));
     }
 
     /// Asks all nodes at once. After the first answer the others get `grace` more, so that a dead node does not delay the answers of the
@@ -112,9 +132,9 @@ impl Inquiry {
             .into_iter()
             .map(|(node, question)| {
                 let connection = self.connections.remove(&node);
-                let (upstream, mode) = (&self.upstream, self.mode);
+                let upstream = &self.upstream;
                 async move {
-                    let asked = timeout(upstream.connect_timeout, ask_one(upstream, mode, connection, &node, question)).await;
+                    let asked = timeout(upstream.connect_timeout, ask_node(upstream, connection, &node, question)).await;
                     (node, asked.unwrap_or(Err(AskError::TimedOut(upstream.connect_timeout))))
                 }
             })
@@ -125,7 +145,7 @@ impl Inquiry {
         while let Ok(Some((node, asked))) = timeout_at(deadline, pending.next()).await {
             let answer = asked.map(|(connection, answer)| {
                 deadline = deadline.min(Instant::now() + grace);
-                connections.push((node.clone(), connection));
+                connections.push((node.clone(), (connection, answer.id.clone())));
                 answer
             });
             answers.push((node, answer));
@@ -146,12 +166,10 @@ pub(super) async fn ask_server(
     server: SocketAddr,
 ) -> Result<(MultiplexedConnection, ServerFacts), AskError> {
     let asked = async {
-        let connection = begin(upstream, dial_server(server, address, upstream).await).await?;
-        ask_one(upstream, Mode::Static, Some(connection), address, Question::Facts).await
+        let mut connection = begin(upstream, dial_server(server, address, upstream).await).await?;
+        ask_facts(&mut connection, Mode::Static).await.map(|facts| (connection, facts))
     };
-    let (connection, answer) =
-        timeout(upstream.connect_timeout, asked).await.map_err(|_| AskError::TimedOut(upstream.connect_timeout))??;
-    Ok((connection, answer.facts))
+    timeout(upstream.connect_timeout, asked).await.map_err(|_| AskError::TimedOut(upstream.connect_timeout))?
 }
 
 /// Asks the independent server at `address` about itself, on a new connection.
@@ -159,8 +177,8 @@ pub(super) async fn ask_server(
 /// # Errors
 /// It gives no answer, or is not a primary that weft can use.
 pub(super) async fn ask_primary(upstream: &UpstreamConfig, address: &NodeAddr) -> Result<ServerFacts, AskError> {
-    let asked = timeout(upstream.connect_timeout, ask_one(upstream, Mode::Static, None, address, Question::Facts)).await;
-    Ok(asked.map_err(|_| AskError::TimedOut(upstream.connect_timeout))??.1.facts)
+    let asked = async { ask_facts(&mut connect(upstream, address).await?, Mode::Static).await };
+    timeout(upstream.connect_timeout, asked).await.map_err(|_| AskError::TimedOut(upstream.connect_timeout))?
 }
 
 /// A connection to the server that is the primary of the static shard `name` in `map`.
@@ -183,37 +201,55 @@ pub async fn connect_shard(upstream: &UpstreamConfig, shard: &StaticShard) -> Re
         Some(config) => Sentinels::new(config, upstream, &Default::default()).primary(true).await?,
         None => shard.address.clone(),
     };
-    let (connection, answer) = ask_one(upstream, Mode::Static, None, &address, Question::Facts).await?;
-    Ok((connection, answer.facts))
+    let mut connection = connect(upstream, &address).await?;
+    ask_facts(&mut connection, Mode::Static).await.map(|facts| (connection, facts))
 }
 
-async fn ask_one(
+/// Asks the cluster's node at `node`, on `line` if there is one.
+async fn ask_node(
     upstream: &UpstreamConfig,
-    mode: Mode,
-    connection: Option<MultiplexedConnection>,
+    line: Option<Line>,
     node: &NodeAddr,
     question: Question,
 ) -> Result<(MultiplexedConnection, Answer), AskError> {
-    let mut connection = match connection {
-        Some(connection) => connection,
-        None => connect(upstream, node).await?,
+    let is_new = line.is_none();
+    let (mut connection, mut id) = match line {
+        Some(line) => line,
+        None => (connect(upstream, node).await?, None),
     };
-    let info: String = redis::cmd("INFO").arg(&ServerFacts::SECTIONS).query_async(&mut connection).await?;
-    let facts = ServerFacts::from_info(&info).ok_or(AskError::NotRedis)?;
-    facts.check(mode)?;
+    let facts = ask_facts(&mut connection, Mode::Cluster).await?;
     let view = match question {
         Question::Facts => None,
-        Question::View => Some(View {
-            map: match redis::cmd("CLUSTER").arg("SHARDS").query_async::<Value>(&mut connection).await {
-                Ok(reply) => discovery::from_shards(&reply, node, upstream.tls.is_some())?,
-                // The command is denied or renamed, as in some managed services.
-                Err(error) if error.is_io_error() => return Err(error.into()),
-                Err(_) => discovery::from_slots(&redis::cmd("CLUSTER").arg("SLOTS").query_async(&mut connection).await?, node)?,
-            },
-            cluster_epoch: redis::cmd("CLUSTER").arg("INFO").query_async(&mut connection).await.map_or(0, |info: String| epoch_of(&info)),
-        }),
+        Question::View => Some(ask_view(upstream, &mut connection, node).await?),
     };
-    Ok((connection, Answer { facts, view }))
+    let is_listed = |id: &String| view.as_ref().is_none_or(|view| view.report.nodes.contains_key(id));
+    // `CLUSTER RESET HARD` gives a node another ID and keeps its connections.
+    if is_new || id.as_ref().is_some_and(|id| !is_listed(id)) {
+        id = match redis::cmd("CLUSTER").arg("MYID").query_async(&mut connection).await {
+            Ok(id) => Some(id).filter(is_listed),
+            Err(error) if error.is_io_error() || matches!(error.code(), Some("LOADING" | "BUSY")) => return Err(error.into()),
+            Err(_) => None,
+        };
+    }
+    Ok((connection, Answer { facts, id, view }))
+}
+
+async fn ask_facts(connection: &mut MultiplexedConnection, mode: Mode) -> Result<ServerFacts, AskError> {
+    let info: String = redis::cmd("INFO").arg(&ServerFacts::SECTIONS).query_async(connection).await?;
+    let facts = ServerFacts::from_info(&info).ok_or(AskError::NotRedis)?;
+    facts.check(mode)?;
+    Ok(facts)
+}
+
+async fn ask_view(upstream: &UpstreamConfig, connection: &mut MultiplexedConnection, node: &NodeAddr) -> Result<View, AskError> {
+    let report = match redis::cmd("CLUSTER").arg("SHARDS").query_async::<Value>(connection).await {
+        Ok(reply) => discovery::from_shards(&reply, node, upstream.tls.is_some())?,
+        // The command is denied or renamed, as in some managed services.
+        Err(error) if error.is_io_error() => return Err(error.into()),
+        Err(_) => discovery::from_slots(&redis::cmd("CLUSTER").arg("SLOTS").query_async(connection).await?, node)?,
+    };
+    let cluster_epoch = redis::cmd("CLUSTER").arg("INFO").query_async(connection).await.map_or(0, |info: String| epoch_of(&info));
+    Ok(View { cluster_epoch, report })
 }
 
 /// A connection to `node`.

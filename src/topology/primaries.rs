@@ -11,8 +11,8 @@
 //! | another server, or a restarted one, that is a primary | end, then lead to that server |
 //! | a replica, or the server of another shard | end; until there is a primary, clients wait |
 //!
-//! With [`Sentinels`], these name the address. When they name another one, connections to the old server end at once, whatever it says about
-//! itself: what it still acknowledges will be lost.
+//! With [`Sentinels`], these name the address. When they begin a failover or name another one, connections to the old server end at once,
+//! whatever it says about itself: what it still acknowledges will be lost.
 //!
 //! The next server is connected to only after the last connection to the old one has ended, in every worker ([`Tenure`]). So this process
 //! never uses two servers for one key. Several processes notice a change one after the other.
@@ -105,15 +105,9 @@ impl Primary {
     /// # Errors
     /// There is no primary that weft can use.
     pub(super) async fn look(&mut self, is_hinted: bool) -> Result<(), (NodeAddr, AskError)> {
-        if let Some(sentinels) = &mut self.sentinels {
-            let address = sentinels.primary(is_hinted).await.map_err(|error| (self.address.clone(), error))?;
-            if address != self.address {
-                let before = std::mem::replace(&mut self.address, address);
-                self.published.forget(&before);
-                if let Some(server) = self.leave() {
-                    info!(shard = self.name, %server, next = %self.address, "the sentinels name another primary");
-                }
-            }
+        self.ask_sentinels(is_hinted).await.map_err(|error| (self.address.clone(), error))?;
+        if self.is_being_replaced() {
+            return Ok(());
         }
         let Search { servers, found } = self.search().await;
         let next = match &found {
@@ -153,6 +147,29 @@ impl Primary {
                 Err((self.address.clone(), error))
             }
         }
+    }
+
+    /// Takes over the address that the sentinels name, if the shard has any. Leaves a server that they are replacing or have replaced.
+    async fn ask_sentinels(&mut self, is_hinted: bool) -> Result<(), AskError> {
+        if self.is_being_replaced()
+            && let Some(server) = self.leave()
+        {
+            info!(shard = self.name, %server, "a sentinel begins a failover; clients wait for its result");
+        }
+        let Some(sentinels) = &mut self.sentinels else { return Ok(()) };
+        let address = sentinels.primary(is_hinted).await?;
+        if address != self.address {
+            let before = std::mem::replace(&mut self.address, address);
+            self.published.forget(&before);
+            if let Some(server) = self.leave() {
+                info!(shard = self.name, %server, next = %self.address, "the sentinels name another primary");
+            }
+        }
+        Ok(())
+    }
+
+    fn is_being_replaced(&self) -> bool {
+        self.sentinels.as_ref().is_some_and(|sentinels| sentinels.is_replacing(&self.address))
     }
 
     /// Whether the workers are already connected to `next`. A server that does not tell its run is known by its address.

@@ -90,7 +90,7 @@ impl Topology {
     async fn follow_cluster(config: &ClusterConfig, upstream: &UpstreamConfig) -> Result<Self, UnfitShards> {
         let published = Published::new(SlotMap::new(Mode::Cluster, Vec::new()));
         let mut control = Control::new(config, upstream, &published);
-        control.first_rounds(upstream.connect_timeout).await.map_err(UnfitShards)?;
+        control.first_rounds().await.map_err(UnfitShards)?;
         let (wake, mut tasks) = (Arc::new(Notify::new()), JoinSet::new());
         tasks.spawn(control.run(Arc::clone(&wake)));
         Ok(Self::of(&published, wake, tasks))

@@ -15,6 +15,9 @@
 //!
 //! A sentinel that the majority has outvoted is *stale* until it names another address. It does not win because the others are away. Its
 //! answer counts only if no other answers and the known server is no primary any more.
+//!
+//! The sentinels name a replica about a second after they have promoted it. In a planned failover the old primary takes writes meanwhile,
+//! and these are lost. So weft leaves it earlier, when the leader tells that it has chosen the replica ([`Sentinels::is_replacing`]).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -24,7 +27,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
@@ -46,9 +49,14 @@ pub(super) struct Sentinels {
     /// What the stale sentinels name, by their places in the configuration.
     stale: HashMap<usize, NodeAddr>,
     is_silent: bool,
+    /// The listeners note here which primary a sentinel is about to replace.
+    replaced: watch::Receiver<Replaced>,
     /// A task for each sentinel, which hears of failovers.
     _listeners: JoinSet<()>,
 }
+
+/// A primary for which a sentinel has chosen a successor, and when it told so.
+type Replaced = Option<(NodeAddr, Instant)>;
 
 /// The answer of one sentinel.
 struct Vote {
@@ -62,9 +70,9 @@ impl Sentinels {
     /// The sentinels that `config` names. `wake` is notified when they report a failover.
     pub(super) fn new(config: &SentinelConfig, servers: &UpstreamConfig, wake: &Arc<Notify>) -> Self {
         let upstream = UpstreamConfig { credentials: config.credentials.clone(), ..servers.clone() };
-        let mut listeners = JoinSet::new();
+        let (mut listeners, (note, replaced)) = (JoinSet::new(), watch::channel(None));
         for sentinel in &config.sentinels {
-            listeners.spawn(listen(sentinel.clone(), config.master.clone(), upstream.clone(), Arc::clone(wake)));
+            listeners.spawn(listen(sentinel.clone(), config.master.clone(), upstream.clone(), Arc::clone(wake), note.clone()));
         }
         Self {
             config: config.clone(),
@@ -74,6 +82,7 @@ impl Sentinels {
             due: Instant::now(),
             stale: HashMap::new(),
             is_silent: false,
+            replaced,
             _listeners: listeners,
         }
     }
@@ -106,6 +115,11 @@ impl Sentinels {
             self.known.as_ref().unwrap_or(&first.address).clone()
         });
         Ok(self.known.insert(address).clone())
+    }
+
+    /// Whether a failover of the primary at `address` has just begun. That ends after [`PROMOTION_MAX`], because the failover may fail.
+    pub(super) fn is_replacing(&self, address: &NodeAddr) -> bool {
+        self.replaced.borrow().as_ref().is_some_and(|(replaced, since)| replaced == address && since.elapsed() < PROMOTION_MAX)
     }
 
     /// The primary according to `votes`; `None` if they name no server that may replace the known one.
@@ -195,13 +209,13 @@ impl Sentinels {
 }
 
 /// Notifies `wake` when `sentinel` reports a failover of `master`, and when it can be heard again.
-async fn listen(sentinel: NodeAddr, master: String, upstream: UpstreamConfig, wake: Arc<Notify>) {
+async fn listen(sentinel: NodeAddr, master: String, upstream: UpstreamConfig, wake: Arc<Notify>, replaced: watch::Sender<Replaced>) {
     loop {
         let subscribed = async {
             let mut sentinel = subscriber(&upstream, &sentinel).await?;
             sentinel.subscribe("+switch-master").await?;
             // The sentinel that leads a failover tells `+switch-master` only when all replicas follow. weft's user may lack these channels.
-            for event in ["+promoted-slave", "+monitor"] {
+            for event in ["+selected-slave", "+promoted-slave", "+monitor"] {
                 let _ = sentinel.subscribe(event).await;
             }
             Ok::<_, AskError>(sentinel.into_on_message())
@@ -209,8 +223,15 @@ async fn listen(sentinel: NodeAddr, master: String, upstream: UpstreamConfig, wa
         if let Ok(Ok(mut messages)) = timeout(upstream.connect_timeout, subscribed).await {
             wake.notify_one();
             while let Some(message) = messages.next().await {
+                let text = String::from_utf8_lossy(message.get_payload_bytes());
+                let words: Vec<&str> = text.split(' ').collect();
+                if let ("+selected-slave", [.., "@", name, host, port]) = (message.get_channel_name(), &words[..])
+                    && *name == master
+                {
+                    replaced.send_replace(port.parse().ok().and_then(|port| NodeAddr::new(host, port)).zip(Some(Instant::now())));
+                }
                 // Each event has the master's name among its words.
-                if message.get_payload_bytes().split(|byte| *byte == b' ').any(|word| word == master.as_bytes()) {
+                if words.contains(&master.as_str()) {
                     wake.notify_one();
                 }
             }
@@ -224,6 +245,9 @@ const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// How long to wait for the other sentinels when the majority names the known primary. Their answers tell which are stale.
 const GRACE: Duration = Duration::from_millis(100);
+
+/// How long clients wait for the sentinels to name a replica that they have chosen. Common clients wait 3 s for a reply.
+const PROMOTION_MAX: Duration = Duration::from_millis(2500);
 
 /// The pause before the next attempt to hear a sentinel.
 const LISTEN_PAUSE: Duration = Duration::from_secs(1);

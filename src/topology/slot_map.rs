@@ -5,13 +5,15 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use super::numbering::{self, Order};
 use super::tenure::Tenure;
 use crate::affinity::Affinity;
 use crate::node_addr::NodeAddr;
 use crate::ring::{Pool, Ring};
 use crate::slot::{SLOT_COUNT, Slot};
 
-/// The number of a shard in one [`SlotMap`]. The number may change from one epoch to the next; the shard's name does not.
+/// The number of a shard in this process. A static shard has its place in the layout. A cluster's shard keeps its number when slots move
+/// and when others come or go, so the numbers may have gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(u16);
 
@@ -21,7 +23,7 @@ impl ShardId {
         Self(index)
     }
 
-    /// The shard's number, for indexing a table with an entry for each of [`SlotMap::shards`].
+    /// The shard's number, for indexing a table. It is not the shard's position in [`SlotMap::shards`].
     pub const fn index(self) -> usize {
         self.0 as usize
     }
@@ -59,7 +61,10 @@ pub struct SlotMap {
     epoch: u64,
     mode: Mode,
     shards: Box<[Shard]>,
-    /// An entry for each slot: a shard's index, or [`UNOWNED`].
+    /// The number of each of `shards`, and for each number its position there, or [`UNOWNED`].
+    ids: Arc<[ShardId]>,
+    positions: Box<[u16]>,
+    /// An entry for each slot: a shard's number, or [`UNOWNED`].
     owners: Box<[u16]>,
     /// An entry for each [`BLOCK`] of slots: their common value in `owners`, or [`MIXED`]. Nearly all look-ups end here. The table is so
     /// small that it stays in the processor's nearest cache, unlike the 32 KiB of `owners`.
@@ -68,9 +73,25 @@ pub struct SlotMap {
     affinity: Affinity,
     /// What says which server is the primary of each static shard; `None` in a cluster.
     tenures: Box<[Option<Tenure>]>,
+    /// How connections make sure of each of `shards`.
+    id_checks: Box<[IdCheck]>,
+    /// Empty with static shards.
+    orders: Box<[Order]>,
     /// Places the keys of the slots from this one on. The owners of those slots only carry channels.
     ring: Option<(u16, Arc<Ring>)>,
     moves: Moves,
+}
+
+/// How a new connection makes sure that it has reached a cluster's node, and not another one that has got its address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum IdCheck {
+    /// It does not: the shard is static, or the nodes do not tell their IDs.
+    #[default]
+    None,
+    /// It asks for the ID. It accepts a node that may not tell it, or that runs a long script, which must be open to SCRIPT KILL.
+    Asked,
+    /// It needs the ID, because another node has answered at this address.
+    Required,
 }
 
 /// What workers have to know of a reshard of static shards.
@@ -111,6 +132,10 @@ impl SlotMap {
         Self {
             epoch: 0,
             mode,
+            ids: (0..MIXED).take(shards.len()).map(ShardId).collect(),
+            positions: (0..MIXED).take(shards.len()).collect(),
+            id_checks: vec![IdCheck::None; shards.len()].into(),
+            orders: Box::default(),
             shards: shards.into_iter().map(|(shard, _)| shard).collect(),
             owners,
             blocks,
@@ -119,6 +144,33 @@ impl SlotMap {
             ring: None,
             moves: Moves::default(),
         }
+    }
+
+    /// This new map of a cluster, with the numbers that its shards have `before`; see [`numbering`].
+    pub(super) fn succeeding(mut self, before: &Self) -> Self {
+        let ids = numbering::numbers(&self, before);
+        for owner in self.owners.iter_mut().chain(&mut self.blocks) {
+            *owner = ids.get(usize::from(*owner)).map_or(*owner, |id| id.0);
+        }
+        self.positions = vec![UNOWNED; ids.iter().map(|id| id.index() + 1).max().unwrap_or(0)].into();
+        ids.iter().zip(0..).for_each(|(id, position)| self.positions[id.index()] = position);
+        self.ids = ids.into();
+        Self { orders: numbering::orders(&self, before), ..self }
+    }
+
+    /// The same map with the check that `check_of` gives for each shard.
+    pub(super) fn with_id_checks(self, check_of: impl Fn(&Shard) -> IdCheck) -> Self {
+        Self { id_checks: self.shards.iter().map(check_of).collect(), ..self }
+    }
+
+    /// How connections make sure of the primary of `id`.
+    pub fn id_check(&self, id: ShardId) -> IdCheck {
+        self.position(id).map_or(IdCheck::None, |position| self.id_checks[position])
+    }
+
+    /// The orders in which scans may be visiting the shards of a cluster, the present one first.
+    pub fn orders(&self) -> &[Order] {
+        &self.orders
     }
 
     /// The same map under another epoch.
@@ -176,16 +228,16 @@ impl SlotMap {
 
     /// The same map with another primary of the static shard `name`: its address, and the tenure that says which server that is.
     pub fn with_primary(mut self, name: &str, address: NodeAddr, tenure: Tenure) -> Self {
-        if let Some(id) = self.shard_named(name) {
-            self.shards[id.index()].address = address;
-            self.tenures[id.index()] = Some(tenure);
+        if let Some(position) = self.shards.iter().position(|shard| shard.name == name) {
+            self.shards[position].address = address;
+            self.tenures[position] = Some(tenure);
         }
         self
     }
 
     /// What says which server is the primary of the static shard `id`; `None` in a cluster, whose nodes say it themselves.
     pub fn tenure(&self, id: ShardId) -> Option<&Tenure> {
-        self.tenures.get(id.index())?.as_ref()
+        self.tenures.get(self.position(id)?)?.as_ref()
     }
 
     /// The rules for which keys are kept on one shard.
@@ -204,33 +256,36 @@ impl SlotMap {
         (owner != UNOWNED).then_some(ShardId(owner))
     }
 
-    /// The shard numbered `id`; `None` if the ID belongs to another map with more shards.
+    /// The shard numbered `id`; `None` if only an older map has it.
     #[inline]
     pub fn shard(&self, id: ShardId) -> Option<&Shard> {
-        self.shards.get(id.index())
+        self.shards.get(usize::from(*self.positions.get(id.index())?))
     }
 
-    /// Every shard; a shard's position is its [`ShardId`].
+    /// Where the shard `id` is in [`shards`](Self::shards).
+    pub fn position(&self, id: ShardId) -> Option<usize> {
+        self.positions.get(id.index()).filter(|position| **position != UNOWNED).map(|position| usize::from(*position))
+    }
+
+    /// Every shard: static ones in the order of the layout, those of a cluster in the order of their first slots.
     pub fn shards(&self) -> &[Shard] {
         &self.shards
     }
 
-    /// Every shard's id, in order.
+    /// The number of each of [`shards`](Self::shards).
     pub fn ids(&self) -> impl ExactSizeIterator<Item = ShardId> + use<> {
-        (0..self.shards.len() as u16).map(ShardId)
+        let ids = Arc::clone(&self.ids);
+        (0..ids.len()).map(move |position| ids[position])
     }
 
     /// The shard called `name`.
     pub fn shard_named(&self, name: &str) -> Option<ShardId> {
-        self.ids().find(|id| self.shards[id.index()].name == name)
+        self.ids.get(self.shards.iter().position(|shard| shard.name == name)?).copied()
     }
 
     /// The shard whose primary or replica listens at `address`.
     pub fn find(&self, address: &NodeAddr) -> Option<ShardId> {
-        self.ids().find(|id| {
-            let shard = &self.shards[id.index()];
-            shard.address == *address || shard.replicas.contains(address)
-        })
+        self.ids.get(self.shards.iter().position(|shard| shard.address == *address || shard.replicas.contains(address))?).copied()
     }
 
     /// The kind of servers.
@@ -255,6 +310,11 @@ impl SlotMap {
         ranges
     }
 
+    /// The lowest slot that `id` owns.
+    pub fn first_slot(&self, id: ShardId) -> Option<Slot> {
+        Slot::new(self.owners.iter().position(|owner| *owner == id.0)? as u16)
+    }
+
     /// How many slots have an owner.
     pub fn covered(&self) -> usize {
         self.owners.iter().filter(|owner| **owner != UNOWNED).count()
@@ -262,13 +322,18 @@ impl SlotMap {
 
     /// Whether `other` is equal except for its epoch.
     pub fn agrees_with(&self, other: &Self) -> bool {
-        self.places_like(other) && self.shards == other.shards && self.tenures == other.tenures && self.moves == other.moves
+        self.places_like(other)
+            && self.shards == other.shards
+            && self.tenures == other.tenures
+            && self.id_checks == other.id_checks
+            && self.moves == other.moves
     }
 
     /// Whether `other` has the same shards under the same numbers, with the same keys.
     pub fn places_like(&self, other: &Self) -> bool {
         let is_named_alike = self.shards.iter().map(|shard| &shard.name).eq(other.shards.iter().map(|shard| &shard.name));
         is_named_alike
+            && self.ids == other.ids
             && self.mode == other.mode
             && self.owners == other.owners
             && self.affinity == other.affinity

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use crate::config::Credentials;
 use crate::resp::{Proto, Request, Value};
-use crate::topology::Register;
 use crate::topology::layout::Head;
+use crate::topology::{IdCheck, Register};
 
 /// How to introduce a connection; the same for all connections of a worker.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +25,8 @@ pub struct Handshake {
     pub register: Option<Arc<Register>>,
     /// The name of the server's shard.
     pub shard: Rc<str>,
+    /// In a cluster, that name is the ID of the node. This says how the connection makes sure of it.
+    pub id_check: IdCheck,
 }
 
 impl Handshake {
@@ -43,6 +45,9 @@ impl Handshake {
         // In this order, `weft reshard` either finds the connection by its name, or the connection finds the fence.
         requests.push(Request::new(&["CLIENT", "SETNAME", self.register.as_ref().map_or("weft", |register| register.name())]));
         requests.extend(self.register.iter().map(|_| Request::new(&Head::READ)));
+        if self.id_check != IdCheck::None {
+            requests.push(Request::new(&["CLUSTER", "MYID"]));
+        }
         if db != 0 {
             requests.push(Request::new(&["SELECT", &db.to_string()]));
         }
@@ -58,6 +63,13 @@ impl Handshake {
             b"GETRANGE" if !self.register.as_ref()?.admits(&self.shard, Value::parse(reply).ok()?.text()?) => {
                 Some("the server has another layout than this proxy".to_owned())
             }
+            b"CLUSTER" => match error_text(reply) {
+                Some(error) if self.id_check == IdCheck::Required || !error.starts_with("BUSY") && !error.starts_with("NOPERM") => {
+                    Some(error)
+                }
+                Some(_) => None,
+                None => (Value::parse(reply).ok()?.text()? != self.shard.as_bytes()).then(|| "another node has this address".to_owned()),
+            },
             _ => None,
         }
     }

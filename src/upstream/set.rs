@@ -20,9 +20,12 @@ pub struct Upstreams {
     counts: Arc<WorkerMetrics>,
     /// A copy for this worker: each request takes a reference, and a count that all workers share would move between their caches.
     map: RefCell<Rc<SlotMap>>,
-    /// The primary of each shard, by [`ShardId`].
+    /// The primary of each shard, in the order of the map.
     primaries: RefCell<Vec<Rc<Node>>>,
-    /// The version at which each of them became the primary.
+    /// The primaries by [`ShardId`]. Commands that were queued earlier may have the number of a cluster's shard that is gone. It leads to
+    /// the node that took over the shard's first slot, which redirects what is not for it.
+    by_id: RefCell<Vec<Rc<Node>>>,
+    /// The version at which each of `primaries` became one.
     since: RefCell<Vec<u64>>,
     /// Grows with every change, for callers that cache something derived from the map.
     version: Cell<u64>,
@@ -37,6 +40,7 @@ impl Upstreams {
             counts,
             map: RefCell::new(Rc::new(SlotMap::clone(&map))),
             primaries: RefCell::default(),
+            by_id: RefCell::default(),
             since: RefCell::default(),
             version: Cell::new(0),
         };
@@ -49,20 +53,20 @@ impl Upstreams {
         Rc::clone(&self.map.borrow())
     }
 
-    /// The primary of `shard`; `None` if the shard belongs to an older map with more shards.
+    /// The primary of `shard`; `None` if it is a static shard that only an older map has.
     pub fn primary(&self, shard: ShardId) -> Option<Rc<Node>> {
-        self.primaries.borrow().get(shard.index()).cloned()
+        self.by_id.borrow().get(shard.index()).cloned()
     }
 
     /// Asks the [`primary`](Self::primary) of `shard`, without taking a reference to it.
     #[inline(always)]
     pub fn with_primary<T>(&self, shard: ShardId, ask: impl FnOnce(&Node) -> T) -> Option<T> {
-        self.primaries.borrow().get(shard.index()).map(|node| ask(node))
+        self.by_id.borrow().get(shard.index()).map(|node| ask(node))
     }
 
     /// The [`version`](Self::version) at which the primary of `shard` replaced another.
     pub fn primary_since(&self, shard: ShardId) -> u64 {
-        self.since.borrow().get(shard.index()).copied().unwrap_or_default()
+        self.map.borrow().position(shard).and_then(|position| self.since.borrow().get(position).copied()).unwrap_or_default()
     }
 
     /// Every shard's primary.
@@ -98,19 +102,21 @@ impl Upstreams {
 
     /// Switches to `map`. Nodes that it still names keep their connections; the others are closed.
     pub fn apply(&self, map: Arc<SlotMap>) {
-        let before = self.primaries();
+        let (former, before) = (self.map(), self.primaries());
         let after: Vec<Rc<Node>> = map
             .shards()
             .iter()
             .zip(map.ids())
             .map(|(shard, id)| {
-                let tenure = map.tenure(id);
-                match before.iter().find(|node| *node.address() == shard.address && node.tenure() == tenure) {
+                let (tenure, id_check) = (map.tenure(id), map.id_check(id));
+                // A node that is known to be displaced gets new connections: those that it has may lead to the other one.
+                let is_same = |old: ShardId| former.id_check(old) == id_check && former.tenure(old) == tenure;
+                let kept = former.shard_named(&shard.name).filter(|old| is_same(*old)).and_then(|old| before.get(former.position(old)?));
+                match kept.filter(|node| *node.address() == shard.address) {
                     Some(node) => Rc::clone(node),
                     None => {
-                        let (handshake, config) =
-                            (Handshake { shard: shard.name.as_str().into(), ..self.handshake.clone() }, self.config.clone());
-                        Node::new(shard.address.clone(), tenure.cloned(), handshake, config, Arc::clone(&self.counts))
+                        let handshake = Handshake { shard: shard.name.as_str().into(), id_check, ..self.handshake.clone() };
+                        Node::new(shard.address.clone(), tenure.cloned(), handshake, self.config.clone(), Arc::clone(&self.counts))
                     }
                 }
             })
@@ -123,9 +129,30 @@ impl Upstreams {
         };
         self.since.replace(since);
         before.iter().filter(|node| !after.iter().any(|other| Rc::ptr_eq(node, other))).for_each(|node| node.close());
+        self.by_id.replace(self.number(&map, &after));
         self.primaries.replace(after);
         self.map.replace(Rc::new(SlotMap::clone(&map)));
         self.version.set(version);
+    }
+
+    /// `primaries`, which are those of the new `map`, by their numbers.
+    fn number(&self, map: &SlotMap, primaries: &[Rc<Node>]) -> Vec<Rc<Node>> {
+        if map.mode() == Mode::Static {
+            return primaries.to_vec();
+        }
+        let (before, known) = (self.map(), self.by_id.borrow());
+        let heir = |id: ShardId| {
+            let position =
+                self.primaries.borrow().iter().position(|node| known.get(id.index()).is_some_and(|known| Rc::ptr_eq(node, known)))?;
+            map.position(map.owner(before.first_slot(before.ids().nth(position)?)?)?)
+        };
+        let count = map.ids().map(|id| id.index() + 1).fold(known.len(), usize::max);
+        (0..=u16::MAX)
+            .take(count)
+            .map(ShardId::new)
+            .filter_map(|id| primaries.get(map.position(id).or_else(|| heir(id)).unwrap_or(0)))
+            .cloned()
+            .collect()
     }
 
     /// Gives up connections that do not answer. Must be called a few times a second.

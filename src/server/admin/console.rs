@@ -162,7 +162,7 @@ async fn shards(shared: &Shared) -> Vec<Json> {
     };
     let (map, silent) = (shared.topology.current(), shared.topology.silent());
     let shard = |id: ShardId| {
-        let (shard, report) = (map.shard(id)?, reports.get(id.index()).and_then(Option::as_ref));
+        let (shard, report) = (map.shard(id)?, reports.get(map.position(id)?).and_then(Option::as_ref));
         let figure = |name: &str| report.and_then(|report: &ShardReport| report.info.get(name)?.parse::<u64>().ok());
         Some(json!({
             "name": shard.name,

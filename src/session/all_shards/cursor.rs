@@ -5,15 +5,29 @@
 //! suffice for tables of 2^36 keys. A cursor that does not fit is refused, not truncated. 0 begins a scan, and 0 ends it.
 //!
 //! Static shards need only 10 of the 14 bits. The others count the switches of `weft reshard`. After a switch a scan begins again, because
-//! keys may have moved to a shard that it has passed. The shards of a cluster are numbered by their slots, so a failover
-//! changes nothing. When slots move during a scan, the scan may miss keys that move with them, as with any client that scans a cluster.
+//! keys may have moved to a shard that it has passed.
+//!
+//! # In a cluster
+//!
+//! A scan visits the shards in the [`Order`] that they had when it began, and its cursor carries that order's mark. So it goes on while
+//! slots move, through any weft that has seen the order. Otherwise it begins again: a primary has come or gone, or the weft is newer than
+//! the order. A scan may miss keys that move with their slots, as with any client that scans a cluster.
+//!
+//! Clients in JavaScript keep 53 bits of a cursor, so the mark takes one of two places:
+//!
+//! | the server's cursor | the mark |
+//! |---|---|
+//! | has up to 29 bits | is in the 10 bits above it. Servers ignore these, so a weft that knows no marks can continue the scan |
+//! | has more | shares the low 13 bits with the shard's number, and bit 13 says so |
 
 use std::str;
+
+use crate::topology::Order;
 
 /// Where a scan continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// The shard's number.
+    /// The shard's place in the order of the scan.
     pub(super) shard: usize,
     /// The server's own cursor.
     pub(super) position: u64,
@@ -46,6 +60,30 @@ impl Cursor {
         if switches > 0 && shard >> STATIC_BITS != 0 { Self::default() } else { Self { shard, ..self } }
     }
 
+    /// The cursor for a client whose scan visits a cluster in `order`.
+    pub(super) fn marked_by(self, order: &Order) -> Self {
+        match self {
+            _ if self == Self::default() => self,
+            Self { position, .. } if position >> NARROW_BITS == 0 => {
+                Self { position: narrow_mark(order) << NARROW_BITS | position, ..self }
+            }
+            Self { shard, .. } => Self { shard: WIDE + wide_mark(order) + shard, ..self },
+        }
+    }
+
+    /// Where a client's cursor continues in a cluster, and in which of `orders`. The first is the present one.
+    pub(super) fn among(self, orders: &[Order]) -> Option<(Self, &Order)> {
+        let (present, mark) = (orders.first()?, self.position >> NARROW_BITS);
+        let unmarked = |order: &Order| match self.shard.checked_sub(WIDE) {
+            _ if mark == 0 => Some(self),
+            Some(marked) => {
+                marked.checked_sub(wide_mark(order)).filter(|shard| *shard < order.shards.len()).map(|shard| Self { shard, ..self })
+            }
+            None => (mark == narrow_mark(order)).then_some(Self { position: self.position ^ mark << NARROW_BITS, ..self }),
+        };
+        Some(orders.iter().find_map(|order| Some((unmarked(order)?, order))).unwrap_or((Self::default(), present)))
+    }
+
     /// The number for the client. `None` if it does not fit.
     pub(super) fn number(self) -> Option<u64> {
         let fits = self.position <= u64::MAX >> SHARD_BITS && self.shard as u64 <= SHARD_MASK;
@@ -57,6 +95,20 @@ fn mark(switches: u64) -> usize {
     (switches << STATIC_BITS & SHARD_MASK) as usize
 }
 
+/// Never 0, which is a cursor without a mark.
+fn narrow_mark(order: &Order) -> u64 {
+    u64::from(order.mark) % ((1 << MARK_BITS) - 1) + 1
+}
+
+/// The first of as many numbers below [`WIDE`] as `order` has shards.
+fn wide_mark(order: &Order) -> usize {
+    let shards = order.shards.len().clamp(1, WIDE);
+    order.mark as usize % (WIDE / shards) * shards
+}
+
+const NARROW_BITS: u32 = 29;
+const MARK_BITS: u32 = 10;
+const WIDE: usize = 1 << 13;
 const STATIC_BITS: u32 = 10;
 const SHARD_BITS: u32 = 14;
 const SHARD_MASK: u64 = (1 << SHARD_BITS) - 1;
@@ -93,6 +145,18 @@ mod tests {
             }
         }
         assert_eq!(visited, [(0, 0), (0, 7), (1, 0), (1, 7), (2, 0), (2, 7)]);
+    }
+
+    #[test]
+    fn a_cursor_finds_its_order_or_begins_again() {
+        let orders = [7, u32::MAX].map(|mark| Order { mark, shards: (0..3).map(crate::topology::ShardId::new).collect() });
+        for (shard, position) in [(0, 1), (2, 0), (1, (1 << 29) - 1), (0, 1 << 29), (2, (1 << 39) - 1)] {
+            let cursor = Cursor { shard, position };
+            let marked = cursor.marked_by(&orders[1]);
+            assert!(marked.number().is_some_and(|number| number < 1 << 53));
+            assert_eq!(marked.among(&orders), Some((cursor, &orders[1])));
+            assert_eq!(marked.among(&orders[..1]), Some((Cursor::default(), &orders[0])));
+        }
     }
 
     #[test]

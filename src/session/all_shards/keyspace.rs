@@ -56,12 +56,12 @@ impl Session {
     }
 
     async fn names(&self, request: &Request) -> Result<Bytes, ExecError> {
+        let map = self.context.upstreams.map();
         let replies = self.context.engine.every_shard(request, self.client.profile.db, self.client.proto()).await?;
         if let Some(error) = replies.iter().find(|reply| route::is_error(reply)) {
             return Ok(error.clone());
         }
         room::afford(room::of_elements(&replies)).await?;
-        let map = self.context.upstreams.map();
         let names: Vec<Bytes> = map.ids().zip(&replies).flat_map(|(shard, reply)| users_own(&map, shard, reply)).collect();
         Ok(self.write_names(Vec::new(), &names))
     }
@@ -74,7 +74,9 @@ impl Session {
             if total <= 0 {
                 break;
             }
-            let Some(shard) = pick(&sizes, fastrand::i64(0..total)) else { break };
+            let Some(shard) = pick(&sizes, fastrand::i64(0..total)).and_then(|at| self.context.upstreams.map().ids().nth(at)) else {
+                continue;
+            };
             let name = engine.one_shard(shard, &Request::new(&["EVAL", RANDOM, "0"]), db, proto).await?;
             let is_copy = |name: &Bytes| self.context.upstreams.map().is_copy(shard, name);
             if Value::parse(&name).is_ok_and(|name| !matches!(name, Value::Null) && !name.text().is_some_and(is_copy)) {
@@ -85,9 +87,17 @@ impl Session {
     }
 
     async fn scan(&self, request: &Request) -> Result<Bytes, ExecError> {
-        let Some(cursor) = Cursor::parse(request.arg(1)) else { return error(error_reply::INVALID_CURSOR) };
+        let Some(given) = Cursor::parse(request.arg(1)) else { return error(error_reply::INVALID_CURSOR) };
         let map = self.context.upstreams.map();
-        let (cursor, shards) = (cursor.under(map.moves().switches), map.ids().collect::<Vec<ShardId>>());
+        let (cursor, order) = match given.among(map.orders()) {
+            Some((cursor, order)) => (cursor, Some(order)),
+            None => (given.under(map.moves().switches), None),
+        };
+        if order.is_some() && cursor == Cursor::default() && given != cursor {
+            // The weft that made the cursor may have a newer map. A client that alternates between the two begins again until they agree.
+            self.context.topology.request_refresh();
+        }
+        let shards: Vec<ShardId> = order.map_or_else(|| map.ids().collect(), |order| order.shards.to_vec());
         let Some(&shard) = shards.get(cursor.shard) else { return Ok(self.page(Cursor::default(), &[])) };
         let position = cursor.position.to_string();
         let mut words: Vec<&[u8]> = vec![b"SCAN", position.as_bytes()];
@@ -99,7 +109,8 @@ impl Session {
         let parts = elements(&reply).ok().flatten().unwrap_or_default();
         let [next, names] = &parts[..] else { return Err(ExecError::Unreachable) };
         let next = Value::parse(next).ok().and_then(|next| std::str::from_utf8(next.text()?).ok()?.parse().ok());
-        let next = cursor.advance(next.ok_or(ExecError::Unreachable)?, shards.len()).marked(map.moves().switches);
+        let next = cursor.advance(next.ok_or(ExecError::Unreachable)?, shards.len());
+        let next = order.map_or_else(|| next.marked(map.moves().switches), |order| next.marked_by(order));
         room::afford(room::of_elements(std::slice::from_ref(names))).await?;
         let names: Vec<Bytes> = users_own(&map, shard, names).collect();
         if next.number().is_none() { error(error_reply::CURSOR_TOO_WIDE) } else { Ok(self.page(next, &names)) }
@@ -144,11 +155,11 @@ const RANDOM: &str = "#!lua flags=no-writes\n\
 /// all keys are weft's.
 const RANDOM_ATTEMPTS_MAX: usize = 32;
 
-/// The shard that has key `number`, if the keys are numbered shard by shard.
-fn pick(sizes: &[i64], mut number: i64) -> Option<ShardId> {
-    for (index, size) in (0..).zip(sizes) {
+/// The position of the shard that has key `number`, if the keys are numbered shard by shard.
+fn pick(sizes: &[i64], mut number: i64) -> Option<usize> {
+    for (index, size) in sizes.iter().enumerate() {
         if number < *size {
-            return Some(ShardId::new(index));
+            return Some(index);
         }
         number -= size;
     }
@@ -168,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_shard_is_picked_as_often_as_it_has_keys() {
-        let shards: Vec<_> = (0..5).map(|number| pick(&[2, 0, 3], number).map(ShardId::index)).collect();
+        let shards: Vec<_> = (0..5).map(|number| pick(&[2, 0, 3], number)).collect();
         assert_eq!(shards, [Some(0), Some(0), Some(2), Some(2), Some(2)]);
         assert_eq!(pick(&[2, 0, 3], 5), None);
     }

@@ -15,7 +15,15 @@ macro_rules! captured {
 
 /// As a client without TLS reads it.
 fn from_shards(reply: &Value, asked: &NodeAddr) -> Result<SlotMap, DiscoveryError> {
-    super::from_shards(reply, asked, false)
+    super::from_shards(reply, asked, false).map(as_named)
+}
+
+fn from_slots(reply: &Value, asked: &NodeAddr) -> Result<SlotMap, DiscoveryError> {
+    super::from_slots(reply, asked).map(as_named)
+}
+
+fn as_named(report: Report) -> SlotMap {
+    report.map(|id| report.nodes[id].clone())
 }
 
 fn node(port: u16) -> NodeAddr {
