@@ -328,7 +328,8 @@ impl Engine {
                 match begun.last_mut() {
                     Some((shard, _, keys)) if *shard == place.site() => keys.push((place, names)),
                     _ => {
-                        let before = connections.iter().position(|watching| watching.is_at(place));
+                        // A connection to a primary that was replaced stays in the watch, which EXEC finds lost.
+                        let before = connections.iter().position(|watching| watching.is_at(place) && !watching.leased.node().is_closed());
                         begun.push((place.site(), before.map(|index| connections.swap_remove(index)), vec![(place, names)]));
                     }
                 }

@@ -150,6 +150,11 @@ impl Subscriber {
         self.wire.close();
     }
 
+    /// Whether it was [closed](Self::close).
+    pub fn is_closed(&self) -> bool {
+        self.wire.is_closed()
+    }
+
     /// Sends a PING when nothing was heard for a while, and asks again for what was refused. Gives the connection up when `is_lost` says so
     /// for the time since the answer was due. Must be called regularly.
     pub fn check_timeouts(&self, now: Instant, is_lost: impl FnOnce(Instant) -> bool) {

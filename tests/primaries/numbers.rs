@@ -1,4 +1,4 @@
-//! Slots move so that the shards of a cluster get another order, and shards come and go. Scans, watches and queued commands go on.
+//! Slots move so that the shards of a cluster get another order, and shards come and go. Scans, watches and subscriptions go on.
 
 use std::collections::HashSet;
 
@@ -142,4 +142,40 @@ fn a_failover_hides_no_key_from_a_scan_and_ends_only_the_watches_of_its_shard() 
     lost.must_ok(&["WATCH", &there[1]]);
     assert_eq!(exec(&mut lost, &there[0]), Reply::NilArray);
     assert_eq!(exec(&mut kept, &elsewhere), Reply::array([Reply::ok()]));
+}
+
+#[test]
+fn a_subscriber_gets_each_message_once_while_slot_0_moves() {
+    let shards = Shards::cluster(Flavor::Redis, 3);
+    let [a, b, c] = [0, 1, 2].map(|node| &shards.servers()[node]);
+    let (weft, stop) = (Weft::start(&shards), AtomicBool::new(false));
+    let mut subscribers = ["SUBSCRIBE news", "PSUBSCRIBE *"].map(|command| {
+        let mut subscriber = weft.client();
+        subscriber.call(command);
+        subscriber
+    });
+    let sent = std::thread::scope(|scope| {
+        let publisher = scope.spawn(|| {
+            let (mut client, start) = (weft.client(), Instant::now());
+            let more = |_: &usize| !stop.load(Ordering::Relaxed) && start.elapsed() < PATIENCE;
+            (0..)
+                .take_while(more)
+                .inspect(|number| assert!(matches!(client.call(&format!("PUBLISH news {number}")), Reply::Integer(_))))
+                .count()
+        });
+        [[b, a, c], [c, a, b]].iter().for_each(|nodes| give(0, nodes, &[&weft]));
+        stop.store(true, Ordering::Relaxed);
+        publisher.join().unwrap()
+    });
+    let mut client = weft.client();
+    let counted = Reply::Array(vec!["news".into(), Reply::Integer(1)]);
+    eventually(PATIENCE, "the new shard counts the subscriber", || client.call("PUBSUB NUMSUB news") == counted);
+    client.must_int(&format!("PUBLISH news {sent}"), 2);
+    for subscriber in &mut subscribers {
+        let mut got: Vec<usize> =
+            (0..=sent).map(|_| subscriber.receive().items().unwrap().last().unwrap().text().unwrap().parse().unwrap()).collect();
+        // Two nodes pass messages on by two connections.
+        got.sort_unstable();
+        assert!(got.into_iter().eq(0..=sent));
+    }
 }

@@ -1,8 +1,11 @@
 //! The subscriptions of a worker's clients, and the shards at which the worker subscribes for them.
 //!
-//! Every proxy publishes and subscribes at one shard, the *post*. So messages on all channels have one order, that of one server. None
-//! depends on what the nodes of a cluster tell each other. If one shard cannot carry the load, use shard channels (SPUBLISH). Each of these
-//! belongs to the shard that has the slot of its name.
+//! Every proxy publishes and subscribes at one shard, the *post*. So messages on all channels have one order, that of one server. If one
+//! shard cannot carry the load, use shard channels (SPUBLISH). Each of these belongs to the shard that has the slot of its name.
+//!
+//! When slot 0 of a cluster moves, the post moves with it, and each proxy learns that at another moment. A subscription that changed over
+//! would miss messages or get them twice. But the nodes pass every message to each other. So a subscription goes on taking its messages
+//! from the former post, as long as that is a primary. The new post only counts it.
 //!
 //! A keyspace notification is published only at the shard that has the key. So the worker subscribes at every shard to the channels of
 //! notifications, and to patterns that may match them ([`notification`]). Other messages that match such a pattern are taken from the post
@@ -26,7 +29,7 @@ use crate::session::budget::weight::TOPIC_BYTES;
 use crate::session::budget::{Budget, Kept};
 use crate::session::window::Window;
 use crate::slot::Slot;
-use crate::topology::{SlotMap, Topology};
+use crate::topology::{Mode, SlotMap, Topology};
 use crate::upstream::{MessageSink, Subscriber, Topic, TopicKind, Upstreams};
 
 /// All subscriptions of one worker's clients.
@@ -44,7 +47,7 @@ pub struct Hub {
     waiting: RefCell<Vec<Waker>>,
 }
 
-/// The connections on which the worker subscribes to a topic: one, except for keyspace notifications.
+/// The connections on which the worker subscribes to a topic: one, except for keyspace notifications and after the post has moved.
 type Homes = SmallVec<[Rc<Subscriber>; 1]>;
 
 /// One topic with subscribers.
@@ -54,6 +57,8 @@ struct Entry {
     homes: Homes,
     /// The only one of `homes` whose messages count, except for keyspace notifications. `None` if there is only one home.
     post: Option<Rc<Subscriber>>,
+    /// One of `homes` that was the post before, and whose messages count in place of the post's.
+    former: Option<Rc<Subscriber>>,
 }
 
 /// A client, for code that sends it messages. Its session holds the other reference.
@@ -186,8 +191,17 @@ impl Hub {
 
     /// Moves subscriptions to the shards that they belong to under the current topology.
     pub fn follow_topology(&self) {
+        let is_cluster = self.upstreams.map().mode() == Mode::Cluster;
         for (topic, entry) in &mut *self.entries.borrow_mut() {
-            let (homes, post) = self.subscribers(topic);
+            let (mut homes, mut post) = self.subscribers(topic);
+            let home = post.clone().or_else(|| homes.first().filter(|_| !may_be_notified(topic)).cloned());
+            let source = entry.former.take().or(entry.post.take()).or_else(|| entry.homes.first().cloned());
+            let stays = |source: &Rc<Subscriber>| !source.is_closed() && home.as_ref().is_none_or(|home| !Rc::ptr_eq(home, source));
+            entry.former = source.filter(|source| is_cluster && topic.kind != TopicKind::Shard && stays(source));
+            if let Some(former) = entry.former.as_ref().filter(|_| !may_be_notified(topic)) {
+                homes.push(Rc::clone(former));
+                post = home;
+            }
             let is_left = |home: &&Rc<Subscriber>| !homes.iter().any(|other| Rc::ptr_eq(other, home));
             entry.homes.iter().filter(is_left).for_each(|home| home.listen(topic, 0));
             (entry.homes, entry.post) = (homes, post);
@@ -261,13 +275,20 @@ impl Entry {
             let shard = map.ids().zip(&self.homes).find(|(_, home)| std::ptr::eq(Rc::as_ptr(home), from));
             return shard.is_some_and(|(shard, _)| notification::key(&channel, &message).is_none_or(|key| !is_hidden(map, shard, key)));
         }
-        self.post.as_ref().is_none_or(|post| std::ptr::eq(Rc::as_ptr(post), from))
+        self.is_source(from)
+    }
+
+    /// Whether clients get the messages that others have published and that `from` receives.
+    fn is_source(&self, from: &Subscriber) -> bool {
+        self.former.as_ref().or(self.post.as_ref()).is_none_or(|source| std::ptr::eq(Rc::as_ptr(source), from))
     }
 }
 
 impl MessageSink for Hub {
     fn message(&self, from: &Subscriber, topic: &Topic, frame: &Bytes) {
-        let is_heard = |entry: &&Entry| !may_be_notified(topic) || entry.believes(&self.upstreams.map(), from, frame);
+        let is_heard = |entry: &&Entry| {
+            if may_be_notified(topic) { entry.believes(&self.upstreams.map(), from, frame) } else { entry.is_source(from) }
+        };
         if let Some(entry) = self.entries.borrow().get(topic).filter(is_heard) {
             for listener in &entry.listeners {
                 listener.window.message(listener.proto.get(), frame, self.output_bytes_max);
