@@ -76,6 +76,9 @@
 //! | why is a transaction atomic? | [`txn`], the header |
 //! | what happens when a primary dies? | `txn/durable.rs` |
 //! | what happens when a static shard has another server? | `topology/primaries.rs` |
+//! | which sentinels are believed? | `topology/sentinels.rs` |
+//! | which nodes are those of the cluster, and where are they? | `topology/census.rs`, `topology/cluster.rs` |
+//! | what does a shard keep when slots move? | `topology/numbering.rs`, `session/all_shards/cursor.rs` |
 //! | how are static shards added while clients work? | `reshard/step.rs`, `topology/follower.rs`, `session/admission/barrier.rs` |
 //! | when does a replica answer a read? | `session/forward/replica_reads.rs`, `upstream/replicas.rs` |
 //! | what happens when a proxy dies? | `txn/recovery/resolve.rs`, `txn/recovery/sweeper.rs`, `txn/state/resolver.rs` |
