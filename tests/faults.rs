@@ -15,6 +15,7 @@ mod durable;
 mod durable_failover;
 mod early;
 mod endpoints;
+mod expiry;
 mod failover;
 mod forgotten;
 mod locks;

@@ -15,6 +15,7 @@
 //!   its commands needs memory. `full_memory` tests this.
 
 mod behaviour;
+mod denied;
 mod parking;
 mod refusal;
 mod watching;

@@ -1,8 +1,9 @@
 //! Slots that move while weft still uses an old slot map. weft follows redirects, breaks watches, and does nothing twice.
 
 use weft::slot::Slot;
-use weft::txn::Script;
+use weft::txn::{Script, internal_keys};
 
+use super::wire::Wire;
 use super::*;
 use crate::support::{Args as _, Fault, FaultProxy, PATIENCE, Server, Way, eventually};
 
@@ -305,4 +306,94 @@ fn a_slot_that_moves_between_two_queued_commands_gets_both() {
         assert_eq!(client.call("EXEC").items().unwrap()[..2], [Reply::ok(), Reply::ok()]);
         client.must_reply(&format!("MGET {{{tag}}}before{number} {{{tag}}}after{number}"), Reply::array(["1", "2"]));
     }
+}
+
+/// The old node hears nothing of a key that did not exist there, and this weft's map is old.
+#[test]
+fn a_write_to_an_absent_watched_key_whose_slot_has_moved_is_not_overwritten() {
+    let shards = Shards::cluster(Flavor::Redis, 3);
+    let other = setup(&shards).start();
+    let script = "EVAL redis.call('set',KEYS[1],'mine')return(redis.call('incr',KEYS[2])) 2";
+    let ways = ["SET X mine; SET Y 1", "SET Y 1; SET X mine", "SET Y 1", "SET Z 1", &format!("{script} X Z"), &format!("{script} Y Z")];
+    for (index, commands) in ways.into_iter().enumerate() {
+        // Either of the two slots of the node may come first in the order of participants.
+        for is_first in [true, false] {
+            let weft = setup(&shards).believing_its_map().start();
+            let mut pair = ["x", "y"].map(|name| shards.key_on(1, &format!("{name}{index}{is_first}:")));
+            pair.sort_by_key(|key| Slot::of(key.as_bytes()));
+            pair.rotate_left(usize::from(!is_first));
+            let ([moved, stays], elsewhere, mut client) = (pair, shards.key_on(0, "z"), weft.client());
+            client.must_ok(&["WATCH", &moved, &stays]);
+            move_away(&shards, &moved);
+            other.client().must_ok(&["SET", &moved, "theirs"]);
+            let commands = commands.replace(" X", &format!(" {moved}")).replace(" Y", &format!(" {stays}"));
+            send_transaction(&mut client, commands.replace(" Z", &format!(" {elsewhere}")).split(';').map(str::to_owned));
+            assert_eq!(client.receive(), Reply::NilArray, "{commands}");
+            client.must_reply(&["MGET", &moved, &stays, &elsewhere], Reply::Array(vec!["theirs".into(), Reply::Nil, Reply::Nil]));
+        }
+    }
+}
+
+#[test]
+fn a_lost_watch_beside_a_script_leaves_its_node_usable() {
+    let (shards, weft, keys) = settled();
+    let (mut client, moved, third) = (weft.client(), shards.key_on(1, "moved"), shards.key_on(2, "k"));
+    client.must_ok(&["WATCH", &moved, &keys[0]]);
+    move_away(&shards, &moved);
+    let script = format!("EVAL return(redis.call('incr',KEYS[1])+redis.call('incr',KEYS[2])) 2 {} {third}", keys[0]);
+    send_transaction(&mut client, [script]);
+    assert_eq!(client.receive(), Reply::NilArray);
+    client.must_ok(&["SET", &keys[1], "1"]);
+    client.must_int(&["EXISTS", &keys[0], &third], 0);
+}
+
+/// Leaves a ledger at the second node, and holds a transaction of `commands` there at the bytes `pattern`.
+fn held_beside_a_ledger(commands: impl FnOnce(&[String]) -> Vec<String>, way: Way, pattern: &str) -> (Wire, Client, String) {
+    let wire = Wire::with(Mode::Cluster, |setup| setup.set("upstream.reply_timeout_ms", 20_000));
+    let mut client = wire.weft.client();
+    wire.keys.iter().for_each(|key| client.must_ok(&["SET", key, "1"]));
+    let ledger = String::from_utf8(internal_keys::ledger(&wire.shards.participant(&wire.keys[1])).to_vec()).unwrap();
+    wire.shards.servers()[1].client().must_int(&["SADD", &ledger, "1-1-1-1"], 1);
+    wire.proxy.set(way, pattern, Fault::Hold);
+    send_transaction(&mut client, commands(&wire.keys));
+    wire.proxy.must_spring();
+    (wire, client, ledger)
+}
+
+#[test]
+fn a_commit_at_the_importing_node_does_not_stop_the_move() {
+    let (wire, mut client, ledger) = held_beside_a_ledger(|keys| increments(keys).collect(), Way::Replies, "prepared");
+    let moving = Move::begin(&wire.shards, &wire.keys[1], 1, 2);
+    let own = wire.shards.internal_keys().into_iter().filter(|(shard, name)| *shard == 1 && *name != ledger);
+    own.map(|(_, name)| name).chain([wire.keys[1].clone()]).for_each(|name| moving.move_key(&name));
+    wire.proxy.release();
+    assert_eq!(client.receive(), integers([2, 2]));
+    moving.move_keys();
+    moving.finish();
+    client.must_bulk(&["GET", &wire.keys[1]], "2");
+}
+
+#[test]
+fn a_fence_at_the_importing_node_does_not_stop_the_move() {
+    let (wire, mut client, _) = held_beside_a_ledger(|keys| increments(keys).collect(), Way::Requests, "INCR");
+    let moving = Move::begin(&wire.shards, &wire.keys[1], 1, 2);
+    wire.proxy.cut_all();
+    eventually(PATIENCE, "the tombstone is at the target", || left(&wire.shards, &[]).contains(&(2, 't')));
+    moving.move_keys();
+    moving.finish();
+    assert_eq!(client.receive(), integers([2, 2]));
+}
+
+/// The source would take the DEL, and then refuse the command for a key that it lacks.
+#[test]
+fn a_key_that_is_deleted_and_made_again_by_a_commit_survives_the_move_of_its_slot() {
+    let commands = |keys: &[String]| vec![format!("INCR {}", keys[0]), format!("DEL {}", keys[1]), format!("RPUSH {} a", keys[1])];
+    let (wire, mut client, _) = held_beside_a_ledger(commands, Way::Replies, "prepared");
+    let moving = Move::begin(&wire.shards, &wire.keys[1], 1, 2);
+    wire.proxy.release();
+    client.must_stay_silent(Duration::from_millis(200));
+    moving.move_keys();
+    moving.finish();
+    assert_eq!(client.receive(), integers([2, 1, 1]));
+    client.must_reply(&["LRANGE", &wire.keys[1], "0", "-1"], Reply::array(["a"]));
 }

@@ -1,0 +1,125 @@
+//! A watched key expires between prepare and commit. The commands find it as the watch has vouched for it.
+
+use super::wire::Wire;
+use super::*;
+use crate::support::{Clock, Fault, PATIENCE, Way, eventually};
+
+/// Two shards, the first with a clock of its own. Its key lives for ten seconds.
+struct Scene {
+    wire: Wire,
+    clock: Clock,
+    client: Client,
+}
+
+impl Scene {
+    fn start(mode: Mode, change: impl FnOnce(Setup) -> Setup) -> Self {
+        let clock = Clock::ahead_by(0);
+        let wire = Wire::before(Shards::with_clocks(mode, [clock.clone(), Clock::ahead_by(0)]), |setup| {
+            change(setup.set("workers", 1).set("sweep.interval_ms", 600_000))
+        });
+        Self { client: wire.weft.client(), wire, clock }
+    }
+
+    /// Lets the first key expire after its prepare. `commands` name it `X`. Returns their replies.
+    #[track_caller]
+    fn exec(&mut self, watched: &[String], commands: &[&str]) -> Vec<Reply> {
+        let (wire, key) = (&self.wire, &self.wire.keys[0]);
+        self.clock.set(0);
+        self.client.must_ok(&format!("SET {key} 1000 EX 10"));
+        self.client.must_ok(&format!("WATCH {key} {}", watched.join(" ")));
+        let before = wire.shards.internal_keys();
+        wire.proxy.set(Way::Requests, "~held~", Fault::Hold);
+        let commands = commands.iter().map(|command| command.replace(" X", &format!(" {key}")));
+        send_transaction(&mut self.client, commands.chain([format!("APPEND {} ~held~", wire.keys[1])]));
+        wire.proxy.must_spring();
+        eventually(PATIENCE, "the first shard is prepared", || left(&wire.shards, &before).contains(&(0, 't')));
+        self.clock.set(20);
+        wire.shards.servers()[0].client().must_int(&["EXISTS", key], 0);
+        wire.proxy.release();
+        let reply = self.client.receive();
+        let (_, replies) = reply.items().and_then(<[Reply]>::split_last).unwrap_or_else(|| panic!("{reply:?}"));
+        replies.to_vec()
+    }
+
+    fn time_to_live(&mut self) -> Reply {
+        self.client.call(&["TTL", &self.wire.keys[0]])
+    }
+}
+
+#[test]
+fn commands_find_a_watched_key_that_has_expired_since_prepare() {
+    for mode in Mode::ALL {
+        let mut scene = Scene::start(mode, |setup| setup);
+        assert_eq!(scene.exec(&[], &["INCR X"]), [1001.into()], "{mode:?}");
+        assert_eq!(scene.time_to_live(), (-2).into(), "it has expired all the same");
+        assert_eq!(scene.exec(&[], &["GET X", "STRLEN X"]), ["1000".into(), 4.into()]);
+        assert_eq!(scene.time_to_live(), (-2).into());
+        assert_eq!(scene.exec(&[], &["EVAL return(redis.call('incr',KEYS[1])) 1 X"]), [1001.into()]);
+        assert_eq!(scene.time_to_live(), (-2).into());
+        assert_eq!(scene.exec(&[], &["INCR X", "PERSIST X"]), [1001.into(), 1.into()]);
+        scene.client.must_bulk(&["GET", &scene.wire.keys[0]], "1001");
+        // With two watched slots at a node, EXEC holds its keys first.
+        let beside = scene.wire.shards.key_on(0, "beside");
+        assert_eq!(scene.exec(&[beside], &["INCR X"]), [1001.into()]);
+        assert_eq!(scene.time_to_live(), (-2).into());
+    }
+}
+
+#[test]
+fn that_needs_no_right_to_pttl() {
+    let mut scene = Scene::start(Mode::Static, |setup| setup);
+    scene.wire.shards.servers()[0].client().must_ok("ACL SETUSER default -pttl");
+    assert_eq!(scene.exec(&[], &["INCR X"]), [1001.into()]);
+    assert_eq!(scene.time_to_live(), (-2).into());
+}
+
+#[test]
+fn a_tracked_watch_knows_when_its_key_expires() {
+    let mut scene = Scene::start(Mode::Static, |setup| setup.set("transactions.track_watches_from", 1));
+    let keys = scene.wire.keys.clone();
+    let tracked = |client: &mut Client| client.call("INFO weft").text().is_some_and(|info| !info.contains("watches_tracked:0\r"));
+    eventually(PATIENCE, "watches are tracked", || {
+        scene.client.must_ok(&format!("WATCH {}", keys.join(" ")));
+        send_transaction(&mut scene.client, increments(&keys));
+        scene.client.receive().items().is_some() && tracked(&mut scene.client)
+    });
+    assert_eq!(scene.exec(&[], &["INCR X"]), [1001.into()]);
+    assert_eq!(scene.time_to_live(), (-2).into());
+}
+
+#[test]
+fn a_resolver_finds_the_key_too() {
+    for mode in Mode::ALL {
+        let clock = Clock::ahead_by(0);
+        let shards = Shards::with_clocks(mode, [clock.clone(), clock.clone()]);
+        must_be_found_by(&shards, &clock, setup(&shards));
+    }
+}
+
+/// A weft dies before its commit, and the `survivor` comes when a watched key has long expired by the `clock` of the `shards`.
+pub(super) fn must_be_found_by(shards: &Shards, clock: &Clock, survivor: Setup) {
+    let (mut doomed, keys) = (setup(shards).env("WEFT_FAILPOINT", "before-commit").start(), keys(shards, 2, "k"));
+    let mut client = doomed.client();
+    client.must_ok(&format!("SET {} 1000 EX 10", keys[0]));
+    client.must_ok(&["WATCH", &keys[0]]);
+    send_transaction(&mut client, increments(&keys).chain([format!("EXPIRE {} 100", keys[0])]));
+    doomed.process().must_exit();
+    clock.set(60);
+    survivor.start().client().must_reply(&format!("MGET {}", keys.join(" ")), Reply::array(["1001", "1"]));
+}
+
+#[test]
+fn a_key_that_lives_keeps_its_time_and_a_large_one_is_not_copied_long_before_its_end() {
+    let shards = static_shards(2);
+    let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
+    let (mut client, mut shard) = (weft.client(), shards.servers()[0].client());
+    for (length, is_copied) in [(100_000, false), (10, true)] {
+        client.must_ok(&["SET", &keys[0], &"x".repeat(length), "EX", "18"]);
+        let expires = client.call(&["PEXPIRETIME", &keys[0]]);
+        client.must_ok(&["WATCH", &keys[0]]);
+        send_transaction(&mut client, keys.iter().map(|key| format!("STRLEN {key}")));
+        assert_eq!(client.receive(), integers([length as i64, 0]));
+        client.must_reply(&["PEXPIRETIME", &keys[0]], expires);
+        assert_eq!(shard.call("INFO commandstats").text().unwrap().contains("cmdstat_dump"), is_copied);
+    }
+}

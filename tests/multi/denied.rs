@@ -1,0 +1,102 @@
+//! A queued command that a shard lacks, has renamed or forbids aborts its whole transaction, on every way that EXEC takes.
+
+use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft};
+
+/// All shards have renamed two commands. Each other command is forbidden at one shard alone.
+fn start(mode: Mode, flavor: Flavor) -> (Shards, Weft) {
+    let shards = Shards::start_with(mode, flavor, 3, &["--rename-command", "getex", "", "--rename-command", "keys", ""]);
+    shards.servers()[1].client().must_ok("ACL SETUSER default -pfadd -hincrby -spublish -strlen");
+    shards.servers()[0].client().must_ok("ACL SETUSER default -publish");
+    let weft = Weft::setup(&shards).set("workers", 1).start();
+    (shards, weft)
+}
+
+/// Checks that a transaction of `commands` is aborted for `reason`.
+#[track_caller]
+fn must_abort(client: &mut Client, commands: &[String], reason: &str) {
+    client.must_ok("MULTI");
+    commands.iter().for_each(|command| client.must_queue(command));
+    let text = client.must_err("EXEC", "EXECABORT ");
+    assert!(text.contains(reason), "{commands:?}: {text}");
+}
+
+fn must_abort_on_every_way(mode: Mode, flavor: Flavor) {
+    let (shards, weft) = start(mode, flavor);
+    let (other, key) = (shards.key_on(0, "a"), shards.key_on(1, "b"));
+    let mut refused = vec![
+        (format!("GETEX {key}"), "unknown command"),
+        (format!("PFADD {key} x"), "NOPERM"),
+        (format!("HINCRBY {key} f 1"), "NOPERM"),
+        (format!("STRLEN {key}"), "NOPERM"),
+        (format!("SPUBLISH {key} x"), "NOPERM"),
+        ("PUBLISH news x".to_owned(), "NOPERM"),
+        ("KEYS *".to_owned(), "unknown command"),
+    ];
+    if flavor == Flavor::Redis {
+        refused.push((format!("HEXPIRE {key} 10 FIELDS 1 f"), "unknown command"));
+        refused.push((format!("ZRANK {key} m WITHSCORE"), "wrong number of arguments"));
+    }
+    let many = Vec::from_iter((0..40).map(|number| format!("many{number}")));
+    let beside = [shards.key_on(1, "beside"), key.clone()].join(" ");
+    for mut client in [weft.client(), weft.client_resp3()] {
+        for (command, reason) in &refused {
+            // Alone, in one participant, in two, and in bundles.
+            for counters in [&[][..], &[format!("{{{key}}}2")], std::slice::from_ref(&other), &many] {
+                // In a cluster, two watched slots of a node make EXEC hold its keys first.
+                for watched in ["", &key, &beside] {
+                    if !watched.is_empty() {
+                        client.must_ok(&format!("WATCH {watched}"));
+                    }
+                    let increments = counters.iter().map(|counter| format!("INCR {counter}"));
+                    must_abort(&mut client, &Vec::from_iter(increments.chain([command.clone()])), reason);
+                }
+            }
+        }
+        must_abort(&mut client, &[format!("GET {other}"), format!("STRLEN {key}")], "NOPERM");
+    }
+    // Neither a user's key, nor a lock, nor a tombstone.
+    for server in shards.servers() {
+        let layout = i64::from(mode == Mode::Static);
+        crate::support::eventually(crate::support::PATIENCE, "nothing is left", || server.client().call("DBSIZE") == layout.into());
+    }
+}
+
+#[test]
+fn on_static_shards() {
+    [Flavor::Redis, Flavor::Redis8].into_iter().for_each(|flavor| must_abort_on_every_way(Mode::Static, flavor));
+}
+
+#[test]
+fn in_a_cluster() {
+    [Flavor::Redis, Flavor::Valkey].into_iter().for_each(|flavor| must_abort_on_every_way(Mode::Cluster, flavor));
+}
+
+#[test]
+fn a_right_counts_from_the_moment_at_which_it_changes() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let (weft, mut shard) = (Weft::start(&shards), shards.servers()[1].client());
+    let (mut client, commands) = (weft.client(), [0, 1].map(|index| format!("INCR {}", shards.key_on(index, "k"))));
+    for count in 1..=20 {
+        client.must_ok("MULTI");
+        commands.iter().for_each(|command| client.must_queue(command));
+        client.must_reply("EXEC", Reply::array([count, count]));
+        shard.must_ok("ACL SETUSER default -incr");
+        must_abort(&mut client, &commands, "NOPERM");
+        shard.must_ok("ACL SETUSER default +incr");
+    }
+}
+
+/// `lua/denial.lua` knows these two, because only Redis 8 checks the number of arguments for a script.
+#[test]
+fn the_servers_differ_in_the_number_of_arguments_of_two_commands_with_keys() {
+    let arities = |flavor| {
+        let all = crate::support::Server::start(flavor, &[]).client().call("COMMAND");
+        let rows = all.items().unwrap().iter().filter_map(Reply::items);
+        std::collections::BTreeMap::from_iter(rows.map(|row| (row[0].text().unwrap(), row[1].clone())))
+    };
+    let [oldest, redis, valkey] = [Flavor::Redis, Flavor::Redis8, Flavor::Valkey].map(arities);
+    for (one, other, expected) in [(&oldest, &redis, &["zrank", "zrevrank"][..]), (&redis, &valkey, &[])] {
+        let differing = one.iter().filter(|(name, arity)| other.get(*name).is_some_and(|other| other != *arity));
+        assert_eq!(Vec::from_iter(differing.map(|(name, _)| name.as_str())), expected);
+    }
+}
