@@ -51,11 +51,13 @@ applications: ## Run queues, caches and locks of five languages through two weft
 	cargo build
 	@tests/applications/run.py --weft $(TARGET_DIR)/debug/weft --packages $(TARGET_DIR)/applications $(ARGS)
 
-versions: ## Run this weft and the release before it side by side, and let each finish what the other left
+versions: ## Run this weft beside each release, and let each finish what the other left
 	@deploy/need.sh cargo cc redis-server redis-cli git
 	@tests/setup.sh --test main versions -- --ignored
-	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier) && export WEFT_EARLIER && \
-	cargo test --test main versions -- --ignored --test-threads 1 $(ARGS)
+	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier b484f93) && export WEFT_EARLIER && \
+	cargo test --test main versions -- --ignored --test-threads 1 --skip first_release $(ARGS)
+	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier f361f85) && export WEFT_EARLIER && \
+	cargo test --test main versions -- --ignored --test-threads 1 --skip second_release $(ARGS)
 
 model: ## Explore the larger worlds of the models of the commit protocol; prints how many states each has
 	@deploy/need.sh cargo cc

@@ -1,17 +1,19 @@
 #!/bin/sh
-# Builds the previous release from the project's history in the folder `$1`, and prints the path of the program.
+# Builds the release with the commit `$2` from the project's history in the folder `$1`, and prints the path of the program.
 set -eu
-release=f361f85
+release=$2
 mkdir -p "$1"
 folder=$(cd "$1" && pwd)
-if [ ! -x "$folder/target/debug/weft" ]; then
+if [ ! -x "$folder/weft-$release" ]; then
     git cat-file -e "$release^{commit}" 2>/dev/null || {
         echo "commit $release is not in this clone: git fetch --unshallow brings it" >&2
         exit 1
     }
-    rm -rf "$folder/source"
-    mkdir "$folder/source"
-    git archive "$release" | tar --extract --directory "$folder/source"
-    CARGO_TARGET_DIR=$folder/target cargo build --manifest-path "$folder/source/Cargo.toml" --bin weft >&2
+    rm -rf "${folder:?}/$release"
+    mkdir "$folder/$release"
+    # The releases share the builds of their packages. With the commit's times, cargo would take one's own build for the other's.
+    git archive "$release" | tar --extract --touch --directory "$folder/$release"
+    CARGO_TARGET_DIR=$folder/target cargo build --manifest-path "$folder/$release/Cargo.toml" --bin weft >&2
+    cp "$folder/target/debug/weft" "$folder/weft-$release"
 fi
-echo "$folder/target/debug/weft"
+echo "$folder/weft-$release"

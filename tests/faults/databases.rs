@@ -115,7 +115,7 @@ fn the_sweeper_looks_into_every_database() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn versions_without_databases_leave_such_a_transaction_whole() {
+fn versions_like_the_first_release_leave_such_a_transaction_whole() {
     let shards = cluster();
     let keys = keys(&shards, 2, "k");
     let mut doomed = setup(&shards).with_databases(DATABASES).env("WEFT_FAILPOINT", "before-commit").start();

@@ -1,12 +1,13 @@
-//! The previous release and this one before the same shards: each reads what the other has left there.
+//! A release and this program before the same shards: each reads what the other has left there.
 //!
-//! `make versions` builds the previous release from the project's history, and passes its path in `WEFT_EARLIER`.
+//! `make versions` builds each release from the project's history, and passes its path in `WEFT_EARLIER`. A test that is about one release
+//! has `first_release` or `second_release` in its name.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
-use crate::support::{PATIENCE, earlier, eventually};
+use crate::support::{Clock, PATIENCE, earlier, eventually};
 
 /// This program and the previous one, in both orders.
 fn either_first(shards: &Shards) -> [[Setup; 2]; 2] {
@@ -133,7 +134,7 @@ fn number(reply: &Reply) -> i64 {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn the_earlier_version_hides_the_layout_and_serves_what_a_reshard_prints() {
+fn the_first_release_hides_the_layout_and_serves_what_a_reshard_prints() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
     let [[ours, theirs], _] = either_first(&shards);
     let (ours, earlier) = (ours.start(), theirs.clone().start());
@@ -167,4 +168,30 @@ fn the_earlier_version_takes_listed_holds_away() {
         [&earlier, &ours].into_iter().for_each(|weft| weft.client().must_int("DBSIZE", 2));
         eventually(PATIENCE, "the list is gone", || !shards.internal_keys().iter().any(|(_, name)| kind(name) == 'h'));
     }
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn the_earlier_version_brings_back_a_watched_key_that_has_expired_since_prepare() {
+    let clock = Clock::ahead_by(0);
+    let shards = Shards::with_clocks(Mode::Static, [clock.clone(), clock.clone()]);
+    super::expiry::must_be_found_by(&shards, &clock, setup(&shards).of(earlier()));
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn the_second_release_follows_a_reshard_and_leads_one() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let [versions, _] = either_first(&shards);
+    let wefts = versions.map(Setup::start);
+    let mut clients = wefts.each_ref().map(Weft::client);
+    (0..300).for_each(|number| clients[number % 2].must_ok(&format!("SET k{number} {number}")));
+    crate::reshard::must_reshard(&wefts[0], "--remove s1");
+    let mut reshard = std::process::Command::new(earlier());
+    let led = reshard.args(["reshard", "--config", "proxy.yaml", "--remove", "s2"]).current_dir(wefts[1].folder()).output().unwrap();
+    assert!(led.status.success(), "{led:?}");
+    for client in &mut clients {
+        (0..300).for_each(|number| client.must_bulk(&format!("GET k{number}"), &number.to_string()));
+    }
+    assert!(shards.client_keys().iter().all(|(shard, _)| *shard == 0));
 }
