@@ -32,7 +32,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("acl", &["command", "glob", "resp"]),
     ("topology", &["slot", "ring", "affinity", "node_addr", "resp", "config", "transport"]),
     ("route", &["command", "topology", "slot", "affinity", "resp"]),
-    ("upstream", &["topology", "slot", "node_addr", "resp", "config", "metrics", "transport"]),
+    ("upstream", &["command", "topology", "slot", "node_addr", "resp", "config", "metrics", "transport"]),
     ("txn", &["command", "route", "topology", "slot", "affinity", "resp", "upstream", "node_addr", "config", "metrics"]),
     (
         "session",
@@ -53,7 +53,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "tls",
         ],
     ),
-    ("server", &["session", "txn", "upstream", "transport", "topology", "resp", "config", "metrics", "tls"]),
+    ("server", &["session", "txn", "upstream", "acl", "transport", "topology", "node_addr", "resp", "config", "metrics", "tls"]),
     ("dev", &["server", "telemetry", "topology", "node_addr", "slot", "config"]),
     ("reshard", &["txn", "upstream", "route", "topology", "resp", "config", "metrics"]),
     ("cli", &["dev", "reshard", "node_addr", "server", "telemetry", "topology", "config"]),

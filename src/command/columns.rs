@@ -120,6 +120,26 @@ pub enum ReRead {
     HashField,
 }
 
+/// Which text of clients a server may repeat in an error or a status. A line break in it would look like the end of the reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Repeats {
+    /// None that has a line break.
+    Nothing,
+    /// Its arguments, except so many first ones.
+    ArgumentsBehind(u8),
+    /// Also text that is computed, or was stored earlier.
+    AnyText,
+}
+
+/// What the command `name` may repeat. One that `runs_code` of clients may repeat anything.
+pub(super) const fn repeats(name: &str, runs_code: bool) -> Repeats {
+    match find(name, REPEATS) {
+        Some(repeats) => repeats,
+        None if runs_code => Repeats::AnyText,
+        None => Repeats::ArgumentsBehind(0),
+    }
+}
+
 /// The handling of the command `name`.
 pub(super) const fn handling(name: &str, has_keys: bool) -> Handling {
     match find(name, HANDLING) {
@@ -146,34 +166,30 @@ pub(super) const fn key_rule(name: &str, specs: &[KeySpec]) -> KeyRule {
     }
 }
 
-/// The value whose line contains `name`.
-const fn find<T: Copy>(name: &str, lines: &[(T, &[&str])]) -> Option<T> {
-    let mut line = 0;
-    while line < lines.len() {
-        let mut column = 0;
-        while column < lines[line].1.len() {
-            if same(name, lines[line].1[column]) {
-                return Some(lines[line].0);
+/// The value whose line contains `name`. The compiler limits the calls while it evaluates the table, and patterns need none.
+const fn find<T: Copy>(name: &str, mut lines: &[(T, &[&str])]) -> Option<T> {
+    let name = name.as_bytes();
+    while let [(value, names), other_lines @ ..] = lines {
+        let mut names = *names;
+        while let [one, others @ ..] = names {
+            if same(name, one.as_bytes()) {
+                return Some(*value);
             }
-            column += 1;
+            names = others;
         }
-        line += 1;
+        lines = other_lines;
     }
     None
 }
 
-const fn same(one: &str, other: &str) -> bool {
-    if one.len() != other.len() {
-        return false;
-    }
-    let mut at = 0;
-    while at < one.len() {
-        if one.as_bytes()[at] != other.as_bytes()[at] {
-            return false;
+const fn same(mut one: &[u8], mut other: &[u8]) -> bool {
+    loop {
+        match (one, other) {
+            ([], []) => return true,
+            ([first, rest @ ..], [other_first, other_rest @ ..]) if *first == *other_first => (one, other) = (rest, other_rest),
+            _ => return false,
         }
-        at += 1;
     }
-    true
 }
 
 const CLIENTS: Handling = Handling::Later("what only some servers have");
@@ -284,6 +300,22 @@ pub(super) const SCRIPT_REPLY: &[(ScriptReply, &[&str])] = &[
     (ScriptReply::WideInteger(ReRead::HashField), &["hincrby"]),
 ];
 
+/// Commands whose arguments are often binary data, and that servers are known not to repeat with their line breaks. A test tries each
+/// argument at each kind of server. A command that is not listed is safe too, but slower with a line break in an argument.
+const REPEATS: &[(Repeats, &[&str])] = &[
+    (Repeats::ArgumentsBehind(2), &["set"]),
+    (Repeats::ArgumentsBehind(3), &["restore"]),
+    (Repeats::ArgumentsBehind(1), &["getex", "expire", "pexpire", "expireat", "pexpireat", "zrange", "xrange", "xrevrange"]),
+    (Repeats::Nothing, &["get", "mget", "mset", "msetnx", "setex", "psetex", "setnx", "getset", "getdel", "append", "setrange"]),
+    (Repeats::Nothing, &["getrange", "strlen", "incr", "incrby", "decr", "decrby", "getbit", "setbit", "pfadd", "pfcount"]),
+    (Repeats::Nothing, &["del", "unlink", "exists", "touch", "type", "ttl", "pttl", "pexpiretime", "persist", "dump", "rename", "watch"]),
+    (Repeats::Nothing, &["hset", "hmset", "hsetnx", "hget", "hmget", "hgetall", "hdel", "hexists", "hincrby", "hlen", "hkeys", "hvals"]),
+    (Repeats::Nothing, &["lpush", "rpush", "lpushx", "rpushx", "lpop", "rpop", "lset", "lrem", "linsert", "lpos", "lindex", "llen"]),
+    (Repeats::Nothing, &["lrange", "ltrim", "sadd", "srem", "smove", "sismember", "smismember", "smembers", "scard", "spop"]),
+    (Repeats::Nothing, &["zadd", "zrem", "zincrby", "zscore", "zmscore", "zrank", "zrevrank", "zcard", "geoadd", "xadd", "xlen"]),
+    (Repeats::Nothing, &["publish", "spublish", "script|exists"]),
+];
+
 /// The commands whose key specs are incomplete.
 pub(super) const KEY_RULES: &[(KeyRule, &[&str])] = &[
     (KeyRule::Bitfield, &["bitfield"]),
@@ -305,7 +337,7 @@ mod tests {
 
     #[test]
     fn every_name_is_a_command_and_stands_once() {
-        for mut listed in [names(HANDLING), names(SCRIPT_REPLY), names(KEY_RULES)] {
+        for mut listed in [names(HANDLING), names(SCRIPT_REPLY), names(REPEATS), names(KEY_RULES)] {
             for name in &listed {
                 assert!(all().any(|spec| spec.name == *name), "{name} is no command");
             }

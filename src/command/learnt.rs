@@ -9,9 +9,9 @@
 use std::collections::HashMap;
 use std::sync::{LazyLock, PoisonError, RwLock};
 
-use super::columns::{Handling, Scope, ScriptReply};
+use super::columns::{Handling, Repeats, Scope, ScriptReply};
 use super::keys::{self, KeyRule};
-use super::lookup::LookupError;
+use super::lookup::{LookupError, named};
 use super::row::{counted, one, range};
 use super::spec::{BeginSearch, Categories, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, Output, RequestPolicy, ResponsePolicy, Tips};
 use crate::resp::{Request, Value};
@@ -22,11 +22,13 @@ pub static UNKNOWN: CommandSpec = CommandSpec {
     arity: -1,
     flags: Flags::empty(),
     own_categories: Categories::empty(),
+    reported_categories: &[],
     keys: &[],
     key_rule: KeyRule::Specs,
     tips: super::row::NO_TIPS,
     handling: Handling::AnyShard,
     script_reply: ScriptReply::Native,
+    repeats: Repeats::AnyText,
     subcommands: &[],
 };
 
@@ -40,10 +42,26 @@ pub fn question(request: &Request, error: LookupError) -> Option<Request> {
     Some(Request::new(&["COMMAND", "INFO", &name]))
 }
 
-/// Learns the command from a shard's answer to [`question`].
+/// Learns the commands and subcommands that weft lacks from a shard's answer to `COMMAND INFO`, such as a [`question`].
 pub fn learn(answer: &Value) {
-    let Some(row) = answer.items().and_then(<[Value]>::first) else { return };
-    let Some(name) = row.items().and_then(<[Value]>::first).and_then(word) else { return };
+    for row in answer.items().unwrap_or_default() {
+        let subcommands = row.items().and_then(|columns| columns.get(9)?.items()).unwrap_or_default();
+        std::iter::once(row).chain(subcommands).for_each(learn_row);
+    }
+}
+
+impl CommandSpec {
+    /// All commands and subcommands that were learnt so far, sorted by name.
+    pub fn learnt() -> Vec<&'static Self> {
+        let rows = ROWS.read().unwrap_or_else(PoisonError::into_inner);
+        let mut all: Vec<_> = rows.values().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands)).collect();
+        all.sort_unstable_by_key(|spec| spec.name);
+        all
+    }
+}
+
+fn learn_row(row: &Value) {
+    let Some(name) = row.items().and_then(<[Value]>::first).and_then(word).filter(|name| named(name.as_bytes()).is_none()) else { return };
     let mut rows = ROWS.write().unwrap_or_else(PoisonError::into_inner);
     // A parsed row stays in memory, so parse it only if it is kept.
     if rows.len() < ROWS_MAX
@@ -65,6 +83,7 @@ const ROWS_MAX: usize = 1024;
 const NAME_BYTES_MAX: usize = 64;
 const SUBCOMMANDS_MAX: usize = 64;
 const KEY_SPECS_MAX: usize = 16;
+const CATEGORIES_MAX: usize = 64;
 
 static ROWS: LazyLock<RwLock<HashMap<&'static str, &'static CommandSpec>>> = LazyLock::new(RwLock::default);
 
@@ -135,14 +154,22 @@ fn parse(row: &Value, container: Option<&str>) -> Option<CommandSpec> {
         arity,
         flags,
         own_categories: Categories::empty(),
+        reported_categories: categories(list(6)),
         keys,
         // The arity ensures that the first argument exists, but many modules do not report it.
         key_rule: if arity.unsigned_abs() > 1 { keys::rule(keys) } else { KeyRule::Specs },
         tips,
         handling,
         script_reply: ScriptReply::Native,
+        repeats: Repeats::AnyText,
         subcommands: subcommands.leak(),
     })
+}
+
+/// The names of the categories in `words`.
+fn categories(words: &[Value]) -> &'static [&'static str] {
+    let names = words.iter().take(CATEGORIES_MAX).filter_map(|word| name(word.text()?.strip_prefix(b"@")?));
+    names.map(|name| &*name.leak()).collect::<Vec<_>>().leak()
 }
 
 /// The subcommands of `container`. If there are too many, the rest are learnt one by one.

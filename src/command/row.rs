@@ -19,11 +19,13 @@ pub(super) const fn row(name: &'static str, arity: i16, flags: u32, categories: 
         arity,
         flags: Flags::from_bits_retain(flags),
         own_categories: Categories::from_bits_retain(categories),
+        reported_categories: &[],
         keys,
         key_rule: columns::key_rule(name, keys),
         tips,
         handling: columns::handling(name, !keys.is_empty()),
         script_reply: columns::script_reply(name),
+        repeats: columns::repeats(name, categories & IN_SCRIPTING != 0),
         subcommands: &[],
     }
 }

@@ -2,7 +2,7 @@
 
 use bitflags::bitflags;
 
-use super::columns::{Handling, ScriptReply, SplitKind};
+use super::columns::{Handling, Repeats, ScriptReply, SplitKind};
 use super::keys::KeyRule;
 
 /// One command, or one subcommand of a container.
@@ -16,6 +16,8 @@ pub struct CommandSpec {
     pub flags: Flags,
     /// ACL categories beyond those that follow from the flags; [`CommandSpec::categories`] has all.
     pub own_categories: Categories,
+    /// For a command that is not in the table: its ACL categories as a shard names them, without `@`. Many modules name none.
+    pub reported_categories: &'static [&'static str],
     /// Where its keys are.
     pub keys: &'static [KeySpec],
     /// How they are found.
@@ -26,6 +28,8 @@ pub struct CommandSpec {
     pub handling: Handling,
     /// Whether its reply survives a Lua script.
     pub script_reply: ScriptReply,
+    /// Which text of clients its errors and statuses may contain.
+    pub(super) repeats: Repeats,
     /// Its subcommands, if it is a container, sorted by name.
     pub subcommands: &'static [CommandSpec],
 }
@@ -40,6 +44,16 @@ impl CommandSpec {
     /// Whether it may change the keyspace.
     pub const fn is_write(&self) -> bool {
         self.flags.contains(Flags::WRITE)
+    }
+
+    /// Whether a server may answer with an error or a status that has a client's line break in it. `args` are the words after the first.
+    #[inline(always)]
+    pub fn may_break_lines<'a>(&self, args: impl Iterator<Item = &'a [u8]>) -> bool {
+        match self.repeats {
+            Repeats::Nothing => false,
+            Repeats::ArgumentsBehind(data) => args.skip(data.into()).any(|arg| memchr::memchr2(b'\r', b'\n', arg).is_some()),
+            Repeats::AnyText => true,
+        }
     }
 
     /// The class of the command, for when its keys are on several participants.

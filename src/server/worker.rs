@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::os::fd::AsRawFd;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ use futures::FutureExt as _;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 
 use super::handshake::Handshakes;
@@ -29,7 +30,7 @@ use crate::session::{
 };
 use crate::transport::keep_alive;
 use crate::txn::{Engine, Script, TxnIds, gate};
-use crate::upstream::{Handshake, Replicas, Upstreams, reply_room};
+use crate::upstream::{Handshake, Replicas, Upstreams, contained_task, reply_room, trust_scripts};
 
 /// Runs worker `index` until the process stops. If it gets `questions`, it answers them.
 ///
@@ -43,6 +44,7 @@ pub(super) fn run(index: usize, sockets: Sockets, shared: Shared, questions: Opt
 async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<mpsc::Receiver<Question>>) -> Result<()> {
     let listeners = Listeners::new(sockets)?;
     reply_room::set_for_others(Rc::new(CommonRoom(Arc::clone(&shared.budget))));
+    trust_scripts(Script::ALL.map(Script::sha1));
     let mut stop = shared.stop.clone();
     shared.topology.report_drained(index, 0);
     let context = context(index, &shared);
@@ -52,19 +54,33 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
     let mut sessions = JoinSet::new();
     tokio::select! {
         () = admit_all(index, listeners, &handshakes, &context, &mut sessions, &mut stop) => {}
-        () = context.tracker.deliver() => {}
-        () = housekeeping(index, &context, &shared.pulses[index]) => {}
-        () = forget(&context) => {}
-        () = follow_topology(index, &context) => {}
-        () = follow_config(&context) => {}
+        () = lasting(|| context.tracker.deliver()) => {}
+        () = lasting(|| housekeeping(index, &context, &shared.pulses[index])) => {}
+        () = lasting(|| forget(&context)) => {}
+        () = lasting(|| follow_topology(index, &context)) => {}
+        () = lasting(|| follow_config(&context)) => {}
         () = session::answer_questions(&context, questions) => {}
         // One is enough for all workers.
-        () = context.follow_slow_log(), if index == 0 => {}
-        () = context.engine.sweep(&context.config.sweep), if index == 0 => {}
+        () = lasting(|| context.follow_slow_log()), if index == 0 => {}
+        () = lasting(|| context.engine.sweep(&context.config.sweep)), if index == 0 => {}
     }
     sessions.shutdown().await;
     context.engine.finish().await;
     Ok(())
+}
+
+/// Runs a chore of the worker, and starts it again if it panics. Otherwise the worker would end, with all its clients.
+async fn lasting<F: Future<Output = ()>>(chore: impl Fn() -> F) {
+    while contained_task("a chore of a worker", pin!(chore())).await.is_none() {
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+/// Logs a session that has `ended` by a panic. Its connection is closed.
+fn note_end(ended: Result<(), JoinError>) {
+    if ended.is_err_and(|error| error.is_panic()) {
+        tracing::error!("a client's connection has ended because of a fault in weft; please report the line about the panic");
+    }
 }
 
 /// Builds the state that the sessions of this worker share.
@@ -171,7 +187,7 @@ async fn drain(index: usize, context: &Rc<Context>, sessions: &mut JoinSet<()>, 
         tokio::select! {
             _ = looks.tick() => context.registry.drain(stop.borrow().newcomers()),
             migrants = context.placement.arrivals(index) => receive(migrants, context, sessions),
-            Some(_) = sessions.join_next(), if !sessions.is_empty() => {}
+            Some(ended) = sessions.join_next(), if !sessions.is_empty() => note_end(ended),
         }
     }
 }
@@ -191,7 +207,7 @@ async fn accept(index: usize, listeners: &Listeners, handshakes: &Rc<Handshakes>
                 }
             },
             migrants = context.placement.arrivals(index) => receive(migrants, context, sessions),
-            Some(_) = sessions.join_next(), if !sessions.is_empty() => {}
+            Some(ended) = sessions.join_next(), if !sessions.is_empty() => note_end(ended),
         }
     }
 }

@@ -128,6 +128,9 @@ impl Session {
             }
             _ => conn.send(sink, ticket, path.frames(), |out| path.write(out, map.affinity(), &routed)),
         };
+        if is_open && routed.spec.may_break_lines(routed.request.args_from(1)) {
+            conn.fence_last();
+        }
         // The window keeps the request itself, which costs less than a copy. No frame can come before that.
         self.window.push(Shape::Command(path), routed.place, class, routed.request);
         if !is_quick {
@@ -155,7 +158,7 @@ impl Session {
     fn arm(&mut self, armed: &WriteBatcher, routed: Routed, class: RequestClass) -> Step {
         let (ticket, sink): (_, Rc<dyn ReplySink>) = (self.window.next(), Rc::<Window>::clone(&self.window));
         let is_quick = self.context.slow_log.is_quick([&routed]);
-        armed.send_one(sink, ticket, &routed.request, command::is_plain_set(routed.spec, &routed.request));
+        armed.send_one(sink, ticket, routed.spec, &routed.request);
         self.window.push(Shape::Command(Path::Batched), routed.place, class, routed.request);
         if !is_quick {
             self.window.time(ticket, Instant::now());

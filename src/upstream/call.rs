@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
 use super::error::UpstreamError;
+use super::fence;
 use super::node::Node;
 use super::reply_room::{self, ReplyRoom};
 use super::server_run::ServerRun;
@@ -41,7 +42,9 @@ pub fn call_noting<'a>(
 /// Sends what `write` appends at once, so that several calls keep their order. The future gives the `frames` replies, if all of them come.
 pub fn call_written(conn: &Rc<SharedConn>, frames: u32, write: impl FnOnce(&mut Vec<u8>)) -> LocalBoxFuture<'static, Option<Vec<Bytes>>> {
     let call = Call::on(conn, frames as usize, true);
-    conn.send(Rc::<Call>::clone(&call), 0, frames, write);
+    if conn.send(Rc::<Call>::clone(&call), 0, frames, write) && frames > 0 {
+        conn.fence_last();
+    }
     Box::pin(async move { call.answered(frames as usize).await.ok()?.filter(|_| call.state.borrow().dropped == 0) })
 }
 
@@ -55,7 +58,9 @@ async fn exchange(
     loop {
         let call = Call::on(conn, requests.len(), only_read);
         let sink: Rc<dyn ReplySink> = Rc::<Call>::clone(&call);
-        conn.send(sink, 0, requests.len() as u32, |out| write(requests, out));
+        if conn.send(sink, 0, requests.len() as u32, |out| write(requests, out)) && fence::needs_any(requests) {
+            conn.fence_last();
+        }
         let answered = call.answered(requests.len()).await;
         let (dropped, room) = {
             let mut state = call.state.borrow_mut();

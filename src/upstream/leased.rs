@@ -20,14 +20,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Sleep;
 
+use super::contain::{CONNECTION, contained_task};
 use super::error::UpstreamError;
+use super::fence::{Cutter, Plan};
 use super::give_way::give_way;
 use super::link::{Connected, Link, connect, is_left};
 use super::node::Node;
 use super::reply_room;
 use super::server_run::ServerRun;
 use super::shared::{DOUBT, IDLE};
-use crate::resp::{Frame, MULTI, Proto, ReplyScanner, Request, read_buffer};
+use crate::resp::{Frame, MULTI, Proto, ReplyError, Request, read_buffer};
 use crate::topology::Pass;
 use crate::transport::ShardStream;
 
@@ -184,7 +186,7 @@ impl LeasedConn {
 
     /// This connection if that reply says soon that it watches nothing. Otherwise a new one.
     pub(super) async fn unwatched(mut self) -> io::Result<Self> {
-        let answer = tokio::time::timeout(DOUBT, self.wire.exchange_after(self.ignored, None, &[] as &[Request])).await;
+        let answer = tokio::time::timeout(DOUBT, self.wire.exchange_after(self.ignored, None, &[] as &[Request], Plan::default())).await;
         if matches!(answer, Ok(Ok(_))) && self.wire.unwatches == Some(true) {
             self.ignored = 0;
             return Ok(self);
@@ -208,7 +210,7 @@ impl LeasedConn {
         };
         let ping = [Request::new(&["PING"])];
         let another = {
-            let answer = pin!(self.wire.exchange_after(self.ignored, None, &ping));
+            let answer = pin!(self.wire.exchange_after(self.ignored, None, &ping, Plan::default()));
             match select(answer, pin!(another)).await {
                 Either::Left((Ok(_), _)) => None,
                 Either::Left((Err(_), another)) => Some(another.await),
@@ -225,7 +227,7 @@ impl LeasedConn {
         another.unwrap_or(Ok(self))
     }
 
-    /// Sends `check` and `requests`, and waits for the replies as long as bytes move or `node` is busy.
+    /// Sends `check` and `requests`, and waits for the replies as long as their bytes move or `node` is busy.
     async fn call(&mut self, check: Option<&Request>, requests: &[impl Frame], node: &Node) -> Result<Answered, UpstreamError> {
         if !std::mem::replace(&mut self.clean, false) {
             return Err(UpstreamError::NotSent);
@@ -234,10 +236,11 @@ impl LeasedConn {
         let start = Instant::now();
         let (mut seen, mut since) = (moved.get(), start);
         let answered = {
-            let mut exchange = pin!(self.wire.exchange_after(self.ignored, check, requests));
+            let exchange = pin!(self.wire.exchange_after(self.ignored, check, requests, Plan::of(requests)));
+            let mut exchange = pin!(contained_task(CONNECTION, exchange));
             loop {
                 if let Either::Left((ended, _)) = select(exchange.as_mut(), self.look.as_mut()).await {
-                    break ended.map_err(|_| UpstreamError::MaybeApplied)?;
+                    break ended.and_then(Result::ok).ok_or(UpstreamError::MaybeApplied)?;
                 }
                 let now = Instant::now();
                 self.look.as_mut().reset((now + LOOK).into());
@@ -281,8 +284,8 @@ const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";
 pub(super) struct FramedStream {
     stream: ShardStream,
     input: BytesMut,
-    scanner: ReplyScanner,
-    /// How often bytes have moved, either way.
+    scanner: Cutter,
+    /// How often bytes of requests or replies have moved. Pushes do not count.
     moved: Rc<Cell<u64>>,
     /// The pushes that have arrived, if they are kept.
     pushes: Option<Vec<Bytes>>,
@@ -292,7 +295,7 @@ pub(super) struct FramedStream {
 
 impl FramedStream {
     pub(super) fn new(stream: ShardStream) -> Self {
-        Self { stream, input: BytesMut::new(), scanner: ReplyScanner::default(), moved: Rc::default(), pushes: None, unwatches: None }
+        Self { stream, input: BytesMut::new(), scanner: Cutter::default(), moved: Rc::default(), pushes: None, unwatches: None }
     }
 
     /// The socket alone; `None` if an unexpected reply was received.
@@ -300,24 +303,35 @@ impl FramedStream {
         self.input.is_empty().then_some(self.stream)
     }
 
-    /// Sends `requests` and reads one reply for each.
+    /// Sends `requests`, which contain no text of clients, and reads one reply for each.
     pub(super) async fn exchange(&mut self, requests: &[impl Frame]) -> io::Result<Vec<Bytes>> {
-        self.exchange_after(0, None, requests).await.map(|(_, replies)| replies)
+        self.exchange_after(0, None, requests, Plan::default()).await.map(|(_, replies)| replies)
     }
 
-    /// Does the same behind `ignored` replies that are still to come, and with `check` before the requests.
-    async fn exchange_after(&mut self, ignored: usize, check: Option<&Request>, requests: &[impl Frame]) -> io::Result<Answered> {
-        let pieces = || check.into_iter().flat_map(Frame::pieces).chain(requests.iter().flat_map(Frame::pieces));
+    /// Does the same behind `ignored` replies that are still to come, with `check` before the requests, and with the fences of `plan`.
+    async fn exchange_after(
+        &mut self,
+        ignored: usize,
+        check: Option<&Request>,
+        requests: &[impl Frame],
+        mut plan: Plan,
+    ) -> io::Result<Answered> {
+        let check = check.map_or(&[][..], |check| check.bytes());
         let small = |piece: &&Bytes| piece.len() < LARGE_BYTES;
-        let mut out = Vec::with_capacity(pieces().filter(small).map(Bytes::len).sum());
-        for piece in pieces() {
-            if small(&piece) {
-                out.extend_from_slice(piece);
-            } else {
-                self.send(&out).await?;
-                out.clear();
-                self.send(piece).await?;
+        let mut out =
+            Vec::with_capacity(check.len() + requests.iter().flat_map(Frame::pieces).filter(small).map(Bytes::len).sum::<usize>());
+        out.extend_from_slice(check);
+        for (index, request) in requests.iter().enumerate() {
+            for piece in request.pieces() {
+                if small(&piece) {
+                    out.extend_from_slice(piece);
+                } else {
+                    self.send(&out).await?;
+                    out.clear();
+                    self.send(piece).await?;
+                }
             }
+            plan.write_behind(index, &mut out);
         }
         self.send(&out).await?;
         // Freed now, the next call gets the same memory while it is in the processor's cache.
@@ -326,12 +340,17 @@ impl FramedStream {
             self.unwatches = Some(self.reply(&mut Room::default()).await?.starts_with(b"+"));
         }
         let (mut replies, mut room) = (Vec::with_capacity(requests.len()), Room::default());
-        let checked = if check.is_some() { self.reply(&mut room).await? } else { Bytes::new() };
+        let checked = if check.is_empty() { Bytes::new() } else { self.reply(&mut room).await? };
         while replies.len() < requests.len() {
             if replies.len() >= FEW_REPLIES {
                 give_way().await;
             }
+            let cut = plan.cuts.pop_front_if(|(index, _)| *index == replies.len());
+            self.scanner.expect(cut.map(|(_, cut)| cut));
             let reply = self.reply(&mut room).await?;
+            if reply.is_empty() {
+                continue;
+            }
             if reply.len() >= LARGE_BYTES {
                 room.arrived += reply.len();
             }
@@ -377,23 +396,33 @@ impl FramedStream {
                 Ok(Some(len)) => match self.input.split_to(len) {
                     push if push.starts_with(b">") => self.keep(&push),
                     reply if *ignored > 0 => (*ignored, self.unwatches) = (*ignored - 1, Some(reply.starts_with(b"+"))),
-                    _ => return false,
+                    _ => break,
                 },
-                Ok(None) => return *ignored > 0 || matches!(self.input.first(), None | Some(b'>')),
-                Err(_) => return false,
+                Ok(None) if *ignored > 0 || matches!(self.input.first(), None | Some(b'>')) => return true,
+                Ok(None) | Err(_) => break,
             }
         }
+        tracing::warn!("a shard sent a reply that nobody asked for; closing the connection");
+        false
     }
 
+    /// The next frame that is no push. It is empty if it answers a fence.
     async fn reply(&mut self, room: &mut Room) -> io::Result<Bytes> {
         loop {
             match self.scanner.scan(&self.input) {
                 Ok(Some(len)) => {
-                    let frame = self.input.split_to(len).freeze();
-                    if frame.first() != Some(&b'>') {
-                        return Ok(frame);
+                    let frame = self.input.split_to(len);
+                    if frame.starts_with(b">") {
+                        self.keep(&frame);
+                        continue;
                     }
-                    self.keep(&frame);
+                    self.moved.set(self.moved.get() + 1);
+                    if !self.scanner.has_cut() {
+                        return Ok(frame.freeze());
+                    }
+                    let (frame, pushes) = self.scanner.mend(frame).map_err(malformed)?.unwrap_or_default();
+                    pushes.iter().for_each(|push| self.keep(push));
+                    return Ok(frame);
                 }
                 Ok(None) => {
                     match self.scanner.needed() {
@@ -413,9 +442,9 @@ impl FramedStream {
                     if self.stream.read_buf(&mut self.input).await? == 0 {
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }
-                    self.moved.set(self.moved.get() + 1);
+                    self.moved.set(self.moved.get() + u64::from(!self.input.starts_with(b">")));
                 }
-                Err(error) => return Err(io::Error::new(io::ErrorKind::InvalidData, error)),
+                Err(error) => return Err(malformed(error)),
             }
         }
     }
@@ -439,6 +468,11 @@ impl FramedStream {
         room.taken += more;
         Ok(())
     }
+}
+
+fn malformed(error: ReplyError) -> io::Error {
+    tracing::warn!(%error, "a shard sent a malformed reply");
+    io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
 /// The reply to the check that went before the requests, empty if there was none, and the replies to the requests.

@@ -1,7 +1,7 @@
 //! The common part of connections on which a worker mostly listens.
 //!
-//! It moves bytes both ways and connects again after a loss. While nothing is heard it sends a PING, which finds out a connection that
-//! hangs.
+//! It moves bytes both ways and connects again after a loss. While no reply comes it sends a PING, which finds out a connection that
+//! hangs. Pushes do not count, because they would put off the time-out of a request for ever.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
+use super::contain::{CONNECTION, contained};
 use super::link::{Connected, Link, connect};
 use crate::resp::ReplyScanner;
 use crate::transport::ShardStream;
@@ -156,9 +157,10 @@ impl ListenerConn {
                     return false;
                 }
             };
-            let mut state = self.state.borrow_mut();
-            (state.quiet, state.pinged) = (None, false);
-            drop(state);
+            if !frame.starts_with(b">") {
+                let mut state = self.state.borrow_mut();
+                (state.quiet, state.pinged) = (None, false);
+            }
             if !listener.frame(&frame) {
                 return false;
             }
@@ -186,7 +188,8 @@ pub(super) async fn run(listener: Rc<impl Listens>, link: Link) {
                 wire.begin();
                 listener.begin();
                 let (mut read, start) = (Read::default(), Instant::now());
-                let served = poll_fn(|cx| wire.poll(&*listener, &mut stream, &mut read, cx));
+                let served =
+                    poll_fn(|cx| contained(CONNECTION, || wire.poll(&*listener, &mut stream, &mut read, cx)).unwrap_or(Poll::Ready(())));
                 match pass {
                     Some(mut pass) => tokio::select! {
                         () = served => {}

@@ -28,9 +28,11 @@ use std::time::Instant;
 
 use tokio::io::AsyncWrite;
 
+use self::fenced::PlacedCut;
 pub use self::gate::Gate;
 use self::input::Input;
 pub use self::input::LARGE_FRAME_BYTES;
+use self::late::Partial;
 use self::runs::Runs;
 pub use self::runs::{Coding, RunScript};
 pub use self::sink::ReplySink;
@@ -49,6 +51,7 @@ use crate::topology::Tenure;
 use crate::transport::ShardStream;
 
 mod congestion;
+mod fenced;
 mod gate;
 mod input;
 mod large_reply;
@@ -91,6 +94,8 @@ struct State {
     runs: Runs,
     /// The expected replies, in the order of their requests.
     pending: VecDeque<Pending>,
+    /// The cuts for those of them that have fences, in the same order.
+    cuts: VecDeque<PlacedCut>,
     /// How often the connection was lost. State that lived in it (a watch) is gone when this has changed.
     losses: u64,
     gate: Gate,
@@ -104,10 +109,12 @@ struct State {
     behind: usize,
     /// Sessions that wait for room in `out`.
     room: Vec<Waker>,
-    /// The number of replies and parts of large replies received. `seen` is the number at the last time-out check, and when that check
-    /// found it changed. So the time-out needs no clock reading for each request.
+    /// The number of replies and parts of replies received; pushes do not count. `seen` is the number at the last time-out check, and when
+    /// that check found it changed. So the time-out needs no clock reading for each request.
     answered: u64,
     seen: (u64, Option<Instant>),
+    /// The reply of which only a part has arrived.
+    partial: Option<Partial>,
     trust: Trust,
     /// Since when no reply is expected, to the precision of the time-out checks.
     idle: Option<Instant>,
@@ -165,6 +172,7 @@ impl SharedConn {
                 sets: Batch::default(),
                 runs: Runs::default(),
                 pending: VecDeque::new(),
+                cuts: VecDeque::new(),
                 losses: 0,
                 gate: Gate::default(),
                 tracked: Tracked::default(),
@@ -175,6 +183,7 @@ impl SharedConn {
                 room: Vec::new(),
                 answered: 0,
                 seen: (0, None),
+                partial: None,
                 trust: Trust::Fresh,
                 idle: None,
                 stalled: false,
@@ -187,8 +196,14 @@ impl SharedConn {
     }
 
     /// Sends the whole requests that `write` appends. `frames` frames in all will answer them; each goes to `sink` with `ticket`. Like the
-    /// methods below, it returns whether the connection is open. If not, `sink` gets [`gated`](ReplySink::gated).
+    /// methods below, it returns whether the connection is open. If not, `sink` gets [`gated`](ReplySink::gated). Without frames,
+    /// nothing is sent.
+    ///
+    /// If a request may need a fence, the caller calls [`fence_last`](Self::fence_last) next.
     pub fn send(&self, sink: Rc<dyn ReplySink>, ticket: u64, frames: u32, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+        if frames == 0 {
+            return !self.state.borrow().closed;
+        }
         self.gather(sink, ticket, |state, sink| {
             if let Some(check) = &self.role_check {
                 state.check_gate(check.bytes());
@@ -263,7 +278,7 @@ impl SharedConn {
         }
     }
 
-    /// Ends a closed connection although replies are due.
+    /// Ends the connection although replies are due.
     pub(super) fn cut(&self) {
         let mut state = self.state.borrow_mut();
         state.stalled = true;
@@ -308,6 +323,7 @@ impl SharedConn {
     pub fn check_timeouts(&self, now: Instant, is_lost: impl FnOnce(Instant) -> bool) {
         let mut state = self.state.borrow_mut();
         state.tracked.tick(now);
+        state.look_at_partial(now);
         let ((answered, since), mut late) = (state.seen, Vec::new());
         match since {
             _ if state.pending.is_empty() => {
@@ -341,6 +357,8 @@ impl SharedConn {
             state.stalled = false;
             (state.trust, state.idle) = (Trust::Fresh, None);
             state.losses += 1;
+            state.cuts.clear();
+            state.partial = None;
             state.gate.forget();
             state.tracked.forget();
             (std::mem::take(&mut state.pending), written, std::mem::take(&mut state.room))
@@ -416,7 +434,7 @@ impl SharedConn {
         let mut state = self.state.borrow_mut();
         state.join_sets();
         state.join_runs();
-        if state.trust != Trust::Fresh && !state.may_write(stream, cx) {
+        if state.trust != Trust::Fresh && !state.may_write(stream, cx) || state.holds_requests() {
             return Poll::Pending;
         }
         while !state.out.is_empty() {
@@ -438,7 +456,19 @@ impl SharedConn {
     }
 }
 
+impl Pending {
+    /// Whether the server may have got its request, if the bytes before the stream offset `written` were sent.
+    #[inline(always)]
+    fn is_asked(&self, written: u64) -> bool {
+        self.start < written || matches!(self.due, Due::Life)
+    }
+}
+
 impl State {
+    fn awaits_reply(&self) -> bool {
+        self.pending.front().is_some_and(|next| next.is_asked(self.written))
+    }
+
     /// Whether every request that was sent, wholly or in part, has its replies.
     fn is_answered(&self) -> bool {
         self.pending.front().is_none_or(|next| next.start >= self.written)

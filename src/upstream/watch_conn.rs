@@ -184,7 +184,11 @@ impl Listens for WatchConn {
             self.pushed(frame);
             return true;
         }
-        let Some(due) = self.due.borrow_mut().pop_front() else { return false };
+        // A PONG for another request says that a reply is missing.
+        let Some(due) = self.due.borrow_mut().pop_front().filter(|due| matches!(due, Due::Pong) || frame != "+PONG\r\n") else {
+            tracing::warn!("a shard sent a reply that nobody asked for; closing the connection");
+            return false;
+        };
         if let Some(next) = self.answered(due, frame) {
             self.due.borrow_mut().push_front(next);
         }

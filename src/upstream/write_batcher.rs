@@ -41,11 +41,13 @@ use bytes::Bytes;
 
 use self::arming::{Arming, GateGuard, Guard, Heard};
 use super::batch::Batch;
+use super::contain::{CONNECTION, contained};
 use super::error::UpstreamError;
 use super::flush_delay::FlushDelay;
 use super::link::Link;
 use super::reply_room::ReplyRoom;
 use super::shared::{FlushPolicy, ReplySink, SharedConn};
+use crate::command::{self, CommandSpec};
 use crate::metrics::WorkerMetrics;
 use crate::resp::Request;
 
@@ -53,6 +55,8 @@ use crate::resp::Request;
 pub struct WriteBatcher {
     conn: Rc<SharedConn>,
     guard: Rc<dyn Guard>,
+    /// It takes any command of clients. Steps of transactions have only commands that need no [fence](super::fence).
+    takes_any: bool,
     counts: Arc<WorkerMetrics>,
     state: RefCell<State>,
 }
@@ -76,15 +80,20 @@ struct State {
 impl WriteBatcher {
     /// A connection along `link`. `tail` watches and checks the participant's gate. Its tasks end after [`close`](Self::close).
     pub fn open(link: Link, tail: Bytes) -> Rc<Self> {
-        Self::guarded(link, Rc::new(GateGuard(tail)))
+        Self::new(link, Rc::new(GateGuard(tail)), true)
     }
 
-    /// The same with another `guard`.
+    /// The same with another `guard`, for steps of transactions.
     pub(super) fn guarded(link: Link, guard: Rc<dyn Guard>) -> Rc<Self> {
+        Self::new(link, guard, false)
+    }
+
+    fn new(link: Link, guard: Rc<dyn Guard>, takes_any: bool) -> Rc<Self> {
         let this = Rc::new(Self {
             counts: Arc::clone(&link.counts),
             conn: SharedConn::open(link, FlushPolicy::Immediate),
             guard,
+            takes_any,
             state: RefCell::new(State {
                 arming: Arming::Unarmed,
                 flying: Batch::default(),
@@ -97,7 +106,13 @@ impl WriteBatcher {
             }),
         });
         let sender = Rc::clone(&this);
-        tokio::task::spawn_local(async move { poll_fn(|cx| sender.poll_send(cx)).await });
+        tokio::task::spawn_local(poll_fn(move |cx| {
+            contained(CONNECTION, || sender.poll_send(cx)).unwrap_or_else(|| {
+                sender.failed(0, UpstreamError::MaybeApplied);
+                sender.conn.cut();
+                Poll::Pending
+            })
+        }));
         this
     }
 
@@ -130,18 +145,31 @@ impl WriteBatcher {
     /// Sends the `commands` commands that `write` appends, all in one batch. `sink` gets their replies in order, with `ticket`, or hears
     /// that nothing ran. Must be called right after [`is_ready`](Self::is_ready) has returned true, without an `await` in between.
     pub fn send(&self, sink: Rc<dyn ReplySink>, ticket: u64, commands: u32, write: impl FnOnce(&mut Vec<u8>)) {
-        self.gather(|batch| batch.push(sink, ticket, commands, write));
+        if commands == 0 {
+            return sink.gated(ticket);
+        }
+        self.gather(|batch| {
+            batch.push(sink, ticket, commands, write);
+            batch.may_need_fence = self.takes_any;
+        });
     }
 
     /// Like [`send`](Self::send), for SETs without options. For each, `write` appends the key and the value, encoded as in its frame.
     pub fn send_sets(&self, sink: Rc<dyn ReplySink>, ticket: u64, sets: u32, write: impl FnOnce(&mut Vec<u8>)) {
+        if sets == 0 {
+            return sink.gated(ticket);
+        }
         self.gather(|batch| batch.push_sets(sink, ticket, sets, write));
     }
 
-    /// Like [`send`](Self::send), for one request, which `is_set` if it is a SET without options.
+    /// Like [`send`](Self::send), for one request, whose command is `spec`.
     #[inline]
-    pub fn send_one(&self, sink: Rc<dyn ReplySink>, ticket: u64, request: &Request, is_set: bool) {
-        self.gather(|batch| batch.push_one(sink, ticket, request, is_set));
+    pub fn send_one(&self, sink: Rc<dyn ReplySink>, ticket: u64, spec: &CommandSpec, request: &Request) {
+        let is_set = command::is_plain_set(spec, request);
+        self.gather(|batch| {
+            batch.push_one(sink, ticket, request, is_set);
+            batch.may_need_fence |= !is_set && spec.may_break_lines(request.args_from(1));
+        });
     }
 
     fn gather(&self, push: impl FnOnce(&mut Batch)) {
@@ -205,17 +233,21 @@ impl WriteBatcher {
         }
         let Some(batch) = state.gathered.pop_front() else { return Poll::Pending };
         let (size, frames) = (batch.size(), state.arming.send(batch.replies(), &*self.guard));
+        let may_need_fence = batch.may_need_fence;
         state.flying = batch;
         drop(state);
         let sink: Rc<dyn ReplySink> = Rc::<Self>::clone(self);
         self.conn.forget_behind(size);
-        self.conn.send(sink, 0, frames as u32, |out| {
+        let is_open = self.conn.send(sink, 0, frames as u32, |out| {
             let State { flying, spare, .. } = &mut *self.state.borrow_mut();
             Arming::write(out, &*self.guard, |out| {
                 *spare = flying.write(out);
                 flying.tickets()
             });
         });
+        if is_open && may_need_fence {
+            self.conn.fence_last();
+        }
         Poll::Pending
     }
 }

@@ -131,9 +131,11 @@ fn strongest(mut locks: Vec<KeyLock>) -> Vec<KeyLock> {
     locks
 }
 
-/// Whether a script can carry out `routed` with the reply that the server would give to a client of `proto`.
+/// Whether a script can carry out `routed` with the reply that the server would give to a client of `proto`. Lua would cut off a
+/// line at a line break in it, and the step batcher, which takes the same commands, sets no fences.
 pub fn reply_survives_lua(routed: &Routed, proto: Proto) -> bool {
-    fits_script(&routed.request) && routed.spec.script_reply.of(&routed.request, proto) != ScriptReply::Native
+    let Routed { spec, request, .. } = routed;
+    fits_script(request) && spec.script_reply.of(request, proto) != ScriptReply::Native && !spec.may_break_lines(request.args_from(1))
 }
 
 pub(super) fn kind(routed: &Routed, proto: Proto) -> Kind {

@@ -8,18 +8,19 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 
 use super::congestion::Congestion;
-use super::large_reply::LargeReply;
+use super::large_reply::{Arrived, LargeReply};
 use super::{Condition, Due, ReplySink, SharedConn, State};
-use crate::resp::{Proto, ReplyError, ReplyScanner};
+use crate::resp::{Proto, ReplyError};
 use crate::topology::Tenure;
 use crate::transport::ShardStream;
 use crate::upstream::UpstreamError;
+use crate::upstream::fence::Cutter;
 
 /// The read side of a connection.
 #[derive(Default)]
 pub(super) struct Input {
     buf: BytesMut,
-    scanner: ReplyScanner,
+    scanner: Cutter,
     /// The reply in progress, if it is a large one. `buf` is empty then.
     large: Option<Box<LargeReply>>,
     congestion: Option<Congestion>,
@@ -57,6 +58,14 @@ impl Frame<'_> {
 /// The connection has ended, or replies can no longer be matched to requests.
 pub(super) struct Desync;
 
+impl Desync {
+    #[cold]
+    fn unasked() -> Self {
+        tracing::warn!("a shard sent a reply that nobody asked for; closing the connection");
+        Self
+    }
+}
+
 impl From<ReplyError> for Desync {
     fn from(error: ReplyError) -> Self {
         tracing::warn!(%error, "a shard sent a malformed reply");
@@ -85,7 +94,7 @@ impl Input {
     }
 
     /// Tells the sinks that all frames of this read were delivered.
-    fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         self.given.drain(..).for_each(|sink| sink.settled());
     }
 }
@@ -143,25 +152,46 @@ impl SharedConn {
         drop(rest);
         // The sink counts what it keeps.
         input.large = None;
-        if frame.bytes().first() == Some(&b'>') {
-            self.pushed(frame.bytes());
-        } else {
-            let sink = self.hand_on(frame)?;
-            input.given_to(sink);
-        }
+        let sink = match frame {
+            Arrived::Kept(frame) => self.mend(frame, &mut input.scanner)?,
+            Arrived::Dropped(len) => self.hand_on(Frame::Dropped(len))?,
+        };
+        input.given_to(sink);
         Poll::Ready(Ok(()))
+    }
+
+    /// Delivers `frame`, which may be a push or have fences.
+    #[cold]
+    fn mend(&self, frame: BytesMut, cutter: &mut Cutter) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
+        if frame.starts_with(b">") {
+            self.pushed(&frame);
+            return Ok(None);
+        }
+        let Some((frame, pushes)) = cutter.mend(frame)? else {
+            self.state.borrow_mut().reply_arrived();
+            return Ok(None);
+        };
+        pushes.iter().for_each(|push| self.pushed(push));
+        if frame.len() >= LARGE_FRAME_BYTES { self.hand_on(Frame::Large(frame)) } else { self.hand_on(Frame::Small(&frame)) }
     }
 
     /// Delivers every complete frame in the read buffer.
     fn deliver(&self, input: &mut Input) -> Result<(), Desync> {
         let mut done = 0;
+        // Requests that sinks send meanwhile cannot have their replies in this buffer.
+        let has_cuts = !self.state.borrow().cuts.is_empty();
         while done < input.buf.len() {
+            if has_cuts && !input.scanner.has_cut() {
+                input.scanner.expect(self.next_cut());
+            }
             let len = match input.scanner.scan(&input.buf[done..]) {
                 Ok(Some(len)) => len,
                 // No reply is expected. The next request would take this beginning of a frame for its own reply.
-                Ok(None) if input.buf[done] != b'>' && self.state.borrow().pending.is_empty() => return Err(Desync),
+                Ok(None) if input.buf[done] != b'>' && !self.state.borrow().awaits_reply() => return Err(Desync::unasked()),
                 Ok(None) => {
-                    self.state.borrow_mut().answered += 1;
+                    if input.buf[done] != b'>' {
+                        self.state.borrow_mut().part_arrived();
+                    }
                     if input.buf.len() - done + input.scanner.needed() >= LARGE_FRAME_BYTES {
                         input.large = Some(self.begin_large(&input.buf[done..], input.scanner.needed()));
                         input.congestion.get_or_insert_with(|| Congestion::new(self.state.borrow().end())).goes_on = true;
@@ -171,14 +201,13 @@ impl SharedConn {
                 }
                 Err(error) => return Err(error.into()),
             };
-            if input.buf[done] == b'>' {
-                self.pushed(&input.buf[done..done + len]);
-                done += len;
-            } else {
-                let sink = self.hand_on(Frame::Small(&input.buf[done..done + len]))?;
-                input.given_to(sink);
-                done += len;
-            }
+            let frame = &input.buf[done..done + len];
+            let sink = match frame[0] == b'>' || input.scanner.has_cut() {
+                true => self.mend(frame.into(), &mut input.scanner)?,
+                false => self.hand_on(Frame::Small(frame))?,
+            };
+            input.given_to(sink);
+            done += len;
         }
         input.buf.advance(done);
         Ok(())
@@ -189,9 +218,9 @@ impl SharedConn {
     fn hand_on(&self, mut frame: Frame<'_>) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
         let (sink, ticket, counts) = {
             let mut state = self.state.borrow_mut();
-            state.answered += 1;
-            let State { pending, gate, tracked, .. } = &mut *state;
-            let entry = pending.front_mut().ok_or(Desync)?;
+            state.reply_arrived();
+            let State { pending, gate, tracked, written, .. } = &mut *state;
+            let entry = pending.front_mut().filter(|entry| entry.is_asked(*written)).ok_or_else(Desync::unasked)?;
             let whose = match &mut entry.due {
                 Due::Sets(sets) => {
                     let sets = std::mem::take(&mut **sets);

@@ -11,10 +11,11 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 use tokio::task::yield_now;
 
-use super::input::{Desync, Frame};
+use super::input::Desync;
 use super::{Due, SharedConn};
-use crate::resp::{ReplyScanner, read_buffer};
+use crate::resp::read_buffer;
 use crate::transport::ShardStream;
+use crate::upstream::fence::Cutter;
 use crate::upstream::reply_room::ReplyRoom;
 
 /// The reply, as far as it has arrived.
@@ -25,6 +26,15 @@ pub(super) struct LargeReply {
     room: Option<Rc<dyn ReplyRoom>>,
     /// How many bytes it has taken from `room`.
     taken: usize,
+    is_push: bool,
+}
+
+/// A large frame that has ended.
+pub(super) enum Arrived {
+    /// With its fences.
+    Kept(BytesMut),
+    /// It had so many bytes.
+    Dropped(usize),
 }
 
 impl Drop for LargeReply {
@@ -60,7 +70,7 @@ impl LargeReply {
     }
 
     /// Frees the memory of what has arrived, and gives its room back. The rest is passed over.
-    fn give_up(&mut self, scanner: &mut ReplyScanner) -> Result<(), Desync> {
+    fn give_up(&mut self, scanner: &mut Cutter) -> Result<(), Desync> {
         self.dropped = Some(0);
         self.advance(scanner)?;
         self.buf = BytesMut::from(&self.buf[..]);
@@ -75,17 +85,17 @@ impl LargeReply {
     }
 
     /// Goes over what has arrived. Returns the frame if it is complete, and leaves in the buffer what follows it.
-    fn advance(&mut self, scanner: &mut ReplyScanner) -> Result<Option<Frame<'static>>, Desync> {
+    fn advance(&mut self, scanner: &mut Cutter) -> Result<Option<Arrived>, Desync> {
         let Some(dropped) = &mut self.dropped else {
             let Some(len) = scanner.scan(&self.buf)? else { return Ok(None) };
             let taken = std::mem::take(&mut self.taken);
             self.room.iter().for_each(|room| room.has_arrived(taken));
-            return Ok(Some(Frame::Large(self.buf.split_to(len).freeze())));
+            return Ok(Some(Arrived::Kept(self.buf.split_to(len))));
         };
         let before = self.buf.len();
         let is_over = scanner.skip(&mut self.buf)?;
         *dropped += before - self.buf.len();
-        Ok(is_over.then_some(Frame::Dropped(*dropped)))
+        Ok(is_over.then_some(Arrived::Dropped(*dropped)))
     }
 }
 
@@ -99,7 +109,7 @@ impl SharedConn {
         };
         let mut buf = BytesMut::with_capacity(begun.len() + if needed <= AT_ONCE_BYTES { needed } else { 0 });
         buf.extend_from_slice(begun);
-        Box::new(LargeReply { buf, dropped: None, room, taken: 0 })
+        Box::new(LargeReply { buf, dropped: None, room, taken: 0, is_push: begun[0] == b'>' })
     }
 
     /// Whether the sink of the reply that is arriving does without it.
@@ -116,9 +126,9 @@ impl SharedConn {
         &self,
         stream: &mut ShardStream,
         large: &mut LargeReply,
-        scanner: &mut ReplyScanner,
+        scanner: &mut Cutter,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(Frame<'static>, Bytes), Desync>> {
+    ) -> Poll<Result<(Arrived, Bytes), Desync>> {
         let mut turn = 0;
         loop {
             if large.dropped.is_none() && !large.is_admitted(scanner.needed(), || self.is_given_up()) {
@@ -127,7 +137,9 @@ impl SharedConn {
             let needed = if large.dropped.is_some() { 0 } else { scanner.needed() };
             read_buffer::make_room(&mut large.buf, needed);
             let Ok(received @ 1..) = ready!(pin!(stream.read_buf(&mut large.buf)).poll(cx)) else { return Poll::Ready(Err(Desync)) };
-            self.state.borrow_mut().answered += 1;
+            if !large.is_push {
+                self.state.borrow_mut().part_arrived();
+            }
             if let Some(frame) = large.advance(scanner)? {
                 return Poll::Ready(Ok((frame, large.buf.split().freeze())));
             }

@@ -1,10 +1,58 @@
-//! Finds the senders whose replies are late, so that the slow log has them although their requests were not timed.
+//! Replies that are late.
+//!
+//! Each part of a reply puts the time-out off, because a large one takes its time. But a length that is wrong would take the replies to all
+//! later requests for parts, for as long as clients send. So while one reply is overdue, later requests are not written. They would wait
+//! behind it anyway. Then only so many bytes can come, and the reply ends or times out.
+//!
+//! The slow log gets the first senders that wait, although their requests were not timed.
 
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use super::{Due, ReplySink, State};
 
+/// A reply that has begun to arrive.
+#[derive(Clone, Copy)]
+pub(super) enum Partial {
+    /// No time-out check has seen it.
+    New,
+    /// A check saw it at this time.
+    Seen(Instant),
+    /// It holds later requests back.
+    Overdue,
+}
+
 impl State {
+    /// Notes that a part of a reply has arrived.
+    pub(super) fn part_arrived(&mut self) {
+        self.answered += 1;
+        self.partial.get_or_insert(Partial::New);
+    }
+
+    /// Notes that a reply is complete.
+    #[inline(always)]
+    pub(super) fn reply_arrived(&mut self) {
+        self.answered += 1;
+        if let Some(Partial::Overdue) = self.partial.take() {
+            self.waker.take().into_iter().for_each(std::task::Waker::wake);
+        }
+    }
+
+    /// Must be called regularly.
+    pub(super) fn look_at_partial(&mut self, now: Instant) {
+        self.partial = self.partial.map(|partial| match partial {
+            Partial::New => Partial::Seen(now),
+            Partial::Seen(then) if now.saturating_duration_since(then) < OVERDUE => partial,
+            Partial::Seen(_) | Partial::Overdue => Partial::Overdue,
+        });
+    }
+
+    /// Whether an overdue reply holds the output back. Its own request is written to the end, with its fence.
+    #[inline]
+    pub(super) fn holds_requests(&self) -> bool {
+        matches!(self.partial, Some(Partial::Overdue)) && self.pending.get(1).is_some_and(|next| next.start <= self.written)
+    }
+
     /// A few of those that have waited longest for a reply, with their tickets.
     pub(super) fn first_senders(&self) -> Vec<(Rc<dyn ReplySink>, u64)> {
         let senders = |due: &Due| match due {
@@ -15,3 +63,6 @@ impl State {
         self.pending.iter().find_map(|pending| senders(&pending.due)).unwrap_or_default()
     }
 }
+
+/// How long one reply may take to arrive before later requests wait for it.
+const OVERDUE: Duration = Duration::from_millis(500);

@@ -16,7 +16,7 @@ use super::*;
 use crate::config::UpstreamConfig;
 use crate::metrics::WorkerMetrics;
 use crate::resp::Proto;
-use crate::upstream::{Handshake, Node};
+use crate::upstream::{Handshake, Node, call};
 
 /// Counts its replies.
 #[derive(Default)]
@@ -45,16 +45,17 @@ impl Replies {
     }
 }
 
-/// A server that answers each request of its client with PONG, the handshake included.
+/// A server that answers each request with PONG, the handshake included, on one connection after the other.
 fn pongs() -> std::net::SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
-        let (mut client, _) = listener.accept().unwrap();
-        let mut buf = [0; 4096];
-        while let Ok(received @ 1..) = client.read(&mut buf) {
-            let requests = buf[..received].iter().filter(|byte| **byte == b'*').count();
-            client.write_all(&b"+PONG\r\n".repeat(requests)).unwrap();
+        for mut client in listener.incoming().flatten() {
+            let mut buf = [0; 4096];
+            while let Ok(received @ 1..) = client.read(&mut buf) {
+                let requests = buf[..received].iter().filter(|byte| **byte == b'*').count();
+                client.write_all(&b"+PONG\r\n".repeat(requests)).unwrap();
+            }
         }
     });
     address
@@ -112,4 +113,33 @@ fn a_few_requests_wait_for_those_whose_sockets_have_something_and_many_do_not() 
     assert_eq!(waiting_behind(FlushPolicy::Coalesce, 2), 2 * PING.len());
     assert_eq!(waiting_behind(FlushPolicy::Coalesce, 80), 0);
     assert_eq!(waiting_behind(FlushPolicy::Immediate, 2), 0);
+}
+
+/// Runs `test` with a connection to a server that answers PONG.
+fn with_conn(test: impl AsyncFnOnce(Rc<SharedConn>)) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    LocalSet::new().block_on(&runtime, async {
+        let address = pongs().to_string().parse().unwrap();
+        let node = Node::new(address, None, Handshake::default(), UpstreamConfig::default(), Arc::new(WorkerMetrics::default()));
+        tokio::time::timeout(std::time::Duration::from_secs(20), test(node.shared(0, Proto::Resp2))).await.unwrap();
+    });
+}
+
+#[test]
+fn a_call_without_requests_takes_no_reply() {
+    with_conn(async |conn| {
+        assert_eq!(call(&conn, &[] as &[Request]).await, Ok(Vec::new()));
+        assert_eq!(call(&conn, &[Request::new(&["PING"])]).await.unwrap(), ["+PONG\r\n"]);
+    });
+}
+
+#[test]
+fn a_count_that_overflows_ends_the_connection_and_the_next_request_makes_another() {
+    with_conn(async |conn| {
+        let ping = [Request::new(&["PING"])];
+        conn.state.borrow_mut().answered = u64::MAX;
+        assert_eq!(call(&conn, &ping).await, Err(UpstreamError::MaybeApplied));
+        conn.state.borrow_mut().answered = 0;
+        assert_eq!(call(&conn, &ping).await.unwrap(), ["+PONG\r\n"]);
+    });
 }

@@ -17,6 +17,7 @@ use super::input::Input;
 use super::{Due, FlushPolicy, Pending, SharedConn, State, Tracked};
 use crate::topology::Pass;
 use crate::transport::ShardStream;
+use crate::upstream::contain::{CONNECTION, contained};
 use crate::upstream::link::{Link, connect};
 use crate::upstream::server_run::ServerRun;
 
@@ -84,6 +85,15 @@ impl State {
 }
 
 impl SharedConn {
+    /// Like [`poll_serve`](Self::poll_serve). After a panic the connection has ended.
+    fn poll_contained(&self, stream: &mut ShardStream, input: &mut Input, cx: &mut Context<'_>) -> Poll<()> {
+        contained(CONNECTION, || self.poll_serve(stream, input, cx)).unwrap_or_else(|| {
+            self.state.borrow_mut().trust = Trust::Waiting;
+            input.settle();
+            Poll::Ready(())
+        })
+    }
+
     /// Whether the connection has just become doubtful. From now on it waits for the old or a new connection.
     fn is_doubted(&self) -> bool {
         let trust = &mut self.state.borrow_mut().trust;
@@ -120,7 +130,7 @@ impl SharedConn {
         let mut state = self.state.borrow_mut();
         state.seen = (state.answered, None);
         (state.trust, state.idle, state.stalled, state.run) = (Trust::Fresh, None, false, run);
-        state.tracked = Tracked::default();
+        (state.tracked, state.partial) = (Tracked::default(), None);
     }
 }
 
@@ -128,12 +138,12 @@ impl SharedConn {
 pub(super) async fn serve(conn: &SharedConn, link: &Link, mut stream: ShardStream, pass: Option<Pass>) {
     let (mut input, mut _pass) = (Input::default(), pass);
     loop {
-        poll_fn(|cx| conn.poll_serve(&mut stream, &mut input, cx)).await;
+        poll_fn(|cx| conn.poll_contained(&mut stream, &mut input, cx)).await;
         if !conn.is_doubted() {
             return;
         }
         let another = {
-            let served = poll_fn(|cx| conn.poll_serve(&mut stream, &mut input, cx));
+            let served = poll_fn(|cx| conn.poll_contained(&mut stream, &mut input, cx));
             match select(pin!(served), pin!(connect(link))).await {
                 Either::Left(_) if conn.state.borrow().trust == Trust::Doubted => None,
                 Either::Left(_) => return,
