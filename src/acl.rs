@@ -2,6 +2,7 @@
 //!
 //! A [`User`] has passwords and one or more *selectors*. Each selector says which commands may be called on which keys and channels, and one
 //! selector has to allow a request as a whole. Rules are compiled when they are set: a selector has a bit for each command of the table.
+//! For other commands it keeps the rules, and applies them to the categories that the shards report.
 //!
 //! Replies and errors are those of Redis 7.0. What a rule cannot be written back as, such as a space in a pattern, is refused.
 
@@ -14,9 +15,9 @@ mod scripts;
 mod selector;
 mod user;
 
-pub use commands::CATEGORIES;
-pub use file::{USERS_MAX, parse, write};
+pub use commands::{categories, in_category};
+pub use file::{USERS_MAX, has_unknown_names, parse, write};
 pub use log::{Context, Entry, Log, Reason};
-pub use rule::{RuleError, has_spaces, merged};
+pub use rule::{RuleError, has_spaces, merged, names_unknown};
 pub use selector::{Denial, Selector};
 pub use user::{DEFAULT, Sanitize, User};

@@ -17,6 +17,7 @@ mod proxy_header;
 mod pulse;
 mod signals;
 mod sockets;
+mod users;
 mod worker;
 
 use std::path::Path;
@@ -118,13 +119,17 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
         }
     }
     let registry = Arc::new(ClientRegistry::new(config.limits.clients_max));
-    let users = users(&running, &registry)?;
+    let users = Arc::new(Users::new(config, Arc::clone(&registry)));
+    if users::is_wrong_anyway(&users, config) {
+        users::follow(&running, &users, None)?;
+    }
     // A wrong certificate may be what keeps the shards from answering. This too goes on until the runtime ends.
     drop(tokio::spawn(certificates::follow(config)));
     let topology = tokio::select! {
         topology = Topology::start(&config.topology, &config.upstream) => topology.context("cannot use the shards")?,
         () = stopped() => return Ok(()),
     };
+    users::follow(&running, &users, Some(topology.clone()))?;
     let workers = config.listen.worker_count().get();
     let possible = allowance::clients_possible(workers * topology.current().shards().len());
     registry.set_clients_possible(possible);
@@ -213,15 +218,7 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
 /// # Errors
 /// What is wrong with it.
 pub fn check(running: &Running) -> Result<(), ConfigError> {
-    users(running, &Arc::new(ClientRegistry::new(0))).map(drop)
-}
-
-/// The users that clients of `registry` may be. A reload reads their file again.
-fn users(running: &Running, registry: &Arc<ClientRegistry>) -> Result<Arc<Users>, ConfigError> {
-    let users = Arc::new(Users::new(running.current(), Arc::clone(registry)));
-    let read = Arc::clone(&users);
-    running.also_read("acl_file", move |config| read.load(!config.listen.credentials.is_none()))?;
-    Ok(users)
+    users::follow(running, &Arc::new(Users::new(running.current(), Arc::new(ClientRegistry::new(0)))), None)
 }
 
 /// What INFO reports about this process.

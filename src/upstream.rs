@@ -23,6 +23,7 @@
 
 mod batch;
 mod call;
+mod catalogue;
 mod contain;
 mod error;
 mod fence;
@@ -51,6 +52,7 @@ mod watch_conn;
 mod write_batcher;
 
 pub use call::{call, call_armed, call_dedicated, call_noting, call_written, needs_own_conn, read_node};
+pub use catalogue::learn_catalogue;
 pub use contain::contained_task;
 pub use error::UpstreamError;
 pub use fence::trust_scripts;

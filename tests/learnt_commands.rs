@@ -43,7 +43,12 @@ fn commands_that_only_the_shards_know_go_where_their_keys_are() {
                 "EXEC".to_owned(),
                 format!("DEL {x} {y} {z}"),
             ] {
-                assert_eq!(through.call(&command), plain.call(&command), "{command}");
+                // In errors, Redis 8.8 spells a command as its module does.
+                let name = command.split(' ').next().unwrap();
+                let [found, expected] = [&mut through, &mut plain].map(|client| {
+                    format!("{:?}", client.call(&command)).replace(&format!("'{name}'"), &format!("'{}'", name.to_lowercase()))
+                });
+                assert_eq!(found, expected, "{command}");
             }
         }
     });

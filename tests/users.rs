@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rustix::process::Signal;
 
-use crate::support::{Client, Flavor, Reply, Server, Shards, Weft};
+use crate::support::{Client, Flavor, Mode, Reply, Server, Shards, Weft};
 
 /// Who sends what, line by line. Each name is a connection of its own.
 const RULES: &str = "\
@@ -277,4 +277,126 @@ fn the_password_of_the_configuration_is_the_default_users() {
     app.must_err("AUTH default other", "WRONGPASS");
     assert!(matches!(app.call("HELLO 3 AUTH app other"), Reply::Map(_)));
     app.must_reply("PING", Reply::Simple("PONG".to_owned()));
+}
+
+/// Commands of Redis 8.8 that weft's table lacks. Each rule comes before the first use of its command.
+const NEWER: &str = "\
+admin ACL SETUSER reader on nopass ~* +@all -@write
+admin ACL SETUSER named on nopass ~k* +@all -delex -@array +arget -cluster -@dangerous
+admin ACL SETUSER writer on nopass %R~r* ~k* -@all +@write +@scripting -@stream
+admin ACL SETUSER reader +nonsense
+admin ACL SETUSER reader -@nonsense
+admin MSET k 1 r 1
+reader AUTH reader x
+reader DELEX k
+reader INCREX k
+reader ARSET k1 0 a
+reader XACKDEL k2 g IDS 1 1-1
+reader DIGEST k
+reader MULTI
+reader DELEX k
+reader EXEC
+reader EVAL return(redis.call('DELEX',KEYS[1])) 1 k
+reader EVAL return(redis.call('ARSET',KEYS[2],0,'a')) 3 k k1 k2
+reader EVAL return(redis.call('DIGEST',KEYS[1])) 3 k k1 k2
+reader EVAL return(redis.acl_check_cmd('DELEX',KEYS[1])) 1 k
+reader EVAL return(redis.acl_check_cmd('DIGEST',KEYS[1])) 1 k
+reader FCALL remove 1 k
+named AUTH named x
+named DELEX k
+named ARLEN k1
+named ARGET k1 0
+named ARGET r1 0
+named CLUSTER MIGRATION STATUS ALL
+named EVAL return(redis.call('ARLEN',KEYS[1])) 1 k1
+named EVAL return(redis.call('ARGET',KEYS[1],0)) 1 k1
+named EVAL return(redis.call('DIGEST','r')) 1 k
+writer AUTH writer x
+writer ARSET k1 0 a
+writer ARGET k1 0
+writer XACKDEL k2 g IDS 1 1-1
+writer DELEX r
+writer EVAL return(redis.call('DELEX','r')) 1 k
+writer EVAL return(redis.call('DIGEST',KEYS[1])) 1 k
+writer FCALL remove 1 k
+admin MGET k r";
+
+#[test]
+fn commands_that_only_the_shards_know_are_in_the_categories_that_the_shards_name() {
+    let library = "#!lua name=l\nredis.register_function('remove', function(keys) return redis.call('DELEX', keys[1]) end)";
+    // Redis 8 has other words for a denial than Redis 7.0.
+    let outcomes = |connect: &dyn Fn() -> Client| {
+        connect().must_bulk(&["FUNCTION", "LOAD", library], "l");
+        let is_denial = |reply: &str| ["NOPERM", "ACL failure", "The user executing the script"].iter().any(|text| reply.contains(text));
+        Vec::from_iter(
+            answers(NEWER, connect).into_iter().map(|(line, reply)| (line, if is_denial(&reply) { "denied".into() } else { reply })),
+        )
+    };
+    let plain = Server::start(Flavor::Redis8, &[]);
+    let expected = outcomes(&|| plain.client());
+    for shards in [Shards::fixed(Flavor::Redis8, 3), Shards::fixed(Flavor::Redis8, 1), Shards::start(Mode::Cluster, Flavor::Redis8, 3)] {
+        let weft = Weft::start(&shards);
+        for (expected, found) in expected.iter().zip(outcomes(&|| weft.client())) {
+            assert_eq!(*expected, found, "{:?}", shards.mode());
+        }
+    }
+}
+
+#[test]
+fn a_command_without_categories_is_denied_to_a_user_with_any_denial_unless_a_rule_names_it() {
+    let shards = Shards::fixed(Flavor::Redis8, 2);
+    let weft = Weft::start(&shards);
+    for (rules, is_allowed) in [
+        ("+@all", true),
+        ("+@all -@write", false),
+        ("+@all -flushall", false),
+        ("+@all +vcard -flushall", true),
+        ("+@all +vcard -@write", false),
+        ("+@all -@write +vcard", true),
+        ("+@read +@scripting", false),
+    ] {
+        let mut client = weft.client();
+        client.must_ok(&format!("ACL SETUSER u reset on nopass ~k {rules}"));
+        client.must_ok("AUTH u x");
+        for command in ["VCARD k", "EVAL return(redis.call('VCARD',KEYS[1])) 1 k"] {
+            assert_eq!(client.call(command) == Reply::Integer(0), is_allowed, "{rules}: {command}");
+        }
+    }
+}
+
+#[test]
+fn one_newer_shard_is_enough_for_rules_and_questions_about_its_commands() {
+    let (old, new) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis8, 1));
+    let [first, second] = [&old, &new].map(|shards| shards.servers()[0].address());
+    let topology = format!("{{static: {{shards: [{{name: old, address: \"{first}\"}}, {{name: new, address: \"{second}\"}}]}}}}");
+    let start = || Weft::setup(&old).before(&topology).start();
+    let weft = start();
+    let mut client = weft.client();
+    client.must_ok("ACL SETUSER default -@write");
+    client.must_err("DELEX k", "NOPERM");
+    start().client().must_ok("ACL SETUSER u -delex -@array");
+    start().client().must_ok("ACL DRYRUN default DELEX k");
+    let weft = start();
+    assert!(weft.client().call("ACL CAT write").items().unwrap().contains(&"increx".into()));
+    assert!(weft.client().call("ACL CAT").items().unwrap().contains(&"array".into()));
+}
+
+#[test]
+fn a_file_of_users_may_name_what_only_the_shards_know() {
+    let shards = Shards::fixed(Flavor::Redis8, 1);
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("users.acl");
+    std::fs::write(&file, "user app on nopass ~* +@all\n").unwrap();
+    let start = || Weft::setup(&shards).set("acl_file", file.display()).start();
+    let [reloaded, loaded] = [start(), start()];
+    std::fs::write(&file, "user app on nopass ~* +@all -@array -delex -@stream +xnack\n").unwrap();
+    assert!(!matches!(reloaded.client().call("WEFT RELOAD"), Reply::Error(_)));
+    loaded.client().must_ok("ACL LOAD");
+    loaded.client().must_ok("ACL SAVE");
+    for weft in [reloaded, loaded, start()] {
+        let mut client = weft.client();
+        client.must_ok("AUTH app x");
+        ["ARLEN k", "DELEX k", "XACKDEL k g IDS 1 1-1"].into_iter().for_each(|command| drop(client.must_err(command, "NOPERM")));
+        client.must_nil("DIGEST k");
+    }
 }

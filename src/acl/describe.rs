@@ -1,9 +1,9 @@
 //! Users as rules that would make them again: for ACL LIST, GETUSER and the file.
 //!
-//! The rules of a selector begin with `+@all` or `-@all`. Then come the categories that fit best, and single commands for the rest. So the
-//! text may differ from the rules that were given, but never in its effect.
+//! The rules of a selector begin with `+@all` or `-@all`. Then come the rules that may concern commands outside the table, in their order,
+//! and single commands for the rest. So the text may differ from the rules that were given, but never in its effect.
 
-use super::commands::{CATEGORIES, Commands};
+use super::commands::{Commands, Target};
 use super::selector::Selector;
 use super::user::{Sanitize, User};
 use crate::command::{self, CommandSpec, Needs};
@@ -78,36 +78,28 @@ impl Selector {
 
 impl Commands {
     fn rules(&self) -> String {
-        let adds = !self.has_future();
-        let (mut shown, mut rest) = (Self::all(!adds), self.clone());
-        let mut rules = vec![if adds { "-@all".to_owned() } else { "+@all".to_owned() }];
-        let mut left = CATEGORIES.to_vec();
-        while let Some(best) = rest.best_category(&left, adds) {
-            let (name, category) = left.remove(best);
-            shown.change_category(category, adds);
-            rest.change_category(category, !adds);
-            rules.push(format!("{}@{name}", sign(adds)));
+        let mut shown = Self::all(self.has_future());
+        let mut rules = vec![format!("{}@all", sign(self.has_future()))];
+        for (target, allowed) in self.later() {
+            match target {
+                Target::Category(name) => shown.change_category(name, *allowed),
+                Target::Command(name) => command::named(name.as_bytes()).into_iter().for_each(|spec| shown.change(spec, *allowed)),
+            }
+            rules.push(format!("{}{target}", sign(*allowed)));
         }
+        let firsts = |spec: &'static CommandSpec| {
+            self.firsts(spec).filter(move |_| !self.has(spec)).map(move |first| format!("+{}|{first}", spec.name))
+        };
         for spec in command::all() {
             let allowed = self.has(spec);
             if allowed != shown.has(spec) {
                 rules.push(format!("{}{}", sign(allowed), spec.name));
                 shown.change(spec, allowed);
             }
-            rules.extend(self.firsts(spec).filter(|_| !allowed).map(|first| format!("+{}|{first}", spec.name)));
+            rules.extend(firsts(spec));
         }
-        rules.extend(self.named().map(|(name, allowed)| format!("{}{name}", sign(allowed))));
+        rules.extend(CommandSpec::learnt().into_iter().flat_map(firsts));
         rules.join(" ")
-    }
-
-    /// Which of `categories` has more commands in common with these than not, and the fewest that differ; then the most in common.
-    fn best_category(&self, categories: &[(&str, command::Categories)], adds: bool) -> Option<usize> {
-        let fits = categories.iter().enumerate().filter_map(|(index, (_, category))| {
-            let members = command::all().filter(|spec| spec.categories().intersects(*category));
-            let (same, other): (Vec<&CommandSpec>, Vec<_>) = members.partition(|spec| self.has(spec) == adds);
-            (same.len() > other.len()).then_some((other.len(), usize::MAX - same.len(), index))
-        });
-        fits.min().map(|(_, _, index)| index)
     }
 }
 
@@ -142,7 +134,7 @@ mod tests {
         ] {
             assert_eq!(user(rules).selectors()[0].command_rules(), rules);
         }
-        for (name, _) in CATEGORIES {
+        for name in crate::acl::categories() {
             for rules in [format!("+@all -@{name}"), format!("-@all +@{name}")] {
                 assert_eq!(user(&rules).selectors()[0].command_rules(), rules);
             }
@@ -155,6 +147,7 @@ mod tests {
             "on nopass ~* &* +@all",
             "on >a >b %R~r* %W~w* ~rw* &c* -@all +@read +@string -incr +select|0 +json.set",
             "off sanitize-payload +@all -@dangerous +config|get -json.del",
+            "on +@all +json.get -flushall -@write +client -client|kill",
             "on -@all +@hash -@slow +hget +function|load",
         ] {
             let user = user(rules);

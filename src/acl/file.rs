@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::rule::{has_spaces, merged};
+use super::rule::{RuleError, has_spaces, merged};
 use super::user::User;
 
 /// The users in `text`, by name. Errors call the file `file`, and repeat no rule that may hold a password.
@@ -40,6 +40,11 @@ pub fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, User>, String> {
     }
     errors.truncate(ERRORS_MAX);
     if errors.is_empty() { Ok(users) } else { Err(errors.join(" ")) }
+}
+
+/// Whether the `problems` that [`parse`] has found include a command or a category that weft does not know. The shards may know it.
+pub fn has_unknown_names(problems: &str) -> bool {
+    problems.contains(&RuleError::Unknown.to_string())
 }
 
 /// How many users there may be.

@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::commands::{CATEGORIES, Commands};
+use super::commands::{Commands, categories};
 use super::selector::Selector;
 use super::user::{Sanitize, User, hash};
 use crate::command::{self, Needs};
@@ -79,6 +79,12 @@ pub fn merged<'a>(rules: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Cow<'
         }
     }
     open.map_or(Ok(merged), |(first, _)| Err(first))
+}
+
+/// Whether `rules` name a command or a category that weft does not know. The shards may know it.
+pub fn names_unknown<'a>(rules: impl IntoIterator<Item = &'a [u8]>) -> bool {
+    let is_unknown = |rule: &Cow<'_, [u8]>| User::new(Bytes::new()).apply(rule) == Err(RuleError::Unknown);
+    merged(rules).is_ok_and(|rules| rules.iter().any(is_unknown))
 }
 
 impl User {
@@ -174,8 +180,8 @@ impl Selector {
                 }
             }
             [sign @ (b'+' | b'-'), b'@', category @ ..] => {
-                let known = CATEGORIES.iter().find(|(name, _)| name.as_bytes() == category).ok_or(RuleError::Unknown)?;
-                self.commands.change_category(known.1, *sign == b'+');
+                let known = categories().into_iter().find(|name| name.as_bytes() == category).ok_or(RuleError::Unknown)?;
+                self.commands.change_category(known, *sign == b'+');
             }
             [sign @ (b'+' | b'-'), name @ ..] => self.change_command(name, *sign == b'+')?,
             _ => return Err(RuleError::Syntax),

@@ -3,13 +3,13 @@
 //! Scripts run at the shards as weft's own user. So the sandbox before a script (`txn/compute/shim.rs`) checks each call of the script against
 //! the rights of its caller. Patterns become Lua's own, which match faster than Lua code for Redis's.
 //!
-//! The text consists of fields, each with its length before it. First comes the number of selectors, then for each: `+` and the commands that
-//! are allowed, or `-` and those that are not; commands with an allowed first argument; whether it reads all keys; the number of key patterns
-//! and each with its letters, or `*`; the number of channel patterns and each, or `*`.
+//! The text consists of fields, each with its length before it. First comes the number of selectors, then for each: `+` and the table's commands
+//! that are allowed, or `-` and those that are not; the rules for other commands; whether it denies nothing; commands with an allowed first
+//! argument; whether it reads all keys; the number of key patterns and each with its letters, or `*`; the number of channel patterns and each, or `*`.
 
 use super::selector::Selector;
 use super::user::User;
-use crate::command::{self, Needs};
+use crate::command::{self, CommandSpec, Needs};
 use crate::glob;
 
 impl User {
@@ -26,10 +26,13 @@ impl Selector {
     fn write(&self, out: &mut Vec<u8>) {
         let allows_listed = !self.commands.has_future();
         let in_table = command::all().filter(|spec| self.commands.has(spec) == allows_listed).map(|spec| spec.name);
-        let named = self.commands.named().filter(|(_, allowed)| *allowed == allows_listed).map(|(name, _)| name);
-        let firsts = command::all().flat_map(|spec| self.commands.firsts(spec).map(move |first| format!("{}|{first}", spec.name)));
+        let later = self.commands.later().iter().map(|(target, allowed)| format!("{}{target} ", if *allowed { '+' } else { '-' }));
+        let all = command::all().chain(CommandSpec::learnt());
+        let firsts = all.flat_map(|spec| self.commands.firsts(spec).map(move |first| format!("{}|{first}", spec.name)));
         field(out, if allows_listed { b"+" } else { b"-" });
-        field(out, format!(" {} ", in_table.chain(named).collect::<Vec<_>>().join(" ")).as_bytes());
+        field(out, format!(" {} ", in_table.collect::<Vec<_>>().join(" ")).as_bytes());
+        field(out, later.collect::<String>().as_bytes());
+        field(out, if self.commands.is_all() { b"1" } else { b"" });
         field(out, format!(" {} ", firsts.collect::<Vec<_>>().join(" ")).as_bytes());
         field(out, if self.reads_all_keys() { b"1" } else { b"" });
         if self.all_keys {
@@ -129,10 +132,10 @@ mod tests {
     #[test]
     fn the_shorter_list_of_commands_is_told() {
         let mut user = User::default_user();
-        assert_eq!(user.for_scripts(), b"1:11:-2:  2:  1:11:*1:*");
+        assert_eq!(user.for_scripts(), b"1:11:-2:  0:1:12:  1:11:*1:*");
         user.apply(b"reset").unwrap();
         user.apply(b"+get").unwrap();
         user.apply(b"%R~a").unwrap();
-        assert_eq!(user.for_scripts(), b"1:11:+5: get 2:  0:1:12:rn3:^a$1:0".as_slice());
+        assert_eq!(user.for_scripts(), b"1:11:+5: get 0:0:2:  0:1:12:rn3:^a$1:0".as_slice());
     }
 }

@@ -9,16 +9,19 @@ use std::time::Instant;
 use tracing::level_filters::LevelFilter;
 
 use super::{Mode, Pending, Session, connection, pubsub, rescue};
-use crate::command::{self, CommandSpec, LookupError};
+use crate::command::{self, CommandSpec, Handling, LookupError};
 use crate::metrics::Counter;
 use crate::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
 
 impl Session {
     /// Looks up the command of `request`. A request that cannot run is answered here. If the table lacks the command, the session first
-    /// asks a shard about it, with nothing else in flight.
+    /// asks the shards about it, with nothing else in flight. The same holds for commands that an ACL command is about.
     pub(super) fn admit(&mut self, request: Request) -> Option<Pending> {
         match command::lookup(&request) {
             Err(error) if self.client.authenticated && command::question(&request, error).is_some() => {
+                Some(Pending { spec: &command::UNKNOWN, request })
+            }
+            Ok(spec) if matches!(spec.handling, Handling::Local) && self.needs_catalogue(spec, &request) => {
                 Some(Pending { spec: &command::UNKNOWN, request })
             }
             found => self.admit_as(found, request),

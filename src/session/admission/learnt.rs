@@ -1,6 +1,7 @@
 //! Commands that weft does not know but its shards do: those of modules, and of servers newer than weft.
 //!
-//! When a client first sends such a command, weft asks a shard about it ([`command::learn`]).
+//! When a client first sends such a command, weft asks the shards about it ([`command::learn`]). They may be of different versions, so the
+//! first one that knows it counts. An ACL command that may be about such commands makes weft learn all of them.
 //!
 //! - A command that names keys goes to the shard that has them, and respects locks like any other. All its keys must be on one shard,
 //!   because weft cannot know what the command does to copies of them.
@@ -9,20 +10,37 @@
 
 use std::rc::Rc;
 
-use futures::future::join_all;
+use futures::future::{join_all, select_ok};
 
-use crate::command::{self, Flags, Handling, Scope};
+use crate::acl;
+use crate::command::{self, CommandSpec, Flags, Handling, Scope};
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::session::{Context, Pending, Session};
-use crate::topology::Mode;
+use crate::topology::{Mode, ShardId};
 use crate::txn::ExecError;
+use crate::upstream::learn_catalogue;
 
 impl Session {
-    /// Asks a shard about the command of `request`, and looks it up again. If no shard knows the command, the client gets the error here.
+    /// Whether weft must know all commands of the shards to answer `request`, whose command is `spec`.
+    pub(super) fn needs_catalogue(&self, spec: &'static CommandSpec, request: &Request) -> bool {
+        let is_about_others = match spec.name {
+            "acl|cat" | "acl|load" => true,
+            "acl|setuser" => acl::names_unknown(request.args_from(3)),
+            "acl|dryrun" => command::lookup(&Request::new(&Vec::from_iter(request.args_from(3)))).is_err(),
+            _ => false,
+        };
+        is_about_others && self.client.authenticated && self.client.account().is_none_or(|account| account.check(spec, request).is_ok())
+    }
+
+    /// Asks the shards about the command of `request`, and looks it up again. If no shard knows the command, the client gets the error here.
     pub(in crate::session) async fn learn(&mut self, request: Request) -> Option<Pending> {
         let context = Rc::clone(&self.context);
-        let question = command::lookup(&request).err().and_then(|error| command::question(&request, error));
-        context.learn_all(question).await;
+        match command::lookup(&request) {
+            Err(error) => context.learn_all(command::question(&request, error)).await,
+            Ok(spec) if self.needs_catalogue(spec, &request) => learn_catalogue(&context.upstreams.primaries()).await,
+            // Another session has just learnt the command.
+            Ok(_) => {}
+        }
         self.admit_as(command::lookup(&request), request)
     }
 
@@ -51,13 +69,24 @@ impl Session {
 }
 
 impl Context {
-    /// Sends `questions` about commands to a shard. A command that it does not describe stays unknown.
+    /// Sends `questions` about commands to the shards. A command that none describes stays unknown.
     pub(in crate::session) async fn learn_all(&self, questions: impl IntoIterator<Item = Request>) {
-        let ask = async |question: Request| self.engine.any_shard(&question, Proto::Resp2).await.ok();
-        for answer in join_all(questions.into_iter().map(ask)).await.into_iter().flatten() {
-            if let Ok(answer) = Value::parse(&answer) {
+        let map = self.upstreams.map();
+        let learn = async |question: Request| {
+            let answers: Vec<_> = map.ids().map(|shard| Box::pin(self.description(shard, &question))).collect();
+            if !answers.is_empty()
+                && let Ok((answer, _)) = select_ok(answers).await
+            {
                 command::learn(&answer);
             }
-        }
+        };
+        join_all(questions.into_iter().map(learn)).await;
+    }
+
+    /// The answer of `shard` to `question`, if it has the command.
+    async fn description(&self, shard: ShardId, question: &Request) -> Result<Value, ()> {
+        let answer = Value::parse(&self.engine.one_shard(shard, question, 0, Proto::Resp2).await.map_err(drop)?).map_err(drop)?;
+        let has_row = answer.items().is_some_and(|rows| rows.iter().any(|row| row.items().is_some()));
+        if has_row { Ok(answer) } else { Err(()) }
     }
 }

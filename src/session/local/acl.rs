@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use super::{Call, LocalOutcome, integer};
-use crate::acl::{self, CATEGORIES, Context, Denial, Reason, Selector};
+use crate::acl::{self, Context, Denial, Reason, Selector};
 use crate::command::{self, LookupError};
 use crate::resp::error_reply::{self, acl as texts};
 use crate::resp::{ReplyWriter, Request};
@@ -125,9 +125,9 @@ pub(super) fn dry_run(mut call: Call<'_>) -> LocalOutcome {
 pub(super) fn categories(mut call: Call<'_>) -> LocalOutcome {
     let request = call.request;
     let names: Vec<&str> = match request.argc() {
-        2 => CATEGORIES.iter().map(|(name, _)| *name).collect(),
-        3 => match CATEGORIES.iter().find(|(name, _)| request.arg(2).eq_ignore_ascii_case(name.as_bytes())) {
-            Some((_, category)) => command::all().filter(|spec| spec.categories().intersects(*category)).map(|spec| spec.name).collect(),
+        2 => acl::categories(),
+        3 => match acl::categories().into_iter().find(|name| request.arg(2).eq_ignore_ascii_case(name.as_bytes())) {
+            Some(category) => acl::in_category(category).into_iter().map(|spec| spec.name).collect(),
             None => return call.error(&texts::no_such_category(request.arg(2))),
         },
         _ => return call.error(&error_reply::subcommand_syntax("acl", request.arg(1))),

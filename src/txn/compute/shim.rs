@@ -361,9 +361,7 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
         ("@answers@", include_str!("lua/acl_check_cmd.lua")),
         ("@denies@", "local denied = permits(name, args, n) if denied then return { err = denied }, n end"),
     ];
-    // The rights of a caller name only the commands of the table.
-    let learn = if is_checked { "local function learnt_rule() end" } else { include_str!("lua/learn.lua") };
-    let text = include_str!("lua/shim.lua").replace("@head@", head).replace("@learn@", learn);
+    let text = include_str!("lua/shim.lua").replace("@head@", head).replace("@learn@", include_str!("lua/learn.lua"));
     let text = code(&parts.iter().fold(text, |text, (mark, part)| text.replace(mark, if is_checked { part } else { "" })));
     let needs = if is_checked { command::lua_needs() } else { String::new() };
     let marks = [

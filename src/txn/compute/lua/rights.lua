@@ -11,6 +11,8 @@ local permits = (function()
     local selector = { keys = {}, channels = {} }
     selector.adds = field() == '+'
     selector.names = field()
+    selector.later = field()
+    selector.denies_none = field() == '1'
     selector.firsts = field()
     selector.reads_all = field() == '1'
     local count = field()
@@ -89,8 +91,44 @@ local permits = (function()
     return found, looks
   end
 
+  -- What the server says of the commands that weft's table lacks: their `entry` as in `needs`, and their `categories` if they have any.
+  local learnt = {}
+  local function learn(name)
+    real.setresp(2)
+    local row = real.pcall('cOMMAND', 'INFO', name)[1]
+    if resp == 3 then real.setresp(3) end
+    local rule, categories = rule_of(name) or '', nil
+    for _, category in ipairs(row and row[7] or {}) do
+      categories = categories or {}
+      categories[lower(category.ok or category)] = true
+    end
+    local entry = gsub(rule, '(%l)(%d)', function(kind, digit)
+      local letter = (find(rule, '^~') or kind == 's' or kind == 'm') and 'r' or 'b'
+      return letter .. ((kind == 'n' or kind == 'm') and 'n' or 'r') .. digit
+    end)
+    learnt[name] = { entry = entry, categories = categories, hides_keys = not find(rule, '%d') }
+  end
+
+  -- `acl::commands` decides in the same way.
+  local function has_learnt(selector, name)
+    local categories = learnt[name].categories
+    local allowed = categories and not selector.adds or selector.denies_none
+    for sign, target in string.gmatch(selector.later, '(%S)(%S+)') do
+      local fits = target == name or find(name, target .. '|', 1, true) == 1
+      -- A category. Its sign cannot be written here, where it begins the marks that weft replaces.
+      if byte(target) == 64 then fits = categories and categories[target] or not categories and sign == '-' end
+      if fits then allowed = sign == '+' end
+    end
+    return allowed
+  end
+
   local function may_call(selector, name, args, n)
-    if (find(selector.names, ' ' .. name .. ' ', 1, true) ~= nil) == selector.adds then return true end
+    if learnt[name] then
+      if learnt[name].hides_keys and selector.keys then return false end
+      if has_learnt(selector, name) then return true end
+    elseif (find(selector.names, ' ' .. name .. ' ', 1, true) ~= nil) == selector.adds then
+      return true
+    end
     local first = n > 1 and option(args, 2) or ' '
     return not find(first, ' ', 1, true) and find(selector.firsts, ' ' .. name .. '|' .. first .. ' ', 1, true)
   end
@@ -117,10 +155,14 @@ local permits = (function()
   local texts = { command = [[@denied_command@]], key = [[@denied_key@]], channel = [[@denied_channel@]] }
   -- The error for a command that the caller may not call. `is_asked`: the command is not to be called.
   return function(name, args, n, is_asked)
-    local _, at = find(needs, upper(sub(name, 1, 1)) .. sub(name, 2) .. '=', 1, true)
-    -- The server itself refuses what no script may call.
-    if not at then return end
-    local keys, looks = keys_of(match(needs, '^%S*', at + 1), args, n)
+    local heading = upper(sub(name, 1, 1)) .. sub(name, 2) .. '='
+    local _, at = find(needs, heading, 1, true)
+    if not at and not learnt[name] then
+      -- The server itself refuses what no script may call.
+      if find(rules, ' ' .. heading, 1, true) then return end
+      learn(name)
+    end
+    local keys, looks = keys_of(at and match(needs, '^%S*', at + 1) or learnt[name].entry, args, n)
     local channel = (name == 'publish' or name == 'spublish') and n > 1 and tostring(word(args, 2))
     local reason, object, most, is_allowed = 'command', name, 0, false
     for _, selector in ipairs(selectors) do

@@ -1,0 +1,23 @@
+//! Learns all commands of the shards at once, for users' rules that name commands or categories which weft's table lacks.
+
+use std::rc::Rc;
+
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use super::call::call_dedicated;
+use super::node::Node;
+use crate::command;
+use crate::resp::{Proto, Request, Value};
+
+/// Learns the commands of `nodes`. One that does not answer within the time-out of a reply is left out.
+pub async fn learn_catalogue(nodes: &[Rc<Node>]) {
+    let question = [Request::new(&["COMMAND", "INFO"])];
+    let learn = async |node: &Rc<Node>| {
+        // The reply has hundreds of kilobytes, which clients should not wait behind.
+        let replies = timeout(node.reply_timeout(), call_dedicated(node, 0, Proto::Resp2, &question, &mut None)).await.ok()?.ok()?;
+        command::learn(&Value::parse(replies.first()?).ok()?);
+        Some(())
+    };
+    join_all(nodes.iter().map(learn)).await;
+}
