@@ -43,12 +43,12 @@ fn commands_that_only_the_shards_know_go_where_their_keys_are() {
                 "EXEC".to_owned(),
                 format!("DEL {x} {y} {z}"),
             ] {
-                // In errors, Redis 8.8 spells a command as its module does.
-                let name = command.split(' ').next().unwrap();
-                let [found, expected] = [&mut through, &mut plain].map(|client| {
-                    format!("{:?}", client.call(&command)).replace(&format!("'{name}'"), &format!("'{}'", name.to_lowercase()))
-                });
-                assert_eq!(found, expected, "{command}");
+                // The errors of Redis 8.8 spell a command as its module does, and leave out an empty list of arguments.
+                let said = |client: &mut Client| match client.call(&command) {
+                    Reply::Error(text) => Reply::Error(text.to_lowercase().replace(", with args beginning with: ", "")),
+                    reply => reply,
+                };
+                assert_eq!(said(&mut through), said(&mut plain), "{command}");
             }
         }
     });
