@@ -46,20 +46,31 @@ fn a_coordinator_runs_a_users_script_natively_itself() {
     must_have_no_locks(&shards);
 }
 
-#[test]
-fn a_command_that_a_shard_will_never_queue_is_an_error_beside_the_replies_of_the_others() {
-    let shards = static_shards(2);
-    let keys = keys(&shards, 2, "k");
-    let weft = setup(&shards).start();
-    let mut client = weft.client();
-    client.must_ok("MULTI");
-    client.must_queue(&["EVAL", APPEND, "1", &keys[0], "x"]);
-    // Valkey 9 knows this command; this server does not.
+/// Sends a native transaction with a command that Valkey 9 knows, and Redis 7.0 does not.
+fn send_unknown(client: &mut Client, keys: &[String]) {
+    queue_script(client, keys);
     client.must_queue(&format!("DELIFEQ {} x", keys[0]));
-    client.must_queue(&format!("STRLEN {}", keys[0]));
-    client.must_queue(&format!("INCR {}", keys[1]));
-    let Reply::Array(replies) = client.call("EXEC") else { panic!("no array") };
-    assert_eq!((&replies[0], &replies[2], &replies[3]), (&Reply::Integer(1), &Reply::Integer(1), &Reply::Integer(1)));
-    assert!(matches!(&replies[1], Reply::Error(text) if text.starts_with("ERR unknown command 'DELIFEQ'")), "{:?}", replies[1]);
+    client.send("EXEC");
+}
+
+#[test]
+fn a_command_that_a_shard_will_never_queue_aborts_the_transaction() {
+    let shards = static_shards(2);
+    let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
+    let mut client = weft.client();
+    send_unknown(&mut client, &keys);
+    assert_eq!(client.receive(), Reply::Error("EXECABORT Transaction discarded because of: ERR unknown command 'DELIFEQ'".into()));
+    client.must_int(&["EXISTS", &keys[0], &keys[1]], 0);
+    must_have_no_locks(&shards);
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn what_other_versions_have_prepared_with_such_a_command_is_committed_without_it() {
+    let (shards, earlier) = (static_shards(2), crate::support::earlier());
+    let (mut doomed, keys) = (setup(&shards).of(earlier).env("WEFT_FAILPOINT", "before-commit").start(), keys(&shards, 2, "k"));
+    send_unknown(&mut doomed.client(), &keys);
+    doomed.process().must_exit();
+    setup(&shards).start().client().must_reply(&["MGET", &keys[0], &keys[1]], Reply::array(["x", "1"]));
     must_have_no_locks(&shards);
 }
