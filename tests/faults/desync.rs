@@ -229,16 +229,17 @@ fn no_server_repeats_a_line_break_in_a_command_that_has_no_fence() {
 
 #[test]
 fn a_wrong_length_does_not_take_the_replies_of_others_for_as_long_as_they_send() {
-    let wire = Wire::with(Mode::Static, |setup| setup.set("workers", 1).set("upstream.reply_timeout_ms", 300));
-    let (mut client, read) = (wire.weft.client(), format!("GET {}", wire.keys[1]));
-    wire.proxy.set(Way::Replies, "$-1\r\n", Fault::Insert(b"$99999999\r\n"));
-    client.send(&read);
+    // Reads would go round by another connection, and in strict isolation only one batch of writes is in flight.
+    let wire = Wire::with(Mode::Static, |setup| setup.set("workers", 1).set("isolation", "relaxed").set("upstream.reply_timeout_ms", 300));
+    let (mut client, write) = (wire.weft.client(), format!("INCR {}", wire.keys[1]));
+    wire.proxy.set(Way::Replies, ":1\r\n", Fault::Insert(b"$99999999\r\n"));
+    client.send(&write);
     wire.proxy.must_spring();
     let mut others = Vec::new();
     client.set_patience(Duration::from_millis(50));
-    eventually(PATIENCE, "the read is answered", || {
+    eventually(PATIENCE, "the write is answered", || {
         others.push(wire.weft.client());
-        others.last_mut().unwrap().send(&read);
+        others.last_mut().unwrap().send(&write);
         client.try_receive().is_ok()
     });
 }
