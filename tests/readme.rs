@@ -5,6 +5,7 @@
 //! whichever page has these.
 
 mod runs;
+mod tutorial;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,0 +1,86 @@
+//! Runs the commands of `docs/tutorial.md` as a reader would, and compares their output with what the page shows.
+//!
+//! Only the ports differ: each of the page's is replaced by a free one. A command that ends in `&` starts a server, and the next command waits
+//! until that listens.
+
+use std::net::{Ipv4Addr, TcpStream};
+use std::path::Path;
+use std::process::Command;
+
+use super::read;
+use crate::support::{PATIENCE, Process, binary, eventually, reserved_port};
+
+#[test]
+fn the_tutorial_shows_what_its_commands_print() {
+    let (folder, ports) = (tempfile::tempdir().unwrap(), PORTS.map(|_| reserved_port()));
+    std::os::unix::fs::symlink(binary().canonicalize().unwrap(), folder.path().join("weft")).unwrap();
+    // A free port is between 10000 and 32000, so it begins like none of the page's, and is not replaced again.
+    let mut page = read("docs/tutorial.md");
+    for (shown, (port, _)) in PORTS.iter().zip(&ports) {
+        page = page.replace(&format!(" {shown} "), &format!(" {port} ")).replace(&format!(":{shown}"), &format!(":{port}"));
+    }
+
+    let steps = steps(&page);
+    assert!(steps.iter().any(|step| step.command.contains("WEFT_FAILPOINT")), "the commands of the page are found");
+    let mut servers = Vec::new();
+    for (number, Step { command, shown }) in steps.iter().enumerate() {
+        let log = folder.path().join(format!("step-{number}.out"));
+        if let Some(server) = command.trim_end().strip_suffix('&') {
+            servers.push(Process::start(command, shell(folder.path(), &format!("exec env {server}")), log));
+            let (port, _) = ports.iter().find(|(port, _)| server.contains(&port.to_string())).expect("a server names its port");
+            eventually(PATIENCE, &format!("{server}listens"), || TcpStream::connect((Ipv4Addr::LOCALHOST, *port)).is_ok());
+        } else {
+            let mut process = Process::start(command, shell(folder.path(), command), log);
+            process.must_exit();
+            let printed = comparable(&process.log());
+            assert!(fits(shown, &printed), "$ {command}prints\n{printed}but the page shows\n{shown}");
+        }
+    }
+}
+
+/// A command of the page with its here-document, and the output below it. Each line of both ends with a line break.
+struct Step {
+    command: String,
+    shown: String,
+}
+
+fn steps(page: &str) -> Vec<Step> {
+    let mut steps: Vec<Step> = Vec::new();
+    for block in page.split("```console\n").skip(1) {
+        let mut lines = block.split_inclusive('\n').take_while(|line| !line.starts_with("```"));
+        while let Some(line) = lines.next() {
+            let Some(mut command) = line.strip_prefix("$ ").map(str::to_owned) else {
+                steps.last_mut().expect("output follows a command").shown.push_str(line);
+                continue;
+            };
+            while line.ends_with("<<'END'\n") && !command.ends_with("\nEND\n") {
+                command.push_str(lines.next().expect("the end of the here-document"));
+            }
+            steps.push(Step { command, shown: String::new() });
+        }
+    }
+    steps
+}
+
+/// A shell in `folder`, where `weft` is the program under test, and `redis-cli` prints as it does on a terminal.
+fn shell(folder: &Path, command: &str) -> Command {
+    let mut shell = Command::new("bash");
+    shell.arg("-c").arg(format!("redis-cli() {{ command redis-cli --no-raw \"$@\"; }}\n{command}")).current_dir(folder);
+    shell.env("PATH", format!("{}:{}", folder.display(), std::env::var("PATH").unwrap()));
+    shell
+}
+
+/// The output without spaces at the ends of lines, and without the `(0.52s)` that `redis-cli` prints after a slow reply.
+fn comparable(output: &str) -> String {
+    let is_time = |line: &str| line.strip_prefix('(').and_then(|rest| rest.strip_suffix("s)")).is_some_and(|it| it.parse::<f64>().is_ok());
+    output.lines().filter(|line| !is_time(line)).flat_map(|line| [line.trim_end(), "\n"]).collect()
+}
+
+/// Whether `printed` is `shown`, with any text in the place of each `…`.
+fn fits(shown: &str, printed: &str) -> bool {
+    let Some((before, after)) = shown.split_once('…') else { return shown == printed };
+    printed.strip_prefix(before).is_some_and(|rest| rest.char_indices().any(|(at, _)| fits(after, &rest[at..])))
+}
+
+/// The ports of the page's shards and wefts.
+const PORTS: [u16; 4] = [7001, 7002, 6380, 6381];
