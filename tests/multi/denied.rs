@@ -86,7 +86,7 @@ fn a_right_counts_from_the_moment_at_which_it_changes() {
     }
 }
 
-/// `lua/denial.lua` knows these two, because only Redis 8 checks the number of arguments for a script.
+/// `src/txn/protocol/lua/denial.lua` knows these two, because only Redis 8 checks the number of arguments for a script.
 #[test]
 fn the_servers_differ_in_the_number_of_arguments_of_two_commands_with_keys() {
     let arities = |flavor| {
