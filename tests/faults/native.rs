@@ -59,7 +59,7 @@ fn a_command_that_a_shard_will_never_queue_aborts_the_transaction() {
     let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
     let mut client = weft.client();
     send_unknown(&mut client, &keys);
-    assert_eq!(client.receive(), Reply::Error("EXECABORT Transaction discarded because of: ERR unknown command 'DELIFEQ'".into()));
+    assert_eq!(client.receive(), Reply::Error("EXECABORT Transaction discarded because of: unknown command 'DELIFEQ'".into()));
     client.must_int(&["EXISTS", &keys[0], &keys[1]], 0);
     must_have_no_locks(&shards);
 }
