@@ -96,7 +96,7 @@
 //! | what runs at the shards? | `txn/protocol/lua/`, put together by `txn/protocol/script.rs` |
 //! | which keys are weft's own? | [`txn::internal_keys`] |
 //! | how are replies of several shards merged? | `route/merge.rs`, `session/cross_shard/split.rs` |
-//! | why can no client's text shift the replies on a connection? | `upstream/fence.rs` |
+//! | why can no client's text shift the replies on a connection? | `upstream/delimiter.rs` |
 //! | where does an error text come from? | [`resp::error_reply`], chosen in `session/rescue.rs` |
 //! | which worker serves a client? | `session/placement.rs` |
 //! | what is the default of a setting? | [`config`] |

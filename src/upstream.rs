@@ -15,7 +15,7 @@
 //!
 //! Replies cannot be mixed up. A connection answers in order, and each request announces how many frames will answer it. Whatever breaks
 //! that count ends the connection: an error in the framing, an unexpected reply, a time-out, a panic (`contain`). Where a client's text
-//! could break the count, a `fence` marks the reply's end. A request without a reply may have been executed if its first byte was handed to
+//! could break the count, a `delimiter` marks the reply's end. A request without a reply may have been executed if its first byte was handed to
 //! the kernel.
 //!
 //! weft dials only addresses that the topology names. A redirect found in a reply is a reason to refresh the topology, never an address to
@@ -25,8 +25,8 @@ mod batch;
 mod call;
 mod catalogue;
 mod contain;
+mod delimiter;
 mod error;
-mod fence;
 mod flush_delay;
 mod free_slots;
 mod give_way;
@@ -54,8 +54,8 @@ mod write_batcher;
 pub use call::{call, call_armed, call_dedicated, call_noting, call_written, needs_own_conn, read_node};
 pub use catalogue::learn_catalogue;
 pub use contain::contained_task;
+pub use delimiter::trust_scripts;
 pub use error::UpstreamError;
-pub use fence::trust_scripts;
 pub use free_slots::FreeSlots;
 pub use give_way::{give_way, give_way_after};
 pub use handshake::Handshake;

@@ -27,8 +27,8 @@ pub(super) struct Batch {
     members: Vec<BatchMember>,
     commands: usize,
     replies: usize,
-    /// One of its commands may need a [fence](super::fence).
-    pub(super) may_need_fence: bool,
+    /// One of its commands may need a [delimiter](super::delimiter).
+    pub(super) may_need_delimiter: bool,
 }
 
 /// Adjacent commands of one form.

@@ -8,8 +8,8 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
+use super::delimiter;
 use super::error::UpstreamError;
-use super::fence;
 use super::node::Node;
 use super::reply_room::{self, ReplyRoom};
 use super::server_run::ServerRun;
@@ -43,7 +43,7 @@ pub fn call_noting<'a>(
 pub fn call_written(conn: &Rc<SharedConn>, frames: u32, write: impl FnOnce(&mut Vec<u8>)) -> LocalBoxFuture<'static, Option<Vec<Bytes>>> {
     let call = Call::on(conn, frames as usize, true);
     if conn.send(Rc::<Call>::clone(&call), 0, frames, write) && frames > 0 {
-        conn.fence_last();
+        conn.delimit_last();
     }
     Box::pin(async move { call.answered(frames as usize).await.ok()?.filter(|_| call.state.borrow().dropped == 0) })
 }
@@ -58,8 +58,8 @@ async fn exchange(
     loop {
         let call = Call::on(conn, requests.len(), only_read);
         let sink: Rc<dyn ReplySink> = Rc::<Call>::clone(&call);
-        if conn.send(sink, 0, requests.len() as u32, |out| write(requests, out)) && fence::needs_any(requests) {
-            conn.fence_last();
+        if conn.send(sink, 0, requests.len() as u32, |out| write(requests, out)) && delimiter::needs_any(requests) {
+            conn.delimit_last();
         }
         let answered = call.answered(requests.len()).await;
         let (dropped, room) = {

@@ -21,8 +21,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Sleep;
 
 use super::contain::{CONNECTION, contained_task};
+use super::delimiter::{Cutter, Plan};
 use super::error::UpstreamError;
-use super::fence::{Cutter, Plan};
 use super::give_way::give_way;
 use super::link::{Connected, Link, connect, is_left};
 use super::node::Node;
@@ -308,7 +308,7 @@ impl FramedStream {
         self.exchange_after(0, None, requests, Plan::default()).await.map(|(_, replies)| replies)
     }
 
-    /// Does the same behind `ignored` replies that are still to come, with `check` before the requests, and with the fences of `plan`.
+    /// Does the same behind `ignored` replies that are still to come, with `check` before the requests, and with the delimiters of `plan`.
     async fn exchange_after(
         &mut self,
         ignored: usize,
@@ -406,7 +406,7 @@ impl FramedStream {
         false
     }
 
-    /// The next frame that is no push. It is empty if it answers a fence.
+    /// The next frame that is no push. It is empty if it answers a delimiter.
     async fn reply(&mut self, room: &mut Room) -> io::Result<Bytes> {
         loop {
             match self.scanner.scan(&self.input) {

@@ -28,7 +28,7 @@ use std::time::Instant;
 
 use tokio::io::AsyncWrite;
 
-use self::fenced::PlacedCut;
+use self::delimited::PlacedCut;
 pub use self::gate::Gate;
 use self::input::Input;
 pub use self::input::LARGE_FRAME_BYTES;
@@ -51,7 +51,7 @@ use crate::topology::Tenure;
 use crate::transport::ShardStream;
 
 mod congestion;
-mod fenced;
+mod delimited;
 mod gate;
 mod input;
 mod large_reply;
@@ -94,7 +94,7 @@ struct State {
     runs: Runs,
     /// The expected replies, in the order of their requests.
     pending: VecDeque<Pending>,
-    /// The cuts for those of them that have fences, in the same order.
+    /// The cuts for those of them that have delimiters, in the same order.
     cuts: VecDeque<PlacedCut>,
     /// How often the connection was lost. State that lived in it (a watch) is gone when this has changed.
     losses: u64,
@@ -199,7 +199,7 @@ impl SharedConn {
     /// methods below, it returns whether the connection is open. If not, `sink` gets [`gated`](ReplySink::gated). Without frames,
     /// nothing is sent.
     ///
-    /// If a request may need a fence, the caller calls [`fence_last`](Self::fence_last) next.
+    /// If a request may need a delimiter, the caller calls [`delimit_last`](Self::delimit_last) next.
     pub fn send(&self, sink: Rc<dyn ReplySink>, ticket: u64, frames: u32, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         if frames == 0 {
             return !self.state.borrow().closed;

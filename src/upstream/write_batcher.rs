@@ -55,7 +55,7 @@ use crate::resp::Request;
 pub struct WriteBatcher {
     conn: Rc<SharedConn>,
     guard: Rc<dyn Guard>,
-    /// It takes any command of clients. Steps of transactions have only commands that need no [fence](super::fence).
+    /// It takes any command of clients. Steps of transactions have only commands that need no [delimiter](super::delimiter).
     takes_any: bool,
     counts: Arc<WorkerMetrics>,
     state: RefCell<State>,
@@ -150,7 +150,7 @@ impl WriteBatcher {
         }
         self.gather(|batch| {
             batch.push(sink, ticket, commands, write);
-            batch.may_need_fence = self.takes_any;
+            batch.may_need_delimiter = self.takes_any;
         });
     }
 
@@ -168,7 +168,7 @@ impl WriteBatcher {
         let is_set = command::is_plain_set(spec, request);
         self.gather(|batch| {
             batch.push_one(sink, ticket, request, is_set);
-            batch.may_need_fence |= !is_set && spec.may_break_lines(request.args_from(1));
+            batch.may_need_delimiter |= !is_set && spec.may_break_lines(request.args_from(1));
         });
     }
 
@@ -233,7 +233,7 @@ impl WriteBatcher {
         }
         let Some(batch) = state.gathered.pop_front() else { return Poll::Pending };
         let (size, frames) = (batch.size(), state.arming.send(batch.replies(), &*self.guard));
-        let may_need_fence = batch.may_need_fence;
+        let may_need_delimiter = batch.may_need_delimiter;
         state.flying = batch;
         drop(state);
         let sink: Rc<dyn ReplySink> = Rc::<Self>::clone(self);
@@ -245,8 +245,8 @@ impl WriteBatcher {
                 flying.tickets()
             });
         });
-        if is_open && may_need_fence {
-            self.conn.fence_last();
+        if is_open && may_need_delimiter {
+            self.conn.delimit_last();
         }
         Poll::Pending
     }

@@ -205,9 +205,9 @@ fn the_same_holds_for_commands_with_keys_and_for_those_of_modules() {
     }
 }
 
-/// weft sends some commands without a fence, whatever their values are.
+/// weft sends some commands without a delimiter, whatever their values are.
 #[test]
-fn no_server_repeats_a_line_break_in_a_command_that_has_no_fence() {
+fn no_server_repeats_a_line_break_in_a_command_that_has_no_delimiter() {
     let forms: Vec<Vec<&str>> = (1..=6)
         .flat_map(|count| (0..count).map(move |at| Vec::from_iter((0..count).map(|arg| if arg == at { TEXTS[0] } else { "1" }))))
         .collect();

@@ -14,7 +14,7 @@ use crate::resp::{Proto, ReplyError};
 use crate::topology::Tenure;
 use crate::transport::ShardStream;
 use crate::upstream::UpstreamError;
-use crate::upstream::fence::Cutter;
+use crate::upstream::delimiter::Cutter;
 
 /// The read side of a connection.
 #[derive(Default)]
@@ -160,7 +160,7 @@ impl SharedConn {
         Poll::Ready(Ok(()))
     }
 
-    /// Delivers `frame`, which may be a push or have fences.
+    /// Delivers `frame`, which may be a push or have delimiters.
     #[cold]
     fn mend(&self, frame: BytesMut, cutter: &mut Cutter) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
         if frame.starts_with(b">") {

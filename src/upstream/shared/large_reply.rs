@@ -15,7 +15,7 @@ use super::input::Desync;
 use super::{Due, SharedConn};
 use crate::resp::read_buffer;
 use crate::transport::ShardStream;
-use crate::upstream::fence::Cutter;
+use crate::upstream::delimiter::Cutter;
 use crate::upstream::reply_room::ReplyRoom;
 
 /// The reply, as far as it has arrived.
@@ -31,7 +31,7 @@ pub(super) struct LargeReply {
 
 /// A large frame that has ended.
 pub(super) enum Arrived {
-    /// With its fences.
+    /// With its delimiters.
     Kept(BytesMut),
     /// It had so many bytes.
     Dropped(usize),

@@ -47,7 +47,7 @@ impl State {
         });
     }
 
-    /// Whether an overdue reply holds the output back. Its own request is written to the end, with its fence.
+    /// Whether an overdue reply holds the output back. Its own request is written to the end, with its delimiter.
     #[inline]
     pub(super) fn holds_requests(&self) -> bool {
         matches!(self.partial, Some(Partial::Overdue)) && self.pending.get(1).is_some_and(|next| next.start <= self.written)

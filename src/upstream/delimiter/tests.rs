@@ -1,4 +1,4 @@
-//! What senders get of replies with fences, however the bytes arrive.
+//! What senders get of replies with delimiters, however the bytes arrive.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -7,11 +7,11 @@ use bytes::BytesMut;
 use super::*;
 use crate::resp::Request;
 
-/// The frames that the sender of `commands` gets if the server sends `replies`, in which each `@` is the word of the next fence.
+/// The frames that the sender of `commands` gets if the server sends `replies`, in which each `@` is the word of the next delimiter.
 fn frames(commands: &[&str], replies: &str, step: usize) -> Vec<String> {
     let requests: Vec<Request> = commands.iter().map(|command| Request::new(&Vec::from_iter(command.split(' ')))).collect();
     let (mut plan, mut cutter) = (Plan::of(&requests), Cutter::default());
-    let mut words = plan.fences.iter().map(|(_, fence)| Words::of(fence).last().unwrap());
+    let mut words = plan.delimiters.iter().map(|(_, delimiter)| Words::of(delimiter).last().unwrap());
     let replies: Vec<u8> =
         replies.bytes().flat_map(|byte| if byte == b'@' { words.next().unwrap().to_vec() } else { vec![byte] }).collect();
     let (mut buf, mut frames) = (BytesMut::new(), Vec::new());
@@ -30,7 +30,7 @@ fn frames(commands: &[&str], replies: &str, step: usize) -> Vec<String> {
 }
 
 #[test]
-fn all_bytes_before_a_fence_are_one_frame() {
+fn all_bytes_before_a_delimiter_are_one_frame() {
     let malformed = "-ERR the shard's reply is malformed\r\n";
     for (sent, mended) in [
         ("$3\r\na\r\n\r\n", "$3\r\na\r\n\r\n"),
@@ -51,7 +51,7 @@ fn all_bytes_before_a_fence_are_one_frame() {
 }
 
 #[test]
-fn an_exec_that_runs_nothing_has_no_fence() {
+fn an_exec_that_runs_nothing_has_no_delimiter() {
     for reply in ["*-1\r\n", "_\r\n", "-EXECABORT\r\n"] {
         let found = frames(&["MULTI", "EVAL x 0", "EXEC"], &format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n{reply}"), 1);
         assert_eq!(found, ["+OK\r\n", "+QUEUED\r\n", reply]);
@@ -59,7 +59,7 @@ fn an_exec_that_runs_nothing_has_no_fence() {
 }
 
 #[test]
-fn values_with_line_breaks_need_no_fence() {
+fn values_with_line_breaks_need_no_delimiter() {
     let needs = |command: &str| needs_any(&[Request::new(&Vec::from_iter(command.split(' ')))]);
     assert!(!["SET \r\n \r\n EX 1", "HSET k \r\n \r\n", "XINFO STREAM k", "SCRIPT EXISTS a", "INFO"].into_iter().any(needs));
     assert!(["SET k v \r\n", "XINFO STREAM \r\n", "OBJECT NEW k", "FUNCTION LIST", "EVALSHA a 0", "JSON.GET k"].into_iter().all(needs));

@@ -1,16 +1,16 @@
-//! Fences: marks in the stream of replies that no client can forge.
+//! Delimiters: marks in the stream of replies that no client can forge.
 //!
 //! An error or a status ends at its first line break. A server that repeats a client's text in one sends what looks like several replies, or
 //! like the head of a long one. Counting frames then gives each later client the reply of another. So each request whose reply [may have such
 //! a line](crate::command::CommandSpec::may_break_lines) is followed by a request whose reply contains a random word. All bytes before that
-//! reply answer the first request, whatever they look like. The [`Cutter`] makes one frame of them, and removes the fence.
+//! reply answer the first request, whatever they look like. The [`Cutter`] makes one frame of them, and removes the delimiter.
 //!
-//! | the request stands | its fence | because |
+//! | the request stands | its delimiter | because |
 //! |---|---|---|
 //! | alone | an unknown command | a server that is busy, loads its data or denies PING still repeats the word |
 //! | in a MULTI | `PING word`, and another one before EXEC | an unknown command would abort the transaction |
 //!
-//! Each fence has a new word, and MONITOR shows it only after the request before it has run. Senders do not see fences.
+//! Each delimiter has a new word, and MONITOR shows it only after the request before it has run. Senders do not see delimiters.
 
 mod cutter;
 #[cfg(test)]
@@ -28,23 +28,23 @@ use crate::resp::{EXEC, Frame, MULTI, write_head};
 
 /// A word that cannot be guessed.
 #[derive(Clone, Copy)]
-pub(super) struct Fence([u8; WORD_BYTES]);
+pub(super) struct Delimiter([u8; WORD_BYTES]);
 
 /// How to find a frame whose end the count of frames does not tell.
 pub(super) enum Cut {
-    /// The frame answers a fence that was queued in a MULTI. It is dropped, and the sender's frame follows.
+    /// The frame answers a delimiter that was queued in a MULTI. It is dropped, and the sender's frame follows.
     Queued,
-    /// The frame is all that comes before the reply to this fence.
-    Reply(Fence),
-    /// The frame answers EXEC. If it is an array, each fence follows so many of the sender's elements, and the last one ends the array.
-    Exec(Vec<(usize, Fence)>),
+    /// The frame is all that comes before the reply to this delimiter.
+    Reply(Delimiter),
+    /// The frame answers EXEC. If it is an array, each delimiter follows so many of the sender's elements, and the last one ends the array.
+    Exec(Vec<(usize, Delimiter)>),
 }
 
-/// The fences for requests that leave together.
+/// The delimiters for requests that leave together.
 #[derive(Default)]
 pub(super) struct Plan {
-    /// The requests of the fences, each with the index of the request before which it stands.
-    fences: VecDeque<(usize, Vec<u8>)>,
+    /// The requests of the delimiters, each with the index of the request before which it stands.
+    delimiters: VecDeque<(usize, Vec<u8>)>,
     /// The cuts, each with the index of the request whose frame is due then.
     pub(super) cuts: VecDeque<(usize, Cut)>,
 }
@@ -56,7 +56,7 @@ impl Plan {
         if needs_any(requests) { Self::of_heads(requests.iter().map(head)) } else { Self::default() }
     }
 
-    /// Puts fences between the whole requests in `bytes`, and appends the result to `out`.
+    /// Puts delimiters between the whole requests in `bytes`, and appends the result to `out`.
     pub(super) fn rewrite(bytes: &[u8], out: &mut Vec<u8>) -> Self {
         let mut plan = Self::of_heads(split(bytes));
         for (index, request) in split(bytes).enumerate() {
@@ -66,49 +66,51 @@ impl Plan {
         plan
     }
 
-    /// Appends the fence that follows the request `index`, if it has one.
+    /// Appends the delimiter that follows the request `index`, if it has one.
     #[inline]
     pub(super) fn write_behind(&mut self, index: usize, out: &mut Vec<u8>) {
-        if let Some((_, fence)) = self.fences.pop_front_if(|(before, _)| *before == index + 1) {
-            out.extend(fence);
+        if let Some((_, delimiter)) = self.delimiters.pop_front_if(|(before, _)| *before == index + 1) {
+            out.extend(delimiter);
         }
     }
 
     fn of_heads<'a>(requests: impl Iterator<Item = &'a [u8]>) -> Self {
         let mut plan = Self::default();
-        // In a MULTI: the index of its first command, and its fences.
-        let mut queue: Option<(usize, Vec<(usize, Fence)>)> = None;
+        // In a MULTI: the index of its first command, and its delimiters.
+        let mut queue: Option<(usize, Vec<(usize, Delimiter)>)> = None;
         for (index, request) in requests.enumerate() {
             match &mut queue {
                 None if request == MULTI => queue = Some((index + 1, Vec::new())),
-                None if needs_fence(request) => {
-                    let fence = Fence::new();
-                    plan.fences.push_back((index + 1, fence.request(false)));
-                    plan.cuts.push_back((index, Cut::Reply(fence)));
+                None if needs_delimiter(request) => {
+                    let delimiter = Delimiter::new();
+                    plan.delimiters.push_back((index + 1, delimiter.request(false)));
+                    plan.cuts.push_back((index, Cut::Reply(delimiter)));
                 }
-                Some((first, fences)) if request == EXEC => {
-                    if fences.last().is_some_and(|(elements, _)| *first + elements < index) {
-                        fences.push((index - *first, plan.queue_before(index)));
+                Some((first, delimiters)) if request == EXEC => {
+                    if delimiters.last().is_some_and(|(elements, _)| *first + elements < index) {
+                        delimiters.push((index - *first, plan.queue_before(index)));
                     }
-                    plan.cuts.extend((!fences.is_empty()).then(|| (index, Cut::Exec(std::mem::take(fences)))));
+                    plan.cuts.extend((!delimiters.is_empty()).then(|| (index, Cut::Exec(std::mem::take(delimiters)))));
                     queue = None;
                 }
-                Some((first, fences)) if needs_fence(request) => fences.push((index + 1 - *first, plan.queue_before(index + 1))),
+                Some((first, delimiters)) if needs_delimiter(request) => {
+                    delimiters.push((index + 1 - *first, plan.queue_before(index + 1)))
+                }
                 None | Some(_) => {}
             }
         }
         plan
     }
 
-    fn queue_before(&mut self, index: usize) -> Fence {
-        let fence = Fence::new();
-        self.fences.push_back((index, fence.request(true)));
+    fn queue_before(&mut self, index: usize) -> Delimiter {
+        let delimiter = Delimiter::new();
+        self.delimiters.push_back((index, delimiter.request(true)));
         self.cuts.push_back((index, Cut::Queued));
-        fence
+        delimiter
     }
 }
 
-impl Fence {
+impl Delimiter {
     fn new() -> Self {
         // The generator of `fastrand` can be predicted from its output.
         let random = || KEY.with(|key| key.hash_one(COUNT.replace(COUNT.get().wrapping_add(1))));
@@ -129,19 +131,19 @@ impl Fence {
     }
 }
 
-/// Names the scripts whose calls by this thread need no fence: weft's own. They return errors as values, which servers write as one line.
+/// Names the scripts whose calls by this thread need no delimiter: weft's own. They return errors as values, which servers write as one line.
 pub fn trust_scripts(digests: impl IntoIterator<Item = &'static str>) {
     TRUSTED.set(digests.into_iter().map(str::as_bytes).collect());
 }
 
-/// Whether one of `requests` needs a fence.
+/// Whether one of `requests` needs a delimiter.
 pub(super) fn needs_any<F: Frame>(requests: &[F]) -> bool {
-    requests.iter().any(|request| needs_fence(head(request)))
+    requests.iter().any(|request| needs_delimiter(head(request)))
 }
 
 /// The same for the whole requests in `bytes`.
 pub(super) fn is_needed_in(bytes: &[u8]) -> bool {
-    split(bytes).any(needs_fence)
+    split(bytes).any(needs_delimiter)
 }
 
 /// The first piece of `request`. Only weft's own requests have more.
@@ -149,7 +151,7 @@ fn head(request: &impl Frame) -> &[u8] {
     request.pieces().first().map_or(&[], |piece| piece)
 }
 
-fn needs_fence(request: &[u8]) -> bool {
+fn needs_delimiter(request: &[u8]) -> bool {
     let mut args = Words::of(request);
     let Some(spec) = args.next().and_then(command::named) else { return true };
     let first = || args.clone().next().unwrap_or_default();
@@ -215,7 +217,7 @@ thread_local! {
     static TRUSTED: RefCell<HashSet<&'static [u8]>> = RefCell::default();
 }
 
-/// Tells an operator who sees a fence at a shard whose it is.
+/// Tells an operator who sees a delimiter at a shard whose it is.
 const PREFIX: &[u8] = b"__weft:";
 
 const WORD_BYTES: usize = PREFIX.len() + 32;

@@ -1,7 +1,7 @@
-//! The [fences](crate::upstream::fence) of a shared connection: they go into its output, and their cuts to its input.
+//! The [delimiters](crate::upstream::delimiter) of a shared connection: they go into its output, and their cuts to its input.
 
 use super::{Due, SharedConn};
-use crate::upstream::fence::{self, Cut, Plan};
+use crate::upstream::delimiter::{self, Cut, Plan};
 
 /// A cut that is due when the request at the stream offset `start` has `left` frames to get.
 pub(super) struct PlacedCut {
@@ -11,14 +11,14 @@ pub(super) struct PlacedCut {
 }
 
 impl SharedConn {
-    /// Puts fences where the requests need them that were given to the connection last. Must be called right after the method that took
+    /// Puts delimiters where the requests need them that were given to the connection last. Must be called right after the method that took
     /// them has returned true, without an `await` in between. Merged SETs and runs need no call.
     #[cold]
-    pub fn fence_last(&self) {
+    pub fn delimit_last(&self) {
         let state = &mut *self.state.borrow_mut();
         let Some((start, frames)) = state.pending.back().map(|last| (last.start, last.frames as usize)) else { return };
         let Some(at) = start.checked_sub(state.written).map(|at| at as usize) else { return };
-        if fence::is_needed_in(&state.out.rest()[at..]) {
+        if delimiter::is_needed_in(&state.out.rest()[at..]) {
             let requests = state.out.rest()[at..].to_vec();
             state.out.truncate(at);
             let cuts = Plan::rewrite(&requests, state.out.end()).cuts;

@@ -1,6 +1,6 @@
-//! Finds the end of each frame on a connection: by the framing, or by a fence where the framing cannot be trusted.
+//! Finds the end of each frame on a connection: by the framing, or by a delimiter where the framing cannot be trusted.
 //!
-//! | the bytes before a fence | the sender gets |
+//! | the bytes before a delimiter | the sender gets |
 //! |---|---|
 //! | one frame | that frame |
 //! | an error or a status with line breaks in it | the same with spaces in their place, as a server writes other errors |
@@ -12,20 +12,20 @@ use std::time::Instant;
 use bytes::{Buf, Bytes, BytesMut};
 use memchr::{memchr, memmem, memrchr};
 
-use super::{Cut, Fence, WORD_BYTES};
+use super::{Cut, Delimiter, WORD_BYTES};
 use crate::metrics::Seldom;
 use crate::resp::{ReplyError, ReplyScanner, write_head};
 
-/// A [`ReplyScanner`] that can be told that the next reply has a fence.
+/// A [`ReplyScanner`] that can be told that the next reply has a delimiter.
 #[derive(Default)]
 pub(in crate::upstream) struct Cutter {
     scanner: ReplyScanner,
     cut: Option<Cut>,
-    /// The fence does not begin before this offset.
+    /// The delimiter does not begin before this offset.
     searched: usize,
 }
 
-/// A frame without its fences, and the pushes that came between it and its fence.
+/// A frame without its delimiters, and the pushes that came between it and its delimiter.
 pub(in crate::upstream) type Mended = (Bytes, Vec<Bytes>);
 
 impl Cutter {
@@ -40,10 +40,10 @@ impl Cutter {
         self.cut = cut;
     }
 
-    /// As [`ReplyScanner::scan`]. The length includes fences.
+    /// As [`ReplyScanner::scan`]. The length includes delimiters.
     #[inline(always)]
     pub(in crate::upstream) fn scan(&mut self, buf: &[u8]) -> Result<Option<usize>, ReplyError> {
-        if self.has_cut() { self.scan_fenced(buf) } else { self.scanner.scan(buf) }
+        if self.has_cut() { self.scan_delimited(buf) } else { self.scanner.scan(buf) }
     }
 
     /// As [`ReplyScanner::needed`].
@@ -53,8 +53,8 @@ impl Cutter {
 
     /// As [`ReplyScanner::skip`], for a large reply.
     pub(in crate::upstream) fn skip(&mut self, buf: &mut BytesMut) -> Result<bool, ReplyError> {
-        let Some(fence) = self.last_fence() else { return self.scanner.skip(buf) };
-        let end = self.search(fence, buf);
+        let Some(delimiter) = self.last_delimiter() else { return self.scanner.skip(buf) };
+        let end = self.search(delimiter, buf);
         buf.advance(end.unwrap_or(self.searched));
         self.searched = 0;
         self.cut.take_if(|_| end.is_some());
@@ -68,11 +68,11 @@ impl Cutter {
         let mut pushes = Vec::new();
         let len = match self.cut.take() {
             Some(Cut::Queued) => return Ok(None),
-            Some(Cut::Reply(fence)) => {
-                let end = fence.reply_in(&frame).ok_or(ReplyError::Incomplete)?.start;
+            Some(Cut::Reply(delimiter)) => {
+                let end = delimiter.reply_in(&frame).ok_or(ReplyError::Incomplete)?.start;
                 one_frame(&mut frame, 0..end, 0, &mut pushes)
             }
-            Some(Cut::Exec(fences)) if has_elements(&frame) => one_array(&mut frame, &fences, &mut pushes)?,
+            Some(Cut::Exec(delimiters)) if has_elements(&frame) => one_array(&mut frame, &delimiters, &mut pushes)?,
             Some(Cut::Exec(_)) | None => frame.len(),
         };
         frame.truncate(len);
@@ -80,26 +80,26 @@ impl Cutter {
     }
 
     #[cold]
-    fn scan_fenced(&mut self, buf: &[u8]) -> Result<Option<usize>, ReplyError> {
+    fn scan_delimited(&mut self, buf: &[u8]) -> Result<Option<usize>, ReplyError> {
         let is_exec = matches!(self.cut, Some(Cut::Exec(_)));
-        match self.last_fence() {
+        match self.last_delimiter() {
             Some(_) if buf.len() < 2 => Ok(None),
-            Some(fence) if buf[0] != b'>' && (!is_exec || has_elements(buf)) => Ok(self.search(fence, buf)),
+            Some(delimiter) if buf[0] != b'>' && (!is_exec || has_elements(buf)) => Ok(self.search(delimiter, buf)),
             _ => self.scanner.scan(buf),
         }
     }
 
-    fn last_fence(&self) -> Option<Fence> {
+    fn last_delimiter(&self) -> Option<Delimiter> {
         match self.cut.as_ref()? {
             Cut::Queued => None,
-            Cut::Reply(fence) => Some(*fence),
-            Cut::Exec(fences) => fences.last().map(|(_, fence)| *fence),
+            Cut::Reply(delimiter) => Some(*delimiter),
+            Cut::Exec(delimiters) => delimiters.last().map(|(_, delimiter)| *delimiter),
         }
     }
 
-    /// Where the reply to `fence` ends in `buf`. However `buf` grows, each byte is searched about once.
-    fn search(&mut self, fence: Fence, buf: &[u8]) -> Option<usize> {
-        let found = memmem::find(&buf[self.searched..], &fence.0).map(|at| self.searched + at);
+    /// Where the reply to `delimiter` ends in `buf`. However `buf` grows, each byte is searched about once.
+    fn search(&mut self, delimiter: Delimiter, buf: &[u8]) -> Option<usize> {
+        let found = memmem::find(&buf[self.searched..], &delimiter.0).map(|at| self.searched + at);
         self.searched = found.unwrap_or(buf.len().saturating_sub(WORD_BYTES));
         let end = found? + memchr(b'\n', &buf[found?..])? + 1;
         self.searched = 0;
@@ -107,7 +107,7 @@ impl Cutter {
     }
 }
 
-impl Fence {
+impl Delimiter {
     /// Where its reply is in `bytes`: an error that contains the word, or a string that is the word.
     fn reply_in(&self, bytes: &[u8]) -> Option<Range<usize>> {
         let line = |at: usize| memrchr(b'\n', &bytes[..at]).map_or(0, |end| end + 1);
@@ -123,32 +123,32 @@ fn has_elements(frame: &[u8]) -> bool {
 }
 
 /// Makes the reply to EXEC in `buf` an array of its sender's elements. Returns its length.
-fn one_array(buf: &mut [u8], fences: &[(usize, Fence)], pushes: &mut Vec<Bytes>) -> Result<usize, ReplyError> {
-    let count = fences.last().map_or(0, |(elements, _)| *elements);
+fn one_array(buf: &mut [u8], delimiters: &[(usize, Delimiter)], pushes: &mut Vec<Bytes>) -> Result<usize, ReplyError> {
+    let count = delimiters.last().map_or(0, |(elements, _)| *elements);
     let (mut sent, mut head) = (Vec::new(), Vec::new());
-    write_head(&mut sent, b'*', count + fences.len());
+    write_head(&mut sent, b'*', count + delimiters.len());
     write_head(&mut head, b'*', count);
     if !buf.starts_with(&sent) {
         return Err(ReplyError::Length);
     }
     buf[..head.len()].copy_from_slice(&head);
     let (mut from, mut to, mut done, mut scanner) = (sent.len(), head.len(), 0, ReplyScanner::new());
-    for (elements, fence) in fences {
-        // Only the element right before a fence may be broken.
+    for (elements, delimiter) in delimiters {
+        // Only the element right before a delimiter may be broken.
         let start = from;
         for _ in done + 1..*elements {
             from += scanner.scan(&buf[from..])?.ok_or(ReplyError::Incomplete)?;
         }
         buf.copy_within(start..from, to);
         to += from - start;
-        let reply = fence.reply_in(&buf[from..]).ok_or(ReplyError::Incomplete)?;
+        let reply = delimiter.reply_in(&buf[from..]).ok_or(ReplyError::Incomplete)?;
         to += one_frame(buf, from..from + reply.start, to, pushes);
         (from, done) = (from + reply.end, *elements);
     }
     Ok(to)
 }
 
-/// Writes the one frame that stands for `part` of `buf` at the offset `to`, which is not behind it. Returns its length. The reply to a fence
+/// Writes the one frame that stands for `part` of `buf` at the offset `to`, which is not behind it. Returns its length. The reply to a delimiter
 /// follows `part`, and may be overwritten.
 fn one_frame(buf: &mut [u8], part: Range<usize>, to: usize, pushes: &mut Vec<Bytes>) -> usize {
     let bytes = &mut buf[part.clone()];
@@ -190,7 +190,7 @@ thread_local! {
     static COMPLAINTS: Seldom = Seldom::default();
 }
 
-/// It takes the place of a reply and its fence, so it is no longer than a fence's word.
+/// It takes the place of a reply and its delimiter, so it is no longer than a delimiter's word.
 const INVALID: &[u8] = b"-ERR the shard's reply is malformed\r\n";
 
 const _: () = assert!(INVALID.len() <= WORD_BYTES);
