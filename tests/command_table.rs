@@ -266,7 +266,6 @@ geosearchstore d k fromlonlat 0 0 byradius 1 m
 pfadd k a
 pfcount a
 pfcount a b
-pfmerge d
 pfmerge d a b
 bitcount k
 bitfield k get u8 0

@@ -151,6 +151,8 @@ fn by_specs(spec: &CommandSpec, request: &Request, keys: &mut Keys) -> Result<()
 pub(super) fn range_of(spec: &CommandSpec, key_spec: &KeySpec, request: &Request) -> Result<Option<(usize, usize, usize)>, KeyError> {
     let Some(begin) = begin(key_spec.begin, request) else { return Ok(None) };
     let (first, last, step) = match key_spec.find {
+        // PFMERGE needs no source. The servers run that, although their COMMAND GETKEYS calls it invalid.
+        FindKeys::Range { last_key: -1, limit: 0, .. } if begin == request.argc() => return Ok(None),
         FindKeys::Range { last_key, step, limit } => (begin, last(begin, last_key, limit, request.argc()), step),
         FindKeys::KeyNum { index, first, step } => {
             let count = number_of_keys(request, begin + usize::from(index))?;

@@ -220,3 +220,8 @@ pub(super) fn all_or_nothing_of(
         }
     }
 }
+
+#[test]
+fn pfmerge_without_a_source_makes_its_key_where_that_belongs() {
+    on_each(|stage| stage.must_agree("PFMERGE X; PFMERGE Y; MULTI; PFMERGE Z; SINTER Z X; EXEC; EXISTS X Y Z; PFCOUNT Y"));
+}
