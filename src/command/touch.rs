@@ -109,9 +109,9 @@ const IF_ANY: &str = "ardel ardelrange arseek blmove brpoplpush copy delex delif
                       pexpire pexpireat renamenx rpop rpoplpush rpushx sadd setnx smove srem xadd xdel xtrim zpopmax zpopmin zrem \
                       zremrangebylex zremrangebyrank zremrangebyscore";
 /// With such a reply these have done nothing either. With another one they may have left a key alone.
-const SOME_IF_ANY: &str = "blmpop blpop brpop bzmpop bzpopmax bzpopmin del lmpop spop unlink xack xdelex zmpop";
+const SOME_IF_ANY: &str = "blmpop blpop brpop bzmpop bzpopmax bzpopmin del lmpop spop unlink xack zmpop";
 /// A positive number says that these have written. They may also write when they answer anything else.
 const IF_POSITIVE: &str = "bitop geoadd georadius georadiusbymember geosearchstore pfadd sdiffstore sinterstore sort sunionstore zadd \
                            zdiffstore zinterstore zrangestore zunionstore";
 /// The replies to these tell nothing, as do those to the other commands of the table.
-const UNTOLD: &str = "xackdel xcfgset xidmprecord xnack";
+const UNTOLD: &str = "xackdel xcfgset xdelex xidmprecord xnack";

@@ -236,3 +236,16 @@ fn a_script_loses_no_write_that_looks_like_an_earlier_one() {
     );
     client.must_int(&["EXISTS", "a b", "c", "a", "b c"], 0);
 }
+
+/// XDELEX answers -1 for an entry that is gone, and removes its references all the same.
+#[test]
+fn references_to_a_deleted_entry_stay_removed() {
+    let shards = Shards::fixed(Flavor::Redis8, 2);
+    let weft = Weft::start(&shards);
+    let (mut client, keys) = (weft.client(), [0, 1].map(|shard| shards.key_on(shard, "k")));
+    for commands in computed("XDELEX X DELREF IDS 1 1-1") {
+        run(&mut client, "DEL X;XADD X 1-1 f v;XGROUP CREATE X g 0;XREADGROUP GROUP g c STREAMS X >;XDEL X 1-1", &keys);
+        run(&mut client, &commands, &keys);
+        assert_eq!(run(&mut client, "XPENDING X g - + 9", &keys), Reply::Array(Vec::new()), "{commands}");
+    }
+}
