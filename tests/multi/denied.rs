@@ -1,6 +1,6 @@
 //! A queued command that a shard lacks, has renamed or forbids aborts its whole transaction, on every way that EXEC takes.
 
-use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft};
+use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, eventually};
 
 /// All shards have renamed two commands. Each other command is forbidden at one shard alone.
 fn start(mode: Mode, flavor: Flavor) -> (Shards, Weft) {
@@ -57,7 +57,7 @@ fn must_abort_on_every_way(mode: Mode, flavor: Flavor) {
     // Neither a user's key, nor a lock, nor a tombstone.
     for server in shards.servers() {
         let layout = i64::from(mode == Mode::Static);
-        crate::support::eventually(crate::support::PATIENCE, "nothing is left", || server.client().call("DBSIZE") == layout.into());
+        eventually(PATIENCE, "nothing is left", || server.client().call("DBSIZE") == layout.into());
     }
 }
 
@@ -90,7 +90,7 @@ fn a_right_counts_from_the_moment_at_which_it_changes() {
 #[test]
 fn the_servers_differ_in_the_number_of_arguments_of_two_commands_with_keys() {
     let arities = |flavor| {
-        let all = crate::support::Server::start(flavor, &[]).client().call("COMMAND");
+        let all = Server::start(flavor, &[]).client().call("COMMAND");
         let rows = all.items().unwrap().iter().filter_map(Reply::items);
         std::collections::BTreeMap::from_iter(rows.map(|row| (row[0].text().unwrap(), row[1].clone())))
     };
@@ -99,4 +99,31 @@ fn the_servers_differ_in_the_number_of_arguments_of_two_commands_with_keys() {
         let differing = one.iter().filter(|(name, arity)| other.get(*name).is_some_and(|other| other != *arity));
         assert_eq!(Vec::from_iter(differing.map(|(name, _)| name.as_str())), expected);
     }
+}
+
+#[test]
+fn a_key_that_a_shard_forbids_aborts_sets_that_need_no_script() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let (weft, mut shard) = (Weft::setup(&shards).set("workers", 1).start(), shards.servers()[1].client());
+    shard.must_ok("ACL SETUSER default resetkeys ~__weft:* ~ok*");
+    let (mut client, [ours, theirs]) = (weft.client(), ["ok", "no"].map(|name| [0, 1].map(|index| shards.key_on(index, name))));
+    eventually(PATIENCE, "a prepare has gone without a script", || {
+        client.must_ok(&["MSET", &ours[0], "1", &ours[1], "1"]);
+        shard.call("INFO commandstats").text().unwrap().contains("cmdstat_msetnx")
+    });
+    must_abort(&mut client, &theirs.each_ref().map(|key| format!("SET {key} 1")), "NOPERM");
+    client.must_nil(&["GET", &theirs[0]]);
+}
+
+#[test]
+fn a_commit_that_cannot_close_its_record_runs_no_command() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let (weft, mut shard) = (Weft::setup(&shards).set("transactions.patience_ms", 300).start(), shards.servers()[1].client());
+    let (mut client, keys) = (weft.client(), [0, 1].map(|index| shards.key_on(index, "k")));
+    shard.must_ok("ACL SETUSER default -set");
+    client.must_ok("MULTI");
+    keys.iter().for_each(|key| client.must_queue(&["INCR", key]));
+    client.must_err("EXEC", "TXNPENDING");
+    shard.must_ok("ACL SETUSER default +set");
+    client.must_reply(&["MGET", &keys[0], &keys[1]], Reply::array(["1", "1"]));
 }

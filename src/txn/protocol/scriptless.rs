@@ -48,6 +48,8 @@ pub(in crate::txn) fn about(terms: &Terms, batch: &Batch, run_id: &str, now_ms: 
 ///
 /// MSETNX takes both locks of each key, although one is enough, so that it fails if other transactions share the key. GETDEL then releases
 /// the shared one. GETDEL deletes only strings, and the shared locks of other transactions are hashes.
+///
+/// The last MSETNX changes nothing, because the gate exists. It names the keys, so a server that forbids one refuses the whole MULTI.
 pub(in crate::txn) fn prepare(out: &mut Vec<u8>, terms: &Terms, batch: &Batch, about: &[u8], deadline_ms: u64) {
     let (at, name) = (&batch.participant, terms.tid.name());
     let mut deadline = itoa::Buffer::new();
@@ -73,12 +75,20 @@ pub(in crate::txn) fn prepare(out: &mut Vec<u8>, terms: &Terms, batch: &Batch, a
             write(call, at, SHARED, &lock.key);
         }
         in_gate(call, b"SADD", at, name.as_bytes());
+        call.begin(3 + 2 * batch.keys.len());
+        call.arg(b"MSETNX");
+        write(call, at, GATE, b"");
+        call.arg(b"");
+        for lock in &batch.keys {
+            call.arg(&lock.key);
+            call.arg(b"");
+        }
     });
 }
 
 /// How many requests [`prepare`] writes.
 pub(in crate::txn) fn prepare_requests(batch: &Batch) -> usize {
-    2 + batch.keys.len()
+    3 + batch.keys.len()
 }
 
 /// Writes the commit of `batch`, whose record says `about`. The SETs and the record are one MSET, which comes first.

@@ -101,7 +101,8 @@ pub(in crate::txn) async fn without_revivals(mut executed: Executed, revivals: u
     executed
 }
 
-/// A server's clock stands still inside a script or an EXEC. Redis 7.0 may tick once inside RESTORE, so one millisecond is too little.
+/// A server's clock stands still inside a script or an EXEC. Redis 7.0 reads it anew for each script of an EXEC, and twice inside RESTORE.
+/// So one millisecond is too little.
 const REVIVED_MS: u64 = 2;
 
 /// A server takes a key for expired only after its last millisecond.

@@ -14,6 +14,8 @@ if is_native and not ARGV[4] then return { 'native', commands, string.sub(text, 
 -- While a slot moves key by key, its server refuses a command whose key an earlier command has deleted. It also refuses this EXISTS.
 local prefix = #commands > 1 and string.match(KEYS[1], '^__weft:{%w+}')
 if prefix and type(redis.pcall('EXISTS', KEYS[1], prefix)) == 'table' then return { err = 'TRYAGAIN the slot moves' } end
+local about = string.sub(text, 3, at)
+close(KEYS[1], about)
 local replies = carry_out(commands, string.sub(text, 16, 16))
 release(tid, 1 + exclusive, 2 + exclusive, 1 + count)
-return finish(KEYS[1], string.sub(text, 3, at), replies, ARGV[3], KEYS[#KEYS])
+return finish(KEYS[1], about, replies, ARGV[3], KEYS[#KEYS])

@@ -27,6 +27,7 @@ while at <= last do
         answer = 1
         enter(tid, prefix .. 'g')
       else
+        close(record, about)
         local finished, length = finish(record, about, carry_out(commands, sub(text, 16, 16)), kept_max, prefix .. 'g')
         answer, bytes = finished[2], bytes + length
       end

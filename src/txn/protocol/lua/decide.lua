@@ -16,5 +16,5 @@ for i = 1, #commands do
   if denial(commands[i], 2, #commands[i]) then return 0 end
 end
 -- The record is the first write. If the script stopped behind a command without it, a fence would abort the other participants.
-call('SET', own, '2c' .. about)
+close(own, about)
 return (finish(own, about, carry_out(commands, string.sub(text, 1, 1)), args[4], args[5] .. 'g'))

@@ -18,6 +18,8 @@ end
 local at = 17 + string.sub(rest, 10, 17)
 local commands, is_native = unpacked(rest, at)
 if is_native then return stage(count, exclusive, now) end
+local about = string.format('%d', now) .. string.sub(rest, 1, at)
+close(KEYS[1], about)
 local replies = carry_out(commands, string.sub(rest, 1, 1))
 release(tid, 1 + exclusive, 2 + count + exclusive, 1 + 2 * count)
-return finish(KEYS[1], string.format('%d', now) .. string.sub(rest, 1, at), replies, ARGV[6], KEYS[#KEYS])
+return finish(KEYS[1], about, replies, ARGV[6], KEYS[#KEYS])
