@@ -2,11 +2,12 @@
 //!
 //! # Which view counts
 //!
-//! A view counts if it names the nodes that weft knows. One common node is too few: a node keeps its ID when it is reset and joins another
-//! cluster. Among these views the highest cluster epoch wins, then the one that covers most slots, then the one that most nodes share.
+//! A view counts if it names more than half of the nodes that weft knows, or of their owners of slots. Fewer prove nothing: a node keeps its
+//! ID when it is reset and founds or joins another cluster. Among these views the highest cluster epoch wins, then the one that covers most
+//! slots, then the one that most nodes share.
 //!
 //! While no view counts, the last one stays, because its shards may still serve. A view without slots replaces none that has some. Only
-//! [`Census::adopt`] and [`Census::go_back`] change over to another cluster.
+//! [`Census::adopt`] and [`Census::go_back`] change over to another cluster, or to one that has shrunk by half or more at once.
 //!
 //! # Where a node is
 //!
@@ -91,7 +92,7 @@ impl Census {
         };
         let Some(view) = views.iter().max_by_key(rank) else { return false };
         let known = std::mem::replace(&mut self.report, view.report.clone());
-        if known.covered() > 0 && known.shared_with(&self.report) == 0 && self.former.nodes.is_empty() {
+        if known.covered() > 0 && !self.report.continues(&known) && self.former.nodes.is_empty() {
             self.former = known;
         }
         self.tells_ids = false;
@@ -101,7 +102,8 @@ impl Census {
     /// Goes back to the cluster that [`adopt`](Self::adopt) has replaced, if it answers at a seed again. Returns whether it does.
     pub(super) fn go_back(&mut self, round: &Round) -> bool {
         let mut views = self.seeds.iter().filter_map(|seed| self.usable(round.answers.get(seed)?));
-        let is_back = views.any(|view| 2 * view.report.shared_with(&self.former) > view.report.nodes.len());
+        let is_back =
+            views.any(|view| view.report.continues(&self.former) && 2 * view.report.shared_with(&self.former) > view.report.nodes.len());
         if is_back {
             self.report = std::mem::take(&mut self.former);
         }
@@ -162,6 +164,7 @@ impl Census {
     /// The views of `round` that count, the best first.
     fn views<'a>(&self, round: &'a Round) -> Vec<(&'a Answer, &'a View)> {
         let mut views: Vec<_> = round.answers.values().filter_map(|answer| Some((answer, self.usable(answer)?))).collect();
+        views.retain(|(_, view)| view.report.continues(&self.report));
         let shared = |view: &View| view.report.shared_with(&self.report);
         let most = views.iter().map(|(_, view)| shared(view)).max().unwrap_or(0);
         // The cluster may have grown or shrunk since, so the smaller of the two sets is the measure.

@@ -67,6 +67,13 @@ impl Report {
         self.nodes.keys().filter(|id| other.nodes.contains_key(*id)).count()
     }
 
+    /// Whether this names more than half of the nodes of `known`, or of its owners of slots.
+    pub(super) fn continues(&self, known: &Self) -> bool {
+        let owners = known.shards.iter().filter(|group| !group.ranges.is_empty());
+        let named = owners.clone().filter(|group| self.nodes.contains_key(&group.primary));
+        2 * self.shared_with(known) > known.nodes.len() || 2 * named.count() > owners.count()
+    }
+
     fn sorted(mut self) -> Self {
         self.shards.iter_mut().for_each(|group| group.replicas.sort_unstable());
         let first = |group: &Group| group.ranges.iter().map(|range| *range.start()).min().unwrap_or(u16::MAX);

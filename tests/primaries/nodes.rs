@@ -133,6 +133,40 @@ fn a_cluster_that_is_only_silent_is_not_given_up_for_the_one_at_its_seed() {
 }
 
 #[test]
+fn a_seed_that_has_become_a_cluster_of_its_own_is_not_taken_for_the_silent_one() {
+    let mut shards = Shards::cluster(Flavor::Redis, 1);
+    let spare = shards.replica_of(0, Flavor::Redis);
+    let mut weft = Weft::setup(&shards).also_seeded_by(spare.address()).set("upstream.connect_timeout_ms", 500).start();
+    weft.client().must_ok("SET k ours");
+    let maps = |weft: &mut Weft| weft.process().log().matches("a new slot map").count();
+    let before = maps(&mut weft);
+    // The next round finds both changes.
+    weft.process().pause();
+    shards.server(0).process().pause();
+    let mut node = spare.client();
+    ["CLUSTER RESET SOFT", "CLUSTER ADDSLOTSRANGE 0 16383", "CONFIG RESETSTAT"].into_iter().for_each(|command| node.must_ok(command));
+    weft.process().resume();
+    must_be_heard(&spare);
+    assert_eq!(maps(&mut weft), before);
+    shards.server(0).process().resume();
+    weft.client().must_bulk("GET k", "ours");
+}
+
+#[test]
+fn a_cluster_that_shrinks_to_one_node_between_two_rounds_is_followed() {
+    let mut shards = Shards::cluster(Flavor::Redis, 2);
+    let (mut weft, keys) = (Weft::start(&shards), [0, 1].map(|shard| shards.key_on(shard, "k")));
+    weft.process().pause();
+    let gone = shards.servers()[1].client().call("CLUSTER MYID").text().unwrap();
+    shards.server(1).process().kill();
+    let mut last = shards.servers()[0].client();
+    last.must_ok(&format!("CLUSTER FORGET {gone}"));
+    last.must_ok(&format!("CLUSTER ADDSLOTSRANGE {} 16383", shards.slots(1).start));
+    weft.process().resume();
+    must_serve(&weft, &keys);
+}
+
+#[test]
 fn a_cluster_that_comes_back_at_new_addresses_is_found_through_its_seed() {
     let mut shards = Shards::cluster(Flavor::Redis, 1);
     let (seed, keys) = (FaultProxy::start(shards.servers()[0].address()), ["a", "b", "c"].map(str::to_owned));

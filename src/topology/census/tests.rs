@@ -61,6 +61,18 @@ fn a_node_that_has_joined_another_cluster_does_not_lead_there() {
 }
 
 #[test]
+fn a_node_that_is_left_alone_counts_only_by_adoption_which_can_be_undone() {
+    let (mut census, alone) = (seeded(), round(&[1, 2], [(9, answer("c", 20, &[("c", 9)]))]));
+    assert!(!census.take_in(&alone));
+    assert_eq!(shards(&census), "a1b2c3");
+    assert!(census.adopt(&alone) && census.take_in(&alone) && !census.go_back(&alone));
+    assert_eq!(shards(&census), "c9");
+    let back = round(&[], [(9, answer("a", 3, &OURS[..2]))]);
+    assert!(census.go_back(&back) && census.take_in(&back));
+    assert_eq!(shards(&census), "a1b2");
+}
+
+#[test]
 fn a_cluster_that_was_only_down_is_gone_back_to() {
     let (mut census, theirs) = (seeded(), || answer("x", 20, &[("x", 7)]));
     assert!(!census.adopt(&round(&[1, 2, 9], [(3, theirs())])), "no seed");
