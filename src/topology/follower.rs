@@ -50,7 +50,7 @@ impl Follower {
             let (layout, was_confirmed) = (self.register.layout(), self.register.is_confirmed());
             self.apply(&layout, layout.is_switching().then_some(Hold::All));
             let looks = join_all(self.new.values_mut().map(|primary| primary.look(true))).await;
-            // A server that has only lost the layout may have been refused for its strays before another one told the layout.
+            // A server that has only lost the layout may have been sampled by the file, and refused, before another one told the layout.
             let is_refused = |look: &Result<(), (NodeAddr, AskError)>| matches!(look, Err((_, AskError::Unfit(Unfit::Layout(_)))));
             if !was_confirmed && self.register.is_confirmed() && looks.iter().any(is_refused) {
                 continue;
@@ -165,7 +165,8 @@ async fn report_to_decider(register: &Register, published: &Published, upstream:
     let mut server = connect_primary(upstream, &map, &decider).await?;
     let (mut obeyed, mut reported, mut switching_since) = (register.obeyed.subscribe(), 0, None);
     loop {
-        register.compare(&decider, &mut server).await?;
+        // Only a sample needs the run ID, and none is taken during a reshard.
+        register.compare(&decider, "", &mut server).await?;
         let (layout, epoch) = (register.layout(), *obeyed.borrow_and_update());
         if layout.mover() == 0 || layout.decider() != decider || tenure(&published.map.borrow()) != tenure(&map) {
             return Ok(());

@@ -231,7 +231,7 @@ impl Primary {
         for (at, server) in servers.iter().enumerate() {
             let asked = async {
                 let (mut connection, facts) = ask_server(&self.upstream, &self.address, *server).await?;
-                timeout(limit, self.register.compare(&self.name, &mut connection)).await.unwrap_or(Ok(())).map(|()| facts)
+                timeout(limit, self.register.compare(&self.name, &facts.run_id, &mut connection)).await.unwrap_or(Ok(())).map(|()| facts)
             };
             match asked.await {
                 Ok(facts) => return Search { found: Ok((*server, facts)), servers },

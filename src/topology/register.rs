@@ -5,14 +5,14 @@
 
 mod strays;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redis::aio::MultiplexedConnection;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
+use self::strays::Verdict;
 use super::facts::Unfit;
 use super::inquiry::AskError;
 use super::layout::{self, Head, KEY, Layout, Member, STORE, ranges_text};
@@ -27,13 +27,12 @@ pub struct Register {
     pub(super) obeyed: watch::Sender<u64>,
     /// Whether the process may write the layout to servers that lack it.
     pub(super) spreads: AtomicBool,
-    /// It is empty too once any shard has confirmed the known layout.
-    unconfirmed: Mutex<Unconfirmed>,
+    /// The shards that have not been seen ready for a first layout. It is empty too once any shard has confirmed the known layout.
+    unconfirmed: Mutex<HashSet<String>>,
+    /// What the samples have shown, for the shards whose servers lack the layout.
+    verdicts: Mutex<HashMap<String, Verdict>>,
     name: String,
 }
-
-/// The shards that have not been seen ready for a first layout. For one that has many strays: when it was refused, and why.
-type Unconfirmed = HashMap<String, Option<(Instant, Disagreement)>>;
 
 /// How the file contradicts the shards.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +54,8 @@ impl Register {
             known: watch::Sender::new(Arc::new(Layout::of(file))),
             obeyed: watch::Sender::new(0),
             spreads: AtomicBool::new(false),
-            unconfirmed: Mutex::new(file.shards.iter().map(|shard| (shard.name.clone(), None)).collect()),
+            unconfirmed: Mutex::new(file.shards.iter().map(|shard| shard.name.clone()).collect()),
+            verdicts: Mutex::default(),
             name: format!("weft-{:016x}-{:x}", getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)), layout::digest(&rules.join(" "))),
         })
     }
@@ -90,19 +90,21 @@ impl Register {
             || Head::parse(stored).is_some_and(|head| head.fence <= *self.obeyed.borrow() && fits(&self.layout(), shard, head))
     }
 
-    /// Compares layouts with the server of `shard`. The side with the older one gets the newer one.
+    /// Compares layouts with the server of `shard`, whose run ID is `run`. The side with the older one gets the newer one.
     ///
     /// A server that refuses to tell is taken for what the file says. It may be loading its data, or running a script.
-    pub(super) async fn compare(&self, shard: &str, server: &mut MultiplexedConnection) -> Result<(), AskError> {
+    pub(super) async fn compare(&self, shard: &str, run: &str, server: &mut MultiplexedConnection) -> Result<(), AskError> {
         let stored: Vec<u8> = match redis::cmd(Head::READ[0]).arg(&Head::READ[1..]).query_async(server).await {
             Err(error) if error.code().is_some() => return Ok(()),
             stored => stored?,
         };
         let (head, known) = (Head::parse(&stored), self.layout());
         if stored.is_empty() {
-            self.vet(shard, server).await.map_err(Unfit::Layout)?;
+            if !self.vet(&known, shard, run, server).await.map_err(Unfit::Layout)? {
+                return Ok(());
+            }
         } else if head.is_some_and(|head| head.epoch <= known.epoch && fits(&known, shard, head)) {
-            self.unconfirmed().clear();
+            self.confirm(shard);
         } else {
             let stored: Option<Vec<u8>> = redis::cmd("GET").arg(KEY).query_async(server).await?;
             return stored.map_or(Ok(()), |stored| self.learn(shard, &stored));
@@ -149,14 +151,24 @@ impl Register {
                 REMEDY,
             );
         }
-        self.unconfirmed().clear();
+        self.confirm(shard);
         if is_news {
             self.known.send_replace(Arc::new(theirs));
         }
         Ok(())
     }
 
-    fn unconfirmed(&self) -> std::sync::MutexGuard<'_, Unconfirmed> {
+    /// Notes that the server of `shard` has the layout.
+    fn confirm(&self, shard: &str) {
+        self.unconfirmed().clear();
+        self.verdicts().remove(shard);
+    }
+
+    fn verdicts(&self) -> MutexGuard<'_, HashMap<String, Verdict>> {
+        self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn unconfirmed(&self) -> MutexGuard<'_, HashSet<String>> {
         self.unconfirmed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

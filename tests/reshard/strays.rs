@@ -53,9 +53,26 @@ fn the_flag_overrides_the_refusal_and_is_needed_only_once() {
     let mut accepting = Process::start("weft", command, weft.folder().join("accepting.log"));
     eventually(PATIENCE, "the layout is stored", || shards.servers().iter().all(|server| layout_at(server).is_some()));
     accepting.kill();
-    // The other shard still tells the layout.
-    shards.servers()[0].client().must_int("DEL __weft:m", 1);
     weft.start_again();
+}
+
+#[test]
+fn a_server_that_lacks_the_layout_of_the_others_gets_it_unless_it_has_many_strays() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let (mut weft, server) = (Weft::start(&shards), &shards.servers()[0]);
+    let mut first = server.client();
+    fill(&mut weft.client());
+    first.must_int("DEL __weft:m", 1);
+    eventually(PATIENCE, "the layout is stored again", || layout_at(server).is_some());
+    must_be_filled(&mut weft.client());
+
+    fill(&mut first);
+    first.must_int("DEL __weft:m", 1);
+    eventually(PATIENCE, "weft says why", || weft.process().log().contains("the other shards have a layout"));
+    let mut next = Weft::setup(&shards).begin();
+    assert_eq!(next.process().must_exit().code(), Some(64));
+    assert!(next.process().log().contains("the other shards have a layout"));
+    assert_eq!(layout_at(server), None);
 }
 
 #[test]

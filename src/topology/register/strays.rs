@@ -1,7 +1,7 @@
 //! Asks a server whether its keys lie where weft will look for them.
 //!
-//! A first layout over servers that were filled by other rules would hide most of their keys without a word. So a shard counts as ready for
-//! that layout only after a [`Sample`]. A server that withholds SCAN is taken for what the file says. Once there is a layout, no proxy samples.
+//! A layout over a server that was filled by other rules would hide most of its keys without a word. So a server that lacks the layout gets
+//! it only after a [`Sample`]. A server that withholds SCAN is taken for what the file says. No proxy samples a server that has the layout.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,6 +14,15 @@ use tracing::warn;
 
 use super::{Disagreement, Register};
 use crate::topology::layout::{Layout, Sample};
+
+/// What the last sample of a shard has shown.
+#[derive(Debug)]
+pub(super) struct Verdict {
+    /// The run ID of the server, and the origin and the epoch of the layout. The verdict holds for no others.
+    subject: (String, u64, u64),
+    /// If the server has many strays: when it was refused, and why.
+    refusal: Option<(Instant, Disagreement)>,
+}
 
 impl Register {
     /// Samples each database of the server of `shard` that clients can select, by `layout`.
@@ -39,36 +48,45 @@ impl Register {
         self.unconfirmed().is_empty()
     }
 
-    /// Notes that `shard`, whose server has no layout, is ready for the first one. If the server cannot tell now, the next call asks again.
-    pub(super) async fn vet(&self, shard: &str, server: &mut MultiplexedConnection) -> Result<(), Disagreement> {
-        let refused = self.unconfirmed().get(shard).cloned();
-        match refused {
-            None => return Ok(()),
-            Some(Some((when, refusal))) if when.elapsed() < REFUSAL_LASTS => return Err(refusal),
-            Some(_) => {}
-        }
-        let layout = self.layout();
-        // The only shard has all keys.
-        let sample = if layout.members.len() == 1 { Ok(Sample::default()) } else { self.sample(&layout, shard, server).await };
-        let mut unconfirmed = self.unconfirmed();
+    /// Whether the server of `shard`, which has no layout, is ready for `layout`. If the server cannot tell now, the next call asks again.
+    pub(super) async fn vet(
+        &self,
+        layout: &Layout,
+        shard: &str,
+        run: &str,
+        server: &mut MultiplexedConnection,
+    ) -> Result<bool, Disagreement> {
+        let subject = (run.to_owned(), layout.origin, layout.epoch);
+        let was_refused = match self.verdicts().get(shard).filter(|verdict| verdict.subject == subject).map(|verdict| &verdict.refusal) {
+            Some(None) => return Ok(true),
+            Some(Some((when, refusal))) if when.elapsed() < REFUSAL_LASTS => return Err(refusal.clone()),
+            verdict => verdict.is_some(),
+        };
+        // The only shard has all keys, and the copies of a reshard look like strays.
+        let is_needless = layout.members.len() == 1 || layout.reshard.is_some() || layout.member(shard).is_none();
+        let sample = if is_needless { Ok(Sample::default()) } else { self.sample(layout, shard, server).await };
         // Another shard may have told its layout meanwhile.
-        let Some(refused) = unconfirmed.get_mut(shard) else { return Ok(()) };
+        if *self.layout() != *layout {
+            return Ok(false);
+        }
         match sample.map(|sample| (sample.finding(), sample.has_many())) {
-            Err(error) if matches!(error.code(), None | Some("LOADING" | "BUSY")) => return Ok(()),
+            Err(error) if matches!(error.code(), None | Some("LOADING" | "BUSY")) => return Ok(false),
             Err(error) => warn!(shard, %error, "cannot sample whether the shard's keys lie where weft looks for them"),
             Ok((Some(finding), true)) if !self.file.accepts_strays => {
-                let refusal = Disagreement::of_first_layout(shard, finding);
+                let refusal = if self.is_confirmed() { Disagreement::of_newcomer } else { Disagreement::of_first_layout }(shard, finding);
                 // At the start, the process ends with this message.
-                if refused.replace((Instant::now(), refusal.clone())).is_none() && self.spreads.load(Ordering::Relaxed) {
+                if !was_refused && self.spreads.load(Ordering::Relaxed) {
                     warn!(shard, "{refusal}");
                 }
+                self.verdicts().insert(shard.into(), Verdict { subject, refusal: Some((Instant::now(), refusal.clone())) });
                 return Err(refusal);
             }
             Ok((Some(finding), _)) => warn!(shard, "{finding}"),
             Ok((None, _)) => {}
         }
-        unconfirmed.remove(shard);
-        Ok(())
+        self.verdicts().insert(shard.into(), Verdict { subject, refusal: None });
+        self.unconfirmed().remove(shard);
+        Ok(true)
     }
 }
 
@@ -78,6 +96,14 @@ impl Disagreement {
         let remedy = "weft stores no layout. If one server has all the data, list only that one shard first, and add the others with \
             `weft reshard --add`. If twemproxy or another file has placed the keys, list the shards and rules as they were. To go on \
             without these keys, start weft once with `--accept-strays`";
+        Self { shard: shard.into(), problem: finding, remedy: remedy.into() }
+    }
+
+    /// The server of `shard` has many strays, as `finding` says, and lacks the layout that other shards have.
+    fn of_newcomer(shard: &str, finding: String) -> Self {
+        let remedy = "the other shards have a layout, and weft does not store it at this server. Check the shard's address. If this server \
+            has all the data, list only that one shard first, and add empty servers with `weft reshard --add`. To go on without these \
+            keys, start weft once with `--accept-strays`";
         Self { shard: shard.into(), problem: finding, remedy: remedy.into() }
     }
 }
