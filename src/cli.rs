@@ -92,7 +92,10 @@ impl Cli {
             (Some(Command::Check { import: Some(file), pool, .. }), _) => print(&crate::config::import(&file, pool.as_deref())?),
             (Some(Command::Check { config: Some(config), shards, accept_strays, .. }), _) => {
                 let running = Running::new(load(&config, accept_strays)?, Some(&config), |_| {});
-                crate::server::check(&running)?;
+                if let Some(warning) = crate::server::check(&running)? {
+                    // Nobody reads a closed output.
+                    let _ = writeln!(std::io::stderr(), "warning: {warning}");
+                }
                 running.current().check_certificates(&config)?;
                 if shards {
                     return crate::reshard::run(running.current(), Order::Check, Pace::default())

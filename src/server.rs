@@ -126,7 +126,7 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
     // A wrong certificate may be what keeps the shards from answering. This too goes on until the runtime ends.
     drop(tokio::spawn(certificates::follow(config)));
     let topology = tokio::select! {
-        topology = Topology::start(&config.topology, &config.upstream) => topology.context("cannot use the shards")?,
+        topology = find_shards(config, &users) => topology?,
         () = stopped() => return Ok(()),
     };
     users::follow(&running, &users, Some(topology.clone()))?;
@@ -213,12 +213,19 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
     ended.await?
 }
 
-/// Checks the file of users that `running` names.
+/// Returns when the shards are known, and have told what the file of `users` needs.
+async fn find_shards(config: &'static Config, users: &Arc<Users>) -> Result<Topology> {
+    let topology = Topology::start(&config.topology, &config.upstream).await.context("cannot use the shards")?;
+    users::await_shards(users, config, &topology).await;
+    Ok(topology)
+}
+
+/// Checks the file of users that `running` names. Returns a warning if that needs shards which do not answer.
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn check(running: &Running) -> Result<(), ConfigError> {
-    users::follow(running, &Arc::new(Users::new(running.current(), Arc::new(ClientRegistry::new(0)))), None)
+pub fn check(running: &Running) -> Result<Option<String>, ConfigError> {
+    users::check(running, &Arc::new(Users::new(running.current(), Arc::new(ClientRegistry::new(0)))))
 }
 
 /// What INFO reports about this process.

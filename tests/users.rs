@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rustix::process::Signal;
 
-use crate::support::{Client, Flavor, Mode, Reply, Server, Shards, Weft};
+use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, binary, eventually};
 
 /// Who sends what, line by line. Each name is a connection of its own.
 const RULES: &str = "\
@@ -379,6 +379,37 @@ fn one_newer_shard_is_enough_for_rules_and_questions_about_its_commands() {
     let weft = start();
     assert!(weft.client().call("ACL CAT write").items().unwrap().contains(&"increx".into()));
     assert!(weft.client().call("ACL CAT").items().unwrap().contains(&"array".into()));
+}
+
+#[test]
+fn a_name_in_the_file_is_wrong_only_when_the_shards_have_answered() {
+    let (mut shards, folder) = (Shards::fixed(Flavor::Redis8, 1), tempfile::tempdir().unwrap());
+    let file = folder.path().join("users.acl");
+    shards.server(0).process().kill();
+    let right = "user app on nopass ~* +@all -delex -@array\n";
+    std::fs::write(&file, right).unwrap();
+    let mut weft = Weft::setup(&shards).set("acl_file", file.display()).set("upstream.reply_timeout_ms", 1000).begin();
+    let config = weft.folder().join("proxy.yaml");
+    let must_check = |code, part: &str| {
+        let output = std::process::Command::new(binary()).args(["check", "--config"]).arg(&config).output().unwrap();
+        let told = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(code) && told.contains(part), "{told}");
+    };
+    must_check(0, &format!("could not be asked about names that weft does not know: {}:1: '-delex'\n", file.display()));
+    eventually(PATIENCE, "weft waits", || weft.process().log().contains("could not be asked"));
+    shards.server(0).restart();
+    eventually(PATIENCE, "weft serves", || weft.process().log().contains("serving"));
+    let mut client = weft.client();
+    client.must_ok("AUTH app x");
+    client.must_err("DELEX k", "NOPERM");
+
+    std::fs::write(&file, "user app -nonsense\n").unwrap();
+    must_check(64, "Unknown command");
+    shards.server(0).process().kill();
+    for wrong in [format!("{right}user other (\n"), format!("user other (\n{right}")] {
+        std::fs::write(&file, wrong).unwrap();
+        must_check(64, "Unmatched parenthesis");
+    }
 }
 
 #[test]

@@ -47,6 +47,16 @@ pub fn has_unknown_names(problems: &str) -> bool {
     problems.contains(&RuleError::Unknown.to_string())
 }
 
+/// The lines of `file` and their rules that name what weft does not know, if [`parse`] has found no other `problems`.
+pub fn only_unknown_names(problems: &str, file: &str) -> Option<String> {
+    let end = format!(": {}.", RuleError::Unknown);
+    let place = |error: &str| {
+        let place = error.trim_start().strip_prefix(file).filter(|place| !place.contains(". "))?;
+        Some(format!("{file}{}", place.replace("Error in applying operation ", "")))
+    };
+    Some(problems.strip_suffix(&end)?.split(&end).map(place).collect::<Option<Vec<_>>>()?.join(", "))
+}
+
 /// How many users there may be.
 pub const USERS_MAX: usize = 10_000;
 

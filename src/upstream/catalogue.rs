@@ -10,14 +10,16 @@ use super::node::Node;
 use crate::command;
 use crate::resp::{Proto, Request, Value};
 
-/// Learns the commands of `nodes`. One that does not answer within the time-out of a reply is left out.
-pub async fn learn_catalogue(nodes: &[Rc<Node>]) {
+/// Learns the commands of `nodes`. One that does not answer within the time-out of a reply is left out. Returns whether all have
+/// answered.
+pub async fn learn_catalogue(nodes: &[Rc<Node>]) -> bool {
     let question = [Request::new(&["COMMAND", "INFO"])];
     let learn = async |node: &Rc<Node>| {
         // The reply has hundreds of kilobytes, which clients should not wait behind.
         let replies = timeout(node.reply_timeout(), call_dedicated(node, 0, Proto::Resp2, &question, &mut None)).await.ok()?.ok()?;
-        command::learn(&Value::parse(replies.first()?).ok()?);
+        let reply = replies.first().filter(|reply| !reply.starts_with(b"-BUSY") && !reply.starts_with(b"-LOADING"))?;
+        command::learn(&Value::parse(reply).ok()?);
         Some(())
     };
-    join_all(nodes.iter().map(learn)).await;
+    join_all(nodes.iter().map(learn)).await.iter().all(Option::is_some)
 }

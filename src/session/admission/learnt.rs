@@ -37,7 +37,7 @@ impl Session {
         let context = Rc::clone(&self.context);
         match command::lookup(&request) {
             Err(error) => context.learn_all(command::question(&request, error)).await,
-            Ok(spec) if self.needs_catalogue(spec, &request) => learn_catalogue(&context.upstreams.primaries()).await,
+            Ok(spec) if self.needs_catalogue(spec, &request) => _ = learn_catalogue(&context.upstreams.primaries()).await,
             // Another session has just learnt the command.
             Ok(_) => {}
         }
