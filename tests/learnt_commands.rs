@@ -103,3 +103,19 @@ fn an_unknown_command_is_answered_in_its_place_and_muted_where_the_client_says_s
         assert_eq!(client.receive(), Reply::Simple("PONG".to_owned()));
     });
 }
+
+#[test]
+fn a_script_needs_the_rights_on_a_key_that_the_shard_names_for_the_command() {
+    let denials = |mut client: Client| {
+        client.must_ok("ACL SETUSER blind on nopass %W~* +@all");
+        client.must_ok("AUTH blind x");
+        ["DELEX k", "ARSET k 0 a", "XDELEX k IDS 1 1-1", "XACKDEL k g IDS 1 1-1", "INCREX k", "ARGET k 0"].map(|command| {
+            let reply = format!("{:?}", client.call(&format!("EVAL return(redis.call(unpack(ARGV))) 0 {command}")));
+            ["NOPERM", "ACL failure", "The user executing the script"].iter().any(|text| reply.contains(text))
+        })
+    };
+    let (plain, shards) = (Shards::fixed(Flavor::Redis8, 1), Shards::fixed(Flavor::Redis8, 2));
+    let weft = Weft::start(&shards);
+    assert_eq!(denials(plain.servers()[0].client()), [false, false, false, false, true, true]);
+    assert_eq!(denials(weft.client()), [false, false, false, false, true, true]);
+}

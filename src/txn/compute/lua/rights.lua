@@ -91,6 +91,19 @@ local permits = (function()
     return found, looks
   end
 
+  -- What the flags of a command's key `specs` ask for, all together. `command::needs` reads them in the same way.
+  local function by_flags(specs)
+    local has = {}
+    for _, spec in ipairs(specs) do
+      for at = 1, #spec, 2 do
+        for _, flag in ipairs(spec[at] == 'flags' and spec[at + 1] or {}) do has[lower(flag.ok or flag)] = true end
+      end
+    end
+    if not next(has) then return 'b' end
+    if has.insert or has.update or has.delete then return has.access and 'b' or 'w' end
+    return has.access and 'r' or 'n'
+  end
+
   -- What the server says of the commands that weft's table lacks: their `entry` as in `needs`, and their `categories` if they have any.
   local learnt = {}
   local function learn(name)
@@ -103,7 +116,7 @@ local permits = (function()
       categories[lower(category.ok or category)] = true
     end
     local entry = gsub(rule, '(%l)(%d)', function(kind, digit)
-      local letter = (find(rule, '^~') or kind == 's' or kind == 'm') and 'r' or 'b'
+      local letter = (find(rule, '^~') or kind == 's' or kind == 'm') and 'r' or by_flags(row and row[9] or {})
       return letter .. ((kind == 'n' or kind == 'm') and 'n' or 'r') .. digit
     end)
     learnt[name] = { entry = entry, categories = categories, hides_keys = not find(rule, '%d') }
