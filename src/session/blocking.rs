@@ -31,7 +31,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::form::{Form, Operation, is_nothing};
 use self::lines::{Family, Line, PlaceInLine, Release, Tokens, WakeToken};
@@ -50,6 +50,8 @@ pub(super) struct Blocked {
     deadline: Option<Instant>,
     /// How long the next pause is.
     pause: Duration,
+    /// How long a consumer that is woken waits for the shards of its streams to answer. It then reads the streams of those that have.
+    patience: Duration,
     /// How many tries there were.
     tries: u32,
     /// The last try says nothing about some keys: it failed, or ended at a key where another client is ahead.
@@ -75,6 +77,9 @@ const PAUSE_WOKEN: Duration = Duration::from_secs(30);
 
 /// How long a writer waits for the clients that its write may serve.
 const SERVING_MAX: Duration = Duration::from_secs(1);
+
+/// A consumer's first [`Blocked::patience`]. It doubles up to [`SERVING_MAX`] with each miss, so that a distant shard is read too.
+const PATIENCE_MIN: Duration = Duration::from_millis(100);
 
 /// The argument of LMOVE that names the destination key.
 const DESTINATION: usize = 2;
@@ -207,6 +212,7 @@ impl Session {
             place,
             deadline: form.timeout.and_then(|timeout| Instant::now().checked_add(timeout)),
             pause: PAUSE_MIN,
+            patience: PATIENCE_MIN,
             tries: u32::from(begun),
             is_unsure: false,
             seen: None,
@@ -289,26 +295,28 @@ impl Session {
         result.transpose()
     }
 
-    /// Reads streams by `request`, which is XREAD or XREADGROUP. A consumer leaves new entries to those of its group that came before it.
+    /// Reads streams by `request`, which is XREAD or XREADGROUP. A consumer leaves new entries to those of its group that blocked before it.
     async fn read(&self, blocked: &mut Blocked, request: Request, tokens: &mut Tokens) -> Result<Option<Bytes>, ExecError> {
         let (context, proto, db) = (Rc::clone(&self.context), self.client.proto(), self.client.profile.db);
         if blocked.seen.is_some() && !blocked.is_over() && !context.have_changed(blocked, db).await {
             return Ok(None);
         }
+        let turns = match blocked.form.group {
+            Some(_) => context.turns(blocked, tokens, db).await,
+            None => Vec::new(),
+        };
         blocked.seen.get_or_insert_default();
-        let spared = if blocked.tries == 0 { blocked.behind() } else { Vec::new() };
-        let request = match blocked.form.group {
-            Some(_) if !spared.is_empty() => form::sparing(&request, blocked.form.keys.len(), &spared),
-            Some(_) if blocked.tries > 0 => match context.turns(blocked, tokens, db).await {
-                turns if turns.contains(&true) => form::narrowed(&request, &turns),
-                _ => return Ok(None),
-            },
-            _ => request,
+        let spares = blocked.tries == 0 && turns.contains(&false);
+        let request = match () {
+            () if spares => form::sparing(&request, &turns),
+            () if !turns.contains(&false) => request,
+            () if turns.contains(&true) => form::narrowed(&request, &turns),
+            () => return Ok(None),
         };
         // Look whether the streams exist when the command begins. They may be gone when the try reaches them.
         let found = async { blocked.loses_streams() && blocked.tries == 0 && context.are_streams(&blocked.form.keys, db).await };
         let (found, frame) = join(found, context.try_once(&request, db, proto)).await;
-        let frame = if spared.is_empty() { frame? } else { form::without_empty_streams(frame?, proto) };
+        let frame = if spares { form::without_empty_streams(frame?, proto) } else { frame? };
         if blocked.loses_streams() && is_about_streams(&frame) && (found || blocked.tries > 0) {
             return match context.are_streams(&blocked.form.keys, db).await {
                 false => Err(ExecError::Rejected(error_reply::STREAM_GONE.to_owned())),
@@ -316,7 +324,11 @@ impl Session {
                 true => Ok(Some(frame)),
             };
         }
-        Ok((!is_nothing(&frame)).then_some(frame))
+        if !is_nothing(&frame) {
+            return Ok(Some(frame));
+        }
+        blocked.place.found_nothing(&turns);
+        Ok(None)
     }
 
     /// Replaces XREAD's `$` by the last id of the stream when the command begins, not at each try. Returns whether there was a `$`. Then
@@ -350,7 +362,15 @@ impl Context {
             let last = self.single(&Request::new(&[b"XREVRANGE", &key[..], b"+", b"-", b"COUNT", b"1"]), db, Proto::Resp2, false).await;
             Some(hasher.hash_one(last.ok()?))
         });
-        let looks = looks.await;
+        let looks = tokio::select! {
+            biased;
+            looks = looks => looks,
+            // A shard may hang, and meanwhile other consumers wait behind this one at the streams of other shards.
+            () = blocked.place.rung(), if blocked.form.group.is_some() => {
+                blocked.seen = None;
+                return true;
+            }
+        };
         if looks.len() < blocked.form.keys.len() {
             return false;
         }
@@ -358,18 +378,32 @@ impl Context {
         blocked.seen.replace(digest) != Some(digest) || blocked.tries.is_multiple_of(LOOKS)
     }
 
-    /// For each stream of a consumer that has waited, whether it reads the stream now. If its time is over, those ahead of it try first.
-    async fn turns(&self, blocked: &Blocked, tokens: &mut Tokens, db: u32) -> Vec<bool> {
-        let (keys, behind) = (&blocked.form.keys, blocked.behind());
+    /// For each stream of a consumer, whether it reads the stream now. If its time is over, those ahead of it try first.
+    async fn turns(&self, blocked: &mut Blocked, tokens: &mut Tokens, db: u32) -> Vec<bool> {
+        let keys = &blocked.form.keys;
+        if blocked.tries == 0 {
+            return (0..keys.len()).map(|number| !blocked.place.is_behind_starved(number)).collect();
+        }
+        // A writer may have woken the consumer during its look.
+        tokens.add(blocked.place.tokens());
+        let behind = blocked.behind();
         if !behind.is_empty() && blocked.is_over() {
             blocked.let_others_try(&behind, tokens, Instant::now() + SERVING_MAX).await;
         }
         let mut turns: Vec<bool> = (0..keys.len()).map(|number| blocked.place.is_next_at(number)).collect();
         let own: Vec<Bytes> = keys.iter().zip(&turns).filter(|(_, is_own)| **is_own).map(|(key, _)| key.clone()).collect();
-        if own.len() > 1 {
+        if keys.len() > 1 {
             // A shard that is away must not keep the entries of other shards from this consumer and those behind it.
-            let answers = look_at_each(&own, async |key| Some(self.kind(key, db).await.is_some_and(|kind| kind.starts_with(b"+")))).await;
-            turns.iter_mut().filter(|is_own| **is_own).zip(answers).for_each(|(is_own, answers)| *is_own = answers);
+            let limit = if blocked.seen.is_none() && !blocked.is_over() { blocked.patience } else { SERVING_MAX };
+            let kinds = look_at_each(&own, async |key| Some(timeout(limit, self.kind(key, db)).await)).await;
+            if kinds.iter().any(Result::is_err) {
+                // No digest is 0, so another try follows as soon as all shards answer a look.
+                (blocked.is_unsure, blocked.seen) = (true, Some(0));
+                blocked.patience = (blocked.patience * 2).min(SERVING_MAX);
+            }
+            for (is_own, kind) in turns.iter_mut().filter(|is_own| **is_own).zip(kinds) {
+                *is_own = matches!(kind, Ok(Some(kind)) if kind.starts_with(b"+"));
+            }
         }
         turns
     }

@@ -116,3 +116,60 @@ fn a_consumer_that_also_waits_for_a_dead_shard_holds_no_other_up() {
         assert_eq!(waiter.receive(), entry(&a, id));
     }
 }
+
+#[test]
+fn a_consumer_that_also_waits_for_a_frozen_shard_holds_no_other_up() {
+    for is_own in [true, false] {
+        let mut shards = Shards::fixed(Flavor::Redis, 2);
+        let proxy = FaultProxy::start(shards.servers()[1].address());
+        let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[1]).set("upstream.reply_timeout_ms", 60_000).start();
+        let (mut writer, [a, b]) = (weft.client(), [0, 1].map(|index| shards.key_on(index, "k")));
+        [&a, &b].iter().for_each(|key| writer.must_ok(&format!("XGROUP CREATE {key} g $ MKSTREAM")));
+        let streams = [format!("{a} {b} > >"), format!("{a} >")];
+        let mut waiters = queue_up(&weft, streams.map(|streams| format!("XREADGROUP GROUP g me COUNT 1 BLOCK 0 STREAMS {streams}")));
+        // The first consumer is in a look, not in a transaction, when the shard stops.
+        proxy.set(Way::Requests, "XREVRANGE", Fault::Hold);
+        proxy.must_spring();
+        shards.server(1).process().pause();
+        let mut writer = if is_own { writer } else { shards.servers()[0].client() };
+        (1..=2).for_each(|id| writer.must_bulk(&format!("XADD {a} {id} f v"), &format!("{id}-0")));
+        (1..).zip(&mut waiters).for_each(|(id, waiter)| assert_eq!(waiter.receive(), entry(&a, id)));
+    }
+}
+
+#[test]
+fn consumers_work_off_a_backlog_side_by_side() {
+    const CONSUMERS: usize = 10;
+    const ROUNDS: usize = 20;
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let (weft, mut server) = (Weft::start(&shards), shards.servers()[0].client());
+    let read = "XREADGROUP GROUP g me COUNT 1 BLOCK 0 STREAMS s >";
+    server.must_ok("XGROUP CREATE s g $ MKSTREAM");
+    let mut waiters = queue_up(&weft, vec![read.to_owned(); CONSUMERS]);
+    // Each consumer comes back at once, and finds the others still in the queue.
+    waiters.iter_mut().for_each(|waiter| (1..ROUNDS).for_each(|_| waiter.send(read)));
+    server.must_ok("CONFIG RESETSTAT");
+    let fill = format!("for id = 1, {} do redis.call('XADD', KEYS[1], id, 'f', 'v') end", CONSUMERS * ROUNDS);
+    server.must_nil(&["EVAL", &fill, "1", "s"]);
+    for (id, waiter) in (1..).zip(&mut waiters) {
+        assert_eq!(waiter.receive(), entry("s", id));
+        (1..ROUNDS).for_each(|_| assert!(waiter.receive().items().is_some()));
+    }
+    // A consumer that waits for its turn asks twice for an entry.
+    let stats = server.call("INFO commandstats").text().unwrap();
+    let calls: usize = stats.split_once("cmdstat_xreadgroup:calls=").unwrap().1.split(',').next().unwrap().parse().unwrap();
+    assert!(calls <= CONSUMERS * (ROUNDS + 3), "{calls}");
+}
+
+#[test]
+fn a_consumer_that_claims_does_not_wait_behind_those_that_ask_for_new_entries() {
+    let shards = Shards::fixed(Flavor::Redis8, 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    client.must_ok("XGROUP CREATE s g $ MKSTREAM");
+    client.must_bulk("XADD s 1 f v", "1-0");
+    client.must_reply("XREADGROUP GROUP g gone STREAMS s >", entry("s", 1));
+    let _waiters = queue_up(&weft, ["XREADGROUP GROUP g plain BLOCK 0 STREAMS s >".to_owned()]);
+    assert!(client.call("XREADGROUP GROUP g heir BLOCK 0 CLAIM 1 STREAMS s >").items().is_some());
+    assert_eq!(client.call("XPENDING s g - + 1 heir").items().unwrap().len(), 1);
+}

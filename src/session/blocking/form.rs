@@ -19,7 +19,7 @@ pub(super) struct Form {
     pub(super) family: Family,
     /// The keys that the command waits for. It succeeds when one of them has something.
     pub(super) keys: Vec<Bytes>,
-    /// The consumer group, if it is an XREADGROUP that asks only for new entries.
+    /// The consumer group, if it is an XREADGROUP that asks only for new entries. With an option such as CLAIM, it may get others too.
     pub(super) group: Option<Arc<[u8]>>,
     /// What the command does then.
     pub(super) operation: Operation,
@@ -102,13 +102,14 @@ impl Try {
     }
 }
 
-/// `request`, an XREADGROUP of `count` streams, so that it takes nothing from the streams with the `numbers`.
+/// `request`, an XREADGROUP, so that it takes entries only from those of its streams for which `takes` says so.
 ///
-/// It asks them for the consumer's pending entries after the last id but one. So the server still checks these streams and their groups.
-pub(super) fn sparing(request: &Request, count: usize, numbers: &[usize]) -> Request {
+/// It asks the others for the consumer's pending entries after the last id but one. So the server still checks these streams and their groups.
+pub(super) fn sparing(request: &Request, takes: &[bool]) -> Request {
     let mut args: Vec<&[u8]> = request.args_from(0).collect();
-    let first = args.len() - count;
-    numbers.iter().for_each(|number| args[first + number] = b"18446744073709551615-18446744073709551614");
+    for (id, _) in args.iter_mut().rev().zip(takes.iter().rev()).filter(|(_, takes)| !**takes) {
+        *id = b"18446744073709551615-18446744073709551614";
+    }
     Request::new(&args)
 }
 
@@ -204,7 +205,7 @@ fn pops_several(request: &Request, several: &'static str, family: Family, sides:
 
 /// `XREAD [COUNT count] BLOCK milliseconds STREAMS key [key ...] id [id ...]`, and XREADGROUP.
 fn streams(request: &Request) -> Result<Form, &'static str> {
-    let (mut timeout, mut group, mut index) = (None, None, 1);
+    let (mut timeout, mut group, mut is_plain, mut index) = (None, None, true, 1);
     let mut args: Vec<&[u8]> = vec![request.arg(0)];
     while index < request.argc() && !is_one_of(request.arg(index), ["STREAMS"]) {
         let values = match request.arg(index) {
@@ -218,7 +219,10 @@ fn streams(request: &Request) -> Result<Form, &'static str> {
                 group = request.args_from(index + 1).next();
                 2
             }
-            _ => 0,
+            word => {
+                is_plain &= is_one_of(word, ["NOACK"]);
+                0
+            }
         };
         args.extend(request.args_from(index).take(values + 1));
         index += values + 1;
@@ -229,7 +233,7 @@ fn streams(request: &Request) -> Result<Form, &'static str> {
     args.extend(request.args_from(index));
     let first = index + 1;
     let keys: Vec<Bytes> = (first..first + (request.argc() - first) / 2).map(|index| request.arg_bytes(index)).collect();
-    let group = group.filter(|_| request.args_from(first + keys.len()).all(|id| id == b">")).map(Arc::from);
+    let group = group.filter(|_| is_plain && request.args_from(first + keys.len()).all(|id| id == b">")).map(Arc::from);
     Ok(Form { timeout, family: Family::Stream, keys, group, operation: Operation::Read(Request::new(&args)) })
 }
 

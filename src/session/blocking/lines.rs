@@ -5,6 +5,9 @@
 //! a queue of its own. Clients in XREAD take nothing away, so they do not wait for each other. A writer in this process wakes the clients
 //! that wait for its keys. The shards report the writes of other processes, or the clients poll.
 //!
+//! A consumer that comes while its group has a backlog does not wait for its turn, so a group works off a backlog in parallel. It only
+//! leaves entries to consumers for which the stream once had nothing: see [`Queue::starved_below`].
+//!
 //! In Redis, a writer gets its reply when all clients that the write serves have been served, including chains of moves. Here a [`WakeToken`]
 //! does that:
 //!
@@ -81,8 +84,14 @@ struct Lines {
     come: u64,
 }
 
-/// Clients in the order of their numbers.
-type Queue = VecDeque<Arc<Waiter>>;
+#[derive(Debug, Default)]
+struct Queue {
+    /// Clients in the order of their numbers.
+    waiters: VecDeque<Arc<Waiter>>,
+    /// The stream has had nothing for the consumers with lower numbers, so a server would have blocked them. From a try that finds nothing
+    /// until the first consumer leaves, that holds for all who come.
+    starved_below: u64,
+}
 
 /// A key and its database.
 type Key = (u32, Bytes);
@@ -166,7 +175,7 @@ impl WaitingRoom {
             Arc::new(Waiter { number: all.come, bell: Notify::new(), tokens: Mutex::default(), arrival, release: AtomicU8::new(0) });
         all.come += 1;
         for line in &lines {
-            let line = all.by_key.entry(line.clone()).or_default();
+            let line = &mut all.by_key.entry(line.clone()).or_default().waiters;
             // A key that the command names twice is waited for once.
             if !line.back().is_some_and(|last| Arc::ptr_eq(last, &waiter)) {
                 line.push_back(Arc::clone(&waiter));
@@ -185,9 +194,10 @@ impl WaitingRoom {
 
 impl Lines {
     /// The queues of `key` of database `db`.
-    fn at<'a>(&'a self, db: u32, key: &Bytes) -> impl Iterator<Item = (&'a Line, &'a Queue)> + use<'a> {
+    fn at<'a>(&'a self, db: u32, key: &Bytes) -> impl Iterator<Item = (&'a Line, &'a VecDeque<Arc<Waiter>>)> + use<'a> {
         let first = Line { db, key: key.clone(), family: Family::List, group: None };
-        self.by_key.range(&first..).take_while(move |(line, _)| line.db == first.db && line.key == first.key)
+        let queues = self.by_key.range(&first..).map(|(line, queue)| (line, &queue.waiters));
+        queues.take_while(move |(line, _)| line.db == first.db && line.key == first.key)
     }
 
     /// The clients whose turn it is at `key`.
@@ -199,11 +209,14 @@ impl Lines {
     fn remove(&mut self, waiter: &Waiter, lines: &[Line]) -> Vec<Arc<Waiter>> {
         let mut next = Vec::new();
         for line in lines {
-            let Some(queue) = self.by_key.get_mut(line) else { continue };
+            let Some(Queue { waiters: queue, starved_below }) = self.by_key.get_mut(line) else { continue };
             let Ok(at) = queue.binary_search_by_key(&waiter.number, |other| other.number) else { continue };
             queue.remove(at);
             match queue.front() {
-                Some(first) if at == 0 && line.has_turns() => next.push(Arc::clone(first)),
+                Some(first) if at == 0 && line.has_turns() => {
+                    *starved_below = self.come.min(*starved_below);
+                    next.push(Arc::clone(first));
+                }
                 Some(_) => {}
                 None => drop(self.by_key.remove(line)),
             }
@@ -251,7 +264,13 @@ impl PlaceInLine {
     /// Whether this client may try the queue `line` now.
     pub(in crate::session) fn is_next(&self, line: &Line) -> bool {
         !line.has_turns()
-            || self.room.lock().by_key.get(line).and_then(VecDeque::front).is_some_and(|first| Arc::ptr_eq(first, &self.waiter))
+            || self
+                .room
+                .lock()
+                .by_key
+                .get(line)
+                .and_then(|queue| queue.waiters.front())
+                .is_some_and(|first| Arc::ptr_eq(first, &self.waiter))
     }
 
     /// Whether this client may try the key with this `number` now.
@@ -259,10 +278,27 @@ impl PlaceInLine {
         self.lines.get(number).is_some_and(|line| self.is_next(line))
     }
 
+    /// Whether a consumer is ahead at the stream with this `number`, for which the stream once had nothing.
+    pub(in crate::session) fn is_behind_starved(&self, number: usize) -> bool {
+        let lines = self.room.lock();
+        let Some(queue) = self.lines.get(number).and_then(|line| lines.by_key.get(line)) else { return false };
+        queue.waiters.front().is_some_and(|first| first.number < self.waiter.number.min(queue.starved_below))
+    }
+
+    /// Notes that the streams for which `were_read` says so have nothing for this consumer's group.
+    pub(in crate::session) fn found_nothing(&self, were_read: &[bool]) {
+        let mut lines = self.room.lock();
+        for (line, _) in self.lines.iter().zip(were_read).filter(|(_, was_read)| **was_read) {
+            if let Some(queue) = lines.by_key.get_mut(line) {
+                queue.starved_below = u64::MAX;
+            }
+        }
+    }
+
     /// Lets the clients try that are first in the queues of the keys with these `numbers`, and hands them `tokens`.
     pub(in crate::session) fn give_way(&self, numbers: &[usize], tokens: Tokens) {
         let lines = self.room.lock();
-        hand(tokens, numbers.iter().filter_map(|number| lines.by_key.get(self.lines.get(*number)?)?.front().cloned()).collect());
+        hand(tokens, numbers.iter().filter_map(|number| lines.by_key.get(self.lines.get(*number)?)?.waiters.front().cloned()).collect());
     }
 
     /// Ready when the client was woken since the last call.
