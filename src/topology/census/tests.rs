@@ -62,11 +62,11 @@ fn a_node_that_has_joined_another_cluster_does_not_lead_there() {
 
 #[test]
 fn a_node_that_is_left_alone_counts_only_by_adoption_which_can_be_undone() {
-    let (mut census, alone) = (seeded(), round(&[1, 2], [(9, answer("c", 20, &[("c", 9)]))]));
+    let (mut census, alone) = (seeded(), round(&[1, 2], [(3, answer("c", 20, &[("c", 3)]))]));
     assert!(!census.take_in(&alone));
     assert_eq!(shards(&census), "a1b2c3");
     assert!(census.adopt(&alone) && census.take_in(&alone) && !census.go_back(&alone));
-    assert_eq!(shards(&census), "c9");
+    assert_eq!(shards(&census), "c3");
     let back = round(&[], [(9, answer("a", 3, &OURS[..2]))]);
     assert!(census.go_back(&back) && census.take_in(&back));
     assert_eq!(shards(&census), "a1b2");
