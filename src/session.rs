@@ -349,13 +349,13 @@ impl Session {
     }
 
     /// Whether the session may take one more request. If not, the session's task is woken when that may have changed.
-    #[inline]
+    #[inline(always)]
     fn has_room(&mut self, cx: &TaskContext<'_>) -> bool {
         let is_free = self.full_conn.is_none() && self.leaving.is_none() && self.room() == Room::Free;
         is_free || self.finds_room(cx)
     }
 
-    #[inline]
+    #[inline(always)]
     fn room(&self) -> Room {
         self.window.room(self.context.config.limits.client_pending_commands_max)
     }

@@ -4,6 +4,7 @@ use bitflags::bitflags;
 
 use super::columns::{Handling, Repeats, ScriptReply, SplitKind};
 use super::keys::KeyRule;
+use crate::resp::Request;
 
 /// One command, or one subcommand of a container.
 #[derive(Debug)]
@@ -46,8 +47,17 @@ impl CommandSpec {
         self.flags.contains(Flags::WRITE)
     }
 
-    /// Whether a server may answer with an error or a status that has a client's line break in it. `args` are the words after the first.
+    /// [`may_break_lines`](Self::may_break_lines) for `request`. Most have no argument that a server may repeat.
     #[inline(always)]
+    pub fn may_break_lines_of(&self, request: &Request) -> bool {
+        match self.repeats {
+            Repeats::Nothing => false,
+            Repeats::ArgumentsBehind(data) if request.argc() <= 1 + usize::from(data) => false,
+            _ => self.may_break_lines(request.args_from(1)),
+        }
+    }
+
+    /// Whether a server may answer with an error or a status that has a client's line break in it. `args` are the words after the first.
     pub fn may_break_lines<'a>(&self, args: impl Iterator<Item = &'a [u8]>) -> bool {
         match self.repeats {
             Repeats::Nothing => false,

@@ -128,7 +128,7 @@ impl Session {
             }
             _ => conn.send(sink, ticket, path.frames(), |out| path.write(out, map.affinity(), &routed)),
         };
-        if is_open && routed.spec.may_break_lines(routed.request.args_from(1)) {
+        if is_open && routed.spec.may_break_lines_of(&routed.request) {
             conn.delimit_last();
         }
         // The window keeps the request itself, which costs less than a copy. No frame can come before that.

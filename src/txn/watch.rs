@@ -50,7 +50,7 @@ pub(super) use super::protocol::watch::Fate;
 use super::protocol::watch::{Conditional, WatchStep};
 use super::protocol::{Batch, TxnId, part};
 use crate::metrics::Counter;
-use crate::resp::{EXEC, Frame, MULTI, Proto, Request, Value};
+use crate::resp::{EXEC, Frame, MULTI, Proto, Request};
 use crate::route::{Place, Site};
 use crate::topology::ShardId;
 use crate::upstream::{Leased, UpstreamError, Upstreams, read_node};
@@ -221,11 +221,11 @@ impl Watching {
             let mut requests = step.requests(map.affinity(), keys);
             let own = requests.len();
             if step.watches() {
-                requests.extend(keys.iter().flat_map(|(_, names)| names).map(|key| expiry::question(key).into_bytes()));
+                requests.extend(keys.iter().flat_map(|(_, names)| names).map(|key| expiry::question(key)));
             }
             let mut replies = self.leased.call(&requests).await.map_err(|_| Obstacle::Lost)?;
-            let answers = replies.drain(own..).map(|answer| Value::parse(&answer).ok().and_then(|answer| answer.integer()));
-            self.time_left = self.time_left.into_iter().chain(answers.filter_map(expiry::time_left)).min();
+            self.time_left = replies[own..].iter().filter_map(expiry::time_left_in).chain(self.time_left).min();
+            replies.truncate(own);
             step = step.next(&unrefused(replies)?);
             if let WatchStep::Locked(at) = step {
                 let (place, names) = keys.get(at).ok_or(Obstacle::Lost)?;

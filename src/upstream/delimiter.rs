@@ -151,12 +151,28 @@ fn head(request: &impl Frame) -> &[u8] {
     request.pieces().first().map_or(&[], |piece| piece)
 }
 
+/// Hot: most requests are steps of weft's own, which are known by their first bytes.
+#[inline]
 fn needs_delimiter(request: &[u8]) -> bool {
+    let ([_, _, b'\r', _, words @ ..] | [_, _, _, b'\r', _, words @ ..]) = request else { return needs_by_table(request) };
+    if let Some((digest, _)) = words.strip_prefix(b"$7\r\nEVALSHA\r\n$40\r\n").and_then(|rest| rest.split_at_checked(40)) {
+        return !is_trusted(digest);
+    }
+    let is = |name: &[u8]| words.starts_with(name);
+    let is_own = is(b"$5\r\nMULTI") || is(b"$4\r\nEXEC") || is(b"$6\r\nEXISTS") || is(b"$5\r\nWATCH") || is(b"$4\r\nPTTL");
+    !is_own && needs_by_table(request)
+}
+
+fn is_trusted(digest: &[u8]) -> bool {
+    TRUSTED.with_borrow(|digests| digests.contains(digest))
+}
+
+fn needs_by_table(request: &[u8]) -> bool {
     let mut args = Words::of(request);
     let Some(spec) = args.next().and_then(command::named) else { return true };
     let first = || args.clone().next().unwrap_or_default();
     match spec.subcommands {
-        [] if spec.name == "evalsha" => !TRUSTED.with_borrow(|digests| digests.contains(first())),
+        [] if spec.name == "evalsha" => !is_trusted(first()),
         [] => spec.may_break_lines(args),
         known => {
             let subcommand = known.iter().find(|one| one.name.as_bytes()[spec.name.len() + 1..].eq_ignore_ascii_case(first()));

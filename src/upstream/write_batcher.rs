@@ -168,7 +168,7 @@ impl WriteBatcher {
         let is_set = command::is_plain_set(spec, request);
         self.gather(|batch| {
             batch.push_one(sink, ticket, request, is_set);
-            batch.may_need_delimiter |= !is_set && spec.may_break_lines(request.args_from(1));
+            batch.may_need_delimiter |= !is_set && spec.may_break_lines_of(request);
         });
     }
 

@@ -146,7 +146,7 @@ impl Inner {
     }
 
     /// Notes that no more frames come for the entry.
-    #[inline]
+    #[inline(always)]
     fn close(&mut self, index: usize) {
         self.open -= 1;
         let Entry { place, class, ref sent, .. } = self.entries[index];

@@ -135,7 +135,7 @@ fn strongest(mut locks: Vec<KeyLock>) -> Vec<KeyLock> {
 /// line at a line break in it, and the step batcher, which takes the same commands, sets no delimiters.
 pub fn reply_survives_lua(routed: &Routed, proto: Proto) -> bool {
     let Routed { spec, request, .. } = routed;
-    fits_script(request) && spec.script_reply.of(request, proto) != ScriptReply::Native && !spec.may_break_lines(request.args_from(1))
+    fits_script(request) && spec.script_reply.of(request, proto) != ScriptReply::Native && !spec.may_break_lines_of(request)
 }
 
 pub(super) fn kind(routed: &Routed, proto: Proto) -> Kind {

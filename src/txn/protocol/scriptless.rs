@@ -13,10 +13,11 @@ use crate::upstream::{Names, WatchedRecord};
 
 /// Whether plain commands can prepare and commit `batch`: one MSET does all that its commands do.
 pub(in crate::txn) fn fits(batch: &Batch) -> bool {
-    (1..=KEYS_MAX).contains(&batch.keys.len())
+    matches!(batch.participant, Participant::Shard { .. })
+        && (1..=KEYS_MAX).contains(&batch.keys.len())
         && batch.has_only_sets()
         && batch.keys.iter().all(|lock| lock.mode == LockMode::Exclusive)
-        && Command::staged_len(&batch.commands) == 1
+        && (batch.commands.len() == 1 || Command::staged_len(&batch.commands) == 1)
         && batch.packed_len() <= BYTES_MAX
 }
 

@@ -111,7 +111,7 @@ impl WatchStep {
     }
 
     /// What this step sends for `keys`, which are grouped by participant.
-    pub(in crate::txn) fn requests(self, affinity: &Affinity, keys: &[(Place, Vec<Bytes>)]) -> SmallVec<[Bytes; 2]> {
+    pub(in crate::txn) fn requests(self, affinity: &Affinity, keys: &[(Place, Vec<Bytes>)]) -> SmallVec<[Bytes; 4]> {
         let looks = keys.iter().map(|(place, names)| {
             let mut look = Vec::with_capacity(LOOK_BYTES);
             write_exists(&mut look, place.slot, affinity, names.iter().map(|name| &name[..]));
