@@ -138,52 +138,11 @@ impl Script {
             Self::WatchingFull => watching!("#!lua flags=allow-oom\n"),
             Self::Prepare => prepare!("#!lua\n"),
             Self::PrepareFull => prepare!("#!lua flags=allow-oom\n"),
-            Self::Hold => {
-                source!(
-                    "#!lua flags=allow-oom\n",
-                    "usual_hold",
-                    "clock",
-                    "held",
-                    "many",
-                    "record",
-                    "state",
-                    "take",
-                    "owned",
-                    "obstacle",
-                    "hold"
-                )
-            }
+            Self::Hold => HOLD,
             Self::PrepareWatched => prepare_watched!("#!lua\n"),
             Self::PrepareWatchedFull => prepare_watched!("#!lua flags=allow-oom\n"),
-            Self::Commit => source!(
-                "#!lua flags=allow-oom\n",
-                "ledger",
-                "finish",
-                "usual_commit",
-                "record",
-                "run",
-                "many",
-                "release",
-                "batch",
-                "commit"
-            ),
-            Self::Reapply => {
-                source!(
-                    "#!lua flags=allow-oom\n",
-                    "clock",
-                    "held",
-                    "many",
-                    "record",
-                    "take",
-                    "stage",
-                    "run",
-                    "release",
-                    "ledger",
-                    "finish",
-                    "batch",
-                    "reapply"
-                )
-            }
+            Self::Commit => COMMIT,
+            Self::Reapply => REAPPLY,
             Self::Prepares => {
                 source!("#!lua flags=allow-cross-slot-keys\n", "clock", "number", "claims", "denial", "staged_denial", "prepares")
             }
@@ -343,6 +302,26 @@ pub fn fits_script(request: &Request) -> bool {
 
 static DIGESTS: LazyLock<[String; Script::ALL.len()]> =
     LazyLock::new(|| Script::ALL.map(|script| sha1_smol::Sha1::from(script.text()).digest().to_string()));
+
+const HOLD: &str =
+    source!("#!lua flags=allow-oom\n", "usual_hold", "clock", "held", "many", "record", "state", "take", "owned", "obstacle", "hold");
+const COMMIT: &str =
+    source!("#!lua flags=allow-oom\n", "ledger", "finish", "usual_commit", "record", "run", "many", "release", "batch", "commit");
+const REAPPLY: &str = source!(
+    "#!lua flags=allow-oom\n",
+    "clock",
+    "held",
+    "many",
+    "record",
+    "take",
+    "stage",
+    "run",
+    "release",
+    "ledger",
+    "finish",
+    "batch",
+    "reapply"
+);
 
 macro_rules! source {
     ($flags:literal, $($fragment:literal),+) => {
