@@ -113,10 +113,18 @@ fn a_key_that_a_shard_forbids_aborts_sets_that_need_no_script() {
     });
     must_abort(&mut client, &theirs.each_ref().map(|key| format!("SET {key} 1")), "NOPERM");
     client.must_nil(&["GET", &theirs[0]]);
+
+    // weft itself needs MSET. Without it the transaction is refused, or it waits.
+    shard.must_ok("ACL SETUSER default -mset");
+    let beside = format!("ok{{{}}}", ours[1]);
+    let value = if client.call(&["MSET", &ours[0], "2", &ours[1], "2", &beside, "2"]) == Reply::ok() { "2" } else { "1" };
+    eventually(PATIENCE, "the shard has refused a script", || format!("{:?}", shard.call("ACL LOG")).contains("lua"));
+    shard.must_ok("ACL SETUSER default +mset");
+    client.must_reply(&["MGET", &ours[0], &ours[1]], Reply::array([value, value]));
 }
 
 #[test]
-fn a_commit_that_cannot_close_its_record_runs_no_command() {
+fn a_commit_that_a_missing_right_stops_runs_its_commands_once() {
     let shards = Shards::fixed(Flavor::Redis, 2);
     let (weft, mut shard) = (Weft::setup(&shards).set("transactions.patience_ms", 300).start(), shards.servers()[1].client());
     let (mut client, keys) = (weft.client(), [0, 1].map(|index| shards.key_on(index, "k")));
