@@ -466,6 +466,7 @@ impl Session {
     }
 
     /// How many bytes the session holds, beside input that is not decoded yet.
+    #[inline(always)]
     fn held(&self) -> usize {
         let stalled = self.stalled.as_ref().map_or(0, |pending| pending.request.bytes().len());
         let queued = match &self.mode {

@@ -127,7 +127,9 @@ pub(super) async fn run(
             FastPathExit::Alone(pending) => {
                 let room = session.claim.begin(session.running(&pending));
                 let running = session.context.barrier.pass(pending.spec);
-                let blocked = with_lock_time(reply_room::within(room, Box::pin(session.alone(pending)))).await;
+                // With the allocation first, the large future is built in place. `Box::pin` would copy it from the stack.
+                let alone = Box::into_pin(Box::write(Box::new_uninit(), session.alone(pending)));
+                let blocked = with_lock_time(reply_room::within(room, alone)).await;
                 session.claim.end();
                 drop(running);
                 if let Some(blocked) = blocked

@@ -182,8 +182,9 @@ fn attempt(
     let (tell, told) = oneshot::channel();
     let anchors = Anchors::of(&members, order, &engine.upstreams.map());
     let driver = Driver { engine: Rc::clone(engine), terms, members, order, deadline, anchors };
-    // Boxed, because spawning moves a future several times.
-    engine.tasks.borrow_mut().spawn_local(part_of_command(Box::pin(driver.run(tell, early))));
+    // Boxed, because spawning moves a future several times. With the allocation first, it is built in place.
+    let run = Box::into_pin(Box::write(Box::new_uninit(), driver.run(tell, early)));
+    engine.tasks.borrow_mut().spawn_local(part_of_command(run));
     told
 }
 
