@@ -115,6 +115,7 @@ pub(super) enum Sent {
 
 impl Sent {
     /// How many bytes of requests it holds.
+    #[inline(always)]
     fn size(&self) -> usize {
         match self {
             Self::Command(request) => request.bytes().len(),
@@ -229,6 +230,7 @@ impl Window {
     }
 
     /// The number of the next entry.
+    #[inline(always)]
     pub(super) fn next(&self) -> u64 {
         let inner = self.inner.borrow();
         inner.base + inner.entries.len() as u64

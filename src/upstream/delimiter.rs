@@ -152,7 +152,7 @@ fn head(request: &impl Frame) -> &[u8] {
 }
 
 /// Hot: most requests are steps of weft's own, which are known by their first bytes.
-#[inline]
+#[inline(always)]
 fn needs_delimiter(request: &[u8]) -> bool {
     let ([_, _, b'\r', _, words @ ..] | [_, _, _, b'\r', _, words @ ..]) = request else { return needs_by_table(request) };
     if let Some((digest, _)) = words.strip_prefix(b"$7\r\nEVALSHA\r\n$40\r\n").and_then(|rest| rest.split_at_checked(40)) {

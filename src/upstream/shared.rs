@@ -200,6 +200,7 @@ impl SharedConn {
     /// nothing is sent.
     ///
     /// If a request may need a delimiter, the caller calls [`delimit_last`](Self::delimit_last) next.
+    #[inline(always)]
     pub fn send(&self, sink: Rc<dyn ReplySink>, ticket: u64, frames: u32, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         if frames == 0 {
             return !self.state.borrow().closed;
@@ -289,6 +290,7 @@ impl SharedConn {
     }
 
     /// Whether at least `pending_bytes_max` bytes wait to be written.
+    #[inline(always)]
     pub fn is_full(&self, pending_bytes_max: usize) -> bool {
         let state = self.state.borrow();
         state.out.len() + state.sets.size() + state.runs.size() + state.behind >= pending_bytes_max

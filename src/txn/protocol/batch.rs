@@ -126,6 +126,10 @@ impl Command {
         let mut left = commands;
         std::iter::from_fn(move || {
             let (first, others) = left.split_first()?;
+            if others.is_empty() {
+                left = others;
+                return Some(StagedCommand::One(first));
+            }
             let mut words = first.words();
             let joins = |next: &&Self| {
                 words += next.words();

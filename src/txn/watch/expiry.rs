@@ -19,27 +19,23 @@ use tokio::time::{Instant, sleep};
 
 use super::Watch;
 use crate::command::{self, Access, KeyRef, Keys};
-use crate::resp::{Proto, Request, Value, write_head};
+use crate::resp::{Proto, Request, Value, head_len, write_head};
 use crate::route::{Place, Routed};
 use crate::txn::attempt::Redirect;
 use crate::txn::engine::{Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::protocol::{Script, part};
 
-/// Appends the request for the time that `key` has left. It must follow the request that watches the key, on the same connection.
-pub(super) fn write_question(out: &mut Vec<u8>, key: &[u8]) {
-    out.reserve(QUESTION_BYTES + key.len());
-    out.extend_from_slice(b"*2\r\n$4\r\nPTTL\r\n");
-    write_head(out, b'$', key.len());
+/// The request for the time that `key` has left. It must follow the request that watches the key, on the same connection.
+pub(super) fn question(key: &[u8]) -> Bytes {
+    const NAME: &[u8] = b"*2\r\n$4\r\nPTTL\r\n";
+    // With the exact size, `Bytes` needs no second allocation.
+    let mut out = Vec::with_capacity(NAME.len() + head_len(key.len()) + key.len() + 2);
+    out.extend_from_slice(NAME);
+    write_head(&mut out, b'$', key.len());
     out.extend_from_slice(key);
     out.extend_from_slice(b"\r\n");
-}
-
-/// The same as a request of its own.
-pub(super) fn question(key: &[u8]) -> Bytes {
-    let mut question = Vec::new();
-    write_question(&mut question, key);
-    question.into()
+    out.into()
 }
 
 /// [`time_left`] for a whole `reply`. Most keys do not expire.
@@ -123,9 +119,6 @@ const REVIVED_MS: u64 = 2;
 
 /// A server takes a key for expired only after its last millisecond.
 const TICK: Duration = Duration::from_millis(2);
-
-/// What a question takes beside its key.
-const QUESTION_BYTES: usize = 32;
 
 /// A larger key is copied only if it expires within a lease: a copy takes time in proportion to its size.
 const SMALL_BYTES: u128 = 64 * 1024;

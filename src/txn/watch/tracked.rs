@@ -89,7 +89,7 @@ impl Engine {
             for _ in 0..EAGER_LOOKS {
                 let look = |out: &mut Vec<u8>| write_exists(out, place.slot, map.affinity(), names.iter().map(|name| &name[..]));
                 let begun = conn.watch(&names, look);
-                let answers = join_all(names.iter().map(|name| conn.look(|out| expiry::write_question(out, name))));
+                let answers = join_all(names.iter().map(|name| conn.look(|out| out.extend_from_slice(&expiry::question(name)))));
                 let begun = begun.await.ok()?;
                 if begun.is_free {
                     let time_left = answers.await.into_iter().filter_map(|answer| expiry::time_left(answer.ok())).min();

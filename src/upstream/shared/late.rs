@@ -33,7 +33,10 @@ impl State {
     #[inline(always)]
     pub(super) fn reply_arrived(&mut self) {
         self.answered += 1;
-        if let Some(Partial::Overdue) = self.partial.take() {
+        // Most replies come whole, and then nothing is written.
+        if self.partial.is_some()
+            && let Some(Partial::Overdue) = self.partial.take()
+        {
             self.waker.take().into_iter().for_each(std::task::Waker::wake);
         }
     }
