@@ -24,7 +24,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::io::AsyncWrite;
 
@@ -80,6 +80,8 @@ pub struct SharedConn {
     /// Goes before requests that do not bring a check of their own.
     role_check: Option<Request>,
     tenure: Option<Tenure>,
+    /// How long one reply may take to arrive before later requests wait for it: a tenth of the time-out.
+    overdue: Duration,
     counts: Arc<WorkerMetrics>,
     state: RefCell<State>,
 }
@@ -165,6 +167,7 @@ impl SharedConn {
             // The users of the others send nothing that a replica would answer.
             role_check: link.handshake.role_check.clone().filter(|_| pace == FlushPolicy::Coalesce),
             tenure: link.tenure.clone(),
+            overdue: link.config.reply_timeout / 10,
             counts: Arc::clone(&link.counts),
             state: RefCell::new(State {
                 out: SendBuffer::default(),
@@ -325,7 +328,7 @@ impl SharedConn {
     pub fn check_timeouts(&self, now: Instant, is_lost: impl FnOnce(Instant) -> bool) {
         let mut state = self.state.borrow_mut();
         state.tracked.tick(now);
-        state.look_at_partial(now);
+        state.look_at_partial(now, self.overdue);
         let ((answered, since), mut late) = (state.seen, Vec::new());
         match since {
             _ if state.pending.is_empty() => {

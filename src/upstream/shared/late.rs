@@ -41,11 +41,11 @@ impl State {
         }
     }
 
-    /// Must be called regularly.
-    pub(super) fn look_at_partial(&mut self, now: Instant) {
+    /// Must be called regularly. A reply is `overdue` after so long.
+    pub(super) fn look_at_partial(&mut self, now: Instant, overdue: Duration) {
         self.partial = self.partial.map(|partial| match partial {
             Partial::New => Partial::Seen(now),
-            Partial::Seen(then) if now.saturating_duration_since(then) < OVERDUE => partial,
+            Partial::Seen(then) if now.saturating_duration_since(then) < overdue => partial,
             Partial::Seen(_) | Partial::Overdue => Partial::Overdue,
         });
     }
@@ -66,6 +66,3 @@ impl State {
         self.pending.iter().find_map(|pending| senders(&pending.due)).unwrap_or_default()
     }
 }
-
-/// How long one reply may take to arrive before later requests wait for it.
-const OVERDUE: Duration = Duration::from_millis(500);
