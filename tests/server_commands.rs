@@ -235,7 +235,8 @@ fn an_mset_over_shards_is_told_once_for_each_of_them() {
         client.must_ok("CONFIG RESETSTAT");
         (0..5).for_each(|value| client.must_ok(&format!("MSET {a} {value} {b} {value}")));
         client.must_int("DBSIZE", 2);
-        calls(&mut shard, "msetnx") == 5
+        // Such a prepare has two.
+        calls(&mut shard, "msetnx") == 10
     });
     assert_eq!([calls(&mut client, "mset"), calls(&mut client, "set")], [10, 0]);
 }
