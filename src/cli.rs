@@ -117,6 +117,9 @@ impl Cli {
                     return Err(ConfigError::new(&path.display().to_string(), None, "hand_over", problem, remedy).into());
                 }
                 let set_log_level = crate::telemetry::init(&config.log);
+                let forced = std::env::var("WEFT_WAYS").unwrap_or_default();
+                crate::ways::force(&forced)
+                    .map_err(|entry| anyhow::anyhow!("WEFT_WAYS: `{entry}` does not switch an optimization on or off"))?;
                 let running = Running::new(config, Some(&path), set_log_level);
                 let located = located(running.current(), &path);
                 crate::server::run(running, self.take_over).map_err(located)

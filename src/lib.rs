@@ -20,7 +20,7 @@
 //! | ground | [`resp`], [`slot`], [`affinity`], [`node_addr`], [`glob`] (pure) | bytes, hash slots, groups of keys, addresses, patterns |
 //! | | [`ring`] (pure) | where twemproxy puts keys |
 //! | | [`transport`] | opens connections to the shards |
-//! | | [`config`], [`metrics`], [`tls`] | settings; counters; certificates |
+//! | | [`config`], [`metrics`], [`ways`], [`tls`] | settings; counters; switches of optimizations; certificates |
 //!
 //! # The life of a request
 //!
@@ -133,3 +133,4 @@ pub mod topology;
 pub mod transport;
 pub mod txn;
 pub mod upstream;
+pub mod ways;

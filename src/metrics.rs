@@ -117,6 +117,9 @@ impl Metrics {
     }
 }
 
+/// How often an assertion has failed in this process, or anything else has panicked.
+pub static FAILED_ASSERTIONS: AtomicU64 = AtomicU64::new(0);
+
 /// The counters of one thread. It has whole cache lines to itself.
 #[derive(Debug)]
 #[repr(align(128))]
@@ -345,6 +348,62 @@ counters! {
     LaneWaits = "weft_lane_waits_total";
     /// A command waited for a lock until its time-out.
     LockTimeouts = "weft_lock_timeouts_total";
+    /// Reads shared one check of the gate.
+    WayGatedRead = "weft_ways_total" r#"way="gated_read""#;
+    /// Writes went as one MULTI under a watch of the gate.
+    WayBatchedWrite = "weft_ways_total" r#"way="batched_write""#;
+    /// Writes went as one script call.
+    WayRun = "weft_ways_total" r#"way="run""#;
+    /// A node was asked to report the locks of a slot, so that its reads need no check.
+    WayTrackedRead = "weft_ways_total" r#"way="tracked_read""#;
+    /// Reads overtook large replies.
+    WayOvertaking = "weft_ways_total" r#"way="overtaking""#;
+    /// The first replies to a pipeline waited for the others.
+    WayCorking = "weft_ways_total" r#"way="corking""#;
+    /// Several transactions ran as one.
+    WayGroup = "weft_ways_total" r#"way="group""#;
+    /// A group began with an ordered attempt.
+    WayOrderedFirst = "weft_ways_total" r#"way="ordered_first""#;
+    /// A client was answered before commit.
+    WayEarlyReply = "weft_ways_total" r#"way="early_reply""#;
+    /// An attempt had anchors.
+    WayAnchors = "weft_ways_total" r#"way="anchors""#;
+    /// A client got a turn at WATCH.
+    WayWatchTurn = "weft_ways_total" r#"way="watch_turn""#;
+    /// A watch moved to a shared connection.
+    WayParkedWatch = "weft_ways_total" r#"way="parked_watch""#;
+    /// A participant was prepared by the script.
+    PrepareScript = "weft_ways_total" r#"way="prepare_script""#;
+    /// It was prepared by plain commands.
+    PreparePlain = "weft_ways_total" r#"way="prepare_plain""#;
+    /// It was prepared in a bundle.
+    PrepareBundled = "weft_ways_total" r#"way="prepare_bundled""#;
+    /// It was prepared under its client's watch.
+    PrepareWatched = "weft_ways_total" r#"way="prepare_watched""#;
+    /// It was prepared under locks that the transaction held already.
+    PrepareHeld = "weft_ways_total" r#"way="prepare_held""#;
+    /// It was prepared under both.
+    PrepareHeldWatched = "weft_ways_total" r#"way="prepare_held_watched""#;
+    /// It was asked last, to commit at once.
+    PrepareLastAgent = "weft_ways_total" r#"way="prepare_last_agent""#;
+    /// A participant was committed by the script.
+    CommitScript = "weft_ways_total" r#"way="commit_script""#;
+    /// It was committed by plain commands.
+    CommitPlain = "weft_ways_total" r#"way="commit_plain""#;
+    /// It was committed by plain commands, after a prepare by script.
+    CommitAdopted = "weft_ways_total" r#"way="commit_adopted""#;
+    /// It was committed in a bundle.
+    CommitBundled = "weft_ways_total" r#"way="commit_bundled""#;
+    /// Its commands ran as they are, in a MULTI.
+    CommitNative = "weft_ways_total" r#"way="commit_native""#;
+    /// Its prepare has committed it.
+    CommitWithPrepare = "weft_ways_total" r#"way="commit_with_prepare""#;
+    /// An EXEC after WATCH began as one step at its only participant.
+    ExecAtOne = "weft_ways_total" r#"way="watch_at_one""#;
+    /// It began by preparing under its watches.
+    ExecAtOnce = "weft_ways_total" r#"way="watch_at_once""#;
+    /// It held its keys first.
+    ExecHolding = "weft_ways_total" r#"way="watch_holding""#;
     /// The request was wrong, or Redis has no specific code for the error.
     ErrorErr = "weft_errors_total" r#"code="ERR""#;
     /// The key holds another type.

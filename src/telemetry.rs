@@ -1,8 +1,13 @@
 //! Logging, as configured. Lines go to stderr and never contain a client's values.
+//!
+//! A failed assertion is a panic. It is logged and counted here, and ends only the task that it happens in: one connection, or one attempt
+//! of a transaction. Another task resolves that attempt, as if its proxy had died.
 
 mod lines;
 
 use std::io::IsTerminal as _;
+use std::panic::PanicHookInfo;
+use std::sync::atomic::Ordering;
 
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -11,6 +16,7 @@ use tracing_subscriber::{fmt, registry, reload};
 
 use self::lines::Lines;
 use crate::config::{LogConfig, LogFormat, LogLevel};
+use crate::metrics::FAILED_ASSERTIONS;
 
 /// Starts logging, and returns how to change the level. Only the first call in a process has an effect.
 pub fn init(config: &LogConfig) -> impl Fn(LogLevel) + Send + Sync + use<> {
@@ -22,8 +28,15 @@ pub fn init(config: &LogConfig) -> impl Fn(LogLevel) + Send + Sync + use<> {
         LogFormat::Text => registry().with(level).with(lines).try_init(),
         LogFormat::Json => registry().with(level).with(lines.json().flatten_event(true)).try_init(),
     };
+    std::panic::set_hook(Box::new(report));
     // It fails only if logging was started before.
     move |level| drop(handle.reload(filter(level)))
+}
+
+fn report(panic: &PanicHookInfo<'_>) {
+    FAILED_ASSERTIONS.fetch_add(1, Ordering::Relaxed);
+    let at = panic.location().map(ToString::to_string).unwrap_or_default();
+    tracing::error!(at, what = panic.payload_as_str(), "a task has panicked: this is a fault in weft, please report it");
 }
 
 fn filter(level: LogLevel) -> LevelFilter {

@@ -24,6 +24,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("ring", &[]),
     ("resp", &[]),
     ("metrics", &[]),
+    ("ways", &[]),
     ("tls", &[]),
     ("config", &["slot", "ring", "affinity", "node_addr", "tls"]),
     ("transport", &["node_addr", "config"]),
@@ -32,8 +33,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("acl", &["command", "glob", "resp"]),
     ("topology", &["slot", "ring", "affinity", "node_addr", "resp", "config", "transport"]),
     ("route", &["command", "topology", "slot", "affinity", "resp"]),
-    ("upstream", &["command", "topology", "slot", "node_addr", "resp", "config", "metrics", "transport"]),
-    ("txn", &["command", "route", "topology", "slot", "affinity", "resp", "upstream", "node_addr", "config", "metrics"]),
+    ("upstream", &["command", "topology", "slot", "node_addr", "resp", "config", "metrics", "ways", "transport"]),
+    ("txn", &["command", "route", "topology", "slot", "affinity", "resp", "upstream", "node_addr", "config", "metrics", "ways"]),
     (
         "session",
         &[
@@ -50,13 +51,14 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "upstream",
             "config",
             "metrics",
+            "ways",
             "tls",
         ],
     ),
     ("server", &["session", "txn", "upstream", "acl", "transport", "topology", "node_addr", "resp", "config", "metrics", "tls"]),
     ("dev", &["server", "telemetry", "topology", "node_addr", "slot", "config"]),
     ("reshard", &["txn", "upstream", "route", "topology", "resp", "config", "metrics"]),
-    ("cli", &["dev", "reshard", "node_addr", "server", "telemetry", "topology", "config"]),
+    ("cli", &["dev", "reshard", "node_addr", "server", "telemetry", "topology", "config", "ways"]),
 ];
 
 /// Files, and folders of files, that contain only plain functions over values.

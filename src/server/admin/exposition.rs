@@ -3,10 +3,11 @@
 //! Counters are the rows of [`Counter`]. Gauges are read when they are asked for.
 
 use std::fmt::{Display, Write as _};
+use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::config::Config;
-use crate::metrics::{Counter, ProcessUsage, Snapshot, Timed};
+use crate::metrics::{Counter, FAILED_ASSERTIONS, ProcessUsage, Snapshot, Timed};
 use crate::server::Shared;
 use crate::tls::Validity;
 
@@ -25,6 +26,8 @@ pub(super) fn text(shared: &Shared) -> String {
         }
         sample(&mut out, last, counter.labels(), snapshot[counter]);
     }
+    head(&mut out, "weft_assertions_failed_total", "counter", "Faults in weft that have ended a transaction or a connection.");
+    sample(&mut out, "weft_assertions_failed_total", "", FAILED_ASSERTIONS.load(Ordering::Relaxed));
     [Timed::Command, Timed::Phase, Timed::LockWait].into_iter().for_each(|timed| latencies(&mut out, shared, timed));
     let (map, silent) = (shared.topology.current(), shared.topology.silent());
     head(&mut out, "weft_upstream_up", "gauge", "Whether the shard's primary has answered the last look at it.");
@@ -156,6 +159,7 @@ fn help(metric: &str) -> &'static str {
         "weft_watch_aborts_total" => "EXECs that answered nil because a watched key had changed.",
         "weft_watches_lost_total" => "Those among them whose watch was lost with its connection, server or slot.",
         "weft_watches_tracked_total" => "WATCH commands that shared a connection with others, so that their EXECs could commit together.",
+        "weft_ways_total" => "How often each way to prepare, commit or watch was taken, and each optimization.",
         "weft_lock_waits_total" => "Commands that met a lock and waited.",
         "weft_lane_waits_total" => "Transactions that waited to run together with others over the same shards.",
         "weft_lock_timeouts_total" => "Commands that waited for a lock until their time-out.",
