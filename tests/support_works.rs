@@ -1,8 +1,10 @@
 //! Tests of the test kit: what it starts answers, what it stops is silent, and its decoder reads what servers send.
 
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
-use crate::support::{Flavor, Mode, Reply, Server, Shards, Weft, decode, eventually};
+use crate::support::{Flavor, Mode, PATIENCE, Process, Reply, Server, Shards, Weft, decode, eventually};
 
 #[test]
 fn a_server_can_be_paused_killed_and_started_again() {
@@ -60,6 +62,30 @@ fn a_proxy_answers_is_paused_and_ends_when_asked_to() {
         client.must_receive("+PONG\r\n");
         assert_eq!(weft.terminate().code(), Some(0), "{mode:?}");
     }
+}
+
+#[test]
+#[should_panic(expected = "echo has logged a panic")]
+fn a_panic_in_a_log_fails_the_test() {
+    let folder = tempfile::tempdir().unwrap();
+    let _process = logging("thread 'worker' panicked at", folder.path());
+    // A folder may go before its process.
+    drop(folder);
+}
+
+#[test]
+fn an_expected_panic_fails_neither_its_process_nor_the_next_with_that_log() {
+    let folder = tempfile::tempdir().unwrap();
+    logging("thread 'worker' panicked at", folder.path()).expect_panic();
+    assert!(logging("serving", folder.path()).log().contains("panicked"));
+}
+
+fn logging(line: &str, folder: &Path) -> Process {
+    let mut command = Command::new("echo");
+    command.arg(line);
+    let mut process = Process::start("echo", command, folder.join("log"));
+    process.must_succeed(PATIENCE);
+    process
 }
 
 #[test]

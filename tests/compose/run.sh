@@ -50,3 +50,5 @@ docker logs --tail 5 "$client"
 cargo test --test main -- --exact "${chosen[@]}"
 # Each of these needs the whole cluster.
 cargo test --test main compose:: -- --ignored --test-threads 1
+logs=$(docker compose logs weft)
+if grep -A5 panicked <<<"$logs"; then fail "a weft has logged a panic"; fi

@@ -1,7 +1,7 @@
 //! A child process that ends with its owner, and the signals that a test sends to it.
 
 use std::fs::File;
-use std::io::Write as _;
+use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Once;
@@ -12,10 +12,14 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use super::{PATIENCE, eventually_some};
 
 /// A running child. Drop kills it. If the test has failed, drop also prints the end of its log.
+///
+/// Drop fails the test if the child has logged a panic. weft survives a panic by ending one connection, which a test may not notice.
 pub(crate) struct Process {
     child: Child,
     name: String,
     log: PathBuf,
+    /// The log from where this child began to write, open in case its folder goes first. `None` if the test expects a panic.
+    unchecked: Option<File>,
 }
 
 impl Process {
@@ -28,9 +32,25 @@ impl Process {
     pub(crate) fn start_with(name: &str, mut command: Command, stdin: Stdio, log: PathBuf) -> Self {
         FAILURES_ARE_TOLD.call_once(tell_failures);
         let output = File::options().create(true).append(true).open(&log).unwrap();
+        let mut unchecked = File::open(&log).unwrap();
+        unchecked.seek(SeekFrom::End(0)).unwrap();
         command.stdin(stdin).stdout(output.try_clone().unwrap()).stderr(output);
         let child = command.spawn().unwrap_or_else(|error| panic!("{name}: {:?}: {error}; run `make test`", command.get_program()));
-        Self { child, name: name.to_owned(), log }
+        Self { child, name: name.to_owned(), log, unchecked: Some(unchecked) }
+    }
+
+    /// Lets it log panics without failing the test.
+    pub(crate) fn expect_panic(&mut self) {
+        self.unchecked = None;
+    }
+
+    /// The first panic that it has logged and the test does not expect, with the lines after it.
+    fn unexpected_panic(&mut self) -> Option<String> {
+        let mut log = Vec::new();
+        self.unchecked.take()?.read_to_end(&mut log).ok()?;
+        let log = String::from_utf8_lossy(&log);
+        let line = log[..log.find("panicked")?].rfind('\n').map_or(0, |end| end + 1);
+        Some(indented(log[line..].lines().take(LOG_LINES)))
     }
 
     /// SIGKILL: the process cannot clean up.
@@ -107,13 +127,22 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
+        let panic = self.unexpected_panic();
         if std::thread::panicking() {
             let log = self.log();
             let from = log.lines().count().saturating_sub(LOG_LINES);
-            let end: String = log.lines().skip(from).map(|line| format!("  {line}\n")).collect();
-            eprint!("--- the end of the log of {}\n{end}", self.name);
+            eprint!("--- the end of the log of {}\n{}", self.name, indented(log.lines().skip(from)));
+            if let Some(panic) = panic {
+                eprint!("--- the first panic of {}\n{panic}", self.name);
+            }
+        } else if let Some(panic) = panic {
+            panic!("{} has logged a panic:\n{panic}", self.name);
         }
     }
+}
+
+fn indented<'a>(lines: impl Iterator<Item = &'a str>) -> String {
+    lines.flat_map(|line| ["  ", line, "\n"]).collect()
 }
 
 /// Prints the reason and the test's name as soon as a test fails. If the log is cut off, the summary at the end is missing first.

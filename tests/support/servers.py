@@ -13,10 +13,13 @@ START_S = 60
 
 @contextlib.contextmanager
 def serving(command, port, log):
-    """A server that answers PING on `port`, and writes to the file `log`."""
+    """A server that answers PING on `port`, and writes to the file `log`. A panic in that log fails the run."""
     with log.open("wb") as output, process(command, stdout=output, stderr=output) as server:
         until(lambda: answers(port), server, log)
         yield server
+    _, panicked, rest = log.read_text(errors="replace").partition("panicked")
+    if panicked:
+        sys.exit(f"{log} has a panic:\n{panicked}{rest[:2000]}")
 
 
 def free_port():
