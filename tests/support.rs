@@ -17,6 +17,7 @@ mod programs;
 mod reply;
 mod server;
 mod shards;
+mod spares;
 mod weft;
 
 use std::time::{Duration, Instant};

@@ -43,6 +43,14 @@ fn a_cluster_redirects_to_the_node_that_has_the_key() {
 }
 
 #[test]
+fn no_two_tests_get_the_same_cluster() {
+    let clusters = [(); 5].map(|()| Shards::cluster(Flavor::Redis, 1));
+    for shards in &clusters {
+        shards.servers()[0].client().must_int("INCR visits", 1);
+    }
+}
+
+#[test]
 fn a_proxy_answers_is_paused_and_ends_when_asked_to() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 2);

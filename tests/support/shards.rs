@@ -1,10 +1,12 @@
 //! Several servers that share the keyspace: independent servers, or a Redis Cluster.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use weft::slot::{SLOT_COUNT, Slot};
 use weft::txn::{Participant, internal_keys};
 
+use super::spares::Spares;
 use super::{Authority, Clock, FaultProxy, Flavor, PATIENCE, Reply, Server, eventually, free_port};
 
 /// Whether weft or the nodes know the slot map.
@@ -25,6 +27,8 @@ impl Mode {
 pub(crate) struct Shards {
     mode: Mode,
     servers: Vec<Server>,
+    /// Keeps the spare clusters for later tests. `None` for containers, whose shards are never dropped.
+    _spares: Option<Arc<Spares>>,
 }
 
 impl Shards {
@@ -50,7 +54,7 @@ impl Shards {
     #[track_caller]
     pub(crate) fn mixed(mode: Mode, servers: &[(Flavor, &[&str])]) -> Self {
         match mode {
-            Mode::Static => Self { mode, servers: servers.iter().map(|(flavor, options)| Server::start(*flavor, options)).collect() },
+            Mode::Static => Self::new(mode, servers.iter().map(|(flavor, options)| Server::start(*flavor, options)).collect()),
             Mode::Cluster => Self::cluster_of(servers.iter().map(|(flavor, options)| node(*flavor, options, None)).collect()),
         }
     }
@@ -64,7 +68,7 @@ impl Shards {
     /// Independent servers with these command-line options.
     #[track_caller]
     pub(crate) fn fixed_with(flavor: Flavor, count: usize, options: &[&str]) -> Self {
-        Self { mode: Mode::Static, servers: (0..count).map(|_| Server::start(flavor, options)).collect() }
+        Self::new(Mode::Static, (0..count).map(|_| Server::start(flavor, options)).collect())
     }
 
     /// A shard for each of `clocks`, which uses that clock.
@@ -72,7 +76,7 @@ impl Shards {
     pub(crate) fn with_clocks(mode: Mode, clocks: impl IntoIterator<Item = Clock>) -> Self {
         let clocks = clocks.into_iter().map(Some);
         match mode {
-            Mode::Static => Self { mode, servers: clocks.map(|clock| Server::start_with(Flavor::Redis, &[], clock)).collect() },
+            Mode::Static => Self::new(mode, clocks.map(|clock| Server::start_with(Flavor::Redis, &[], clock)).collect()),
             Mode::Cluster => Self::cluster_of(clocks.map(|clock| node(Flavor::Redis, &[], clock)).collect()),
         }
     }
@@ -86,7 +90,9 @@ impl Shards {
     /// A cluster of primaries with these command-line options.
     #[track_caller]
     pub(crate) fn cluster_with(flavor: Flavor, count: usize, options: &[&str]) -> Self {
-        Self::cluster_of((0..count).map(|_| node(flavor, options, None)).collect())
+        let start = || introduced((0..count).map(|_| node(flavor, options, None)).collect());
+        let (spares, is_common) = (Spares::shared(), flavor == Flavor::Redis && options.is_empty() && count <= 3);
+        Self::once_formed(if is_common { spares.take(count, start) } else { start() })
     }
 
     /// Servers that speak only TLS, and their ports. `authority` issues their certificate, `shard.crt`. Only weft reaches them.
@@ -105,27 +111,28 @@ impl Shards {
             }
         });
         let servers = servers.collect();
-        let shards = if mode == Mode::Static { Self { mode, servers } } else { Self::cluster_of(servers) };
+        let shards = if mode == Mode::Static { Self::new(mode, servers) } else { Self::cluster_of(servers) };
         shards.servers.iter().for_each(|server| server.client().must_ok("CONFIG SET port 0"));
         (shards, ports)
     }
 
     /// The primaries of a cluster that exists already, with slots as [`Self::slots`] says.
     pub(super) fn formed(servers: Vec<Server>) -> Self {
-        Self { mode: Mode::Cluster, servers }
+        Self { mode: Mode::Cluster, servers, _spares: None }
+    }
+
+    fn new(mode: Mode, servers: Vec<Server>) -> Self {
+        Self { mode, servers, _spares: Some(Spares::shared()) }
     }
 
     #[track_caller]
     fn cluster_of(servers: Vec<Server>) -> Self {
-        let shards = Self { mode: Mode::Cluster, servers };
-        for (index, server) in shards.servers.iter().enumerate() {
-            let (slots, first) = (shards.slots(index), shards.servers[0].address());
-            let mut client = server.client();
-            client.must_ok(&format!("CLUSTER ADDSLOTSRANGE {} {}", slots.start, slots.end - 1));
-            // Distinct epochs from the start, so that the nodes need not resolve a collision later.
-            client.must_ok(&format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1));
-            client.must_ok(&format!("CLUSTER MEET {} {} {}", first.ip(), first.port(), bus_port(&shards.servers[0])));
-        }
+        Self::once_formed(introduced(servers))
+    }
+
+    #[track_caller]
+    fn once_formed(servers: Vec<Server>) -> Self {
+        let shards = Self::new(Mode::Cluster, servers);
         eventually(PATIENCE, "the nodes form a cluster", || shards.agree());
         shards
     }
@@ -197,8 +204,7 @@ impl Shards {
 
     /// The slots of the shard at `index`, as assigned at the start.
     pub(crate) fn slots(&self, index: usize) -> Range<usize> {
-        let border = |index| index * usize::from(SLOT_COUNT) / self.servers.len();
-        border(index)..border(index + 1)
+        slots_of(index, self.servers.len())
     }
 
     /// The index of the shard that has `key`.
@@ -283,6 +289,27 @@ impl Shards {
             }
         }
     }
+}
+
+fn slots_of(index: usize, count: usize) -> Range<usize> {
+    let border = |index| index * usize::from(SLOT_COUNT) / count;
+    border(index)..border(index + 1)
+}
+
+/// Gives the nodes their slots, and lets them meet. They form a cluster some time later.
+#[track_caller]
+fn introduced(nodes: Vec<Server>) -> Vec<Server> {
+    for (index, node) in nodes.iter().enumerate() {
+        let (mut client, slots) = (node.client(), slots_of(index, nodes.len()));
+        client.must_ok(&format!("CLUSTER ADDSLOTSRANGE {} {}", slots.start, slots.end - 1));
+        // Distinct epochs from the start, so that the nodes need not resolve a collision later.
+        client.must_ok(&format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1));
+        // Gossip can take seconds to tell one node of another.
+        for other in &nodes[..index] {
+            client.must_ok(&format!("CLUSTER MEET {} {} {}", other.address().ip(), other.address().port(), bus_port(other)));
+        }
+    }
+    nodes
 }
 
 fn node(flavor: Flavor, options: &[&str], clock: Option<Clock>) -> Server {
