@@ -34,6 +34,8 @@ pub(crate) enum Job {
     Scale(ScaleArgs),
     /// Adds a fourth shard at full load.
     Reshard(ReshardArgs),
+    /// What each optimization gains: weft with it and without it.
+    Ways(WaysArgs),
     /// Counts weft's instructions for each operation and compares them with the recorded counts.
     Cost(CostArgs),
 }
@@ -120,6 +122,26 @@ pub(crate) struct ReshardArgs {
     pub(crate) keys: u32,
     /// Where the figures go.
     #[arg(long, default_value = "benches/results")]
+    pub(crate) out: PathBuf,
+}
+
+/// Options of `ways`.
+#[derive(clap::Args, Debug)]
+#[command(mut_arg("seconds", |seconds| seconds.default_value("0.4")))]
+pub(crate) struct WaysArgs {
+    #[command(flatten)]
+    pub(crate) window: Window,
+    /// How often a cell is measured if its gain is near a tenth.
+    #[arg(long, default_value_t = 7)]
+    pub(crate) rounds_max: usize,
+    /// Optimizations to measure [default: all].
+    #[arg(long, value_delimiter = ',', value_parser = crate::ways::all_names().collect::<Vec<_>>())]
+    pub(crate) only: Vec<String>,
+    /// Measure only the work that suits each of them.
+    #[arg(long, requires = "only")]
+    pub(crate) no_transfers: bool,
+    /// Where the figures go.
+    #[arg(long, default_value_os_t = results_directory())]
     pub(crate) out: PathBuf,
 }
 

@@ -26,8 +26,9 @@
 //!   again, for any target, five times at most.
 //! - *× direct*, *× one shard*, *× best peer*: the ratio to that cell, round by round; the table shows the median of the ratios.
 //!
-//! This program does three more jobs. [`sweep`] shows how each target does as one thing grows. [`scale`] measures single commands that are
-//! a hundred times as large as usual. [`cost`] counts instructions instead of time.
+//! This program does more jobs. [`sweep`] shows how each target does as one thing grows. [`scale`] measures single commands that are
+//! a hundred times as large as usual. [`cost`] counts instructions instead of time. [`ways`] measures what each
+//! optimization gains.
 //!
 //! The bench tests whether a target supports a workload instead of assuming it ([`probe`]). A complete run writes the figures that the
 //! documentation shows (`latest.json`) and a plot for each group to `benches/results/`. A run narrowed by `--only` writes only to the
@@ -62,6 +63,7 @@ mod svg;
 mod sweep;
 mod table;
 mod target;
+mod ways;
 mod workload;
 
 use std::fs;
@@ -85,6 +87,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Some(Job::Sweep(args)) => sweep::run(args).map(|()| ExitCode::SUCCESS),
         Some(Job::Scale(args)) => scale::run(args).map(|()| ExitCode::SUCCESS),
         Some(Job::Reshard(args)) => reshard::run(args).map(|()| ExitCode::SUCCESS),
+        Some(Job::Ways(args)) => ways::run(args).map(|()| ExitCode::SUCCESS),
         Some(Job::Cost(args)) => cost::run(args),
         None => compare(&args.compare).map(|()| ExitCode::SUCCESS),
     }

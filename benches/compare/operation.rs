@@ -17,6 +17,9 @@ pub(crate) struct Operation {
 pub(crate) enum Step {
     Get(usize),
     Set(usize),
+    /// The two halves of a transfer, inside MULTI. Their keys must be absent or hold numbers.
+    DecrBy(usize),
+    IncrBy(usize),
     /// WATCH of the first two keys.
     WatchBoth,
     Multi,
@@ -51,17 +54,17 @@ impl Operation {
     /// How many keys each operation draws; at least two.
     pub(crate) fn key_count(&self) -> usize {
         let keys = self.hops.iter().flatten().map(|step| match step {
-            Step::Get(key) | Step::Set(key) => key + 1,
+            Step::Get(key) | Step::Set(key) | Step::DecrBy(key) | Step::IncrBy(key) => key + 1,
             Step::WatchBoth | Step::Multi | Step::Exec => 0,
         });
         keys.max().unwrap_or(0).max(2)
     }
 
-    /// The indexes of the keys that it writes.
+    /// The indexes of the keys that it sets.
     pub(crate) fn written(&self) -> impl Iterator<Item = usize> {
         self.hops.iter().flatten().filter_map(|step| match step {
             Step::Set(key) => Some(*key),
-            Step::Get(_) | Step::WatchBoth | Step::Multi | Step::Exec => None,
+            Step::Get(_) | Step::DecrBy(_) | Step::IncrBy(_) | Step::WatchBoth | Step::Multi | Step::Exec => None,
         })
     }
 

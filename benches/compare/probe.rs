@@ -61,6 +61,8 @@ fn command_name(step: Step) -> &'static str {
     match step {
         Step::Get(_) => "GET",
         Step::Set(_) => "SET",
+        Step::DecrBy(_) => "DECRBY",
+        Step::IncrBy(_) => "INCRBY",
         Step::WatchBoth => "WATCH",
         Step::Multi => "MULTI",
         Step::Exec => "EXEC",

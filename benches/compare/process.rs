@@ -19,7 +19,7 @@ use crate::client::Client;
 /// How long a server may take until it answers a request.
 /// Long enough for a start under valgrind on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
-const READY_POLL: Duration = Duration::from_millis(20);
+const READY_POLL: Duration = Duration::from_millis(2);
 /// How long a server may take to end after SIGTERM.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -25,4 +25,5 @@ mod svg;
 mod sweep;
 mod table;
 mod target;
+mod ways;
 mod workload;

@@ -68,6 +68,8 @@ impl Hop {
         let (arguments, expected): (&[Argument<'_>], _) = match step {
             Step::Get(index) => (&[Argument::Bytes(b"GET"), key(index)], Expected::Value),
             Step::Set(index) => (&[Argument::Bytes(b"SET"), key(index), Argument::Bytes(value)], Expected::Status),
+            Step::DecrBy(index) => (&[Argument::Bytes(b"DECRBY"), key(index), Argument::Bytes(b"1")], Expected::Status),
+            Step::IncrBy(index) => (&[Argument::Bytes(b"INCRBY"), key(index), Argument::Bytes(b"1")], Expected::Status),
             Step::WatchBoth => (&[Argument::Bytes(b"WATCH"), key(A), key(B)], Expected::Status),
             Step::Multi => (&[Argument::Bytes(b"MULTI")], Expected::Status),
             Step::Exec => (&[Argument::Bytes(b"EXEC")], Expected::Executed),

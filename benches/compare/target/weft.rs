@@ -2,6 +2,7 @@
 //! threads) and the log, which is off for all targets. `WEFT_PROGRAM` selects another build. `WEFT_EARLIER` adds one as a peer.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -29,6 +30,11 @@ pub(crate) fn command(program: PathBuf, site: &Site<'_>, isolation: &str, more: 
 pub(crate) fn quiet(site: &Site<'_>) -> anyhow::Result<Command> {
     let refresh = if site.is_cluster { "    refresh_interval_ms: 600000\n" } else { "" };
     command(program(), site, "strict", &format!("{refresh}sweep: {{interval_ms: 3600000}}\n"))
+}
+
+/// A strict weft that serves its metrics at `admin`.
+pub(crate) fn with_admin(site: &Site<'_>, admin: SocketAddr) -> anyhow::Result<Command> {
+    command(program(), site, "strict", &format!("admin: \"{admin}\"\n"))
 }
 
 /// It ends with the topology, so that `quiet` can add to that.
