@@ -319,51 +319,32 @@ fn sweeps() -> String {
     found.iter().map(show).collect()
 }
 
-/// The last results of `make scale`, in Markdown: a table for each figure, with the three sizes in each cell. Empty if there is no record
-/// yet.
+/// The last results of `make scale` at the largest size, in Markdown. Each cell has the plain server, static shards and the cluster.
 fn scale() -> String {
-    let Ok(results) = fs::read_to_string(path("benches/results/scale.json")) else { return String::new() };
-    let results: Value = serde_json::from_str(&results).unwrap();
+    let results: Value = serde_json::from_str(&read("benches/results/scale.json")).unwrap();
     let machine = &results["machine"];
     let (date, cores) = (machine["date"].as_str().unwrap().split('T').next().unwrap(), &machine["cores"]);
     let mut text = format!(
-        "Taken {date} on {cores} cores ({}), by `make scale ARGS='--rounds {}'`:\n",
+        "Taken {date} on {cores} cores ({}), by `make scale ARGS='--rounds {}'`.\n\
+         Each cell has three figures: a plain server · weft before static shards · weft before a cluster.\n\n\
+         | work | how many | time in ms | ÷ time of a tenth as many | peak memory in MB | longest wait of another client in ms |\n\
+         |---|---|---|---|---|---|\n",
         machine["cpu"].as_str().unwrap(),
         results["rounds"]
     );
-    let all = |values: Vec<String>| values.join(" · ");
-    for (title, figure) in [
-        ("time at the largest size ÷ time at a tenth of it", "growth"),
-        ("time in ms", "time_ms"),
-        ("peak memory in MB, of the server or of weft", "memory_mb"),
-        ("longest wait of another client in ms", "others_waited_ms"),
-        ("the same for a client that asks the shards directly", "shards_took_ms"),
-    ] {
-        text += &format!("\n| {title} | how many | plain server | weft, static shards | weft, a cluster |\n|---|---|---|---|---|\n");
-        for row in results["rows"].as_array().unwrap() {
-            let sizes = row["sizes"].as_array().unwrap().iter().map(Value::to_string).collect();
-            text += &format!("| {} | {} |", row["title"].as_str().unwrap(), all(sizes));
-            for outcome in row["outcomes"].as_array().unwrap() {
-                let cell = |size: &Value| {
-                    let value = size[figure].as_f64().unwrap();
-                    if value == 0.0 {
-                        "—".to_owned()
-                    } else if value < 10.0 {
-                        format!("{value:.1}")
-                    } else {
-                        format!("{value:.0}")
-                    }
+    for row in results["rows"].as_array().unwrap() {
+        text += &format!("| {} | {} |", row["title"].as_str().unwrap(), row["sizes"][2]);
+        for (figure, is_growth) in [("time_ms", false), ("time_ms", true), ("memory_mb", false), ("others_waited_ms", false)] {
+            let cell = |outcome: &Value| {
+                let [Some(tenth), Some(whole)] = [1, 2].map(|size| outcome["figures"][size][figure].as_f64()) else {
+                    return outcome["failed"].as_str().unwrap().to_owned();
                 };
-                let cells = outcome["figures"].as_array().map(|sizes| match (figure, &sizes[..]) {
-                    ("growth", [.., tenth, whole]) => {
-                        format!("{:.1}", whole["time_ms"].as_f64().unwrap() / tenth["time_ms"].as_f64().unwrap())
-                    }
-                    _ => all(sizes.iter().map(cell).collect()),
-                });
-                text += &format!(" {} |", cells.unwrap_or_else(|| outcome["failed"].as_str().unwrap().to_owned()));
-            }
-            text.push('\n');
+                let value = if is_growth { whole / tenth } else { whole };
+                format!("{value:.*}", usize::from(value < 10.0))
+            };
+            text += &format!(" {} |", row["outcomes"].as_array().unwrap().iter().map(cell).collect::<Vec<_>>().join(" · "));
         }
+        text.push('\n');
     }
     text
 }
