@@ -19,6 +19,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A shard has lost its part of a committed transaction"
+      - alert: WeftAssertionFailed
+        expr: increase(weft_assertions_failed_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A fault in {{ $labels.instance }} has ended a transaction or a connection; its log says where"
       - alert: WeftTransactionsInDoubt
         expr: weft_txn_in_doubt > 0
         for: 5m
