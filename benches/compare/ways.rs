@@ -2,7 +2,8 @@
 //!
 //! Each optimization is measured on the [work that suits it best](work), and on a transfer by DECRBY and INCRBY. Each work runs through few
 //! wefts and through 16. A *gain* is the ratio of two windows of one round, on ÷ off; the record has its median, lowest and highest value.
-//! A gain near a tenth gets more rounds. `weft_ways_total` tells whether weft took the way in each window.
+//! A gain near a tenth gets more rounds. `weft_ways_total` tells whether weft took the way in each window. A way
+//! that the work never takes can gain nothing, and gets one round.
 //!
 //! Each window has new wefts and emptied shards ([`site`]). weft deletes records five seconds after the reply, so a shorter window leaves
 //! that work out on both sides. A run that `--only` narrows replaces only its own rows of `ways.json`.
@@ -20,7 +21,7 @@ use weft::ways::Optimization;
 
 use self::site::{Reading, Shards};
 use self::work::{Kind, Work};
-use crate::args::WaysArgs;
+use crate::args::{WaysArgs, Window};
 use crate::machine::Machine;
 use crate::stats::Spread;
 use crate::target::Target;
@@ -38,7 +39,7 @@ pub(crate) fn run(args: &WaysArgs) -> Result<()> {
         for (wefts, clients) in work.sizes {
             let measure = |off: Option<&str>| shards[usize::from(work.is_cluster)].measure(&work, (wefts, clients), off, &args.window);
             for (name, rounds) in names.iter().zip(compare(args, &work, names, measure)) {
-                let row = Row::new(name, &work, (wefts, clients), rounds);
+                let row = Row::new(name, &work, (wefts, clients), &args.window, rounds);
                 println!("{row}");
                 rows.push(serde_json::to_value(row)?);
             }
@@ -62,11 +63,9 @@ fn compare(args: &WaysArgs, work: &Work, names: &[&str], measure: impl Fn(Option
         Err(_) => false,
         // A count does not vary.
         Ok(rounds) if work.kind == Kind::IdleWatches => rounds.is_empty(),
+        Ok(rounds) if !rounds.is_empty() && taken(name, rounds, 0) == Some(0) => false,
         Ok(rounds) if rounds.len() < args.window.rounds => true,
-        Ok(rounds) => {
-            let is_close = gain(work, rounds).is_some_and(|gain| CLOSE.contains(&gain.median));
-            rounds.len() < args.rounds_max && is_close && taken(name, rounds, 0) != Some(0)
-        }
+        Ok(rounds) => rounds.len() < args.rounds_max && gain(work, rounds).is_some_and(|gain| CLOSE.contains(&gain.median)),
     };
     let mut all: Vec<Rounds> = vec![Ok(Vec::new()); names.len()];
     for is_on_first in [true, false].into_iter().cycle() {
@@ -108,6 +107,8 @@ struct Row {
     wefts: usize,
     clients: usize,
     unit: &'static str,
+    /// The lengths of the warm-up and of the window.
+    seconds: [f64; 2],
     rounds: usize,
     /// The medians of the figure, on and off.
     figures: [Option<f64>; 2],
@@ -119,7 +120,7 @@ struct Row {
 }
 
 impl Row {
-    fn new(name: &str, work: &Work, (wefts, clients): (usize, usize), rounds: Rounds) -> Self {
+    fn new(name: &str, work: &Work, (wefts, clients): (usize, usize), window: &Window, rounds: Rounds) -> Self {
         let (failure, rounds) = (rounds.clone().err(), rounds.unwrap_or_default());
         let taken = [0, 1].map(|side| taken(name, &rounds, side));
         Self {
@@ -129,6 +130,7 @@ impl Row {
             wefts,
             clients,
             unit: work.kind.unit(),
+            seconds: [window.warmup_seconds, work.kind.stretch(window.seconds)],
             rounds: rounds.len(),
             figures: [0, 1].map(|side| Spread::of(rounds.iter().map(|round| round[side].figure)).map(|figure| figure.rounded().median)),
             gain: gain(work, &rounds).map(Spread::rounded),
@@ -162,8 +164,7 @@ fn write(args: &WaysArgs, machine: &Machine, mut rows: Vec<Value>) -> Result<()>
     let of = |name| rows.iter().filter(move |row| row["optimization"] == name);
     let lines: Vec<String> = all_names().flat_map(of).map(Value::to_string).collect();
     fs::create_dir_all(&args.out)?;
-    let (machine, window) = (json!(machine), json!(args.window));
-    Ok(fs::write(path, format!("{{\"machine\":{machine},\n\"window\":{window},\n\"rows\":[\n{}\n]}}\n", lines.join(",\n")))?)
+    Ok(fs::write(path, format!("{{\"machine\":{},\n\"rows\":[\n{}\n]}}\n", json!(machine), lines.join(",\n")))?)
 }
 
 /// How many optimizations share one window of a transfer. With more, the machine would drift between the two windows of a ratio.

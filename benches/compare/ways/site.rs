@@ -86,7 +86,7 @@ impl Shards {
             value_bytes: VALUE_BYTES,
             anywhere: false,
             warmup_seconds: window.warmup_seconds,
-            seconds: window.seconds * if matches!(work.kind, Kind::Long | Kind::BesideLargeReplies) { 3.0 } else { 1.0 },
+            seconds: work.kind.stretch(window.seconds),
             placement: self.placement.clone(),
             proxy_processes: Vec::new(),
             shard_processes: Vec::new(),

@@ -28,6 +28,11 @@ pub(super) enum Kind {
 }
 
 impl Kind {
+    /// The length of its window, if a usual one has `seconds`.
+    pub(super) fn stretch(self, seconds: f64) -> f64 {
+        if matches!(self, Self::Long | Self::BesideLargeReplies) { seconds * 4.0 } else { seconds }
+    }
+
     /// The unit of the figure.
     pub(super) fn unit(self) -> &'static str {
         match self {
