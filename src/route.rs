@@ -194,6 +194,7 @@ pub fn route(map: &SlotMap, db: u32, spec: &'static CommandSpec, request: &Reque
 ///
 /// # Errors
 /// See [`RouteError`].
+#[inline(always)]
 pub fn locate(map: &SlotMap, db: u32, spec: &CommandSpec, request: &Request) -> Result<Located, RouteError> {
     let mut keys = Keys::new();
     match command::keys(spec, request, &mut keys) {
@@ -202,10 +203,16 @@ pub fn locate(map: &SlotMap, db: u32, spec: &CommandSpec, request: &Request) -> 
         Err(KeyError::Get) if map.mode() == Mode::Static => {}
         Err(error) => return Err(RouteError::Keys(error)),
     }
-    let place_of = |key: &KeyRef| {
-        let name = request.arg(key.index as usize);
-        if is_internal(name) { Err(RouteError::Internal) } else { Place::of(map, db, name).ok_or(RouteError::Unowned) }
-    };
+    match &keys[..] {
+        [only] => Ok(Located::One(place_of(map, db, request, only)?, keys)),
+        _ => locate_all(map, db, request, keys),
+    }
+}
+
+/// Where any number of `keys` of `request` are.
+#[inline(never)]
+fn locate_all(map: &SlotMap, db: u32, request: &Request, keys: Keys) -> Result<Located, RouteError> {
+    let place_of = |key: &KeyRef| place_of(map, db, request, key);
     let [first, rest @ ..] = &keys[..] else {
         return Ok(Located::One(Place::of(map, db, b"").ok_or(RouteError::Unowned)?, keys));
     };
@@ -216,6 +223,12 @@ pub fn locate(map: &SlotMap, db: u32, spec: &CommandSpec, request: &Request) -> 
         }
     }
     Ok(Located::One(place, keys))
+}
+
+#[inline(always)]
+fn place_of(map: &SlotMap, db: u32, request: &Request, key: &KeyRef) -> Result<Place, RouteError> {
+    let name = request.arg(key.index as usize);
+    if is_internal(name) { Err(RouteError::Internal) } else { Place::of(map, db, name).ok_or(RouteError::Unowned) }
 }
 
 /// Routes a request whose keys cannot be found to some place. Every server refuses it, with the exact error text.

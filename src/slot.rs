@@ -79,6 +79,7 @@ fn find_tag(key: &[u8]) -> Option<&[u8]> {
 /// Whether `key` has 8 to 32 bytes, and no opening brace. For such keys, two vector comparisons cost less than a search.
 #[inline(always)]
 fn is_short_and_untagged(key: &[u8]) -> bool {
+    #[inline(always)]
     fn ends_lack_brace<const N: usize>(key: &[u8]) -> bool {
         let lacks_brace = |end: &[u8; N]| end.iter().fold(true, |lacks, byte| lacks & (*byte != b'{'));
         key.len() <= 2 * N && key.first_chunk().is_some_and(lacks_brace) && key.last_chunk().is_some_and(lacks_brace)

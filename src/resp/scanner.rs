@@ -126,6 +126,7 @@ pub(super) enum Head {
 }
 
 /// Reads the head of `frame`. `searched` comes from the last [`Head::More`] for the same frame, or is 0.
+#[inline(always)]
 pub(super) fn head(frame: &[u8], searched: usize) -> Result<Head, ReplyError> {
     let Some(&kind) = frame.first() else { return Ok(Head::More { needed: 1, searched: 0 }) };
     match kind {
@@ -146,6 +147,7 @@ fn plain(bytes: &[u8]) -> Option<usize> {
             let end = 1 + head + len as usize;
             (bytes.get(end..end + 2)? == b"\r\n").then_some(end + 2)
         }
+        [b':', b'-', rest @ ..] => line::length(rest).filter(|(value, _)| *value > 0).map(|(_, len)| 2 + len),
         [b':', rest @ ..] => Some(1 + line::length(rest)?.1),
         [b'+', b'O', b'K', b'\r', b'\n', ..] => Some(5),
         [b'+', b'Q', b'U', b'E', b'U', b'E', b'D', b'\r', b'\n', ..] => Some(9),
@@ -170,6 +172,7 @@ fn string(frame: &[u8], kind: u8) -> Result<Head, ReplyError> {
     }
 }
 
+#[inline(always)]
 fn aggregate(frame: &[u8], kind: u8) -> Result<Head, ReplyError> {
     let (count, start) = match size(frame)? {
         Size::More => return Ok(Head::More { needed: 1, searched: 0 }),
@@ -192,6 +195,7 @@ enum Size {
     Of { value: u64, end: usize },
 }
 
+#[inline(always)]
 fn size(frame: &[u8]) -> Result<Size, ReplyError> {
     let rest = &frame[1..];
     match line::length(rest) {

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use tracing::level_filters::LevelFilter;
 
-use super::{Mode, Pending, Session, connection, pubsub, rescue};
+use super::{Mode, Session, connection, pubsub, rescue};
 use crate::command::{self, CommandSpec, Handling, LookupError};
 use crate::metrics::Counter;
 use crate::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
@@ -16,23 +16,19 @@ use crate::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
 impl Session {
     /// Looks up the command of `request`. A request that cannot run is answered here. If the table lacks the command, the session first
     /// asks the shards about it, with nothing else in flight. The same holds for commands that an ACL command is about.
-    pub(super) fn admit(&mut self, request: Request) -> Option<Pending> {
-        match command::lookup(&request) {
-            Err(error) if self.client.authenticated && command::question(&request, error).is_some() => {
-                Some(Pending { spec: &command::UNKNOWN, request })
-            }
-            Ok(spec) if matches!(spec.handling, Handling::Local) && self.needs_catalogue(spec, &request) => {
-                Some(Pending { spec: &command::UNKNOWN, request })
-            }
+    pub(super) fn admit(&mut self, request: &Request) -> Option<&'static CommandSpec> {
+        match command::lookup(request) {
+            Err(error) if self.client.authenticated && command::question(request, error).is_some() => Some(&command::UNKNOWN),
+            Ok(spec) if matches!(spec.handling, Handling::Local) && self.needs_catalogue(spec, request) => Some(&command::UNKNOWN),
             found => self.admit_as(found, request),
         }
     }
 
-    /// Does the same with the result `found` of a lookup. Every request passes here, and a call would hand [`Pending`] back through memory.
+    /// Does the same with the result `found` of a lookup.
     #[inline(always)]
-    pub(super) fn admit_as(&mut self, found: Result<&'static CommandSpec, LookupError>, request: Request) -> Option<Pending> {
+    pub(super) fn admit_as(&mut self, found: Result<&'static CommandSpec, LookupError>, request: &Request) -> Option<&'static CommandSpec> {
         match found {
-            Ok(spec) if self.client.is_free || !self.is_refused(spec, &request) => {
+            Ok(spec) if self.client.is_free || !self.is_refused(spec, request) => {
                 if self.is_listening() && !pubsub::is_for_listeners(spec) {
                     self.refuse_in_transaction(spec, &error_reply::listening(spec.name));
                     return None;
@@ -43,19 +39,19 @@ impl Session {
                     self.context.counts.count_call(spec.name);
                 }
                 if self.context.monitors.is_any() {
-                    self.show(spec, &request);
+                    self.show(spec, request);
                 }
                 if LevelFilter::current() == LevelFilter::TRACE {
-                    self.trace(spec, &request);
+                    self.trace(spec, request);
                 }
-                return Some(Pending { spec, request });
+                return Some(spec);
             }
             Ok(_) => {}
             Err(_) if !self.client.authenticated => self.refuse_outright(|reply| reply.error(error_reply::NOAUTH)),
             Err(LookupError::WrongArity(spec)) => self.refuse_in_transaction(spec, &error_reply::wrong_arity(spec.name)),
             Err(error) => {
                 self.flag_aborted();
-                self.refuse_outright(|reply| rescue::lookup(reply, &error, &request));
+                self.refuse_outright(|reply| rescue::lookup(reply, &error, request));
             }
         }
         None

@@ -22,6 +22,7 @@ use crate::topology::SlotMap;
 use crate::txn::path::{Connections, Duty, Path};
 use crate::txn::{gate, runs};
 use crate::upstream::{ConnIndex, ReplySink, SharedConn, UpstreamError, WriteBatcher, needs_own_conn};
+use crate::ways::Optimization;
 
 /// Writes that were dispatched since the session's task woke up. They are sent before it pauses, as one run for each participant.
 #[derive(Default)]
@@ -52,18 +53,22 @@ impl Session {
             return Step::Alone(Pending { spec, request });
         }
         let map = self.context.upstreams.map();
-        match route::locate(&map, self.client.profile.db, spec, &request) {
-            Ok(Located::One(place, keys)) => self.send(Routed::new(spec, request, place, keys), &map),
-            Ok(Located::Several(_)) => Step::Alone(Pending { spec, request }),
+        let routed = match route::locate(&map, self.client.profile.db, spec, &request) {
+            Ok(Located::One(place, keys)) => Routed::new(spec, request, place, keys),
+            Ok(Located::Several(_)) => return Step::Alone(Pending { spec, request }),
             Err(RouteError::Keys(error)) if rescue::is_the_shards_to_tell(error) => match route::anywhere(&map, spec, request) {
-                Some(routed) => self.send(routed, &map),
-                None => self.refuse(crate::resp::error_reply::CLUSTERDOWN_SLOT),
+                Some(routed) => routed,
+                None => return self.refuse(crate::resp::error_reply::CLUSTERDOWN_SLOT),
             },
-            Err(RouteError::Keys(KeyError::OtherDatabase | KeyError::Pattern | KeyError::Get)) => Step::Alone(Pending { spec, request }),
-            Err(error) => self.refuse(&rescue::route(&error, spec)),
-        }
+            Err(RouteError::Keys(KeyError::OtherDatabase | KeyError::Pattern | KeyError::Get)) => {
+                return Step::Alone(Pending { spec, request });
+            }
+            Err(error) => return self.refuse(&rescue::route(&error, spec)),
+        };
+        self.send(routed, &map)
     }
 
+    #[inline(always)]
     fn send(&mut self, routed: Routed, map: &SlotMap) -> Step {
         let (place, write) = (routed.place, routed.writes());
         if write && !self.context.lets_pass(&routed) || needs_own_conn([&routed.request]) {
@@ -74,14 +79,9 @@ impl Session {
         {
             return step;
         }
-        let (duty, proto, mut in_flight) = (self.duty(), self.client.proto(), self.window.in_flight(place));
+        let (duty, proto, in_flight) = (self.duty(), self.client.proto(), self.window.in_flight(place));
         let mut to = Towards { session: self, place, batcher: None, shared: None };
-        let path = loop {
-            match Path::choose(std::iter::once(&routed), duty, proto, in_flight, &mut to) {
-                None if to.session.window.narrow(place, &mut in_flight) => {}
-                path => break path,
-            }
-        };
+        let path = Path::choose(std::iter::once(&routed), duty, proto, in_flight, &mut to).or_else(|| to.choose_exactly(&routed));
         match (path, to.batcher, to.shared) {
             (None, ..) => Step::Stalled(routed.into()),
             (Some(Path::Batched), Some(batcher), _) => {
@@ -144,14 +144,19 @@ impl Session {
     }
 
     /// The write batcher for a write to `place`, if it is ready.
+    #[inline(always)]
     pub(super) fn armed(&mut self, place: Place) -> Option<Rc<WriteBatcher>> {
-        let node = self.context.upstreams.primary(place.shard)?;
-        let connection = |index| node.armed(place.db, self.client.proto(), index, gate::watch_and_look());
-        // With no write in flight, the session may change the connection: the new write cannot overtake an earlier one.
-        if !self.window.has_writes() {
-            self.conn_index = pick_conn(connection);
-        }
-        Some(connection(self.conn_index)).filter(|armed| armed.is_ready())
+        let batcher = self.context.upstreams.with_primary(place.shard, |node| {
+            let batcher = |index| node.armed(place.db, self.client.proto(), index, gate::watch_and_look());
+            if self.window.has_writes() {
+                return batcher(self.conn_index);
+            }
+            // With no write in flight, the session may change the connection: the new write cannot overtake an earlier one.
+            let picked;
+            (self.conn_index, picked) = pick_conn(batcher);
+            picked
+        });
+        batcher.filter(|batcher| batcher.is_ready())
     }
 
     /// Gives a write, or a read after writes, to `armed`, which is the write batcher of its participant.
@@ -203,6 +208,7 @@ impl Session {
         let Some(node) = self.context.upstreams.primary(place.shard) else {
             return members.iter().for_each(|member| self.window.failed(*member, UpstreamError::NotSent));
         };
+        assert!(members.len() == 1 || members.len() == commands.len(), "a run has one member, or one for each command");
         let (conn, sink): (_, Rc<dyn ReplySink>) = (node.shared(place.db, proto), Rc::<Window>::clone(&self.window));
         let tickets = members.iter().cycle().zip(commands).map(|(ticket, command)| (*ticket, runs::coding(command, proto)));
         conn.send_run(runs::script(proto), &sink, tickets, |out| runs::write(out, map.affinity(), commands, proto));
@@ -220,22 +226,32 @@ struct Towards<'a> {
 
 impl Towards<'_> {
     fn open_run(&self) -> Option<&WriteRun> {
-        self.session.runs.0.iter().rfind(|run| run.place == self.place).filter(|run| run.commands.len() < RUN_COMMANDS_MAX)
+        let last = self.session.runs.0.iter().rfind(|run| run.place == self.place);
+        last.filter(|run| run.commands.len() < RUN_COMMANDS_MAX && Optimization::Runs.is_allowed())
+    }
+
+    /// Chooses again by what is in flight to exactly this slot. Many slots share a counter, so most pipelines would wait for nothing.
+    #[inline(never)]
+    fn choose_exactly(&mut self, routed: &Routed) -> Option<Path> {
+        let in_flight = self.session.window.in_flight_exactly(self.place)?;
+        Path::choose(std::iter::once(routed), self.session.duty(), self.session.client.proto(), in_flight, self)
     }
 }
 
 impl Connections for Towards<'_> {
+    #[inline(always)]
     fn is_batcher_ready(&mut self) -> bool {
         self.batcher = self.session.armed(self.place);
         self.batcher.is_some()
     }
 
+    #[inline(always)]
     fn trusts_gate(&mut self) -> bool {
         self.shared = self.session.shared(self.place);
         self.shared.as_ref().is_some_and(|conn| conn.trusts_gate())
     }
 
-    #[inline]
+    #[inline(always)]
     fn is_slot_free(&mut self) -> Option<bool> {
         // The connection for tracked reads has database 0.
         let Place { shard, slot: Some(slot), db: 0 } = self.place else { return None };
@@ -257,7 +273,7 @@ impl Connections for Towards<'_> {
 
 /// Which write batcher sends a write soonest. It is the first one, unless too many writes are queued there, or only a few are in flight on
 /// it.
-fn pick_conn(connection: impl Fn(ConnIndex) -> Rc<WriteBatcher>) -> ConnIndex {
+fn pick_conn(connection: impl Fn(ConnIndex) -> Rc<WriteBatcher>) -> (ConnIndex, Rc<WriteBatcher>) {
     let first = connection(ConnIndex::default());
     let waiting = |index: &ConnIndex| connection(*index).waiting();
     let other = if first.waiting() >= CROWD {
@@ -267,7 +283,7 @@ fn pick_conn(connection: impl Fn(ConnIndex) -> Rc<WriteBatcher>) -> ConnIndex {
     } else {
         None
     };
-    other.filter(|other| connection(*other).is_ready()).unwrap_or_default()
+    other.map(|index| (index, connection(index))).filter(|(_, other)| other.is_ready()).unwrap_or((ConnIndex::default(), first))
 }
 
 impl From<Routed> for Pending {

@@ -375,8 +375,8 @@ impl Downstream {
                 Some(pending) => *pending,
                 None if self.input.is_empty() => return DispatchResult::Hungry,
                 None => match self.decoder.decode(&mut self.input, session.limits()) {
-                    Ok(Some(request)) => match session.admit(request) {
-                        Some(pending) => pending,
+                    Ok(Some(request)) => match session.admit(&request) {
+                        Some(spec) => Pending { spec, request },
                         None => continue,
                     },
                     Ok(None) => return DispatchResult::Hungry,

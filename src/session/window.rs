@@ -8,6 +8,7 @@
 
 mod cork;
 mod delivery;
+mod early;
 mod flow;
 mod frames;
 mod held_up;
@@ -27,6 +28,7 @@ use bytes::Bytes;
 use tokio::net::tcp::OwnedWriteHalf;
 
 use self::cork::Cork;
+use self::early::{EarlyReplies, EarlyReply};
 use self::flow::Flow;
 pub(super) use self::flow::Room;
 pub use self::idle_buffers::IdleBuffers;
@@ -86,6 +88,7 @@ struct Inner {
     out: Output,
     flow: Flow,
     cork: Cork,
+    early: EarlyReplies,
     /// The entries after the request that is being run again. Its reply goes out before them.
     behind: VecDeque<Entry>,
     /// The size of the largest reply that a request was last reported to wait behind.
@@ -155,7 +158,7 @@ enum State {
     /// EXEC, at the head of the window. One frame comes for each of `commands`. `seen` of them have come and gone to the client.
     Exec { commands: u32, seen: u32 },
     /// Complete.
-    Done(Bytes),
+    Done(EarlyReply),
     /// To be sent again.
     Again,
 }
@@ -181,6 +184,7 @@ impl Window {
                 out: Output::default(),
                 flow: Flow::default(),
                 cork: Cork::new(this.clone()),
+                early: EarlyReplies::default(),
                 client: None,
                 tls: None,
                 resting: false,
@@ -214,7 +218,10 @@ impl Window {
         let state = match shape {
             Shape::Command(path) => State::Sent(path.reader()),
             Shape::Published { excess } => State::Published { excess },
-            Shape::Exec(commands) => State::Exec { commands, seen: 0 },
+            Shape::Exec(commands) => {
+                assert!(inner.entries.is_empty(), "the replies of EXEC go straight to the client, so nothing may be in flight before it");
+                State::Exec { commands, seen: 0 }
+            }
         };
         inner.open += 1;
         inner.sent += sent.size();
@@ -257,13 +264,19 @@ impl Window {
         write(&mut reply);
         rescue::count(&inner.counts, &reply);
         inner.held += reply.len();
-        inner.entries.push_back(Entry { state: State::Done(reply.into()), class: RequestClass::Read, place: None, sent: None });
+        inner.entries.push_back(Entry {
+            state: State::Done(Bytes::from(reply).into()),
+            class: RequestClass::Read,
+            place: None,
+            sent: None,
+        });
     }
 
     /// Like [`reply`](Self::reply), for a frame of `pieces` that exist already. They are not copied if they are large in all. Nothing may
     /// be in flight.
     pub(super) fn reply_in_pieces(&self, pieces: Vec<Bytes>) {
         let mut inner = self.inner.borrow_mut();
+        assert!(inner.entries.is_empty(), "a reply in pieces would overtake the requests in flight");
         pieces.first().into_iter().for_each(|head| rescue::count(&inner.counts, head));
         inner.out.append_pieces(pieces);
     }
@@ -278,7 +291,7 @@ impl Window {
                 out.append(piece);
             } else {
                 *held += piece.len();
-                entries.push_back(Entry { state: State::Done(piece), class: RequestClass::Read, place: None, sent: None });
+                entries.push_back(Entry { state: State::Done(piece.into()), class: RequestClass::Read, place: None, sent: None });
             }
         }
     }
@@ -289,12 +302,11 @@ impl Window {
         self.inner.borrow().traffic.in_flight(place)
     }
 
-    /// Makes `in_flight` exact if `place` is a slot, and returns whether that has changed it. Many slots share a counter, so most pipelines
-    /// would wait for nothing.
-    pub(super) fn narrow(&self, place: Place, in_flight: &mut InFlight) -> bool {
+    /// What is in flight to the slot `place`. `None` if it is no slot, or if searching would take too long.
+    pub(super) fn in_flight_exactly(&self, place: Place) -> Option<InFlight> {
         let (entries, mut exact) = (&self.inner.borrow().entries, InFlight::default());
         if place.slot.is_none() || entries.len() > SEARCHED_MAX {
-            return false;
+            return None;
         }
         for entry in entries.iter().filter(|entry| entry.place.is_some_and(|other| other.slot == place.slot)) {
             match entry.class {
@@ -305,7 +317,7 @@ impl Window {
                 RequestClass::Armed | RequestClass::ArmedRead => exact.batched = true,
             }
         }
-        std::mem::replace(in_flight, exact) != exact
+        Some(exact)
     }
 
     /// Whether one more request may be sent. At most `entries_max` may be in flight. Requests that have to be sent again go before all
@@ -417,6 +429,7 @@ impl Window {
     /// that the reply that the session appends gets the right place.
     pub(super) fn take_again(&self) -> Option<Sent> {
         let mut inner = self.inner.borrow_mut();
+        assert!(inner.open == 0 && inner.behind.is_empty(), "requests run again one at a time, with nothing in flight");
         inner.advance();
         match inner.entries.pop_front() {
             Some(Entry { state: State::Again, sent: Some(sent), .. }) => {

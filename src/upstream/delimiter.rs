@@ -67,7 +67,7 @@ impl Plan {
     }
 
     /// Appends the delimiter that follows the request `index`, if it has one.
-    #[inline]
+    #[inline(always)]
     pub(super) fn write_behind(&mut self, index: usize, out: &mut Vec<u8>) {
         if let Some((_, delimiter)) = self.delimiters.pop_front_if(|(before, _)| *before == index + 1) {
             out.extend(delimiter);

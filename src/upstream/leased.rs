@@ -47,6 +47,7 @@ pub(super) type Seat = RefCell<Option<Box<LeasedConn>>>;
 
 impl Leased {
     pub(super) fn new(conn: Box<LeasedConn>, node: Rc<Node>, permit: OwnedSemaphorePermit) -> Self {
+        assert!(conn.clean && !conn.watching, "a connection is leased without the replies and watches of its last holder");
         let seat = Rc::new(RefCell::new(Some(conn)));
         node.note_seat(&seat);
         Self { seat, node, is_poisoned: false, _permit: permit }
@@ -345,9 +346,14 @@ impl FramedStream {
             if replies.len() >= FEW_REPLIES {
                 give_way().await;
             }
-            let cut = plan.cuts.pop_front_if(|(index, _)| *index == replies.len());
-            self.scanner.expect(cut.map(|(_, cut)| cut));
-            let reply = self.reply(&mut room).await?;
+            if let Some((_, cut)) = plan.cuts.pop_front_if(|(index, _)| *index == replies.len()) {
+                self.scanner.expect(Some(cut));
+            }
+            // The replies mostly arrive together, so this needs no future.
+            let reply = match self.arrived()? {
+                Some(reply) => reply,
+                None => self.reply(&mut room).await?,
+            };
             if reply.is_empty() {
                 continue;
             }
@@ -359,11 +365,12 @@ impl FramedStream {
             }
             replies.push(reply);
         }
+        assert!(plan.cuts.is_empty() && !self.scanner.has_cut(), "every delimiter was answered with the requests");
         if self.input.is_empty() && replies.iter().any(|reply| reply.len() >= LARGE_BYTES) {
             // Otherwise the reply's memory would stay as long as the connection.
             self.input = BytesMut::new();
         }
-        if self.skip(&mut 0) {
+        if self.input.is_empty() || self.skip(&mut 0) {
             Ok((checked, replies))
         } else {
             Err(io::Error::new(io::ErrorKind::InvalidData, "more replies than requests"))
@@ -409,44 +416,50 @@ impl FramedStream {
     /// The next frame that is no push. It is empty if it answers a delimiter.
     async fn reply(&mut self, room: &mut Room) -> io::Result<Bytes> {
         loop {
-            match self.scanner.scan(&self.input) {
-                Ok(Some(len)) => {
-                    let frame = self.input.split_to(len);
-                    if frame.starts_with(b">") {
-                        self.keep(&frame);
-                        continue;
-                    }
-                    self.moved.set(self.moved.get() + 1);
-                    if !self.scanner.has_cut() {
-                        return Ok(frame.freeze());
-                    }
-                    let (frame, pushes) = self.scanner.mend(frame).map_err(malformed)?.unwrap_or_default();
-                    pushes.iter().for_each(|push| self.keep(push));
-                    return Ok(frame);
-                }
-                Ok(None) => {
-                    match self.scanner.needed() {
-                        needed if self.input.len() + needed < LARGE_BYTES => {
-                            let before = self.input.capacity();
-                            self.input.reserve(READ_BYTES.max(needed));
-                            if self.input.capacity() > before {
-                                room.arrived += self.input.capacity();
-                            }
-                        }
-                        needed => {
-                            let wanted = read_buffer::wanted(&self.input, needed);
-                            Box::pin(self.take(room, wanted)).await?;
-                            read_buffer::make_room(&mut self.input, needed);
-                        }
-                    }
-                    if self.stream.read_buf(&mut self.input).await? == 0 {
-                        return Err(io::ErrorKind::UnexpectedEof.into());
-                    }
-                    self.moved.set(self.moved.get() + u64::from(!self.input.starts_with(b">")));
-                }
-                Err(error) => return Err(malformed(error)),
+            if let Some(reply) = self.arrived()? {
+                return Ok(reply);
             }
+            match if self.input.is_empty() { 0 } else { self.scanner.needed() } {
+                needed if self.input.len() + needed < LARGE_BYTES => {
+                    let before = self.input.capacity();
+                    self.input.reserve(READ_BYTES.max(needed));
+                    if self.input.capacity() > before {
+                        room.arrived += self.input.capacity();
+                    }
+                }
+                needed => {
+                    let wanted = read_buffer::wanted(&self.input, needed);
+                    Box::pin(self.take(room, wanted)).await?;
+                    read_buffer::make_room(&mut self.input, needed);
+                }
+            }
+            if self.stream.read_buf(&mut self.input).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            self.moved.set(self.moved.get() + u64::from(!self.input.starts_with(b">")));
         }
+    }
+
+    /// The same, if it is in the buffer.
+    #[inline(always)]
+    fn arrived(&mut self) -> io::Result<Option<Bytes>> {
+        while !self.input.is_empty()
+            && let Some(len) = self.scanner.scan(&self.input).map_err(malformed)?
+        {
+            let frame = self.input.split_to(len);
+            if frame.starts_with(b">") {
+                self.keep(&frame);
+                continue;
+            }
+            self.moved.set(self.moved.get() + 1);
+            if !self.scanner.has_cut() {
+                return Ok(Some(frame.freeze()));
+            }
+            let (frame, pushes) = self.scanner.mend(frame).map_err(malformed)?.unwrap_or_default();
+            pushes.iter().for_each(|push| self.keep(push));
+            return Ok(Some(frame));
+        }
+        Ok(None)
     }
 
     /// Takes the memory for what has arrived and for `coming` more bytes. Until the client may have so much, the rest stays at the server.

@@ -211,13 +211,18 @@ impl Node {
     /// The write batcher `index` for database `db`. `tail` sets the watch on the gate and checks it.
     ///
     /// There are several, because a batcher with a batch in flight sends the next one only after the reply.
+    #[inline(always)]
     pub fn armed(&self, db: u32, proto: Proto, index: ConnIndex, tail: &Bytes) -> Rc<WriteBatcher> {
-        let mut armed = self.armed.borrow_mut();
-        if let Some((.., conn)) = armed.iter().find(|entry| entry.0 == db && entry.1 == proto && entry.2 == index) {
+        if let Some((.., conn)) = self.armed.borrow().iter().find(|entry| entry.0 == db && entry.1 == proto && entry.2 == index) {
             return Rc::clone(conn);
         }
+        self.open_armed(db, proto, index, tail)
+    }
+
+    #[cold]
+    fn open_armed(&self, db: u32, proto: Proto, index: ConnIndex, tail: &Bytes) -> Rc<WriteBatcher> {
         let conn = WriteBatcher::open(self.link(db, proto), tail.clone());
-        armed.push((db, proto, index, Rc::clone(&conn)));
+        self.armed.borrow_mut().push((db, proto, index, Rc::clone(&conn)));
         conn
     }
 

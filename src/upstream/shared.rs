@@ -44,11 +44,12 @@ use super::error::UpstreamError;
 use super::flush_delay::FlushDelay;
 use super::link::Link;
 use super::server_run::ServerRun;
-use crate::metrics::WorkerMetrics;
+use crate::metrics::{Counter, WorkerMetrics};
 use crate::resp::{Proto, Request, SendBuffer};
 use crate::slot::Slot;
 use crate::topology::Tenure;
 use crate::transport::ShardStream;
+use crate::ways::Optimization;
 
 mod congestion;
 mod delimited;
@@ -228,9 +229,12 @@ impl SharedConn {
 
     /// Sends the one read-only request that `write` appends, behind a gate check. `check` is a request whose answer is `:0` if the gate is
     /// free. Otherwise `sink` gets [`gated`](ReplySink::gated) in place of the reply.
+    #[inline(always)]
     pub fn send_gated(&self, sink: Rc<dyn ReplySink>, ticket: u64, check: &[u8], write: impl FnOnce(&mut Vec<u8>)) -> bool {
         self.gather(sink, ticket, |state, sink| {
-            state.check_gate(check);
+            if state.check_gate(check) {
+                self.counts.count(Counter::WayGatedRead);
+            }
             state.append(Due::Frame { sink, ticket, condition: Condition::FreeGate }, 1, write);
         })
     }
@@ -255,8 +259,9 @@ impl SharedConn {
 
     /// Whether the next request should rely on the gate. After the gate was found closed, requests avoid it for a while, because relying on
     /// it would fail.
+    #[inline(always)]
     pub fn trusts_gate(&self) -> bool {
-        self.state.borrow_mut().gate.is_trusted()
+        Optimization::Gate.is_taken(self.state.borrow_mut().gate.is_trusted())
     }
 
     /// How often the connection was lost. State that the server keeps for it (a watch) holds only while this stays the same.
@@ -353,7 +358,7 @@ impl SharedConn {
         let (pending, written, room) = {
             let mut state = self.state.borrow_mut();
             state.join_sets();
-            state.join_runs();
+            state.join_runs(&self.counts);
             let written = state.written;
             state.written += state.out.len() as u64;
             state.out = SendBuffer::default();
@@ -438,7 +443,7 @@ impl SharedConn {
     fn poll_write(&self, stream: &mut ShardStream, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.state.borrow_mut();
         state.join_sets();
-        state.join_runs();
+        state.join_runs(&self.counts);
         if state.trust != Trust::Fresh && !state.may_write(stream, cx) || state.holds_requests() {
             return Poll::Pending;
         }
@@ -452,6 +457,7 @@ impl SharedConn {
                 Poll::Pending => return Poll::Pending,
             }
         }
+        debug_assert!(state.pending.back().is_none_or(|last| last.is_asked(state.written)), "every request that is owed a frame has left");
         state.gathered = 0;
         state.out.shed(KEPT_BYTES);
         let room = std::mem::take(&mut state.room);
@@ -484,14 +490,15 @@ impl State {
         self.written + self.out.len() as u64
     }
 
-    /// Puts `check` into the output, unless the last one has not left yet.
+    /// Puts `check` into the output, unless the last one has not left yet. Returns whether it did.
     #[inline(always)]
-    fn check_gate(&mut self, check: &[u8]) {
+    fn check_gate(&mut self, check: &[u8]) -> bool {
         self.join_sets();
-        let (written, end) = (self.written, self.end());
-        if self.gate.needs_check(written, end) {
+        let needs_check = self.gate.needs_check(self.written, self.end());
+        if needs_check {
             self.append(Due::Gate, 1, |out| out.extend_from_slice(check));
         }
+        needs_check
     }
 
     /// The server was a replica when it got the expected requests.
@@ -504,10 +511,12 @@ impl State {
         }
     }
 
+    #[inline(always)]
     fn append(&mut self, due: Due, frames: u32, write: impl FnOnce(&mut Vec<u8>)) {
         self.join_sets();
         let start = self.end();
         write(self.out.end());
+        debug_assert!(frames > 0 && self.end() > start, "frames are owed only for requests, and for each request");
         self.pending.push_back(Pending { due, frames, start });
     }
 

@@ -48,8 +48,9 @@ use super::link::Link;
 use super::reply_room::ReplyRoom;
 use super::shared::{FlushPolicy, ReplySink, SharedConn};
 use crate::command::{self, CommandSpec};
-use crate::metrics::WorkerMetrics;
+use crate::metrics::{Counter, WorkerMetrics};
 use crate::resp::Request;
+use crate::ways::Optimization;
 
 /// A connection for the writes of a worker to one participant; cheap to share inside its worker.
 pub struct WriteBatcher {
@@ -117,18 +118,26 @@ impl WriteBatcher {
     }
 
     /// Whether it accepts writes now. If it is not armed it arms itself for later writes.
+    #[inline(always)]
     pub fn is_ready(&self) -> bool {
         let mut state = self.state.borrow_mut();
         let is_ready = state.arming.accepts(self.conn.losses());
         if !is_ready && !state.arming.is_flying() {
-            if state.avoid.0 > 0 {
-                state.avoid.0 -= 1;
-            } else if state.gathered.is_empty() {
-                state.gathered.push_back(Batch::default());
-                state.wake();
-            }
+            self.prepare_watch(&mut state);
         }
         is_ready && !state.closed
+    }
+
+    /// Sends an empty batch, whose tail sets the watch, unless the gate was recently found closed.
+    #[cold]
+    fn prepare_watch(&self, state: &mut State) {
+        let pays = state.avoid.0 == 0;
+        state.avoid.0 = state.avoid.0.saturating_sub(1);
+        let is_taken = if self.takes_any { Optimization::Gate.is_taken(pays) } else { pays };
+        if is_taken && state.gathered.is_empty() {
+            state.gathered.push_back(Batch::default());
+            state.wake();
+        }
     }
 
     /// The number of commands in flight; `None` if no batch is.
@@ -231,6 +240,9 @@ impl WriteBatcher {
             state.waker = None;
             return Poll::Pending;
         }
+        assert_eq!(state.flying.commands(), 0, "the senders of the last batch have their answers before the next one leaves");
+        assert!(commands == 0 || state.arming == Arming::Armed(self.conn.losses()), "writes leave only under a watch on this socket");
+        self.counts.add(Counter::WayBatchedWrite, u64::from(self.takes_any && commands > 0));
         let Some(batch) = state.gathered.pop_front() else { return Poll::Pending };
         let (size, frames) = (batch.size(), state.arming.send(batch.replies(), &*self.guard));
         let may_need_delimiter = batch.may_need_delimiter;
@@ -305,6 +317,7 @@ impl WriteBatcher {
     }
 
     /// Takes in the next frame of the batch in flight. `whole` is the same frame, if it is large.
+    #[inline(always)]
     fn take_in(&self, frame: &[u8], whole: Option<&Bytes>) {
         let mut state = self.state.borrow_mut();
         // The senders may send again at once, so the state must not be borrowed then.

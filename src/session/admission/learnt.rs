@@ -41,7 +41,7 @@ impl Session {
             // Another session has just learnt the command.
             Ok(_) => {}
         }
-        self.admit_as(command::lookup(&request), request)
+        self.admit_as(command::lookup(&request), &request).map(|spec| Pending { spec, request })
     }
 
     /// Runs a command that names no keys.

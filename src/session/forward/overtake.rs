@@ -19,13 +19,14 @@ use crate::route::{self, Place, Route, Routed};
 use crate::session::Session;
 use crate::txn::path::{Batcher, InFlight, Path, Verdict};
 use crate::upstream::{LARGE_FRAME_BYTES, SharedConn, call_written};
+use crate::ways::Optimization;
 
 impl Session {
     /// Answers the reads in flight by way of the bypass connections, if it can. Otherwise they go on waiting.
     pub(in crate::session) async fn overtake(&self) {
         let small = (self.window.held_up_by() / SMALLER).clamp(LARGE_FRAME_BYTES, SMALL_BYTES_MAX);
-        // The client's last replies were large themselves.
-        if self.window.expected() >= small {
+        // It does not pay if the client's last replies were large themselves.
+        if !Optimization::Overtaking.is_taken(self.window.expected() < small) {
             return;
         }
         let is_needless = || {

@@ -1,10 +1,11 @@
 //! Hot path: reads a client's input into the right buffer, as far as the budget allows.
 
+use std::cell::RefMut;
 use std::io;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use tokio::io::AsyncReadExt;
 
 use super::Downstream;
@@ -52,17 +53,13 @@ impl Downstream {
         if self.sends_much {
             return self.poll_read_much(session, cx);
         }
-        let mut scratch = session.context.scratch.take();
-        if scratch.len() < READ_BYTES {
-            scratch = BytesMut::zeroed(SCRATCH_BYTES);
-        }
-        let read = poll_receive(self.stream.as_ref(), &mut scratch, cx);
+        let mut scratch = scratch(session);
+        let read = poll_receive(self.stream.as_ref(), &mut *scratch, cx);
         if let Poll::Ready(Ok(received)) = read {
             session.context.counts.add(Counter::BytesRead, received as u64);
             self.reads = self.reads.wrapping_add(1);
-            (self.input, self.sends_much) = (scratch.split_to(received), received >= READ_BYTES);
+            (self.input, self.sends_much) = (scratch.split(), received >= READ_BYTES);
         }
-        session.context.scratch.replace(scratch);
         read
     }
 
@@ -82,16 +79,14 @@ impl Downstream {
 
     /// Does the same for a client that speaks TLS. The scratch buffer contains what it sent, and `input` gets what that means.
     fn poll_read_tls(&mut self, session: &Session, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let mut scratch = session.context.scratch.take();
-        if scratch.len() < READ_BYTES {
-            scratch = BytesMut::zeroed(SCRATCH_BYTES);
-        }
+        let mut scratch = scratch(session);
         // A large request has room for its rest already. More would move it.
         let (before, room) = (self.input.len(), self.input.capacity() - self.input.len());
-        let most = if before == 0 { scratch.len() } else { room.clamp(READ_BYTES, scratch.len()) };
+        let most = if before == 0 { scratch.capacity() } else { room.clamp(READ_BYTES, scratch.capacity()) };
         let read = loop {
-            match poll_receive(self.stream.as_ref(), &mut scratch[..most], cx) {
-                Poll::Ready(Ok(received @ 1..)) => match session.window.decrypt(&scratch[..received], &mut self.input) {
+            scratch.clear();
+            match poll_receive(self.stream.as_ref(), &mut (&mut *scratch).limit(most), cx) {
+                Poll::Ready(Ok(1..)) => match session.window.decrypt(&scratch, &mut self.input) {
                     Ok(goes_on) => self.ended |= !goes_on,
                     Err(error) => break Poll::Ready(Err(error)),
                 },
@@ -102,13 +97,23 @@ impl Downstream {
                 break Poll::Ready(Ok(self.input.len() - before));
             }
         };
-        session.context.scratch.replace(scratch);
         if let Poll::Ready(Ok(received)) = read {
             session.context.counts.add(Counter::BytesRead, received as u64);
             self.reads = self.reads.wrapping_add(1);
         }
         read
     }
+}
+
+/// The worker's scratch buffer: empty, and with room for a read.
+#[inline(always)]
+fn scratch(session: &Session) -> RefMut<'_, BytesMut> {
+    let mut scratch = session.context.scratch.borrow_mut();
+    scratch.clear();
+    if scratch.capacity() < READ_BYTES {
+        *scratch = BytesMut::with_capacity(SCRATCH_BYTES);
+    }
+    scratch
 }
 
 /// The least room to read into.

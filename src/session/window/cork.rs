@@ -11,6 +11,8 @@ use std::rc::Weak;
 use std::time::Duration;
 
 use super::{Inner, Window};
+use crate::metrics::Counter;
+use crate::ways::Optimization;
 
 /// What a window knows of its last burst.
 pub(super) struct Cork {
@@ -64,7 +66,8 @@ impl Inner {
         if self.base + self.entries.len() as u64 != self.cork.end {
             return false;
         }
-        if self.cork.wait == Wait::NotBegun {
+        if self.cork.wait == Wait::NotBegun && Optimization::Corking.is_allowed() {
+            self.counts.count(Counter::WayCorking);
             self.cork.wait = Wait::Listed;
             list(Weak::clone(&self.cork.window), self.cork.end);
         }

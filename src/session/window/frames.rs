@@ -5,10 +5,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::early::EarlyReply;
 use super::output::Output;
 use super::{Entry, Inner, Sent, State, Window};
 use crate::metrics::Counter;
-use crate::resp::{Proto, ReplyWriter, error_reply, to_owned_frame};
+use crate::resp::{Proto, ReplyWriter, error_reply};
 use crate::session::{pubsub, rescue};
 use crate::txn::path::{Pipelined, Reader, Verdict, is_redirect};
 use crate::upstream::reply_room::ReplyRoom;
@@ -27,11 +28,12 @@ impl Inner {
     }
 
     /// Handles a frame for the entry at `index`.
+    #[inline(always)]
     fn frame(&mut self, index: usize, frame: &[u8]) {
         match &mut self.entries[index].state {
             State::Sent(reader) => match reader.read(frame) {
                 None => {}
-                Some(Verdict::Done(start)) => self.done(index, &frame[start..]),
+                Some(Verdict::Done(start)) => self.complete(index, &frame[start..]),
                 Some(Verdict::Failed(error)) => self.done(index, &error),
                 Some(Verdict::Locked | Verdict::Redirected) => self.send_again(index),
             },
@@ -59,6 +61,7 @@ impl Inner {
 
     /// Passes the reply of a transaction's next command to the client. `append` appends it.
     fn element(&mut self, index: usize, frame: &[u8], append: impl FnOnce(&mut Output)) {
+        debug_assert_eq!(index, 0, "EXEC stays at the head of the window");
         let Inner { entries, out, counts, .. } = self;
         let State::Exec { commands, seen } = &mut entries[index].state else { return };
         if *seen == 0 {
@@ -77,7 +80,15 @@ impl Inner {
         }
     }
 
+    /// [`complete`](Self::complete) for the rare callers, which need no copy of its code.
+    #[inline(never)]
     pub(super) fn done(&mut self, index: usize, reply: &[u8]) {
+        self.complete(index, reply);
+    }
+
+    /// Gives the entry at `index` its `reply`.
+    #[inline(always)]
+    fn complete(&mut self, index: usize, reply: &[u8]) {
         if !self.counts_for(index, reply) {
             return;
         }
@@ -88,7 +99,8 @@ impl Inner {
             self.base += 1;
             self.advance();
         } else {
-            self.keep(index, to_owned_frame(reply));
+            let reply = self.early.keep(reply);
+            self.keep(index, reply);
         }
     }
 
@@ -97,7 +109,7 @@ impl Inner {
             return self.send_again(index);
         }
         if self.counts_for(index, &reply) {
-            self.keep(index, reply);
+            self.keep(index, reply.into());
             self.advance();
             self.leaves();
         }
@@ -121,7 +133,8 @@ impl Inner {
         true
     }
 
-    fn keep(&mut self, index: usize, reply: Bytes) {
+    #[inline(always)]
+    fn keep(&mut self, index: usize, reply: EarlyReply) {
         self.held += reply.len();
         self.entries[index].state = State::Done(reply);
     }
@@ -140,6 +153,7 @@ impl Inner {
                 && entry.pipelined().came_too_early(std::iter::once(repeated))
             {
                 self.held = self.held.saturating_sub(reply.len());
+                self.early.discard(reply);
                 entry.state = State::Again;
             }
         }
@@ -148,6 +162,7 @@ impl Inner {
     /// Notes that no more frames come for the entry.
     #[inline(always)]
     fn close(&mut self, index: usize) {
+        debug_assert!(!matches!(self.entries[index].state, State::Done(_) | State::Again), "an entry ends only once");
         self.open -= 1;
         let Entry { place, class, ref sent, .. } = self.entries[index];
         self.sent -= sent.as_ref().map_or(0, Sent::size);
@@ -168,7 +183,7 @@ impl Inner {
     fn move_complete(&mut self) {
         while let Some(Entry { state: State::Done(reply), .. }) = self.entries.front_mut() {
             self.held = self.held.saturating_sub(reply.len());
-            self.out.append(std::mem::take(reply));
+            self.early.pass_on(reply, &mut self.out);
             self.entries.pop_front();
             self.base += 1;
         }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{Entry, Sent, State, Window};
+use crate::metrics::Counter;
 use crate::resp::Request;
 use crate::route::Place;
 use crate::txn::path::Reader;
@@ -42,6 +43,8 @@ impl Window {
         if inner.again || inner.open as usize != replies.len() {
             return false;
         }
+        assert_eq!(inner.writes, 0, "only reads overtake");
+        inner.counts.count(Counter::WayOvertaking);
         // Complete replies at the head leave at once, so the head is always the next open read.
         replies.iter().for_each(|reply| inner.done(0, reply));
         true

@@ -33,7 +33,7 @@ impl Window {
             None if queue.is_empty() => out.end().extend_from_slice(&frame),
             None => {
                 *held += frame.len();
-                queue.push_back(Entry { state: State::Done(frame), class: RequestClass::Read, place: None, sent: None });
+                queue.push_back(Entry { state: State::Done(frame.into()), class: RequestClass::Read, place: None, sent: None });
             }
         }
         let waiting = inner.out.len() + inner.held + inner.withheld.as_ref().map_or(0, Vec::len);

@@ -25,7 +25,22 @@ pub(super) struct Input {
     large: Option<Box<LargeReply>>,
     congestion: Option<Congestion>,
     /// Sinks that got frames since the last [`settled`](ReplySink::settled).
-    given: Vec<Rc<dyn ReplySink>>,
+    given: Given,
+}
+
+#[derive(Default)]
+struct Given(Vec<Rc<dyn ReplySink>>);
+
+impl Given {
+    /// Notes that `sink` got a frame.
+    #[inline(always)]
+    fn note(&mut self, sink: Option<Rc<dyn ReplySink>>) {
+        let Some(sink) = sink else { return };
+        // Replies to one session's requests mostly come together.
+        if !self.0.last().is_some_and(|last| Rc::ptr_eq(last, &sink)) {
+            self.0.push(sink);
+        }
+    }
 }
 
 /// A reply.
@@ -83,19 +98,9 @@ const READ_BYTES: usize = 32 * 1024;
 pub const LARGE_FRAME_BYTES: usize = 64 * 1024;
 
 impl Input {
-    /// Notes that `sink` got a frame.
-    #[inline(always)]
-    fn given_to(&mut self, sink: Option<Rc<dyn ReplySink>>) {
-        let Some(sink) = sink else { return };
-        // Replies to one session's requests mostly come together.
-        if !self.given.last().is_some_and(|last| Rc::ptr_eq(last, &sink)) {
-            self.given.push(sink);
-        }
-    }
-
     /// Tells the sinks that all frames of this read were delivered.
     pub(super) fn settle(&mut self) {
-        self.given.drain(..).for_each(|sink| sink.settled());
+        self.given.0.drain(..).for_each(|sink| sink.settled());
     }
 }
 
@@ -156,7 +161,7 @@ impl SharedConn {
             Arrived::Kept(frame) => self.mend(frame, &mut input.scanner)?,
             Arrived::Dropped(len) => self.hand_on(Frame::Dropped(len))?,
         };
-        input.given_to(sink);
+        input.given.note(sink);
         Poll::Ready(Ok(()))
     }
 
@@ -177,39 +182,37 @@ impl SharedConn {
 
     /// Delivers every complete frame in the read buffer.
     fn deliver(&self, input: &mut Input) -> Result<(), Desync> {
-        let mut done = 0;
+        let Input { buf, scanner, large, congestion, given } = input;
+        let mut rest = &buf[..];
         // Requests that sinks send meanwhile cannot have their replies in this buffer.
         let has_cuts = !self.state.borrow().cuts.is_empty();
-        while done < input.buf.len() {
-            if has_cuts && !input.scanner.has_cut() {
-                input.scanner.expect(self.next_cut());
+        while let [kind, ..] = *rest {
+            if has_cuts && !scanner.has_cut() {
+                scanner.expect(self.next_cut());
             }
-            let len = match input.scanner.scan(&input.buf[done..]) {
-                Ok(Some(len)) => len,
-                // No reply is expected. The next request would take this beginning of a frame for its own reply.
-                Ok(None) if input.buf[done] != b'>' && !self.state.borrow().awaits_reply() => return Err(Desync::unasked()),
-                Ok(None) => {
-                    if input.buf[done] != b'>' {
-                        self.state.borrow_mut().part_arrived();
+            let Some(len) = scanner.scan(rest)? else {
+                if kind != b'>' {
+                    let mut state = self.state.borrow_mut();
+                    // Otherwise the next request would take this beginning of a frame for its own reply.
+                    if !state.awaits_reply() {
+                        return Err(Desync::unasked());
                     }
-                    if input.buf.len() - done + input.scanner.needed() >= LARGE_FRAME_BYTES {
-                        input.large = Some(self.begin_large(&input.buf[done..], input.scanner.needed()));
-                        input.congestion.get_or_insert_with(|| Congestion::new(self.state.borrow().end())).goes_on = true;
-                        done = input.buf.len();
-                    }
-                    break;
+                    state.part_arrived();
                 }
-                Err(error) => return Err(error.into()),
+                if rest.len() + scanner.needed() >= LARGE_FRAME_BYTES {
+                    *large = Some(self.begin_large(std::mem::take(&mut rest), scanner.needed()));
+                    congestion.get_or_insert_with(|| Congestion::new(self.state.borrow().end())).goes_on = true;
+                }
+                break;
             };
-            let frame = &input.buf[done..done + len];
-            let sink = match frame[0] == b'>' || input.scanner.has_cut() {
-                true => self.mend(frame.into(), &mut input.scanner)?,
+            let frame;
+            (frame, rest) = rest.split_at(len);
+            given.note(match kind == b'>' || scanner.has_cut() {
+                true => self.mend(frame.into(), scanner)?,
                 false => self.hand_on(Frame::Small(frame))?,
-            };
-            input.given_to(sink);
-            done += len;
+            });
         }
-        input.buf.advance(done);
+        buf.advance(buf.len() - rest.len());
         Ok(())
     }
 

@@ -17,10 +17,12 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::{Condition, Due, LARGE_FRAME_BYTES, ReplySink, SharedConn, State};
+use crate::metrics::{Counter, WorkerMetrics};
 use crate::resp::{ReplyScanner, Request, write_head};
 use crate::upstream::UpstreamError;
 use crate::upstream::batch::{BYTES_MAX, COMMANDS_MAX, FIRST, KEPT_BYTES, array_of};
 use crate::upstream::reply_room::{CommonFrame, ReplyRoom};
+use crate::ways::Optimization;
 
 /// The script that carries out runs.
 pub struct RunScript {
@@ -84,8 +86,8 @@ impl SharedConn {
             return senders(&commands.collect::<Vec<_>>()).for_each(|sender| sender.sink.gated(sender.ticket));
         }
         self.gather(Rc::clone(sink), 0, |state, _| {
-            if state.runs.commands.len() >= COMMANDS_MAX || state.runs.size() >= BYTES_MAX {
-                state.join_runs();
+            if state.runs.commands.len() >= COMMANDS_MAX || state.runs.size() >= BYTES_MAX || !Optimization::Runs.is_allowed() {
+                state.join_runs(&self.counts);
             }
             let runs = &mut state.runs;
             runs.script = Some(script);
@@ -104,14 +106,16 @@ impl Runs {
 impl State {
     /// Moves the buffered runs into the output.
     #[inline]
-    pub(super) fn join_runs(&mut self) {
+    pub(super) fn join_runs(&mut self, counts: &WorkerMetrics) {
         if let Some(script) = self.runs.script.take() {
-            self.write_runs(script);
+            self.write_runs(script, counts);
         }
     }
 
-    fn write_runs(&mut self, script: &RunScript) {
+    fn write_runs(&mut self, script: &RunScript, counts: &WorkerMetrics) {
         let runs = &mut self.runs;
+        debug_assert!(!runs.commands.is_empty() && runs.args >= runs.commands.len(), "a call has commands, and words for each");
+        counts.add(Counter::WayRun, u64::from(senders(&runs.commands).nth(1).is_some()));
         let (mut bytes, args, loads) = (std::mem::take(&mut runs.bytes), std::mem::take(&mut runs.args), runs.is_forgotten.take());
         let call =
             Call { commands: runs.commands.drain(..).collect(), is_loading: Cell::new(loads), is_forgotten: Rc::clone(&runs.is_forgotten) };

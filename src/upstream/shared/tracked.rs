@@ -9,9 +9,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::{Condition, Due, ReplySink, SharedConn};
+use crate::metrics::Counter;
 use crate::resp::{EXEC, MULTI, Proto, Request, Value};
 use crate::slot::Slot;
 use crate::upstream::{FreeSlots, UpstreamError};
+use crate::ways::Optimization;
 
 /// What lives as long as one socket does.
 #[derive(Default)]
@@ -57,6 +59,7 @@ impl SharedConn {
     /// Asks for the `gate` of `slot`, unless that was done lately.
     pub(in crate::upstream) fn track(self: &Rc<Self>, slot: Slot, gate: fn(Slot) -> Bytes) {
         let Some(is_first) = self.state.borrow_mut().tracked.ask(slot) else { return };
+        self.counts.count(Counter::WayTrackedRead);
         let (gate, mut requests) = (gate(slot), Vec::new());
         // A node remembers closed connections until the key changes, and a gate may never do so.
         if is_first && fastrand::u32(..CLOSED_KEPT) == 0 {
@@ -102,7 +105,7 @@ impl Tracked {
     }
 
     fn ask(&mut self, slot: Slot) -> Option<bool> {
-        if self.is_refused { None } else { self.slots.ask(slot) }
+        if self.is_refused || !Optimization::TrackedReads.is_allowed() { None } else { self.slots.ask(slot) }
     }
 
     /// Must be called regularly.

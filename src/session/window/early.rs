@@ -1,0 +1,102 @@
+//! Hot path: the replies that wait for an earlier one.
+//!
+//! With two shards, half of a pipeline's replies arrive out of turn. The small ones share one buffer, which saves an allocation for each.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::output::Output;
+
+/// A complete reply that is not at the head of the window.
+pub(super) enum EarlyReply {
+    /// Its place in [`EarlyReplies`].
+    Copied(Range<usize>),
+    /// It has memory of its own.
+    Owned(Bytes),
+}
+
+/// The small early replies of one window. The buffer exists only while one of them waits.
+#[derive(Default)]
+pub(super) struct EarlyReplies {
+    bytes: Vec<u8>,
+    /// How many of the copied replies still wait.
+    waiting: usize,
+}
+
+impl EarlyReply {
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::Copied(range) => range.len(),
+            Self::Owned(reply) => reply.len(),
+        }
+    }
+}
+
+impl From<Bytes> for EarlyReply {
+    fn from(reply: Bytes) -> Self {
+        Self::Owned(reply)
+    }
+}
+
+impl EarlyReplies {
+    /// Keeps a copy of `reply`, until it is [passed on](Self::pass_on) or [discarded](Self::discard).
+    #[inline(always)]
+    pub(super) fn keep(&mut self, reply: &[u8]) -> EarlyReply {
+        let start = self.bytes.len();
+        if start + reply.len() > BYTES_MAX {
+            return Bytes::copy_from_slice(reply).into();
+        }
+        if start == 0 {
+            self.bytes = Vec::with_capacity(FIRST_BYTES);
+        }
+        self.bytes.extend_from_slice(reply);
+        self.waiting += 1;
+        EarlyReply::Copied(start..self.bytes.len())
+    }
+
+    /// Appends `reply` to `out`.
+    #[inline(always)]
+    pub(super) fn pass_on(&mut self, reply: &mut EarlyReply, out: &mut Output) {
+        match reply {
+            EarlyReply::Copied(range) => out.end().extend_from_slice(&self.bytes[range.clone()]),
+            EarlyReply::Owned(reply) => out.append(std::mem::take(reply)),
+        }
+        self.discard(reply);
+    }
+
+    /// Notes that `reply` no longer waits.
+    #[inline(always)]
+    pub(super) fn discard(&mut self, reply: &EarlyReply) {
+        if let EarlyReply::Copied(_) = reply {
+            self.waiting -= 1;
+            if self.waiting == 0 {
+                self.bytes = Vec::new();
+            }
+        }
+    }
+}
+
+/// The allocator keeps free blocks up to this size at hand.
+const FIRST_BYTES: usize = 1024;
+
+/// Replies that have left keep their room until the last one has. The clients' budget does not count that room, so it is small.
+const BYTES_MAX: usize = 4 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_leave_in_any_order_and_the_last_frees_the_buffer() {
+        let (mut early, mut out) = (EarlyReplies::default(), Output::default());
+        let [mut first, second, mut large, mut third] = [&b"1"[..], b"2", &[b'x'; BYTES_MAX], b"3"].map(|reply| early.keep(reply));
+        assert!(matches!(large, EarlyReply::Owned(_)));
+        early.pass_on(&mut third, &mut out);
+        early.discard(&second);
+        early.pass_on(&mut first, &mut out);
+        assert_eq!((&out.end()[..], early.bytes.capacity()), (&b"31"[..], 0));
+        early.pass_on(&mut large, &mut out);
+        assert_eq!(out.len(), 2 + BYTES_MAX);
+    }
+}
