@@ -273,8 +273,7 @@ pub struct TransactionConfig {
     pub watch_keys_max: usize,
     /// How long a client that watches a key goes first before others that contend for it; zero switches that off.
     pub watch_turn: Duration,
-    /// With so many EXECs with WATCH under way over the same shards, watches share connections and EXECs form groups, if they
-    /// conflict or the worker is busy. Zero is never, and one is always.
+    /// Has no effect. Files of earlier versions set it.
     pub track_watches_from: usize,
     /// Run cross-shard transactions although a shard's `allkeys-*` policy may evict their records and locks.
     pub allow_eviction: bool,

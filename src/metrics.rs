@@ -340,7 +340,7 @@ counters! {
     WatchAborts = "weft_watch_aborts_total";
     /// One of these happened because the watch was lost with its connection, server or slot.
     WatchesLost = "weft_watches_lost_total";
-    /// A WATCH shared the connection on which a server tracks keys.
+    /// Stays zero: earlier versions let WATCH loops share a connection, and dashboards may still ask.
     WatchesTracked = "weft_watches_tracked_total";
     /// A command met a lock and waited.
     LockWaits = "weft_lock_waits_total";

@@ -10,7 +10,6 @@
 //!   of transactions.
 //! - **Listeners**, where they are needed: [`Subscriber`] receives messages of a node's channels. [`InvalidationConn`] hears which keys
 //!   change, [`KeyTrackingConn`] does so for certain keys only. Each client of MONITOR has a [`MonitorConn`].
-//! - [`WatchConn`] has a node track the watched keys of many clients.
 //! - [`ReplicaWaitConn`] waits for a node's replicas.
 //!
 //! Replies cannot be mixed up. A connection answers in order, and each request announces how many frames will answer it. Whatever breaks
@@ -47,8 +46,6 @@ mod set;
 mod shared;
 mod step_batcher;
 mod subscriber;
-mod tracked_keys;
-mod watch_conn;
 mod write_batcher;
 
 pub use call::{call, call_armed, call_dedicated, call_noting, call_written, needs_own_conn, read_node};
@@ -72,6 +69,4 @@ pub use set::Upstreams;
 pub use shared::{Coding, Gate, LARGE_FRAME_BYTES, ReplySink, RunScript, SharedConn};
 pub use step_batcher::{Names, StepBatcher, WatchedRecord};
 pub use subscriber::{MessageSink, Subscriber, Topic, TopicKind};
-pub use tracked_keys::{Mark, TrackedKeys};
-pub use watch_conn::{Begun, WatchConn, has_only};
 pub use write_batcher::{WriteBatcher, arming};

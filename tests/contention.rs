@@ -3,7 +3,6 @@
 
 mod lanes;
 mod last_agent;
-mod tracked;
 mod watching;
 
 use std::collections::BTreeSet;

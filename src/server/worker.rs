@@ -304,7 +304,7 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
         ticks.tick().await;
         let now = Instant::now();
         let load = meter.read(now);
-        context.engine.tick(now, load);
+        context.engine.tick(now);
         pulse.beat();
         context.placement.review(index, load, &context.active_clients);
         context.resting.look();

@@ -32,7 +32,7 @@ use crate::slot::Slot;
 use crate::topology::ShardId;
 use crate::txn::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::watch::Watch;
-use crate::txn::{ContentionHint, ExecError, Executed, PendingAcks};
+use crate::txn::{ExecError, Executed, PendingAcks};
 use crate::upstream::{ReplySink, WriteBatcher};
 
 impl Session {
@@ -320,7 +320,7 @@ impl Session {
             Some(watch) => context.engine.recall(watch).await,
             None => None,
         };
-        let mut contention_hint =
+        let contention_hint =
             watch.as_ref().map(|watch| context.engine.contention_hint(watch, queue.elements.iter().flat_map(Element::written)));
         let own_scripts = context.learn_own_scripts(&queue).await;
         let executed = if let Some(broken) = broken {
@@ -331,7 +331,7 @@ impl Session {
         } else {
             // Only a transaction of nothing but writes may be acknowledged early. Other commands are answered when everything is done.
             let unsettled = queue.is_spread_write().then(|| self.unsettled()).flatten();
-            self.exec_queued(&queue, watch, contention_hint.as_mut(), unsettled).await
+            self.exec_queued(&queue, watch, unsettled).await
         };
         if let Some(mut contention_hint) = contention_hint {
             contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));
@@ -371,7 +371,6 @@ impl Session {
         &self,
         queue: &Queue,
         mut watch: Option<Watch>,
-        hint: Option<&mut ContentionHint>,
         unsettled: Option<Rc<PendingAcks>>,
     ) -> Result<Executed, ExecError> {
         let context = &self.context;
@@ -393,9 +392,7 @@ impl Session {
         }
         let (engine, proto) = (&context.engine, self.client.proto());
         let exec = async |_: &mut _| match watch {
-            Some(watch) => {
-                engine.exec_watching(commands, watch, hint.unwrap_or(&mut ContentionHint::default()), proto, unsettled.as_ref()).await
-            }
+            Some(watch) => engine.exec_watching(commands, watch, proto, unsettled.as_ref()).await,
             None => engine.exec(commands, proto, unsettled.as_ref()).await,
         };
         let mut executed = context.writing(&mut &*queue, exec).await;

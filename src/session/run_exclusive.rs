@@ -264,7 +264,7 @@ impl Session {
         if !self.watch_kept.try_set(kept + weight::of_watch(&request, keys.len())) {
             return self.reply(|reply| reply.error(error_reply::TOO_MUCH_KEPT));
         }
-        match context.engine.watch(&mut self.watch, keys, &mut self.contention_hint, self.client.proto()).await {
+        match context.engine.watch(&mut self.watch, keys, &self.contention_hint, self.client.proto()).await {
             Ok(()) => self.reply(|reply| reply.simple("OK")),
             Err(error) => self.deliver(Err(error)),
         }

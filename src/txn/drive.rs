@@ -10,7 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::admission::LockWaitBudget;
-use super::attempt::{Redirect, Target};
+use super::attempt::Redirect;
 use super::durable::Confirmation;
 use super::engine::Engine;
 use super::failpoint::{self, Deed, Moment};
@@ -22,7 +22,6 @@ use super::protocol::{
 };
 use super::state::Event;
 use super::watch::at_once::Renewable;
-use super::watch::group::GroupWatch;
 use super::watch::{Fate, Watching};
 use crate::metrics::{Counter, ONE_IN, Timed};
 use crate::resp::{Frame, Proto};
@@ -43,8 +42,6 @@ pub(super) struct ParticipantDriver {
     watching: RefCell<Option<Box<Watching>>>,
     /// The watch at this participant, if prepare consumes it although keys may be locked.
     renewable: Option<Box<Renewable>>,
-    /// The watch of a group at this participant's shard, which prepare needs.
-    pub(super) group_watch: Option<Rc<GroupWatch>>,
     /// Try prepare without a script first: the keys are probably free.
     eager: Cell<bool>,
     /// The transaction holds the keys already.
@@ -81,7 +78,6 @@ impl ParticipantDriver {
             agent: None,
             watching: RefCell::default(),
             renewable: None,
-            group_watch: None,
             eager: Cell::new(false),
             is_held: false,
             is_foreign: false,
@@ -250,7 +246,7 @@ impl ParticipantDriver {
     ) -> Result<T, Event> {
         let target = engine.target(&self.batch.participant, self.ask.take()).ok_or_else(|| unreachable(at, step))?;
         self.reached.replace(Some(Rc::clone(target.node())));
-        let result = self.call(&target, proto, step, Script::of(step, self.full.get()), request).await;
+        let result = target.eval(proto, Script::of(step, self.full.get()), request).await;
         self.run.replace(target.run());
         match result {
             Ok(reply) => read(&reply).map_err(|refusal| self.refused(engine, at, step, refusal)),
@@ -258,22 +254,6 @@ impl ParticipantDriver {
             // The shard has another server, which the next attempt reaches.
             Err(UpstreamError::NotSent) if target.node().is_closed() => Err(Event::Refused(at, step, Refusal::try_again())),
             Err(UpstreamError::NotSent) => Err(unreachable(at, step)),
-        }
-    }
-
-    /// Sends `request`, which calls `script` for `step`. A prepare goes under the group's watch, if there is one.
-    async fn call(&self, target: &Target, proto: Proto, step: Step, script: Script, request: &impl Frame) -> Result<Bytes, UpstreamError> {
-        let Some(watch) = self.group_watch.as_ref().filter(|_| step == Step::Prepare) else {
-            return target.eval(proto, script, request).await;
-        };
-        match Box::pin(watch.eval(target.node(), script, request)).await {
-            Conditional::Ran(reply) => Ok(reply),
-            // Each member finds the reason by its own watch.
-            Conditional::Changed | Conditional::Lost | Conditional::Refused(_) => Ok(Bytes::from_static(b"-TRYAGAIN\r\n")),
-            doubt @ (Conditional::Unknown | Conditional::Unwatched) => {
-                self.unwatched.set(doubt == Conditional::Unwatched);
-                Err(UpstreamError::MaybeApplied)
-            }
         }
     }
 
@@ -288,7 +268,6 @@ impl ParticipantDriver {
 
     async fn prepare(&self, engine: &Engine, terms: &Terms, at: usize) -> Result<Event, Event> {
         if self.eager.take()
-            && self.group_watch.is_none()
             && let Some(answer) = self.prepare_plainly(engine, terms, at).await
         {
             return answer;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use tokio::task::{JoinSet, yield_now};
 
-use super::admission::{ContentionHint, Groups, Latches, Permits, group_commit};
+use super::admission::{Groups, Latches, Permits, group_commit};
 use super::attempt::{Attempt, Redirect};
 use super::coordinator::Parts;
 use super::coordinator::anchor::NAMED_MAX;
@@ -26,7 +26,6 @@ use super::watch::Watch;
 use super::watch::expiry::without_revivals;
 use super::watch::lot::Lots;
 use super::watch::parking::Thinking;
-use super::watch::tracked::Crowds;
 use crate::config::{Config, Current, TransactionConfig};
 use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
@@ -52,15 +51,12 @@ pub struct Engine {
     pub(super) latches: Arc<Latches>,
     /// Limits how many transactions over the same shards run at once.
     pub(super) permits: Permits,
-    /// The same for groups of watchers. They wait with their latches, which other groups wait for with their permits.
-    pub(super) watchers_permits: Permits,
     /// Groups of transactions that wait together for a group commit.
     pub(super) groups: Groups,
     pub(super) recent: RefCell<group_commit::Recent>,
     /// The watches that may be parked, and the connections that parked ones share.
     pub(super) thinking: Thinking,
     pub(super) lots: Lots,
-    pub(super) crowds: Crowds,
     /// Committed transactions whose records will be deleted.
     pub(super) forgettable: RefCell<Forgettable>,
     /// The nodes whose replicas confirmed everything when the node was last asked.
@@ -108,12 +104,10 @@ impl Engine {
             resolving: RefCell::default(),
             latches,
             permits: Permits::default(),
-            watchers_permits: Permits::default(),
             groups: RefCell::default(),
             recent: RefCell::default(),
             thinking: Thinking::default(),
             lots: Lots::default(),
-            crowds: Crowds::default(),
             forgettable: RefCell::default(),
             confirming: RefCell::default(),
             next_flush: Cell::new(tokio::time::Instant::now()),
@@ -138,12 +132,11 @@ impl Engine {
         self.now.get()
     }
 
-    /// Sets the time, and the worker's `load` in thousandths of a core. To be called a few times a second.
-    pub fn tick(&self, now: Instant, load: u32) {
+    /// Sets the time. To be called a few times a second.
+    pub fn tick(&self, now: Instant) {
         self.now.set(now);
         self.park_due(now);
         self.recent.take();
-        self.crowds.review(now, load);
         let mut tasks = self.tasks.borrow_mut();
         while tasks.try_join_next().is_some() {}
     }
@@ -260,7 +253,7 @@ impl Engine {
         if denial::is_denial(&reply) { Err(ExecError::Refused(reply)) } else { Ok(()) }
     }
 
-    /// Like [`exec`](Self::exec), if no key of `watch` has changed. It notes in `hint` how the client should watch next time.
+    /// Like [`exec`](Self::exec), if no key of `watch` has changed.
     ///
     /// # Errors
     /// See [`ExecError`].
@@ -268,7 +261,6 @@ impl Engine {
         self: &Rc<Self>,
         mut commands: Vec<Routed>,
         watch: Watch,
-        hint: &mut ContentionHint,
         proto: Proto,
         client: Option<&Rc<PendingAcks>>,
     ) -> Result<Executed, ExecError> {
@@ -279,7 +271,7 @@ impl Engine {
             revived = revivals.len();
             commands.splice(..0, revivals);
         }
-        let executed = self.exec_if_unchanged(commands, watch, hint, proto, client).await?;
+        let executed = self.exec_if_unchanged(commands, watch, proto, client).await?;
         Ok(if revived > 0 { Box::pin(without_revivals(executed, revived)).await } else { executed })
     }
 
@@ -288,7 +280,6 @@ impl Engine {
         self: &Rc<Self>,
         commands: Vec<Routed>,
         mut watch: Watch,
-        hint: &mut ContentionHint,
         proto: Proto,
         client: Option<&Rc<PendingAcks>>,
     ) -> Result<Executed, ExecError> {
@@ -302,21 +293,6 @@ impl Engine {
         let mut parts = divide(commands);
         for (place, keys) in watch.places() {
             parts.entry(*place).or_default().watched.extend(keys.iter().cloned());
-        }
-        let joins = parts.len() > 1 && group_commit::joins(&parts, proto);
-        let crowd = joins.then(|| self.crowds.enter(group_commit::databases(&parts), self.config.track_watches_from, self.now()));
-        hint.tracks = hint.wrote_all && crowd.as_ref().is_some_and(|(_, is_large)| *is_large);
-        // Transactions that wait for the same keys are no company for each other.
-        let _crowd = crowd.filter(|_| !self.latches.is_any_held(&self.latches.wanted(&parts)));
-        if !watch.tracked.is_empty() {
-            watch.expected = None;
-            let shared = Rc::new(parts);
-            if let Some(executed) = self.exec_tracked(&shared, &watch, joins, proto).await? {
-                return Ok(executed);
-            }
-            // Groups fail as a whole, so they had better be smaller while that happens.
-            hint.tracks = false;
-            return Box::pin(self.exec_holding(Rc::unwrap_or_clone(shared), watch, proto, client)).await;
         }
         if let Some((place, part)) = parts.first_key_value().filter(|_| path == Some(Path::Scripted) && parts.len() == 1)
             && let Some(watching) = watch.take_apart(*place)

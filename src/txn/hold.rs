@@ -318,18 +318,16 @@ impl Hold {
         }
         // A prepare vouches for the watch of its own participant only. All other watches are asked first.
         match watch {
-            Some(watch) if !watch.is_empty() => {
-                match watch.ask(&self.engine.upstreams, self.terms.tid, |places| self.locks_of(places)).await {
-                    Fate::Unchanged => {}
-                    fate => {
-                        if fate == Fate::Lost {
-                            self.engine.watch_lost();
-                        }
-                        self.release().await;
-                        return Ok(Some(Executed::WatchBroken));
+            Some(watch) if !watch.is_empty() => match watch.ask(self.terms.tid, |places| self.locks_of(places)).await {
+                Fate::Unchanged => {}
+                fate => {
+                    if fate == Fate::Lost {
+                        self.engine.watch_lost();
                     }
+                    self.release().await;
+                    return Ok(Some(Executed::WatchBroken));
                 }
-            }
+            },
             _ => {}
         }
         // The transaction has its place in the order, so keys that it only read can be released.

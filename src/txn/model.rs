@@ -44,7 +44,6 @@ mod isolation;
 mod shard;
 mod symmetry;
 mod tracked;
-mod tracked_watch;
 mod world;
 
 use stateright::DiscoveryClassification::Counterexample;

@@ -1,5 +1,5 @@
-//! WATCH (protocol §6): Redis's own WATCH, on a connection to each shard that the client has for itself. Clients share
-//! connections while many of them think (`parking`), or run WATCH loops over several participants (`tracked`, `group`).
+//! WATCH (protocol §6): Redis's own WATCH, on a connection to each shard that the client has for itself. Idle watches
+//! share one only where connections run out (`parking`).
 //!
 //! # Guarantee
 //!
@@ -24,22 +24,19 @@
 pub(super) mod at_once;
 mod at_one;
 pub(super) mod expiry;
-pub(super) mod group;
 pub(super) mod lot;
 pub(super) mod parking;
 mod protection;
-pub(super) mod tracked;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use tokio::time::Instant;
 
 use self::parking::Away;
-use self::tracked::{Expected, Tracked};
 use super::admission::{ContentionHint, QueueTicket};
 use super::attempt::Redirect;
 use super::engine::{Engine, Executed};
@@ -53,15 +50,12 @@ use crate::metrics::Counter;
 use crate::resp::{EXEC, Frame, MULTI, Proto, Request};
 use crate::route::{Place, Site};
 use crate::topology::ShardId;
-use crate::upstream::{Leased, UpstreamError, Upstreams, read_node};
+use crate::upstream::{Leased, UpstreamError, Upstreams};
 
 /// The watched keys of a client. Dropping it is UNWATCH. EXEC needs [`Engine::recall`] first.
 #[derive(Default)]
 pub struct Watch {
     connections: Vec<Watching>,
-    pub(super) tracked: Vec<Tracked>,
-    /// Present from the first tracked key until EXEC.
-    pub(super) expected: Option<Expected>,
     /// Connections that may be parked, and what is known of those that did not come back.
     away: Option<Rc<Away>>,
     fate: Fate,
@@ -94,7 +88,7 @@ impl Watch {
 
     /// Whether it has no keys left to ask for.
     pub fn is_empty(&self) -> bool {
-        self.connections.is_empty() && self.tracked.is_empty()
+        self.connections.is_empty()
     }
 
     /// The watched keys.
@@ -104,8 +98,7 @@ impl Watch {
 
     /// The participants with their watched keys; a participant may occur several times.
     pub(super) fn places(&self) -> impl Iterator<Item = (&Place, &[Bytes])> {
-        let own = self.connections.iter().flat_map(|watching| &watching.keys).map(|(place, names)| (place, &names[..]));
-        own.chain(self.tracked.iter().map(|tracked| (&tracked.place, &tracked.names[..])))
+        self.connections.iter().flat_map(|watching| &watching.keys).map(|(place, names)| (place, &names[..]))
     }
 
     /// Its place in the WATCH queue, if it has one.
@@ -135,7 +128,7 @@ impl Watch {
         if std::mem::replace(&mut self.placement, map.moves().placement) != self.placement
             && (self.is_lost(upstreams) || self.keys().any(|(place, key)| Place::of(&map, place.db, key) != Some(*place)))
         {
-            (self.fate, self.connections, self.tracked) = (self.fate.max(Fate::Lost), Vec::new(), Vec::new());
+            (self.fate, self.connections) = (self.fate.max(Fate::Lost), Vec::new());
         }
     }
 
@@ -149,20 +142,13 @@ impl Watch {
     ///
     /// The locks must be at the node that watches. A hold follows a slot that has moved, and the old node hears of no write to an absent
     /// key at the new one.
-    pub(super) async fn ask(self, upstreams: &Upstreams, tid: TxnId, looks: impl Fn(BTreeSet<Place>) -> Vec<Request>) -> Fate {
+    pub(super) async fn ask(self, tid: TxnId, looks: impl Fn(BTreeSet<Place>) -> Vec<Request>) -> Fate {
         let own = self.connections.into_iter().map(async |watching| {
             let looks = looks(watching.keys.iter().map(|(place, _)| *place).collect());
             let (fate, found) = watching.ask_after(&looks).await;
             fate.under_locks(has_all(tid, &found))
         });
-        let tracked = self.tracked.iter().map(async |tracked| {
-            let Some(node) = upstreams.primary(tracked.place.shard) else { return Fate::Lost };
-            let looks = looks([tracked.place].into());
-            let (fate, found) = join(tracked.ask(), read_node(&node, tracked.place.db, Proto::Resp2, &looks)).await;
-            fate.under_locks(found.is_ok_and(|found| has_all(tid, &found)))
-        });
-        let (own, tracked) = join(join_all(own), join_all(tracked)).await;
-        own.into_iter().chain(tracked).max().unwrap_or_default()
+        join_all(own).await.into_iter().max().unwrap_or_default()
     }
 }
 
@@ -283,7 +269,7 @@ impl Engine {
         &self,
         watch: &mut Option<Watch>,
         keys: Keys,
-        contention_hint: &mut ContentionHint,
+        contention_hint: &ContentionHint,
         proto: Proto,
     ) -> Result<(), ExecError> {
         let held = watch.get_or_insert_default();
@@ -291,24 +277,13 @@ impl Engine {
         held.follow(&self.upstreams);
         let count = |watch: &Watch| watch.places().map(|(_, keys)| keys.len()).sum::<usize>();
         let before = count(held);
-        self.crowds.count(contention_hint.broken);
         let is_queued = held.ticket.is_some();
         match &mut held.ticket {
             Some(ticket) => self.queue_for_more(ticket, &keys, contention_hint),
             None => held.ticket = self.queue_to_watch(&keys, contention_hint).await,
         }
-        // The hint serves one watch: a client that ends its watches without a write would fill the servers' tracking tables.
-        let tracks = (std::mem::take(&mut contention_hint.tracks) || !held.tracked.is_empty()) && held.connections.is_empty();
         let asked = Instant::now();
-        let outcome = match tracks {
-            true if let Some(tracked) = self.track(&keys).await => {
-                held.note_expiry(asked, tracked.iter().filter_map(|tracked| tracked.time_left).min());
-                held.tracked.extend(tracked);
-                held.expected = Some(self.crowds.expect());
-                Ok(())
-            }
-            _ => self.watch_all(&mut held.connections, keys, proto).await,
-        };
+        let outcome = self.watch_all(&mut held.connections, keys, proto).await;
         let left = held.connections.iter_mut().filter_map(|watching| watching.time_left.take()).min();
         held.note_expiry(asked, left);
         // Only at the first WATCH: repeated ones must not prolong the turn for ever.

@@ -22,7 +22,6 @@ use super::replica_wait_conn::ReplicaWaitConn;
 use super::shared::{FlushPolicy, SharedConn};
 use super::step_batcher::{Names, StepBatcher};
 use super::subscriber::{MessageSink, Subscriber};
-use super::watch_conn::WatchConn;
 use super::write_batcher::WriteBatcher;
 use crate::config::UpstreamConfig;
 use crate::metrics::{Seldom, WorkerMetrics};
@@ -45,7 +44,6 @@ pub struct Node {
     tracked: OnceCell<Rc<SharedConn>>,
     armed: RefCell<SmallVec<[Armed; 2]>>,
     step_batchers: RefCell<Vec<(u32, Rc<StepBatcher>)>>,
-    watch_conns: RefCell<Vec<Rc<WatchConn>>>,
     #[expect(clippy::vec_box, reason = "a connection keeps its box when it is leased again")]
     idle: RefCell<Vec<Box<LeasedConn>>>,
     /// Where the leased connections are between two calls. Those that no longer exist are removed now and then.
@@ -103,7 +101,6 @@ impl Node {
             tracked: OnceCell::new(),
             armed: RefCell::default(),
             step_batchers: RefCell::default(),
-            watch_conns: RefCell::default(),
             idle: RefCell::default(),
             seats: RefCell::default(),
             subscriber: RefCell::default(),
@@ -235,17 +232,6 @@ impl Node {
         let step_batcher = StepBatcher::open(self.link(db, Proto::Resp2), names.clone());
         step_batchers.push((db, Rc::clone(&step_batcher)));
         step_batcher
-    }
-
-    /// The connection on which the node tracks watched keys of database `db`. `None` once the node is closed.
-    pub fn watch_conn(&self, db: u32) -> Option<Rc<WatchConn>> {
-        let mut conns = self.watch_conns.borrow_mut();
-        if !self.closed.get() && conns.iter().all(|conn| conn.db() != db) {
-            let mut link = self.link(db, Proto::Resp3);
-            link.handshake.preload = Rc::new([]);
-            conns.push(WatchConn::open(link));
-        }
-        conns.iter().find(|conn| conn.db() == db).cloned()
     }
 
     /// The connection that subscribes to the node's channels. It passes messages to the `sink` of the first call.
@@ -395,7 +381,6 @@ impl Node {
         self.tracked.get().inspect(|conn| conn.check_timeouts(now, is_lost));
         self.armed.borrow().iter().for_each(|(.., armed)| armed.conn().check_timeouts(now, is_lost));
         self.step_batchers.borrow().iter().for_each(|(_, step_batcher)| step_batcher.conn().conn().check_timeouts(now, is_lost));
-        self.watch_conns.borrow().iter().for_each(|conn| conn.check_timeouts(now, is_lost));
         self.subscriber.borrow().iter().for_each(|subscriber| subscriber.check_timeouts(now, is_lost));
         self.rounds.borrow().iter().for_each(|rounds| rounds.conn().check_timeouts(now, is_lost));
     }
@@ -429,7 +414,6 @@ impl Node {
             rounds.close();
             last.push(Rc::clone(rounds.conn()));
         }
-        self.watch_conns.take().iter().for_each(|conn| conn.close());
         self.subscriber.take().iter().for_each(|subscriber| subscriber.close());
         self.idle.borrow_mut().clear();
         if self.is_left() {

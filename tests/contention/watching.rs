@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Instant;
 
 use super::{PATIENT, exec, increments, must_have_no_locks, number, waits};
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, eventually};
+use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
 
 /// Watches `keys`, reads them and increments each, until no other write came in between. Returns how often one did.
 fn increment_watching(client: &mut Client, keys: &[String]) -> usize {
@@ -273,5 +273,59 @@ fn two_who_wait_for_a_third_key_do_not_stand_in_each_others_way() {
         let replies = clients.each_mut().map(Client::receive);
         let both = [Reply::Array(vec![Reply::Integer(1); 2]), Reply::NilArray];
         assert!(both.iter().all(|reply| replies.contains(reply)), "one is first, and breaks the other's watch: {replies:?}");
+    }
+}
+
+#[test]
+fn transfers_through_two_proxies_lose_no_money() {
+    const ACCOUNTS: usize = 60;
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let wefts = [Weft::start(&shards), Weft::start(&shards)];
+        let account = |number: usize| format!("account{number}");
+        let transfer = |client: &mut Client, [from, to]: [usize; 2]| loop {
+            client.must_ok(&["WATCH", &account(from), &account(to)]);
+            let sets = [(from, -1), (to, 1)].map(|(number, change)| {
+                let balance = client.call(&["GET", &account(number)]).text().map_or(0, |text| text.parse::<i64>().unwrap());
+                encode(&["SET", &account(number), &(balance + change).to_string()])
+            });
+            client.send_raw([encode("MULTI"), sets.concat(), encode("EXEC")].concat());
+            client.must_receive("+OK\r\n+QUEUED\r\n+QUEUED\r\n");
+            match client.receive() {
+                Reply::NilArray => {}
+                reply => return assert_eq!(reply, Reply::Array(vec![Reply::ok(); 2])),
+            }
+        };
+        let plan = |seed: u64| {
+            let mut random = fastrand::Rng::with_seed(seed);
+            (0..40).map(move |_| random.usize(..ACCOUNTS)).map(move |from| [from, (from + 1 + seed as usize) % ACCOUNTS])
+        };
+        thread::scope(|scope| {
+            for seed in 0..24 {
+                let mut client = wefts[seed as usize % 2].client();
+                scope.spawn(move || plan(seed).for_each(|pair| transfer(&mut client, pair)));
+            }
+        });
+        for number in 0..ACCOUNTS {
+            let balance: i64 = (0..24).flat_map(plan).map(|[from, to]| i64::from(to == number) - i64::from(from == number)).sum();
+            wefts[0].client().must_bulk(&["GET", &account(number)], &balance.to_string());
+        }
+    }
+}
+
+/// A busy worker once moved WATCH loops to a shared connection, where any flush lost them.
+#[test]
+fn a_flush_that_leaves_its_keys_alone_breaks_no_watch_of_a_busy_worker() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::setup(&shards).set("workers", 1).set("transactions.track_watches_from", 1).start();
+    let ([a, b], mut client, mut other) = ([0, 1].map(|shard| shards.key_on(shard, "own")), weft.client(), weft.client());
+    other.must_ok("SELECT 1");
+    for round in 1..=20 {
+        client.must_ok(&["WATCH", &a, &b]);
+        if round % 5 == 0 {
+            other.must_ok(&["SET", &a, "elsewhere"]);
+            other.must_ok("FLUSHDB");
+        }
+        assert_eq!(exec(&mut client, &increments(&[&a, &b])), Reply::Array(vec![round.into(), round.into()]));
     }
 }

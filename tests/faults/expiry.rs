@@ -74,20 +74,6 @@ fn that_needs_no_right_to_pttl() {
 }
 
 #[test]
-fn a_tracked_watch_knows_when_its_key_expires() {
-    let mut scene = Scene::start(Mode::Static, |setup| setup.set("transactions.track_watches_from", 1));
-    let keys = scene.wire.keys.clone();
-    let tracked = |client: &mut Client| client.call("INFO weft").text().is_some_and(|info| !info.contains("watches_tracked:0\r"));
-    eventually(PATIENCE, "watches are tracked", || {
-        scene.client.must_ok(&format!("WATCH {}", keys.join(" ")));
-        send_transaction(&mut scene.client, increments(&keys));
-        scene.client.receive().items().is_some() && tracked(&mut scene.client)
-    });
-    assert_eq!(scene.exec(&[], &["INCR X"]), [1001.into()]);
-    assert_eq!(scene.time_to_live(), (-2).into());
-}
-
-#[test]
 fn a_resolver_finds_the_key_too() {
     for mode in Mode::ALL {
         let clock = Clock::ahead_by(0);

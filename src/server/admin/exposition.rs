@@ -158,7 +158,7 @@ fn help(metric: &str) -> &'static str {
         "weft_locks_orphaned_total" => "Locks without a record that were taken away.",
         "weft_watch_aborts_total" => "EXECs that answered nil because a watched key had changed.",
         "weft_watches_lost_total" => "Those among them whose watch was lost with its connection, server or slot.",
-        "weft_watches_tracked_total" => "WATCH commands that shared a connection with others, so that their EXECs could commit together.",
+        "weft_watches_tracked_total" => "Always 0: WATCH loops share no connection.",
         "weft_ways_total" => "How often each way to prepare, commit or watch was taken, and each optimization.",
         "weft_lock_waits_total" => "Commands that met a lock and waited.",
         "weft_lane_waits_total" => "Transactions that waited to run together with others over the same shards.",

@@ -21,8 +21,6 @@
 //! In a cluster, one node of a large group that waited for a permit is its [last agent](crate::txn::drive::last_agent), which needs
 //! neither locks nor prepare.
 //!
-//! Transactions with [tracked watches](crate::txn::watch::group) form groups of their own, which wait for a permit.
-//!
 //! A group stays strictly serializable. All its members are waiting when it starts, and none is answered before it ends, so any order
 //! between them respects real time. Every shard carries out the same order, because a batch runs as a whole. The outcome is the same for
 //! all members: applied, not applied, or not known. An error of a single command stays the reply of that command.
@@ -59,8 +57,6 @@ use crate::txn::coordinator::{BRIEFLY, Parts};
 use crate::txn::engine::{COMMANDS_AT_ONCE, Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::protocol::part::reply_survives_lua;
-use crate::txn::watch::group::GroupWatches;
-use crate::txn::watch::tracked::Tracked;
 
 /// Carries out `parts` on all their participants or on none, once admitted. [`Executed::WatchBroken`] says that a key exists that must not.
 /// A `client` may be answered [early](crate::txn::coordinator::early_ack).
@@ -95,7 +91,7 @@ pub(in crate::txn) async fn exec(
     }
     if needs_permit {
         engine.counts.count(Counter::LaneWaits);
-        if let Some(result) = engine.exec_together(bound.clone(), &parts, Needs::Latches(wanted.clone()), deadline).await {
+        if let Some(result) = engine.exec_together(bound.clone(), &parts, wanted.clone(), deadline).await {
             return result;
         }
     }
@@ -104,7 +100,7 @@ pub(in crate::txn) async fn exec(
         Err(taken) => {
             engine.counts.count(Counter::LockWaits);
             let bound = GroupKey { awaited: Awaited::Latch(taken), ..bound };
-            if joins && let Some(result) = engine.exec_together(bound, &parts, Needs::Latches(wanted.clone()), deadline).await {
+            if joins && let Some(result) = engine.exec_together(bound, &parts, wanted.clone(), deadline).await {
                 return result;
             }
             engine.turn(&wanted, deadline).await?
@@ -183,8 +179,6 @@ pub(in crate::txn) struct GroupKey {
 enum Awaited {
     Latch(Want),
     Permit,
-    /// A permit, too. The members [watch keys](crate::txn::watch::group).
-    PermitWatching,
 }
 
 /// Transactions that wait together.
@@ -217,16 +211,9 @@ impl Group {
 /// One transaction of a group.
 struct GroupMember {
     parts: Rc<Parts>,
-    needs: Needs,
+    wanted: LatchRequest,
     deadline: Instant,
     tell: oneshot::Sender<ClientOutcome>,
-}
-
-/// What a member needs before its commands may run.
-enum Needs {
-    Latches(LatchRequest),
-    /// Its watched keys must be unchanged. It brings its latches, which it shares with no other member.
-    Unchanged(LatchGuard, Vec<Tracked>),
 }
 
 /// What a member is told: nothing when it has to go on without the group.
@@ -241,23 +228,11 @@ impl Engine {
         })
     }
 
-    /// Like [`exec_together`](Self::exec_together), for a transaction that has its latches and a tracked watch.
-    pub(in crate::txn) async fn exec_among_watchers(
-        self: &Rc<Self>,
-        parts: &Rc<Parts>,
-        (latched, tracked): (LatchGuard, Vec<Tracked>),
-        proto: Proto,
-        deadline: Instant,
-    ) -> ClientOutcome {
-        let bound = GroupKey { awaited: Awaited::PermitWatching, places: databases(parts), proto };
-        self.exec_together(bound, parts, Needs::Unchanged(latched, tracked), deadline).await
-    }
-
     /// Carries out `parts` in a group; `None` if it has to go on without that group, with nothing done.
-    async fn exec_together(self: &Rc<Self>, bound: GroupKey, parts: &Rc<Parts>, needs: Needs, deadline: Instant) -> ClientOutcome {
+    async fn exec_together(self: &Rc<Self>, bound: GroupKey, parts: &Rc<Parts>, wanted: LatchRequest, deadline: Instant) -> ClientOutcome {
         let (tell, mut told) = oneshot::channel();
         let joined = Instant::now();
-        let group = self.join(bound, GroupMember { parts: Rc::clone(parts), needs, deadline, tell });
+        let group = self.join(bound, GroupMember { parts: Rc::clone(parts), wanted, deadline, tell });
         let result = match timeout_at(deadline, &mut told).await {
             Err(_) if group.started.get().is_none() => {
                 add_lock_time(joined.elapsed());
@@ -300,11 +275,6 @@ impl Engine {
         let (mut latched, mut permit) = match bound.awaited {
             Awaited::Latch(taken) => (self.latches.take(&taken.into()).await, None),
             Awaited::Permit => (self.latches.nothing(), self.permits.enter(&bound.places).await),
-            Awaited::PermitWatching => {
-                let permit = self.watchers_permits.enter(&bound.places).await;
-                self.crowds.gather(&bound.places).await;
-                (self.latches.nothing(), permit)
-            }
         };
         // Let transactions that arrive now join: the larger the group, the less each member costs.
         let mut before = 0;
@@ -318,37 +288,29 @@ impl Engine {
                 groups.remove(&bound);
             }
         }
-        let started = Instant::now();
-        group.started.set(Some(started));
+        group.started.set(Some(Instant::now()));
         let mut members = group.members.take();
         // Their clients have given up.
         members.retain(|member| !member.tell.is_closed());
         let is_large = members.len() >= COMPANY_WIDE;
         permit.iter_mut().filter(|_| is_large).for_each(Permit::widen);
-        let mut watches = GroupWatches::new();
         match bound.awaited {
-            Awaited::Latch(_) => retain(&mut members, |member| member.adds_latches(&mut latched)),
+            Awaited::Latch(_) => add_latches(&mut members, &mut latched),
             Awaited::Permit => {
-                let all = LatchRequest::union(members.iter().filter_map(GroupMember::wanted));
+                let all = LatchRequest::union(members.iter().map(|member| &member.wanted));
                 match timeout(BRIEFLY, self.latches.take(&all)).await {
                     Ok(all) => latched = all,
-                    Err(_) => retain(&mut members, |member| member.adds_latches(&mut latched)),
+                    Err(_) => add_latches(&mut members, &mut latched),
                 }
                 let crowded = &mut self.recent.borrow_mut().crowded;
                 let _ = if members.len() >= COMPANY_WIDE { crowded.insert(bound.places.clone()) } else { crowded.remove(&bound.places) };
             }
-            Awaited::PermitWatching => watches = self.keep_unchanged(&mut members, &mut latched, bound.proto).await,
         }
         let Some(deadline) = members.iter().map(|member| member.deadline).min() else { return };
         let (parts, turn) = (merged(&members), Some(Admission { _latched: latched, permit }));
         let result = match bound.awaited {
             Awaited::Latch(latch) => self.exec_contended(latch, &parts, bound.proto, turn, deadline).await,
             Awaited::Permit => self.exec_briefly(bound.places, &parts, bound.proto, turn).await,
-            Awaited::PermitWatching => {
-                let result = self.attempt_as_group(&parts, &watches, bound.proto, &mut { turn }).await;
-                self.crowds.note_group(&bound.places, started.elapsed());
-                result
-            }
         };
         let Ok(Executed::Replies(replies)) = result else {
             members.into_iter().for_each(|member| member.told(Some(result.clone())));
@@ -362,48 +324,14 @@ impl Engine {
             member.told(Some(Ok(Executed::Replies(share))));
         }
     }
-
-    /// Watches the keys of `members` for all of them, and keeps those whose keys are unchanged. `latched` gets their latches.
-    async fn keep_unchanged(&self, members: &mut Vec<GroupMember>, latched: &mut LatchGuard, proto: Proto) -> GroupWatches {
-        // A slot that has moved would be prepared under the watch of another node.
-        let map = self.upstreams.map();
-        let is_current = |place: &Place| place.followed(&map).shard == place.shard;
-        retain(members, |member| member.parts.keys().chain(member.tracked().iter().map(|tracked| &tracked.place)).all(is_current));
-        let tracked: Vec<&[Tracked]> = members.iter().map(GroupMember::tracked).collect();
-        let Some((watches, stay)) = self.watch_as_group(&tracked, proto).await else {
-            members.drain(..).for_each(|member| member.told(Some(Err(ExecError::Unreachable))));
-            return GroupWatches::new();
-        };
-        let mut stay = stay.into_iter();
-        retain(members, |_| stay.next() == Some(true));
-        for member in members {
-            if let Needs::Unchanged(own, _) = &mut member.needs {
-                latched.absorb(own);
-            }
-        }
-        watches
-    }
 }
 
-/// Keeps the `members` that `stay`. The others go on without the group.
-fn retain(members: &mut Vec<GroupMember>, mut stays: impl FnMut(&GroupMember) -> bool) {
-    members.extract_if(.., |member| !stays(member)).for_each(|member| member.told(None));
+/// Keeps the `members` whose latches are free, and adds these to `latched`. The others go on without the group.
+fn add_latches(members: &mut Vec<GroupMember>, latched: &mut LatchGuard) {
+    members.extract_if(.., |member| latched.try_add(&member.wanted).is_err()).for_each(|member| member.told(None));
 }
 
 impl GroupMember {
-    fn wanted(&self) -> Option<&LatchRequest> {
-        if let Needs::Latches(wanted) = &self.needs { Some(wanted) } else { None }
-    }
-
-    /// Adds its latches to `latched`, if they are free.
-    fn adds_latches(&self, latched: &mut LatchGuard) -> bool {
-        self.wanted().is_some_and(|wanted| latched.try_add(wanted).is_ok())
-    }
-
-    fn tracked(&self) -> &[Tracked] {
-        if let Needs::Unchanged(_, tracked) = &self.needs { tracked } else { &[] }
-    }
-
     fn told(self, result: ClientOutcome) {
         // The client may have gone.
         let _ = self.tell.send(result);

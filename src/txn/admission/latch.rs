@@ -23,7 +23,6 @@ use std::collections::hash_map::Entry;
 use std::hash::BuildHasher as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
 use foldhash::quality::RandomState;
 use foldhash::{HashMap, HashSet};
 use smallvec::SmallVec;
@@ -102,11 +101,6 @@ impl Latches {
             wants.extend(part.absent.iter().map(|key| Want { number: self.number(place, key), exclusive: true }));
         }
         LatchRequest::of(wants)
-    }
-
-    /// The latches for reading `keys`, each at its place.
-    pub(in crate::txn) fn wanted_to_read(&self, keys: &[(Place, Vec<Bytes>)]) -> LatchRequest {
-        keys.iter().flat_map(|(place, names)| names.iter().map(|name| (self.number(place, name), false))).collect()
     }
 
     /// The latches for holding `keys` at `place`.
@@ -303,11 +297,6 @@ impl LatchRequest {
 }
 
 impl LatchGuard {
-    /// Takes over the latches of `other`.
-    pub(in crate::txn) fn absorb(&mut self, other: &mut Self) {
-        self.held.append(&mut other.held);
-    }
-
     /// Adds all of `wanted` without waiting, so the order in which latches are taken does not matter.
     ///
     /// # Errors

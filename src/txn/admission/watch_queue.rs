@@ -45,13 +45,9 @@ pub struct ContentionHint {
     /// The queues of the keys that it watched and wrote.
     wrote: SmallVec<[u64; 2]>,
     /// A watched key had changed.
-    pub(in crate::txn) broken: bool,
+    broken: bool,
     /// Its turn had not ended yet.
     had_turn: bool,
-    /// It had company that it can commit with: see [`tracked`](crate::txn::watch::tracked).
-    pub(in crate::txn) tracks: bool,
-    /// It would have written every key that it watched.
-    pub(in crate::txn) wrote_all: bool,
 }
 
 /// A place in the WATCH queues of some keys; dropping it admits the next client.
@@ -122,7 +118,7 @@ impl Engine {
         written.sort_unstable();
         let wrote = watch.keys().filter(|key| written.binary_search(key).is_ok());
         let hint = ContentionHint::of_writing(&self.latches, wrote);
-        ContentionHint { had_turn: watch.ticket().is_some_and(QueueTicket::is_turn), wrote_all: hint.wrote.len() == watch.len(), ..hint }
+        ContentionHint { had_turn: watch.ticket().is_some_and(QueueTicket::is_turn), ..hint }
     }
 
     /// Queues for a turn to watch `keys`. `None` if it need not queue, or has waited for too long.

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::Driver;
-use super::anchor::NAMED_MAX;
 use crate::route::Site;
 use crate::topology::SlotMap;
 use crate::txn::protocol::bundle::{MEMBERS_MIN, STEPS_MAX};
@@ -38,9 +37,7 @@ impl PendingStep {
 impl Driver {
     /// Bundles those of `queue` from number `first` on that can travel together.
     pub(super) fn bundle(&self, queue: &mut VecDeque<PendingStep>, first: usize) {
-        // The watch of a group guards one request, so all slots of its node must be in that.
-        let is_watched = self.members.iter().take(NAMED_MAX).any(|member| member.group_watch.is_some());
-        if self.members.len() < MEMBERS_MIN && !is_watched || queue.len() == first {
+        if self.members.len() < MEMBERS_MIN || queue.len() == first {
             return;
         }
         let map = self.engine.upstreams.map();
@@ -55,8 +52,7 @@ impl Driver {
                 _ => queue.push_back(pending),
             }
         }
-        let mut bundles: Vec<_> =
-            shards.iter().map(|((_, step), members)| (*step, members.chunks(if is_watched { NAMED_MAX } else { STEPS_MAX }))).collect();
+        let mut bundles: Vec<_> = shards.iter().map(|((_, step), members)| (*step, members.chunks(STEPS_MAX))).collect();
         // One for each shard in turn, so that all shards work at the same time.
         while !bundles.is_empty() {
             bundles.retain_mut(|(step, chunks)| {

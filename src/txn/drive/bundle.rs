@@ -127,11 +127,6 @@ pub(in crate::txn) async fn send(engine: &Engine, step: Step, order: Order, memb
 /// Calls the script, and returns its answer for each of `members`; none if the server refused to run it.
 async fn call(engine: &Engine, target: &Target, step: Step, in_order: bool, members: &[Member<'_>]) -> Result<Vec<Bytes>, UpstreamError> {
     let Some((_, first, terms)) = members.first() else { return Ok(Vec::new()) };
-    // A slot that has just moved here is watched at its old node.
-    let watch = |member: &ParticipantDriver| member.group_watch.as_ref().map(Rc::as_ptr);
-    if step == Step::Prepare && members.iter().any(|(_, member, _)| watch(member) != watch(first)) {
-        return Ok(Vec::new());
-    }
     let (batches, each): (Vec<&Batch>, Vec<&Terms>) = members.iter().map(|(_, member, terms)| (&member.batch, &**terms)).unzip();
     // A transaction holds its keys at all participants or at none.
     let requires = match () {
@@ -149,10 +144,10 @@ async fn call(engine: &Engine, target: &Target, step: Step, in_order: bool, memb
         Step::Abort => Script::Aborts,
         _ => Script::Commits,
     };
-    let mut reply = first.call(target, terms.proto, step, script, &request(script)).await?;
+    let mut reply = target.eval(terms.proto, script, &request(script)).await?;
     if step == Step::Prepare && memory::is_refusal(&reply) && batches.iter().all(|batch| memory::needs_no_memory(batch)) {
         script = Script::PreparesFull;
-        reply = first.call(target, terms.proto, step, script, &request(script)).await?;
+        reply = target.eval(terms.proto, script, &request(script)).await?;
     }
     match elements(&reply) {
         _ if bundle::has_not_run(script, &reply) => Ok(Vec::new()),

@@ -65,7 +65,7 @@ impl ParticipantDriver {
         let target = engine.target(&self.batch.participant, None).ok_or_else(|| unreachable(at, Step::Prepare))?;
         self.reached.replace(Some(Rc::clone(target.node())));
         let request = bundle::decide(terms, &agent.slots, &self.batch, &self.run_id(engine));
-        let result = self.call(&target, terms.proto, Step::Prepare, Script::Decide, &request).await;
+        let result = target.eval(terms.proto, Script::Decide, &request).await;
         self.run.replace(target.run());
         match result {
             Ok(reply) if reply != bundle::IN_THE_WAY && !bundle::has_not_run(Script::Decide, &reply) => match prepare::answer(&reply) {

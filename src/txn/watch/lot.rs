@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use super::{Fate, Keys, Watching, each};
 use crate::resp::{Proto, Request, Value};
 use crate::topology::ShardId;
-use crate::upstream::{Leased, Node, has_only};
+use crate::upstream::{Leased, Node};
 
 /// The lots of a worker. Each ends with its last watch.
 #[derive(Default)]
@@ -160,6 +160,13 @@ impl Conn {
 async fn is_fit(watching: &mut Watching) -> bool {
     let replies = watching.call(&[Request::new(&["CLIENT", "TRACKING", "OFF"]), client_info(), keyspace()]).await;
     matches!(replies.as_deref(), Ok([_, client, keyspace]) if is_dirty(client).is_some() && has_only(watching.db, keyspace))
+}
+
+/// Whether no database but `db` has keys, by the reply to [`keyspace`]. A static shard always has its layout in database 0.
+fn has_only(db: u32, reply: &[u8]) -> bool {
+    let own = format!("db{db}:");
+    let is_other = |line: &[u8]| line.starts_with(b"db") && !line.starts_with(own.as_bytes()) && !line.starts_with(b"db0:keys=1,");
+    !reply.split(|byte| *byte == b'\n').any(is_other)
 }
 
 fn tracking() -> [Request; 2] {

@@ -14,7 +14,6 @@ use crate::txn::drive::{ParticipantDriver, last_agent};
 use crate::txn::engine::{Engine, Executed};
 use crate::txn::error::ExecError;
 use crate::txn::state::Order;
-use crate::txn::watch::group::GroupWatches;
 
 impl Engine {
     /// Carries out one transaction. It waits until `deadline`.
@@ -55,7 +54,7 @@ impl Engine {
     ) -> Result<Executed, ExecError> {
         let aborted = self.recent.borrow().aborted.get(&places).copied().unwrap_or(0);
         if aborted < ABORTED_MAX {
-            let result = self.attempt_as_group(parts, &GroupWatches::new(), proto, &mut turn).await;
+            let result = self.attempt_as_group(parts, proto, &mut turn).await;
             if result != Err(ExecError::LockWait) {
                 self.recent.borrow_mut().aborted.remove(&places);
                 return result;
@@ -65,29 +64,20 @@ impl Engine {
         coordinator::exec(self, parts, proto, turn, &mut Order::Ordered, Instant::now() + BRIEFLY, None).await
     }
 
-    /// Makes one parallel attempt of a group, under its `watches`. [`ExecError::LockWait`] says that something stood in its way.
+    /// Makes one parallel attempt of a group. [`ExecError::LockWait`] says that something stood in its way.
     pub(super) async fn attempt_as_group(
         self: &Rc<Self>,
         parts: &Parts,
-        watches: &GroupWatches,
         proto: Proto,
         turn: &mut Option<Admission>,
     ) -> Result<Executed, ExecError> {
         let agent = last_agent::choose(self, parts);
         let (mut members, mut joined) = (Vec::with_capacity(parts.len()), Vec::with_capacity(agent.map_or(0, |_| parts.len())));
-        let mut add = |site, mut member: ParticipantDriver| {
-            member.group_watch = watches.get(&site).cloned();
-            members.push(member);
-        };
         for (place, part) in parts {
             let batch = self.batch_of_part(*place, part, proto)?;
-            if agent == Some(place.site()) { joined.push(batch) } else { add(place.site(), ParticipantDriver::eager(batch)) }
+            if agent == Some(place.site()) { joined.push(batch) } else { members.push(ParticipantDriver::eager(batch)) }
         }
-        if let Some(site) = agent
-            && let Some(member) = ParticipantDriver::last_agent(site, joined)
-        {
-            add(site, member);
-        }
+        members.extend(agent.and_then(|site| ParticipantDriver::last_agent(site, joined)));
         coordinator::exec_once(self, self.terms(proto).tid, parts, members, proto, turn, None).await?.ok_or(ExecError::LockWait)
     }
 
