@@ -78,20 +78,22 @@
 //! - `keyspace`: KEYS, FLUSHDB and other commands about all keys.
 //! - `attempt`: retries after locks and redirects. `durable`: waiting for replicas and files.
 
-mod admission;
-mod attempt;
 mod coordinator;
-mod drive;
-mod durable;
 mod engine;
-mod error;
+mod exec;
 mod failpoint;
+mod group;
 mod keyspace;
 #[cfg(test)]
 mod model;
 mod one_phase;
+mod outcome;
 mod recovery;
+mod shards;
 mod snapshot;
+mod step;
+mod wait;
+mod watching;
 
 pub mod compute;
 pub mod hold;
@@ -99,18 +101,19 @@ pub mod protocol;
 pub mod state;
 pub mod watch;
 
-pub use admission::lock_time::{lock_time, with_lock_time};
-pub use admission::{ContentionHint, Latches};
-pub use attempt::Redirect;
 pub use coordinator::early_ack::PendingAcks;
-pub use durable::trace;
 pub use engine::{Engine, Executed};
-pub use error::ExecError;
 pub use keyspace::settle::sizes;
+pub use outcome::ExecError;
 pub use protocol::{
     Batch, Command, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms, TxnId, TxnIds,
     abort, commit, fence, fits_script, forget, gate, guarded, internal_keys, lock, parse_participants, part, participants_text, path,
     prepare, reapply, runs, unlock,
 };
 pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, TxnView};
+pub use shards::durable::trace;
+pub use shards::target::Redirect;
 pub use snapshot::KEYS_PER_CONNECTION;
+pub use wait::latch::Latches;
+pub use wait::lock_time::{lock_time, with_lock_time};
+pub use watch::queue::ContentionHint;

@@ -4,7 +4,7 @@
 //! No server has all the keys, so one of them gets copies of the others. Existing mechanisms make that atomic and isolated:
 //!
 //! - **A read-only computation** takes its copies as one snapshot ([`Engine::snapshot`]) and computes on them.
-//! - **A computation that writes** first [holds](super::hold) all its keys. Then it fetches the copies and computes. It applies the result
+//! - **A computation that writes** first [holds](crate::txn::hold) all its keys. Then it fetches the copies and computes. It applies the result
 //!   (a RESTORE or an UNLINK of each key that was written) as a transaction under these locks. So the copies are the keys' values at the
 //!   transaction's place in the order. A WATCH of the keys would not do: XREADGROUP, XACK, XCLAIM, XAUTOCLAIM, XGROUP and XSETID change a
 //!   stream, and no watch notices it.
@@ -28,7 +28,6 @@
 //! Each value travels to the proxy and to the home, and written values travel twice more; `compute_bytes_max` bounds that. A computation
 //! that writes takes six round trips, a read-only one three. The home is the participant that has most of the bytes.
 
-pub(super) mod guard;
 mod home;
 pub mod notes;
 mod payload;
@@ -53,16 +52,16 @@ pub use self::search::Search;
 use self::shim::Caller;
 use self::source::Source;
 use self::steps::Steps;
-use super::attempt::Redirect;
-use super::engine::{Engine, Executed};
-use super::error::ExecError;
-use super::hold::Hold;
-use super::protocol::part;
-use super::watch::Watch;
 use crate::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{Place, Reach, Routed};
+use crate::txn::engine::{Engine, Executed};
+use crate::txn::hold::Hold;
+use crate::txn::outcome::ExecError;
+use crate::txn::protocol::part;
+use crate::txn::shards::target::Redirect;
+use crate::txn::watch::Watch;
 use crate::upstream::{UpstreamError, give_way, give_way_after, read_node, reply_room};
 
 /// A command whose keys may be on several participants.

@@ -21,19 +21,20 @@ use tokio::time::Instant;
 
 use self::anchor::Anchors;
 use self::early_ack::{Early, PendingAcks};
-use super::admission::lock_time::part_of_command;
-use super::admission::{Admission, LockWaitBudget};
-use super::drive::bundle::{self, StepResult};
-use super::drive::{ParticipantDriver, unreachable};
-use super::engine::{COMMANDS_AT_ONCE, Engine, Executed};
-use super::error::ExecError;
-use super::protocol::part::Part;
-use super::protocol::{Locked, Refusal, State, Step, Terms, TxnId, participants_text};
-use super::snapshot::in_order;
-use super::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
 use crate::metrics::Counter;
 use crate::resp::{Proto, error_reply};
 use crate::route::{Place, Site};
+use crate::txn::engine::{COMMANDS_AT_ONCE, Engine, Executed};
+use crate::txn::group::Admission;
+use crate::txn::outcome::ExecError;
+use crate::txn::protocol::part::Part;
+use crate::txn::protocol::{Locked, Refusal, State, Step, Terms, TxnId, participants_text};
+use crate::txn::snapshot::in_order;
+use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
+use crate::txn::step::bundle::{self, StepResult};
+use crate::txn::step::{ParticipantDriver, unreachable};
+use crate::txn::wait::LockWaitBudget;
+use crate::txn::wait::lock_time::part_of_command;
 
 pub(super) mod anchor;
 pub(super) mod early_ack;
@@ -114,7 +115,7 @@ pub(super) async fn exec(
 /// Makes one attempt at `parts` by `members`, while `turn` admits them. `None`: another transaction has one of the keys, or a slot is moving,
 /// and nothing was applied. A `client` may be answered [early](self::early_ack).
 ///
-/// `members` are in the order of `parts`, but a [last agent](super::drive::last_agent) comes last, for all parts at its site.
+/// `members` are in the order of `parts`, but a [last agent](crate::txn::step::last_agent) comes last, for all parts at its site.
 pub(super) async fn exec_once(
     engine: &Rc<Engine>,
     tid: TxnId,

@@ -10,28 +10,30 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use tokio::task::{JoinSet, yield_now};
 
-use super::admission::{Groups, Latches, Permits, group_commit};
-use super::attempt::{Attempt, Redirect};
-use super::coordinator::Parts;
-use super::coordinator::anchor::NAMED_MAX;
-use super::coordinator::early_ack::PendingAcks;
-use super::durable::Confirmation;
-use super::error::ExecError;
-use super::one_phase;
-use super::protocol::part::{self, Part, divide};
-use super::protocol::path::{Batcher, Duty, InFlight, Path};
-use super::protocol::{Batch, LockKeys, Participant, Script, Terms, TxnId, TxnIds, denial};
-use super::recovery::Forgettable;
-use super::watch::Watch;
-use super::watch::expiry::without_revivals;
-use super::watch::lot::Lots;
-use super::watch::parking::Thinking;
 use crate::config::{Config, Current, TransactionConfig};
 use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Limits, Proto, Request};
 use crate::route::{Place, Routed};
 use crate::topology::{ShardId, Topology};
+use crate::txn::coordinator::Parts;
+use crate::txn::coordinator::anchor::NAMED_MAX;
+use crate::txn::coordinator::early_ack::PendingAcks;
+use crate::txn::group::{self, Groups};
+use crate::txn::one_phase;
+use crate::txn::outcome::ExecError;
+use crate::txn::protocol::part::{self, Part, divide};
+use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path};
+use crate::txn::protocol::{Batch, LockKeys, Participant, Script, Terms, TxnId, TxnIds, denial};
+use crate::txn::recovery::Forgettable;
+use crate::txn::shards::durable::Confirmation;
+use crate::txn::shards::target::{Attempt, Redirect};
+use crate::txn::wait::latch::Latches;
+use crate::txn::wait::permits::Permits;
+use crate::txn::watch::Watch;
+use crate::txn::watch::expiry::without_revivals;
+use crate::txn::watch::lot::Lots;
+use crate::txn::watch::parking::Thinking;
 use crate::upstream::{Node, UpstreamError, Upstreams};
 
 /// Carries out transactions, and the commands that must respect them.
@@ -53,7 +55,7 @@ pub struct Engine {
     pub(super) permits: Permits,
     /// Groups of transactions that wait together for a group commit.
     pub(super) groups: Groups,
-    pub(super) recent: RefCell<group_commit::Recent>,
+    pub(super) recent: RefCell<group::Recent>,
     /// The watches that may be parked, and the connections that parked ones share.
     pub(super) thinking: Thinking,
     pub(super) lots: Lots,
@@ -234,7 +236,7 @@ impl Engine {
                 let scripts: Vec<usize> = (0..commands.len()).filter(|position| commands[*position].is_script()).collect();
                 undenied(Box::pin(self.snapshot(commands, proto)).await?, &scripts).map(Executed::Replies)
             }
-            () => group_commit::exec(self, divide(commands), proto, client).await,
+            () => group::exec(self, divide(commands), proto, client).await,
         }
     }
 
@@ -385,7 +387,7 @@ impl Engine {
     ) -> Result<Option<Vec<Bytes>>, ExecError> {
         let mut parts = divide(commands);
         absent.into_iter().for_each(|(place, key)| parts.entry(place).or_default().absent.push(key));
-        match group_commit::exec(self, parts, proto, None).await? {
+        match group::exec(self, parts, proto, None).await? {
             Executed::Replies(replies) => Ok(Some(replies)),
             Executed::WatchBroken => Ok(None),
         }

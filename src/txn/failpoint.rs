@@ -6,7 +6,7 @@
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::protocol::Step;
+use crate::txn::protocol::Step;
 
 /// A moment in the life of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! hold: a transaction takes its locks before it knows its commands.
 //!
 //! prepare takes the locks and stores the batch in one step, so it needs the whole batch. Three kinds of transaction know their batch only
-//! when they have the locks. A computation on copies ([`compute`](super::compute)) has to read the values first. A transaction with watched
-//! keys has to ask whether they have changed ([`watch`](super::watch)). A flush has to wait for others. Meanwhile these transactions hold
+//! when they have the locks. A computation on copies ([`compute`](crate::txn::compute)) has to read the values first. A transaction with watched
+//! keys has to ask whether they have changed ([`watch`](crate::txn::watch)). A flush has to wait for others. Meanwhile these transactions hold
 //! their keys: the locks are the same as prepare's, but there is no record.
 //!
 //! # What follows from the missing record
@@ -33,23 +33,23 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
 use self::bundles::Bundle;
-use super::admission::LatchGuard;
-use super::attempt::Redirect;
-use super::coordinator::early_ack::PendingAcks;
-use super::coordinator::{self, STEPS_AT_ONCE};
-use super::drive::ParticipantDriver;
-use super::engine::{Engine, Executed};
-use super::error::ExecError;
-use super::failpoint::{self, Deed, Moment};
-use super::protocol::hold::{Answer, Taking, answer, has_all, looks, request};
-use super::protocol::watch::Fate;
-use super::protocol::{Batch, KeyLock, Locked, Participant, Script, Terms, TxnId, part, unlock};
-use super::snapshot::in_order;
-use super::watch::Watch;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed, Site};
 use crate::topology::ShardId;
+use crate::txn::coordinator::early_ack::PendingAcks;
+use crate::txn::coordinator::{self, STEPS_AT_ONCE};
+use crate::txn::engine::{Engine, Executed};
+use crate::txn::failpoint::{self, Deed, Moment};
+use crate::txn::outcome::ExecError;
+use crate::txn::protocol::hold::{Answer, Taking, answer, has_all, looks, request};
+use crate::txn::protocol::watch::Fate;
+use crate::txn::protocol::{Batch, KeyLock, Locked, Participant, Script, Terms, TxnId, part, unlock};
+use crate::txn::shards::target::Redirect;
+use crate::txn::snapshot::in_order;
+use crate::txn::step::ParticipantDriver;
+use crate::txn::wait::latch::LatchGuard;
+use crate::txn::watch::Watch;
 use crate::upstream::{UpstreamError, give_way, give_way_after, read_node};
 
 /// Keys that a transaction holds at all of its participants. Dropping this releases them.

@@ -1,20 +1,21 @@
 //! One participant, one phase (protocol §3): lock check and commands in one atomic step, without a record.
 //!
-//! These functions carry out the [paths](super::protocol::path) that need more than a session's window: a wait, or a leased connection.
+//! These functions carry out the [paths](crate::txn::protocol::path) that need more than a session's window: a wait, or a leased connection.
 
 pub(super) mod full;
+mod guard;
 pub(super) mod migrating;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::attempt::{Attempt, Redirect, Target};
-use super::error::ExecError;
-use super::protocol::snapshot::{Found, Snapshot};
-use super::protocol::watch::ran_without_multi;
-use super::protocol::{Batch, LockKeys, Refused, Script, denial, guarded, memory, migration_guard};
 use crate::resp::{Proto, Request, elements};
+use crate::txn::outcome::ExecError;
+use crate::txn::protocol::snapshot::{Found, Snapshot};
+use crate::txn::protocol::watch::ran_without_multi;
+use crate::txn::protocol::{Batch, LockKeys, Refused, Script, denial, guarded, memory, migration_guard};
+use crate::txn::shards::target::{Attempt, Redirect, Target};
 use crate::upstream::{Leased, UpstreamError, call_armed};
 
 /// One command without a lock check.

@@ -34,6 +34,7 @@ pub mod guarded;
 pub mod hold;
 pub mod internal_keys;
 pub mod lock;
+pub(super) mod lua_text;
 pub(super) mod memory;
 pub(super) mod migration_guard;
 pub mod part;

@@ -1,6 +1,6 @@
 //! Reads over several participants as one snapshot, without a write on any shard (protocol §8).
 //!
-//! Leased connections, at least one for each shard, make the [two round trips](super::protocol::snapshot) in parallel. After two failures
+//! Leased connections, at least one for each shard, make the [two round trips](crate::txn::protocol::snapshot) in parallel. After two failures
 //! the third try reads under locks.
 //!
 //! A watch does not notice what consumers do to a stream: XREADGROUP, XACK, XCLAIM, XAUTOCLAIM, XGROUP and XSETID. Commands that show this
@@ -15,14 +15,14 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::attempt::Redirect;
-use super::engine::{Engine, Executed};
-use super::error::ExecError;
-use super::protocol::Batch;
-use super::protocol::part::{Part, divide};
-use super::protocol::snapshot::{Found, Snapshot};
 use crate::resp::{Proto, Value};
 use crate::route::{Place, Routed, Site};
+use crate::txn::engine::{Engine, Executed};
+use crate::txn::outcome::ExecError;
+use crate::txn::protocol::Batch;
+use crate::txn::protocol::part::{Part, divide};
+use crate::txn::protocol::snapshot::{Found, Snapshot};
+use crate::txn::shards::target::Redirect;
 use crate::upstream::{Leased, give_way, give_way_after, reply_room};
 
 impl Engine {

@@ -13,7 +13,7 @@
 //! (`at_one`), and two phases otherwise (`at_once`). If a lock does block, the watch is renewed before anything can change the keys
 //! (`protection`).
 //!
-//! After that, the locks come first. EXEC [holds](super::hold) all keys,
+//! After that, the locks come first. EXEC [holds](crate::txn::hold) all keys,
 //! which may take several attempts, and only then checks the watches. A prepare runs inside `MULTI … EXEC` on a connection that watches
 //! its participant alone. Nil there means that a watched key has changed, because no lock can block any more. Other connections are asked
 //! before.
@@ -21,12 +21,10 @@
 //! WATCH itself waits for transactions that hold one of the keys. A transaction may be answered before all of its shards have applied it.
 //! Its writes must not break the watch of a client that was told of them before.
 
-pub(super) mod at_once;
-mod at_one;
 pub(super) mod expiry;
 pub(super) mod lot;
 pub(super) mod parking;
-mod protection;
+pub(super) mod queue;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -37,25 +35,25 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use self::parking::Away;
-use super::admission::{ContentionHint, QueueTicket};
-use super::attempt::Redirect;
-use super::engine::{Engine, Executed};
-use super::error::ExecError;
-use super::protocol::hold::has_all;
-use super::protocol::lock::named;
-pub(super) use super::protocol::watch::Fate;
-use super::protocol::watch::{Conditional, WatchStep};
-use super::protocol::{Batch, TxnId, part};
 use crate::metrics::Counter;
 use crate::resp::{EXEC, Frame, MULTI, Proto, Request};
 use crate::route::{Place, Site};
 use crate::topology::ShardId;
+use crate::txn::engine::{Engine, Executed};
+use crate::txn::outcome::ExecError;
+use crate::txn::protocol::hold::has_all;
+use crate::txn::protocol::lock::named;
+pub(super) use crate::txn::protocol::watch::Fate;
+use crate::txn::protocol::watch::{Conditional, WatchStep};
+use crate::txn::protocol::{Batch, TxnId, part};
+use crate::txn::shards::target::Redirect;
+use crate::txn::watch::queue::{ContentionHint, QueueTicket};
 use crate::upstream::{Leased, UpstreamError, Upstreams};
 
 /// The watched keys of a client. Dropping it is UNWATCH. EXEC needs [`Engine::recall`] first.
 #[derive(Default)]
 pub struct Watch {
-    connections: Vec<Watching>,
+    pub(super) connections: Vec<Watching>,
     /// Connections that may be parked, and what is known of those that did not come back.
     away: Option<Rc<Away>>,
     fate: Fate,
@@ -73,9 +71,9 @@ pub struct Watch {
 pub(super) struct Watching {
     shard: ShardId,
     db: u32,
-    proto: Proto,
+    pub(super) proto: Proto,
     pub(super) leased: Leased,
-    keys: Keys,
+    pub(super) keys: Keys,
     /// The least time that a key of the last WATCH had left.
     time_left: Option<Duration>,
 }

@@ -373,22 +373,6 @@ fn bulk(text: &[u8]) -> Vec<u8> {
     [format!("${}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat()
 }
 
-/// `text` with every `from` replaced by `to`.
-pub(super) fn replace(text: &Bytes, from: &[u8], to: &[u8]) -> Bytes {
-    let mut out = Vec::new();
-    let mut rest = 0;
-    for at in memmem::find_iter(text, from) {
-        out.extend_from_slice(&text[rest..at]);
-        out.extend_from_slice(to);
-        rest = at + from.len();
-    }
-    if rest == 0 {
-        return text.clone();
-    }
-    out.extend_from_slice(&text[rest..]);
-    out.into()
-}
-
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use crate::resp::error_reply;
-use crate::txn::error::ExecError;
+use crate::txn::outcome::ExecError;
 use crate::upstream::reply_room;
 
 /// Waits until the running request has room for `bytes`, and for all that it has asked for in vain.

@@ -41,13 +41,14 @@ use memchr::memmem;
 
 pub use self::token::{Refusal, Remedy, Token};
 use super::CrossShardCommand;
-use super::home::replace;
 use super::source::Source;
 use crate::affinity::Affinity;
 use crate::command::{self, Flags};
 use crate::resp::{Request, error_reply};
 use crate::topology::Mode;
 use crate::txn::ExecError;
+use crate::txn::protocol::lua_text::{ARGUMENTS, code, digest, replace, wrapped};
+pub use crate::txn::protocol::lua_text::{NOBODY, keys_of};
 use crate::txn::protocol::{Participant, internal_keys};
 
 /// The shim that confines scripts to their declared keys and groups, ready to go before them. The second one also checks their callers' rights.
@@ -244,12 +245,6 @@ pub fn with_hidden(call: &Request, keys: usize, more: &[Bytes]) -> Request {
     Request::new(&words)
 }
 
-/// The number of keys that `call`, an EVAL, EVALSHA or FCALL, declares; `None` if it has fewer arguments.
-pub fn keys_of(call: &Request) -> Option<usize> {
-    let count: usize = std::str::from_utf8(call.arg(2)).ok()?.parse().ok()?;
-    (count <= call.argc().saturating_sub(ARGUMENTS)).then_some(count)
-}
-
 /// A request that runs the script of `command`, whose text is `source`, on copies. Its database had `existed` of the keys before the first
 /// command. The script always writes notes, so it is the shim that keeps a read-only script from other writes.
 pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Setting, existed: usize) -> Request {
@@ -304,9 +299,6 @@ const NO_WRITES: &[u8] = b"no-writes";
 /// that exists, and find it only in the next run.
 const GUESSES_MIN: usize = 4096;
 
-/// A digest and name that no script and no function has.
-pub const NOBODY: &str = "----------------------------------------";
-
 /// A request that the server answers like the call of an unknown script. It has the keys of `command`, so that it goes where they are.
 pub(super) fn unknown(command: &CrossShardCommand, name: impl Fn(&[u8]) -> Bytes) -> Request {
     let mut words = vec![command.request.arg_bytes(0), Bytes::from(NOBODY), Bytes::from(command.keys.len().to_string())];
@@ -330,21 +322,6 @@ pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], tok
             None => memmem::find(reply, error_reply::SCRIPT_KILLED).map(|_| ExecError::Rejected(text(reply))),
         }
     })
-}
-
-/// `source` with `shim` before its code.
-pub(super) fn wrapped(source: &[u8], shim: &[u8]) -> Bytes {
-    let behind = match source.starts_with(b"#!") {
-        false => 0,
-        // A `#!` line without a second line: the server refuses it.
-        true => memchr::memchr(b'\n', source).map_or(source.len(), |end| end + 1),
-    };
-    let (flags, code) = source.split_at(behind);
-    Bytes::from([flags, shim, code].concat())
-}
-
-pub(super) fn digest(text: &[u8]) -> String {
-    sha1_smol::Sha1::from(text).digest().to_string()
 }
 
 /// The shims for a script that runs on copies, without and with a check of its caller's rights.
@@ -387,21 +364,11 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
     marks.iter().fold(text, |code, (mark, text)| code.replace(mark, text))
 }
 
-/// The code of `text` on one line, without comments; the script's code follows on that line.
-pub(super) fn code(text: &str) -> String {
-    let lines = text.lines().map(str::trim);
-    let code: Vec<&str> = lines.filter(|line| !line.is_empty() && !line.starts_with("--")).collect();
-    code.join(" ") + " "
-}
-
 /// A refusal does not tell a longer key, so the script cannot run again with it.
 const LONGEST_KEY: &str = "1024";
 
 /// What the text of a script that publishes contains, in any case, unless the script composes the command's name.
 const PUBLISH: &[u8] = b"publish";
-
-/// The index of the first key of EVAL.
-const ARGUMENTS: usize = 3;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

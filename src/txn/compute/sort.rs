@@ -24,10 +24,10 @@ use crate::resp::{Proto, ReplyWriter, Request, Value, error_reply};
 use crate::route::{self, Place, Reach, Route, RouteError, Routed};
 use crate::slot::Slot;
 use crate::topology::Mode;
-use crate::txn::attempt::Attempt;
 use crate::txn::engine::{Engine, Executed};
-use crate::txn::error::ExecError;
 use crate::txn::one_phase;
+use crate::txn::outcome::ExecError;
+use crate::txn::shards::target::Attempt;
 use crate::upstream::{give_way_after, reply_room};
 
 /// The result of one round.

@@ -13,9 +13,8 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use super::home::replace;
-use super::shim::{code, digest};
 use crate::resp::{Value, error_reply};
+use crate::txn::protocol::lua_text::{code, digest, replace};
 
 /// The text of a script, and what the client knows it as.
 #[derive(Clone, Debug, PartialEq, Eq)]

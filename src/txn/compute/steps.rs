@@ -17,7 +17,7 @@ use super::{CrossShardCommand, Search, room};
 use crate::command::{self, KeyError, Keys, Lookup, Sort};
 use crate::resp::Proto;
 use crate::txn::engine::Engine;
-use crate::txn::error::ExecError;
+use crate::txn::outcome::ExecError;
 
 /// The steps, in the order of the client's commands.
 pub(super) struct Steps<'a> {

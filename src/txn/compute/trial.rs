@@ -27,9 +27,9 @@ use super::{Round, payload};
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::Site;
 use crate::txn::ExecError;
-use crate::txn::attempt::Redirect;
 use crate::txn::engine::Engine;
 use crate::txn::protocol::part;
+use crate::txn::shards::target::Redirect;
 use crate::upstream::{Node, give_way, read_node};
 
 /// The questions for one database of one server.

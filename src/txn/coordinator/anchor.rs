@@ -20,9 +20,9 @@
 use bytes::Bytes;
 
 use crate::topology::SlotMap;
-use crate::txn::drive::ParticipantDriver;
 use crate::txn::protocol::{Participant, Terms, part, participants_text};
 use crate::txn::state::Order;
+use crate::txn::step::ParticipantDriver;
 
 /// The anchors of a transaction that has more participants than its records name.
 pub(in crate::txn) struct Anchors {

@@ -21,9 +21,9 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 
-use crate::txn::admission::Admission;
-use crate::txn::drive::ParticipantDriver;
 use crate::txn::engine::Executed;
+use crate::txn::group::Admission;
+use crate::txn::step::ParticipantDriver;
 
 /// How many transactions of a client are unfinished and may be acknowledged early, or were.
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! Takes and releases the keys of many slots of a node in one request, as [`drive::bundle`](crate::txn::drive::bundle) does other steps.
+//! Takes and releases the keys of many slots of a node in one request, as [`drive::bundle`](crate::txn::step::bundle) does other steps.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use crate::resp::{Pieces, Proto, elements};
 use crate::route::{Place, Site};
 use crate::topology::SlotMap;
 use crate::txn::engine::Engine;
-use crate::txn::error::ExecError;
 use crate::txn::failpoint::{self, Deed, Moment};
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::bundle::{self, DONE, MEMBERS_MIN, STEPS_MAX};
 use crate::txn::protocol::{Batch, Script, Terms, TxnId};
 use crate::upstream::{UpstreamError, give_way};

@@ -38,9 +38,9 @@ use tokio::time::Instant;
 use crate::metrics::Counter;
 use crate::resp::Request;
 use crate::txn::engine::Engine;
-use crate::txn::error::ExecError;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::keyspace::settle::{Ground, Standing};
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Script, internal_keys};
 
 impl Engine {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::resp::{Proto, Request, Value};
 use crate::topology::Mode;
 use crate::txn::engine::Engine;
-use crate::txn::error::ExecError;
+use crate::txn::outcome::ExecError;
 
 impl Engine {
     /// What `ask` learns from all shards while no slot changes its node. If slots keep changing for two seconds, its last answer.

@@ -24,10 +24,10 @@ use crate::resp::{Proto, Request, Value, elements};
 use crate::route::is_hidden;
 use crate::slot::Slot;
 use crate::topology::{Mode, ShardId};
-use crate::txn::attempt::{Attempt, Target};
 use crate::txn::engine::Engine;
-use crate::txn::error::ExecError;
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Batch, Participant, Script, State, TxnId, gate, internal_keys};
+use crate::txn::shards::target::{Attempt, Target};
 use crate::txn::{one_phase, recovery};
 
 /// A transaction that is prepared at a participant.

@@ -19,11 +19,11 @@ use tokio::time::Instant;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, error_reply};
 use crate::topology::{Mode, ShardId};
-use crate::txn::attempt::Attempt;
 use crate::txn::engine::Engine;
-use crate::txn::error::ExecError;
 use crate::txn::one_phase;
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::gate;
+use crate::txn::shards::target::Attempt;
 
 impl Engine {
     /// Carries out `request`, a SWAPDB, if one shard has all data, in its first `databases` databases.

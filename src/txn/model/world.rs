@@ -209,12 +209,12 @@ impl World {
             Act::Deliver(sent) => {
                 self.sent.remove(&sent);
                 let Some(event) = self.execute(spec, sent) else {
-                    // txn/drive.rs: the script runs afterwards and says why.
+                    // txn/step.rs: the script runs afterwards and says why.
                     self.sent.insert(sent);
                     return;
                 };
                 if let Event::Reapply(_, reapply::Answer::Found(State::Prepared)) = event {
-                    // txn/drive.rs: the batch has to run natively, so commit follows.
+                    // txn/step.rs: the batch has to run natively, so commit follows.
                     self.sent.insert(Sent { step: Step::Commit, ..sent });
                 } else {
                     self.hear(spec, sent, event);

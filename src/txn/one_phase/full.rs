@@ -14,11 +14,11 @@ use bytes::Bytes;
 
 use crate::command::{self, Handling};
 use crate::resp::Proto;
-use crate::txn::attempt::{Attempt, Target};
-use crate::txn::compute::guard::Guard;
-use crate::txn::error::ExecError;
+use crate::txn::one_phase::guard::Guard;
 use crate::txn::one_phase::{guarded_answer, lost, not_queued};
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Batch, Script, guarded, memory};
+use crate::txn::shards::target::{Attempt, Target};
 use crate::upstream::Leased;
 
 /// Carries out `batch` after the server did not queue it, with the error `refusal`, because its memory is full.

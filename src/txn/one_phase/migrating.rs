@@ -11,10 +11,10 @@ use bytes::Bytes;
 
 use crate::resp::{Proto, Request};
 use crate::route::Routed;
-use crate::txn::attempt::{Attempt, Redirect};
 use crate::txn::engine::Engine;
 use crate::txn::one_phase::{guarded_answer, lost, refused};
 use crate::txn::protocol::{Batch, LockKeys, Participant, Script, guarded};
+use crate::txn::shards::target::{Attempt, Redirect};
 use crate::upstream::UpstreamError;
 
 impl Engine {

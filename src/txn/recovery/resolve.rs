@@ -14,13 +14,13 @@ use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Site;
 use crate::txn::coordinator::STEPS_AT_ONCE;
-use crate::txn::drive::{ParticipantDriver, foreign_terms};
-use crate::txn::durable::Confirmation;
 use crate::txn::engine::Engine;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::protocol::forget::{self, Age};
 use crate::txn::protocol::{KeyLock, Participant, Script, TxnId, bundle, part};
+use crate::txn::shards::durable::Confirmation;
 use crate::txn::state::{Action, Resolver, Verdict};
+use crate::txn::step::{ParticipantDriver, foreign_terms};
 use crate::upstream::Node;
 
 /// Resolves `tid`, which was found at `home` by its record, or by its lock on one of the keys `met`. Returns when the transaction blocks

@@ -21,10 +21,10 @@ use super::Watch;
 use crate::command::{self, Access, KeyRef, Keys};
 use crate::resp::{Proto, Request, Value, head_len, write_head};
 use crate::route::{Place, Routed};
-use crate::txn::attempt::Redirect;
 use crate::txn::engine::{Engine, Executed};
-use crate::txn::error::ExecError;
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Script, part};
+use crate::txn::shards::target::Redirect;
 
 /// The request for the time that `key` has left. It must follow the request that watches the key, on the same connection.
 pub(super) fn question(key: &[u8]) -> Bytes {

@@ -1,4 +1,4 @@
-//! EXEC over several participants that prepares at once although its client watches keys: `txn/watch/at_once.rs`.
+//! EXEC over several participants that prepares at once although its client watches keys: `txn/exec/at_once.rs`.
 //!
 //! The first answer of a participant that is no may come while other prepares are under way. What the client is told depends on that answer
 //! alone. If it is told nil, nothing here concerns it any more, and shared locks are released without it.

@@ -1,4 +1,4 @@
-//! EXEC of a client that watches keys, if one participant has all its keys: `txn/watch/at_one.rs`.
+//! EXEC of a client that watches keys, if one participant has all its keys: `txn/exec/at_one.rs`.
 
 use super::client::LEASED;
 use super::exec::{End, Stage, frame, terms};

@@ -17,12 +17,12 @@ use super::{IN_VAIN, Key, Mutant, Op, Scenario};
 use crate::affinity::Affinity;
 use crate::resp::{Proto, Request};
 use crate::route::Routed;
-use crate::txn::attempt::Attempt;
 use crate::txn::one_phase::{Look, guarded_answer, guarded_request, native_replies, native_transaction};
 use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path, Pipelined, Verdict};
 use crate::txn::protocol::snapshot::{Found, Snapshot};
 use crate::txn::protocol::watch::WatchStep;
 use crate::txn::protocol::{Batch, LockKeys};
+use crate::txn::shards::target::Attempt;
 
 /// How far a client is in its program.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -13,10 +13,10 @@ use super::transaction::value;
 use super::world::{World, routed};
 use super::{Mutant, Op, Scenario};
 use crate::resp::Proto;
-use crate::txn::attempt::Attempt;
 use crate::txn::one_phase::{guarded_answer, guarded_request};
 use crate::txn::protocol::LockKeys;
 use crate::txn::protocol::path::{Connections, Duty, InFlight, Path, Pipelined};
+use crate::txn::shards::target::Attempt;
 
 /// The commands of a pipeline that were sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -21,7 +21,7 @@ pub(super) enum Role {
     First,
     /// After all first ones: see [`anchor`](crate::txn::coordinator::anchor).
     Anchor,
-    /// After all others, and the same step commits it: see [`last_agent`](crate::txn::drive::last_agent).
+    /// After all others, and the same step commits it: see [`last_agent`](crate::txn::step::last_agent).
     LastAgent,
 }
 

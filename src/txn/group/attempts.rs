@@ -7,13 +7,13 @@ use tokio::time::Instant;
 use super::{Admission, Databases};
 use crate::metrics::Counter;
 use crate::resp::Proto;
-use crate::txn::admission::latch::Want;
 use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::coordinator::{self, BRIEFLY, Parts};
-use crate::txn::drive::{ParticipantDriver, last_agent};
 use crate::txn::engine::{Engine, Executed};
-use crate::txn::error::ExecError;
+use crate::txn::outcome::ExecError;
 use crate::txn::state::Order;
+use crate::txn::step::{ParticipantDriver, last_agent};
+use crate::txn::wait::latch::Want;
 
 impl Engine {
     /// Carries out one transaction. It waits until `deadline`.

@@ -10,9 +10,8 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use super::home::replace;
-use super::shim::{NOBODY, code, digest, keys_of, wrapped};
 use crate::resp::Request;
+use crate::txn::protocol::lua_text::{NOBODY, code, digest, keys_of, replace, wrapped};
 
 /// A call of a script that first checks locks.
 pub(in crate::txn) struct Guard {
@@ -54,7 +53,7 @@ impl Guard {
     }
 }
 
-static LOOK: LazyLock<String> = LazyLock::new(|| code(include_str!("lua/guard.lua")));
+static LOOK: LazyLock<String> = LazyLock::new(|| code(include_str!("guard.lua")));
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

@@ -17,12 +17,12 @@ use super::{ParticipantDriver, unreachable};
 use crate::resp::elements;
 use crate::route::{Place, Site};
 use crate::topology::SlotMap;
-use crate::txn::attempt::Target;
-use crate::txn::durable::Confirmation;
 use crate::txn::engine::Engine;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::protocol::bundle::{self, DONE, Requires};
 use crate::txn::protocol::{Batch, Command, LockMode, Script, State, Step, Terms, memory, part, prepare};
+use crate::txn::shards::durable::Confirmation;
+use crate::txn::shards::target::Target;
 use crate::txn::state::{Event, Order};
 use crate::upstream::UpstreamError;
 

@@ -10,7 +10,7 @@
 //! it. This is true for a resolver, too. So no proxy commits at one shard what a failover could undo at another.
 //!
 //! Commit itself is not waited for: a participant that is rewound to *prepared* is committed again, as long as the others can tell. So
-//! records are forgotten only after the commits have been confirmed everywhere ([`recovery`](super::recovery)).
+//! records are forgotten only after the commits have been confirmed everywhere ([`recovery`](crate::txn::recovery)).
 //!
 //! # Not guaranteed
 //!
@@ -42,19 +42,19 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::engine::Engine;
-use super::error::ExecError;
-use super::failpoint::{self, Deed, Moment};
-use super::protocol::{Participant, internal_keys, part};
 use crate::config::{WaitConfig, WaitFsync};
 use crate::metrics::Counter;
 use crate::resp::{Request, Value, error_reply};
 use crate::route::Place;
+use crate::txn::engine::Engine;
+use crate::txn::failpoint::{self, Deed, Moment};
+use crate::txn::outcome::ExecError;
+use crate::txn::protocol::{Participant, internal_keys, part};
 use crate::upstream::Node;
 
 /// What a shard says about its replicas and its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Confirmation {
+pub(in crate::txn) enum Confirmation {
     /// They have what was asked for, or the configuration asks for nothing.
     Enough,
     /// Too few have it.
@@ -65,7 +65,7 @@ pub(super) enum Confirmation {
 
 impl Engine {
     /// Waits until replicas have what `node` has answered until now. `participant` is any participant of that node.
-    pub(super) async fn confirm(&self, node: &Rc<Node>, participant: &Participant) -> Confirmation {
+    pub(in crate::txn) async fn confirm(&self, node: &Rc<Node>, participant: &Participant) -> Confirmation {
         let wait = self.config.wait;
         if wait.is_off() {
             return Confirmation::Enough;
@@ -93,7 +93,7 @@ impl Engine {
     }
 
     /// Refuses a transaction at `places` whose replicas did not confirm the last time, and do not now.
-    pub(super) async fn refuse_unconfirmable(&self, places: impl Iterator<Item = &Place>) -> Result<(), ExecError> {
+    pub(in crate::txn) async fn refuse_unconfirmable(&self, places: impl Iterator<Item = &Place>) -> Result<(), ExecError> {
         if self.config.wait.is_off() {
             return Ok(());
         }
@@ -139,7 +139,7 @@ fn requests(wait: WaitConfig, participant: &Participant) -> Vec<Request> {
 /// A write that leaves no trace at `participant`, so that a WAIT behind it covers everything before. It works although memory is full. It
 /// sends the whole script, so that no server can have forgotten it.
 pub fn trace(participant: &Participant) -> Request {
-    Request::new(&[&b"EVAL"[..], include_bytes!("protocol/lua/trace.lua"), b"1", &internal_keys::replication_probe(participant)])
+    Request::new(&[&b"EVAL"[..], include_bytes!("../protocol/lua/trace.lua"), b"1", &internal_keys::replication_probe(participant)])
 }
 
 /// Reads the replies to [`requests`].

@@ -3,24 +3,24 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Fate, Watching};
 use crate::resp::{Pieces, Proto};
 use crate::txn::engine::Engine;
 use crate::txn::protocol::renewal::{Call, Renewal};
 use crate::txn::protocol::{Batch, Script, TxnId};
+use crate::txn::watch::{Fate, Watching};
 
 /// The locks of a failed transaction, which protect the watched keys at one participant.
-pub(super) struct Protection<'a> {
-    pub(super) engine: &'a Engine,
-    pub(super) tid: TxnId,
-    pub(super) batch: &'a Batch,
+pub(in crate::txn) struct Protection<'a> {
+    pub(in crate::txn) engine: &'a Engine,
+    pub(in crate::txn) tid: TxnId,
+    pub(in crate::txn) batch: &'a Batch,
     /// When the locks were taken.
-    pub(super) since: Instant,
+    pub(in crate::txn) since: Instant,
 }
 
 impl Protection<'_> {
     /// Makes `watching` watch its keys again, from `step` on. Returns what has happened to them until then.
-    pub(super) async fn renew(&self, mut step: Renewal, watching: &mut Watching) -> Fate {
+    pub(in crate::txn) async fn renew(&self, mut step: Renewal, watching: &mut Watching) -> Fate {
         let watched: Vec<Bytes> = watching.keys.iter().flat_map(|(_, keys)| keys).cloned().collect();
         while let Some(call) = step.call(self.tid, self.batch, &watched) {
             let replies = match call {
@@ -36,7 +36,7 @@ impl Protection<'_> {
     }
 
     /// Releases the shared locks of a watch that is over.
-    pub(super) async fn release(&self) {
+    pub(in crate::txn) async fn release(&self) {
         if let Some(Call::Script(script, request)) = Renewal::Release(Fate::Lost).call(self.tid, self.batch, &[]) {
             self.eval(script, &request).await;
         }

@@ -7,19 +7,23 @@
 //! Short polls are affordable because they are few: of all waiters for a key in one process, only the first in the latch's queue asks a
 //! shard.
 
+pub(super) mod latch;
+pub(super) mod lock_time;
+pub(super) mod permits;
+
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::LatchGuard;
-use super::lock_time::LockWait;
 use crate::metrics::Counter;
 use crate::resp::Proto;
-use crate::txn::attempt::{Attempt, Target};
 use crate::txn::engine::Engine;
 use crate::txn::one_phase::guarded_answer;
 use crate::txn::protocol::{Batch, Locked, Script, TxnId, guarded, part};
 use crate::txn::recovery;
+use crate::txn::shards::target::{Attempt, Target};
+use crate::txn::wait::latch::LatchGuard;
+use crate::txn::wait::lock_time::LockWait;
 
 impl Engine {
     /// Waits until it is worth sending `batch` again, which has just met a lock. The first time it waits for the latches, which `latched`

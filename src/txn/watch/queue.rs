@@ -5,7 +5,7 @@
 //! known to conflict wait at WATCH, which is a barrier anyway. They wait until the clients before them execute, discard, unwatch or
 //! disconnect.
 //!
-//! - **Performance, not safety.** A queue is a [latch](super::latch) for each watched key, and all clients take these latches in the same
+//! - **Performance, not safety.** A queue is a [latch](crate::txn::wait::latch) for each watched key, and all clients take these latches in the same
 //!   order. The shards decide as always whether EXEC answers nil. They also catch a client that bypasses the queue, or belongs to another
 //!   proxy.
 //! - **Which clients wait.** A client starts a queue if its last EXEC over the key was broken and would have written that key. Such clients
@@ -33,10 +33,10 @@ use smallvec::SmallVec;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::latch::{LatchGuard, LatchRequest, Latches};
 use crate::metrics::Counter;
 use crate::route::Place;
 use crate::txn::engine::Engine;
+use crate::txn::wait::latch::{LatchGuard, LatchRequest, Latches};
 use crate::txn::watch::Watch;
 
 /// What a session's last EXEC over watched keys predicts about its next one.

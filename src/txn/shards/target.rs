@@ -7,19 +7,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::engine::Engine;
-use super::error::ExecError;
-pub use super::protocol::path::Redirect;
-use super::protocol::{Batch, Locked, Participant, Script, gate, part, scriptless};
 use crate::metrics::Counter;
 use crate::resp::{Frame, Proto};
 use crate::route::Place;
+use crate::txn::engine::Engine;
+use crate::txn::outcome::ExecError;
+pub use crate::txn::protocol::path::Redirect;
+use crate::txn::protocol::{Batch, Locked, Participant, Script, gate, part, scriptless};
 use crate::upstream::{
     ConnIndex, Leased, Node, ServerRun, StepBatcher, UpstreamError, WriteBatcher, call_dedicated, call_noting, needs_own_conn,
 };
 
 /// The result of one attempt at a step that was not carried out yet.
-pub(super) enum Attempt<T> {
+pub(in crate::txn) enum Attempt<T> {
     /// The step was carried out.
     Done(T),
     /// Another transaction's lock blocks the step; its owner, if the answer said so.
@@ -32,7 +32,7 @@ pub(super) enum Attempt<T> {
 
 impl<T> Attempt<T> {
     /// The same result with the value of [`Done`](Self::Done) replaced.
-    pub(super) fn map<U>(self, change: impl FnOnce(T) -> U) -> Attempt<U> {
+    pub(in crate::txn) fn map<U>(self, change: impl FnOnce(T) -> U) -> Attempt<U> {
         match self {
             Self::Done(value) => Attempt::Done(change(value)),
             Self::Locked(locked) => Attempt::Locked(locked),
@@ -44,9 +44,9 @@ impl<T> Attempt<T> {
 
 /// Where an attempt sends its requests.
 #[derive(Clone)]
-pub(super) struct Target {
+pub(in crate::txn) struct Target {
     /// The participant.
-    pub(super) place: Place,
+    pub(in crate::txn) place: Place,
     /// The node: the slot's owner, or the node that ASK named.
     node: Rc<Node>,
     asking: bool,
@@ -56,12 +56,12 @@ pub(super) struct Target {
 
 impl Target {
     /// The node.
-    pub(super) fn node(&self) -> &Rc<Node> {
+    pub(in crate::txn) fn node(&self) -> &Rc<Node> {
         &self.node
     }
 
     /// The server run that the last call went to, answered or not; `None` if it is not known.
-    pub(super) fn run(&self) -> Option<ServerRun> {
+    pub(in crate::txn) fn run(&self) -> Option<ServerRun> {
         self.run.borrow().clone()
     }
 
@@ -69,7 +69,7 @@ impl Target {
     ///
     /// # Errors
     /// As [`call`](crate::upstream::call).
-    pub(super) async fn call(&self, proto: Proto, requests: &[impl Frame]) -> Result<Vec<Bytes>, UpstreamError> {
+    pub(in crate::txn) async fn call(&self, proto: Proto, requests: &[impl Frame]) -> Result<Vec<Bytes>, UpstreamError> {
         let mut run = None;
         let result = if self.asking {
             let all: Vec<&dyn Frame> = std::iter::once(&ASKING as &dyn Frame).chain(requests.iter().map(|request| request as _)).collect();
@@ -93,7 +93,7 @@ impl Target {
     ///
     /// # Errors
     /// As [`call`](crate::upstream::call).
-    pub(super) async fn eval(&self, proto: Proto, script: Script, request: &impl Frame) -> Result<Bytes, UpstreamError> {
+    pub(in crate::txn) async fn eval(&self, proto: Proto, script: Script, request: &impl Frame) -> Result<Bytes, UpstreamError> {
         let reply = self.call(proto, std::slice::from_ref(request)).await?.remove(0);
         if !reply.starts_with(b"-NOSCRIPT") {
             return Ok(reply);
@@ -107,12 +107,12 @@ impl Target {
     }
 
     /// The connection that batches writes under a WATCH of the gate; none in a cluster.
-    pub(super) fn armed(&self, proto: Proto) -> Option<Rc<WriteBatcher>> {
+    pub(in crate::txn) fn armed(&self, proto: Proto) -> Option<Rc<WriteBatcher>> {
         self.place.slot.is_none().then(|| self.node.armed(self.place.db, proto, ConnIndex::default(), gate::watch_and_look()))
     }
 
     /// The connection for records that are prepared without a script; none in a cluster, where every participant would need its own.
-    pub(super) fn step_batcher(&self) -> Option<Rc<StepBatcher>> {
+    pub(in crate::txn) fn step_batcher(&self) -> Option<Rc<StepBatcher>> {
         self.place.slot.is_none().then(|| self.node.step_batcher(self.place.db, &scriptless::NAMES))
     }
 
@@ -120,12 +120,12 @@ impl Target {
     ///
     /// # Errors
     /// As [`Node::lease`].
-    pub(super) async fn lease(&self, proto: Proto, wait: Duration) -> Result<Leased, UpstreamError> {
+    pub(in crate::txn) async fn lease(&self, proto: Proto, wait: Duration) -> Result<Leased, UpstreamError> {
         self.node.lease(self.place.db, proto, wait).await
     }
 
     /// Whether commands must be preceded by ASKING.
-    pub(super) fn is_asking(&self) -> bool {
+    pub(in crate::txn) fn is_asking(&self) -> bool {
         self.asking
     }
 }
@@ -138,7 +138,11 @@ impl Engine {
     ///
     /// # Errors
     /// The error of the last attempt, [`ExecError::LockWait`] or [`ExecError::Unreachable`] at the time-out.
-    pub(super) async fn persist<T>(&self, batch: &Batch, mut attempt: impl AsyncFnMut(Target) -> Attempt<T>) -> Result<T, ExecError> {
+    pub(in crate::txn) async fn persist<T>(
+        &self,
+        batch: &Batch,
+        mut attempt: impl AsyncFnMut(Target) -> Attempt<T>,
+    ) -> Result<T, ExecError> {
         let start = Instant::now();
         let mut latched = None;
         let mut ask = None;
@@ -183,7 +187,7 @@ impl Engine {
     }
 
     /// Where a request for `participant` goes now; `None` while no node serves it.
-    pub(super) fn target(&self, participant: &Participant, ask: Option<Rc<Node>>) -> Option<Target> {
+    pub(in crate::txn) fn target(&self, participant: &Participant, ask: Option<Rc<Node>>) -> Option<Target> {
         let place = part::place(&self.upstreams.map(), participant)?;
         let asking = ask.is_some();
         let node = ask.or_else(|| self.upstreams.primary(place.shard))?;
@@ -191,7 +195,7 @@ impl Engine {
     }
 
     /// Does what a redirect asks for. Returns the node to ask next, if the redirect named one that the topology knows.
-    pub(super) async fn follow(&self, redirect: Redirect, tries: u32) -> Option<Rc<Node>> {
+    pub(in crate::txn) async fn follow(&self, redirect: Redirect, tries: u32) -> Option<Rc<Node>> {
         self.counts.count(match redirect {
             Redirect::Refresh => Counter::RedirectMoved,
             Redirect::Ask(_) => Counter::RedirectAsk,
@@ -210,7 +214,7 @@ impl Engine {
     }
 
     /// Sleeps for a moment, longer after more tries, with jitter.
-    pub(super) async fn pause(&self, tries: u32) {
+    pub(in crate::txn) async fn pause(&self, tries: u32) {
         let most = (1 << tries.min(5)) as f64;
         let jitter = 0.5 + fastrand::f64() / 2.0;
         tokio::time::sleep(Duration::from_secs_f64(most * jitter / 1000.0)).await;

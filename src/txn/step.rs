@@ -9,23 +9,23 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::admission::LockWaitBudget;
-use super::attempt::Redirect;
-use super::durable::Confirmation;
-use super::engine::Engine;
-use super::failpoint::{self, Deed, Moment};
-use super::protocol::commit::Left;
-use super::protocol::watch::Conditional;
-use super::protocol::{
-    Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare,
-    reapply, record, scriptless, unlock,
-};
-use super::state::Event;
-use super::watch::at_once::Renewable;
-use super::watch::{Fate, Watching};
 use crate::metrics::{Counter, ONE_IN, Timed};
 use crate::resp::{Frame, Proto};
 use crate::topology::SlotMap;
+use crate::txn::engine::Engine;
+use crate::txn::exec::at_once::Renewable;
+use crate::txn::failpoint::{self, Deed, Moment};
+use crate::txn::protocol::commit::Left;
+use crate::txn::protocol::watch::Conditional;
+use crate::txn::protocol::{
+    Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare,
+    reapply, record, scriptless, unlock,
+};
+use crate::txn::shards::durable::Confirmation;
+use crate::txn::shards::target::Redirect;
+use crate::txn::state::Event;
+use crate::txn::wait::LockWaitBudget;
+use crate::txn::watch::{Fate, Watching};
 use crate::upstream::{Node, ServerRun, UpstreamError};
 
 pub(super) mod bundle;
@@ -106,7 +106,7 @@ impl ParticipantDriver {
         Self { renewable: Some(Box::new(renewable)), ..Self::new(batch) }
     }
 
-    /// The same where the transaction [holds](super::hold) the keys, and the client watches keys of this shard on `watching`.
+    /// The same where the transaction [holds](crate::txn::hold) the keys, and the client watches keys of this shard on `watching`.
     pub(super) fn holding(batch: Batch, watching: Option<Watching>) -> Self {
         Self { is_held: true, watching: RefCell::new(watching.map(Box::new)), ..Self::new(batch) }
     }
@@ -406,7 +406,7 @@ impl ParticipantDriver {
     fn run_id(&self, engine: &Engine) -> String {
         let facts = engine.topology.facts();
         let map = engine.upstreams.map();
-        super::protocol::part::place(&map, &self.batch.participant)
+        crate::txn::protocol::part::place(&map, &self.batch.participant)
             .and_then(|place| map.shard(place.shard))
             .and_then(|shard| facts.get(&shard.address))
             .map_or_else(|| "?".to_owned(), |facts| facts.run_id.clone())
@@ -425,5 +425,5 @@ pub(super) fn unreachable(at: usize, step: Step) -> Event {
 }
 
 fn error_in(reply: &Bytes) -> Option<Refusal> {
-    super::protocol::answer::error_or_lock(reply).err()
+    crate::txn::protocol::answer::error_or_lock(reply).err()
 }

@@ -14,17 +14,17 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::protection::Protection;
-use super::{Fate, Watch, Watching};
 use crate::resp::Proto;
 use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::coordinator::{self, Parts};
-use crate::txn::drive::ParticipantDriver;
 use crate::txn::engine::{Engine, Executed};
-use crate::txn::error::ExecError;
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::renewal::Renewal;
 use crate::txn::protocol::watch::Conditional;
 use crate::txn::protocol::{Batch, Terms, TxnId, denial, prepare};
+use crate::txn::step::ParticipantDriver;
+use crate::txn::watch::{Fate, Watch, Watching};
+use crate::txn::watching::protection::Protection;
 use crate::upstream::Node;
 
 /// The watch at one participant, which prepare consumes and abort renews.

@@ -1,6 +1,6 @@
 //! The last agent optimisation: one node of a cluster commits its share of a large group without preparing it.
 //!
-//! In a cluster, each slot of a [group](crate::txn::admission::group_commit) has locks and a record of its own. A node spends many times
+//! In a cluster, each slot of a [group](crate::txn::group) has locks and a record of its own. A node spends many times
 //! more on these than on the commands. But when all other participants are prepared, the last prepare decides the transaction, and commit
 //! may follow it at once. So the slots of one node become a single participant, which is asked last. One script checks all of them as
 //! prepare does, and runs their commands. It takes no lock, and writes one committed record.

@@ -1,5 +1,5 @@
 //! Admission and group commit (protocol §9). A transaction over several participants first takes the latches of its keys and a
-//! [permit](super::permits). Transactions of one worker that wait for the same latch or permit commit as one group.
+//! [permit](crate::txn::wait::permits). Transactions of one worker that wait for the same latch or permit commit as one group.
 //!
 //! A transaction holds its keys for two round trips. A queue that admits one at a time would limit a hot key to a few thousand writes a
 //! second, however many clients there are. So a transaction that finds a latch taken joins the group of its worker that waits for the same
@@ -18,7 +18,7 @@
 //! While another proxy wants the same keys, a parallel attempt would mostly be aborted. So groups that have found that ([`Recent`]) begin
 //! with an ordered one, and a transaction joins those of such a latch even if the latch is free.
 //!
-//! In a cluster, one node of a large group that waited for a permit is its [last agent](crate::txn::drive::last_agent), which needs
+//! In a cluster, one node of a large group that waited for a permit is its [last agent](crate::txn::step::last_agent), which needs
 //! neither locks nor prepare.
 //!
 //! A group stays strictly serializable. All its members are waiting when it starts, and none is answered before it ends, so any order
@@ -45,9 +45,6 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::latch::{LatchGuard, LatchRequest, Want};
-use super::lock_time::add_lock_time;
-use super::permits::Permit;
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Place;
@@ -55,8 +52,11 @@ use crate::txn::coordinator::anchor::NAMED_MAX;
 use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::coordinator::{BRIEFLY, Parts};
 use crate::txn::engine::{COMMANDS_AT_ONCE, Engine, Executed};
-use crate::txn::error::ExecError;
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::part::reply_survives_lua;
+use crate::txn::wait::latch::{LatchGuard, LatchRequest, Want};
+use crate::txn::wait::lock_time::add_lock_time;
+use crate::txn::wait::permits::Permit;
 
 /// Carries out `parts` on all their participants or on none, once admitted. [`Executed::WatchBroken`] says that a key exists that must not.
 /// A `client` may be answered [early](crate::txn::coordinator::early_ack).

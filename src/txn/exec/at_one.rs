@@ -7,18 +7,18 @@
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::protection::Protection;
-use super::{Fate, Watching};
 use crate::metrics::Counter;
 use crate::resp::{Pieces, Proto, Request};
-use crate::txn::attempt::Attempt;
 use crate::txn::engine::{Engine, Executed};
-use crate::txn::error::ExecError;
 use crate::txn::one_phase::refused;
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::guarded::{self, WatchingAnswer};
 use crate::txn::protocol::renewal::Renewal;
 use crate::txn::protocol::watch::Conditional;
 use crate::txn::protocol::{Batch, Command, Refused};
+use crate::txn::shards::target::Attempt;
+use crate::txn::watch::{Fate, Watching};
+use crate::txn::watching::protection::Protection;
 
 impl Watching {
     /// Carries out `batch`, which has every watched key, if none of them has changed.

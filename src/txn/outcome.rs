@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::compute::notes::Notes;
+use crate::txn::compute::notes::Notes;
 
 /// One variant for each combination of cause, effect and whether a retry is safe that a client can distinguish.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

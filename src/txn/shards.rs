@@ -1,0 +1,4 @@
+//! The shards, as transactions reach them.
+
+pub(super) mod durable;
+pub(super) mod target;

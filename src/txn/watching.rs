@@ -1,0 +1,3 @@
+//! A connection that watches keys.
+
+pub(super) mod protection;
