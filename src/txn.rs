@@ -68,15 +68,25 @@
 //!
 //! # Where is what
 //!
-//! - [`protocol`]: the keys at a shard, and each step as request and answer.
-//! - [`state`]: what to do next, as state machines without clock or I/O. `model` explores them.
-//! - `engine` chooses how a transaction runs: in one phase (`one_phase`), in two (`coordinator`) or as a `snapshot`. `drive` sends the
-//!   steps that a state machine asks for.
-//! - `admission`: which transaction waits for which inside this process.
-//! - `recovery`: finishing the transactions of other proxies.
-//! - [`watch`], [`hold`]: WATCH, and locks ahead of the transaction. [`compute`]: commands and scripts over shards.
-//! - `keyspace`: KEYS, FLUSHDB and other commands about all keys.
-//! - `attempt`: retries after locks and redirects. `durable`: waiting for replicas and files.
+//! Each module uses only those below it; `tests/tidy.rs` checks that.
+//!
+//! | module | job |
+//! |---|---|
+//! | `engine` | owns the parts, and sends each transaction to one of them |
+//! | `keyspace`, [`compute`] | commands about all keys; commands and scripts over shards |
+//! | `exec` | EXEC after WATCH |
+//! | `snapshot`, [`hold`] | reads over participants; locks ahead of a transaction |
+//! | [`watch`] | WATCH, until EXEC |
+//! | `group` | transactions that wait together and commit as one |
+//! | `coordinator`, `single` | the attempts of a transaction over several participants; commands of one |
+//! | `wait` | latches, permits, and waiting for locks |
+//! | `recovery` | finishes the transactions of other proxies |
+//! | `step` | sends one step of a state machine to one participant |
+//! | `watching`, `one_phase` | one request under a watch; one with a lock check |
+//! | `shards` | connections, redirects, confirmation by replicas |
+//! | `plan`, [`policy`] | choose the ways; what load decides (pure) |
+//! | [`state`] | what to do next, as state machines (pure); `model` explores them |
+//! | [`protocol`] | the keys at a shard, and each step as request and answer (pure) |
 
 mod coordinator;
 mod engine;
@@ -88,8 +98,10 @@ mod keyspace;
 mod model;
 mod one_phase;
 mod outcome;
+mod plan;
 mod recovery;
 mod shards;
+mod single;
 mod snapshot;
 mod step;
 mod wait;
@@ -97,23 +109,28 @@ mod watching;
 
 pub mod compute;
 pub mod hold;
+pub mod policy;
 pub mod protocol;
 pub mod state;
 pub mod watch;
 
 pub use coordinator::early_ack::PendingAcks;
-pub use engine::{Engine, Executed};
+pub use engine::Engine;
+pub use keyspace::Keyspace;
 pub use keyspace::settle::sizes;
-pub use outcome::ExecError;
+pub use outcome::{ExecError, Executed};
 pub use protocol::{
     Batch, Command, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms, TxnId, TxnIds,
     abort, commit, fence, fits_script, forget, gate, guarded, internal_keys, lock, parse_participants, part, participants_text, path,
     prepare, reapply, runs, unlock,
 };
+pub use recovery::Recovery;
 pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, TxnView};
+pub use shards::Shards;
 pub use shards::durable::trace;
 pub use shards::target::Redirect;
 pub use snapshot::KEYS_PER_CONNECTION;
+pub use snapshot::Snapshots;
 pub use wait::latch::Latches;
 pub use wait::lock_time::{lock_time, with_lock_time};
 pub use watch::queue::ContentionHint;

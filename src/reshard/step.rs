@@ -87,7 +87,7 @@ async fn change_over(fleet: &Fleet, mover: u64, step: &Step, copier: &mut Copier
         fleet.decide(&before, &layout).await?;
         let expected = attentive(fleet, &layout).await?;
         // Transactions of dead proxies take a lease to resolve. Clients should not wait for that.
-        let _ = fleet.engine.settle(None).await;
+        let _ = fleet.engine.keyspace.settle(None).await;
         copier.catch_up().await?;
         let start = Instant::now();
         let error = match switch(fleet, &layout, step, &expected, copier).await {
@@ -125,7 +125,7 @@ async fn switch(fleet: &Fleet, layout: &Layout, step: &Step, expected: &Proxies,
     for source in &step.sources {
         proxies::cut_off(fleet, source, &drained).await?;
     }
-    fleet.engine.settle(None).await.context("a transaction is not finished")?;
+    fleet.engine.keyspace.settle(None).await.context("a transaction is not finished")?;
     let switched = fenced.switched(copier.finish().await?);
     fleet.decide(&fenced, &switched).await.map(|()| switched)
 }

@@ -62,10 +62,10 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
         () = session::answer_questions(&context, questions) => {}
         // One is enough for all workers.
         () = lasting(|| context.follow_slow_log()), if index == 0 => {}
-        () = lasting(|| context.engine.sweep(&context.config.sweep)), if index == 0 => {}
+        () = lasting(|| context.engine.recovery.sweep(&context.config.sweep)), if index == 0 => {}
     }
     sessions.shutdown().await;
-    context.engine.finish().await;
+    context.engine.shards.finish().await;
     Ok(())
 }
 
@@ -351,7 +351,7 @@ async fn forget(context: &Context) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        context.engine.forget_due().await;
+        context.engine.recovery.forget_due().await;
     }
 }
 

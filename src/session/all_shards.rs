@@ -3,8 +3,8 @@
 //! **Guarantee:** each shard runs the command, or the reply is an error. The response policy in the command table says how the replies
 //! become one ([`route::merge`]), or [`persistence`] does. Commands about keys never show one of weft's own keys: see [`keyspace`].
 //!
-//! A command about keys sees every transaction that any weft acknowledged before ([`Engine::settle`](crate::txn::Engine::settle)). FLUSHALL
-//! and FLUSHDB run between transactions ([`Engine::flush`](crate::txn::Engine::flush)).
+//! A command about keys sees every transaction that any weft acknowledged before ([`Keyspace::settle`](crate::txn::Keyspace::settle)). FLUSHALL
+//! and FLUSHDB run between transactions ([`Keyspace::flush`](crate::txn::Keyspace::flush)).
 //!
 //! **No guarantee:** the shards do not act at the same instant, and the command respects no locks. A client that meanwhile reads from two
 //! shards may see FLUSHALL done on one and not yet on the other. KEYS and DBSIZE may count one shard's part of a transaction that commits
@@ -49,7 +49,7 @@ impl Session {
             // KEYS and the first page of SCAN need a map with all nodes of a cluster. Counts see to that themselves.
             let lists = survey == Survey::Names || survey == Survey::Scan && request.arg(1) == b"0";
             let ask = || self.survey(survey, &request);
-            let reply = if lists { self.context.engine.between_handovers(ask).await } else { ask().await };
+            let reply = if lists { self.context.engine.keyspace.between_handovers(ask).await } else { ask().await };
             return match reply {
                 Ok(reply) => self.window.reply_with([reply]),
                 Err(error) => self.deliver(Err(error)),
@@ -68,16 +68,16 @@ impl Session {
             "save" => self.saved().await,
             "swapdb" => return self.deliver(self.swapped(&request).await),
             "function|stats" => context.function_stats(&request, proto).await,
-            "flushdb" => context.engine.flush(&request, Some(self.client.profile.db)).await,
-            "flushall" => context.engine.flush(&request, context.settings.databases.all()).await,
+            "flushdb" => context.engine.keyspace.flush(&request, Some(self.client.profile.db)).await,
+            "flushall" => context.engine.keyspace.flush(&request, context.settings.databases.all()).await,
             "script|flush" => {
-                let flushed = context.engine.every_shard(&request, 0, proto).await;
-                context.engine.load_scripts().await;
+                let flushed = context.engine.shards.every_shard(&request, 0, proto).await;
+                context.engine.shards.load_scripts().await;
                 context.forget_scripts().await;
                 flushed
             }
             "script|kill" | "function|kill" => context.kill(spec, proto).await,
-            _ => context.engine.every_shard(&request, self.client.profile.db, proto).await,
+            _ => context.engine.shards.every_shard(&request, self.client.profile.db, proto).await,
         };
         context.keep_loaded(loaded).await;
         match replies {
@@ -119,7 +119,7 @@ impl Session {
         if count > 1 && request.args_from(1).any(|index| local::database(index, databases) == Err(error_reply::DB_INDEX)) {
             return error(error_reply::DB_INDEX);
         }
-        self.context.engine.swap_databases(request, count, self.client.proto()).await
+        self.context.engine.keyspace.swap_databases(request, count, self.client.proto()).await
     }
 }
 

@@ -103,7 +103,7 @@ impl Session {
             LocalOutcome::Inquiry(inquiry) => self.inquire(inquiry).await,
             LocalOutcome::NotLocal => {
                 let engine = Rc::clone(&self.context.engine);
-                let result = engine.any_shard(&pending.request, self.client.proto()).await;
+                let result = engine.shards.any_shard(&pending.request, self.client.proto()).await;
                 self.deliver(result);
             }
         }
@@ -162,7 +162,7 @@ impl Context {
 
     /// The `# Keyspace` section for all shards together. Empty if a shard does not answer.
     async fn keyspace(&self) -> String {
-        aggregate_keyspace(&self.engine.keyspaces(self.settings.databases.all()).await.unwrap_or_default())
+        aggregate_keyspace(&self.engine.keyspace.keyspaces(self.settings.databases.all()).await.unwrap_or_default())
     }
 
     /// Calls and errors on all shards together, and what weft has counted.
@@ -182,7 +182,7 @@ impl Context {
 
     /// Each shard's reply to `info`. Empty if one does not answer.
     async fn infos(&self, info: &[&str]) -> Vec<String> {
-        let replies = self.engine.every_shard(&Request::new(info), 0, Proto::Resp2).await.unwrap_or_default();
+        let replies = self.engine.shards.every_shard(&Request::new(info), 0, Proto::Resp2).await.unwrap_or_default();
         let text = |reply| Value::parse(reply).ok()?.text().map(|text| String::from_utf8_lossy(text).into_owned());
         replies.iter().filter_map(text).collect()
     }

@@ -317,11 +317,11 @@ impl Session {
             return false;
         }
         let broken = match &mut watch {
-            Some(watch) => context.engine.recall(watch).await,
+            Some(watch) => context.engine.watches.recall(watch).await,
             None => None,
         };
         let contention_hint =
-            watch.as_ref().map(|watch| context.engine.contention_hint(watch, queue.elements.iter().flat_map(Element::written)));
+            watch.as_ref().map(|watch| context.engine.watches.contention_hint(watch, queue.elements.iter().flat_map(Element::written)));
         let own_scripts = context.learn_own_scripts(&queue).await;
         let executed = if let Some(broken) = broken {
             Ok(broken)
@@ -457,7 +457,7 @@ impl Context {
             };
             shards.into_iter().for_each(|shard| asked.entry(shard).or_default().push(request));
         }
-        try_join_all(asked.iter().map(|(shard, commands)| self.engine.vet(*shard, commands))).await.map(drop)
+        try_join_all(asked.iter().map(|(shard, commands)| self.engine.shards.vet(*shard, commands))).await.map(drop)
     }
 }
 

@@ -58,12 +58,12 @@ impl Session {
 /// Writes the reply to a WEFT TXN.
 pub(super) async fn transactions(engine: &Engine, inquiry: Inquiry, reply: &mut ReplyWriter<'_>) {
     match inquiry {
-        Inquiry::List { count, least_age } => list(reply, &engine.overview(count, least_age).await),
-        Inquiry::Show(tid) => match engine.sighting(tid).await {
+        Inquiry::List { count, least_age } => list(reply, &engine.recovery.overview(count, least_age).await),
+        Inquiry::Show(tid) => match engine.recovery.sighting(tid).await {
             Some(sighting) => show(reply, &sighting),
             None => reply.null(),
         },
-        Inquiry::Resolve(tid) => reply.simple(outcome(engine.resolve(tid).await)),
+        Inquiry::Resolve(tid) => reply.simple(outcome(engine.recovery.resolve_on_request(tid).await)),
         // These are not about transactions.
         Inquiry::Reload | Inquiry::LoadUsers | Inquiry::SaveUsers => reply.null(),
     }

@@ -193,7 +193,7 @@ impl Session {
             "pubsub|numsub" => context.subscribers(TopicKind::Channel, &request, proto).await,
             "pubsub|shardnumsub" => context.subscribers(TopicKind::Shard, &request, proto).await,
             "pubsub|numpat" => context.patterns(&request, proto).await,
-            _ => context.engine.any_shard(&request, proto).await,
+            _ => context.engine.shards.any_shard(&request, proto).await,
         };
         self.deliver(result);
     }

@@ -42,7 +42,7 @@ pub(super) fn exec(reply: &mut ReplyWriter<'_>, error: &ExecError) {
         ExecError::Unconfirmed => reply.error(error_reply::TXNUNCONFIRMED),
         ExecError::Rejected(text) => reply.error(text),
         // This is rare: other clients kept changing what the script reads, until it was too late to give it the keys that it lacks.
-        ExecError::Undeclared(_) => reply.error(error_reply::LOCK_WAIT),
+        ExecError::Undeclared => reply.error(error_reply::LOCK_WAIT),
         ExecError::Refused(frame) => reply.error(&server_error(frame)),
     }
 }

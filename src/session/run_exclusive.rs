@@ -232,7 +232,7 @@ impl Session {
         match self.context.multi_key(spec) {
             MultiKey::Reject => Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
             MultiKey::Split if kind != SplitKind::PairsIfAbsent => engine.scatter(commands, proto).await.map(Some),
-            MultiKey::Split | MultiKey::Atomic if !spec.is_write() => engine.snapshot(commands, proto).await.map(Some),
+            MultiKey::Split | MultiKey::Atomic if !spec.is_write() => engine.snapshots.read(commands, proto).await.map(Some),
             MultiKey::Split | MultiKey::Atomic if kind == SplitKind::PairsIfAbsent => {
                 let keys = commands.iter().flat_map(Routed::written).map(|(place, key)| (*place, Bytes::copy_from_slice(key))).collect();
                 engine.exec_if_absent(commands, keys, proto).await
@@ -264,7 +264,7 @@ impl Session {
         if !self.watch_kept.try_set(kept + weight::of_watch(&request, keys.len())) {
             return self.reply(|reply| reply.error(error_reply::TOO_MUCH_KEPT));
         }
-        match context.engine.watch(&mut self.watch, keys, &self.contention_hint, self.client.proto()).await {
+        match context.engine.watches.watch(&mut self.watch, keys, &self.contention_hint, self.client.proto()).await {
             Ok(()) => self.reply(|reply| reply.simple("OK")),
             Err(error) => self.deliver(Err(error)),
         }

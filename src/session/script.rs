@@ -329,7 +329,7 @@ impl Context {
             }
         }
         // If a shard cannot be reached, the transaction meets the same problem.
-        join_all(loads.iter().map(|load| self.engine.every_shard(load, 0, Proto::Resp2))).await;
+        join_all(loads.iter().map(|load| self.engine.shards.every_shard(load, 0, Proto::Resp2))).await;
         learnt
     }
 
@@ -361,7 +361,7 @@ impl Context {
         let of_all = Request::new(&["FUNCTION", "LIST", "WITHCODE"]);
         let of_one = library.map(|library| Request::new(&[&b"FUNCTION"[..], b"LIST", b"LIBRARYNAME", &library, b"WITHCODE"]));
         for request in of_one.into_iter().chain([of_all]) {
-            let reply = self.engine.one_shard(shard, &request, 0, Proto::Resp2).await?;
+            let reply = self.engine.shards.one_shard(shard, &request, 0, Proto::Resp2).await?;
             let list = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
             if list.error().is_some() {
                 return Err(ExecError::Refused(reply));
@@ -395,11 +395,11 @@ impl Session {
     /// Loads `text`, whose digest is `digest`, into all shards, if the shard of `place` lacks it. Returns whether it did.
     async fn load_script(&self, place: Place, digest: &[u8], text: &[u8]) -> bool {
         let exists = Request::new(&[&b"SCRIPT"[..], b"EXISTS", digest]);
-        let known = self.context.engine.one_shard(place.shard, &exists, 0, Proto::Resp2).await;
+        let known = self.context.engine.shards.one_shard(place.shard, &exists, 0, Proto::Resp2).await;
         if known.ok().as_deref() != Some(b"*1\r\n:0\r\n") {
             return false;
         }
         let load = Request::new(&[&b"SCRIPT"[..], b"LOAD", text]);
-        self.context.engine.every_shard(&load, 0, Proto::Resp2).await.is_ok()
+        self.context.engine.shards.every_shard(&load, 0, Proto::Resp2).await.is_ok()
     }
 }

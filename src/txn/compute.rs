@@ -3,7 +3,7 @@
 //!
 //! No server has all the keys, so one of them gets copies of the others. Existing mechanisms make that atomic and isolated:
 //!
-//! - **A read-only computation** takes its copies as one snapshot ([`Engine::snapshot`]) and computes on them.
+//! - **A read-only computation** takes its copies as one snapshot ([`Snapshots::read`]) and computes on them.
 //! - **A computation that writes** first [holds](crate::txn::hold) all its keys. Then it fetches the copies and computes. It applies the result
 //!   (a RESTORE or an UNLINK of each key that was written) as a transaction under these locks. So the copies are the keys' values at the
 //!   transaction's place in the order. A WATCH of the keys would not do: XREADGROUP, XACK, XCLAIM, XAUTOCLAIM, XGROUP and XSETID change a
@@ -56,11 +56,14 @@ use crate::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{Place, Reach, Routed};
-use crate::txn::engine::{Engine, Executed};
 use crate::txn::hold::Hold;
 use crate::txn::outcome::ExecError;
+use crate::txn::outcome::Executed;
 use crate::txn::protocol::part;
+use crate::txn::shards::Shards;
 use crate::txn::shards::target::Redirect;
+use crate::txn::snapshot::Snapshots;
+use crate::txn::wait::Waits;
 use crate::txn::watch::Watch;
 use crate::upstream::{UpstreamError, give_way, give_way_after, read_node, reply_room};
 
@@ -183,14 +186,25 @@ macro_rules! done {
     };
 }
 
-impl Engine {
+/// A worker's computations over several participants.
+pub struct Computations {
+    shards: Rc<Shards>,
+    waits: Rc<Waits>,
+    snapshots: Rc<Snapshots>,
+}
+
+impl Computations {
+    pub(super) fn new(waits: Rc<Waits>, snapshots: Rc<Snapshots>) -> Self {
+        Self { shards: Rc::clone(&waits.shards), waits, snapshots }
+    }
+
     /// Carries out `commands` in order as one transaction, if no key of `watch` has changed. Also returns the messages that their scripts
     /// have published. An error that names undeclared keys leaves the watch for the next try, which continues `search`.
     ///
     /// # Errors
     /// See [`ExecError`].
     pub async fn compute(
-        self: &Rc<Self>,
+        &self,
         commands: Vec<CrossShardCommand>,
         search: &mut Search,
         watch: &mut Option<Watch>,
@@ -216,37 +230,28 @@ impl Engine {
                 // No lock was in the way, so this is no reason for LOCKWAIT.
                 Round::NoRoom => continue,
                 Round::Again => {
-                    self.pause(tries).await;
-                    self.counts.count(Counter::ComputeAgain);
+                    self.shards.pause(tries).await;
+                    self.shards.counts.count(Counter::ComputeAgain);
                     tries += 1;
                 }
             }
             rounds += 1;
-            if rounds > steps.rounds_owed() && start.elapsed() >= self.config.lock_wait_timeout {
-                self.counts.count(Counter::LockTimeouts);
+            if rounds > steps.rounds_owed() && start.elapsed() >= self.shards.config.lock_wait_timeout {
+                self.shards.counts.count(Counter::LockTimeouts);
                 return Err(ExecError::LockWait);
             }
         }
     }
 
-    /// Waits for permission to hold `connections` at one shard.
-    pub(super) async fn turn_among_computing(&self, connections: usize) -> Result<tokio::sync::SemaphorePermit<'_>, ExecError> {
-        let turn = self.computing.acquire_many(u32::try_from(connections).unwrap_or(u32::MAX));
-        match tokio::time::timeout(self.config.lock_wait_timeout, turn).await {
-            Ok(Ok(turn)) => Ok(turn),
-            Ok(Err(_)) | Err(_) => Err(ExecError::LockWait),
-        }
-    }
-
     async fn compute_reading(
-        self: &Rc<Self>,
+        &self,
         steps: &mut Steps<'_>,
         commands: &[CrossShardCommand],
         mut items: Vec<Item>,
         tries: u32,
         proto: Proto,
     ) -> Result<Round<Executed>, ExecError> {
-        let replies = self.snapshot(reads(&items).await?, Proto::Resp2).await?;
+        let replies = self.snapshots.read(reads(&items).await?, Proto::Resp2).await?;
         fill(&mut items, &replies).await?;
         done!(self.make_room(steps, items.iter().filter_map(|item| item.copy.as_ref())));
         let worked = done!(self.run(steps.search, commands, &items, tries, proto).await);
@@ -255,7 +260,7 @@ impl Engine {
     }
 
     async fn compute_holding(
-        self: &Rc<Self>,
+        &self,
         steps: &mut Steps<'_>,
         commands: &[CrossShardCommand],
         mut items: Vec<Item>,
@@ -264,7 +269,7 @@ impl Engine {
         proto: Proto,
     ) -> Result<Round<Executed>, ExecError> {
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
-        let hold = self.hold_keys(items.iter().map(|item| (item.place, item.key.clone(), item.write)).chain(watched)).await?;
+        let hold = Hold::of_keys(&self.waits, items.iter().map(|item| (item.place, item.key.clone(), item.write)).chain(watched)).await?;
         let (staged, replies) = match self.compute_under(&hold, steps, commands, &mut items, tries, proto).await {
             Ok(Round::Done(computed)) => computed,
             other => {
@@ -275,7 +280,7 @@ impl Engine {
         };
         let watching = watch.is_some();
         match hold.exec(staged, watch.take(), proto, None).await? {
-            None if watching => Ok(Round::Done(self.watch_lost())),
+            None if watching => Ok(Round::Done(self.shards.watch_lost())),
             None => Ok(Round::Again),
             Some(Executed::WatchBroken) => Ok(Round::Done(Executed::WatchBroken)),
             Some(Executed::Replies(applied)) => match applied.into_iter().find(|reply| reply.first() == Some(&b'-')) {
@@ -329,13 +334,13 @@ impl Engine {
 
     /// Computes at the home. Any participant can be the home, so a retry picks another one: the slot of the first may be moving.
     async fn work(&self, commands: &[CrossShardCommand], items: &[Item], tries: u32, proto: Proto) -> Result<Round<Worked>, ExecError> {
-        let map = self.upstreams.map();
+        let map = self.shards.upstreams.map();
         // The commands may consist of a script without keys.
         let places = home::places(items);
         let place = places.get(tries as usize % places.len().max(1)).copied();
         let place = place.or_else(|| Place::of(&map, 0, b"")).ok_or(ExecError::Unreachable)?;
         let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
-        let node = self.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
+        let node = self.shards.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
         if let Err(error) = trial::within_bulk_limit(&node, items.iter().filter_map(|item| item.copy.as_ref())).await {
             return if (tries as usize) + 1 < places.len() { Ok(Round::Again) } else { Err(error) };
         }
@@ -345,7 +350,7 @@ impl Engine {
             false => read_node(&node, place.db, proto, script.requests()).await,
             // A script may run for long and reply anything, so it gets a connection of its own. A lost call is not retried: a script that
             // did not end once would not end again.
-            true => match node.lease(place.db, proto, self.config.lock_wait_timeout).await {
+            true => match node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await {
                 Ok(mut leased) => leased.call(script.requests()).await.map_err(|_| UpstreamError::NotSent),
                 Err(error) => Err(error),
             },
@@ -357,7 +362,7 @@ impl Engine {
             Err(_) => return Ok(Round::Again),
         };
         if let Some(requests) = script.apart(&replies) {
-            let leased = node.lease(place.db, proto, self.config.lock_wait_timeout).await;
+            let leased = node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await;
             let replies = leased.map_err(|_| ExecError::Unreachable)?.call(&requests).await;
             let Ok(replies) = replies else { return Ok(Round::Again) };
             return match script.read_apart(&replies) {
@@ -366,7 +371,7 @@ impl Engine {
             };
         }
         if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
-            self.follow(redirect, 0).await;
+            self.shards.follow(redirect, 0).await;
             return Ok(Round::Again);
         }
         give_way_after(replies.len()).await;
@@ -383,7 +388,7 @@ impl Engine {
     }
 
     fn within_bytes(&self, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {
-        let limit = self.config.compute_bytes_max;
+        let limit = self.shards.config.compute_bytes_max;
         if sizes.sum::<usize>() > limit { Err(ExecError::Rejected(error_reply::compute_limit(limit))) } else { Ok(()) }
     }
 }

@@ -5,7 +5,9 @@
 //! order and may wait (protocol §9).
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,17 +25,20 @@ use self::anchor::Anchors;
 use self::early_ack::{Early, PendingAcks};
 use crate::metrics::Counter;
 use crate::resp::{Proto, error_reply};
-use crate::route::{Place, Site};
-use crate::txn::engine::{COMMANDS_AT_ONCE, Engine, Executed};
-use crate::txn::group::Admission;
+use crate::route::Site;
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::part::Part;
-use crate::txn::protocol::{Locked, Refusal, State, Step, Terms, TxnId, participants_text};
-use crate::txn::snapshot::in_order;
+use crate::txn::outcome::Executed;
+use crate::txn::protocol::Refused;
+use crate::txn::protocol::part::Parts;
+use crate::txn::protocol::part::in_order;
+use crate::txn::protocol::{Locked, State, Step, Terms, TxnId, participants_text};
 use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
 use crate::txn::step::bundle::{self, StepResult};
 use crate::txn::step::{ParticipantDriver, unreachable};
+use crate::txn::step::{Role, STEPS_AT_ONCE};
+use crate::txn::wait::Admission;
 use crate::txn::wait::LockWaitBudget;
+use crate::txn::wait::Waits;
 use crate::txn::wait::lock_time::part_of_command;
 
 pub(super) mod anchor;
@@ -42,9 +47,6 @@ mod pending;
 
 use pending::PendingStep;
 
-/// What each participant has to do.
-pub(super) type Parts = BTreeMap<Place, Part>;
-
 /// Carries out `parts` on all their participants or on none, while `turn` admits them. [`Executed::WatchBroken`] says that a key exists
 /// that must not.
 ///
@@ -52,7 +54,7 @@ pub(super) type Parts = BTreeMap<Place, Part>;
 ///
 /// It waits for locks of others until `deadline`. A `client` may be answered [early](self::early_ack).
 pub(super) async fn exec(
-    engine: &Rc<Engine>,
+    waits: &Rc<Waits>,
     parts: &Parts,
     proto: Proto,
     mut turn: Option<Admission>,
@@ -62,48 +64,45 @@ pub(super) async fn exec(
 ) -> Result<Executed, ExecError> {
     let mut tries = 0;
     loop {
-        engine.refuse_unconfirmable(parts.keys()).await?;
+        waits.shards.refuse_unconfirmable(parts.keys()).await?;
         let mut members = Vec::with_capacity(parts.len());
         for (place, part) in parts {
             if members.len() % COMMANDS_AT_ONCE == COMMANDS_AT_ONCE - 1 {
                 yield_now().await;
             }
-            let batch = engine.batch_of_part(*place, part, proto)?;
+            let batch = waits.shards.batch_of_part(*place, part, proto)?;
             // Ordered attempts that want the same keys wait for each other at their first participant.
             let is_probably_free = *order == Order::Parallel || tries == 0 && !members.is_empty();
-            members.push(if is_probably_free { ParticipantDriver::eager(batch) } else { ParticipantDriver::new(batch) });
+            members.push(ParticipantDriver::new(batch, if is_probably_free { Role::Free } else { Role::Contended }, parts.len()));
         }
         // Acknowledge early only in parallel attempts: ordered ones may block on locks.
         let early = client.filter(|_| *order == Order::Parallel).and_then(|client| Early::of(client, &members));
-        let tid = engine.ids.borrow_mut().next(engine.unix_ms());
-        let attempt = attempt(engine, tid, members, *order, proto, Some(deadline), early.clone());
-        let (outcome, confirmed) = within_lease(engine, &mut turn, attempt).await;
+        let tid = waits.shards.terms(proto).tid;
+        let attempt = attempt(waits, tid, members, *order, proto, Some(deadline), early.clone());
+        let (outcome, confirmed) = within_lease(waits, &mut turn, attempt).await;
         if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
+            waits.shards.counts.count(Counter::WayEarlyReply);
             return Ok(early.tell(turn, parts.values().map(|part| part.commands.len()).sum()));
         }
         turn.iter_mut().for_each(Admission::give_back_permit);
         let is_over = Instant::now() >= deadline;
-        let reason = match outcome {
-            Outcome::Committed(_) | Outcome::Decided if !confirmed => return Err(ExecError::Unconfirmed),
-            Outcome::Committed(replies) => return replies_of(parts, None, replies),
-            Outcome::Pending | Outcome::Decided => return Err(ExecError::TxnPending),
-            Outcome::Unknown => return Err(ExecError::TxnUnknown),
-            Outcome::Aborted(reason) => reason,
+        let reason = match result_of(parts, None, outcome, confirmed) {
+            ControlFlow::Break(result) => return result,
+            ControlFlow::Continue(reason) => reason,
         };
         match reason {
             Reason::WatchBroken | Reason::Exists => return Ok(Executed::WatchBroken),
             Reason::Locked(_) | Reason::Resolved if is_over => return Err(ExecError::LockWait),
             // The next attempt waits, at the participant that has the lock.
             Reason::Locked(_) => {}
-            Reason::Resolved => engine.pause(tries).await,
-            Reason::Refused(refusal) if is_moving(&refusal) => {
+            Reason::Resolved => waits.shards.pause(tries).await,
+            Reason::Refused(_) => {
                 if is_over {
                     return Err(ExecError::Unreachable);
                 }
-                engine.topology.request_refresh();
-                engine.pause(tries).await;
+                waits.shards.topology.request_refresh();
+                waits.shards.pause(tries).await;
             }
-            Reason::Refused(refusal) => return Err(ExecError::Refused([b"-", &refusal.text[..], b"\r\n"].concat().into())),
             Reason::ClockApart => return Err(ExecError::Rejected(error_reply::CLOCK_APART.to_owned())),
             Reason::AllLost => return Err(ExecError::Rejected(error_reply::TXN_LOST.to_owned())),
         }
@@ -117,7 +116,7 @@ pub(super) async fn exec(
 ///
 /// `members` are in the order of `parts`, but a [last agent](crate::txn::step::last_agent) comes last, for all parts at its site.
 pub(super) async fn exec_once(
-    engine: &Rc<Engine>,
+    waits: &Rc<Waits>,
     tid: TxnId,
     parts: &Parts,
     members: Vec<ParticipantDriver>,
@@ -125,32 +124,57 @@ pub(super) async fn exec_once(
     turn: &mut Option<Admission>,
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Option<Executed>, ExecError> {
-    engine.refuse_unconfirmable(parts.keys()).await?;
+    waits.shards.refuse_unconfirmable(parts.keys()).await?;
     let (early, agent) = (client.and_then(|client| Early::of(client, &members)), members.last().and_then(ParticipantDriver::agent_of));
-    let (outcome, confirmed) = within_lease(engine, turn, attempt(engine, tid, members, Order::Parallel, proto, None, early.clone())).await;
+    let (outcome, confirmed) = within_lease(waits, turn, attempt(waits, tid, members, Order::Parallel, proto, None, early.clone())).await;
     if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
+        waits.shards.counts.count(Counter::WayEarlyReply);
         return Ok(Some(early.tell(turn.take(), parts.values().map(|part| part.commands.len()).sum())));
     }
-    match outcome {
-        Outcome::Committed(_) | Outcome::Decided if !confirmed => Err(ExecError::Unconfirmed),
-        Outcome::Committed(replies) => replies_of(parts, agent, replies).map(Some),
-        Outcome::Pending | Outcome::Decided => Err(ExecError::TxnPending),
-        Outcome::Unknown => Err(ExecError::TxnUnknown),
-        Outcome::Aborted(Reason::WatchBroken) => Ok(Some(Executed::WatchBroken)),
+    match result_of(parts, agent, outcome, confirmed) {
+        ControlFlow::Break(result) => result.map(Some),
+        ControlFlow::Continue(Reason::WatchBroken) => Ok(Some(Executed::WatchBroken)),
         // The caller holds the keys again when they have arrived.
-        Outcome::Aborted(Reason::Refused(refusal)) if is_moving(&refusal) => {
-            engine.pause(0).await;
+        ControlFlow::Continue(Reason::Refused(_)) => {
+            waits.shards.pause(0).await;
             Ok(None)
         }
-        Outcome::Aborted(Reason::Refused(refusal)) => Err(ExecError::Refused([b"-", &refusal.text[..], b"\r\n"].concat().into())),
-        Outcome::Aborted(_) => Ok(None),
+        ControlFlow::Continue(_) => Ok(None),
     }
+}
+
+/// Carries out one transaction without a group. It waits for locks until `deadline`.
+pub(super) async fn exec_alone(
+    waits: &Rc<Waits>,
+    parts: &Parts,
+    proto: Proto,
+    turn: Admission,
+    deadline: Instant,
+    client: Option<&Rc<PendingAcks>>,
+) -> Result<Executed, ExecError> {
+    let result = exec(waits, parts, proto, Some(turn), &mut Order::Parallel, deadline, client).await;
+    waits.shards.counts.add(Counter::LockTimeouts, u64::from(matches!(result, Err(ExecError::LockWait))));
+    result
+}
+
+/// The client's result after an attempt, or why it was aborted. The only refusal among these reasons is [`Refused::Moving`].
+fn result_of(parts: &Parts, agent: Option<Site>, outcome: Outcome, confirmed: bool) -> ControlFlow<Result<Executed, ExecError>, Reason> {
+    ControlFlow::Break(match outcome {
+        Outcome::Committed(_) | Outcome::Decided if !confirmed => Err(ExecError::Unconfirmed),
+        Outcome::Committed(replies) => replies_of(parts, agent, replies),
+        Outcome::Pending | Outcome::Decided => Err(ExecError::TxnPending),
+        Outcome::Unknown => Err(ExecError::TxnUnknown),
+        Outcome::Aborted(Reason::Refused(refusal)) if refusal.kind != Refused::Moving => {
+            Err(ExecError::Refused([b"-", &refusal.text[..], b"\r\n"].concat().into()))
+        }
+        Outcome::Aborted(reason) => return ControlFlow::Continue(reason),
+    })
 }
 
 /// Returns the outcome of `attempt`. If the attempt outlasts its lease, this drops `turn`: the next transaction may resolve the locks that
 /// it meets.
-async fn within_lease(engine: &Engine, turn: &mut Option<Admission>, mut attempt: oneshot::Receiver<ClientOutcome>) -> ClientOutcome {
-    let told = match tokio::time::timeout(engine.config.lease, &mut attempt).await {
+async fn within_lease(waits: &Waits, turn: &mut Option<Admission>, mut attempt: oneshot::Receiver<ClientOutcome>) -> ClientOutcome {
+    let told = match tokio::time::timeout(waits.shards.config.lease, &mut attempt).await {
         Ok(told) => told,
         Err(_) => {
             *turn = None;
@@ -159,13 +183,13 @@ async fn within_lease(engine: &Engine, turn: &mut Option<Admission>, mut attempt
     };
     // The task ends without an answer only when the worker stops.
     let (outcome, confirmed) = told.unwrap_or((Outcome::Unknown, false));
-    engine.counts.count(counter(&outcome));
+    waits.shards.counts.count(counter(&outcome));
     (outcome, confirmed)
 }
 
 /// Starts one attempt in a task of its own, which tells the outcome for the client.
 fn attempt(
-    engine: &Rc<Engine>,
+    waits: &Rc<Waits>,
     tid: TxnId,
     members: Vec<ParticipantDriver>,
     order: Order,
@@ -176,22 +200,21 @@ fn attempt(
     let terms = Terms {
         tid,
         participants: participants_text(members.iter().map(|member| &member.batch.participant)).into(),
-        lease_ms: millis(engine.config.lease),
+        lease_ms: millis(waits.shards.config.lease),
         proto,
-        kept_reply_bytes_max: u32::try_from(engine.config.kept_reply_bytes_max).unwrap_or(u32::MAX),
+        kept_reply_bytes_max: u32::try_from(waits.shards.config.kept_reply_bytes_max).unwrap_or(u32::MAX),
     };
     let (tell, told) = oneshot::channel();
-    let anchors = Anchors::of(&members, order, &engine.upstreams.map());
-    let driver = Driver { engine: Rc::clone(engine), terms, members, order, deadline, anchors };
+    let anchors = Anchors::of(&members, order, &waits.shards.upstreams.map());
+    waits.shards.counts.add(Counter::WayAnchors, u64::from(anchors.is_some()));
+    let agent = members.iter().position(ParticipantDriver::is_last_agent);
+    let is_usual = order == Order::Parallel && anchors.is_none();
+    assert!(agent.is_none_or(|at| is_usual && at + 1 == members.len()), "a last agent decides, so nothing may come after it");
+    let driver = Driver { waits: Rc::clone(waits), terms, members, order, deadline, anchors, budgets: RefCell::default() };
     // Boxed, because spawning moves a future several times. With the allocation first, it is built in place.
     let run = Box::into_pin(Box::write(Box::new_uninit(), driver.run(tell, early)));
-    engine.tasks.borrow_mut().spawn_local(part_of_command(run));
+    waits.shards.spawn(part_of_command(run));
     told
-}
-
-/// Whether prepare was refused because its slot moves key by key, or because the shard's primary changes.
-fn is_moving(refusal: &Refusal) -> bool {
-    refusal.text.starts_with(b"TRYAGAIN") || refusal.text.starts_with(b"READONLY")
 }
 
 /// The counter for an attempt's outcome.
@@ -212,7 +235,7 @@ type ClientOutcome = (Outcome, bool);
 
 /// The state of an attempt's task.
 struct Driver {
-    engine: Rc<Engine>,
+    waits: Rc<Waits>,
     terms: Terms,
     members: Vec<ParticipantDriver>,
     order: Order,
@@ -220,6 +243,8 @@ struct Driver {
     deadline: Option<Instant>,
     /// `None`: every participant's record names all.
     anchors: Option<Anchors>,
+    /// How long the participants that have met a lock may still wait, by their numbers.
+    budgets: RefCell<BTreeMap<usize, LockWaitBudget>>,
 }
 
 impl Driver {
@@ -233,7 +258,7 @@ impl Driver {
         };
         machine.set_early(early.is_some());
         let (mut queue, mut steps, mut under_way) = (VecDeque::new(), FuturesUnordered::new(), 0);
-        let mut patience = pin!(tokio::time::sleep(self.engine.config.patience).map(|()| Event::Impatient).fuse());
+        let mut patience = pin!(tokio::time::sleep(self.waits.shards.config.patience).map(|()| Event::Impatient).fuse());
         loop {
             let waiting = queue.len();
             if !self.act(actions, &mut tell, &mut queue) {
@@ -279,10 +304,10 @@ impl Driver {
                 if let Event::Commit(at, State::Gone | State::Aborted) = event
                     && self.members[at].has_failed_over()
                 {
-                    (machine, follows) = machine.on(self.engine.unix_ms(), Event::FailedOver(at));
+                    (machine, follows) = machine.on(self.waits.shards.unix_ms(), Event::FailedOver(at));
                     actions.extend(follows);
                 }
-                (machine, follows) = machine.on(self.engine.unix_ms(), event);
+                (machine, follows) = machine.on(self.waits.shards.unix_ms(), event);
                 actions.extend(follows);
             }
         }
@@ -290,7 +315,7 @@ impl Driver {
 
     /// Carries out the state machine's `actions`, or adds them to `queue`; false when the attempt is over.
     fn act(&self, actions: Actions, tell: &mut Option<oneshot::Sender<ClientOutcome>>, queue: &mut VecDeque<PendingStep>) -> bool {
-        let (engine, terms) = (&self.engine, &self.terms);
+        let (waits, terms) = (&self.waits, &self.terms);
         for action in actions {
             match action {
                 Action::Send(at, step) => queue.push_back(PendingStep::Send(at, step, None)),
@@ -305,14 +330,14 @@ impl Driver {
                     let _ = tell.take().map(|tell| tell.send((outcome, confirmed)));
                 }
                 Action::Repair(at) => {
-                    engine.counts.count(Counter::Reapplied);
+                    waits.shards.counts.count(Counter::Reapplied);
                     tracing::error!(tid = %terms.tid, participant = %self.members[at].batch.participant, "a shard lost its part of a committed transaction; applying it again")
                 }
                 Action::Torn(at) => {
-                    engine.counts.count(Counter::Torn);
+                    waits.shards.counts.count(Counter::Torn);
                     tracing::error!(tid = %terms.tid, participant = %self.members[at].batch.participant, "a shard lost its part of a committed transaction for good")
                 }
-                Action::Forget => engine.forget(terms.tid, &self.members),
+                Action::Forget => waits.recovery.forget(terms.tid, &self.members),
                 Action::Done => return false,
             }
         }
@@ -328,9 +353,9 @@ impl Driver {
             PendingStep::Send(at, step, refused) => {
                 let member = &self.members[at];
                 if let Some(refused) = refused {
-                    member.prepare_again(&self.engine, refused).await;
+                    member.prepare_again(&self.waits.shards, refused).await;
                 }
-                member.send(&self.engine, &self.terms_at(at), at, step).await
+                member.send(&self.waits.shards, &self.terms_at(at), at, step).await
             }
             // Waits and bundles are rare: boxed, so that not every step reserves room for one.
             PendingStep::Wait(at, locked) => Box::pin(self.wait(at, locked)).await,
@@ -342,7 +367,7 @@ impl Driver {
         // The scripts that end a transaction need nothing else to know it by.
         let terms = |at| if step == Step::Prepare { self.terms_at(at) } else { Cow::Borrowed(&self.terms) };
         let members: Vec<_> = members.iter().map(|at| (*at, &self.members[*at], terms(*at))).collect();
-        bundle::send(&self.engine, step, self.order, &members).await.into()
+        bundle::send(&self.waits.shards, step, self.order, &members).await.into()
     }
 
     /// The terms for the participant number `at`.
@@ -360,57 +385,40 @@ impl Driver {
             return Event::Free(at);
         }
         // A step that must be sent anyway, because the transaction is decided, starts a new budget.
-        self.members[at].patience.take();
+        self.budgets.borrow_mut().remove(&at);
         Event::GaveUp(at)
     }
 
     /// Waits as [`wait`](Self::wait) does; false when the budget is used up.
     async fn is_worth_asking(&self, at: usize, locked: Locked) -> bool {
-        let engine = &self.engine;
+        let waits = &self.waits;
         let member = &self.members[at];
         let left = self.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()).max(BRIEFLY));
-        let mut patience = member.patience.take().map_or_else(|| LockWaitBudget::new(left.min(engine.config.lease / 2)), |kept| *kept);
-        patience.meet(locked.owner);
-        member.patience.replace(Some(Box::new(patience)));
+        let budget = || LockWaitBudget::new(left.min(waits.shards.config.lease / 2));
+        let patience = *self.budgets.borrow_mut().entry(at).or_insert_with(budget).meet(locked.owner);
         if Instant::now() >= patience.deadline {
             return false;
         }
         let is_short = member.batch.commands.iter().map(|command| command.request.bytes().len()).sum::<usize>() < ASK_BYTES_MAX;
         let pauses = patience.pauses();
         if is_short && locked.lease_left_ms > 0 && pauses.is_none() {
-            engine.counts.count(Counter::LockWaits);
+            waits.shards.counts.count(Counter::LockWaits);
             return true;
         }
         let mut locked = Some(locked);
         let mut tries = pauses.unwrap_or(0);
         while Instant::now() < patience.deadline {
-            let _ = tokio::time::timeout_at(patience.deadline, engine.wait_for_lock(&member.batch, locked, tries)).await;
+            let _ = tokio::time::timeout_at(patience.deadline, waits.wait_for_lock(&member.batch, locked, tries)).await;
             tries += 1;
             if is_short {
                 return true;
             }
-            locked = engine.owner(&member.batch).await;
+            locked = waits.owner(&member.batch).await;
             if locked.is_none() {
                 return true;
             }
         }
         false
-    }
-}
-
-impl Engine {
-    /// Refuses a transaction whose records a shard might evict.
-    pub(super) fn refuse_eviction<'a>(&self, places: impl Iterator<Item = &'a Place>) -> Result<(), ExecError> {
-        if self.config.allow_eviction {
-            return Ok(());
-        }
-        let (map, facts) = (self.upstreams.map(), self.topology.facts());
-        for shard in places.filter_map(|place| map.shard(place.shard)) {
-            if let Some(facts) = facts.get(&shard.address).filter(|facts| facts.maxmemory_policy.starts_with("allkeys")) {
-                return Err(ExecError::Rejected(error_reply::eviction(&shard.name, &facts.maxmemory_policy)));
-            }
-        }
-        Ok(())
     }
 }
 
@@ -426,9 +434,6 @@ fn replies_of(parts: &Parts, agent: Option<Site>, replies: Vec<Option<Vec<Bytes>
     Ok(Executed::Replies(in_order(expected().sum(), positions.zip(replies.into_iter().flatten().flatten()))))
 }
 
-/// How many steps of one transaction are under way at once: other requests at a shard wait for no more than these.
-pub(super) const STEPS_AT_ONCE: usize = 256;
-
 /// Many round trips in a data centre: a lock that lasts longer probably has an owner in trouble.
 pub(super) const BRIEFLY: Duration = Duration::from_millis(20);
 
@@ -438,6 +443,9 @@ const ASK_BYTES_MAX: usize = 16 * 1024;
 fn millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
+
+/// A transaction of more commands lets the worker serve its other clients before each of its longer loops.
+pub(super) const COMMANDS_AT_ONCE: usize = 512;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

@@ -1,4 +1,87 @@
-//! The ways of an EXEC after WATCH.
+//! An EXEC after WATCH, in the way that [`AfterWatch`] names.
 
-pub(super) mod at_once;
+mod at_once;
 mod at_one;
+
+use std::rc::Rc;
+
+use crate::metrics::Counter;
+use crate::resp::Proto;
+use crate::route::Routed;
+use crate::txn::coordinator::early_ack::PendingAcks;
+use crate::txn::hold::Hold;
+use crate::txn::outcome::{ExecError, Executed};
+use crate::txn::plan::AfterWatch;
+use crate::txn::protocol::part::{Parts, divide};
+use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path};
+use crate::txn::single;
+use crate::txn::wait::Waits;
+use crate::txn::watch::Watch;
+
+/// Carries out `commands` on all their participants or on none, if no key of `watch` has changed.
+pub(super) async fn if_unchanged(
+    waits: &Rc<Waits>,
+    commands: Vec<Routed>,
+    mut watch: Watch,
+    proto: Proto,
+    client: Option<&Rc<PendingAcks>>,
+) -> Result<Executed, ExecError> {
+    let shards = &waits.shards;
+    // Keep the ticket until the end: the next client in the WATCH queue is admitted then.
+    let ticket = watch.take_ticket();
+    ticket.iter().for_each(|ticket| ticket.prolong(shards.config.lease));
+    if watch.is_lost(&shards.upstreams) {
+        return single::counted(waits, Ok(shards.watch_lost()));
+    }
+    let path = Path::choose(commands.iter(), Duty::Watched, proto, InFlight::default(), &mut Batcher(|| false));
+    let mut parts = divide(commands);
+    for (place, keys) in watch.places() {
+        parts.entry(*place).or_default().watched.extend(keys.iter().cloned());
+    }
+    match AfterWatch::choose(parts.len(), path == Some(Path::Scripted), watch.watchers()) {
+        AfterWatch::AtOne => return Box::pin(exec_at_one(waits, &parts, watch, proto)).await,
+        AfterWatch::AtOnce => {
+            shards.counts.count(Counter::ExecAtOnce);
+            if let Some(executed) = at_once::exec(waits, &parts, &mut watch, proto, client).await? {
+                return Ok(executed);
+            }
+        }
+        AfterWatch::Holding => {}
+    }
+    // Rare: boxed, so that not every EXEC reserves room for it.
+    Box::pin(exec_holding(waits, parts, watch, proto, client)).await
+}
+
+/// Carries out EXEC as one step at the only participant of `parts`.
+async fn exec_at_one(waits: &Waits, parts: &Parts, mut watch: Watch, proto: Proto) -> Result<Executed, ExecError> {
+    let shards = &waits.shards;
+    shards.counts.count(Counter::ExecAtOne);
+    let only = parts.first_key_value().and_then(|(place, part)| Some((place, part, watch.take_apart(*place)?)));
+    let Some((place, part, watching)) = only else { unreachable!("the only participant has the watched keys") };
+    let batch = shards.batch_of_part(*place, part, proto)?;
+    let node = part.commands.iter().any(|(_, command)| command.writes()).then(|| shards.upstreams.primary(place.shard)).flatten();
+    if node.is_some() {
+        shards.refuse_unconfirmable(std::iter::once(place)).await?;
+    }
+    let executed = watching.exec(waits, &batch, proto).await;
+    single::counted(waits, single::confirmed(waits, executed, node, &batch.participant).await)
+}
+
+/// Carries out EXEC by taking all locks first.
+async fn exec_holding(
+    waits: &Rc<Waits>,
+    parts: Parts,
+    watch: Watch,
+    proto: Proto,
+    client: Option<&Rc<PendingAcks>>,
+) -> Result<Executed, ExecError> {
+    waits.shards.counts.count(Counter::ExecHolding);
+    let keys = parts.iter().map(|(place, part)| Ok((*place, waits.shards.batch_of_part(*place, part, proto)?.keys)));
+    let keys = keys.collect::<Result<Vec<_>, ExecError>>()?;
+    let hold = Hold::of_locks(waits, keys, tokio::time::Instant::now() + waits.shards.config.lock_wait_timeout).await?;
+    let mut commands: Vec<_> = parts.into_values().flat_map(|part| part.commands).collect();
+    commands.sort_unstable_by_key(|(position, _)| *position);
+    let commands = commands.into_iter().map(|(_, command)| command).collect();
+    let executed = hold.exec(commands, Some(watch), proto, client).await?;
+    Ok(executed.unwrap_or_else(|| waits.shards.watch_lost()))
+}

@@ -15,7 +15,7 @@
 //! would split the clients into many small groups. Such a group waits for all its latches, in their order, and for locks at the shards. It
 //! waits only [briefly](BRIEFLY): what lasts longer concerns one member, not all. Then the members go on without it.
 //!
-//! While another proxy wants the same keys, a parallel attempt would mostly be aborted. So groups that have found that ([`Recent`]) begin
+//! While another proxy wants the same keys, a parallel attempt would mostly be aborted. So groups that have found that ([`Policy`]) begin
 //! with an ordered one, and a transaction joins those of such a latch even if the latch is free.
 //!
 //! In a cluster, one node of a large group that waited for a permit is its [last agent](crate::txn::step::last_agent), which needs
@@ -39,8 +39,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use foldhash::{HashMap, HashSet};
-use smallvec::SmallVec;
+use foldhash::HashMap;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -48,92 +47,94 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Place;
-use crate::txn::coordinator::anchor::NAMED_MAX;
+use crate::txn::coordinator;
+use crate::txn::coordinator::BRIEFLY;
+use crate::txn::coordinator::COMMANDS_AT_ONCE;
 use crate::txn::coordinator::early_ack::PendingAcks;
-use crate::txn::coordinator::{BRIEFLY, Parts};
-use crate::txn::engine::{COMMANDS_AT_ONCE, Engine, Executed};
 use crate::txn::outcome::ExecError;
+use crate::txn::outcome::Executed;
+use crate::txn::plan::NAMED_MAX;
+use crate::txn::policy::{Databases, Policy};
+use crate::txn::protocol::part::Parts;
 use crate::txn::protocol::part::reply_survives_lua;
+use crate::txn::shards::Shards;
 use crate::txn::wait::latch::{LatchGuard, LatchRequest, Want};
 use crate::txn::wait::lock_time::add_lock_time;
 use crate::txn::wait::permits::Permit;
+use crate::txn::wait::permits::Permits;
+use crate::txn::wait::{Admission, Waits};
+use crate::ways::Optimization;
 
-/// Carries out `parts` on all their participants or on none, once admitted. [`Executed::WatchBroken`] says that a key exists that must not.
-/// A `client` may be answered [early](crate::txn::coordinator::early_ack).
-///
-/// # Errors
-/// See [`ExecError`].
-pub(in crate::txn) async fn exec(
-    engine: &Rc<Engine>,
-    parts: Parts,
-    proto: Proto,
-    client: Option<&Rc<PendingAcks>>,
-) -> Result<Executed, ExecError> {
-    engine.refuse_eviction(parts.keys())?;
-    if parts.len() > COMMANDS_AT_ONCE {
-        yield_now().await;
+/// The transactions of a worker that wait to be admitted.
+pub(super) struct Groups {
+    shards: Rc<Shards>,
+    waits: Rc<Waits>,
+    permits: Permits,
+    /// The groups that can still be joined.
+    open: RefCell<HashMap<GroupKey, Rc<Group>>>,
+    policy: RefCell<Policy>,
+}
+
+impl Groups {
+    pub(super) fn new(waits: Rc<Waits>) -> Self {
+        Self { shards: Rc::clone(&waits.shards), waits, permits: Permits::default(), open: RefCell::default(), policy: RefCell::default() }
     }
-    let deadline = Instant::now() + engine.config.lock_wait_timeout;
-    let wanted = engine.latches.wanted(&parts);
-    let joins = wanted.len() <= MEMBER_KEYS_MAX && joins(&parts, proto);
-    let (bound, parts) = (GroupKey { awaited: Awaited::Permit, places: databases(&parts), proto }, Rc::new(parts));
-    let try_latches = || {
-        let contended = if joins { wanted.first_among(&engine.recent.borrow().contended) } else { None };
-        contended.map_or_else(|| engine.latches.try_take(&wanted), Err)
-    };
-    let mut needs_permit = joins && (engine.recent.borrow().crowded.contains(&bound.places) || engine.groups.borrow().contains_key(&bound));
-    if !needs_permit && let Ok(latched) = try_latches() {
-        let permit = if joins { engine.permits.try_enter(&bound.places) } else { None };
-        needs_permit = joins && permit.is_none();
-        if !needs_permit {
-            return engine.exec_alone(&parts, proto, Admission { _latched: latched, permit }, deadline, client).await;
+
+    /// Forgets what earlier groups have found.
+    pub(super) fn tick(&self) {
+        self.policy.take();
+    }
+
+    /// Carries out `parts` on all their participants or on none, once admitted. [`Executed::WatchBroken`] says that a key exists that must not.
+    /// A `client` may be answered [early](crate::txn::coordinator::early_ack).
+    ///
+    /// # Errors
+    /// See [`ExecError`].
+    pub(super) async fn exec(self: &Rc<Self>, parts: Parts, proto: Proto, client: Option<&Rc<PendingAcks>>) -> Result<Executed, ExecError> {
+        self.shards.refuse_eviction(parts.keys())?;
+        if parts.len() > COMMANDS_AT_ONCE {
+            yield_now().await;
         }
-    }
-    if needs_permit {
-        engine.counts.count(Counter::LaneWaits);
-        if let Some(result) = engine.exec_together(bound.clone(), &parts, wanted.clone(), deadline).await {
-            return result;
+        let deadline = Instant::now() + self.shards.config.lock_wait_timeout;
+        let wanted = self.waits.latches.wanted(&parts);
+        let joins = Optimization::Groups.is_allowed() && wanted.len() <= MEMBER_KEYS_MAX && joins(&parts, proto);
+        let (key, parts) = (GroupKey { awaited: Awaited::Permit, places: databases(&parts), proto }, Rc::new(parts));
+        let try_latches = || {
+            let contended = if joins { wanted.find(|latch| self.policy.borrow().orders_latch(latch)) } else { None };
+            contended.map_or_else(|| self.waits.latches.try_take(&wanted), Err)
+        };
+        let mut needs_permit = joins && (self.policy.borrow().joins_at_once(&key.places) || self.open.borrow().contains_key(&key));
+        if !needs_permit && let Ok(latched) = try_latches() {
+            let permit = if joins { self.permits.try_enter(&key.places) } else { None };
+            needs_permit = joins && permit.is_none();
+            if !needs_permit {
+                return coordinator::exec_alone(&self.waits, &parts, proto, Admission::new(latched, permit), deadline, client).await;
+            }
         }
-    }
-    let latched = match try_latches() {
-        Ok(latched) => latched,
-        Err(taken) => {
-            engine.counts.count(Counter::LockWaits);
-            let bound = GroupKey { awaited: Awaited::Latch(taken), ..bound };
-            if joins && let Some(result) = engine.exec_together(bound, &parts, wanted.clone(), deadline).await {
+        if needs_permit {
+            self.shards.counts.count(Counter::LaneWaits);
+            if let Some(result) = self.exec_together(key.clone(), &parts, wanted.clone(), deadline).await {
                 return result;
             }
-            engine.turn(&wanted, deadline).await?
         }
-    };
-    // Rare: boxed, so that not every transaction reserves room for two of these.
-    Box::pin(engine.exec_alone(&parts, proto, latched.into(), deadline, client)).await
-}
-
-/// What an admitted transaction holds. It is dropped when the transaction is over or has lasted for too long.
-pub(in crate::txn) struct Admission {
-    _latched: LatchGuard,
-    permit: Option<Permit>,
-}
-
-impl Admission {
-    /// Gives up the permit only.
-    pub(in crate::txn) fn give_back_permit(&mut self) {
-        self.permit = None;
+        let latched = match try_latches() {
+            Ok(latched) => latched,
+            Err(taken) => {
+                self.shards.counts.count(Counter::LockWaits);
+                let key = GroupKey { awaited: Awaited::Latch(taken), ..key };
+                if joins && let Some(result) = self.exec_together(key, &parts, wanted.clone(), deadline).await {
+                    return result;
+                }
+                self.waits.turn(&wanted, deadline).await?
+            }
+        };
+        // Rare: boxed, so that not every transaction reserves room for two of these.
+        Box::pin(coordinator::exec_alone(&self.waits, &parts, proto, latched.into(), deadline, client)).await
     }
 }
 
-impl From<LatchGuard> for Admission {
-    fn from(latched: LatchGuard) -> Self {
-        Self { _latched: latched, permit: None }
-    }
-}
-
-/// Places without their slots, in order.
-pub(in crate::txn) type Databases = SmallVec<[Place; 4]>;
-
-/// The shards and databases of `parts`. The slots of a node count as one, because their steps travel together.
-pub(in crate::txn) fn databases(parts: &Parts) -> Databases {
+/// The shards and databases of `parts`.
+fn databases(parts: &Parts) -> Databases {
     let mut places: Databases = parts.keys().map(|place| Place { slot: None, ..*place }).collect();
     places.sort_unstable();
     places.dedup();
@@ -141,7 +142,7 @@ pub(in crate::txn) fn databases(parts: &Parts) -> Databases {
 }
 
 /// Whether `parts` may join a group.
-pub(in crate::txn) fn joins(parts: &Parts, proto: Proto) -> bool {
+fn joins(parts: &Parts, proto: Proto) -> bool {
     let bytes: usize = commands_of(parts).map(|command| command.request.bytes().len()).sum();
     bytes <= MEMBER_BYTES_MAX
         && parts.values().all(|part| part.absent.is_empty())
@@ -152,23 +153,9 @@ fn commands_of(parts: &Parts) -> impl Iterator<Item = &crate::route::Routed> {
     parts.values().flat_map(|part| part.commands.iter().map(|(_, command)| command))
 }
 
-/// The groups that wait in one worker and can still be joined.
-pub(in crate::txn) type Groups = RefCell<HashMap<GroupKey, Rc<Group>>>;
-
-/// What the groups of a worker have found since the last tick.
-#[derive(Default)]
-pub(in crate::txn) struct Recent {
-    /// The latches whose groups have met another proxy's lock.
-    contended: HashSet<Want>,
-    /// The shards whose last group was large. Its clients come back together, and the first ones would each take a permit for themselves.
-    crowded: HashSet<Databases>,
-    /// How many groups in a row over these shards have met a lock in a parallel attempt.
-    aborted: HashMap<Databases, u8>,
-}
-
 /// What all members of a group have in common.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(in crate::txn) struct GroupKey {
+struct GroupKey {
     awaited: Awaited,
     places: Databases,
     proto: Proto,
@@ -183,7 +170,7 @@ enum Awaited {
 
 /// Transactions that wait together.
 #[derive(Default)]
-pub(in crate::txn) struct Group {
+struct Group {
     members: RefCell<Vec<GroupMember>>,
     /// The participants of all members, in order.
     places: RefCell<Vec<Place>>,
@@ -219,24 +206,16 @@ struct GroupMember {
 /// What a member is told: nothing when it has to go on without the group.
 type ClientOutcome = Option<Result<Executed, ExecError>>;
 
-impl Engine {
-    /// Waits for `wanted`, until `deadline`.
-    pub(in crate::txn) async fn turn(&self, wanted: &LatchRequest, deadline: Instant) -> Result<LatchGuard, ExecError> {
-        timeout_at(deadline, self.latches.take(wanted)).await.map_err(|_| {
-            self.counts.count(Counter::LockTimeouts);
-            ExecError::LockWait
-        })
-    }
-
+impl Groups {
     /// Carries out `parts` in a group; `None` if it has to go on without that group, with nothing done.
-    async fn exec_together(self: &Rc<Self>, bound: GroupKey, parts: &Rc<Parts>, wanted: LatchRequest, deadline: Instant) -> ClientOutcome {
+    async fn exec_together(self: &Rc<Self>, key: GroupKey, parts: &Rc<Parts>, wanted: LatchRequest, deadline: Instant) -> ClientOutcome {
         let (tell, mut told) = oneshot::channel();
         let joined = Instant::now();
-        let group = self.join(bound, GroupMember { parts: Rc::clone(parts), wanted, deadline, tell });
+        let group = self.join(key, GroupMember { parts: Rc::clone(parts), wanted, deadline, tell });
         let result = match timeout_at(deadline, &mut told).await {
             Err(_) if group.started.get().is_none() => {
                 add_lock_time(joined.elapsed());
-                self.counts.count(Counter::LockTimeouts);
+                self.shards.counts.count(Counter::LockTimeouts);
                 return Some(Err(ExecError::LockWait));
             }
             Err(_) => told.await,
@@ -254,9 +233,10 @@ impl Engine {
     }
 
     /// Adds `member` to the group that waits for the same, or to a new one.
-    fn join(self: &Rc<Self>, bound: GroupKey, member: GroupMember) -> Rc<Group> {
-        let mut groups = self.groups.borrow_mut();
-        if let Some(group) = groups.get(&bound)
+    fn join(self: &Rc<Self>, key: GroupKey, member: GroupMember) -> Rc<Group> {
+        assert!(member.parts.values().all(|part| part.absent.is_empty()), "the condition of one member must not fail the others");
+        let mut groups = self.open.borrow_mut();
+        if let Some(group) = groups.get(&key)
             && group.has_room(&member)
         {
             group.add(member);
@@ -264,17 +244,17 @@ impl Engine {
         }
         let group = Rc::<Group>::default();
         group.add(member);
-        groups.insert(bound.clone(), Rc::clone(&group));
-        let (engine, waiting) = (Rc::clone(self), Rc::clone(&group));
-        self.tasks.borrow_mut().spawn_local(async move { engine.run_group(bound, waiting).await });
+        groups.insert(key.clone(), Rc::clone(&group));
+        let (this, waiting) = (Rc::clone(self), Rc::clone(&group));
+        self.shards.spawn(async move { this.run_group(key, waiting).await });
         group
     }
 
     /// Waits until the group is admitted, carries out its commands and tells every member.
-    async fn run_group(self: Rc<Self>, bound: GroupKey, group: Rc<Group>) {
-        let (mut latched, mut permit) = match bound.awaited {
-            Awaited::Latch(taken) => (self.latches.take(&taken.into()).await, None),
-            Awaited::Permit => (self.latches.nothing(), self.permits.enter(&bound.places).await),
+    async fn run_group(self: Rc<Self>, key: GroupKey, group: Rc<Group>) {
+        let (mut latched, mut permit) = match key.awaited {
+            Awaited::Latch(taken) => (self.waits.latches.take(&taken.into()).await, None),
+            Awaited::Permit => (self.waits.latches.nothing(), self.permits.enter(&key.places).await),
         };
         // Let transactions that arrive now join: the larger the group, the less each member costs.
         let mut before = 0;
@@ -282,41 +262,42 @@ impl Engine {
             yield_now().await;
         }
         {
-            let mut groups = self.groups.borrow_mut();
+            let mut groups = self.open.borrow_mut();
             // A group that was full has been replaced.
-            if groups.get(&bound).is_some_and(|open| Rc::ptr_eq(open, &group)) {
-                groups.remove(&bound);
+            if groups.get(&key).is_some_and(|open| Rc::ptr_eq(open, &group)) {
+                groups.remove(&key);
             }
         }
         group.started.set(Some(Instant::now()));
         let mut members = group.members.take();
         // Their clients have given up.
         members.retain(|member| !member.tell.is_closed());
-        let is_large = members.len() >= COMPANY_WIDE;
+        let is_large = Policy::is_large(members.len());
         permit.iter_mut().filter(|_| is_large).for_each(Permit::widen);
-        match bound.awaited {
+        match key.awaited {
             Awaited::Latch(_) => add_latches(&mut members, &mut latched),
             Awaited::Permit => {
                 let all = LatchRequest::union(members.iter().map(|member| &member.wanted));
-                match timeout(BRIEFLY, self.latches.take(&all)).await {
+                match timeout(BRIEFLY, self.waits.latches.take(&all)).await {
                     Ok(all) => latched = all,
                     Err(_) => add_latches(&mut members, &mut latched),
                 }
-                let crowded = &mut self.recent.borrow_mut().crowded;
-                let _ = if members.len() >= COMPANY_WIDE { crowded.insert(bound.places.clone()) } else { crowded.remove(&bound.places) };
+                self.policy.borrow_mut().note_group(&key.places, members.len());
             }
         }
         let Some(deadline) = members.iter().map(|member| member.deadline).min() else { return };
-        let (parts, turn) = (merged(&members), Some(Admission { _latched: latched, permit }));
-        let result = match bound.awaited {
-            Awaited::Latch(latch) => self.exec_contended(latch, &parts, bound.proto, turn, deadline).await,
-            Awaited::Permit => self.exec_briefly(bound.places, &parts, bound.proto, turn).await,
+        let (parts, turn) = (merged(&members), Some(Admission::new(latched, permit)));
+        let result = match key.awaited {
+            Awaited::Latch(latch) => self.exec_contended(latch, &parts, key.proto, turn, deadline).await,
+            Awaited::Permit => self.exec_briefly(key.places, &parts, key.proto, turn).await,
         };
         let Ok(Executed::Replies(replies)) = result else {
             members.into_iter().for_each(|member| member.told(Some(result.clone())));
             return;
         };
-        self.counts.add(Counter::TwoPhaseCommitted, members.len() as u64 - 1);
+        self.shards.counts.add(Counter::TwoPhaseCommitted, members.len() as u64 - 1);
+        self.shards.counts.add(Counter::WayGroup, u64::from(members.len() > 1));
+        assert_eq!(replies.len(), commands_of(&parts).count(), "each member takes its share of the replies by count");
         let mut replies = replies.into_iter();
         for member in members {
             let count = commands_of(&member.parts).count();
@@ -354,9 +335,6 @@ fn merged(members: &[GroupMember]) -> Parts {
 
 /// A group's script must not block the shards for other clients for long.
 const GROUP_MAX: usize = 64;
-
-/// A group of this size takes all free permits: other transactions had better wait for it.
-const COMPANY_WIDE: usize = 4;
 
 /// A transaction with more keys would often have to run alone after all.
 const MEMBER_KEYS_MAX: usize = 16;

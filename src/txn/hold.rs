@@ -37,24 +37,27 @@ use crate::metrics::Counter;
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed, Site};
 use crate::topology::ShardId;
+use crate::txn::coordinator;
 use crate::txn::coordinator::early_ack::PendingAcks;
-use crate::txn::coordinator::{self, STEPS_AT_ONCE};
-use crate::txn::engine::{Engine, Executed};
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::outcome::ExecError;
+use crate::txn::outcome::Executed;
 use crate::txn::protocol::hold::{Answer, Taking, answer, has_all, looks, request};
+use crate::txn::protocol::part::in_order;
 use crate::txn::protocol::watch::Fate;
 use crate::txn::protocol::{Batch, KeyLock, Locked, Participant, Script, Terms, TxnId, part, unlock};
+use crate::txn::shards::Shards;
 use crate::txn::shards::target::Redirect;
-use crate::txn::snapshot::in_order;
 use crate::txn::step::ParticipantDriver;
+use crate::txn::step::{Role, STEPS_AT_ONCE};
+use crate::txn::wait::Waits;
 use crate::txn::wait::latch::LatchGuard;
 use crate::txn::watch::Watch;
 use crate::upstream::{UpstreamError, give_way, give_way_after, read_node};
 
 /// Keys that a transaction holds at all of its participants. Dropping this releases them.
 pub struct Hold {
-    engine: Rc<Engine>,
+    waits: Rc<Waits>,
     terms: Terms,
     batches: Rc<[(Place, Batch)]>,
     latched: Option<LatchGuard>,
@@ -69,14 +72,14 @@ enum Obstacle {
     Failed(ExecError),
 }
 
-impl Engine {
+impl Hold {
     /// Holds `keys` at their places, and waits for other transactions that have them until `deadline`.
     ///
     /// # Errors
     /// See [`ExecError`]; nothing is held then.
-    pub(super) async fn hold(self: &Rc<Self>, keys: Vec<(Place, Vec<KeyLock>)>, deadline: Instant) -> Result<Hold, ExecError> {
-        self.refuse_eviction(keys.iter().map(|(place, _)| place))?;
-        let map = self.upstreams.map();
+    pub(super) async fn of_locks(waits: &Rc<Waits>, keys: Vec<(Place, Vec<KeyLock>)>, deadline: Instant) -> Result<Self, ExecError> {
+        waits.shards.refuse_eviction(keys.iter().map(|(place, _)| place))?;
+        let map = waits.shards.upstreams.map();
         let batch = |(place, keys)| {
             let participant: Participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
             Ok((place, Batch { participant, keys, commands: Vec::new() }))
@@ -86,11 +89,11 @@ impl Engine {
         let batches: Rc<[(Place, Batch)]> = batches.into();
         let count = batches.iter().map(|(_, batch)| batch.keys.len()).sum();
         give_way_after(count).await;
-        let wanted = self.latches.wanted_by(batches.iter().map(|(place, batch)| (place, &batch.keys[..])));
-        let latched = self.turn(&wanted, deadline).await?;
+        let wanted = waits.latches.wanted_by(batches.iter().map(|(place, batch)| (place, &batch.keys[..])));
+        let latched = waits.turn(&wanted, deadline).await?;
         give_way_after(count).await;
-        let terms = self.terms(Proto::Resp2);
-        let mut hold = Hold { engine: Rc::clone(self), terms, batches, latched: Some(latched), renewal: None };
+        let terms = waits.shards.terms(Proto::Resp2);
+        let mut hold = Self { waits: Rc::clone(waits), terms, batches, latched: Some(latched), renewal: None };
         if let Err(error) = hold.take_all(deadline).await {
             hold.release().await;
             return Err(error);
@@ -103,19 +106,17 @@ impl Engine {
     ///
     /// # Errors
     /// See [`ExecError`]; nothing is held then.
-    pub async fn hold_keys(self: &Rc<Self>, keys: impl IntoIterator<Item = (Place, Bytes, bool)>) -> Result<Hold, ExecError> {
+    pub(super) async fn of_keys(waits: &Rc<Waits>, keys: impl IntoIterator<Item = (Place, Bytes, bool)>) -> Result<Self, ExecError> {
         let mut places: BTreeMap<Place, Vec<(Bytes, bool)>> = BTreeMap::new();
         for (place, key, written) in keys {
             give_way().await;
             places.entry(place).or_default().push((key, written));
         }
-        let map = self.upstreams.map();
+        let map = waits.shards.upstreams.map();
         let locks = places.into_iter().map(|(place, keys)| (place, part::locks(map.affinity(), keys))).collect();
-        self.hold(locks, Instant::now() + self.config.lock_wait_timeout).await
+        Self::of_locks(waits, locks, Instant::now() + waits.shards.config.lock_wait_timeout).await
     }
-}
 
-impl Hold {
     /// Makes attempts until all keys are held, or until `deadline`. After an error, some may be held.
     async fn take_all(&mut self, deadline: Instant) -> Result<(), ExecError> {
         let (mut step, mut patience, mut met, mut tries) = (Taking::All, deadline, None, 0);
@@ -126,21 +127,21 @@ impl Hold {
                 // Where the attempt has waited, only the participant's own answer tells whether it is free.
                 Taking::From(at) => self.take_from(at, tries > 0).await,
                 Taking::Release(_) if Instant::now() >= deadline => {
-                    self.engine.counts.count(Counter::LockTimeouts);
+                    self.waits.shards.counts.count(Counter::LockTimeouts);
                     return Err(ExecError::LockWait);
                 }
                 Taking::Release(_) => {
-                    give_back(&self.engine, self.terms.tid, Rc::clone(&self.batches)).await;
+                    give_back(&self.waits, self.terms.tid, Rc::clone(&self.batches)).await;
                     step = step.next();
                     continue;
                 }
                 Taking::Wait { at, from } => {
                     let until = if from == 0 { deadline } else { patience };
-                    let _ = timeout_at(until, self.engine.wait_for_lock(&self.batches[at].1, met, tries)).await;
+                    let _ = timeout_at(until, self.waits.wait_for_lock(&self.batches[at].1, met, tries)).await;
                     // With nothing held, a new attempt begins.
                     if from == 0 {
-                        self.terms = self.engine.terms(Proto::Resp2);
-                        patience = deadline.min(Instant::now() + self.engine.config.lease / 2);
+                        self.terms = self.waits.shards.terms(Proto::Resp2);
+                        patience = deadline.min(Instant::now() + self.waits.shards.config.lease / 2);
                     }
                     (step, tries) = (step.next(), tries + 1);
                     continue;
@@ -164,21 +165,21 @@ impl Hold {
             if refused.get() {
                 return Ok(());
             }
-            let taken = match bundles::hold(&self.engine, &self.terms, &bundle).await {
+            let taken = match bundles::hold(&self.waits.shards, &self.terms, &bundle).await {
                 Ok(rest) => join_all(rest.iter().map(|batch| self.take(batch))).await.into_iter().collect(),
                 Err(error) => Err(Obstacle::Failed(error)),
             };
             refused.set(refused.get() || taken.is_err());
             taken
         };
-        each_bundle(&self.engine, &self.batches, take).await.into_iter().collect()
+        each_bundle(&self.waits.shards, &self.batches, take).await.into_iter().collect()
     }
 
     /// Asks the participant number `at`, `alone` or with those that follow it at its node. Returns up to which number the keys are held.
     async fn take_from(&self, at: usize, alone: bool) -> Result<usize, Obstacle> {
-        let mut bundle = bundles::in_order(&self.engine.upstreams.map(), &self.batches, at);
+        let mut bundle = bundles::in_order(&self.waits.shards.upstreams.map(), &self.batches, at);
         bundle.truncate(if alone { 1 } else { usize::MAX });
-        let rest = bundles::hold(&self.engine, &self.terms, &bundle).await.map_err(Obstacle::Failed)?;
+        let rest = bundles::hold(&self.waits.shards, &self.terms, &bundle).await.map_err(Obstacle::Failed)?;
         // A server may run no bundle at all, so the next participants are asked alone, too.
         for batch in rest {
             self.take(batch).await?;
@@ -189,30 +190,31 @@ impl Hold {
     /// Holds the keys of `batch`, wherever its participant is by now.
     async fn take(&self, batch: &Batch) -> Result<(), Obstacle> {
         give_way().await;
-        let (engine, request, start) = (&self.engine, request(&self.terms, batch, false), Instant::now());
+        let (waits, request, start) = (&self.waits, request(&self.terms, batch, false), Instant::now());
         let at = || self.batches.iter().take_while(|(_, other)| other.participant != batch.participant).count();
         let (mut ask, mut tries) = (None, 0);
         loop {
             failpoint::hit(Moment::Before(Deed::Hold));
-            let reply = match engine.target(&batch.participant, ask.take()) {
+            let reply = match waits.shards.target(&batch.participant, ask.take()) {
                 Some(target) => match target.eval(Proto::Resp2, Script::Hold, &request).await {
+                    Ok(reply) => Ok(Redirect::parse(&reply).map_or(Ok(reply), Err)),
                     // The shard has another server.
-                    Err(UpstreamError::NotSent) if target.node().is_closed() => Ok(Bytes::from_static(b"-TRYAGAIN")),
-                    reply => reply,
+                    Err(UpstreamError::NotSent) if target.node().is_closed() => Ok(Err(Redirect::TryAgain)),
+                    Err(error) => Err(error),
                 },
-                None => Ok(Bytes::from_static(b"-CLUSTERDOWN")),
+                None => Ok(Err(Redirect::Refresh)),
             };
             failpoint::hit(Moment::After(Deed::Hold));
             // After a lost reply the locks may be taken: the caller releases them like the others.
-            let Ok(reply) = reply else { return Err(Obstacle::Failed(ExecError::Unreachable)) };
-            if let Some(redirect) = Redirect::parse(&reply) {
-                if start.elapsed() >= engine.config.lock_wait_timeout {
-                    return Err(Obstacle::Failed(ExecError::Unreachable));
+            let reply = match reply {
+                Ok(Ok(reply)) => reply,
+                Ok(Err(redirect)) if start.elapsed() < waits.shards.config.lock_wait_timeout => {
+                    ask = waits.shards.follow(redirect, tries).await;
+                    tries += 1;
+                    continue;
                 }
-                ask = engine.follow(redirect, tries).await;
-                tries += 1;
-                continue;
-            }
+                Ok(Err(_)) | Err(_) => return Err(Obstacle::Failed(ExecError::Unreachable)),
+            };
             return match answer(&reply) {
                 Ok(Answer::Held) => Ok(()),
                 Ok(Answer::Locked(locked)) => Err(Obstacle::Locked(at(), Some(locked))),
@@ -226,19 +228,19 @@ impl Hold {
 
     /// Renews the lease until the hold is over.
     fn keep(&mut self) {
-        let (engine, terms, batches) = (Rc::clone(&self.engine), self.terms.clone(), Rc::clone(&self.batches));
+        let (waits, terms, batches) = (Rc::clone(&self.waits), self.terms.clone(), Rc::clone(&self.batches));
         let renew = async move {
             loop {
-                tokio::time::sleep(engine.config.lease / 2).await;
+                tokio::time::sleep(waits.shards.config.lease / 2).await;
                 let renewed = batches.iter().map(async |(_, batch)| {
-                    let target = engine.target(&batch.participant, None)?;
+                    let target = waits.shards.target(&batch.participant, None)?;
                     target.eval(Proto::Resp2, Script::Hold, &request(&terms, batch, true)).await.ok()
                 });
                 // A participant that refuses the renewal refuses the prepare, too.
                 stream::iter(renewed).buffered(STEPS_AT_ONCE).count().await;
             }
         };
-        self.renewal = Some(self.engine.tasks.borrow_mut().spawn_local(renew));
+        self.renewal = Some(self.waits.shards.spawn(renew));
     }
 
     /// The replies to `commands`, which read only keys that are held; `None` if a slot is moving, or a key was taken away.
@@ -246,16 +248,16 @@ impl Hold {
     /// # Errors
     /// [`ExecError::Unreachable`] when a shard does not answer.
     pub async fn read(&self, commands: &[Routed]) -> Result<Option<Vec<Bytes>>, ExecError> {
-        let map = self.engine.upstreams.map();
+        let map = self.waits.shards.upstreams.map();
         let mut shards: BTreeMap<Site, Vec<(usize, Bytes)>> = BTreeMap::new();
         for (position, Routed { place, request, .. }) in commands.iter().enumerate() {
             give_way().await;
             let place = place.followed(&map);
             shards.entry(place.site()).or_default().push((position, request.bytes().clone()));
         }
-        let engine = &self.engine;
+        let waits = &self.waits;
         let read = shards.into_iter().map(async |((shard, db), share)| {
-            let node = engine.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
+            let node = waits.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
             give_way().await;
             let (positions, mut requests): (Vec<usize>, Vec<Bytes>) = share.into_iter().unzip();
             // Check the locks, too: where nothing will be prepared, no later step would notice a lost one.
@@ -265,7 +267,7 @@ impl Hold {
             }
             let mut replies = read_node(&node, db, Proto::Resp2, &requests).await.map_err(|_| ExecError::Unreachable)?;
             if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
-                engine.follow(redirect, 0).await;
+                waits.shards.follow(redirect, 0).await;
                 return Ok(None);
             }
             give_way_after(replies.len()).await;
@@ -280,7 +282,7 @@ impl Hold {
 
     /// Requests that read the locks in database `db` of `shard`; [`has_all`] takes the replies.
     fn locks_at(&self, shard: ShardId, db: u32) -> impl Iterator<Item = Request> {
-        let map = self.engine.upstreams.map();
+        let map = self.waits.shards.upstreams.map();
         let batches = self.batches.iter().filter(move |(place, _)| (place.followed(&map).shard, place.db) == (shard, db));
         batches.flat_map(|(_, batch)| looks(self.terms.tid, batch))
     }
@@ -312,9 +314,11 @@ impl Hold {
             // They are sorted by place.
             let Ok(at) = self.batches.binary_search_by_key(place, |(held, _)| *held) else { return Ok(None) };
             let held = &self.batches[at].1;
-            let batch = self.engine.batch_of_part(*place, part, proto)?;
+            let batch = self.waits.shards.batch_of_part(*place, part, proto)?;
+            assert!(covers(&held.keys, &batch.keys), "a transaction writes only keys that it holds exclusively");
             let watching = watch.as_mut().and_then(|watch| watch.take_apart(*place));
-            members.push(ParticipantDriver::holding(Batch { keys: held.keys.clone(), ..batch }, watching));
+            let role = watching.map_or(Role::Held, |watching| Role::HeldWatched(Cell::new(Some(Box::new(watching)))));
+            members.push(ParticipantDriver::new(Batch { keys: held.keys.clone(), ..batch }, role, parts.len()));
         }
         // A prepare vouches for the watch of its own participant only. All other watches are asked first.
         match watch {
@@ -322,7 +326,7 @@ impl Hold {
                 Fate::Unchanged => {}
                 fate => {
                     if fate == Fate::Lost {
-                        self.engine.watch_lost();
+                        self.waits.shards.watch_lost();
                     }
                     self.release().await;
                     return Ok(Some(Executed::WatchBroken));
@@ -333,12 +337,12 @@ impl Hold {
         // The transaction has its place in the order, so keys that it only read can be released.
         let (written, read): (Vec<_>, Vec<_>) = self.batches.iter().cloned().partition(|(place, _)| parts.contains_key(place));
         self.batches = written.into();
-        self.engine.tasks.borrow_mut().spawn_local(give_back(&self.engine, self.terms.tid, read.into()));
+        self.waits.shards.spawn(give_back(&self.waits, self.terms.tid, read.into()));
         if members.is_empty() {
             return Ok(Some(Executed::Replies(Vec::new())));
         }
         let turn = self.latched.take().map(Into::into);
-        let executed = coordinator::exec_once(&self.engine, self.terms.tid, &parts, members, proto, &mut { turn }, client).await;
+        let executed = coordinator::exec_once(&self.waits, self.terms.tid, &parts, members, proto, &mut { turn }, client).await;
         match executed {
             // The records own the locks now, or have released them.
             Ok(Some(Executed::Replies(_))) | Err(ExecError::TxnUnknown | ExecError::TxnPending | ExecError::Unconfirmed) => {
@@ -354,7 +358,7 @@ impl Hold {
     pub async fn release(mut self) {
         self.renewal.take().inspect(AbortHandle::abort);
         let batches = std::mem::replace(&mut self.batches, Rc::new([]));
-        give_back(&self.engine, self.terms.tid, batches).await;
+        give_back(&self.waits, self.terms.tid, batches).await;
     }
 }
 
@@ -362,29 +366,37 @@ impl Drop for Hold {
     fn drop(&mut self) {
         self.renewal.take().inspect(AbortHandle::abort);
         if !self.batches.is_empty() {
-            let release = give_back(&self.engine, self.terms.tid, Rc::clone(&self.batches));
-            self.engine.tasks.borrow_mut().spawn_local(release);
+            let release = give_back(&self.waits, self.terms.tid, Rc::clone(&self.batches));
+            self.waits.shards.spawn(release);
         }
     }
 }
 
+/// Whether `held` has every exclusive lock of `needed`.
+fn covers(held: &[KeyLock], needed: &[KeyLock]) -> bool {
+    let held: foldhash::HashSet<&Bytes> = held.iter().filter(|lock| lock.is_exclusive()).map(|lock| &lock.key).collect();
+    needed.iter().all(|lock| !lock.is_exclusive() || held.contains(&lock.key))
+}
+
 /// Releases the keys of `batches` that `tid` holds. A shard that does not answer keeps the locks until their lease is over.
-fn give_back(engine: &Rc<Engine>, tid: TxnId, batches: Rc<[(Place, Batch)]>) -> impl Future<Output = ()> + 'static {
-    let engine = Rc::clone(engine);
+fn give_back(waits: &Rc<Waits>, tid: TxnId, batches: Rc<[(Place, Batch)]>) -> impl Future<Output = ()> + 'static {
+    let waits = Rc::clone(waits);
     async move {
         let unlock = async |batch: &Batch| {
             give_way().await;
-            let target = engine.target(&batch.participant, None)?;
+            let target = waits.shards.target(&batch.participant, None)?;
             target.eval(Proto::Resp2, Script::Unlock, &unlock::request(tid, &batch.participant, &batch.keys)).await.ok()
         };
-        each_bundle(&engine, &batches, async |bundle| join_all(bundles::unlock(&engine, tid, bundle).await.into_iter().map(&unlock)).await)
-            .await;
+        each_bundle(&waits.shards, &batches, async |bundle| {
+            join_all(bundles::unlock(&waits.shards, tid, bundle).await.into_iter().map(&unlock)).await
+        })
+        .await;
     }
 }
 
 /// The results of `step` for each bundle of `batches`. Only some are under way at once, so that others do not wait for all of them.
-async fn each_bundle<'a, T>(engine: &Engine, batches: &'a [(Place, Batch)], step: impl AsyncFn(Bundle<'a>) -> T) -> Vec<T> {
-    let bundles = bundles::in_turn(&engine.upstreams.map(), batches);
+async fn each_bundle<'a, T>(shards: &Shards, batches: &'a [(Place, Batch)], step: impl AsyncFn(Bundle<'a>) -> T) -> Vec<T> {
+    let bundles = bundles::in_turn(&shards.upstreams.map(), batches);
     let largest = bundles.iter().map(Vec::len).max().unwrap_or(1);
     stream::iter(bundles).map(|bundle| step(bundle)).buffered(STEPS_AT_ONCE / largest).collect().await
 }

@@ -1,8 +1,15 @@
-//! Why a command or a transaction has no reply from a shard. Each error says whether anything was applied.
+//! What becomes of a command or a transaction. Each error says whether anything was applied.
 
 use bytes::Bytes;
 
-use crate::txn::compute::notes::Notes;
+/// The result of an EXEC that was carried out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Executed {
+    /// The reply frame of each command, in order.
+    Replies(Vec<Bytes>),
+    /// A watched key has changed: nothing was applied.
+    WatchBroken,
+}
 
 /// One variant for each combination of cause, effect and whether a retry is safe that a client can distinguish.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,10 +35,10 @@ pub enum ExecError {
     /// A shard refused before anything was applied. This is the shard's error reply, a whole frame.
     #[error("refused by a shard")]
     Refused(Bytes),
-    /// Computed scripts used keys or views that they did not have: the index of each script among the commands, and its notes. Nothing was
+    /// Computed scripts used keys or views that they did not have, which their search has noted. Nothing was
     /// applied; the commands can be tried again with these.
     #[error("undeclared keys")]
-    Undeclared(Vec<(usize, Notes)>),
+    Undeclared,
     /// weft refuses: nothing was applied. The text begins with its code.
     #[error("{0}")]
     Rejected(String),

@@ -3,14 +3,35 @@
 //! | what | when |
 //! |---|---|
 //! | [`resolve`](mod@resolve) | a transaction meets a lock whose lease is over: the owner is committed everywhere or aborted everywhere |
+//! | [`forget`] | a few seconds after this worker has committed a transaction |
 //! | [`sweeper`] | periodically, for the records that no lock leads to |
 //! | [`overview`] | an operator asks which transactions are in doubt |
-//! | [`scan`] | the other two look through the keys of a shard |
+//! | [`scan`] | the sweeper and the overview look through the keys of a shard |
 
+mod forget;
 mod overview;
 mod resolve;
 mod scan;
 mod sweeper;
 
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::rc::Rc;
+
+use crate::txn::protocol::TxnId;
+use crate::txn::shards::Shards;
 pub use overview::{Decision, Found, Overview, ParticipantView, Resolution, TxnView};
-pub(super) use resolve::{Forgettable, begin, resolve};
+
+/// A worker's part in finishing transactions.
+pub struct Recovery {
+    shards: Rc<Shards>,
+    /// The transactions of other proxies that this worker is resolving.
+    resolving: Rc<RefCell<HashSet<TxnId>>>,
+    forgettable: RefCell<forget::Forgettable>,
+}
+
+impl Recovery {
+    pub(super) fn new(shards: Rc<Shards>) -> Self {
+        Self { shards, resolving: Rc::default(), forgettable: RefCell::default() }
+    }
+}

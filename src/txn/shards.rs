@@ -1,4 +1,188 @@
-//! The shards, as transactions reach them.
+//! The shards as one worker's transactions reach them: connections, settings, counters, ids, and tasks that outlive their sessions.
+//!
+//! Nothing here waits for a lock or knows a transaction's state. Every other part of [`txn`](super) sends through this one.
 
 pub(super) mod durable;
 pub(super) mod target;
+
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::task::{AbortHandle, JoinSet};
+
+use crate::config::{Current, TransactionConfig};
+use crate::metrics::{Counter, WorkerMetrics};
+use crate::node_addr::NodeAddr;
+use crate::resp::{Proto, Request, error_reply};
+use crate::route::{Place, Routed};
+use crate::topology::{ShardId, Topology};
+use crate::txn::outcome::{ExecError, Executed};
+use crate::txn::protocol::part::{self, Part};
+use crate::txn::protocol::{Batch, Participant, Script, Terms, TxnIds, denial};
+use crate::upstream::{UpstreamError, Upstreams};
+
+/// What all transactions of a worker need to send a request.
+pub struct Shards {
+    pub(super) upstreams: Rc<Upstreams>,
+    pub(super) topology: Topology,
+    pub(super) config: Current<TransactionConfig>,
+    pub(super) counts: Arc<WorkerMetrics>,
+    ids: RefCell<TxnIds>,
+    /// Tasks that finish transactions although no client waits for them.
+    tasks: RefCell<JoinSet<()>>,
+    /// The nodes whose replicas confirmed everything when the node was last asked.
+    confirming: RefCell<HashSet<NodeAddr>>,
+}
+
+impl Shards {
+    pub(super) fn new(
+        upstreams: Rc<Upstreams>,
+        topology: Topology,
+        config: &'static TransactionConfig,
+        ids: TxnIds,
+        counts: Arc<WorkerMetrics>,
+    ) -> Self {
+        let (config, ids) = (Current::new(config), RefCell::new(ids));
+        Self { upstreams, topology, config, counts, ids, tasks: RefCell::default(), confirming: RefCell::default() }
+    }
+
+    /// Runs `task` until it ends, or the worker does.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) -> AbortHandle {
+        self.tasks.borrow_mut().spawn_local(task)
+    }
+
+    /// Frees the tasks that have ended.
+    pub(super) fn reap(&self) {
+        let mut tasks = self.tasks.borrow_mut();
+        while tasks.try_join_next().is_some() {}
+    }
+
+    /// The terms of a transaction that begins now and has no record yet.
+    pub(super) fn terms(&self, proto: Proto) -> Terms {
+        let tid = self.ids.borrow_mut().next(self.unix_ms());
+        let lease_ms = u32::try_from(self.config.lease.as_millis()).unwrap_or(u32::MAX);
+        Terms { tid, participants: Bytes::new(), lease_ms, proto, kept_reply_bytes_max: 0 }
+    }
+
+    /// The time of day in milliseconds since 1970.
+    pub(super) fn unix_ms(&self) -> u64 {
+        SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64
+    }
+
+    /// The batch of `commands` and `watched` keys for the participant at `place`.
+    pub(super) fn batch_of<'a>(
+        &self,
+        place: Place,
+        commands: impl Iterator<Item = &'a Routed>,
+        watched: &[Bytes],
+        proto: Proto,
+    ) -> Result<Batch, ExecError> {
+        let map = self.upstreams.map();
+        let participant: Participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
+        Ok(part::batch(participant, map.affinity(), commands, watched, proto))
+    }
+
+    /// The batch of `part` for the participant at `place`.
+    pub(super) fn batch_of_part(&self, place: Place, part: &Part, proto: Proto) -> Result<Batch, ExecError> {
+        let map = self.upstreams.map();
+        let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
+        Ok(part.batch(participant, map.affinity(), proto))
+    }
+
+    /// Whether transactions may keep locks at `places`: a shard might evict them.
+    pub fn may_lock<'a>(&self, places: impl Iterator<Item = &'a Place>) -> bool {
+        self.refuse_eviction(places).is_ok()
+    }
+
+    /// Refuses a transaction whose records a shard might evict.
+    pub(super) fn refuse_eviction<'a>(&self, places: impl Iterator<Item = &'a Place>) -> Result<(), ExecError> {
+        if self.config.allow_eviction {
+            return Ok(());
+        }
+        let (map, facts) = (self.upstreams.map(), self.topology.facts());
+        for shard in places.filter_map(|place| map.shard(place.shard)) {
+            if let Some(facts) = facts.get(&shard.address).filter(|facts| facts.maxmemory_policy.starts_with("allkeys")) {
+                return Err(ExecError::Rejected(error_reply::eviction(&shard.name, &facts.maxmemory_policy)));
+            }
+        }
+        Ok(())
+    }
+
+    /// The result of an EXEC whose watch was lost.
+    pub(super) fn watch_lost(&self) -> Executed {
+        self.counts.count(Counter::WatchesLost);
+        Executed::WatchBroken
+    }
+
+    /// Asks `shard` whether it would queue `commands` after MULTI. They have no keys, and run after the others of their transaction.
+    ///
+    /// # Errors
+    /// [`ExecError::Refused`] if it would not. A shard that does not tell gives its error to the command itself.
+    pub async fn vet(&self, shard: ShardId, commands: &[&Request]) -> Result<(), ExecError> {
+        let request = denial::request(commands);
+        let ask = async |request| self.one_shard(shard, request, 0, Proto::Resp2).await.unwrap_or_default();
+        let (mut reply, load) = (ask(&request).await, Script::Vet.load());
+        if reply.starts_with(b"-NOSCRIPT") {
+            ask(&load).await;
+            reply = ask(&request).await;
+        }
+        if denial::is_denial(&reply) { Err(ExecError::Refused(reply)) } else { Ok(()) }
+    }
+
+    /// Sends `request` to any shard.
+    ///
+    /// # Errors
+    /// [`ExecError::Unreachable`] when no shard answers.
+    pub async fn any_shard(&self, request: &Request, proto: Proto) -> Result<Bytes, ExecError> {
+        for node in self.upstreams.primaries() {
+            if let Ok(mut replies) = crate::upstream::call(&node.shared(0, proto), std::slice::from_ref(request)).await {
+                return replies.pop().ok_or(ExecError::Unreachable);
+            }
+        }
+        Err(ExecError::Unreachable)
+    }
+
+    /// Sends `request` to every shard, database `db`.
+    ///
+    /// # Errors
+    /// [`ExecError::Unreachable`] when one does not answer; the others may have carried it out.
+    pub async fn every_shard(&self, request: &Request, db: u32, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+        // Wait for all replies, so that nothing of this happens after the client's next command.
+        join_all(self.upstreams.map().ids().map(|shard| self.one_shard(shard, request, db, proto))).await.into_iter().collect()
+    }
+
+    /// Sends `request` to `shard`, database `db`.
+    ///
+    /// # Errors
+    /// [`ExecError::Unreachable`] when it does not answer; it may have carried it out.
+    pub async fn one_shard(&self, shard: ShardId, request: &Request, db: u32, proto: Proto) -> Result<Bytes, ExecError> {
+        loop {
+            let node = self.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
+            match crate::upstream::call(&node.shared(db, proto), std::slice::from_ref(request)).await {
+                Ok(mut replies) => return replies.pop().ok_or(ExecError::Unreachable),
+                // The shard has another server.
+                Err(UpstreamError::NotSent) if node.is_closed() => {}
+                Err(_) => return Err(ExecError::Unreachable),
+            }
+        }
+    }
+
+    /// Loads weft's own scripts at every shard, after a client has flushed all scripts. A shard that does not answer gets them when it is
+    /// next connected to.
+    pub async fn load_scripts(&self) {
+        let loads = Script::ALL.map(Script::load);
+        join_all(loads.iter().map(|load| self.every_shard(load, 0, Proto::Resp2))).await;
+    }
+
+    /// Waits for unfinished transactions, for as long as a client would.
+    pub async fn finish(&self) {
+        let mut tasks = self.tasks.take();
+        // Other proxies finish the rest.
+        let _ = tokio::time::timeout(self.config.patience, async { while tasks.join_next().await.is_some() {} }).await;
+    }
+}

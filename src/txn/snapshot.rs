@@ -10,41 +10,62 @@
 //! they are divided among several connections. If they are too many for that, the snapshot reads under locks at once.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use crate::resp::{Proto, Value};
 use crate::route::{Place, Routed, Site};
-use crate::txn::engine::{Engine, Executed};
+use crate::txn::coordinator;
 use crate::txn::outcome::ExecError;
+use crate::txn::outcome::Executed;
 use crate::txn::protocol::Batch;
+use crate::txn::protocol::part::in_order;
 use crate::txn::protocol::part::{Part, divide};
 use crate::txn::protocol::snapshot::{Found, Snapshot};
+use crate::txn::shards::Shards;
 use crate::txn::shards::target::Redirect;
+use crate::txn::wait::Waits;
 use crate::upstream::{Leased, give_way, give_way_after, reply_room};
 
-impl Engine {
+/// A worker's snapshots.
+pub struct Snapshots {
+    shards: Rc<Shards>,
+    waits: Rc<Waits>,
+    /// Permits for the connections that large snapshots may hold at one shard, and their total number.
+    connections: Semaphore,
+    connections_max: usize,
+}
+
+impl Snapshots {
+    /// Large snapshots take half of a shard's `leased_max` connections at most. The other half stays for all other commands.
+    pub(super) fn new(waits: Rc<Waits>, leased_max: usize) -> Self {
+        let connections_max = leased_max.div_ceil(2);
+        Self { shards: Rc::clone(&waits.shards), waits, connections: Semaphore::new(connections_max), connections_max }
+    }
+
     /// Carries out `commands`, none of which writes, at one moment on all their participants.
     ///
     /// # Errors
     /// See [`ExecError`].
-    pub async fn snapshot(self: &std::rc::Rc<Self>, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+    pub async fn read(&self, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
         let count = commands.len();
         let (is_blind, dumps) = (commands.iter().any(tells_of_consumers), positions(&commands, "dump"));
-        let deadline = Instant::now() + self.config.lock_wait_timeout;
+        let deadline = Instant::now() + self.shards.config.lock_wait_timeout;
         let mut latched = None;
         give_way_after(count).await;
         let parts = divide(commands);
         give_way_after(count).await;
-        let fits = by_shard(&parts).into_values().all(|keys| keys <= self.computing_max * KEYS_PER_CONNECTION_MAX);
+        let fits = by_shard(&parts).into_values().all(|keys| keys <= self.connections_max * KEYS_PER_CONNECTION_MAX);
         let tries_without_locks = if is_blind || !fits { 0 } else { OPTIMISTIC_TRIES };
-        let shares = by_connection(&parts, self.computing_max);
+        let shares = by_connection(&parts, self.connections_max);
         let most = shares.values().map(Vec::len).max().unwrap_or(0);
-        let _turn = if fits && most > 1 { Some(self.turn_among_computing(most).await?) } else { None };
+        let _turn = if fits && most > 1 { Some(self.reserve(most).await?) } else { None };
         let shares: Vec<Share<'_>> = shares.into_values().flatten().collect();
-        let latch = async || self.turn(&self.latches.wanted(&parts), deadline).await;
+        let latch = async || self.waits.turn(&self.waits.latches.wanted(&parts), deadline).await;
         give_way_after(count).await;
         for tries in 0..tries_without_locks {
             if tries > 0 {
@@ -66,20 +87,29 @@ impl Engine {
                 None if dumps.iter().all(|dump| is_watchable(&replies[*dump])) => return Ok(replies),
                 None => break,
                 Some((Found::Locked(at), share)) if latched.is_some() => {
-                    self.wait_for_lock(&self.batch_to_read(&share[at], proto)?, None, tries).await;
+                    self.waits.wait_for_lock(&self.batch_to_read(&share[at], proto)?, None, tries).await;
                 }
                 Some((Found::Moved(redirect), _)) => self.follow_or_fail(redirect).await?,
                 Some(_) => {}
             }
         }
-        self.refuse_eviction(parts.keys())?;
+        self.shards.refuse_eviction(parts.keys())?;
         let latched = match latched {
             Some(latched) => latched,
             None => latch().await?,
         };
-        match self.exec_alone(&parts, proto, latched.into(), deadline, None).await? {
+        match coordinator::exec_alone(&self.waits, &parts, proto, latched.into(), deadline, None).await? {
             Executed::Replies(replies) => Ok(replies),
             Executed::WatchBroken => Err(ExecError::LockWait),
+        }
+    }
+
+    /// Waits for permission to hold `connections` at one shard.
+    async fn reserve(&self, connections: usize) -> Result<SemaphorePermit<'_>, ExecError> {
+        let turn = self.connections.acquire_many(u32::try_from(connections).unwrap_or(u32::MAX));
+        match tokio::time::timeout(self.shards.config.lock_wait_timeout, turn).await {
+            Ok(Ok(turn)) => Ok(turn),
+            Ok(Err(_)) | Err(_) => Err(ExecError::LockWait),
         }
     }
 
@@ -87,8 +117,8 @@ impl Engine {
     async fn begin(&self, share: &Share<'_>, proto: Proto) -> Result<Option<Open>, ExecError> {
         give_way().await;
         let Some((place, _)) = share.first() else { return Err(ExecError::Unreachable) };
-        let Some(node) = self.upstreams.primary(place.shard) else { return Err(ExecError::Unreachable) };
-        let mut leased = match node.lease(place.db, proto, self.config.lock_wait_timeout).await {
+        let Some(node) = self.shards.upstreams.primary(place.shard) else { return Err(ExecError::Unreachable) };
+        let mut leased = match node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await {
             Ok(leased) => leased,
             // The shard has another server.
             Err(_) if node.is_closed() => return Ok(None),
@@ -108,12 +138,12 @@ impl Engine {
     }
 
     fn batch_to_read(&self, (place, commands): &(Place, &[(usize, Routed)]), proto: Proto) -> Result<Batch, ExecError> {
-        self.batch_of(*place, commands.iter().map(|(_, command)| command), &[], proto)
+        self.shards.batch_of(*place, commands.iter().map(|(_, command)| command), &[], proto)
     }
 
     /// Follows `error` if it is a redirect.
     async fn follow_or_fail(&self, error: Bytes) -> Result<(), ExecError> {
-        self.follow(Redirect::parse(&error).ok_or(ExecError::Refused(error))?, 0).await;
+        self.shards.follow(Redirect::parse(&error).ok_or(ExecError::Refused(error))?, 0).await;
         Ok(())
     }
 }
@@ -185,13 +215,6 @@ fn is_watchable(dump: &Bytes) -> bool {
         Ok(Value::Bulk(payload)) => payload.first().is_some_and(|kind| matches!(kind, 0..=5 | 9..=14 | 16..=18 | 20 | 22..=25)),
         _ => true,
     }
-}
-
-/// Replies in the order of their commands.
-pub(super) fn in_order(count: usize, replies: impl Iterator<Item = (usize, Bytes)>) -> Vec<Bytes> {
-    let mut ordered = vec![Bytes::new(); count];
-    replies.for_each(|(position, reply)| ordered[position] = reply);
-    ordered
 }
 
 /// How often a snapshot is tried before it takes locks.

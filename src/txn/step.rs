@@ -1,5 +1,7 @@
 //! Sends what the state machines ask for. The driver decides nothing: it turns actions into requests, and replies into events.
 //!
+//! A participant's [`Plan`] names its ways to prepare and to commit. A way that declines has changed nothing, and the script follows.
+//!
 //! One [`Step`] is one future, so that the steps of a state machine run concurrently, and each ends in exactly one event. A reply that says
 //! nothing about the transaction (a script to be loaded, a redirect) is handled here before the step is sent again.
 
@@ -12,21 +14,25 @@ use bytes::Bytes;
 use crate::metrics::{Counter, ONE_IN, Timed};
 use crate::resp::{Frame, Proto};
 use crate::topology::SlotMap;
-use crate::txn::engine::Engine;
-use crate::txn::exec::at_once::Renewable;
 use crate::txn::failpoint::{self, Deed, Moment};
+use crate::txn::plan::{Commit, Facts, Footing, Plan, Prepare};
+use crate::txn::policy::Policy;
+use crate::txn::protocol::LockMode;
 use crate::txn::protocol::commit::Left;
 use crate::txn::protocol::watch::Conditional;
+use crate::txn::protocol::watch::Fate;
 use crate::txn::protocol::{
     Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare,
     reapply, record, scriptless, unlock,
 };
+use crate::txn::shards::Shards;
 use crate::txn::shards::durable::Confirmation;
 use crate::txn::shards::target::Redirect;
 use crate::txn::state::Event;
-use crate::txn::wait::LockWaitBudget;
-use crate::txn::watch::{Fate, Watching};
+use crate::txn::watching::Watching;
+use crate::txn::watching::renewable::Renewable;
 use crate::upstream::{Node, ServerRun, UpstreamError};
+use crate::ways::Optimization;
 
 pub(super) mod bundle;
 pub(super) mod last_agent;
@@ -36,26 +42,14 @@ mod plain;
 /// A participant, as the driver of a state machine sees it. A transaction may have thousands, so what few of them need is boxed.
 pub(super) struct ParticipantDriver {
     pub(super) batch: Batch,
-    /// Only a [last agent](last_agent) has this.
-    agent: Option<Box<last_agent::LastAgent>>,
-    /// The connection that watches keys here, until prepare is sent on it.
-    watching: RefCell<Option<Box<Watching>>>,
-    /// The watch at this participant, if prepare consumes it although keys may be locked.
-    renewable: Option<Box<Renewable>>,
-    /// Try prepare without a script first: the keys are probably free.
-    eager: Cell<bool>,
-    /// The transaction holds the keys already.
-    is_held: bool,
-    /// The transaction is another coordinator's.
-    is_foreign: bool,
+    role: Role,
+    plan: Cell<Plan>,
     /// Send prepare by the script that runs although memory is full.
     full: Cell<bool>,
     /// The record that was prepared without a script, until a step closes it.
     staged: Cell<Option<Box<scriptless::StagedScriptless>>>,
     /// The node that ASK named, for the next step only.
     ask: Cell<Option<Rc<Node>>>,
-    /// How long this participant may still wait for the locks of others.
-    pub(super) patience: RefCell<Option<Box<LockWaitBudget>>>,
     /// How many steps were sent again.
     tries: Cell<u32>,
     /// The node that the last step was sent to.
@@ -70,21 +64,67 @@ pub(super) struct ParticipantDriver {
     unanswered: RefCell<Vec<(Option<ServerRun>, Rc<SlotMap>)>>,
 }
 
+/// What a transaction brings to a participant.
+pub(super) enum Role {
+    /// Nothing, and the keys are probably free.
+    Free,
+    /// Nothing, and another transaction may well have the keys.
+    Contended,
+    /// The client's watch, which prepare consumes although keys may be locked.
+    Watched(Box<Renewable>),
+    /// The locks of a [hold](crate::txn::hold).
+    Held,
+    /// The same, and the connection that watches keys here, until prepare is sent on it.
+    HeldWatched(Cell<Option<Box<Watching>>>),
+    /// The slots of a [last agent](last_agent).
+    LastAgent(Box<last_agent::LastAgent>),
+    /// The transaction is another coordinator's, and its commands are not known.
+    Foreign,
+}
+
+impl Role {
+    fn footing(&self) -> Footing {
+        match self {
+            Self::Free => Footing::Free,
+            Self::Contended | Self::Foreign => Footing::Contended,
+            Self::Watched(_) => Footing::Watched,
+            Self::Held => Footing::Held,
+            Self::HeldWatched(_) => Footing::HeldWatched,
+            Self::LastAgent(_) => Footing::LastAgent,
+        }
+    }
+
+    fn is_held(&self) -> bool {
+        matches!(self, Self::Held | Self::HeldWatched(_))
+    }
+}
+
 impl ParticipantDriver {
-    /// A participant that carries out `batch`.
-    pub(super) fn new(batch: Batch) -> Self {
+    /// One of so many `participants`, which carries out `batch`.
+    pub(super) fn new(batch: Batch, role: Role, participants: usize) -> Self {
+        let facts = Facts {
+            fits_plain: Optimization::Scriptless.is_allowed() && scriptless::fits(&batch),
+            fits_bundle: Policy::bundles(participants) && crate::txn::protocol::bundle::fits(&batch),
+            is_native: batch.is_native(),
+            has_condition: batch.keys.iter().any(|lock| lock.mode == LockMode::ExclusiveAbsent),
+            adoption_pays: matches!(&role, Role::Watched(watch) if watch.node().is_some_and(|node| Policy::adopts(node.watching()))),
+        };
+        Self::planned(batch, role, facts)
+    }
+
+    /// A participant of another proxy's transaction.
+    pub(super) fn unknown(participant: Participant, keys: Vec<KeyLock>) -> Self {
+        Self::planned(Batch { participant, keys, commands: Vec::new() }, Role::Foreign, Facts::default())
+    }
+
+    fn planned(batch: Batch, role: Role, facts: Facts) -> Self {
         Self {
             batch,
-            agent: None,
-            watching: RefCell::default(),
-            renewable: None,
-            eager: Cell::new(false),
-            is_held: false,
-            is_foreign: false,
+            plan: Cell::new(Plan::choose(role.footing(), facts)),
+            role,
             full: Cell::new(false),
             staged: Cell::default(),
             ask: Cell::default(),
-            patience: RefCell::default(),
             tries: Cell::new(0),
             reached: RefCell::default(),
             unconfirmed: Cell::new(false),
@@ -92,28 +132,6 @@ impl ParticipantDriver {
             run: RefCell::default(),
             unanswered: RefCell::default(),
         }
-    }
-
-    /// The same where the keys are probably free.
-    pub(super) fn eager(batch: Batch) -> Self {
-        let this = Self::new(batch);
-        this.eager.set(scriptless::fits(&this.batch));
-        this
-    }
-
-    /// The same where the client watches keys, and all keys are probably free.
-    pub(super) fn watched(batch: Batch, renewable: Renewable) -> Self {
-        Self { renewable: Some(Box::new(renewable)), ..Self::new(batch) }
-    }
-
-    /// The same where the transaction [holds](crate::txn::hold) the keys, and the client watches keys of this shard on `watching`.
-    pub(super) fn holding(batch: Batch, watching: Option<Watching>) -> Self {
-        Self { is_held: true, watching: RefCell::new(watching.map(Box::new)), ..Self::new(batch) }
-    }
-
-    /// A participant of another proxy's transaction, whose commands are not known.
-    pub(super) fn unknown(participant: Participant, keys: Vec<KeyLock>) -> Self {
-        Self { is_foreign: true, ..Self::new(Batch { participant, keys, commands: Vec::new() }) }
     }
 
     /// Whether every reply to its commands can only be `OK`.
@@ -132,53 +150,54 @@ impl ParticipantDriver {
     }
 
     /// Does what a refusal asks for, before the step is sent again.
-    pub(super) async fn prepare_again(&self, engine: &Engine, refused: Refused) {
+    pub(super) async fn prepare_again(&self, shards: &Shards, refused: Refused) {
         let tries = self.tries.replace(self.tries.get() + 1);
         match refused {
             // The code that read the refusal has already loaded the script, or noted the node to ask.
             Refused::NoScript | Refused::Ask => {}
             Refused::Moved => {
-                engine.follow(Redirect::Refresh, tries).await;
+                shards.follow(Redirect::Refresh, tries).await;
             }
-            Refused::Later | Refused::Foreign | Refused::Error | Refused::Malformed => {
-                engine.topology.request_refresh();
-                engine.pause(tries).await;
+            Refused::Later | Refused::Moving | Refused::Foreign | Refused::Error | Refused::Malformed => {
+                shards.topology.request_refresh();
+                shards.pause(tries).await;
             }
         }
     }
 
     /// Sends `step` of the transaction that `terms` name, and waits for its answer.
-    pub(super) async fn send(&self, engine: &Engine, terms: &Terms, at: usize, step: Step) -> Event {
+    pub(super) async fn send(&self, shards: &Shards, terms: &Terms, at: usize, step: Step) -> Event {
+        let needs_commands = matches!(step, Step::Prepare | Step::Reapply);
+        assert!(!(needs_commands && matches!(self.role, Role::Foreign)), "a resolver has no commands to stage");
         failpoint::hit(Moment::Before(Deed::Step(step)));
         let begun = terms.tid.sequence.is_multiple_of(ONE_IN).then(Instant::now);
-        let map = engine.upstreams.map();
+        let map = shards.upstreams.map();
         let (participant, commands) = (&self.batch.participant, &self.batch.commands);
         let event = match step {
-            Step::Prepare if let Some(agent) = &self.agent => Box::pin(self.decide(engine, terms, at, agent)).await,
-            Step::Prepare => self.prepare(engine, terms, at).await,
-            Step::Commit => self.commit(engine, terms, at).await,
+            Step::Prepare => self.prepare(shards, terms, at).await,
+            Step::Commit => self.commit(shards, terms, at).await,
             Step::Reapply => {
-                let request = reapply::request(terms, &self.batch, &self.run_id(engine));
-                match self.eval(engine, terms.proto, at, step, &request, |reply| reapply::answer(reply, commands)).await {
-                    Ok(reapply::Answer::Found(State::Prepared)) => Box::pin(self.commit(engine, terms, at)).await,
+                let request = reapply::request(terms, &self.batch, &self.run_id(shards));
+                match self.eval(shards, terms.proto, at, step, &request, |reply| reapply::answer(reply, commands)).await {
+                    Ok(reapply::Answer::Found(State::Prepared)) => Box::pin(self.commit(shards, terms, at)).await,
                     answer => answer.map(|answer| Event::Reapply(at, answer)),
                 }
             }
-            Step::Abort => self.abort(engine, terms, at).await,
+            Step::Abort => self.abort(shards, terms, at).await,
             Step::Fence => {
                 let read = |reply: &Bytes| fence::answer(reply).map(|record| Event::Fence(at, record));
-                self.eval(engine, terms.proto, at, step, &fence::request(terms.tid, participant), read).await
+                self.eval(shards, terms.proto, at, step, &fence::request(terms.tid, participant), read).await
             }
             Step::Inspect => {
                 let read = |reply: &Bytes| fence::answer(reply).map(|record| Event::Inspect(at, record));
-                self.eval(engine, terms.proto, at, step, &fence::inspect(terms.tid, participant), read).await
+                self.eval(shards, terms.proto, at, step, &fence::inspect(terms.tid, participant), read).await
             }
             Step::Unlock => {
                 let request = unlock::request(terms.tid, participant, &self.batch.keys);
-                let answer = self.eval(engine, terms.proto, at, step, &request, unlock::answer).await;
+                let answer = self.eval(shards, terms.proto, at, step, &request, unlock::answer).await;
                 answer.map(|(locks, record)| {
                     if locks > 0 {
-                        engine.counts.add(Counter::LocksOrphaned, locks);
+                        shards.counts.add(Counter::LocksOrphaned, locks);
                         tracing::warn!(tid = %terms.tid, %participant, locks, "took away locks whose record was lost");
                     }
                     Event::Inspect(at, record)
@@ -186,15 +205,15 @@ impl ParticipantDriver {
             }
         };
         failpoint::hit(Moment::After(Deed::Step(step)));
-        begun.inspect(|begun| engine.counts.time(Timed::Phase, step.name(), begun.elapsed()));
+        begun.inspect(|begun| shards.counts.time(Timed::Phase, step.name(), begun.elapsed()));
         tracing::trace!(tid = %terms.tid, %participant, step = step.name(), answered = event.is_ok(), "a step has ended");
-        self.settled(engine, at, step, map, event).await
+        self.settled(shards, at, step, map, event).await
     }
 
     /// Returns the event of `step`, which was sent when `map` was current. If there was no answer, the error is the event.
-    async fn settled(&self, engine: &Engine, at: usize, step: Step, map: Rc<SlotMap>, event: Result<Event, Event>) -> Event {
+    async fn settled(&self, shards: &Shards, at: usize, step: Step, map: Rc<SlotMap>, event: Result<Event, Event>) -> Event {
         let event = match event {
-            Ok(event) if !engine.config.wait.is_off() => Box::pin(self.confirmed(engine, at, step, event)).await,
+            Ok(event) if !shards.config.wait.is_off() => Box::pin(self.confirmed(shards, at, step, event)).await,
             Ok(event) | Err(event) => event,
         };
         self.note_doubt(step, &event, map);
@@ -211,7 +230,7 @@ impl ParticipantDriver {
     }
 
     /// Holds a vote back until replicas have confirmed it. If the shard is lost before that, the vote is in doubt.
-    async fn confirmed(&self, engine: &Engine, at: usize, step: Step, event: Event) -> Event {
+    async fn confirmed(&self, shards: &Shards, at: usize, step: Step, event: Event) -> Event {
         let vote = match (step, &event) {
             (Step::Prepare, Event::Prepare(_, prepare::Answer::Found(_))) | (Step::Fence, _) => true,
             // A re-applied part is not a vote: the participant was prepared before, and cannot go back.
@@ -219,7 +238,7 @@ impl ParticipantDriver {
             _ => return event,
         };
         let Some(node) = self.reached() else { return event };
-        let confirmation = engine.confirm(&node, &self.batch.participant).await;
+        let confirmation = shards.confirm(&node, &self.batch.participant).await;
         self.unconfirmed.set(confirmation != Confirmation::Enough);
         if vote && confirmation == Confirmation::Lost { Event::Lost(at, step) } else { event }
     }
@@ -237,87 +256,114 @@ impl ParticipantDriver {
     /// Calls the script of `step` and reads its answer. If there is no answer, the error is the event.
     async fn eval<T>(
         &self,
-        engine: &Engine,
+        shards: &Shards,
         proto: Proto,
         at: usize,
         step: Step,
         request: &impl Frame,
         read: impl FnOnce(&Bytes) -> Result<T, Refusal>,
     ) -> Result<T, Event> {
-        let target = engine.target(&self.batch.participant, self.ask.take()).ok_or_else(|| unreachable(at, step))?;
+        let target = shards.target(&self.batch.participant, self.ask.take()).ok_or_else(|| unreachable(at, step))?;
         self.reached.replace(Some(Rc::clone(target.node())));
         let result = target.eval(proto, Script::of(step, self.full.get()), request).await;
         self.run.replace(target.run());
         match result {
-            Ok(reply) => read(&reply).map_err(|refusal| self.refused(engine, at, step, refusal)),
+            Ok(reply) => read(&reply).map_err(|refusal| self.refused(shards, at, step, refusal)),
             Err(UpstreamError::MaybeApplied) => Err(Event::Lost(at, step)),
             // The shard has another server, which the next attempt reaches.
-            Err(UpstreamError::NotSent) if target.node().is_closed() => Err(Event::Refused(at, step, Refusal::try_again())),
+            Err(UpstreamError::NotSent) if target.node().is_closed() => Err(Event::Refused(at, step, Refusal::moving())),
             Err(UpstreamError::NotSent) => Err(unreachable(at, step)),
         }
     }
 
     /// Remembers the node that ASK names.
-    fn refused(&self, engine: &Engine, at: usize, step: Step, refusal: Refusal) -> Event {
+    fn refused(&self, shards: &Shards, at: usize, step: Step, refusal: Refusal) -> Event {
         if refusal.kind == Refused::Ask {
             let address = refusal.text.split(|byte| *byte == b' ').nth(2).map(|address| String::from_utf8_lossy(address).into_owned());
-            self.ask.set(address.and_then(|address| engine.upstreams.known(&address)));
+            self.ask.set(address.and_then(|address| shards.upstreams.known(&address)));
         }
         Event::Refused(at, step, refusal)
     }
 
-    async fn prepare(&self, engine: &Engine, terms: &Terms, at: usize) -> Result<Event, Event> {
-        if self.eager.take()
-            && let Some(answer) = self.prepare_plainly(engine, terms, at).await
-        {
-            return answer;
+    async fn prepare(&self, shards: &Shards, terms: &Terms, at: usize) -> Result<Event, Event> {
+        let plan = self.plan.get();
+        // Rare ways are boxed, so that not every step reserves room for them.
+        match (plan.prepare, &self.role) {
+            (Prepare::LastAgent, Role::LastAgent(agent)) => {
+                shards.counts.count(Counter::PrepareLastAgent);
+                return Box::pin(self.decide(shards, terms, at, agent)).await;
+            }
+            (Prepare::Watched, Role::Watched(renewable)) => {
+                shards.counts.count(Counter::PrepareWatched);
+                return Box::pin(self.prepare_watched(shards, terms, at, renewable)).await;
+            }
+            (Prepare::HeldWatched, Role::HeldWatched(watching)) => {
+                shards.counts.count(Counter::PrepareHeldWatched);
+                return Box::pin(self.prepare_by_script(shards, terms, at, watching.take())).await;
+            }
+            (Prepare::Plain, Role::Free) => {
+                // Only the script tells what has stood in the way.
+                self.plan.set(Plan { prepare: Prepare::Script, ..plan });
+                if let Some(answer) = self.prepare_plainly(shards, terms, at).await {
+                    shards.counts.count(Counter::PreparePlain);
+                    return answer;
+                }
+            }
+            // A bundle has left this participant out.
+            (Prepare::Script | Prepare::Bundled, Role::Free | Role::Contended) | (Prepare::Held | Prepare::Bundled, Role::Held) => {}
+            (way, role) => unreachable!("{way:?} is no way to prepare from {:?}", role.footing()),
         }
-        if let Some(renewable) = &self.renewable {
-            return Box::pin(self.prepare_watched(engine, terms, at, renewable)).await;
-        }
-        let watching = self.watching.borrow_mut().take();
+        shards.counts.count(if self.role.is_held() { Counter::PrepareHeld } else { Counter::PrepareScript });
+        self.prepare_by_script(shards, terms, at, None).await
+    }
+
+    /// Prepare by the script, under the watch of `watching` if there is one.
+    async fn prepare_by_script(&self, shards: &Shards, terms: &Terms, at: usize, watching: Option<Box<Watching>>) -> Result<Event, Event> {
         if watching.is_some() && memory::needs_no_memory(&self.batch) {
             // A refusal would consume the watch.
             self.full.set(true);
         }
         let call = if self.full.get() { prepare::request_though_full } else { prepare::request };
-        let request = call(terms, &self.batch, &self.run_id(engine), self.is_held);
+        let request = call(terms, &self.batch, &self.run_id(shards), self.role.is_held());
         if let Some(watching) = watching
             // Rare: boxed, so that not every step reserves room for it.
-            && let Some(event) = Box::pin(self.prepare_watching(engine, *watching, at, &request)).await
+            && let Some(event) = Box::pin(self.prepare_watching(shards, *watching, at, &request)).await
         {
             return event;
         }
         // If there was a watch, no watched key has changed, and from now on the locks protect the keys.
         let read = |reply: &Bytes| prepare::answer(reply).map(|answer| Event::Prepare(at, answer));
-        match self.eval(engine, terms.proto, at, Step::Prepare, &request, read).await {
+        match self.eval(shards, terms.proto, at, Step::Prepare, &request, read).await {
             Err(Event::Refused(.., refusal))
                 if memory::is_refusal(&refusal.text) && memory::needs_no_memory(&self.batch) && !self.full.replace(true) =>
             {
-                Box::pin(self.prepare(engine, terms, at)).await
+                Box::pin(self.prepare_by_script(shards, terms, at, None)).await
             }
             event => event,
         }
     }
 
     /// Prepare where it consumes a watch.
-    async fn prepare_watched(&self, engine: &Engine, terms: &Terms, at: usize, renewable: &Renewable) -> Result<Event, Event> {
+    async fn prepare_watched(&self, shards: &Shards, terms: &Terms, at: usize, renewable: &Renewable) -> Result<Event, Event> {
         self.reached.replace(renewable.node());
-        let answer = renewable.prepare(terms, &self.batch, &self.run_id(engine)).await;
-        answer.map(|answer| Event::Prepare(at, answer)).map_err(|result| self.without_vote(engine, at, result))
+        let answer = renewable.prepare(terms, &self.batch, &self.run_id(shards)).await;
+        answer.map(|answer| Event::Prepare(at, answer)).map_err(|result| self.without_vote(shards, at, result))
     }
 
     /// The event for a prepare under a watch whose `result` is no vote.
-    fn without_vote(&self, engine: &Engine, at: usize, result: Conditional) -> Event {
+    fn without_vote(&self, shards: &Shards, at: usize, result: Conditional) -> Event {
         self.unwatched.set(result == Conditional::Unwatched);
         match result {
             Conditional::Changed => Event::WatchBroken(at),
             Conditional::Lost => {
-                engine.watch_lost();
+                shards.watch_lost();
                 Event::WatchBroken(at)
             }
             Conditional::Refused(error) => {
-                Event::Refused(at, Step::Prepare, Refusal { kind: Refused::Later, ..error_in(&error).unwrap_or_else(Refusal::malformed) })
+                // Nothing ran, so the refusal is definite.
+                let refusal = error_in(&error).unwrap_or_else(Refusal::malformed);
+                let kind = if refusal.kind == Refused::Moving { Refused::Moving } else { Refused::Later };
+                Event::Refused(at, Step::Prepare, Refusal { kind, ..refusal })
             }
             // The script may have stopped half way: only a fence can tell.
             Conditional::Ran(_) | Conditional::Unknown | Conditional::Unwatched => Event::Lost(at, Step::Prepare),
@@ -328,7 +374,7 @@ impl ParticipantDriver {
     /// only if a watched key has changed. `None`: no watched key has changed, and prepare did not run.
     async fn prepare_watching(
         &self,
-        engine: &Engine,
+        shards: &Shards,
         mut watching: Watching,
         at: usize,
         request: &impl Frame,
@@ -343,69 +389,74 @@ impl ParticipantDriver {
             Conditional::Changed if watching.broken().await == Fate::Lost => Conditional::Lost,
             result => result,
         };
-        Some(Err(self.without_vote(engine, at, result)))
+        Some(Err(self.without_vote(shards, at, result)))
     }
 
-    async fn abort(&self, engine: &Engine, terms: &Terms, at: usize) -> Result<Event, Event> {
+    async fn abort(&self, shards: &Shards, terms: &Terms, at: usize) -> Result<Event, Event> {
         if let Some(staged) = self.staged.take() {
             let write = |out: &mut Vec<u8>| scriptless::abort(out, terms, &self.batch);
             if let Some(answer) = self.close(staged.kept, (scriptless::ABORT_REQUESTS, 0), write, at, Step::Abort).await {
                 return answer.map(|_| Event::Abort(at, State::Gone));
             }
         }
-        if let Some(renewable) = &self.renewable {
-            Box::pin(renewable.renew(engine, terms.tid, &self.batch)).await;
+        if let Role::Watched(renewable) = &self.role {
+            Box::pin(renewable.renew(shards, terms.tid, &self.batch)).await;
         }
         let request = abort::request(terms.tid, &self.batch.participant, &self.batch.keys);
         let read = |reply: &Bytes| abort::answer(reply).map(|state| Event::Abort(at, state));
-        self.eval(engine, terms.proto, at, Step::Abort, &request, read).await
+        self.eval(shards, terms.proto, at, Step::Abort, &request, read).await
     }
 
-    async fn commit(&self, engine: &Engine, terms: &Terms, at: usize) -> Result<Event, Event> {
-        if self.is_foreign
-            && let Some(target) = engine.target(&self.batch.participant, None)
+    async fn commit(&self, shards: &Shards, terms: &Terms, at: usize) -> Result<Event, Event> {
+        if matches!(self.role, Role::Foreign)
+            && let Some(target) = shards.target(&self.batch.participant, None)
         {
             // Commit must not depend on this: a node refuses it while the slot moves key by key.
             let _ = Box::pin(target.eval(Proto::Resp2, Script::Resolving, &commit::resolving(terms.tid, &self.batch.participant))).await;
         }
-        let staged = match self.is_adoptable() {
-            true => self.adopt(engine, terms).await,
-            false => self.staged.take().map(|staged| *staged),
+        let plain = match self.plan.get().commit {
+            Commit::Plain => self.staged.take().map(|staged| (*staged, Counter::CommitPlain)),
+            Commit::Adopted if self.tries.get() == 0 => self.adopt(shards, terms).await.map(|staged| (staged, Counter::CommitAdopted)),
+            Commit::Native => {
+                // The commit script would only return the commands and the record's text, which are known here. Rare: boxed, so that not
+                // every step reserves room for it.
+                let commands = self.batch.commands.iter().map(|command| command.request.clone()).collect();
+                let left = Left { commands, about: record::about(terms, &self.batch, &self.run_id(shards)).into() };
+                return Box::pin(self.commit_natively(shards, terms, at, left)).await;
+            }
+            // A bundle has left this participant out, or a reply was lost. The script answers what the record says.
+            Commit::Script | Commit::Adopted | Commit::Bundled | Commit::WithPrepare => None,
         };
-        if let Some(staged) = staged {
+        if let Some((staged, way)) = plain {
+            assert!(self.answers_ok(), "one MSET commits nothing but SETs");
             let commands = &self.batch.commands;
             let write = |out: &mut Vec<u8>| scriptless::commit(out, terms, &self.batch, &staged.about);
             if let Some(answer) = self.close(staged.kept, (scriptless::COMMIT_REQUESTS, 1), write, at, Step::Commit).await {
                 let replies = answer?;
-                engine.counts.count_joined(Command::joined_as_one(commands));
+                shards.counts.count(way);
+                shards.counts.count_joined(Command::joined_as_one(commands));
                 return Ok(Event::Commit(at, State::Committed(Some(replies)).restored(commands)));
             }
         }
-        if self.batch.is_native() {
-            // The commit script would only return the commands and the record's text, which are known here. Rare: boxed, so that not every
-            // step reserves room for it.
-            let commands = self.batch.commands.iter().map(|command| command.request.clone()).collect();
-            let left = Left { commands, about: record::about(terms, &self.batch, &self.run_id(engine)).into() };
-            return Box::pin(self.commit_natively(engine, terms, at, left)).await;
-        }
-        match self.commit_by_script(engine, terms, at, false).await? {
+        match self.commit_by_script(shards, terms, at, false).await? {
             commit::Answer::Found(state) => {
-                engine.counts.count_joined(Command::joined(&self.batch.commands));
+                shards.counts.count(Counter::CommitScript);
+                shards.counts.count_joined(Command::joined(&self.batch.commands));
                 Ok(Event::Commit(at, state))
             }
-            commit::Answer::Native(left) => Box::pin(self.commit_natively(engine, terms, at, left)).await,
+            commit::Answer::Native(left) => Box::pin(self.commit_natively(shards, terms, at, left)).await,
         }
     }
 
     /// Commit by the script. It carries out `all` commands, or leaves a batch that has to run natively.
-    async fn commit_by_script(&self, engine: &Engine, terms: &Terms, at: usize, all: bool) -> Result<commit::Answer, Event> {
+    async fn commit_by_script(&self, shards: &Shards, terms: &Terms, at: usize, all: bool) -> Result<commit::Answer, Event> {
         let request = commit::request(terms.tid, &self.batch.participant, &self.batch.keys, terms.kept_reply_bytes_max, all);
-        self.eval(engine, terms.proto, at, Step::Commit, &request, |reply| commit::answer(reply, &self.batch.commands)).await
+        self.eval(shards, terms.proto, at, Step::Commit, &request, |reply| commit::answer(reply, &self.batch.commands)).await
     }
 
-    fn run_id(&self, engine: &Engine) -> String {
-        let facts = engine.topology.facts();
-        let map = engine.upstreams.map();
+    fn run_id(&self, shards: &Shards) -> String {
+        let facts = shards.topology.facts();
+        let map = shards.upstreams.map();
         crate::txn::protocol::part::place(&map, &self.batch.participant)
             .and_then(|place| map.shard(place.shard))
             .and_then(|shard| facts.get(&shard.address))
@@ -427,3 +478,6 @@ pub(super) fn unreachable(at: usize, step: Step) -> Event {
 fn error_in(reply: &Bytes) -> Option<Refusal> {
     crate::txn::protocol::answer::error_or_lock(reply).err()
 }
+
+/// How many steps of one transaction are under way at once: other requests at a shard wait for no more than these.
+pub(super) const STEPS_AT_ONCE: usize = 256;

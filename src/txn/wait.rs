@@ -6,32 +6,110 @@
 //!
 //! Short polls are affordable because they are few: of all waiters for a key in one process, only the first in the latch's queue asks a
 //! shard.
+//!
+//! | inside this process | waits for |
+//! |---|---|
+//! | [`latch`] | transactions that write, or read, the same keys |
+//! | [`permits`] | a free permit among the transactions over the same shards |
+//!
+//! [`lock_time`] adds up how long a command has waited.
 
 pub(super) mod latch;
 pub(super) mod lock_time;
 pub(super) mod permits;
 
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
+use self::latch::{LatchRequest, Latches};
+use self::permits::Permit;
 use crate::metrics::Counter;
 use crate::resp::Proto;
-use crate::txn::engine::Engine;
 use crate::txn::one_phase::guarded_answer;
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Batch, Locked, Script, TxnId, guarded, part};
-use crate::txn::recovery;
+use crate::txn::recovery::Recovery;
+use crate::txn::shards::Shards;
+use crate::txn::shards::target::Redirect;
 use crate::txn::shards::target::{Attempt, Target};
 use crate::txn::wait::latch::LatchGuard;
 use crate::txn::wait::lock_time::LockWait;
 
-impl Engine {
+/// How a worker's commands and transactions wait for each other, and for those of other proxies.
+pub(super) struct Waits {
+    pub(super) shards: Rc<Shards>,
+    pub(super) recovery: Rc<Recovery>,
+    /// Shared by all workers.
+    pub(super) latches: Arc<Latches>,
+}
+
+impl Waits {
+    /// Waits for `wanted`, until `deadline`.
+    pub(super) async fn turn(&self, wanted: &LatchRequest, deadline: Instant) -> Result<LatchGuard, ExecError> {
+        timeout_at(deadline, self.latches.take(wanted)).await.map_err(|_| {
+            self.shards.counts.count(Counter::LockTimeouts);
+            ExecError::LockWait
+        })
+    }
+
+    /// Retries `attempt` at the participant of `batch` until it succeeds or fails for good, for at most `lock_wait_timeout`. An attempt
+    /// must have had no effect unless it returns [`Attempt::Done`].
+    ///
+    /// # Errors
+    /// The error of the last attempt, [`ExecError::LockWait`] or [`ExecError::Unreachable`] at the time-out.
+    pub(super) async fn persist<T>(&self, batch: &Batch, mut attempt: impl AsyncFnMut(Target) -> Attempt<T>) -> Result<T, ExecError> {
+        let start = Instant::now();
+        let mut latched = None;
+        let mut ask = None;
+        let mut tries = 0;
+        loop {
+            let target = self.shards.target(&batch.participant, ask.take());
+            let node = target.as_ref().map(|target| Rc::clone(target.node()));
+            let error = match target {
+                Some(target) => attempt(target).await,
+                None => Attempt::Redirected(Redirect::Refresh),
+            };
+            let error = match error {
+                Attempt::Done(value) => return Ok(value),
+                // Nothing was sent, and the shard may have another server.
+                Attempt::Failed(ExecError::Unreachable) if node.as_ref().is_some_and(|node| node.is_closed()) => {
+                    Box::pin(self.shards.follow(Redirect::TryAgain, tries)).await;
+                    ExecError::Unreachable
+                }
+                Attempt::Failed(error) => return Err(error),
+                Attempt::Locked(locked) => {
+                    // Resolving the owner may take longer, when a shard is unreachable: the next transaction that meets the lock continues
+                    // it.
+                    let deadline = start + self.shards.config.lock_wait_timeout;
+                    let wait = Box::pin(self.wait_in_queue(batch, locked, tries, &mut latched));
+                    let _ = tokio::time::timeout_at(deadline, wait).await;
+                    ExecError::LockWait
+                }
+                Attempt::Redirected(redirect) => {
+                    latched = None;
+                    ask = Box::pin(self.shards.follow(redirect, tries)).await;
+                    ExecError::Unreachable
+                }
+            };
+            tries += 1;
+            if start.elapsed() >= self.shards.config.lock_wait_timeout {
+                if error == ExecError::LockWait {
+                    self.shards.counts.count(Counter::LockTimeouts);
+                }
+                return Err(error);
+            }
+        }
+    }
+
     /// Waits until it is worth sending `batch` again, which has just met a lock. The first time it waits for the latches, which `latched`
     /// then keeps; later it waits for the lock.
-    pub(in crate::txn) async fn wait_in_queue(&self, batch: &Batch, locked: Option<Locked>, tries: u32, latched: &mut Option<LatchGuard>) {
-        match part::place(&self.upstreams.map(), &batch.participant) {
+    async fn wait_in_queue(&self, batch: &Batch, locked: Option<Locked>, tries: u32, latched: &mut Option<LatchGuard>) {
+        match part::place(&self.shards.upstreams.map(), &batch.participant) {
             Some(place) if latched.is_none() => {
-                self.counts.count(Counter::LockWaits);
+                self.shards.counts.count(Counter::LockWaits);
                 *latched = Some(self.latches.take(&self.latches.wanted_at(&place, &batch.keys)).await);
             }
             _ => self.wait_for_lock(batch, locked, tries).await,
@@ -40,8 +118,8 @@ impl Engine {
 
     /// Returns when it is worth sending `batch` again, which met a lock `tries` times before. That is after a moment, or when an owner
     /// whose lease is over was resolved. `locked` is the owner if the answer named it.
-    pub(in crate::txn) async fn wait_for_lock(&self, batch: &Batch, locked: Option<Locked>, tries: u32) {
-        self.counts.count(Counter::LockWaits);
+    pub(super) async fn wait_for_lock(&self, batch: &Batch, locked: Option<Locked>, tries: u32) {
+        self.shards.counts.count(Counter::LockWaits);
         let _wait = LockWait::begin();
         let locked = match locked {
             // Most locks are gone after the round trip of their commit, so only a batch that met a lock before asks for its owner.
@@ -49,13 +127,13 @@ impl Engine {
             known => known,
         };
         match locked {
-            Some(Locked { owner, lease_left_ms: ..=0 }) => recovery::resolve(self, owner, &batch.participant, batch.keys.clone()).await,
-            _ => self.pause(tries.min(POLL_DOUBLINGS_MAX)).await,
+            Some(Locked { owner, lease_left_ms: ..=0 }) => self.recovery.resolve(owner, &batch.participant, batch.keys.clone()).await,
+            _ => self.shards.pause(tries.min(POLL_DOUBLINGS_MAX)).await,
         }
     }
 
     /// Returns when no lock blocks `batch` any more, which has just met `locked`.
-    pub(in crate::txn) async fn wait_until_free(&self, batch: &Batch, locked: Locked) {
+    pub(super) async fn wait_until_free(&self, batch: &Batch, locked: Locked) {
         let (mut locked, mut tries) = (Some(locked), 0);
         while locked.is_some() {
             self.wait_for_lock(batch, locked, tries).await;
@@ -65,9 +143,9 @@ impl Engine {
     }
 
     /// The owner of the lock that blocks `batch`: a guarded run of no commands answers just that.
-    pub(in crate::txn) async fn owner(&self, batch: &Batch) -> Option<Locked> {
+    pub(super) async fn owner(&self, batch: &Batch) -> Option<Locked> {
         let question = Batch { commands: Vec::new(), ..batch.clone() };
-        let target: Target = self.target(&batch.participant, None)?;
+        let target: Target = self.shards.target(&batch.participant, None)?;
         let request = guarded::request_though_full(&question.participant, &question.keys, &[], Proto::Resp2);
         let reply = target.eval(Proto::Resp2, Script::GuardedFull, &request).await.ok()?;
         match guarded_answer(&reply, &question) {
@@ -77,11 +155,34 @@ impl Engine {
     }
 }
 
+/// What an admitted transaction holds. It is dropped when the transaction is over or has lasted for too long.
+pub(super) struct Admission {
+    _latched: LatchGuard,
+    permit: Option<Permit>,
+}
+
+impl Admission {
+    pub(super) fn new(latched: LatchGuard, permit: Option<Permit>) -> Self {
+        Self { _latched: latched, permit }
+    }
+
+    /// Gives up the permit only.
+    pub(super) fn give_back_permit(&mut self) {
+        self.permit = None;
+    }
+}
+
+impl From<LatchGuard> for Admission {
+    fn from(latched: LatchGuard) -> Self {
+        Self { _latched: latched, permit: None }
+    }
+}
+
 /// How long an attempt that holds locks may wait for the locks of others at one participant.
 #[derive(Clone, Copy)]
-pub(in crate::txn) struct LockWaitBudget {
+pub(super) struct LockWaitBudget {
     /// When the attempt gives up.
-    pub(in crate::txn) deadline: Instant,
+    pub(super) deadline: Instant,
     owner: Option<TxnId>,
     /// How often in a row it has met the same owner, not counting the first time.
     met: u32,
@@ -89,17 +190,18 @@ pub(in crate::txn) struct LockWaitBudget {
 
 impl LockWaitBudget {
     /// A budget of `time` from now.
-    pub(in crate::txn) fn new(time: Duration) -> Self {
+    pub(super) fn new(time: Duration) -> Self {
         Self { deadline: Instant::now() + time, owner: None, met: 0 }
     }
 
     /// Notes that a lock of `owner` blocks the attempt.
-    pub(in crate::txn) fn meet(&mut self, owner: TxnId) {
+    pub(super) fn meet(&mut self, owner: TxnId) -> &Self {
         self.met = if self.owner.replace(owner) == Some(owner) { self.met + 1 } else { 0 };
+        self
     }
 
     /// How many pauses it has made for this owner; `None` while it polls without pauses.
-    pub(in crate::txn) fn pauses(&self) -> Option<u32> {
+    pub(super) fn pauses(&self) -> Option<u32> {
         self.met.checked_sub(EAGER_POLLS)
     }
 }

@@ -10,8 +10,8 @@
 //!
 //! A server forgets all watches of a connection at EXEC, whatever its result. But another transaction's lock must not cost the client its
 //! watch. Usually no lock blocks, and EXEC carries the transaction out at once. That takes one step if one participant has everything
-//! (`at_one`), and two phases otherwise (`at_once`). If a lock does block, the watch is renewed before anything can change the keys
-//! (`protection`).
+//! (`exec/at_one.rs`), and two phases otherwise (`exec/at_once.rs`). If a lock does block, the watch is renewed before anything can change the keys
+//! (`watching/protection.rs`).
 //!
 //! After that, the locks come first. EXEC [holds](crate::txn::hold) all keys,
 //! which may take several attempts, and only then checks the watches. A prepare runs inside `MULTI … EXEC` on a connection that watches
@@ -28,29 +28,31 @@ pub(super) mod queue;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use self::parking::Away;
-use crate::metrics::Counter;
-use crate::resp::{EXEC, Frame, MULTI, Proto, Request};
+use self::lot::Lots;
+use self::parking::{Away, IdleWatches};
+use crate::resp::{Frame, Proto, Request};
 use crate::route::{Place, Site};
 use crate::topology::ShardId;
-use crate::txn::engine::{Engine, Executed};
 use crate::txn::outcome::ExecError;
+use crate::txn::plan::Watchers;
 use crate::txn::protocol::hold::has_all;
 use crate::txn::protocol::lock::named;
-pub(super) use crate::txn::protocol::watch::Fate;
-use crate::txn::protocol::watch::{Conditional, WatchStep};
+use crate::txn::protocol::watch::Fate;
+use crate::txn::protocol::watch::WatchStep;
 use crate::txn::protocol::{Batch, TxnId, part};
+use crate::txn::shards::Shards;
 use crate::txn::shards::target::Redirect;
+use crate::txn::wait::Waits;
 use crate::txn::watch::queue::{ContentionHint, QueueTicket};
-use crate::upstream::{Leased, UpstreamError, Upstreams};
+use crate::txn::watching::{Keys, Watching};
+use crate::upstream::Upstreams;
 
-/// The watched keys of a client. Dropping it is UNWATCH. EXEC needs [`Engine::recall`] first.
+/// The watched keys of a client. Dropping it is UNWATCH. EXEC needs [`Watches::recall`] first.
 #[derive(Default)]
 pub struct Watch {
     pub(super) connections: Vec<Watching>,
@@ -65,17 +67,6 @@ pub struct Watch {
     expires: Option<Instant>,
     /// Its place in the queue of clients that contend for the keys.
     ticket: Option<QueueTicket>,
-}
-
-/// A connection that watches keys in one database of one shard.
-pub(super) struct Watching {
-    shard: ShardId,
-    db: u32,
-    pub(super) proto: Proto,
-    pub(super) leased: Leased,
-    pub(super) keys: Keys,
-    /// The least time that a key of the last WATCH had left.
-    time_left: Option<Duration>,
 }
 
 impl Watch {
@@ -130,6 +121,15 @@ impl Watch {
         }
     }
 
+    /// What its connections watch.
+    pub(super) fn watchers(&self) -> Watchers {
+        match self.connections.iter().all(Watching::is_apart) {
+            _ if self.is_empty() => Watchers::None,
+            true => Watchers::Apart,
+            false => Watchers::Mixed,
+        }
+    }
+
     /// Takes the connection that watches keys of the participant at `place`, and no others.
     pub(super) fn take_apart(&mut self, place: Place) -> Option<Watching> {
         let index = self.connections.iter().position(|watching| watching.keys.iter().all(|(other, _)| *other == place))?;
@@ -151,55 +151,9 @@ impl Watch {
 }
 
 impl Watching {
-    /// Lets `call` run if no watched key has changed. This consumes the watch.
-    pub(super) async fn run_if_unchanged(&mut self, call: &impl Frame) -> Conditional {
-        let result = match self.leased.write(&Conditional::requests(call)).await {
-            Ok(replies) => Conditional::read(&replies),
-            Err(UpstreamError::NotSent) => Conditional::Lost,
-            Err(UpstreamError::MaybeApplied) => Conditional::Unknown,
-        };
-        self.leased.set_watching(result == Conditional::Unwatched);
-        result
-    }
-
-    async fn ask(self) -> Fate {
-        self.ask_after(&[]).await.0
-    }
-
-    /// Sends `looks`, and then asks whether a watched key has changed. Also returns the replies to `looks`. This consumes the watch.
-    async fn ask_after(mut self, looks: &[Request]) -> (Fate, Vec<Bytes>) {
-        let requests: Vec<&Bytes> = looks.iter().map(Request::bytes).chain([&MULTI, &EXEC]).collect();
-        let mut replies = self.leased.call(&requests).await.unwrap_or_default();
-        self.leased.set_watching(false);
-        let fate = match Fate::asked(&replies) {
-            Fate::Changed => self.broken().await,
-            fate => fate,
-        };
-        replies.truncate(looks.len());
-        (fate, replies)
-    }
-
-    /// What has broken the watch, after EXEC answered nil. A node deletes each key that it hands over with a slot, and that breaks watches as
-    /// a write does. EXEC is redirected only if its own commands have keys in the slot.
-    pub(super) async fn broken(&mut self) -> Fate {
-        let in_slots = self.keys.iter().filter(|(place, _)| place.slot.is_some()).flat_map(|(_, names)| names);
-        let looks: Vec<Request> = in_slots.map(|key| named(b"EXISTS", std::iter::once(key))).collect();
-        if looks.is_empty() {
-            return Fate::Changed;
-        }
-        match self.leased.call(&looks).await {
-            Ok(found) if found.iter().all(|reply| Redirect::parse(reply).is_none()) => Fate::Changed,
-            _ => Fate::Lost,
-        }
-    }
-
-    fn is_at(&self, place: Place) -> bool {
-        (self.shard, self.db) == place.site()
-    }
-
     /// Takes `keys` and watches them as well. If a transaction holds one of them, this watches none, and the error names that participant's batch.
-    async fn add(&mut self, engine: &Engine, keys: &mut Keys, proto: Proto) -> Result<(), Obstacle> {
-        let (map, mut step) = (engine.upstreams.map(), WatchStep::first(!self.keys.is_empty()));
+    async fn add(&mut self, shards: &Shards, keys: &mut Keys, proto: Proto) -> Result<(), Obstacle> {
+        let (map, mut step) = (shards.upstreams.map(), WatchStep::first(!self.keys.is_empty()));
         self.leased.set_watching(true);
         while step != WatchStep::Watched {
             let mut requests = step.requests(map.affinity(), keys);
@@ -233,9 +187,6 @@ fn unrefused(replies: Vec<Bytes>) -> Result<Vec<Bytes>, Obstacle> {
     }
 }
 
-/// Keys by place.
-type Keys = Vec<(Place, Vec<Bytes>)>;
-
 /// `command` for the keys of each place.
 fn each<'a>(command: &'static [u8], keys: &'a Keys) -> impl Iterator<Item = Request> + 'a {
     keys.iter().map(|(_, names)| named(command, names.iter()))
@@ -258,7 +209,20 @@ enum Obstacle {
     Refused(Bytes),
 }
 
-impl Engine {
+/// A worker's watches.
+pub struct Watches {
+    shards: Rc<Shards>,
+    waits: Rc<Waits>,
+    /// The watches that may be parked, and the connections that parked ones share.
+    idle: IdleWatches,
+    lots: Lots,
+}
+
+impl Watches {
+    pub(super) fn new(waits: Rc<Waits>) -> Self {
+        Self { shards: Rc::clone(&waits.shards), waits, idle: IdleWatches::default(), lots: Lots::default() }
+    }
+
     /// Adds `keys`, by their places, to `watch`, after queueing as `contention_hint` suggests. When this returns, every participant has answered.
     ///
     /// # Errors
@@ -272,7 +236,7 @@ impl Engine {
     ) -> Result<(), ExecError> {
         let held = watch.get_or_insert_default();
         held.recall().await;
-        held.follow(&self.upstreams);
+        held.follow(&self.shards.upstreams);
         let count = |watch: &Watch| watch.places().map(|(_, keys)| keys.len()).sum::<usize>();
         let before = count(held);
         let is_queued = held.ticket.is_some();
@@ -285,7 +249,7 @@ impl Engine {
         let left = held.connections.iter_mut().filter_map(|watching| watching.time_left.take()).min();
         held.note_expiry(asked, left);
         // Only at the first WATCH: repeated ones must not prolong the turn for ever.
-        held.ticket.iter().filter(|_| !is_queued).for_each(|ticket| ticket.prolong(self.config.watch_turn));
+        held.ticket.iter().filter(|_| !is_queued).for_each(|ticket| ticket.prolong(self.shards.config.watch_turn));
         held.len += count(held) - before;
         self.send_away(held);
         outcome
@@ -326,11 +290,11 @@ impl Engine {
             }
             outcome?;
             let Some(redirect) = redirect else { return Ok(()) };
-            if start.elapsed() >= self.config.lock_wait_timeout {
+            if start.elapsed() >= self.shards.config.lock_wait_timeout {
                 return Err(ExecError::Unreachable);
             }
-            self.follow(redirect, tries).await;
-            let map = self.upstreams.map();
+            self.shards.follow(redirect, tries).await;
+            let map = self.shards.upstreams.map();
             for (place, _) in &mut keys {
                 place.shard = place.slot.map_or(Some(place.shard), |slot| map.owner(slot)).ok_or(ExecError::Unreachable)?;
             }
@@ -356,14 +320,14 @@ impl Engine {
                     None => return (None, Err(Unwatched::Failed(ExecError::Unreachable))),
                 },
             };
-            let result = current.add(self, keys, proto).await;
+            let result = current.add(&self.shards, keys, proto).await;
             let error = match result {
                 Ok(()) => return (Some(current), Ok(())),
-                Err(Obstacle::Locked(batch)) if start.elapsed() < self.config.lock_wait_timeout => {
+                Err(Obstacle::Locked(batch)) if start.elapsed() < self.shards.config.lock_wait_timeout => {
                     // Check again without a pause. Another proxy's lock is usually gone after a few round trips, and that proxy's next
                     // client learns of it first. After a pause, this client would find the key changed again before it can write it.
                     if tries >= EAGER_LOOKS {
-                        Box::pin(self.wait_for_lock(&batch, None, tries - EAGER_LOOKS)).await;
+                        Box::pin(self.waits.wait_for_lock(&batch, None, tries - EAGER_LOOKS)).await;
                     }
                     watching = Some(current);
                     continue;
@@ -381,15 +345,9 @@ impl Engine {
     }
 
     async fn begin_watching(&self, shard: ShardId, db: u32, proto: Proto) -> Option<Watching> {
-        let node = self.upstreams.primary(shard)?;
-        let leased = node.lease_to_watch(db, proto, self.config.lock_wait_timeout).await.ok()?;
+        let node = self.shards.upstreams.primary(shard)?;
+        let leased = node.lease_to_watch(db, proto, self.shards.config.lock_wait_timeout).await.ok()?;
         Some(Watching { shard, db, proto, leased, keys: Vec::new(), time_left: None })
-    }
-
-    /// The result of an EXEC whose watch was lost.
-    pub(super) fn watch_lost(&self) -> Executed {
-        self.counts.count(Counter::WatchesLost);
-        Executed::WatchBroken
     }
 }
 

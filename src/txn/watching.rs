@@ -1,3 +1,85 @@
-//! A connection that watches keys.
+//! A connection that watches keys for one client, and the steps that run under its watch.
+//!
+//! A server forgets all watches of a connection at EXEC, whatever its result. So each step here consumes the watch, and `protection` renews it.
 
 pub(super) mod protection;
+pub(super) mod renewable;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::resp::{EXEC, Frame, MULTI, Proto, Request};
+use crate::route::Place;
+use crate::topology::ShardId;
+use crate::txn::protocol::lock::named;
+use crate::txn::protocol::path::Redirect;
+use crate::txn::protocol::watch::{Conditional, Fate};
+use crate::upstream::{Leased, UpstreamError};
+
+/// Keys by place.
+pub(super) type Keys = Vec<(Place, Vec<Bytes>)>;
+
+/// A connection that watches keys in one database of one shard.
+pub(super) struct Watching {
+    pub(super) shard: ShardId,
+    pub(super) db: u32,
+    pub(super) proto: Proto,
+    pub(super) leased: Leased,
+    pub(super) keys: Keys,
+    /// The least time that a key of the last WATCH had left.
+    pub(super) time_left: Option<Duration>,
+}
+
+impl Watching {
+    /// Whether it watches keys of one participant only.
+    pub(super) fn is_apart(&self) -> bool {
+        self.keys.windows(2).all(|pair| pair[0].0 == pair[1].0)
+    }
+
+    /// Lets `call` run if no watched key has changed. This consumes the watch.
+    pub(super) async fn run_if_unchanged(&mut self, call: &impl Frame) -> Conditional {
+        let result = match self.leased.write(&Conditional::requests(call)).await {
+            Ok(replies) => Conditional::read(&replies),
+            Err(UpstreamError::NotSent) => Conditional::Lost,
+            Err(UpstreamError::MaybeApplied) => Conditional::Unknown,
+        };
+        self.leased.set_watching(result == Conditional::Unwatched);
+        result
+    }
+
+    pub(super) async fn ask(self) -> Fate {
+        self.ask_after(&[]).await.0
+    }
+
+    /// Sends `looks`, and then asks whether a watched key has changed. Also returns the replies to `looks`. This consumes the watch.
+    pub(super) async fn ask_after(mut self, looks: &[Request]) -> (Fate, Vec<Bytes>) {
+        let requests: Vec<&Bytes> = looks.iter().map(Request::bytes).chain([&MULTI, &EXEC]).collect();
+        let mut replies = self.leased.call(&requests).await.unwrap_or_default();
+        self.leased.set_watching(false);
+        let fate = match Fate::asked(&replies) {
+            Fate::Changed => self.broken().await,
+            fate => fate,
+        };
+        replies.truncate(looks.len());
+        (fate, replies)
+    }
+
+    /// What has broken the watch, after EXEC answered nil. A node deletes each key that it hands over with a slot, and that breaks watches as
+    /// a write does. EXEC is redirected only if its own commands have keys in the slot.
+    pub(super) async fn broken(&mut self) -> Fate {
+        let in_slots = self.keys.iter().filter(|(place, _)| place.slot.is_some()).flat_map(|(_, names)| names);
+        let looks: Vec<Request> = in_slots.map(|key| named(b"EXISTS", std::iter::once(key))).collect();
+        if looks.is_empty() {
+            return Fate::Changed;
+        }
+        match self.leased.call(&looks).await {
+            Ok(found) if found.iter().all(|reply| Redirect::parse(reply).is_none()) => Fate::Changed,
+            _ => Fate::Lost,
+        }
+    }
+
+    pub(super) fn is_at(&self, place: Place) -> bool {
+        (self.shard, self.db) == place.site()
+    }
+}

@@ -54,11 +54,11 @@ impl Session {
             _ if map.mode() == Mode::Cluster && spec.handling == Handling::Learnt(Scope::Index) => return self.keyed_alone(pending).await,
             (Some(only), None) => {
                 let writes = !spec.flags.contains(Flags::READONLY);
-                let reply = context.engine.one_shard(only, request, db, proto).await;
+                let reply = context.engine.shards.one_shard(only, request, db, proto).await;
                 reply.map_err(|error| if writes { ExecError::OutcomeUnknown } else { error })
             }
             _ if !spec.flags.contains(Flags::READONLY) => Err(ExecError::Rejected(error_reply::learnt_without_keys(spec.name))),
-            _ => context.engine.every_shard(request, db, proto).await.and_then(|mut replies| {
+            _ => context.engine.shards.every_shard(request, db, proto).await.and_then(|mut replies| {
                 let first = replies.pop().ok_or(ExecError::Unreachable)?;
                 let same = replies.iter().all(|reply| *reply == first);
                 if same { Ok(first) } else { Err(ExecError::Rejected(error_reply::learnt_answers_differ(spec.name))) }
@@ -85,7 +85,7 @@ impl Context {
 
     /// The answer of `shard` to `question`, if it has the command.
     async fn description(&self, shard: ShardId, question: &Request) -> Result<Value, ()> {
-        let answer = Value::parse(&self.engine.one_shard(shard, question, 0, Proto::Resp2).await.map_err(drop)?).map_err(drop)?;
+        let answer = Value::parse(&self.engine.shards.one_shard(shard, question, 0, Proto::Resp2).await.map_err(drop)?).map_err(drop)?;
         let has_row = answer.items().is_some_and(|rows| rows.iter().any(|row| row.items().is_some()));
         if has_row { Ok(answer) } else { Err(()) }
     }

@@ -27,7 +27,7 @@ impl Session {
         let timeout = request.args_from(request.argc() - 1).next().unwrap_or_default();
         let Some(timeout) = std::str::from_utf8(timeout).ok().and_then(|text| text.parse::<u64>().ok()) else {
             // Let a shard word the error.
-            return self.context.engine.any_shard(request, self.client.proto()).await.map(|reply| vec![reply]);
+            return self.context.engine.shards.any_shard(request, self.client.proto()).await.map(|reply| vec![reply]);
         };
         let longest = self.context.upstreams.config().reply_timeout.as_millis() as u64 * 4 / 5;
         let timeout = if timeout == 0 { longest } else { timeout.min(longest) }.max(1).to_string();

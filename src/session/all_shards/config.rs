@@ -41,7 +41,7 @@ impl Session {
     pub(crate) async fn config_get(&mut self, request: &Request) {
         let context = Rc::clone(&self.context);
         let (own, changes) = (Own::all(&context), context.slow_log.changes());
-        let reply = context.engine.any_shard(request, Proto::Resp2).await.unwrap_or_default();
+        let reply = context.engine.shards.any_shard(request, Proto::Resp2).await.unwrap_or_default();
         let told = parameters(&reply).unwrap_or_default();
         context.slow_log.follow(changes, told.iter().map(|(name, value)| (&name[..], &value[..])));
         let is_own = |name: &str| own.iter().any(|own| own.name == name);
@@ -130,7 +130,7 @@ impl Session {
     }
 
     async fn is_parameter(&self, name: &str) -> bool {
-        let reply = self.context.engine.any_shard(&Request::new(&["CONFIG", "GET", name]), Proto::Resp2).await.unwrap_or_default();
+        let reply = self.context.engine.shards.any_shard(&Request::new(&["CONFIG", "GET", name]), Proto::Resp2).await.unwrap_or_default();
         parameters(&reply).is_some_and(|told| told.iter().any(|(told, _)| told == name.as_bytes()))
     }
 
@@ -145,7 +145,7 @@ impl Session {
         );
         let mut before = Vec::new();
         for shard in context.upstreams.map().ids() {
-            let reply = context.engine.one_shard(shard, &get, 0, Proto::Resp2).await?;
+            let reply = context.engine.shards.one_shard(shard, &get, 0, Proto::Resp2).await?;
             let Some(values) = parameters(&reply) else { return Ok(reply) };
             before.push((shard, values));
         }
@@ -172,7 +172,7 @@ impl Context {
             // INFO is not to count it as a client's.
             self.counts.count_try("config|get");
             let changes = self.slow_log.changes();
-            let reply = self.engine.any_shard(&Request::new(&["CONFIG", "GET", "slowlog-*"]), Proto::Resp2).await;
+            let reply = self.engine.shards.any_shard(&Request::new(&["CONFIG", "GET", "slowlog-*"]), Proto::Resp2).await;
             match reply.as_ref().map(parameters) {
                 Ok(Some(told)) => self.slow_log.follow(changes, told.iter().map(|(name, value)| (&name[..], &value[..]))),
                 // weft's user may not read them, so the defaults count.
@@ -196,7 +196,7 @@ impl Context {
     async fn set(&self, shard: ShardId, values: impl Iterator<Item = (&Bytes, &Bytes)>) -> Result<Bytes, ExecError> {
         let words = values.flat_map(|(name, value)| [&name[..], &value[..]]);
         let words: Vec<&[u8]> = [&b"CONFIG"[..], b"SET"].into_iter().chain(words).collect();
-        self.engine.one_shard(shard, &Request::new(&words), 0, Proto::Resp2).await
+        self.engine.shards.one_shard(shard, &Request::new(&words), 0, Proto::Resp2).await
     }
 }
 

@@ -5,14 +5,14 @@
 //! that promise, and the scan visits every shard.
 //!
 //! **DBSIZE and INFO** subtract weft's own keys. Each shard counts these in the same step, by the gates and ledgers of its participants
-//! ([`Engine::keyspaces`](crate::txn::Engine::keyspaces)). The result may include a few of weft's keys in three cases:
+//! ([`Keyspace::keyspaces`](crate::txn::Keyspace::keyspaces)). The result may include a few of weft's keys in three cases:
 //!
 //! - copies, while `weft reshard` moves the keys of a large database;
 //! - while a slot moves key by key;
 //! - while a weft version without ledgers serves the same shards.
 //!
 //! **All of these commands** see every transaction that any weft has acknowledged. They wait for the transactions that are prepared when
-//! they begin ([`Engine::settle`](crate::txn::Engine::settle)).
+//! they begin ([`Keyspace::settle`](crate::txn::Keyspace::settle)).
 //!
 //! **RANDOMKEY** picks a shard by its size, then a key there. It repeats that while the key is one of weft's own.
 
@@ -33,7 +33,7 @@ impl Session {
     pub(super) async fn survey(&self, survey: Survey, request: &Request) -> Result<Bytes, ExecError> {
         // SCAN waits for all shards when it begins. It may miss what is written later.
         if survey == Survey::Names || survey == Survey::Scan && request.arg(1) == b"0" {
-            self.context.engine.settle(Some(self.client.profile.db)).await?;
+            self.context.engine.keyspace.settle(Some(self.client.profile.db)).await?;
         }
         match survey {
             Survey::Size => self.db_size().await,
@@ -51,13 +51,13 @@ impl Session {
     /// How many keys each shard has.
     async fn sizes(&self) -> Result<Vec<i64>, ExecError> {
         let db = self.client.profile.db;
-        let keyspaces = self.context.engine.keyspaces(Some(db)).await?;
+        let keyspaces = self.context.engine.keyspace.keyspaces(Some(db)).await?;
         Ok(keyspaces.iter().map(|keyspace| size(keyspace, db)).collect())
     }
 
     async fn names(&self, request: &Request) -> Result<Bytes, ExecError> {
         let map = self.context.upstreams.map();
-        let replies = self.context.engine.every_shard(request, self.client.profile.db, self.client.proto()).await?;
+        let replies = self.context.engine.shards.every_shard(request, self.client.profile.db, self.client.proto()).await?;
         if let Some(error) = replies.iter().find(|reply| route::is_error(reply)) {
             return Ok(error.clone());
         }
@@ -77,7 +77,7 @@ impl Session {
             let Some(shard) = pick(&sizes, fastrand::i64(0..total)).and_then(|at| self.context.upstreams.map().ids().nth(at)) else {
                 continue;
             };
-            let name = engine.one_shard(shard, &Request::new(&["EVAL", RANDOM, "0"]), db, proto).await?;
+            let name = engine.shards.one_shard(shard, &Request::new(&["EVAL", RANDOM, "0"]), db, proto).await?;
             let is_copy = |name: &Bytes| self.context.upstreams.map().is_copy(shard, name);
             if Value::parse(&name).is_ok_and(|name| !matches!(name, Value::Null) && !name.text().is_some_and(is_copy)) {
                 return Ok(name);
@@ -102,7 +102,7 @@ impl Session {
         let position = cursor.position.to_string();
         let mut words: Vec<&[u8]> = vec![b"SCAN", position.as_bytes()];
         words.extend(request.args_from(2));
-        let reply = self.context.engine.one_shard(shard, &Request::new(&words), self.client.profile.db, self.client.proto()).await?;
+        let reply = self.context.engine.shards.one_shard(shard, &Request::new(&words), self.client.profile.db, self.client.proto()).await?;
         if route::is_error(&reply) {
             return Ok(reply);
         }

@@ -21,7 +21,7 @@ use crate::txn::ExecError;
 impl Session {
     /// The reply of each shard to SAVE.
     pub(super) async fn saved(&self) -> Result<Vec<Bytes>, ExecError> {
-        let begun = self.context.engine.every_shard(&Request::new(&["BGSAVE"]), 0, Proto::Resp2).await?;
+        let begun = self.context.engine.shards.every_shard(&Request::new(&["BGSAVE"]), 0, Proto::Resp2).await?;
         if begun.iter().any(|reply| route::is_error(reply)) {
             return Ok(begun);
         }
@@ -31,7 +31,7 @@ impl Session {
     /// Waits until `shard` has finished its snapshot.
     async fn saved_by(&self, shard: ShardId) -> Result<Bytes, ExecError> {
         loop {
-            let reply = self.context.engine.one_shard(shard, &Request::new(&["INFO", "persistence"]), 0, Proto::Resp2).await?;
+            let reply = self.context.engine.shards.one_shard(shard, &Request::new(&["INFO", "persistence"]), 0, Proto::Resp2).await?;
             let info = Value::parse(&reply).ok();
             let info = info.as_ref().and_then(Value::text).map(|text| String::from_utf8_lossy(text)).unwrap_or_default();
             let says = |field: &str| info.lines().any(|line| line == field);

@@ -168,7 +168,9 @@ impl Context {
         let looks: Vec<Routed> = looks.collect::<Result<_, _>>()?;
         let kinds = match () {
             () if looks.windows(2).all(|pair| pair[0].place == pair[1].place) => self.engine.batch(&looks, Proto::Resp2).await?,
-            () if self.engine.may_lock(looks.iter().map(|look| &look.place)) => self.engine.snapshot(looks, Proto::Resp2).await?,
+            () if self.engine.shards.may_lock(looks.iter().map(|look| &look.place)) => {
+                self.engine.snapshots.read(looks, Proto::Resp2).await?
+            }
             // Without transactions over these shards, nothing can fill two keys at once.
             () => self.engine.scatter(looks, Proto::Resp2).await?,
         };
@@ -215,7 +217,7 @@ impl Context {
         let map = self.upstreams.map();
         let absent = absent.iter().map(|key| Some((Place::of(&map, db, key)?, key.clone()))).collect::<Option<Vec<_>>>();
         let absent = absent.ok_or(ExecError::Unreachable)?;
-        let replies = match self.engine.may_lock(absent.iter().map(|(place, _)| place).chain([&routed.place])) {
+        let replies = match self.engine.shards.may_lock(absent.iter().map(|(place, _)| place).chain([&routed.place])) {
             true => self.engine.exec_if_absent(vec![routed.clone()], absent, proto).await?,
             false => Some(self.engine.batch(std::slice::from_ref(&routed), proto).await?),
         };

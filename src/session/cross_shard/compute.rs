@@ -49,7 +49,9 @@ impl Session {
     pub(in crate::session) async fn sort_alone(&mut self, spec: &'static CommandSpec, request: &Request) {
         let (context, db) = (Rc::clone(&self.context), self.client.profile.db);
         let result = match context.spread_sort(spec, request, db) {
-            Ok(mut sort) => context.writing(&mut sort, async |_| context.engine.sort(spec, request, db, self.client.proto()).await).await,
+            Ok(mut sort) => {
+                context.writing(&mut sort, async |_| context.engine.computations.sort(spec, request, db, self.client.proto()).await).await
+            }
             Err(text) => Err(ExecError::Rejected(text)),
         };
         self.deliver(result);
@@ -90,12 +92,12 @@ impl Context {
             // A run with stand-ins cannot count, so every other run has none.
             self.allow_guesses(commands, runs >= PLAIN_RUNS && runs % 2 == 0);
             runs += 1;
-            match self.engine.compute(commands.to_vec(), &mut search, watch, proto).await {
-                Err(ExecError::Undeclared(_)) if runs > RUNS_OWED && begun.elapsed() >= patience => {
+            match self.engine.computations.compute(commands.to_vec(), &mut search, watch, proto).await {
+                Err(ExecError::Undeclared) if runs > RUNS_OWED && begun.elapsed() >= patience => {
                     break Err(ExecError::Rejected(error_reply::undeclared_time_limit(patience)));
                 }
-                Err(ExecError::Undeclared(lacking)) => {
-                    for (at, notes) in lacking {
+                Err(ExecError::Undeclared) => {
+                    for (at, notes) in std::mem::take(&mut search.lacking) {
                         self.give(commands.get_mut(at).ok_or(ExecError::Unreachable)?, notes).await?;
                     }
                 }

@@ -31,7 +31,7 @@ impl Context {
         let replies = match self.multi_key(spec) {
             MultiKey::Reject => return Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
             MultiKey::Split => self.engine.scatter(commands, proto).await?,
-            MultiKey::Atomic if !spec.is_write() => self.engine.snapshot(commands, proto).await?,
+            MultiKey::Atomic if !spec.is_write() => self.engine.snapshots.read(commands, proto).await?,
             MultiKey::Atomic => match self.deliver_streams(spec, request, keys, commands, proto).await? {
                 Ok(replies) => replies,
                 Err(refusal) => return Ok(refusal),

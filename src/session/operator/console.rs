@@ -66,7 +66,7 @@ impl Context {
     }
 
     async fn report(&self, shard: ShardId) -> Option<ShardReport> {
-        let ask = async |words: &[&str]| self.engine.one_shard(shard, &Request::new(words), 0, Proto::Resp2).await.ok();
+        let ask = async |words: &[&str]| self.engine.shards.one_shard(shard, &Request::new(words), 0, Proto::Resp2).await.ok();
         let asked = Instant::now();
         ask(&["PING"]).await?;
         let latency = asked.elapsed();

@@ -21,7 +21,7 @@ use crate::upstream::{Topic, TopicKind};
 impl Context {
     /// The channel names that all shards know together.
     pub(super) async fn channels(&self, kind: TopicKind, request: &Request, proto: Proto) -> Result<Bytes, ExecError> {
-        let replies = self.engine.every_shard(request, 0, Proto::Resp2).await?;
+        let replies = self.engine.shards.every_shard(request, 0, Proto::Resp2).await?;
         let mut names: BTreeSet<Bytes> = BTreeSet::new();
         for reply in &replies {
             let value = Value::parse(reply).map_err(|_| ExecError::Unreachable)?;
@@ -54,7 +54,7 @@ impl Context {
     /// How many different patterns have subscribers.
     pub(super) async fn patterns(&self, request: &Request, proto: Proto) -> Result<Bytes, ExecError> {
         let post = self.home(&Topic { kind: TopicKind::Pattern, name: Bytes::new() })?;
-        self.engine.one_shard(post, request, 0, proto).await
+        self.engine.shards.one_shard(post, request, 0, proto).await
     }
 
     /// The number of subscribers of each of `topics`. Until `deadline`, this waits for the map to follow a slot that has moved.
@@ -82,7 +82,7 @@ impl Context {
         let question = if topics.iter().any(|topic| topic.kind == TopicKind::Shard) { "SHARDNUMSUB" } else { "NUMSUB" };
         let mut words = Vec::from(["EVAL", COUNT, "0", question].map(Bytes::from));
         words.extend(topics.iter().flat_map(|topic| [topic.name.clone(), topic.marker_stem().into()]));
-        let reply = self.engine.one_shard(shard, &Request::new(&words), 0, Proto::Resp2).await?;
+        let reply = self.engine.shards.one_shard(shard, &Request::new(&words), 0, Proto::Resp2).await?;
         let value = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
         let mut counts: Vec<i64> = value.items().ok_or(ExecError::Refused(reply))?.iter().filter_map(Value::integer).collect();
         let is_served = counts.pop() == Some(1);

@@ -124,8 +124,8 @@ impl Context {
         let map = self.upstreams.map();
         let killed = map.ids().map(async |shard| match (self.scripts.running.has_function(shard), spec.name) {
             (true, "script|kill") => Ok(Bytes::from(format!("-{}\r\n", error_reply::BUSY_FUNCTION))),
-            (true, _) => self.engine.one_shard(shard, &script, 0, proto).await,
-            (false, _) => self.engine.one_shard(shard, &wanted, 0, proto).await,
+            (true, _) => self.engine.shards.one_shard(shard, &script, 0, proto).await,
+            (false, _) => self.engine.shards.one_shard(shard, &wanted, 0, proto).await,
         });
         join_all(killed).await.into_iter().collect()
     }
@@ -133,7 +133,7 @@ impl Context {
     /// The replies to FUNCTION STATS. A shard where a function runs as a script answers that it is busy. Another shard tells everything
     /// except that function.
     pub(in crate::session) async fn function_stats(&self, request: &Request, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
-        let replies = self.engine.every_shard(request, 0, proto).await?;
+        let replies = self.engine.shards.every_shard(request, 0, proto).await?;
         let engines = replies.iter().filter_map(|reply| elements(reply).ok().flatten()).find_map(|parts| parts.into_iter().nth(3));
         let (Some((call, since)), Some(engines)) = (self.scripts.running.long_function(), engines) else { return Ok(replies) };
         let mut out = Vec::new();
@@ -184,7 +184,7 @@ impl Session {
         }
         let shards: Vec<ShardId> = shards.into_iter().collect();
         for shard in running.concerning(&shards) {
-            let reply = self.context.engine.one_shard(shard, &Request::new(&["PING"]), 0, Proto::Resp2).await.ok();
+            let reply = self.context.engine.shards.one_shard(shard, &Request::new(&["PING"]), 0, Proto::Resp2).await.ok();
             let busy = reply.filter(|reply| reply.starts_with(b"-BUSY"));
             running.note(shard, busy.as_ref());
             if busy.is_some() {

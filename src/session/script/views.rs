@@ -19,7 +19,7 @@ impl Context {
         let [command, kind, pattern] = words[..] else { return Err(ExecError::Unreachable) };
         let request = match command {
             b"dbsize" => {
-                let keyspaces = self.engine.keyspaces(Some(db)).await?;
+                let keyspaces = self.engine.keyspace.keyspaces(Some(db)).await?;
                 let counts = keyspaces.iter().flat_map(|keyspace| sizes(keyspace)).filter(|(other, _)| *other == db);
                 return Ok(vec![counts.map(|(_, count)| count).sum::<i64>().to_string().into()]);
             }
@@ -27,7 +27,7 @@ impl Context {
             _ if kind.is_empty() => Request::new(&[&b"KEYS"[..], pattern]),
             _ => return self.scan_all(db, kind, pattern).await,
         };
-        let replies = self.engine.between_handovers(|| self.engine.every_shard(&request, db, Proto::Resp2)).await?;
+        let replies = self.engine.keyspace.between_handovers(|| self.engine.shards.every_shard(&request, db, Proto::Resp2)).await?;
         // KEYS may be renamed.
         if command == b"keys" && replies.iter().any(|reply| reply.starts_with(b"-")) {
             return self.scan_all(db, kind, pattern).await;
@@ -53,7 +53,7 @@ impl Context {
             loop {
                 let words = [&b"SCAN"[..], &cursor, b"MATCH", pattern, b"COUNT", b"1000", b"TYPE", kind];
                 let request = Request::new(&words[..words.len() - if kind.is_empty() { 2 } else { 0 }]);
-                let reply = self.engine.one_shard(shard, &request, db, Proto::Resp2).await?;
+                let reply = self.engine.shards.one_shard(shard, &request, db, Proto::Resp2).await?;
                 bytes += reply.len();
                 room::afford(bytes + names.len() * room::ELEMENT_BYTES).await?;
                 let page = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;

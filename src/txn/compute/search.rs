@@ -20,6 +20,8 @@ pub struct Search {
     guessed: Option<Guessed>,
     /// The size of the copies in the last run.
     pub copied_bytes: usize,
+    /// After [`ExecError::Undeclared`]: the index of each script that lacked something, and its notes.
+    pub lacking: Vec<(usize, Notes)>,
 }
 
 /// A run that has taken keys for absent.
@@ -55,7 +57,8 @@ impl Search {
             Some(_) => {}
             None => self.guessed = changes(commands, items, &worked).map(|values| Guessed { values, worked }),
         }
-        Err(ExecError::Undeclared(lacking))
+        self.lacking = lacking;
+        Err(ExecError::Undeclared)
     }
 
     /// Drops the last run, because the next one has other commands.

@@ -12,11 +12,11 @@
 //! of them. While the gate is closed, the sort takes the longer way.
 
 use std::collections::BTreeSet;
-use std::rc::Rc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::Computations;
 use super::{integer, room};
 use crate::command::{self, Arranged, CommandSpec, Keys, Known, Lookup, Sort};
 use crate::metrics::Counter;
@@ -24,10 +24,12 @@ use crate::resp::{Proto, ReplyWriter, Request, Value, error_reply};
 use crate::route::{self, Place, Reach, Route, RouteError, Routed};
 use crate::slot::Slot;
 use crate::topology::Mode;
-use crate::txn::engine::{Engine, Executed};
+use crate::txn::hold::Hold;
 use crate::txn::one_phase;
 use crate::txn::outcome::ExecError;
+use crate::txn::outcome::Executed;
 use crate::txn::shards::target::Attempt;
+use crate::txn::single;
 use crate::upstream::{give_way_after, reply_room};
 
 /// The result of one round.
@@ -49,12 +51,12 @@ pub(super) struct Reads {
     hidden: Vec<Lookup>,
 }
 
-impl Engine {
+impl Computations {
     /// Carries out `request`, a SORT or SORT_RO sent to database `db`, wherever its keys are.
     ///
     /// # Errors
     /// See [`ExecError`].
-    pub async fn sort(self: &Rc<Self>, spec: &'static CommandSpec, request: &Request, db: u32, proto: Proto) -> Result<Bytes, ExecError> {
+    pub async fn sort(&self, spec: &'static CommandSpec, request: &Request, db: u32, proto: Proto) -> Result<Bytes, ExecError> {
         let sort = Sort::parse(spec, request).map_err(|text| ExecError::Rejected(text.to_owned()))?;
         if let Some(reply) = self.sort_at_one(&sort, spec, request, db, proto).await? {
             return Ok(reply);
@@ -74,15 +76,15 @@ impl Engine {
                 Progress::Done(reply) => return Ok(reply),
                 Progress::Wanting(lookups) => wanted.extend(lookups),
                 Progress::Again => {
-                    self.counts.count(Counter::ComputeAgain);
-                    self.pause(round).await;
+                    self.shards.counts.count(Counter::ComputeAgain);
+                    self.shards.pause(round).await;
                 }
             }
-            if round >= ROUNDS_OWED && start.elapsed() >= self.config.lock_wait_timeout {
+            if round >= ROUNDS_OWED && start.elapsed() >= self.shards.config.lock_wait_timeout {
                 break;
             }
         }
-        self.counts.count(Counter::LockTimeouts);
+        self.shards.counts.count(Counter::LockTimeouts);
         Err(ExecError::LockWait)
     }
 
@@ -95,7 +97,7 @@ impl Engine {
         db: u32,
         proto: Proto,
     ) -> Result<Option<Bytes>, ExecError> {
-        let map = self.upstreams.map();
+        let map = self.shards.upstreams.map();
         let mut keys = Keys::new();
         // The error says that the patterns add further keys.
         let _ = command::keys(spec, request, &mut keys);
@@ -114,21 +116,22 @@ impl Engine {
             return Ok(None);
         }
         let command = Routed { spec, request: request.clone(), place, keys, reach: Reach::Keys };
-        let batch = self.batch_of(place, std::iter::once(&command), &[], proto)?;
-        self.persist(&batch, async |target| match one_phase::armed(&target, proto, &batch).await {
-            None => Attempt::Done(None),
-            // A read can be repeated.
-            Some(Attempt::Failed(ExecError::OutcomeUnknown)) if sort.destination().is_none() => Attempt::Done(None),
-            Some(attempt) => attempt.map(|mut replies| replies.pop()),
-        })
-        .await
+        let batch = self.shards.batch_of(place, std::iter::once(&command), &[], proto)?;
+        self.waits
+            .persist(&batch, async |target| match one_phase::armed(&target, proto, &batch).await {
+                None => Attempt::Done(None),
+                // A read can be repeated.
+                Some(Attempt::Failed(ExecError::OutcomeUnknown)) if sort.destination().is_none() => Attempt::Done(None),
+                Some(attempt) => attempt.map(|mut replies| replies.pop()),
+            })
+            .await
     }
 
-    async fn sort_reading(self: &Rc<Self>, sort: &Sort, mut reads: Reads, proto: Proto) -> Result<Progress, ExecError> {
+    async fn sort_reading(&self, sort: &Sort, mut reads: Reads, proto: Proto) -> Result<Progress, ExecError> {
         let together = reads.commands.windows(2).all(|pair| pair[0].place == pair[1].place);
         let replies = match together {
-            true => self.batch(&reads.commands, Proto::Resp2).await?,
-            false => self.snapshot(std::mem::take(&mut reads.commands), Proto::Resp2).await?,
+            true => single::batch(&self.waits, &reads.commands, Proto::Resp2).await?,
+            false => self.snapshots.read(std::mem::take(&mut reads.commands), Proto::Resp2).await?,
         };
         give_way_after(replies.len()).await;
         let arranged = self.arranged(sort, &reads, &replies)?;
@@ -139,19 +142,12 @@ impl Engine {
         })
     }
 
-    async fn sort_storing(
-        self: &Rc<Self>,
-        sort: &Sort,
-        reads: Reads,
-        destination: &Bytes,
-        db: u32,
-        proto: Proto,
-    ) -> Result<Progress, ExecError> {
+    async fn sort_storing(&self, sort: &Sort, reads: Reads, destination: &Bytes, db: u32, proto: Proto) -> Result<Progress, ExecError> {
         let commands = &reads.commands;
         let read = commands.iter().flat_map(|command| command.keys.iter().map(move |key| (command, key)));
         let read = read.map(|(command, key)| (command.place, command.request.arg_bytes(key.index as usize), false));
-        let place = Place::of(&self.upstreams.map(), db, destination).ok_or_else(unowned)?;
-        let hold = self.hold_keys(read.chain([(place, destination.clone(), true)])).await?;
+        let place = Place::of(&self.shards.upstreams.map(), db, destination).ok_or_else(unowned)?;
+        let hold = Hold::of_keys(&self.waits, read.chain([(place, destination.clone(), true)])).await?;
         let values =
             match hold.read(commands).await.and_then(|replies| replies.map(|replies| self.arranged(sort, &reads, &replies)).transpose()) {
                 Ok(Some(Ok(values))) => values,
@@ -220,7 +216,7 @@ impl Engine {
     /// Routes `request`, whose keys are all in one place.
     fn routed(&self, request: Request, db: u32) -> Result<Routed, ExecError> {
         let Ok(spec) = command::lookup(&request) else { return Err(ExecError::Unreachable) };
-        match route::route(&self.upstreams.map(), db, spec, &request) {
+        match route::route(&self.shards.upstreams.map(), db, spec, &request) {
             Ok(Route::One(routed)) => Ok(routed),
             Err(RouteError::Unowned) => Err(unowned()),
             Ok(Route::Several(_)) | Err(RouteError::Keys(_) | RouteError::Internal) => Err(ExecError::Unreachable),

@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::Computations;
 use super::sort::{Reads, array};
 use super::{CrossShardCommand, Search, room};
 use crate::command::{self, KeyError, Keys, Lookup, Sort};
 use crate::resp::Proto;
-use crate::txn::engine::Engine;
 use crate::txn::outcome::ExecError;
 
 /// The steps, in the order of the client's commands.
@@ -92,8 +92,8 @@ impl<'a> Steps<'a> {
     }
 
     /// The commands that a server has to carry out in this round.
-    pub(super) fn commands(&mut self, engine: &Engine) -> Result<Vec<CrossShardCommand>, ExecError> {
-        let (mut commands, map) = (Vec::with_capacity(self.steps.len()), engine.upstreams.map());
+    pub(super) fn commands(&mut self, computations: &Computations) -> Result<Vec<CrossShardCommand>, ExecError> {
+        let (mut commands, map) = (Vec::with_capacity(self.steps.len()), computations.shards.upstreams.map());
         for step in &mut self.steps {
             match step {
                 Step::Plain(command) => {
@@ -102,34 +102,38 @@ impl<'a> Steps<'a> {
                 }
                 Step::Sort(sorting) => {
                     self.search.forget();
-                    commands.extend(sorting.begin(engine)?);
+                    commands.extend(sorting.begin(computations)?);
                 }
             }
         }
         Ok(commands)
     }
 
-    /// Maps `error` about this round's commands to the client's commands.
-    pub(super) fn own_error(&self, error: ExecError) -> ExecError {
-        let ExecError::Undeclared(lacking) = error else { return error };
+    /// Returns `error`. What the search lacks then refers to the client's commands, not to this round's.
+    pub(super) fn own_error(&mut self, error: ExecError) -> ExecError {
         let ends = self.steps.iter().scan(0, |end, step| {
             *end += step.commands();
             Some(*end)
         });
         let ends: Vec<usize> = ends.collect();
-        let own = |command: usize| ends.partition_point(|end| *end <= command);
-        ExecError::Undeclared(lacking.into_iter().map(|(command, notes)| (own(command), notes)).collect())
+        self.search.lacking.iter_mut().for_each(|(command, _)| *command = ends.partition_point(|end| end <= command));
+        error
     }
 
     /// The replies to the client's commands, or `None` if another round is needed.
-    pub(super) fn replies(&mut self, engine: &Engine, replies: &[Bytes], proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
+    pub(super) fn replies(
+        &mut self,
+        computations: &Computations,
+        replies: &[Bytes],
+        proto: Proto,
+    ) -> Result<Option<Vec<Bytes>>, ExecError> {
         let (mut rest, mut own) = (replies, Some(Vec::with_capacity(self.steps.len())));
         for step in &mut self.steps {
             let (some, others) = rest.split_at_checked(step.commands()).ok_or(ExecError::Unreachable)?;
             rest = others;
             let reply = match step {
                 Step::Plain(_) => some.first().cloned(),
-                Step::Sort(sorting) => match sorting.end(engine, some, proto)? {
+                Step::Sort(sorting) => match sorting.end(computations, some, proto)? {
                     Shown::Reply(reply) => Some(reply),
                     // The steps after it have not seen its effect, but they will probably read the same keys.
                     Shown::Again => None,
@@ -156,20 +160,20 @@ impl Step {
 
 impl Sorting {
     /// The commands of this round.
-    fn begin(&mut self, engine: &Engine) -> Result<Vec<CrossShardCommand>, ExecError> {
-        self.reads = engine.reads(&self.sort, &self.wanted, self.db)?;
+    fn begin(&mut self, computations: &Computations) -> Result<Vec<CrossShardCommand>, ExecError> {
+        self.reads = computations.reads(&self.sort, &self.wanted, self.db)?;
         let mut commands = self.reads.commands.clone();
         if let (Some(values), Some(destination)) = (&self.values, self.sort.destination()) {
-            commands.extend(engine.stored(values, destination, self.db)?);
+            commands.extend(computations.stored(values, destination, self.db)?);
         }
         self.commands = commands.len();
         Ok(commands.into_iter().map(CrossShardCommand::from).collect())
     }
 
     /// Evaluates this round's `replies`.
-    fn end(&mut self, engine: &Engine, replies: &[Bytes], proto: Proto) -> Result<Shown, ExecError> {
+    fn end(&mut self, computations: &Computations, replies: &[Bytes], proto: Proto) -> Result<Shown, ExecError> {
         let (read, stored) = replies.split_at_checked(self.reads.commands.len()).ok_or(ExecError::Unreachable)?;
-        let (values, reply) = match engine.arranged(&self.sort, &self.reads, read) {
+        let (values, reply) = match computations.arranged(&self.sort, &self.reads, read) {
             Ok(Ok(values)) => (Some(values), None),
             Ok(Err(lookups)) => {
                 self.wanted.extend(lookups);

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use memchr::memmem;
 
+use super::Computations;
 use super::home::{Image, RESTORE};
 use super::shim::{Setting, Token};
 use super::written::Change;
@@ -27,7 +28,6 @@ use super::{Round, payload};
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::Site;
 use crate::txn::ExecError;
-use crate::txn::engine::Engine;
 use crate::txn::protocol::part;
 use crate::txn::shards::target::Redirect;
 use crate::upstream::{Node, give_way, read_node};
@@ -41,13 +41,13 @@ struct Trial<'a> {
     series: Vec<Request>,
 }
 
-impl Engine {
+impl Computations {
     /// Asks the servers of `changes` whether they can make them. Changes nothing.
     ///
     /// # Errors
     /// [`ExecError::Rejected`] if a server cannot.
     pub(super) async fn try_out(&self, changes: &[Change<'_>]) -> Result<Round<()>, ExecError> {
-        let (map, token) = (self.upstreams.map(), Token::random());
+        let (map, token) = (self.shards.upstreams.map(), Token::random());
         let is_series = |image: Option<&Image>| image.is_some_and(|image| payload::is_time_series(&image.payload));
         // A series that is only deleted loses its rules on a single server, too.
         let writes_series = changes.iter().any(|change| is_series(change.after));
@@ -71,12 +71,12 @@ impl Engine {
 
     async fn try_at(&self, (shard, db): Site, trial: Trial<'_>) -> Result<Round<()>, ExecError> {
         let Trial { values, restores: mut requests, series } = trial;
-        let node = self.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
+        let node = self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
         within_bulk_limit(&node, values.iter().copied()).await?;
         requests.extend(series);
         let replies = read_node(&node, db, Proto::Resp2, &requests).await.map_err(|_| ExecError::Unreachable)?;
         if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
-            self.follow(redirect, 0).await;
+            self.shards.follow(redirect, 0).await;
             return Ok(Round::Again);
         }
         if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-")) {

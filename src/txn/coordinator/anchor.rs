@@ -20,9 +20,11 @@
 use bytes::Bytes;
 
 use crate::topology::SlotMap;
+use crate::txn::plan::NAMED_MAX;
 use crate::txn::protocol::{Participant, Terms, part, participants_text};
 use crate::txn::state::Order;
 use crate::txn::step::ParticipantDriver;
+use crate::ways::Optimization;
 
 /// The anchors of a transaction that has more participants than its records name.
 pub(in crate::txn) struct Anchors {
@@ -37,7 +39,7 @@ impl Anchors {
     pub(in crate::txn) fn of(members: &[ParticipantDriver], order: Order, map: &SlotMap) -> Option<Self> {
         let count = if order == Order::Parallel { ANCHORS_MAX } else { 1 };
         let participants = members.iter().map(|member| &member.batch.participant);
-        (members.len() > NAMED_MAX).then(|| Self::among(participants, count, map))
+        (members.len() > NAMED_MAX && Optimization::Anchors.is_allowed()).then(|| Self::among(participants, count, map))
     }
 
     /// At most `count` anchors, each the last participant of its shard.
@@ -54,6 +56,7 @@ impl Anchors {
                 break;
             }
         }
+        assert!(are.last() == Some(&true), "an ordered attempt prepares its last participant last");
         Self { are, names: participants_text(anchors.iter()) }
     }
 
@@ -71,9 +74,6 @@ impl Anchors {
         terms
     }
 }
-
-/// Up to this many participants, every record names all.
-pub(in crate::txn) const NAMED_MAX: usize = 64;
 
 /// So many shards would have to fail together with the coordinator before a part of a committed transaction is lost.
 const ANCHORS_MAX: usize = 3;

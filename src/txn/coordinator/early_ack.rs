@@ -21,9 +21,10 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 
-use crate::txn::engine::Executed;
-use crate::txn::group::Admission;
+use crate::txn::outcome::Executed;
 use crate::txn::step::ParticipantDriver;
+use crate::txn::wait::Admission;
+use crate::ways::Optimization;
 
 /// How many transactions of a client are unfinished and may be acknowledged early, or were.
 #[derive(Default)]
@@ -57,7 +58,7 @@ pub(in crate::txn) struct Early {
 impl Early {
     /// For a transaction of `members`; `None` if its replies are not known in advance.
     pub(in crate::txn) fn of(client: &Rc<PendingAcks>, members: &[ParticipantDriver]) -> Option<Rc<Self>> {
-        if !members.iter().all(ParticipantDriver::answers_ok) {
+        if !Optimization::EarlyReplies.is_allowed() || !members.iter().all(ParticipantDriver::answers_ok) {
             return None;
         }
         client.count.set(client.count.get() + 1);

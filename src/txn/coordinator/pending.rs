@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use super::Driver;
 use crate::route::Site;
 use crate::topology::SlotMap;
-use crate::txn::protocol::bundle::{MEMBERS_MIN, STEPS_MAX};
+use crate::txn::policy::Policy;
+use crate::txn::protocol::bundle::STEPS_MAX;
 use crate::txn::protocol::{Locked, Refused, Step};
 use crate::txn::state::Order;
 
@@ -37,10 +38,10 @@ impl PendingStep {
 impl Driver {
     /// Bundles those of `queue` from number `first` on that can travel together.
     pub(super) fn bundle(&self, queue: &mut VecDeque<PendingStep>, first: usize) {
-        if self.members.len() < MEMBERS_MIN || queue.len() == first {
+        if !Policy::bundles(self.members.len()) || queue.len() == first {
             return;
         }
-        let map = self.engine.upstreams.map();
+        let map = self.waits.shards.upstreams.map();
         let mut shards: BTreeMap<(Site, Step), Vec<usize>> = BTreeMap::new();
         for pending in queue.split_off(first) {
             match pending {
@@ -72,7 +73,7 @@ impl Driver {
         };
         let shard = joins(&at);
         // Where the attempt has waited for a lock, only the participant's own answer tells whether it is free.
-        let has_waited = self.members[at].patience.borrow().is_some();
+        let has_waited = self.budgets.borrow().contains_key(&at);
         let follow = (at..self.members.len()).take_while(|next| shard.is_some() && joins(next) == shard).take(STEPS_MAX);
         let members: Vec<usize> = if has_waited { Vec::new() } else { follow.collect() };
         if members.len() < 2 { PendingStep::Send(at, Step::Prepare, None) } else { PendingStep::Bundle(Step::Prepare, members) }

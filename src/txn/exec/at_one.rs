@@ -9,51 +9,54 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::metrics::Counter;
 use crate::resp::{Pieces, Proto, Request};
-use crate::txn::engine::{Engine, Executed};
 use crate::txn::one_phase::refused;
 use crate::txn::outcome::ExecError;
+use crate::txn::outcome::Executed;
 use crate::txn::protocol::guarded::{self, WatchingAnswer};
 use crate::txn::protocol::renewal::Renewal;
 use crate::txn::protocol::watch::Conditional;
+use crate::txn::protocol::watch::Fate;
 use crate::txn::protocol::{Batch, Command, Refused};
 use crate::txn::shards::target::Attempt;
-use crate::txn::watch::{Fate, Watching};
+use crate::txn::wait::Waits;
+use crate::txn::watching::Watching;
 use crate::txn::watching::protection::Protection;
 
 impl Watching {
     /// Carries out `batch`, which has every watched key, if none of them has changed.
-    pub(in crate::txn) async fn exec(mut self, engine: &Engine, batch: &Batch, proto: Proto) -> Result<Executed, ExecError> {
+    pub(in crate::txn) async fn exec(mut self, waits: &Waits, batch: &Batch, proto: Proto) -> Result<Executed, ExecError> {
+        assert!(self.is_apart() && !batch.is_native(), "one script at one participant vouches for all watched keys");
         let watched: Vec<Bytes> = self.keys.iter().flat_map(|(_, keys)| keys).cloned().collect();
-        let deadline = Instant::now() + engine.config.lock_wait_timeout;
+        let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
         loop {
-            let terms = engine.terms(proto);
-            let answer = match self.attempt(engine, &guarded::watching(&terms, batch, &watched), batch, proto).await? {
+            let terms = waits.shards.terms(proto);
+            let answer = match self.attempt(waits, &guarded::watching(&terms, batch, &watched), batch, proto).await? {
                 Ok(answer) => answer,
                 Err(broken) => return Ok(broken),
             };
             let (locked, owners) = match answer {
                 WatchingAnswer::Done(replies) => {
                     if guarded::mset_argc(&batch.commands).is_some() {
-                        engine.counts.count_joined(Command::joined_as_one(&batch.commands));
+                        waits.shards.counts.count_joined(Command::joined_as_one(&batch.commands));
                     }
                     return Ok(Executed::Replies(replies));
                 }
                 WatchingAnswer::Shared { locked, owners } => (locked, owners),
             };
             // Locks are rare: boxed, so that not every EXEC reserves room for them.
-            let protection = Protection { engine, tid: terms.tid, batch, since: Instant::now() };
+            let protection = Protection { shards: &waits.shards, tid: terms.tid, batch, since: Instant::now() };
             match Box::pin(protection.renew(Renewal::Shared(owners), &mut self)).await {
                 Fate::Unchanged => {}
                 Fate::Changed => return Ok(Executed::WatchBroken),
-                Fate::Lost => return Ok(engine.watch_lost()),
+                Fate::Lost => return Ok(waits.shards.watch_lost()),
             }
             // Each refusal leaves shared locks for some round trips. If clients sent their commands again whatever the state of the locks,
             // they would refuse each other long after the first lock was gone.
-            if timeout_at(deadline, Box::pin(engine.wait_until_free(batch, locked))).await.is_err() {
+            if timeout_at(deadline, Box::pin(waits.wait_until_free(batch, locked))).await.is_err() {
                 break;
             }
         }
-        engine.counts.count(Counter::LockTimeouts);
+        waits.shards.counts.count(Counter::LockTimeouts);
         Err(ExecError::LockWait)
     }
 
@@ -61,7 +64,7 @@ impl Watching {
     /// broken.
     async fn attempt(
         &mut self,
-        engine: &Engine,
+        waits: &Waits,
         call: &Pieces,
         batch: &Batch,
         proto: Proto,
@@ -75,20 +78,20 @@ impl Watching {
         let answer = match self.run_if_unchanged(call).await {
             Conditional::Ran(answer) | Conditional::Refused(answer) => answer,
             Conditional::Changed => return Ok(Err(Executed::WatchBroken)),
-            Conditional::Lost => return Ok(Err(engine.watch_lost())),
+            Conditional::Lost => return Ok(Err(waits.shards.watch_lost())),
             Conditional::Unknown | Conditional::Unwatched => return Err(ExecError::OutcomeUnknown),
         };
         if answer.starts_with(b"-NOSCRIPT") {
             // Nothing ran, and nothing protects the keys from changes any more.
             guarded::watching_script(batch).load_again(&mut self.leased).await;
-            return Ok(Err(engine.watch_lost()));
+            return Ok(Err(waits.shards.watch_lost()));
         }
         match guarded::watching_answer(&answer, &batch.commands) {
             Ok(answer) => Ok(Ok(answer)),
             Err(refusal) if refusal.kind == Refused::Malformed => Err(ExecError::OutcomeUnknown),
             Err(_) => match refused::<()>(answer) {
                 Attempt::Failed(error) => Err(error),
-                Attempt::Done(()) | Attempt::Locked(_) | Attempt::Redirected(_) => Ok(Err(engine.watch_lost())),
+                Attempt::Done(()) | Attempt::Locked(_) | Attempt::Redirected(_) => Ok(Err(waits.shards.watch_lost())),
             },
         }
     }

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use crate::resp::{Pieces, Proto, elements};
 use crate::route::{Place, Site};
 use crate::topology::SlotMap;
-use crate::txn::engine::Engine;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::bundle::{self, DONE, MEMBERS_MIN, STEPS_MAX};
+use crate::txn::policy::Policy;
+use crate::txn::protocol::bundle::{self, DONE, STEPS_MAX};
 use crate::txn::protocol::{Batch, Script, Terms, TxnId};
+use crate::txn::shards::Shards;
 use crate::upstream::{UpstreamError, give_way};
 
 /// Batches that travel together, or a single one.
@@ -35,33 +36,33 @@ pub(super) fn in_turn<'a>(map: &SlotMap, batches: &'a [(Place, Batch)]) -> Vec<B
 
 /// The site where one of so many `members` can join a bundle.
 fn site(map: &SlotMap, (place, batch): &(Place, Batch), members: usize) -> Option<Site> {
-    (members >= MEMBERS_MIN && bundle::fits(batch)).then(|| place.followed(map).site())
+    (Policy::bundles(members) && bundle::fits(batch)).then(|| place.followed(map).site())
 }
 
 /// Holds the keys of the first batches. Returns the rest, the first of which has to be asked alone.
-pub(super) async fn hold<'a, 'b>(engine: &Engine, terms: &Terms, batches: &'a [&'b Batch]) -> Result<&'a [&'b Batch], ExecError> {
+pub(super) async fn hold<'a, 'b>(shards: &Shards, terms: &Terms, batches: &'a [&'b Batch]) -> Result<&'a [&'b Batch], ExecError> {
     let request = || {
         batches.iter().for_each(|_| failpoint::hit(Moment::Before(Deed::Hold)));
         bundle::holds(terms, batches)
     };
     // After a lost reply the locks may be taken: the caller releases them like the others.
-    let answers = call(engine, Script::Holds, batches, request).await.map_err(|_| ExecError::Unreachable)?;
+    let answers = call(shards, Script::Holds, batches, request).await.map_err(|_| ExecError::Unreachable)?;
     let held = answers.iter().zip(batches).take_while(|(answer, _)| *answer == DONE).count();
     (0..held).for_each(|_| failpoint::hit(Moment::After(Deed::Hold)));
     Ok(&batches[held..])
 }
 
 /// Releases the keys of `batches`. Returns those that have to be asked alone.
-pub(super) async fn unlock<'a>(engine: &Engine, tid: TxnId, mut batches: Bundle<'a>) -> Bundle<'a> {
-    let answers = call(engine, Script::Unlocks, &batches, || bundle::releases(Script::Unlocks, tid, &batches)).await;
+pub(super) async fn unlock<'a>(shards: &Shards, tid: TxnId, mut batches: Bundle<'a>) -> Bundle<'a> {
+    let answers = call(shards, Script::Unlocks, &batches, || bundle::releases(Script::Unlocks, tid, &batches)).await;
     let mut answers = answers.into_iter().flatten();
     batches.retain(|_| answers.next().is_none_or(|answer| answer != DONE));
     batches
 }
 
 /// The answers of `script`. There are none for a single batch, or if it has not run.
-async fn call(engine: &Engine, script: Script, batches: &[&Batch], request: impl FnOnce() -> Pieces) -> Result<Vec<Bytes>, UpstreamError> {
-    let Some(target) = batches.get(1).and_then(|batch| engine.target(&batch.participant, None)) else { return Ok(Vec::new()) };
+async fn call(shards: &Shards, script: Script, batches: &[&Batch], request: impl FnOnce() -> Pieces) -> Result<Vec<Bytes>, UpstreamError> {
+    let Some(target) = batches.get(1).and_then(|batch| shards.target(&batch.participant, None)) else { return Ok(Vec::new()) };
     give_way().await;
     match target.eval(Proto::Resp2, script, &request()).await {
         Ok(reply) => Ok(elements(&reply).ok().flatten().unwrap_or_default()),

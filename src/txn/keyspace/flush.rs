@@ -35,25 +35,25 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::Keyspace;
 use crate::metrics::Counter;
-use crate::resp::Request;
-use crate::txn::engine::Engine;
+use crate::resp::{Proto, Request};
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::keyspace::settle::{Ground, Standing};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Script, internal_keys};
 
-impl Engine {
+impl Keyspace {
     /// Carries out `request`, a FLUSHDB of database `db`, or a FLUSHALL if `db` is `None`. Returns the reply of each shard.
     ///
     /// # Errors
     /// See [`ExecError`]. Unless it is [`ExecError::LockWait`], some shards may have carried it out.
     pub async fn flush(&self, request: &Request, db: Option<u32>) -> Result<Vec<Bytes>, ExecError> {
-        let grounds: Vec<Ground> = self.upstreams.map().ids().filter_map(|shard| self.ground(shard, db)).collect();
+        let grounds: Vec<Ground> = self.shards.upstreams.map().ids().filter_map(|shard| self.ground(shard, db)).collect();
         // Leave the doors open for as long as the last flush kept them closed.
         tokio::time::sleep_until(self.next_flush.get()).await;
         let start = Instant::now();
-        let tid = self.ids.borrow_mut().next(self.unix_ms()).to_string();
+        let tid = self.shards.terms(Proto::Resp2).tid.to_string();
         let flushed = self.flush_closed(&grounds, tid.as_bytes(), request).await;
         if !matches!(&flushed, Ok(replies) if replies.iter().all(|reply| reply.first() == Some(&b'+'))) {
             // A shard that does not answer keeps its doors closed until their lease is over.
@@ -64,13 +64,13 @@ impl Engine {
     }
 
     async fn flush_closed(&self, grounds: &[Ground], tid: &[u8], request: &Request) -> Result<Vec<Bytes>, ExecError> {
-        let mut deadline = Instant::now() + self.config.lock_wait_timeout;
+        let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
         let (mut begun, mut with_holds) = (false, true);
-        let (mut lease, lease_max) = (self.config.lease, self.config.lease.max(self.config.lock_wait_timeout));
+        let (mut lease, lease_max) = (self.shards.config.lease, self.shards.config.lease.max(self.shards.config.lock_wait_timeout));
         while Instant::now() < deadline {
             let closing = Instant::now();
             let Some(standing) = self.close(grounds, tid, lease, with_holds).await? else {
-                self.counts.count(Counter::LockWaits);
+                self.shards.counts.count(Counter::LockWaits);
                 self.wait_for_flush(grounds, deadline.min(Instant::now() + CLOSING_INTERVAL)).await?;
                 continue;
             };
@@ -95,10 +95,10 @@ impl Engine {
             if !begun && replies.iter().any(|reply| reply != NOT_CLOSED) {
                 // Some shards have flushed and others have not: allow more time to finish.
                 begun = true;
-                deadline += self.config.patience;
+                deadline += self.shards.config.patience;
             }
         }
-        self.counts.count(Counter::LockTimeouts);
+        self.shards.counts.count(Counter::LockTimeouts);
         Err(if begun { ExecError::Unreachable } else { ExecError::LockWait })
     }
 
@@ -108,7 +108,7 @@ impl Engine {
             let waits = if Instant::now() < patience { b"1" } else { b"0" };
             let command: Vec<&[u8]> = [tid, waits].into_iter().chain(request.args_from(0)).collect();
             match self.call_ground(ground, Script::Flush, &command).await? {
-                reply if reply == ":0\r\n" => self.pause(1).await,
+                reply if reply == ":0\r\n" => self.shards.pause(1).await,
                 reply => return Ok(reply),
             }
         }
@@ -122,7 +122,7 @@ impl Engine {
             if self.read_at(at, &look).await? == ":0\r\n" || Instant::now() >= deadline {
                 break;
             }
-            self.pause(tries).await;
+            self.shards.pause(tries).await;
         }
         tokio::time::sleep(COURTESY).await;
         Ok(())

@@ -10,32 +10,32 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::Keyspace;
 use crate::resp::{Proto, Request, Value};
 use crate::topology::Mode;
-use crate::txn::engine::Engine;
 use crate::txn::outcome::ExecError;
 
-impl Engine {
+impl Keyspace {
     /// What `ask` learns from all shards while no slot changes its node. If slots keep changing for two seconds, its last answer.
     ///
     /// # Errors
     /// That of `ask`, or of a shard that does not answer.
     pub async fn between_handovers<T>(&self, ask: impl AsyncFn() -> Result<T, ExecError>) -> Result<T, ExecError> {
-        if self.upstreams.map().mode() != Mode::Cluster {
+        if self.shards.upstreams.map().mode() != Mode::Cluster {
             return ask().await;
         }
         let deadline = Instant::now() + WAIT_MAX;
         let (mut claims, mut tries) = (self.claims().await?, 0);
         while Instant::now() < deadline {
-            if slots(&claims).is_none_or(|slots| slots == self.upstreams.map().covered()) {
+            if slots(&claims).is_none_or(|slots| slots == self.shards.upstreams.map().covered()) {
                 let answer = ask().await?;
                 let before = std::mem::replace(&mut claims, self.claims().await?);
                 if before == claims || Instant::now() >= deadline {
                     return Ok(answer);
                 }
             } else {
-                self.topology.request_refresh();
-                self.pause(tries).await;
+                self.shards.topology.request_refresh();
+                self.shards.pause(tries).await;
                 (claims, tries) = (self.claims().await?, tries + 1);
             }
         }
@@ -44,7 +44,7 @@ impl Engine {
 
     /// Each primary's reply to [`OWN_SLOTS`].
     async fn claims(&self) -> Result<Vec<Bytes>, ExecError> {
-        self.every_shard(&Request::new(&["EVAL", OWN_SLOTS, "0"]), 0, Proto::Resp2).await
+        self.shards.every_shard(&Request::new(&["EVAL", OWN_SLOTS, "0"]), 0, Proto::Resp2).await
     }
 }
 

@@ -19,16 +19,16 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
+use super::Keyspace;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, elements};
 use crate::route::is_hidden;
 use crate::slot::Slot;
 use crate::topology::{Mode, ShardId};
-use crate::txn::engine::Engine;
+use crate::txn::one_phase;
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Batch, Participant, Script, State, TxnId, gate, internal_keys};
 use crate::txn::shards::target::{Attempt, Target};
-use crate::txn::{one_phase, recovery};
 
 /// A transaction that is prepared at a participant.
 pub(in crate::txn) type Standing = (Participant, TxnId);
@@ -43,20 +43,20 @@ pub(in crate::txn) struct Ground {
     prefixes: Vec<u8>,
 }
 
-impl Engine {
+impl Keyspace {
     /// Waits until every transaction is finished that is prepared now in database `db`, or anywhere if `db` is `None`.
     ///
     /// # Errors
     /// [`ExecError::LockWait`] if that takes too long, or the error of a shard that does not answer.
     pub async fn settle(&self, db: Option<u32>) -> Result<(), ExecError> {
-        let deadline = Instant::now() + self.config.lock_wait_timeout;
-        let looks = self.upstreams.map().ids().map(async |shard| {
+        let deadline = Instant::now() + self.shards.config.lock_wait_timeout;
+        let looks = self.shards.upstreams.map().ids().map(async |shard| {
             let Some(ground) = self.ground(shard, db) else { return Ok(Vec::new()) };
             let reply = self.call_ground(&ground, Script::Standing, &[]).await?;
             self.standing(&ground, &reply).await
         });
         let standing: Vec<Vec<Standing>> = try_join_all(looks).await?;
-        self.outlast(standing.concat(), deadline).await.inspect_err(|_| self.counts.count(Counter::LockTimeouts))
+        self.outlast(standing.concat(), deadline).await.inspect_err(|_| self.shards.counts.count(Counter::LockTimeouts))
     }
 
     /// INFO's keyspace section of each shard, without internal keys, for database `db` or for all. Transactions that were prepared before
@@ -65,8 +65,9 @@ impl Engine {
     /// # Errors
     /// As [`settle`](Self::settle).
     pub async fn keyspaces(&self, db: Option<u32>) -> Result<Vec<String>, ExecError> {
-        let deadline = Instant::now() + self.config.lock_wait_timeout;
-        let ask = || self.between_handovers(async || try_join_all(self.upstreams.map().ids().map(|shard| self.keyspace(shard, db))).await);
+        let deadline = Instant::now() + self.shards.config.lock_wait_timeout;
+        let ask =
+            || self.between_handovers(async || try_join_all(self.shards.upstreams.map().ids().map(|shard| self.keyspace(shard, db))).await);
         let (mut keyspaces, standing): (Vec<_>, Vec<_>) = ask().await?.into_iter().unzip();
         let standing = standing.concat();
         if !standing.is_empty() {
@@ -81,7 +82,7 @@ impl Engine {
     /// that neither a record nor the list of holds names. While there may be any, this counts again for a short time.
     async fn keyspace(&self, shard: ShardId, db: Option<u32>) -> Result<(String, Vec<Standing>), ExecError> {
         let Some(ground) = self.ground(shard, db) else { return Ok((String::new(), Vec::new())) };
-        let (end, mut tries) = (Instant::now() + self.config.lease / COUNTINGS_PER_LEASE, 0);
+        let (end, mut tries) = (Instant::now() + self.shards.config.lease / COUNTINGS_PER_LEASE, 0);
         loop {
             let reply = self.call_ground(&ground, Script::Keyspace, &[]).await?;
             let parts = elements(&reply).ok().flatten().unwrap_or_default();
@@ -89,21 +90,21 @@ impl Engine {
             if exact == ":1\r\n" || Instant::now() >= end {
                 let text = Value::parse(text).ok().and_then(|text| text.text().cloned()).ok_or(ExecError::Unreachable)?;
                 let mut text = String::from_utf8_lossy(&text).into_owned();
-                if self.upstreams.map().moves().has_copies {
+                if self.shards.upstreams.map().moves().has_copies {
                     text = Box::pin(self.without_copies(shard, &text)).await?;
                 }
                 return Ok((text, self.standing(&ground, found).await?));
             }
-            self.pause(tries).await;
+            self.shards.pause(tries).await;
             tries += 1;
         }
     }
 
     /// The `keyspace` section of `shard` without the copies of a reshard, as far as a database is small enough to list its keys.
     async fn without_copies(&self, shard: ShardId, keyspace: &str) -> Result<String, ExecError> {
-        let (map, mut text) = (self.upstreams.map(), keyspace.to_owned());
+        let (map, mut text) = (self.shards.upstreams.map(), keyspace.to_owned());
         for (db, count) in sizes(keyspace).filter(|(_, count)| *count <= LISTED_MAX) {
-            let names = Value::parse(&self.one_shard(shard, &Request::new(&["KEYS", "*"]), db, Proto::Resp2).await?);
+            let names = Value::parse(&self.shards.one_shard(shard, &Request::new(&["KEYS", "*"]), db, Proto::Resp2).await?);
             let Ok(Value::Array(names)) = names else { continue };
             let own = names.iter().filter_map(Value::text).filter(|name| !is_hidden(&map, shard, name)).count();
             text = text.replace(&format!("db{db}:keys={count},"), &format!("db{db}:keys={own},"));
@@ -113,7 +114,7 @@ impl Engine {
 
     /// The participants of `shard` in database `db`, or in all; `None` if it has none.
     pub(in crate::txn) fn ground(&self, shard: ShardId, db: Option<u32>) -> Option<Ground> {
-        let map = self.upstreams.map();
+        let map = self.shards.upstreams.map();
         let name = map.shard(shard)?.name.as_str().into();
         if map.mode() == Mode::Static {
             let first = Participant::Shard { name, db: db.unwrap_or(0) };
@@ -127,12 +128,12 @@ impl Engine {
 
     /// Runs `script` over all of `ground`, with `args` after the participants.
     pub(in crate::txn) async fn call_ground(&self, ground: &Ground, script: Script, args: &[&[u8]]) -> Result<Bytes, ExecError> {
-        let target: Target = self.target(&ground.first, None).ok_or(ExecError::Unreachable)?;
+        let target: Target = self.shards.target(&ground.first, None).ok_or(ExecError::Unreachable)?;
         let db = ground.db.map(|db| db.to_string()).unwrap_or_default();
         let args = [&[db.as_bytes(), &ground.prefixes], args].concat();
         let reply = target.eval(Proto::Resp2, script, &script.call(&NO_KEYS, &args)).await.map_err(|_| ExecError::Unreachable)?;
         if reply.starts_with(b"-READONLY") {
-            self.topology.request_refresh();
+            self.shards.topology.request_refresh();
             return Err(ExecError::Unreachable);
         }
         if reply.first() == Some(&b'-') { Err(ExecError::Refused(reply)) } else { Ok(reply) }
@@ -186,9 +187,9 @@ impl Engine {
                 break;
             }
             if tries % AGE_LOOKS == AGE_LOOKS - 1 && self.is_left(at, tid).await {
-                let _ = tokio::time::timeout_at(deadline, recovery::resolve(self, tid, at, Vec::new())).await;
+                let _ = tokio::time::timeout_at(deadline, self.waits.recovery.resolve(tid, at, Vec::new())).await;
             } else if tries > 0 {
-                self.pause(tries.min(PAUSE_DOUBLINGS_MAX)).await;
+                self.shards.pause(tries.min(PAUSE_DOUBLINGS_MAX)).await;
             }
         }
         Err(ExecError::LockWait)
@@ -196,18 +197,19 @@ impl Engine {
 
     /// Whether `tid` is prepared at `at` and its lease is over.
     async fn is_left(&self, at: &Participant, tid: TxnId) -> bool {
-        let record = self.inspect(tid, at).await.filter(|record| record.state == State::Prepared);
+        let record = self.waits.recovery.inspect(tid, at).await.filter(|record| record.state == State::Prepared);
         record.is_some_and(|record| record.staged.is_some_and(|staged| record.age_ms >= staged.lease_ms as i64))
     }
 
     /// The reply to `request`, which reads at `at`.
     pub(in crate::txn) async fn read_at(&self, at: &Participant, request: &Request) -> Result<Bytes, ExecError> {
         let batch = Batch { participant: at.clone(), keys: Vec::new(), commands: Vec::new() };
-        self.persist(&batch, async |target| match one_phase::unguarded(&target, Proto::Resp2, request, false).await {
-            Attempt::Done(error) if error.first() == Some(&b'-') => Attempt::Failed(ExecError::Refused(error)),
-            attempt => attempt,
-        })
-        .await
+        self.waits
+            .persist(&batch, async |target| match one_phase::unguarded(&target, Proto::Resp2, request, false).await {
+                Attempt::Done(error) if error.first() == Some(&b'-') => Attempt::Failed(ExecError::Refused(error)),
+                attempt => attempt,
+            })
+            .await
     }
 }
 

@@ -16,16 +16,16 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::Keyspace;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, error_reply};
 use crate::topology::{Mode, ShardId};
-use crate::txn::engine::Engine;
 use crate::txn::one_phase;
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::gate;
 use crate::txn::shards::target::Attempt;
 
-impl Engine {
+impl Keyspace {
     /// Carries out `request`, a SWAPDB, if one shard has all data, in its first `databases` databases.
     ///
     /// # Errors
@@ -37,17 +37,17 @@ impl Engine {
             if let Some(reply) = self.try_swap(shard, request, databases, proto).await? {
                 return Ok(reply);
             }
-            if start.elapsed() >= self.config.lock_wait_timeout {
+            if start.elapsed() >= self.shards.config.lock_wait_timeout {
                 break;
             }
-            self.pause(tries).await;
+            self.shards.pause(tries).await;
         }
-        self.counts.count(Counter::LockTimeouts);
+        self.shards.counts.count(Counter::LockTimeouts);
         Err(ExecError::LockWait)
     }
 
     fn only_shard(&self) -> Result<ShardId, ExecError> {
-        let map = self.upstreams.map();
+        let map = self.shards.upstreams.map();
         let refusal = match (map.mode(), map.ids().next()) {
             (Mode::Static, Some(only)) if map.ids().count() == 1 => return Ok(only),
             (Mode::Static, _) => error_reply::refused("swapdb", "all shards would have to swap at the same instant"),
@@ -58,8 +58,8 @@ impl Engine {
 
     /// The reply; `None` while a transaction is prepared.
     async fn try_swap(&self, shard: ShardId, request: &Request, databases: u16, proto: Proto) -> Result<Option<Bytes>, ExecError> {
-        let node = self.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
-        let mut leased = node.lease(0, proto, self.config.lock_wait_timeout).await.map_err(|_| ExecError::Unreachable)?;
+        let node = self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
+        let mut leased = node.lease(0, proto, self.shards.config.lock_wait_timeout).await.map_err(|_| ExecError::Unreachable)?;
         leased.set_watching(true);
         let seen = leased.call(&looks(databases)).await.map_err(|_| ExecError::Unreachable)?;
         if let Some(error) = seen.iter().find(|reply| reply.first() == Some(&b'-')) {

@@ -80,7 +80,7 @@ impl Shard {
     /// The step of a last agent (`txn/protocol/lua/decide.lua`), which is number `at` for its coordinator.
     pub(super) fn decide(&mut self, mutant: Option<Mutant>, transaction: usize, age: u8, at: usize) -> Event {
         if self.prepare(mutant, transaction, age, false) != prepare::Answer::Found(State::Prepared) {
-            return Event::Refused(at, Step::Prepare, Refusal::try_again());
+            return Event::Refused(at, Step::Prepare, Refusal::moving());
         }
         self.finish(transaction);
         Event::Prepare(at, prepare::Answer::Found(State::Committed(Some(Vec::new()))))

@@ -11,13 +11,13 @@ use bytes::Bytes;
 
 use crate::resp::{Proto, Request};
 use crate::route::Routed;
-use crate::txn::engine::Engine;
 use crate::txn::one_phase::{guarded_answer, lost, refused};
 use crate::txn::protocol::{Batch, LockKeys, Participant, Script, guarded};
+use crate::txn::shards::Shards;
 use crate::txn::shards::target::{Attempt, Redirect};
 use crate::upstream::UpstreamError;
 
-impl Engine {
+impl Shards {
     /// Carries out `batch`, which consists of `write`.
     pub(in crate::txn) async fn write_migrating(&self, write: &Routed, batch: &Batch, proto: Proto) -> Attempt<Vec<Bytes>> {
         let (at, keys) = (&batch.participant, write.key_names().collect::<Vec<_>>());

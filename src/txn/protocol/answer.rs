@@ -55,6 +55,8 @@ pub enum Refused {
     Ask,
     /// The server cannot do it now, but will be able to later.
     Later,
+    /// The slot moves key by key, or the shard gets another primary: a later attempt finds it.
+    Moving,
     /// A weft of another version wrote the record, and this one does not understand it: leave it alone.
     Foreign,
     /// Any other error of a server.
@@ -71,7 +73,7 @@ impl Refused {
 
     /// Whether the same request may succeed a moment later, or at another node.
     pub fn is_passing(self) -> bool {
-        matches!(self, Self::NoScript | Self::Moved | Self::Ask | Self::Later)
+        matches!(self, Self::NoScript | Self::Moved | Self::Ask | Self::Later | Self::Moving)
     }
 }
 
@@ -82,9 +84,9 @@ impl Refusal {
         Self { kind, text }
     }
 
-    /// A step that changed nothing, and may succeed at the next attempt.
-    pub(in crate::txn) fn try_again() -> Self {
-        Self { kind: Refused::Later, text: Bytes::from_static(b"TRYAGAIN") }
+    /// A step that changed nothing, because its participant is not where it was sent. No client sees this.
+    pub(in crate::txn) fn moving() -> Self {
+        Self { kind: Refused::Moving, text: Bytes::new() }
     }
 
     /// A reply that is not an answer.
@@ -111,10 +113,10 @@ const CODES: [(&str, Refused); 14] = [
     ("NOSCRIPT", Refused::NoScript),
     ("MOVED", Refused::Moved),
     ("ASK", Refused::Ask),
-    ("TRYAGAIN", Refused::Later),
+    ("TRYAGAIN", Refused::Moving),
     ("CLUSTERDOWN", Refused::Later),
     ("MASTERDOWN", Refused::Later),
-    ("READONLY", Refused::Later),
+    ("READONLY", Refused::Moving),
     ("LOADING", Refused::Later),
     ("BUSY", Refused::Later),
     ("OOM", Refused::Later),
@@ -195,7 +197,7 @@ mod tests {
         assert_eq!(refused(b"-MOVED 3999 127.0.0.1:6381\r\n"), Some(Refused::Moved));
         assert_eq!(refused(b"-ASK 3999 127.0.0.1:6381\r\n"), Some(Refused::Ask));
         assert_eq!(refused(b"-OOM allow-oom flag is not set on the script\r\n"), Some(Refused::Later));
-        assert_eq!(refused(b"-READONLY\r\n"), Some(Refused::Later));
+        assert_eq!(refused(b"-READONLY\r\n"), Some(Refused::Moving));
         assert_eq!(refused(b"-WEFTFORMAT 2\r\n"), Some(Refused::Foreign));
         assert_eq!(refused(b"!11\r\nERR a\r\nb  c\r\n"), Some(Refused::Error));
         for malformed in [&b"+OK\r\n"[..], b":1\r\n", b"*0\r\n", b"*-1\r\n", b"_\r\n", b"*1\r\n:1\r\n", b"", b"*1\r\n"] {

@@ -131,9 +131,6 @@ pub(in crate::txn) const IN_THE_WAY: &[u8] = b":0\r\n";
 /// The maximum number of steps in a bundle. Other clients of the shard wait until its script has ended.
 pub(in crate::txn) const STEPS_MAX: usize = 32;
 
-/// With fewer participants, a shard seldom has two of them.
-pub(in crate::txn) const MEMBERS_MIN: usize = 4;
-
 const KEYS_MAX: usize = 64;
 const BYTES_MAX: usize = 4 * 1024;
 

@@ -23,6 +23,9 @@ pub struct Part {
     pub absent: Vec<Bytes>,
 }
 
+/// What each participant has to do.
+pub type Parts = BTreeMap<Place, Part>;
+
 impl Part {
     /// Adds `command`, which has `position` in the transaction.
     #[inline]
@@ -148,6 +151,13 @@ pub(super) fn kind(routed: &Routed, proto: Proto) -> Kind {
         _ if std::ptr::eq(routed.spec, &command::RESTORE_THOUGH_FULL) => Kind::Lean,
         _ => Kind::Plain,
     }
+}
+
+/// Replies in the order of their commands.
+pub fn in_order(count: usize, replies: impl Iterator<Item = (usize, Bytes)>) -> Vec<Bytes> {
+    let mut ordered = vec![Bytes::new(); count];
+    replies.for_each(|(position, reply)| ordered[position] = reply);
+    ordered
 }
 
 #[cfg(test)]

@@ -15,13 +15,12 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
 
+use super::Recovery;
 use super::scan::{FoundKey, Walk};
 use crate::resp::{Proto, Value, elements};
 use crate::topology::ShardId;
-use crate::txn::engine::Engine;
 use crate::txn::protocol::fence::{self, Record};
 use crate::txn::protocol::{Participant, Refusal, Script, State, TxnId, internal_keys, part};
-use crate::txn::recovery;
 use crate::txn::state::Verdict;
 
 /// The transactions whose records were found.
@@ -112,11 +111,11 @@ impl TxnView {
     }
 }
 
-impl Engine {
+impl Recovery {
     /// The `count` oldest transactions that have a record and started at least `least_age` ago.
     pub async fn overview(&self, count: usize, least_age: Duration) -> Overview {
         let oldest = RefCell::new(Oldest { count, left_out: false, found: BTreeMap::new() });
-        let newest_ms = self.unix_ms().saturating_sub(least_age.as_millis() as u64);
+        let newest_ms = self.shards.unix_ms().saturating_sub(least_age.as_millis() as u64);
         let look = |shard: ShardId| {
             self.walk(shard, RECORDS, Duration::ZERO, async |met| {
                 let records = met.into_iter().filter_map(|FoundKey { key, at }| Some((internal_keys::tid_of(&key)?, at)));
@@ -124,7 +123,7 @@ impl Engine {
                 Walk::On
             })
         };
-        let looks = join_all(self.upstreams.map().ids().map(look));
+        let looks = join_all(self.shards.upstreams.map().ids().map(look));
         let looked = tokio::time::timeout(LOOK_TIME_MAX, looks).await;
         let Oldest { left_out, found, .. } = oldest.into_inner();
         let complete = !left_out && looked.is_ok_and(|shards| shards.iter().all(Option::is_some));
@@ -139,14 +138,14 @@ impl Engine {
     }
 
     /// Resolves `tid`, even if its coordinator is still at work.
-    pub async fn resolve(&self, tid: TxnId) -> Resolution {
+    pub async fn resolve_on_request(&self, tid: TxnId) -> Resolution {
         let Some(sighting) = self.sighting(tid).await else { return Resolution::Unknown };
         let staged = |standing: &&ParticipantView| standing.found.as_ref().is_some_and(|found| found.record.staged.is_some());
         let Some(home) = sighting.standings.iter().find(staged) else {
             // There are only tombstones, so there is nothing to finish.
             return Resolution::Aborted;
         };
-        let Some(resolving) = recovery::begin(self, tid, &home.participant, Vec::new()) else { return Resolution::Unresolved };
+        let Some(resolving) = self.begin(tid, &home.participant, Vec::new()) else { return Resolution::Unresolved };
         match resolving.ended.await {
             Ok(Verdict::Committed) => Resolution::Committed,
             Ok(Verdict::Aborted) => Resolution::Aborted,
@@ -170,7 +169,7 @@ impl Engine {
                 self.walk(shard, pattern, Duration::ZERO, visit).await
             }
         };
-        let mut looks: FuturesUnordered<_> = self.upstreams.map().ids().map(look).collect();
+        let mut looks: FuturesUnordered<_> = self.shards.upstreams.map().ids().map(look).collect();
         let _ = tokio::time::timeout(LOOK_TIME_MAX, async { while looks.next().await.is_some() {} }).await;
         found.take()
     }
@@ -183,15 +182,15 @@ impl Engine {
         let others = others.iter().filter(|at| !homes.contains(at));
         standings.extend(join_all(others.map(|at| self.stand(tid, at))).await);
         standings.sort_by(|one, other| one.participant.cmp(&other.participant));
-        TxnView { tid, age_ms: self.unix_ms().saturating_sub(tid.start_ms), standings }
+        TxnView { tid, age_ms: self.shards.unix_ms().saturating_sub(tid.start_ms), standings }
     }
 
     async fn stand(&self, tid: TxnId, at: &Participant) -> ParticipantView {
-        let map = self.upstreams.map();
+        let map = self.shards.upstreams.map();
         let shard = part::place(&map, at).and_then(|place| map.shard(place.shard));
         let found = async {
             let request = Script::Show.call(&[internal_keys::record(at, tid)], &NO_ARGS);
-            let reply = self.target(at, None)?.eval(Proto::Resp2, Script::Show, &request).await.ok()?;
+            let reply = self.shards.target(at, None)?.eval(Proto::Resp2, Script::Show, &request).await.ok()?;
             answer(&reply).ok()
         };
         ParticipantView {

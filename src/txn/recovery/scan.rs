@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::Recovery;
 use crate::resp::{Proto, Request, Value};
 use crate::slot::Slot;
 use crate::topology::{Mode, ShardId};
-use crate::txn::engine::Engine;
 use crate::txn::protocol::Participant;
 use crate::upstream::{self, Node};
 
@@ -20,7 +20,7 @@ pub(super) struct FoundKey {
     pub(in crate::txn) at: Participant,
 }
 
-impl Engine {
+impl Recovery {
     /// Calls `visit` with the internal keys on the primary of `shard` that match `pattern`, page by page with `pause` between two, until it
     /// returns [`Walk::Enough`]. `None` if the shard does not answer.
     pub(super) async fn walk(
@@ -30,8 +30,8 @@ impl Engine {
         pause: Duration,
         mut visit: impl AsyncFnMut(Vec<FoundKey>) -> Walk,
     ) -> Option<()> {
-        let node = self.upstreams.primary(shard)?;
-        let map = self.upstreams.map();
+        let node = self.shards.upstreams.primary(shard)?;
+        let map = self.shards.upstreams.map();
         for db in databases(&ask(&node, 0, &Request::new(&["INFO", "keyspace"])).await?) {
             let participant = |key: &[u8]| match map.mode() {
                 Mode::Cluster => Some(Participant::Slot(Slot::of(key), db)),

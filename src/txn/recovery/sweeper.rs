@@ -22,24 +22,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
+use super::Recovery;
 use super::scan::{self, FoundKey, Walk};
 use crate::config::SweepConfig;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value};
 use crate::topology::ShardId;
-use crate::txn::engine::Engine;
 use crate::txn::protocol::fence::{self, Record};
 use crate::txn::protocol::forget::{self, Age};
 use crate::txn::protocol::{KeyLock, LockMode, Participant, Script, State, TxnId, commit, internal_keys, unlock};
-use crate::txn::recovery;
 
-impl Engine {
+impl Recovery {
     /// Sweeps round after round, for ever.
     pub async fn sweep(&self, config: &SweepConfig) {
         loop {
             // Random, so that proxies do not sweep in step.
             tokio::time::sleep(config.interval.mul_f64(0.5 + fastrand::f64())).await;
-            let shards: Vec<ShardId> = self.upstreams.map().ids().collect();
+            let shards: Vec<ShardId> = self.shards.upstreams.map().ids().collect();
             join_all(shards.into_iter().map(|shard| self.sweep_shard(config, shard))).await;
         }
     }
@@ -73,12 +72,12 @@ impl Engine {
             LockMode::Shared => Request::new(&[&b"HKEYS"[..], key]),
             LockMode::Exclusive | LockMode::ExclusiveAbsent => Request::new(&[&b"GET"[..], key]),
         };
-        let reply = self.target(at, None)?.call(Proto::Resp2, &[question]).await.ok()?.pop()?;
+        let reply = self.shards.target(at, None)?.call(Proto::Resp2, &[question]).await.ok()?.pop()?;
         let reply = Value::parse(&reply).ok()?;
         for holder in reply.items().unwrap_or(std::slice::from_ref(&reply)).iter().filter_map(Value::text) {
             let tid: Option<TxnId> = std::str::from_utf8(holder).ok()?.split(' ').next()?.parse().ok();
             if let Some(tid) = tid.filter(|tid| self.is_older(*tid, config.prepared_age)) {
-                recovery::resolve(self, tid, at, vec![lock.clone()]).await;
+                self.resolve(tid, at, vec![lock.clone()]).await;
             }
         }
         Some(())
@@ -86,7 +85,7 @@ impl Engine {
 
     /// Deletes the copy of a proxy that has died.
     async fn tend_copy(&self, config: &SweepConfig, copy: &Bytes, at: &Participant) -> Option<()> {
-        let target = self.target(at, None)?;
+        let target = self.shards.target(at, None)?;
         let reply = target.call(Proto::Resp2, &[Request::new(&[&b"OBJECT"[..], b"IDLETIME", copy])]).await.ok()?.pop()?;
         // A server that evicts by frequency of use does not know the idle time.
         let idle = Value::parse(&reply).ok()?.integer()?;
@@ -98,7 +97,7 @@ impl Engine {
 
     /// Unlocks the old transactions that the command `list` names. A proxy may have died between a refused prepare and the next step.
     async fn tend_holders(&self, config: &SweepConfig, list: [&[u8]; 2], at: &Participant) -> Option<()> {
-        let target = self.target(at, None)?;
+        let target = self.shards.target(at, None)?;
         let reply = target.call(Proto::Resp2, &[Request::new(&list)]).await.ok()?.pop()?;
         for member in Value::parse(&reply).ok()?.items()?.iter().filter_map(Value::text) {
             let tid: Option<TxnId> = std::str::from_utf8(member).ok().and_then(|text| text.parse().ok());
@@ -115,7 +114,7 @@ impl Engine {
         let mut cursor = Bytes::from_static(b"0");
         loop {
             let scan = Request::new(&[&b"SSCAN"[..], ledger, &cursor, b"COUNT", b"500"]);
-            let page = self.target(at, None)?.call(Proto::Resp2, &[scan]).await.ok()?.pop()?;
+            let page = self.shards.target(at, None)?.call(Proto::Resp2, &[scan]).await.ok()?.pop()?;
             let page = Value::parse(&page).ok()?;
             let [next, members] = page.items()? else { return None };
             for member in members.items()?.iter().filter_map(Value::text) {
@@ -124,7 +123,7 @@ impl Engine {
                     && self.inspect(tid, at).await?.state == State::Gone
                 {
                     let remove = Request::new(&[&b"SREM"[..], ledger, member]);
-                    self.target(at, None)?.call(Proto::Resp2, &[remove]).await.ok()?;
+                    self.shards.target(at, None)?.call(Proto::Resp2, &[remove]).await.ok()?;
                 }
             }
             cursor = next.text()?.clone();
@@ -137,7 +136,7 @@ impl Engine {
 
     /// Whether `tid` may have been prepared `age` ago.
     fn is_older(&self, tid: TxnId, age: Duration) -> bool {
-        self.unix_ms() >= tid.start_ms.saturating_add(age.as_millis() as u64)
+        self.shards.unix_ms() >= tid.start_ms.saturating_add(age.as_millis() as u64)
     }
 
     /// Resolves or deletes the record of `tid` at `at`, if it is old enough.
@@ -150,7 +149,7 @@ impl Engine {
         let age = Duration::from_millis(record.age_ms.try_into().ok()?);
         match &record.state {
             State::Prepared if age >= config.prepared_age => {
-                recovery::resolve(self, tid, at, Vec::new()).await;
+                self.resolve(tid, at, Vec::new()).await;
             }
             State::Committed(_) if age >= config.committed_age && self.is_over(tid, at, &record).await? => {
                 self.forget_old(tid, at, Age::OldCommitted(config.committed_age)).await;
@@ -158,7 +157,7 @@ impl Engine {
             State::Aborted if age >= config.aborted_age => self.forget_old(tid, at, Age::OldTombstone(config.aborted_age)).await,
             // A weft version without a ledger may have closed this record.
             State::Committed(_) | State::Aborted => {
-                self.target(at, None)?.call(Proto::Resp2, &[commit::listing(tid, at)]).await.ok()?;
+                self.shards.target(at, None)?.call(Proto::Resp2, &[commit::listing(tid, at)]).await.ok()?;
             }
             State::Prepared | State::Gone => {}
         }
@@ -168,11 +167,11 @@ impl Engine {
     /// Whether no participant of `tid`, which is committed at `home`, is still prepared. If one is, this resolves the transaction.
     async fn is_over(&self, tid: TxnId, home: &Participant, record: &Record) -> Option<bool> {
         // A shard has finished all of its transactions before it was removed.
-        let removed = self.topology.register().map(|register| register.layout().removed.clone()).unwrap_or_default();
+        let removed = self.shards.topology.register().map(|register| register.layout().removed.clone()).unwrap_or_default();
         let is_removed = |at: &Participant| matches!(at, Participant::Shard { name, .. } if removed.iter().any(|gone| **gone == **name));
         for participant in record.staged.as_ref()?.participants.iter().filter(|at| *at != home && !is_removed(at)) {
             if self.inspect(tid, participant).await?.state == State::Prepared {
-                recovery::resolve(self, tid, home, Vec::new()).await;
+                self.resolve(tid, home, Vec::new()).await;
                 return Some(false);
             }
         }
@@ -180,17 +179,17 @@ impl Engine {
     }
 
     pub(in crate::txn) async fn inspect(&self, tid: TxnId, at: &Participant) -> Option<Record> {
-        let target = self.target(at, None)?;
+        let target = self.shards.target(at, None)?;
         let reply = target.eval(Proto::Resp2, Script::Inspect, &fence::inspect(tid, at)).await.ok()?;
         fence::answer(&reply).ok()
     }
 
     async fn forget_old(&self, tid: TxnId, at: &Participant, age: Age) {
-        let Some(target) = self.target(at, None) else { return };
+        let Some(target) = self.shards.target(at, None) else { return };
         // The next round finds what is not deleted now.
         let reply = target.eval(Proto::Resp2, Script::Forget, &forget::request(&[tid], at, age)).await;
         let counter = if matches!(age, Age::OldTombstone(_)) { Counter::SweptAborted } else { Counter::SweptCommitted };
-        self.counts.add(counter, reply.ok().and_then(|reply| forget::answer(&reply).ok()).unwrap_or(0));
+        self.shards.counts.add(counter, reply.ok().and_then(|reply| forget::answer(&reply).ok()).unwrap_or(0));
     }
 }
 

@@ -42,11 +42,11 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::future::join_all;
 
+use super::Shards;
 use crate::config::{WaitConfig, WaitFsync};
 use crate::metrics::Counter;
 use crate::resp::{Request, Value, error_reply};
 use crate::route::Place;
-use crate::txn::engine::Engine;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Participant, internal_keys, part};
@@ -63,7 +63,7 @@ pub(in crate::txn) enum Confirmation {
     Lost,
 }
 
-impl Engine {
+impl Shards {
     /// Waits until replicas have what `node` has answered until now. `participant` is any participant of that node.
     pub(in crate::txn) async fn confirm(&self, node: &Rc<Node>, participant: &Participant) -> Confirmation {
         let wait = self.config.wait;

@@ -1,19 +1,18 @@
-//! Retries where they are safe: for locks that are held, slots that move, and scripts that a shard has forgotten.
+//! Where a request for a participant goes, and what follows a redirect.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
+use super::Shards;
 use crate::metrics::Counter;
 use crate::resp::{Frame, Proto};
 use crate::route::Place;
-use crate::txn::engine::Engine;
 use crate::txn::outcome::ExecError;
 pub use crate::txn::protocol::path::Redirect;
-use crate::txn::protocol::{Batch, Locked, Participant, Script, gate, part, scriptless};
+use crate::txn::protocol::{Locked, Participant, Script, gate, part, scriptless};
 use crate::upstream::{
     ConnIndex, Leased, Node, ServerRun, StepBatcher, UpstreamError, WriteBatcher, call_dedicated, call_noting, needs_own_conn,
 };
@@ -132,60 +131,7 @@ impl Target {
 
 static ASKING: Bytes = Bytes::from_static(b"*1\r\n$6\r\nASKING\r\n");
 
-impl Engine {
-    /// Retries `attempt` at the participant of `batch` until it succeeds or fails for good, for at most `lock_wait_timeout`. An attempt
-    /// must have had no effect unless it returns [`Attempt::Done`].
-    ///
-    /// # Errors
-    /// The error of the last attempt, [`ExecError::LockWait`] or [`ExecError::Unreachable`] at the time-out.
-    pub(in crate::txn) async fn persist<T>(
-        &self,
-        batch: &Batch,
-        mut attempt: impl AsyncFnMut(Target) -> Attempt<T>,
-    ) -> Result<T, ExecError> {
-        let start = Instant::now();
-        let mut latched = None;
-        let mut ask = None;
-        let mut tries = 0;
-        loop {
-            let target = self.target(&batch.participant, ask.take());
-            let node = target.as_ref().map(|target| Rc::clone(target.node()));
-            let error = match target {
-                Some(target) => attempt(target).await,
-                None => Attempt::Redirected(Redirect::Refresh),
-            };
-            let error = match error {
-                Attempt::Done(value) => return Ok(value),
-                // Nothing was sent, and the shard may have another server.
-                Attempt::Failed(ExecError::Unreachable) if node.as_ref().is_some_and(|node| node.is_closed()) => {
-                    Box::pin(self.follow(Redirect::TryAgain, tries)).await;
-                    ExecError::Unreachable
-                }
-                Attempt::Failed(error) => return Err(error),
-                Attempt::Locked(locked) => {
-                    // Resolving the owner may take longer, when a shard is unreachable: the next transaction that meets the lock continues
-                    // it.
-                    let deadline = start + self.config.lock_wait_timeout;
-                    let wait = Box::pin(self.wait_in_queue(batch, locked, tries, &mut latched));
-                    let _ = tokio::time::timeout_at(deadline, wait).await;
-                    ExecError::LockWait
-                }
-                Attempt::Redirected(redirect) => {
-                    latched = None;
-                    ask = Box::pin(self.follow(redirect, tries)).await;
-                    ExecError::Unreachable
-                }
-            };
-            tries += 1;
-            if start.elapsed() >= self.config.lock_wait_timeout {
-                if error == ExecError::LockWait {
-                    self.counts.count(Counter::LockTimeouts);
-                }
-                return Err(error);
-            }
-        }
-    }
-
+impl Shards {
     /// Where a request for `participant` goes now; `None` while no node serves it.
     pub(in crate::txn) fn target(&self, participant: &Participant, ask: Option<Rc<Node>>) -> Option<Target> {
         let place = part::place(&self.upstreams.map(), participant)?;

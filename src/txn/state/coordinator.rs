@@ -198,7 +198,7 @@ impl Coordinator {
             (Step::Prepare, Refused::NoScript | Refused::Moved | Refused::Ask) if self.phase != Phase::Voting => {
                 self.stands(at, Stand::Nothing);
             }
-            (Step::Prepare, Refused::Later) => self.no(at, Reason::Refused(refusal)),
+            (Step::Prepare, Refused::Later | Refused::Moving) => self.no(at, Reason::Refused(refusal)),
             // A script that stopped half way also answers an error: only a fence tells what is there.
             (Step::Prepare, Refused::Error | Refused::Malformed) => {
                 self.members[at].refusal = Some(Box::new(refusal));

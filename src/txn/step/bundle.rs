@@ -14,13 +14,15 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::{ParticipantDriver, unreachable};
+use crate::metrics::Counter;
 use crate::resp::elements;
 use crate::route::{Place, Site};
 use crate::topology::SlotMap;
-use crate::txn::engine::Engine;
 use crate::txn::failpoint::{self, Deed, Moment};
+use crate::txn::plan::{Commit, Prepare};
 use crate::txn::protocol::bundle::{self, DONE, Requires};
-use crate::txn::protocol::{Batch, Command, LockMode, Script, State, Step, Terms, memory, part, prepare};
+use crate::txn::protocol::{Batch, Command, Script, State, Step, Terms, memory, part, prepare};
+use crate::txn::shards::Shards;
 use crate::txn::shards::durable::Confirmation;
 use crate::txn::shards::target::Target;
 use crate::txn::state::{Event, Order};
@@ -37,32 +39,32 @@ pub(in crate::txn) enum StepResult {
 impl ParticipantDriver {
     /// The site where `step` can join a bundle; `None` if it must be sent alone.
     pub(in crate::txn) fn bundles_at(&self, map: &SlotMap, step: Step) -> Option<Site> {
-        let batch = &self.batch;
-        let is_usual = match step {
-            Step::Prepare => {
-                let has_watch = self.renewable.is_some() || self.watching.borrow().is_some();
-                !has_watch && batch.keys.iter().all(|lock| lock.mode != LockMode::ExclusiveAbsent)
-            }
-            Step::Commit => !batch.is_native(),
-            // Abort renews the watches of a client that watches keys here.
-            Step::Abort => self.renewable.is_none(),
+        self.is_bundled(step).then(|| part::place(map, &self.batch.participant))?.map(Place::site)
+    }
+
+    /// Whether its plan puts `step` into a bundle.
+    fn is_bundled(&self, step: Step) -> bool {
+        let plan = self.plan.get();
+        match step {
+            Step::Prepare => plan.prepare == Prepare::Bundled,
+            Step::Commit => plan.commit == Commit::Bundled,
+            Step::Abort => plan.bundles_abort,
             Step::Reapply | Step::Fence | Step::Inspect | Step::Unlock => false,
-        };
-        (is_usual && !self.is_last_agent() && bundle::fits(batch)).then(|| part::place(map, &batch.participant))?.map(Place::site)
+        }
     }
 
     /// The event for the `answer` to `step`; `None` if the participant was left out.
-    fn read(&self, engine: &Engine, at: usize, step: Step, answer: &Bytes) -> Option<Event> {
+    fn read(&self, shards: &Shards, at: usize, step: Step, answer: &Bytes) -> Option<Event> {
         match step {
             Step::Prepare => (answer == DONE).then_some(Event::Prepare(at, prepare::Answer::Found(State::Prepared))),
             Step::Abort => (answer == DONE).then_some(Event::Abort(at, State::Gone)),
             _ if answer == DONE => {
-                engine.counts.count_joined(Command::joined_as_one(&self.batch.commands));
+                shards.counts.count_joined(Command::joined_as_one(&self.batch.commands));
                 Some(Event::Commit(at, State::Committed(Some(vec![Bytes::from_static(b"+OK\r\n"); self.batch.commands.len()]))))
             }
             _ => {
                 let replies = elements(answer).ok()??;
-                engine.counts.count_joined(Command::joined(&self.batch.commands));
+                shards.counts.count_joined(Command::joined(&self.batch.commands));
                 Some(Event::Commit(at, State::Committed(Some(replies)).restored(&self.batch.commands)))
             }
         }
@@ -76,14 +78,16 @@ type Member<'a> = (usize, &'a ParticipantDriver, Cow<'a, Terms>);
 ///
 /// If `order` is [`Order::Ordered`], a participant is prepared only if all before it are. Then the results end where a participant was left
 /// out, because the next question of the attempt is about that one.
-pub(in crate::txn) async fn send(engine: &Engine, step: Step, order: Order, members: &[Member<'_>]) -> Vec<StepResult> {
+pub(in crate::txn) async fn send(shards: &Shards, step: Step, order: Order, members: &[Member<'_>]) -> Vec<StepResult> {
     let Some((_, first, _)) = members.first() else { return Vec::new() };
+    assert!(members.iter().all(|(_, member, _)| member.is_bundled(step)), "a bundle's script knows neither watches nor native commands");
+    assert!(members.iter().all(|(_, member, _)| member.role.is_held() == first.role.is_held()), "a transaction holds all its keys or none");
     members.iter().for_each(|_| failpoint::hit(Moment::Before(Deed::Step(step))));
-    let map = engine.upstreams.map();
+    let map = shards.upstreams.map();
     let in_order = step == Step::Prepare && order == Order::Ordered;
-    let target = engine.target(&first.batch.participant, None);
+    let target = shards.target(&first.batch.participant, None);
     let answers = match &target {
-        Some(target) => match call(engine, target, step, in_order, members).await {
+        Some(target) => match call(shards, target, step, in_order, members).await {
             // The shard has another server, which each step finds alone.
             Err(UpstreamError::NotSent) if target.node().is_closed() => Ok(Vec::new()),
             answers => answers,
@@ -93,7 +97,7 @@ pub(in crate::txn) async fn send(engine: &Engine, step: Step, order: Order, memb
     members.iter().for_each(|_| failpoint::hit(Moment::After(Deed::Step(step))));
     // One question is enough for all: they are at the same node.
     let confirmation = match &target {
-        Some(target) if step == Step::Prepare && answers.is_ok() => engine.confirm(target.node(), &first.batch.participant).await,
+        Some(target) if step == Step::Prepare && answers.is_ok() => shards.confirm(target.node(), &first.batch.participant).await,
         _ => Confirmation::Enough,
     };
     let mut results = Vec::with_capacity(members.len());
@@ -103,7 +107,7 @@ pub(in crate::txn) async fn send(engine: &Engine, step: Step, order: Order, memb
             member.run.replace(target.run());
         }
         let event = match &answers {
-            Ok(answers) => match answers.get(index).and_then(|answer| member.read(engine, *at, step, answer)) {
+            Ok(answers) => match answers.get(index).and_then(|answer| member.read(shards, *at, step, answer)) {
                 Some(_) if confirmation == Confirmation::Lost => Event::Lost(*at, step),
                 Some(event) => event,
                 None if in_order && index > 0 => break,
@@ -118,6 +122,11 @@ pub(in crate::txn) async fn send(engine: &Engine, step: Step, order: Order, memb
         if step == Step::Prepare {
             member.unconfirmed.set(confirmation != Confirmation::Enough);
         }
+        match event {
+            Event::Prepare(..) => shards.counts.count(Counter::PrepareBundled),
+            Event::Commit(..) => shards.counts.count(Counter::CommitBundled),
+            _ => {}
+        }
         member.note_doubt(step, &event, Rc::clone(&map));
         results.push(StepResult::Event(event));
     }
@@ -125,19 +134,18 @@ pub(in crate::txn) async fn send(engine: &Engine, step: Step, order: Order, memb
 }
 
 /// Calls the script, and returns its answer for each of `members`; none if the server refused to run it.
-async fn call(engine: &Engine, target: &Target, step: Step, in_order: bool, members: &[Member<'_>]) -> Result<Vec<Bytes>, UpstreamError> {
+async fn call(shards: &Shards, target: &Target, step: Step, in_order: bool, members: &[Member<'_>]) -> Result<Vec<Bytes>, UpstreamError> {
     let Some((_, first, terms)) = members.first() else { return Ok(Vec::new()) };
     let (batches, each): (Vec<&Batch>, Vec<&Terms>) = members.iter().map(|(_, member, terms)| (&member.batch, &**terms)).unzip();
-    // A transaction holds its keys at all participants or at none.
     let requires = match () {
-        () if first.is_held => Requires::Held,
+        () if first.role.is_held() => Requires::Held,
         () if in_order => Requires::Order,
         () => Requires::Free,
     };
     let request = |script| match script {
         Script::Commits => bundle::commits(terms, &batches),
         Script::Aborts => bundle::releases(script, terms.tid, &batches),
-        _ => bundle::prepares(script, &batches, &each, &first.run_id(engine), requires),
+        _ => bundle::prepares(script, &batches, &each, &first.run_id(shards), requires),
     };
     let mut script = match step {
         Step::Prepare => Script::Prepares,

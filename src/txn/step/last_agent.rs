@@ -17,23 +17,27 @@
 
 use std::rc::Rc;
 
+use super::Role;
 use super::{ParticipantDriver, unreachable};
+use crate::metrics::Counter;
 use crate::route::Site;
-use crate::txn::coordinator::Parts;
-use crate::txn::engine::Engine;
+use crate::txn::plan::Facts;
+use crate::txn::policy::Policy;
+use crate::txn::protocol::part::Parts;
 use crate::txn::protocol::{Batch, Command, Kind, Refusal, Script, State, Step, Terms, bundle, prepare};
+use crate::txn::shards::Shards;
 use crate::txn::state::Event;
 use crate::upstream::UpstreamError;
 
 /// The node that is to be the last agent of `parts`, if any. It is that of the last command, so that the nodes take turns.
-pub(in crate::txn) fn choose(engine: &Engine, parts: &Parts) -> Option<Site> {
+pub(in crate::txn) fn choose(shards: &Shards, parts: &Parts) -> Option<Site> {
     let (last, _) = parts.iter().max_by_key(|(_, part)| part.commands.last().map(|(position, _)| *position))?;
     let slots = parts.keys().filter(|place| place.site() == last.site() && place.slot.is_some()).count();
-    (slots >= SLOTS_MIN && engine.config.wait.is_off()).then_some(last.site())
+    (Policy::has_last_agent(slots) && shards.config.wait.is_off()).then_some(last.site())
 }
 
 /// The slots of a node that commit in one step.
-pub(super) struct LastAgent {
+pub(in crate::txn) struct LastAgent {
     site: Site,
     /// Their keys. The participant's own batch has the commands of all.
     slots: Vec<Batch>,
@@ -47,39 +51,38 @@ impl ParticipantDriver {
         let mut commands = Vec::with_capacity(slots.iter().map(|slot| slot.commands.len()).sum());
         commands.extend(slots.iter_mut().flat_map(|slot| slot.commands.drain(..)).map(apart));
         let batch = Batch { participant: slots.first()?.participant.clone(), keys: Vec::new(), commands };
-        Some(Self { agent: Some(Box::new(LastAgent { site, slots })), ..Self::new(batch) })
+        assert!(!batch.is_native(), "a last agent runs its commands in a script");
+        Some(Self::planned(batch, Role::LastAgent(Box::new(LastAgent { site, slots })), Facts::default()))
     }
 
     /// Whether its prepare commits it.
     pub(in crate::txn) fn is_last_agent(&self) -> bool {
-        self.agent.is_some()
+        self.agent_of().is_some()
     }
 
     /// The site whose slots it carries out, if it is a last agent.
     pub(in crate::txn) fn agent_of(&self) -> Option<Site> {
-        self.agent.as_ref().map(|agent| agent.site)
+        if let Role::LastAgent(agent) = &self.role { Some(agent.site) } else { None }
     }
 
     /// Prepare and commit in one step.
-    pub(super) async fn decide(&self, engine: &Engine, terms: &Terms, at: usize, agent: &LastAgent) -> Result<Event, Event> {
-        let target = engine.target(&self.batch.participant, None).ok_or_else(|| unreachable(at, Step::Prepare))?;
+    pub(super) async fn decide(&self, shards: &Shards, terms: &Terms, at: usize, agent: &LastAgent) -> Result<Event, Event> {
+        let target = shards.target(&self.batch.participant, None).ok_or_else(|| unreachable(at, Step::Prepare))?;
         self.reached.replace(Some(Rc::clone(target.node())));
-        let request = bundle::decide(terms, &agent.slots, &self.batch, &self.run_id(engine));
+        let request = bundle::decide(terms, &agent.slots, &self.batch, &self.run_id(shards));
         let result = target.eval(terms.proto, Script::Decide, &request).await;
         self.run.replace(target.run());
         match result {
             Ok(reply) if reply != bundle::IN_THE_WAY && !bundle::has_not_run(Script::Decide, &reply) => match prepare::answer(&reply) {
                 Ok(prepare::Answer::Found(state @ State::Committed(_))) => {
+                    shards.counts.count(Counter::CommitWithPrepare);
                     Ok(Event::Prepare(at, prepare::Answer::Found(state.restored(&self.batch.commands))))
                 }
                 _ => Err(Event::Lost(at, Step::Prepare)),
             },
             Err(UpstreamError::MaybeApplied) => Err(Event::Lost(at, Step::Prepare)),
             // Each member finds the reason when it finally runs alone.
-            Ok(_) | Err(UpstreamError::NotSent) => Err(Event::Refused(at, Step::Prepare, Refusal::try_again())),
+            Ok(_) | Err(UpstreamError::NotSent) => Err(Event::Refused(at, Step::Prepare, Refusal::moving())),
         }
     }
 }
-
-/// From so many slots on, their locks and records take a node longer than a round trip in a data centre takes.
-const SLOTS_MIN: usize = 4;

@@ -6,27 +6,29 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{ParticipantDriver, error_in, unreachable};
+use crate::metrics::Counter;
 use crate::resp::{Request, Value, elements};
-use crate::txn::engine::Engine;
 use crate::txn::protocol::commit::{self, Left};
 use crate::txn::protocol::lock::named;
 use crate::txn::protocol::{State, Step, Terms, TxnId, internal_keys, memory, migration_guard, record};
+use crate::txn::shards::Shards;
 use crate::txn::state::Event;
 use crate::upstream::Leased;
 
 impl ParticipantDriver {
     /// Commit with the commands as they are. The connection watches the record and has seen it prepared; then one MULTI holds the closing
     /// step and the commands. A command that the server never queues keeps its error as its reply; the others run without it.
-    pub(super) async fn commit_natively(&self, engine: &Engine, terms: &Terms, at: usize, left: Left) -> Result<Event, Event> {
+    pub(super) async fn commit_natively(&self, shards: &Shards, terms: &Terms, at: usize, left: Left) -> Result<Event, Event> {
         let Left { commands, about } = left;
+        assert!(!commands.is_empty(), "only commands make a batch native");
         let not_sent = || unreachable(at, Step::Commit);
-        let target = engine.target(&self.batch.participant, self.ask.take()).ok_or_else(not_sent)?;
+        let target = shards.target(&self.batch.participant, self.ask.take()).ok_or_else(not_sent)?;
         self.reached.replace(Some(Rc::clone(target.node())));
         let mut leased = target.lease(terms.proto, NATIVE_LEASE_WAIT).await.map_err(|_| not_sent())?;
         self.run.replace(leased.run());
         let mut errors: Vec<Option<Bytes>> = vec![None; commands.len()];
         loop {
-            let committed = match self.look_at_record(engine, terms.tid, at, &mut leased).await? {
+            let committed = match self.look_at_record(shards, terms.tid, at, &mut leased).await? {
                 (State::Prepared, time) => record::committed(&time, &about),
                 (state, _) => return Ok(Event::Commit(at, state)),
             };
@@ -42,11 +44,11 @@ impl ParticipantDriver {
             if let Some(refusal) = queued.iter().filter_map(error_in).find(|refusal| refusal.kind.is_passing()) {
                 if memory::is_refusal(&refusal.text)
                     && memory::can_run(commands.iter(), |_| true)
-                    && let commit::Answer::Found(state) = self.commit_by_script(engine, terms, at, true).await?
+                    && let commit::Answer::Found(state) = self.commit_by_script(shards, terms, at, true).await?
                 {
                     return Ok(Event::Commit(at, state));
                 }
-                return Err(self.refused(engine, at, Step::Commit, refusal));
+                return Err(self.refused(shards, at, Step::Commit, refusal));
             }
             let wanted = errors.iter_mut().filter(|error| error.is_none());
             let refused = wanted.zip(&queued[closing.len().min(queued.len())..]).filter(|(_, reply)| error_in(reply).is_some());
@@ -54,10 +56,11 @@ impl ParticipantDriver {
                 continue;
             }
             if let Some(refusal) = error_in(executed) {
-                return Err(self.refused(engine, at, Step::Commit, refusal));
+                return Err(self.refused(shards, at, Step::Commit, refusal));
             }
             // Nil: the record has changed meanwhile. The step is sent again.
             let inner = elements(executed).ok().flatten().ok_or_else(not_sent)?;
+            shards.counts.count(Counter::CommitNative);
             let mut ran = inner.into_iter().skip(closing.len());
             let replies = errors.into_iter().filter_map(|error| error.or_else(|| ran.next())).collect();
             return Ok(Event::Commit(at, State::Committed(Some(replies))));
@@ -65,13 +68,13 @@ impl ParticipantDriver {
     }
 
     /// Watches the record, and reads its state and when it was written.
-    async fn look_at_record(&self, engine: &Engine, tid: TxnId, at: usize, leased: &mut Leased) -> Result<(State, Bytes), Event> {
+    async fn look_at_record(&self, shards: &Shards, tid: TxnId, at: usize, leased: &mut Leased) -> Result<(State, Bytes), Event> {
         let record = internal_keys::record(&self.batch.participant, tid);
         leased.set_watching(true);
         let look = [named(b"WATCH", std::iter::once(&record)), Request::new(&[&b"GETRANGE"[..], &record[..], b"0", b"14"])];
         let replies = leased.call(&look).await.map_err(|_| unreachable(at, Step::Commit))?;
         if let Some(refusal) = replies.iter().find_map(error_in) {
-            return Err(self.refused(engine, at, Step::Commit, refusal));
+            return Err(self.refused(shards, at, Step::Commit, refusal));
         }
         let head = replies.last().and_then(|reply| Value::parse(reply).ok()).and_then(|value| value.text().cloned());
         Ok(record::read(&head.unwrap_or_default()))

@@ -5,19 +5,20 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::ParticipantDriver;
-use crate::txn::engine::Engine;
 use crate::txn::protocol::{State, Step, Terms, internal_keys, prepare, scriptless};
+use crate::txn::shards::Shards;
 use crate::txn::state::Event;
 use crate::upstream::{UpstreamError, WatchedRecord};
 
 impl ParticipantDriver {
     /// Prepare without a script; `None` if nothing was prepared.
-    pub(super) async fn prepare_plainly(&self, engine: &Engine, terms: &Terms, at: usize) -> Option<Result<Event, Event>> {
+    pub(super) async fn prepare_plainly(&self, shards: &Shards, terms: &Terms, at: usize) -> Option<Result<Event, Event>> {
         let (batch, tid) = (&self.batch, terms.tid);
-        let target = engine.target(&batch.participant, None)?;
+        assert!(batch.has_only_sets(), "no server has checked other commands");
+        let target = shards.target(&batch.participant, None)?;
         let step_batcher = target.step_batcher()?;
         let now_ms = step_batcher.now_ms().filter(|now_ms| now_ms.abs_diff(tid.start_ms) < scriptless::CLOCKS_APART_MS)?;
-        let about = scriptless::about(terms, batch, &self.run_id(engine), now_ms);
+        let about = scriptless::about(terms, batch, &self.run_id(shards), now_ms);
         self.reached.replace(Some(Rc::clone(target.node())));
         let kept = step_batcher.keep(internal_keys::record(&batch.participant, tid));
         let write = |out: &mut Vec<u8>| scriptless::prepare(out, terms, batch, &about, now_ms + u64::from(terms.lease_ms));
@@ -51,23 +52,11 @@ impl ParticipantDriver {
         }
     }
 
-    /// Whether to commit without a script, although prepare was one on the watching connection. That takes one more round trip, which pays
-    /// only if the steps of several clients share it.
-    pub(super) fn is_adoptable(&self) -> bool {
-        self.renewable.is_some()
-            && self.tries.get() == 0
-            && self.reached.borrow().as_ref().is_some_and(|node| node.watching() >= WATCHERS_MIN)
-            && scriptless::fits(&self.batch)
-    }
-
     /// Lets the step batcher watch the prepared record.
-    pub(super) async fn adopt(&self, engine: &Engine, terms: &Terms) -> Option<scriptless::StagedScriptless> {
-        let step_batcher = engine.target(&self.batch.participant, None)?.step_batcher()?;
-        let about = scriptless::about(terms, &self.batch, &self.run_id(engine), step_batcher.now_ms()?);
+    pub(super) async fn adopt(&self, shards: &Shards, terms: &Terms) -> Option<scriptless::StagedScriptless> {
+        let step_batcher = shards.target(&self.batch.participant, None)?.step_batcher()?;
+        let about = scriptless::about(terms, &self.batch, &self.run_id(shards), step_batcher.now_ms()?);
         let kept = step_batcher.adopt(internal_keys::record(&self.batch.participant, terms.tid)).await?;
         Some(scriptless::StagedScriptless { about, kept })
     }
 }
-
-/// With so many watching clients at a node, their commits usually leave together.
-const WATCHERS_MIN: usize = 8;

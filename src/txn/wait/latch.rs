@@ -23,8 +23,8 @@ use std::collections::hash_map::Entry;
 use std::hash::BuildHasher as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use foldhash::HashMap;
 use foldhash::quality::RandomState;
-use foldhash::{HashMap, HashSet};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
@@ -70,7 +70,7 @@ pub(in crate::txn) struct LatchRequest(SmallVec<[Want; 4]>);
 /// One latch of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::txn) struct Want {
-    number: u64,
+    pub(in crate::txn) number: u64,
     exclusive: bool,
 }
 
@@ -278,9 +278,9 @@ impl LatchRequest {
         self.0.len()
     }
 
-    /// The first of them that is among `others`.
-    pub(in crate::txn) fn first_among(&self, others: &HashSet<Want>) -> Option<Want> {
-        self.0.iter().copied().find(|want| others.contains(want))
+    /// The first of them whose number `is_wanted`.
+    pub(in crate::txn) fn find(&self, is_wanted: impl Fn(u64) -> bool) -> Option<Want> {
+        self.0.iter().copied().find(|want| is_wanted(want.number))
     }
 
     /// Whether one of them is wanted exclusively.

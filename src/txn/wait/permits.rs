@@ -16,6 +16,7 @@ use foldhash::HashMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::route::Place;
+use crate::txn::policy::Policy;
 
 /// The permits of one worker, by shards and databases.
 #[derive(Default)]
@@ -51,12 +52,9 @@ impl Permits {
         }
         // Drop unused semaphores: a permit, and a waiter for one, hold a reference.
         all.retain(|_, permits| Arc::strong_count(permits) > 1);
-        Arc::clone(all.entry(places.to_vec()).or_insert_with(|| Arc::new(Semaphore::new(PERMITS))))
+        Arc::clone(all.entry(places.to_vec()).or_insert_with(|| Arc::new(Semaphore::new(Policy::PERMITS))))
     }
 }
-
-/// Few enough that groups form under load, and enough that the shards have work while answers are on their way.
-const PERMITS: usize = 2;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
@@ -71,8 +69,8 @@ mod tests {
     #[test]
     fn those_over_the_same_participants_have_so_many_and_no_more() {
         let permits = Permits::default();
-        let mut taken: Vec<Permit> = (0..PERMITS).filter_map(|_| permits.try_enter(&[place(0), place(1)])).collect();
-        assert_eq!(taken.len(), PERMITS);
+        let mut taken: Vec<Permit> = (0..Policy::PERMITS).filter_map(|_| permits.try_enter(&[place(0), place(1)])).collect();
+        assert_eq!(taken.len(), Policy::PERMITS);
         assert!(permits.try_enter(&[place(0), place(1)]).is_none());
         assert!(permits.try_enter(&[place(0), place(2)]).is_some());
         taken.pop();
@@ -88,14 +86,17 @@ mod tests {
         group.widen();
         assert!(permits.try_enter(&[place(0), place(1)]).is_none());
         drop(group);
-        assert_eq!((0..=PERMITS).filter_map(|_| permits.try_enter(&[place(0), place(1)])).map(std::mem::forget).count(), PERMITS);
+        assert_eq!(
+            (0..=Policy::PERMITS).filter_map(|_| permits.try_enter(&[place(0), place(1)])).map(std::mem::forget).count(),
+            Policy::PERMITS
+        );
     }
 
     #[test]
     fn who_waits_is_not_overtaken() {
         let permits = Permits::default();
         let places = [place(0), place(1)];
-        let mut taken: Vec<Permit> = (0..PERMITS).filter_map(|_| permits.try_enter(&places)).collect();
+        let mut taken: Vec<Permit> = (0..Policy::PERMITS).filter_map(|_| permits.try_enter(&places)).collect();
         let mut waiting = std::pin::pin!(permits.enter(&places));
         let poll = |waiting: std::pin::Pin<&mut _>| futures::FutureExt::now_or_never(waiting);
         assert!(poll(waiting.as_mut()).is_none());

@@ -18,11 +18,12 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::Watch;
+use super::Watches;
 use crate::command::{self, Access, KeyRef, Keys};
 use crate::resp::{Proto, Request, Value, head_len, write_head};
 use crate::route::{Place, Routed};
-use crate::txn::engine::{Engine, Executed};
 use crate::txn::outcome::ExecError;
+use crate::txn::outcome::Executed;
 use crate::txn::protocol::{Script, part};
 use crate::txn::shards::target::Redirect;
 
@@ -55,14 +56,14 @@ impl Watch {
     }
 }
 
-impl Engine {
+impl Watches {
     /// Whether a key of `watch` may expire before its client has stopped waiting for EXEC.
     pub(in crate::txn) fn expires_soon(&self, watch: &Watch) -> bool {
         watch.expires.is_some_and(|expires| expires < Instant::now() + self.soon())
     }
 
     fn soon(&self) -> Duration {
-        self.config.lock_wait_timeout + self.config.patience
+        self.shards.config.lock_wait_timeout + self.shards.config.patience
     }
 
     /// The revivals that `commands` need for the keys of `watch`. `None`: a slot moves, and the watch is lost.
@@ -80,9 +81,10 @@ impl Engine {
     }
 
     async fn revivals_at(&self, place: Place, keys: Vec<&[u8]>) -> Result<Option<Vec<Routed>>, ExecError> {
-        let participant = part::participant(&self.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
-        let target = self.target(&participant, None).ok_or(ExecError::Unreachable)?;
-        let terms = [self.soon().as_millis(), SMALL_BYTES, self.config.lease.as_millis(), self.config.compute_bytes_max as u128];
+        let participant = part::participant(&self.shards.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
+        let target = self.shards.target(&participant, None).ok_or(ExecError::Unreachable)?;
+        let terms =
+            [self.soon().as_millis(), SMALL_BYTES, self.shards.config.lease.as_millis(), self.shards.config.compute_bytes_max as u128];
         let request = Script::Expiring.call(&keys, &terms.map(|term| term.to_string()));
         let reply = target.eval(Proto::Resp2, Script::Expiring, &request).await.map_err(|_| ExecError::Unreachable)?;
         if Redirect::parse(&reply).is_some() {

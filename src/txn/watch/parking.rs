@@ -1,8 +1,7 @@
-//! Watches of clients that think for long give their connections back.
+//! Idle watches give their connections back where connections run out.
 //!
-//! A worker leaves the first [`OWN_MAX`] watches at a node alone. If the client of a further one sends neither EXEC nor
-//! WATCH within [`THINKING`], a task *parks* the watch: it moves the keys to a connection that many watches [share](super::lot). Before
-//! EXEC, it moves them back to a connection of the client's own.
+//! If a client sends neither EXEC nor WATCH within [`IDLE`], and the [`Policy`] agrees, a task *parks* its watch. It moves the keys to a
+//! connection that many watches [share](super::lot). Before EXEC, it moves them back to a connection of the client's own.
 //!
 //! Each move watches the keys on the new connection first, and then asks the old one whether they have changed. So no write can fall
 //! between the two, and EXEC finds a watch that is as good as the first one.
@@ -15,11 +14,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local};
 
+use super::Watches;
 use super::lot::{Parked, Parking};
 use super::{Fate, Watch, Watching, each};
+use crate::metrics::Counter;
 use crate::resp::Request;
 use crate::topology::Mode;
-use crate::txn::engine::{Engine, Executed};
+use crate::txn::outcome::Executed;
+use crate::txn::policy::Policy;
 
 /// The connections of a watch that may be parked. Dropping this ends them and their tasks.
 #[derive(Default)]
@@ -35,26 +37,26 @@ struct Task {
 
 /// The watches of a worker that may be parked, and since when. Most end before that, so they get neither a timer nor a task.
 #[derive(Default)]
-pub(in crate::txn) struct Thinking(RefCell<VecDeque<(Instant, Weak<Away>)>>);
+pub(in crate::txn) struct IdleWatches(RefCell<VecDeque<(Instant, Weak<Away>)>>);
 
-impl Engine {
+impl Watches {
     /// Lets `watch` be parked, if one of its nodes has many.
     pub(super) fn send_away(&self, watch: &mut Watch) {
-        if watch.connections.iter().any(|watching| watching.leased.node().watching() > OWN_MAX) {
+        if watch.connections.iter().any(|watching| Policy::may_park(watching.leased.node().watching())) {
             let away = watch.away.insert(Rc::default());
             away.waiting.set(std::mem::take(&mut watch.connections));
-            self.thinking.0.borrow_mut().push_back((self.now(), Rc::downgrade(away)));
+            self.idle.0.borrow_mut().push_back((Instant::now(), Rc::downgrade(away)));
         }
     }
 
-    /// Parks the watches whose clients have thought for long enough.
-    pub(in crate::txn) fn park_due(&self, now: Instant) {
-        let mut thinking = self.thinking.0.borrow_mut();
-        while let Some((_, away)) = thinking.pop_front_if(|(since, _)| *since + THINKING < now) {
-            let Some((away, this)) = away.upgrade().zip(self.this.upgrade()) else { continue };
+    /// Parks the watches that have been idle for long enough.
+    pub(in crate::txn) fn park_due(self: &Rc<Self>, now: Instant) {
+        let mut idle = self.idle.0.borrow_mut();
+        while let Some((_, away)) = idle.pop_front_if(|(since, _)| *since + IDLE < now) {
+            let Some(away) = away.upgrade() else { continue };
             let task = |watching| {
                 let (recall, recalled) = oneshot::channel();
-                Task { recall, result: spawn_local(Rc::clone(&this).park(watching, recalled)) }
+                Task { recall, result: spawn_local(Rc::clone(self).park(watching, recalled)) }
             };
             away.tasks.set(away.waiting.take().into_iter().map(task).collect());
         }
@@ -63,24 +65,25 @@ impl Engine {
     /// Gives `watch` a connection to each of its shards again. Returns the result of EXEC if the watch is known to be broken.
     pub async fn recall(&self, watch: &mut Watch) -> Option<Executed> {
         watch.recall().await;
-        watch.follow(&self.upstreams);
+        watch.follow(&self.shards.upstreams);
         match watch.fate {
             Fate::Unchanged => None,
             Fate::Changed => Some(Executed::WatchBroken),
-            Fate::Lost => Some(self.watch_lost()),
+            Fate::Lost => Some(self.shards.watch_lost()),
         }
     }
 
     /// Parks `watching` until it is `recalled`.
     async fn park(self: Rc<Self>, watching: Watching, recalled: oneshot::Receiver<()>) -> Result<Watching, Fate> {
         // Only a single static shard takes SWAPDB, which changes keys without an invalidation.
-        let map = self.upstreams.map();
+        let map = self.shards.upstreams.map();
         if map.mode() == Mode::Static && map.ids().count() == 1 {
             return Ok(watching);
         }
         match Box::pin(self.lots.park(watching)).await? {
             Parking::Refused(watching) => Ok(watching),
             Parking::Done(parked) => {
+                self.shards.counts.count(Counter::WayParkedWatch);
                 recalled.await.map_err(|_| Fate::Lost)?;
                 Box::pin(self.unpark(parked)).await
             }
@@ -115,8 +118,5 @@ impl Watch {
     }
 }
 
-/// So many watches of a worker keep their connections to a node for as long as they like.
-const OWN_MAX: usize = 16;
-
 /// A client in a WATCH loop is faster than this. For a slower one, two more round trips do not matter.
-const THINKING: Duration = Duration::from_millis(200);
+const IDLE: Duration = Duration::from_millis(200);

@@ -33,9 +33,10 @@ use smallvec::SmallVec;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::Watches;
 use crate::metrics::Counter;
 use crate::route::Place;
-use crate::txn::engine::Engine;
+use crate::txn::policy::Policy;
 use crate::txn::wait::latch::{LatchGuard, LatchRequest, Latches};
 use crate::txn::watch::Watch;
 
@@ -111,13 +112,13 @@ impl QueueTurn {
     }
 }
 
-impl Engine {
+impl Watches {
     /// The hint that an EXEC with `watch` that writes `written` leaves for the session's next one.
     pub fn contention_hint<'a>(&self, watch: &Watch, written: impl Iterator<Item = (&'a Place, &'a [u8])>) -> ContentionHint {
         let mut written: SmallVec<[(&Place, &[u8]); 8]> = written.collect();
         written.sort_unstable();
         let wrote = watch.keys().filter(|key| written.binary_search(key).is_ok());
-        let hint = ContentionHint::of_writing(&self.latches, wrote);
+        let hint = ContentionHint::of_writing(&self.waits.latches, wrote);
         ContentionHint { had_turn: watch.ticket().is_some_and(QueueTicket::is_turn), ..hint }
     }
 
@@ -127,30 +128,31 @@ impl Engine {
         keys: &[(Place, Vec<Bytes>)],
         contention_hint: &ContentionHint,
     ) -> Option<QueueTicket> {
-        if self.config.watch_turn.is_zero() {
+        if self.shards.config.watch_turn.is_zero() {
             return None;
         }
-        let wanted = contention_hint.wanted(&self.latches, keys);
-        let begins = contention_hint.broken && wanted.is_exclusive();
-        if !begins && !self.latches.is_any_held(&wanted) {
+        let wanted = contention_hint.wanted(&self.waits.latches, keys);
+        let begins = Policy::starts_queue(contention_hint.broken) && wanted.is_exclusive();
+        if !begins && !self.waits.latches.is_any_held(&wanted) {
             return None;
         }
-        let latched = match self.latches.try_take(&wanted) {
+        let latched = match self.waits.latches.try_take(&wanted) {
             Ok(latched) => latched,
             Err(_) => {
-                self.counts.count(Counter::LockWaits);
+                self.shards.counts.count(Counter::LockWaits);
                 let turn = async {
                     match contention_hint.broken && contention_hint.had_turn {
-                        true => self.latches.take_ahead(&wanted).await,
-                        false => self.latches.take(&wanted).await,
+                        true => self.waits.latches.take_ahead(&wanted).await,
+                        false => self.waits.latches.take(&wanted).await,
                     }
                 };
-                timeout(self.config.lock_wait_timeout, turn).await.ok()?
+                timeout(self.shards.config.lock_wait_timeout, turn).await.ok()?
             }
         };
-        let until = Cell::new(Instant::now() + self.config.watch_turn);
+        self.shards.counts.count(Counter::WayWatchTurn);
+        let until = Cell::new(Instant::now() + self.shards.config.watch_turn);
         let turn = Rc::new(QueueTurn { latched: RefCell::new(Some(latched)), until });
-        let timer = self.tasks.borrow_mut().spawn_local(Rc::clone(&turn).end());
+        let timer = self.shards.spawn(Rc::clone(&turn).end());
         Some(QueueTicket { turn, timer })
     }
 
@@ -158,7 +160,7 @@ impl Engine {
     pub(in crate::txn) fn queue_for_more(&self, ticket: &mut QueueTicket, keys: &[(Place, Vec<Bytes>)], contention_hint: &ContentionHint) {
         if let Some(latched) = &mut *ticket.turn.latched.borrow_mut() {
             // A client that waits while others wait for it could cause a deadlock.
-            let _ = latched.try_add(&contention_hint.wanted(&self.latches, keys));
+            let _ = latched.try_add(&contention_hint.wanted(&self.waits.latches, keys));
         }
     }
 }

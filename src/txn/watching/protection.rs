@@ -4,14 +4,15 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::resp::{Pieces, Proto};
-use crate::txn::engine::Engine;
 use crate::txn::protocol::renewal::{Call, Renewal};
+use crate::txn::protocol::watch::Fate;
 use crate::txn::protocol::{Batch, Script, TxnId};
-use crate::txn::watch::{Fate, Watching};
+use crate::txn::shards::Shards;
+use crate::txn::watching::Watching;
 
 /// The locks of a failed transaction, which protect the watched keys at one participant.
 pub(in crate::txn) struct Protection<'a> {
-    pub(in crate::txn) engine: &'a Engine,
+    pub(in crate::txn) shards: &'a Shards,
     pub(in crate::txn) tid: TxnId,
     pub(in crate::txn) batch: &'a Batch,
     /// When the locks were taken.
@@ -43,6 +44,6 @@ impl Protection<'_> {
     }
 
     async fn eval(&self, script: Script, request: &Pieces) -> Option<Bytes> {
-        self.engine.target(&self.batch.participant, None)?.eval(Proto::Resp2, script, request).await.ok()
+        self.shards.target(&self.batch.participant, None)?.eval(Proto::Resp2, script, request).await.ok()
     }
 }

@@ -1,0 +1,155 @@
+//! All that load decides. Counts go in, and a choice comes out.
+//!
+//! No choice here changes a reply. So [`WEFT_WAYS`](crate::ways) may overrule each of them, and tests do.
+
+use foldhash::{HashMap, HashSet};
+use smallvec::SmallVec;
+
+use crate::route::Place;
+use crate::ways::Optimization;
+
+/// Places without their slots, in order. The slots of a node count as one, because their steps travel together.
+pub(super) type Databases = SmallVec<[Place; 4]>;
+
+/// What the groups of a worker have found since its last tick, and the thresholds of all optimizations.
+#[derive(Default)]
+pub struct Policy {
+    /// The numbers of the latches whose groups have met another proxy's lock.
+    contended: HashSet<u64>,
+    /// The shards whose last group was large.
+    crowded: HashSet<Databases>,
+    /// How many groups in a row over these shards have met a lock in a parallel attempt.
+    aborted: HashMap<Databases, u8>,
+}
+
+/// How many connections a server has, and how many it takes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Connections {
+    pub(super) open: u64,
+    pub(super) max: u64,
+}
+
+impl Policy {
+    /// How many transactions over the same shards a worker runs at once. Few enough that groups form under load, and enough that the
+    /// shards have work while answers are on their way.
+    pub(super) const PERMITS: usize = 2;
+
+    /// Whether a transaction over `places` joins a group although a permit is free. The clients of a large group come back together, and
+    /// the first ones would each take a permit for themselves.
+    pub(super) fn joins_at_once(&self, places: &Databases) -> bool {
+        Optimization::Groups.is_taken(self.crowded.contains(places))
+    }
+
+    /// Whether a group of so many `members` takes all free permits. A second group beside it would be half as large, at the same cost.
+    pub(super) fn is_large(members: usize) -> bool {
+        members >= LARGE_GROUP_MIN
+    }
+
+    /// Notes that a group over `places` has so many `members`.
+    pub(super) fn note_group(&mut self, places: &Databases, members: usize) {
+        let _ = if Self::is_large(members) { self.crowded.insert(places.clone()) } else { self.crowded.remove(places) };
+    }
+
+    /// Whether groups for the `latch` with this number begin with an ordered attempt. A parallel one would mostly be aborted.
+    pub(super) fn orders_latch(&self, latch: u64) -> bool {
+        Optimization::OrderedFirst.is_taken(self.contended.contains(&latch))
+    }
+
+    /// Notes that a group for `latch` has met another proxy's lock.
+    pub(super) fn note_contention(&mut self, latch: u64) {
+        self.contended.insert(latch);
+    }
+
+    /// Whether groups over `places` begin with an ordered attempt.
+    pub(super) fn orders_places(&self, places: &Databases) -> bool {
+        Optimization::OrderedFirst.is_taken(self.aborted.get(places).is_some_and(|aborted| *aborted >= ABORTED_MAX))
+    }
+
+    /// Notes whether a parallel attempt of a group over `places` has `met_lock`.
+    pub(super) fn note_attempt(&mut self, places: Databases, met_lock: bool) {
+        if met_lock {
+            let aborted = self.aborted.entry(places).or_default();
+            *aborted = aborted.saturating_add(1);
+        } else {
+            self.aborted.remove(&places);
+        }
+    }
+
+    /// Whether a node with so many `slots` of a group becomes its last agent.
+    pub(super) fn has_last_agent(slots: usize) -> bool {
+        slots > 0 && Optimization::LastAgent.is_taken(slots >= LAST_AGENT_SLOTS_MIN)
+    }
+
+    /// Whether a transaction with so many `participants` sends its steps in bundles.
+    pub(super) fn bundles(participants: usize) -> bool {
+        Optimization::Bundles.is_taken(participants >= BUNDLED_MIN)
+    }
+
+    /// Whether a commit after WATCH goes without a script, at a server with so many `watches` of this worker. That takes one more round
+    /// trip, which pays only if the steps of several clients share it.
+    pub(super) fn adopts(watches: usize) -> bool {
+        Optimization::Adoption.is_taken(watches >= ADOPTION_WATCHES_MIN)
+    }
+
+    /// Whether a client that writes its watched keys starts a queue for them.
+    pub(super) fn starts_queue(last_exec_was_broken: bool) -> bool {
+        Optimization::WatchTurns.is_taken(last_exec_was_broken)
+    }
+
+    /// Whether weft asks how many connections are left when a watch stays idle, at a server with so many `watches` of this worker.
+    pub(super) fn may_park(watches: usize) -> bool {
+        Optimization::Parking.is_taken(watches > OWN_WATCHES_MAX)
+    }
+
+    /// Whether an idle watch gives up its connection, by those of its `server` and the descriptors of this `process`. A flush may lose a
+    /// parked watch. So a busy worker is no reason, only that WATCH would soon fail.
+    pub(super) fn parks(server: Connections, process: Connections) -> bool {
+        Optimization::Parking.is_taken([server, process].iter().any(|connections| connections.open >= connections.max / 2))
+    }
+}
+
+const LARGE_GROUP_MIN: usize = 4;
+
+/// A single abort may be chance, and an ordered attempt takes more round trips and has no last agent.
+const ABORTED_MAX: u8 = 2;
+
+/// From so many slots on, their locks and records take a node longer than a round trip in a data centre takes.
+const LAST_AGENT_SLOTS_MIN: usize = 4;
+
+/// With fewer participants, a node seldom has two of them.
+const BUNDLED_MIN: usize = 4;
+
+const ADOPTION_WATCHES_MIN: usize = 8;
+
+const OWN_WATCHES_MAX: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_group_makes_the_next_transactions_join_until_a_small_one() {
+        let (mut policy, places) = (Policy::default(), Databases::new());
+        for (members, joins) in [(3, false), (4, true), (64, true), (1, false)] {
+            policy.note_group(&places, members);
+            assert_eq!(policy.joins_at_once(&places), joins, "{members}");
+        }
+    }
+
+    #[test]
+    fn attempts_are_ordered_after_two_locks_in_a_row_or_one_at_the_same_latch() {
+        let (mut policy, places) = (Policy::default(), Databases::new());
+        for (met_lock, ordered) in [(true, false), (false, false), (true, false), (true, true)] {
+            policy.note_attempt(places.clone(), met_lock);
+            assert_eq!(policy.orders_places(&places), ordered);
+        }
+        policy.note_contention(7);
+        assert_eq!([7, 8].map(|latch| policy.orders_latch(latch)), [true, false]);
+    }
+
+    #[test]
+    fn watches_are_parked_only_when_half_of_the_connections_are_taken() {
+        let (few, half) = (Connections { open: 4_999, max: 10_000 }, Connections { open: 5_000, max: 10_000 });
+        assert_eq!([(few, few), (half, few), (few, half)].map(|(server, process)| Policy::parks(server, process)), [false, true, true]);
+    }
+}

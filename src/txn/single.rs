@@ -1,0 +1,131 @@
+//! Commands and transactions of one participant: chooses their path, and repeats them after locks and redirects.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+
+use crate::metrics::Counter;
+use crate::resp::Proto;
+use crate::route::Routed;
+use crate::txn::one_phase;
+use crate::txn::outcome::{ExecError, Executed};
+use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path};
+use crate::txn::protocol::{LockKeys, Participant, part};
+use crate::txn::shards::durable::Confirmation;
+use crate::txn::shards::target::{Attempt, Redirect};
+use crate::txn::wait::Waits;
+use crate::upstream::Node;
+
+/// Carries out one command at its participant, respecting locks if `strict`. Users' scripts always respect them: they need a connection
+/// of their own anyway, and an error that a script makes up must not be taken for a redirect.
+///
+/// # Errors
+/// See [`ExecError`].
+pub(super) async fn command(waits: &Waits, command: Routed, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
+    let write = command.writes();
+    let duty = if strict { Duty::Strict } else { Duty::Relaxed };
+    let path = Path::choose([&command].into_iter(), duty, proto, InFlight::default(), &mut Batcher(|| false));
+    if !matches!(path, Some(Path::Plain | Path::Checked)) {
+        return batch(waits, &[command], proto).await.map(|mut replies| replies.pop().unwrap_or_default());
+    }
+    let batch = waits.shards.batch_of(command.place, std::iter::once(&command), &[], proto)?;
+    if path == Some(Path::Checked) {
+        // Check the key's lock and its group's lock one by one, then read the key. While a slot moves key by key, the three may be on
+        // different nodes, and no node answers for several. A transaction that takes a lock after its check prepares after the read
+        // began. So the read may stand before it in the order.
+        for exists in LockKeys::against(&batch).each() {
+            waits.persist(&batch, async |target| one_phase::check(&target, proto, &exists).await).await?;
+        }
+    }
+    waits.persist(&batch, async |target| one_phase::unguarded(&target, proto, &command.request, write).await).await
+}
+
+/// Carries out `commands`, at least one and all at one participant, in one atomic step.
+///
+/// # Errors
+/// See [`ExecError`].
+pub(super) async fn batch(waits: &Waits, commands: &[Routed], proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+    batch_at(waits, commands, proto, false).await.map(|(replies, _)| replies)
+}
+
+/// Like [`batch`], with the node that carried it out, if the caller `confirms` the commands there.
+async fn batch_at(waits: &Waits, commands: &[Routed], proto: Proto, confirms: bool) -> Result<(Vec<Bytes>, Option<Rc<Node>>), ExecError> {
+    let Some(first) = commands.first() else { return Ok((Vec::new(), None)) };
+    let batch = waits.shards.batch_of(first.place, commands.iter(), &[], proto)?;
+    // In a slot that moves, a second command may find its key elsewhere after the first has run.
+    let may_migrate = commands.len() == 1 && !confirms;
+    waits
+        .persist(&batch, async |target| {
+            let choose = |may_batch: bool| {
+                let mut batcher = Batcher(|| may_batch && target.armed(proto).is_some_and(|batcher| batcher.is_ready()));
+                Path::choose(commands.iter(), Duty::Atomic, proto, InFlight::default(), &mut batcher)
+            };
+            let done = |attempt: Attempt<_>| attempt.map(|replies| (replies, Some(Rc::clone(target.node()))));
+            let path = match choose(true) {
+                Some(Path::Batched) if let Some(attempt) = one_phase::armed(&target, proto, &batch).await => return done(attempt),
+                Some(Path::Batched) => choose(false),
+                path => path,
+            };
+            let attempt = match path {
+                Some(Path::Atomic) => one_phase::read(&target, proto, &batch, waits.shards.config.lock_wait_timeout).await,
+                Some(Path::Scripted) => match one_phase::scripted(&target, proto, &batch).await {
+                    Attempt::Redirected(Redirect::TryAgain | Redirect::Ask(_)) if may_migrate => {
+                        Box::pin(waits.shards.write_migrating(first, &batch, proto)).await
+                    }
+                    attempt => attempt,
+                },
+                // Rare: boxed, so that not every transaction reserves room for it.
+                _ => Box::pin(one_phase::native(&target, proto, &batch, waits.shards.config.lock_wait_timeout)).await,
+            };
+            done(attempt)
+        })
+        .await
+}
+
+/// Sends each command to its participant, all at once, without atomicity between them.
+///
+/// # Errors
+/// See [`ExecError`]; what other participants did stays done.
+pub(super) async fn scatter(waits: &Waits, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+    try_join_all(commands.into_iter().map(|one| command(waits, one, proto, true))).await
+}
+
+/// Carries out EXEC where one participant has all keys and nothing is watched.
+pub(super) async fn exec(waits: &Waits, commands: &[Routed], proto: Proto) -> Result<Executed, ExecError> {
+    let writes = commands.iter().any(Routed::writes);
+    let Some(place) = commands.first().map(|command| command.place).filter(|_| writes) else {
+        return batch(waits, commands, proto).await.map(Executed::Replies);
+    };
+    waits.shards.refuse_unconfirmable(std::iter::once(&place)).await?;
+    let participant = part::participant(&waits.shards.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
+    let (replies, node) = batch_at(waits, commands, proto, !waits.shards.config.wait.is_off()).await?;
+    confirmed(waits, Ok(Executed::Replies(replies)), node, &participant).await
+}
+
+/// Holds `executed` back until replicas of the node that carried it out have confirmed it.
+pub(super) async fn confirmed(
+    waits: &Waits,
+    executed: Result<Executed, ExecError>,
+    node: Option<Rc<Node>>,
+    participant: &Participant,
+) -> Result<Executed, ExecError> {
+    let (Ok(Executed::Replies(_)), Some(node)) = (&executed, node) else { return executed };
+    match waits.shards.confirm(&node, participant).await {
+        Confirmation::Enough => executed,
+        Confirmation::TooFew => Err(ExecError::Unconfirmed),
+        // The node's successor may not have it.
+        Confirmation::Lost => Err(ExecError::OutcomeUnknown),
+    }
+}
+
+/// Counts the result of an EXEC that one participant could carry out.
+pub(super) fn counted(waits: &Waits, executed: Result<Executed, ExecError>) -> Result<Executed, ExecError> {
+    waits.shards.counts.count(match &executed {
+        Ok(Executed::Replies(_)) | Err(ExecError::Unconfirmed) => Counter::OnePhaseCommitted,
+        Ok(Executed::WatchBroken) => Counter::OnePhaseWatch,
+        Err(ExecError::OutcomeUnknown) => Counter::OnePhaseUnknown,
+        Err(_) => Counter::OnePhaseRefused,
+    });
+    executed
+}

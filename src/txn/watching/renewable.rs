@@ -1,0 +1,97 @@
+//! The watch at one participant during a prepare that may meet a lock.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use smallvec::SmallVec;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::Watching;
+use super::protection::Protection;
+use crate::txn::protocol::renewal::Renewal;
+use crate::txn::protocol::watch::{Conditional, Fate};
+use crate::txn::protocol::{Batch, Terms, TxnId, denial, prepare};
+use crate::txn::shards::Shards;
+use crate::upstream::Node;
+
+/// The watch at one participant, which prepare consumes and abort renews.
+pub(in crate::txn) struct Renewable {
+    watching: RefCell<Option<Watching>>,
+    tell: RefCell<Option<oneshot::Sender<Renewed>>>,
+}
+
+/// The result of a consumed watch. It is an error if nothing can renew the watch.
+pub(in crate::txn) type Renewed = Result<Consumed, Fate>;
+
+/// A watch after prepare has consumed it.
+pub(in crate::txn) struct Consumed {
+    pub(in crate::txn) watching: Watching,
+    /// The shared locks that the transaction has at the participant until the watch is renewed; `None` if the watch is renewed already.
+    pub(in crate::txn) shared: Option<(Batch, Vec<TxnId>, Instant)>,
+}
+
+impl Renewable {
+    /// Also returns where the watch arrives after a failed attempt.
+    pub(in crate::txn) fn new(watching: Watching) -> (Self, oneshot::Receiver<Renewed>) {
+        assert!(watching.is_apart(), "a prepare renews the watch of its own participant only");
+        let (tell, renewal) = oneshot::channel();
+        (Self { watching: RefCell::new(Some(watching)), tell: RefCell::new(Some(tell)) }, renewal)
+    }
+
+    /// The node of the watching connection.
+    pub(in crate::txn) fn node(&self) -> Option<Rc<Node>> {
+        self.watching.borrow().as_ref().map(|watching| Rc::clone(watching.leased.node()))
+    }
+
+    /// Prepares `batch` if no watched key has changed. The error says why there is no answer.
+    pub(in crate::txn) async fn prepare(&self, terms: &Terms, batch: &Batch, run_id: &str) -> Result<prepare::Answer, Conditional> {
+        let Some(mut watching) = self.watching.take() else { return Err(Conditional::Lost) };
+        let mut watched: SmallVec<[&[u8]; 4]> = watching.keys.iter().flat_map(|(_, keys)| keys).map(|key| &key[..]).collect();
+        watched.sort_unstable();
+        let request = prepare::watched(terms, batch, run_id, |key| watched.binary_search(&key).is_ok());
+        drop(watched);
+        let reply = match watching.run_if_unchanged(&request).await {
+            Conditional::Ran(reply) => reply,
+            Conditional::Changed => {
+                self.tell(Err(Fate::Changed));
+                return Err(Conditional::Changed);
+            }
+            other => return Err(other),
+        };
+        match prepare::watched_answer(&reply) {
+            Ok((answer @ prepare::Answer::Locked(_), owners)) => {
+                self.tell(Ok(Consumed { watching, shared: Some((batch.clone(), owners, Instant::now())) }));
+                Ok(answer)
+            }
+            Ok((answer, _)) => {
+                self.watching.replace(Some(watching));
+                Ok(answer)
+            }
+            Err(refusal) if denial::is_denial(&refusal.text) => Err(Conditional::Refused(reply)),
+            Err(refusal) if refusal.kind.is_passing() => {
+                // Nothing ran, and nothing protects the keys from changes any more.
+                prepare::watched_script(batch).load_again(&mut watching.leased).await;
+                Err(Conditional::Lost)
+            }
+            // The script may have stopped half way: only a fence can tell.
+            Err(_) => Err(Conditional::Unknown),
+        }
+    }
+
+    /// Watches the keys again while `tid` still has its locks. Call it before abort is sent.
+    pub(in crate::txn) async fn renew(&self, shards: &Shards, tid: TxnId, batch: &Batch) {
+        let Some(mut watching) = self.watching.take() else { return };
+        let protection = Protection { shards, tid, batch, since: Instant::now() };
+        if protection.renew(Renewal::Prepared, &mut watching).await == Fate::Unchanged {
+            self.tell(Ok(Consumed { watching, shared: None }));
+        }
+    }
+
+    fn tell(&self, renewed: Renewed) {
+        if let Some(tell) = self.tell.take() {
+            // The client does not wait for this if the transaction is committed or in doubt.
+            let _ = tell.send(renewed);
+        }
+    }
+}
