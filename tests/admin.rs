@@ -11,8 +11,8 @@ mod browser;
 mod console;
 
 /// A weft with an admin port.
-struct Administered {
-    weft: Weft,
+pub(crate) struct Administered {
+    pub(crate) weft: Weft,
     address: SocketAddr,
     _reservation: Reservation,
 }
@@ -22,7 +22,7 @@ impl Administered {
         Self::with(Weft::setup(shards))
     }
 
-    fn with(setup: Setup) -> Self {
+    pub(crate) fn with(setup: Setup) -> Self {
         let (port, reservation) = reserved_port();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let setup = setup.set("admin", port);
@@ -47,7 +47,7 @@ impl Administered {
         (status, head.to_ascii_lowercase(), body.to_owned())
     }
 
-    fn metric(&self, name: &str) -> f64 {
+    pub(crate) fn metric(&self, name: &str) -> f64 {
         let (status, text) = self.answer("GET /metrics");
         assert_eq!(status, 200);
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());

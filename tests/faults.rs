@@ -5,6 +5,7 @@
 //! `WEFT_FAILPOINT` chooses the step at which a weft dies, a `FaultProxy` causes faults on the wire, and a `Clock` runs wrong.
 //! `faults/matrix.rs` lists the reply for each fault in each phase.
 
+mod assertion;
 mod at_one;
 mod claims;
 mod clock;

@@ -1,5 +1,5 @@
 //! Failpoints for the tests. `WEFT_FAILPOINT=before-commit` makes the process kill itself right before it sends a commit, `after-prepare:2`
-//! when the second prepare of its life is answered.
+//! when the second prepare of its life is answered. With `assert-` before the name, an assertion fails there instead.
 //!
 //! The variable is read once; without it a hit costs one load. The process dies by SIGKILL, whatever its other threads are doing.
 
@@ -34,12 +34,17 @@ pub(super) enum Deed {
 
 /// Kills the process if `moment` is the chosen one.
 pub(super) fn hit(moment: Moment) {
-    static CHOSEN: LazyLock<Option<(Moment, u32)>> = LazyLock::new(|| parse(&std::env::var("WEFT_FAILPOINT").ok()?));
+    static CHOSEN: LazyLock<Option<((Moment, u32), bool)>> = LazyLock::new(|| {
+        let text = std::env::var("WEFT_FAILPOINT").ok()?;
+        let asserted = text.strip_prefix("assert-");
+        Some((parse(asserted.unwrap_or(&text))?, asserted.is_none()))
+    });
     static HITS: AtomicU32 = AtomicU32::new(0);
-    if let Some((chosen, turn)) = *CHOSEN
+    if let Some(((chosen, turn), kills)) = *CHOSEN
         && chosen == moment
         && HITS.fetch_add(1, Ordering::Relaxed) + 1 == turn
     {
+        assert!(kills, "WEFT_FAILPOINT has chosen this moment");
         // This cannot fail, and takes effect before it returns.
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
     }

@@ -69,7 +69,7 @@ struct Spec {
     ordered: bool,
     /// How many participants are [anchors](super::coordinator::anchor). With 0, each record names all participants.
     anchors: usize,
-    /// Whether the last participant is a [last agent](super::drive::last_agent), whose prepare also commits.
+    /// Whether the last participant is a [last agent](super::step::last_agent), whose prepare also commits.
     last_agent: bool,
     /// Whether resolvers are of a version without anchors, which uses only the record that it met first.
     older: bool,

@@ -16,8 +16,8 @@ use smallvec::SmallVec;
 pub use coordinator::{Coordinator, Order};
 pub use resolver::{Resolver, Verdict};
 
-use super::protocol::fence::Record;
-use super::protocol::{Locked, Refusal, Refused, State, Step, prepare, reapply};
+use crate::txn::protocol::fence::Record;
+use crate::txn::protocol::{Locked, Refusal, Refused, State, Step, prepare, reapply};
 
 /// The result of an action.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

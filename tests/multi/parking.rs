@@ -1,4 +1,4 @@
-//! Many clients that think between WATCH and EXEC: they share connections, and each still hears the truth about its own keys.
+//! Many idle watches. They share connections where these run out, and each still hears the truth about its own keys.
 
 use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, eventually};
 
@@ -12,8 +12,9 @@ struct Scene {
 }
 
 impl Scene {
-    fn new(shards: Shards) -> Self {
-        let weft = Weft::setup(&shards).set("workers", 1).set("upstream.leased_connections_max", 4).start();
+    /// With `ways` as `WEFT_WAYS`.
+    fn new(shards: Shards, ways: &str) -> Self {
+        let weft = Weft::setup(&shards).env("WEFT_WAYS", ways).set("workers", 1).set("upstream.leased_connections_max", 4).start();
         let watch = |number| {
             let (mut client, key) = (weft.client(), shards.key_on(0, &format!("k{number}:")));
             client.must_ok(&format!("SET {key} 0"));
@@ -24,7 +25,7 @@ impl Scene {
     }
 
     fn parked(shards: Shards) -> Self {
-        let scene = Self::new(shards);
+        let scene = Self::new(shards, "parking=on");
         let mut direct = scene.shards.servers()[0].client();
         eventually(PATIENCE, "the watches share connections", || direct.call("CLIENT LIST").text().unwrap().lines().count() < 35);
         scene
@@ -89,12 +90,28 @@ fn another_database_breaks_no_watch() {
     let mut direct = shards.servers()[0].client();
     direct.must_ok("SELECT 1");
     direct.must_ok("SET used 1");
-    let mut scene = Scene::new(shards);
-    let asked = || direct.call("INFO commandstats").text().unwrap().contains(&format!("client|info:calls={},", CLIENTS - 16));
+    let mut scene = Scene::new(shards, "parking=on");
+    let asked = || direct.call("INFO commandstats").text().unwrap().contains(&format!("client|info:calls={CLIENTS},"));
     eventually(PATIENCE, "weft has tried to park each watch", asked);
     scene.watchers.iter().for_each(|(_, key)| direct.must_ok(&format!("SET {key} 1")));
     direct.must_ok("FLUSHDB");
     assert_eq!(scene.broken(), [0; 0]);
+}
+
+#[test]
+fn a_flush_of_another_database_breaks_no_watch_while_connections_are_left() {
+    let mut scene = Scene::new(Shards::fixed(Flavor::Redis, 2), "");
+    let mut direct = scene.shards.servers()[0].client();
+    let mut asked = || {
+        let calls = direct.call("INFO commandstats").text().unwrap();
+        calls.split_once("client|info:calls=").map_or(0, |(_, rest)| rest.split(',').next().unwrap().parse().unwrap())
+    };
+    eventually(PATIENCE, "weft has thought of parking each watch", || asked() >= CLIENTS - 16);
+    let mut other = scene.weft.client();
+    other.must_ok(&format!("SET {} 1", scene.watchers[60].1));
+    other.must_ok("SELECT 1");
+    other.must_ok("FLUSHDB");
+    assert_eq!((scene.broken(), scene.lost()), (vec![60], 0));
 }
 
 #[test]
@@ -117,6 +134,6 @@ fn watches_are_lost_with_the_connection_that_they_share() {
 
 #[test]
 fn more_clients_may_watch_than_a_shard_takes() {
-    let mut scene = Scene::new(Shards::fixed_with(Flavor::Redis, 2, &["--maxclients", "60"]));
+    let mut scene = Scene::new(Shards::fixed_with(Flavor::Redis, 2, &["--maxclients", "60"]), "");
     assert_eq!(scene.broken(), [0; 0]);
 }

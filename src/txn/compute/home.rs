@@ -29,7 +29,7 @@ use super::{CrossShardCommand, integer, payload, trial};
 use crate::command::{Flags, Handling};
 use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use crate::route::Place;
-use crate::txn::ExecError;
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Participant, memory};
 use crate::upstream::give_way;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::home::Image;
 use super::shim::{Setting, seed};
 use crate::resp::{Request, Value};
-use crate::txn::ExecError;
+use crate::txn::outcome::ExecError;
 
 /// The notes of one script.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

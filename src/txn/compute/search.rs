@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::CrossShardCommand;
 use super::home::{self, Image, Item, Worked};
 use super::notes::{Guess, Notes};
-use crate::txn::ExecError;
+use crate::txn::outcome::ExecError;
 
 /// What the runs of one call have found so far.
 #[derive(Default)]

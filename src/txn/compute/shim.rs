@@ -46,7 +46,7 @@ use crate::affinity::Affinity;
 use crate::command::{self, Flags};
 use crate::resp::{Request, error_reply};
 use crate::topology::Mode;
-use crate::txn::ExecError;
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::lua_text::{ARGUMENTS, code, digest, replace, wrapped};
 pub use crate::txn::protocol::lua_text::{NOBODY, keys_of};
 use crate::txn::protocol::{Participant, internal_keys};

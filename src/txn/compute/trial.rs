@@ -27,7 +27,7 @@ use super::written::Change;
 use super::{Round, payload};
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::Site;
-use crate::txn::ExecError;
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::part;
 use crate::txn::shards::target::Redirect;
 use crate::upstream::{Node, give_way, read_node};

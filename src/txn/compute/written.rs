@@ -12,7 +12,7 @@ use super::{CrossShardCommand, on_key};
 use crate::command::{self, Effect, Flags};
 use crate::resp::{Limits, Request, RequestDecoder};
 use crate::route::Routed;
-use crate::txn::ExecError;
+use crate::txn::outcome::ExecError;
 use crate::upstream::give_way;
 
 /// A key that was written.

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::future::{FutureExt as _, join_all};
+use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::Recovery;
