@@ -145,9 +145,13 @@ impl Shards {
         for (server, port) in self.servers.iter_mut().zip(&ports) {
             server.set_option("cluster-announce-port", &port.to_string());
         }
+        // A node learns the port from the reply to its MEET. Its next ping may be seconds away.
+        for server in &self.servers {
+            self.servers.iter().filter(|other| other.address() != server.address()).for_each(|other| meet(server, other));
+        }
         eventually(PATIENCE, "every node knows the announced ports", || {
             let views: Vec<String> = self.servers.iter().filter_map(|server| server.client().call("CLUSTER NODES").text()).collect();
-            views.iter().all(|view| ports.iter().all(|port| view.contains(&format!(":{port}@"))))
+            views.iter().all(|view| !view.contains("handshake") && ports.iter().all(|port| view.contains(&format!(":{port}@"))))
         });
     }
 
@@ -165,7 +169,7 @@ impl Shards {
         let (replica, first, primary) = (node(flavor, &[], None), &self.servers[0], &self.servers[index]);
         let id = primary.client().call("CLUSTER MYID").text().expect("a node has an id");
         let mut client = replica.client();
-        client.must_ok(&format!("CLUSTER MEET {} {} {}", first.address().ip(), first.address().port(), bus_port(first)));
+        meet(&replica, first);
         // A replica can follow only a node that it knows, and take over only slots that it knows. A node that does not know the replica
         // would ignore its claim.
         eventually(PATIENCE, "the replica may follow", || client.call(&format!("CLUSTER REPLICATE {id}")) == Reply::ok());
@@ -305,11 +309,14 @@ fn introduced(nodes: Vec<Server>) -> Vec<Server> {
         // Distinct epochs from the start, so that the nodes need not resolve a collision later.
         client.must_ok(&format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1));
         // Gossip can take seconds to tell one node of another.
-        for other in &nodes[..index] {
-            client.must_ok(&format!("CLUSTER MEET {} {} {}", other.address().ip(), other.address().port(), bus_port(other)));
-        }
+        nodes[..index].iter().for_each(|other| meet(node, other));
     }
     nodes
+}
+
+#[track_caller]
+fn meet(node: &Server, other: &Server) {
+    node.client().must_ok(&format!("CLUSTER MEET {} {} {}", other.address().ip(), other.address().port(), bus_port(other)));
 }
 
 fn node(flavor: Flavor, options: &[&str], clock: Option<Clock>) -> Server {
