@@ -10,7 +10,7 @@ RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
 SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh fuzz/*.sh)
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-compose test-console redis-suite applications versions model soak bench sweep scale bench-reshard bench-ways cost fuzz dist image test-dist lint clean
+.PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-reshard bench-ways cost fuzz dist image test-dist lint clean
 
 help: ## Print this list
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -23,12 +23,30 @@ run: ## Start three shards and weft before them, show a transfer across shards, 
 	CARGO_INCREMENTAL=0 cargo build --bin weft --no-default-features --config profile.dev.package.weft.debug=false
 	@exec $(TARGET_DIR)/debug/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
 
-# Tests wait for servers and time-outs more than for a processor.
+# The models among the unit tests compute for minutes. Optimising them takes less time than it saves. A test that ARGS selects is
+# built without that, for a short way from an edit to its result. Both builds use the same packages.
+UNIT_TESTS := cargo test --lib --config profile.test.package.weft.opt-level=1
+OTHER_TESTS := cargo test --bins --test '*'
+
+# Tests wait for servers and time-outs about as much as they compute. Three for each core keep the cores busy.
 test: export RUST_TEST_THREADS ?= $(shell expr 3 '*' "$$(getconf _NPROCESSORS_ONLN)")
 test: ## Run every test; ARGS='name -- --nocapture' goes to cargo test
 	@deploy/need.sh cargo cc redis-server redis-cli
+ifeq ($(strip $(ARGS)),)
+	@$(MAKE) --no-print-directory test-build
+	$(UNIT_TESTS)
+	$(OTHER_TESTS)
+	cargo test --doc
+else
 	@tests/setup.sh $(ARGS)
 	cargo test $(ARGS)
+endif
+
+test-build: ## Build and install what `make test` needs, and run nothing
+	@deploy/need.sh cargo cc
+	$(OTHER_TESTS) --no-run
+	$(UNIT_TESTS) --no-run
+	@tests/setup.sh
 
 test-compose: export RUST_TEST_THREADS ?= 4
 test-compose: ## Run tests against the cluster of docker-compose.yml; BINARY=target/debug/weft puts that build in the image
