@@ -26,7 +26,6 @@ mod flush;
 mod full_memory;
 mod fuzz;
 mod hand_over;
-mod histories;
 mod keyspace;
 mod learnt_commands;
 mod managing_clients;
@@ -34,7 +33,6 @@ mod memory;
 mod monitor;
 mod multi;
 mod operators;
-mod orders;
 mod permissions;
 mod placement;
 mod primaries;
@@ -60,3 +58,9 @@ mod tls;
 mod tracking;
 mod twemproxy;
 mod users;
+mod swarm {
+    pub(crate) mod histories;
+    mod orders;
+}
+
+use swarm::histories;

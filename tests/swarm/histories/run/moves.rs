@@ -52,7 +52,7 @@ impl Move {
         };
         let nodes = world.shards.servers().iter().map(Server::address).filter(|_| world.shards.mode() == Mode::Cluster);
         let mut command = venv("python");
-        command.arg(in_tests("histories/run/waits.py")).arg(format!("{{{}}}waits", Slot::of(key.as_bytes()).tag()));
+        command.arg(in_tests("swarm/histories/run/waits.py")).arg(format!("{{{}}}waits", Slot::of(key.as_bytes()).tag()));
         command.args([world.wefts[0].address()].into_iter().chain(nodes).map(|address| address.port().to_string()));
         let mut waits = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(waits.stdout.take().unwrap()).lines().map(Result::unwrap);
