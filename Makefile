@@ -4,7 +4,7 @@
 # where everything is there, that costs a fraction of a second.
 
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
-MINUTES := 4
+MINUTES := 20
 # Debian has no package of ruff. If the machine lacks it, it is installed beside the build.
 RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
 SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh fuzz/*.sh)
@@ -81,10 +81,12 @@ model: ## Explore the larger worlds of the models of the commit protocol; prints
 	@deploy/need.sh cargo cc
 	cargo test --release --lib model -- --ignored --nocapture --test-threads 1
 
-soak: ## Check histories while everything breaks, half of MINUTES=n on each kind of shards
-	@deploy/need.sh cargo cc redis-server redis-cli
-	@tests/setup.sh --test main histories::run::soak -- --ignored
-	WEFT_SOAK_MINUTES=$(MINUTES) cargo test --release --test main histories::run::soak -- --ignored --nocapture
+soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is the first, GO_ON=1 lists all findings
+	@deploy/need.sh cargo cc redis-server redis-cli git
+	@tests/setup.sh --test swarm
+	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier b484f93)} && export WEFT_EARLIER && \
+	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
+	cargo test --test swarm -- --exact soak --ignored --nocapture
 
 bench: ## Compare weft with direct Redis, twemproxy and Envoy, then before a cluster; ARGS='--cluster --only get-p1' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv

@@ -58,9 +58,3 @@ mod tls;
 mod tracking;
 mod twemproxy;
 mod users;
-mod swarm {
-    pub(crate) mod histories;
-    mod orders;
-}
-
-use swarm::histories;

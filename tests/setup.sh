@@ -16,7 +16,11 @@ case " $* " in
     *) set -- "$@" -- ;;
 esac
 # Only the tests of tests/main.rs need anything. Naming it avoids listing the documentation's tests, which takes seconds.
-chosen=$(cargo test --test main "$@" --list)
+# The swarm needs only the servers.
+case " $* " in
+    *' --test swarm '*) chosen= ;;
+    *) chosen=$(cargo test --test main "$@" --list) ;;
+esac
 
 # The names of the tests in tests/clients.rs tell which clients are needed. tests/bullmq.rs needs Node.
 needed='python3 python3-venv'

@@ -117,8 +117,13 @@ impl FaultProxy {
 
     /// Like [`Self::set`], for the next bytes that contain any of `patterns`.
     pub(crate) fn set_any(&self, way: Way, patterns: &[&str], fault: Fault) {
+        self.set_any_after(0, way, patterns, fault);
+    }
+
+    /// Like [`Self::set_any`], but after `passes` matches have passed unchanged.
+    pub(crate) fn set_any_after(&self, passes: usize, way: Way, patterns: &[&str], fault: Fault) {
         let patterns = patterns.iter().map(|pattern| pattern.as_bytes().to_vec()).collect();
-        self.shared.lock().traps.push(Trap { way, patterns, passes: 0, fault });
+        self.shared.lock().traps.push(Trap { way, patterns, passes, fault });
     }
 
     /// From now on, every piece of a reply goes through `mangle` before it is passed on. If `mangle` returns fewer bytes, the proxy closes

@@ -1,8 +1,8 @@
 //! Ports for servers that need a fixed port.
 //!
 //! The ports are below the range that the kernel gives to outgoing connections. An outgoing connection could take a port of that range
-//! while its server is down, and then the server could not restart. This process hands out no port twice. To avoid other processes, the
-//! search starts at a random place, and a server whose start fails gets another port.
+//! while its server is down, and then the server could not restart. This process hands out a port again only after all
+//! others. To avoid other processes, the search starts at a random place, and a server whose start fails gets another port.
 //!
 //! A server that a test kills and restarts must find its port free. Otherwise, another process's server could start there meanwhile, and be
 //! taken for the first one. So servers and wefts both keep a [`Reservation`].
@@ -19,9 +19,8 @@ pub(crate) fn free_port() -> u16 {
 pub(crate) fn reserved_port() -> (u16, Reservation) {
     static HANDED_OUT: AtomicU32 = AtomicU32::new(0);
     let first = std::process::id().wrapping_mul(GOLDEN);
-    loop {
+    for _ in 0..COUNT {
         let step = HANDED_OUT.fetch_add(1, Ordering::Relaxed);
-        assert!(step < COUNT, "no port is free");
         let port = LOWEST + (first.wrapping_add(step) % COUNT) as u16;
         // The reservation comes first: its previous owner may have started to listen on the port.
         if let Ok(socket) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))
@@ -30,6 +29,7 @@ pub(crate) fn reserved_port() -> (u16, Reservation) {
             return (port, Reservation { _socket: socket });
         }
     }
+    panic!("no port is free");
 }
 
 /// Keeps a port from other processes of these tests while it lives. It binds the UDP port of the same number, which no test uses.

@@ -112,8 +112,15 @@ impl Server {
     /// Kills and restarts it on the same port. It keeps only what its options make it store.
     #[track_caller]
     pub(crate) fn restart(&mut self) {
+        self.restart_with(&[]);
+    }
+
+    /// The same with `more` options, for this start only.
+    #[track_caller]
+    pub(crate) fn restart_with(&mut self, more: &[&str]) {
         self.process().kill();
-        self.process = Some(spawn(self.flavor, &self.options, self.clock.as_ref(), self.port, self.folder.path()));
+        let options: Vec<String> = self.options.iter().cloned().chain(more.iter().map(|&option| option.to_owned())).collect();
+        self.process = Some(spawn(self.flavor, &options, self.clock.as_ref(), self.port, self.folder.path()));
         assert!(self.comes_up(), "it does not start again:\n{}", self.process().log());
     }
 

@@ -166,7 +166,13 @@ impl Shards {
     /// Adds a replica of the node at `index`, and waits until it has all data.
     #[track_caller]
     pub(crate) fn replica_of(&self, index: usize, flavor: Flavor) -> Server {
-        let (replica, first, primary) = (node(flavor, &[], None), &self.servers[0], &self.servers[index]);
+        self.replica_with(index, flavor, &[])
+    }
+
+    /// The same with these command-line options.
+    #[track_caller]
+    pub(crate) fn replica_with(&self, index: usize, flavor: Flavor, options: &[&str]) -> Server {
+        let (replica, first, primary) = (node(flavor, options, None), &self.servers[0], &self.servers[index]);
         let id = primary.client().call("CLUSTER MYID").text().expect("a node has an id");
         let mut client = replica.client();
         meet(&replica, first);

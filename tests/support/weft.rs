@@ -265,9 +265,11 @@ impl Setup {
                 shell
             }
             (None, None) => Command::new(&self.program),
-            (_, Some(hosts)) => {
+            (limit, Some(hosts)) => {
+                let limit = limit.map(|(option, value)| format!("ulimit -{option} {value} && ")).unwrap_or_default();
                 let mut shell = Command::new("unshare");
-                shell.args(["--user", "--map-root-user", "--mount", "sh", "-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""]);
+                shell.args(["--user", "--map-root-user", "--mount", "sh", "-c"]);
+                shell.arg(format!("{limit}mount --bind \"$0\" /etc/hosts && exec \"$@\""));
                 shell.arg(hosts).arg(&self.program);
                 shell
             }

@@ -1,170 +1,143 @@
-//! Checks that some order of the commands on a plain server explains every reply.
+//! Short programs, and the check that some order of their commands on a plain server explains every reply.
 //!
-//! Three clients each run a small random program at the same time, through two wefts before three shards. The programs contain commands of
-//! all types, transactions with and without WATCH, scripts, and blocking pops. Then [`search`] looks for an order of all commands that
-//! agrees with real time, and in which a plain server gives exactly these replies. If there is none, weft has given replies that a single
-//! Redis could not give.
-//!
-//! A finding is printed with its seed, after [`simplify`] has removed what does not matter. A seed repeats its program (`WEFT_ORDERS_SEED`)
-//! but not the timing of the clients. So with a given seed, the program runs again and again.
+//! A few clients [`play`] a random [`program`] with keys of its own. When the round is over, another client reads all of these keys. Each
+//! request becomes a [`step`]. Then [`search`] looks for an order of the steps that agrees with real time, and in which a [`plain`] server
+//! gives exactly these replies. If there is none, weft has given replies that a single Redis could not give.
 
 mod account;
 mod commands;
-mod event;
 mod limits;
+mod listings;
+mod normal;
 mod plain;
 mod play;
 mod program;
 mod search;
-mod simplify;
+mod step;
+mod templates;
+mod tests;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, RwLock};
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::thread::sleep;
+use std::time::Duration;
 
-use crate::support::{Flavor, Mode, Shards, Weft};
-use account::Finding;
+use weft::slot::Slot;
+
+use crate::finding::{Finding, Kind};
+use crate::histories::history::Outcome;
+use crate::rig::{Rig, ask};
+use crate::stage::Stage;
+use crate::support::Reply;
+use crate::tally::{Count, Tally};
+use crate::world::Feature::{Crowd, Scripts, Teams};
+use crate::world::World;
+use commands::{LIBRARY, Menu};
+use limits::Circumstances;
 use plain::Plain;
+use play::{Actor, Request};
 use program::Program;
 use search::Verdict;
 
-#[test]
-fn some_order_on_a_plain_server_explains_every_reply_of_static_shards() {
-    must_hold(&run(Mode::Static, Duration::ZERO, 1));
+/// The programs of a world.
+pub(crate) struct Programs<'a> {
+    world: &'a World,
+    menu: Menu,
+    plain: Plain,
 }
 
-#[test]
-fn some_order_on_a_plain_server_explains_every_reply_of_a_cluster() {
-    must_hold(&run(Mode::Cluster, Duration::ZERO, 1));
+/// What the clients of a round have recorded.
+pub(crate) struct Record {
+    plays: Vec<(Program, Vec<Request>)>,
+    flushes: Vec<Request>,
+    /// Keys that exist during the whole round, unless it has a flush.
+    bystanders: Vec<Vec<u8>>,
 }
 
-/// `make test ARGS='orders::long -- --ignored --nocapture'`: runs for `WEFT_ORDERS_MINUTES`, one half for each mode.
-#[test]
-#[ignore = "it runs for WEFT_ORDERS_MINUTES"]
-fn long() {
-    let minutes: f64 = std::env::var("WEFT_ORDERS_MINUTES").map_or(4.0, |text| text.parse().expect("WEFT_ORDERS_MINUTES is a number"));
-    let each = Duration::from_secs_f64(minutes * 60.0 / 2.0);
-    let tallies = Mode::ALL.map(|mode| run(mode, each, FINDINGS_MAX));
-    tallies.iter().for_each(|tally| must_hold(tally));
-}
-
-/// The results of all programs.
-#[derive(Default)]
-struct Tally {
-    programs: usize,
-    events: usize,
-    /// How often EXEC answered nil.
-    nils: usize,
-    /// The time that weft took, and the time of the search.
-    times: [Duration; 2],
-    /// Programs whose search took too long.
-    given_up: usize,
-    refused: Vec<String>,
-    findings: Vec<Finding>,
-}
-
-/// Runs programs for `time`, but at least [`PROGRAMS_MIN`]. Stops after `findings_max` findings.
-fn run(mode: Mode, time: Duration, findings_max: usize) -> Tally {
-    let shards = Shards::start(mode, Flavor::Redis, SHARDS);
-    let wefts: Vec<Weft> = (0..WEFTS).map(|_| Weft::start(&shards)).collect();
-    let repeated = std::env::var("WEFT_ORDERS_SEED").ok().map(|text| text.parse::<u64>().expect("WEFT_ORDERS_SEED is a number"));
-    // The short runs always play the same programs, and a long run looks for new ones.
-    let first = if time.is_zero() { 1 } else { fastrand::u64(..) >> 16 };
-    let (next, over) = (AtomicU64::new(first), AtomicBool::new(false));
-    let (tally, keyspace, names) = (Mutex::new(Tally::default()), RwLock::new(()), AtomicU64::new(0));
-    println!("{mode:?}, first seed {}", repeated.unwrap_or(next.load(Ordering::Relaxed)));
-    let stage = Stage { mode, shards: &shards, wefts: &wefts, keyspace: &keyspace, names: &names };
-    let began = Instant::now();
-    std::thread::scope(|scope| {
-        for _ in 0..WORKERS {
-            scope.spawn(|| {
-                let mut plain = Plain::start();
-                while (began.elapsed() < time || tally.lock().unwrap().programs < PROGRAMS_MIN) && !over.load(Ordering::Relaxed) {
-                    let seed = repeated.unwrap_or_else(|| next.fetch_add(1, Ordering::Relaxed));
-                    let finding = stage.judge(seed, &stage.program(seed), &mut plain, Some(&tally));
-                    let Some(finding) = finding else { continue };
-                    let finding = simplify::simplify(finding, &mut plain);
-                    println!("{finding}");
-                    let mut tally = tally.lock().unwrap();
-                    tally.findings.push(finding);
-                    over.fetch_or(tally.findings.len() >= findings_max, Ordering::Relaxed);
-                }
-            });
+impl<'a> Programs<'a> {
+    pub(crate) fn start(world: &'a World, rig: &Rig<'_>) -> Result<Self, Finding> {
+        let mut refusable: BTreeSet<String> = world.denied().map(str::to_uppercase).into_iter().collect();
+        for server in rig.servers.shards.servers() {
+            let mut client = server.client();
+            let is_missing = |name: &&str| client.call(&["COMMAND", "INFO", name]) == Reply::Array(vec![Reply::Nil]);
+            refusable.extend(templates::newer_names().filter(is_missing).map(str::to_owned));
         }
-    });
-    let tally = tally.into_inner().unwrap();
-    println!(
-        "{} programs in {:?}, judged in {:?}, {} steps, {} EXEC answered nil, {} refused, {} searches given up, {} findings",
-        tally.programs,
-        tally.times[0],
-        tally.times[1],
-        tally.events,
-        tally.nils,
-        tally.refused.len(),
-        tally.given_up,
-        tally.findings.len()
-    );
-    tally
-}
-
-/// The shards and proxies of the programs.
-struct Stage<'a> {
-    mode: Mode,
-    shards: &'a Shards,
-    wefts: &'a [Weft],
-    /// Programs hold it for reading. A program about the whole keyspace holds it for writing.
-    keyspace: &'a RwLock<()>,
-    /// How many programs have got keys of their own.
-    names: &'a AtomicU64,
-}
-
-impl Stage<'_> {
-    /// The program of `seed`, with new keys.
-    fn program(&self, seed: u64) -> Program {
-        let name = self.names.fetch_add(1, Ordering::Relaxed);
-        Program::new(seed, self.wefts.len(), SHARDS, |letter, shard| self.shards.key_on(shard, &format!("p{name}{letter}")))
+        for server in rig.servers.shards.servers().iter().filter(|_| world.has(Scripts)) {
+            assert_eq!(ask(server.address(), &["FUNCTION", "LOAD", LIBRARY]), Some("swarm".into()));
+        }
+        rig.servers.heal();
+        Ok(Self { world, menu: Menu::new(world, refusable), plain: Plain::start(world.newest_flavor()) })
     }
 
-    /// Runs `program`, and looks for an order that explains its replies.
-    fn judge(&self, seed: u64, program: &Program, plain: &mut Plain, tally: Option<&Mutex<Tally>>) -> Option<Finding> {
-        let began = Instant::now();
-        let record = if program.alone {
-            let _alone = self.keyspace.write();
-            play::play(program, self.shards, self.wefts)
-        } else {
-            let _beside_others = self.keyspace.read();
-            play::play(program, self.shards, self.wefts)
+    /// Plays one program after the other in each team, until the round's events are over.
+    pub(crate) fn play(&self, stage: &Stage<'_>) -> Record {
+        let (world, menu, mut rng) = (self.world, &self.menu, self.world.dice("teams", stage.round));
+        let is_crowd = world.has(Crowd) && rng.bool();
+        let teams = if world.has(Teams) && !is_crowd { rng.usize(2..=10) } else { 1 };
+        let bystanders = listings::write_bystanders(stage);
+        let team = |team: usize| {
+            let (mut rng, mut plays) = (world.dice(&format!("team {team}"), stage.round), Vec::new());
+            while (plays.is_empty() || !stage.is_over()) && !stage.is_spoilt() {
+                let program = Program::draw(world, menu, is_crowd, rng.fork());
+                let requests = play::play(&program, stage);
+                plays.push((program, requests));
+                // The pauses grow, so that a long event leaves few programs to judge.
+                sleep(Duration::from_millis((2 * teams * (plays.len() - 1)).min(200) as u64));
+            }
+            plays
         };
-        let played = began.elapsed();
-        plain.speak(program.resp3);
-        let verdict = search::explain(&record.events, plain);
-        if let Some(tally) = tally {
-            let mut tally = tally.lock().unwrap();
-            tally.programs += 1;
-            tally.events += record.events.len();
-            tally.nils += record.nils;
-            tally.times = [tally.times[0] + played, tally.times[1] + began.elapsed() - played];
-            tally.given_up += usize::from(matches!(verdict, Verdict::GivenUp));
-            record.refused.iter().for_each(|refusal| println!("seed {seed}: {refusal}"));
-            tally.refused.extend(record.refused);
+        std::thread::scope(|scope| {
+            let teams: Vec<_> = (0..teams).map(|number| scope.spawn(move || team(number))).collect();
+            let flushes = play::flush_now_and_then(stage);
+            Record { plays: teams.into_iter().flat_map(|team| team.join().expect("a team does not fail")).collect(), flushes, bystanders }
+        })
+    }
+
+    /// Reads the final data, checks each program, and removes its keys.
+    pub(crate) fn judge(&mut self, mut record: Record, stage: &Stage<'_>, rig: &mut Rig<'_>, tally: &mut Tally) -> Result<(), Finding> {
+        for (program, requests) in &mut record.plays {
+            requests.extend(play::read_all(program, stage)?);
         }
-        let Verdict::Unexplained { order, next } = verdict else { return None };
-        Some(Finding { seed, mode: format!("{:?}", self.mode), program: program.clone(), events: record.events, order, next })
+        if stage.is_spoilt() {
+            return Ok(());
+        }
+        rig.settle()?;
+        rig.proxies.check()?;
+        let (has_lost_watches, moved) = (rig.proxies.have_lost_watches(), stage.moved.lock().unwrap().clone());
+        let circumstances = Circumstances { world: self.world, refusable: &self.menu.refusable, has_lost_watches, moved };
+        let mut is_certain = true;
+        for (program, requests) in &mut record.plays {
+            requests.extend(record.flushes.iter().cloned());
+            let outcomes: Vec<Outcome> = requests.iter().map(|request| circumstances.outcome(request)).collect();
+            is_certain &= !outcomes.contains(&Outcome::Unknown);
+            tally.count(Count::Programs, 1);
+            tally.count(Count::Operations, requests.len());
+            tally.count(Count::Unknown, outcomes.iter().filter(|outcome| **outcome == Outcome::Unknown).count());
+            tally.count(Count::Unprovoked, usize::from(self.world.is_calm() && requests.iter().any(Request::has_met_fault)));
+            let case = step::Case::of(program, requests, &circumstances);
+            self.plain.begin(program.resp3);
+            match search::explain(&case, &mut self.plain) {
+                Verdict::Explained => {}
+                Verdict::GivenUp => tally.count(Count::GivenUp, 1),
+                Verdict::Unexplained(impasse) => return Err(account::finding(case, impasse, requests, &mut self.plain)),
+            }
+        }
+        listings::check(&record, &circumstances, stage, rig, is_certain)?;
+        remove_keys(&record, stage, rig, is_certain)
     }
 }
 
-/// Checks that every reply was explained.
-#[track_caller]
-fn must_hold(tally: &Tally) {
-    assert!(tally.findings.is_empty(), "no order explains the replies of {} programs, shown above", tally.findings.len());
-    assert!(tally.refused.len() <= tally.programs / 100, "nothing was broken, and yet: {:?}", tally.refused);
-    assert!(tally.given_up <= tally.programs / 100, "{} searches were given up", tally.given_up);
+/// Deletes the keys of a round through weft. Any that a shard still has then were at a place where weft does not look.
+///
+/// A write of unknown outcome may still come later, so such a round is not checked.
+fn remove_keys(record: &Record, stage: &Stage<'_>, rig: &Rig<'_>, is_certain: bool) -> Result<(), Finding> {
+    let keys: Vec<&Vec<u8>> = record.plays.iter().flat_map(|(program, _)| &program.keys).chain(&record.bystanders).collect();
+    let deletions: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![b"DEL", &key[..]]).collect();
+    Actor::insist(stage, &deletions)?;
+    match rig.servers.keys("*").into_iter().find(|(_, name)| is_certain && keys.contains(&name)) {
+        Some((shard, name)) => {
+            let evidence = format!("{} of slot {} at shard {shard}", name.escape_ascii(), Slot::of(&name));
+            Err(Finding::new(Kind::LeftOver, "a client's key", evidence))
+        }
+        None => Ok(()),
+    }
 }
-
-const SHARDS: usize = 3;
-const WEFTS: usize = 2;
-/// How many programs run at a time.
-const WORKERS: usize = 3;
-const PROGRAMS_MIN: usize = 100;
-/// A long run stops after this many findings.
-const FINDINGS_MAX: usize = 10;

@@ -1,62 +1,95 @@
-//! The text of a finding: the commands of each client with their times and replies, and where the explanations end.
+//! The text of a finding: the requests that matter with their times and replies, and where the explanations end.
 
-use std::fmt;
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::time::{Duration, Instant};
 
-use super::SHARDS;
-use super::commands::TEXTS;
-use super::event::Event;
-use super::program::Program;
+use weft::slot::Slot;
+
+use super::commands::{Command, Word, each};
+use super::plain::Plain;
+use super::play::{Request, What};
+use super::program::shard_of;
+use super::search::{Impasse, Verdict, explain};
+use super::step::{Case, Role};
+use crate::finding::{Finding, Kind};
 use crate::support::Reply;
 
-/// A program whose replies no order explains.
-pub(super) struct Finding {
-    pub(super) seed: u64,
-    pub(super) mode: String,
-    pub(super) program: Program,
-    pub(super) events: Vec<Event>,
-    /// The longest order that a plain server confirms.
-    pub(super) order: Vec<usize>,
-    /// The plain server's replies to the commands that could come next.
-    pub(super) next: Vec<(usize, Vec<Reply>)>,
+/// Describes a `case` that no order explains.
+pub(super) fn finding(mut case: Case<'_>, impasse: Impasse, requests: &[Request], plain: &mut Plain) -> Finding {
+    let (impasse, needless) = simplify(&mut case, impasse, plain);
+    let (due, world) = (&case.steps[impasse.due], case.known.world);
+    let mut text = String::new();
+    for (index, key) in case.program.keys.iter().enumerate().take(6) {
+        let _ = writeln!(text, "k{index} is {}, of slot {}, at first on shard {}", key.escape_ascii(), Slot::of(key), shard_of(key, world));
+    }
+    let is_shown = |(index, request): &(usize, &Request)| request.invoked <= due.completed && !needless.contains(index);
+    let mut shown: Vec<_> = requests.iter().enumerate().filter(is_shown).collect();
+    shown.sort_by_key(|(_, request)| request.invoked);
+    for (index, request) in shown {
+        let (reply, client, door) = (request.reply.as_ref().map_or("no reply".to_owned(), show), request.client, request.door);
+        let times = times(request.invoked, request.completed);
+        let _ = writeln!(text, "  #{index:<3} client {client} at weft {door}, {times}: {:.600} → {reply:.400}", asked(request));
+    }
+    let placed = impasse.order.iter().map(|index| &case.steps[*index]).filter(|step| !step.commands.is_empty());
+    let order: Vec<String> = placed.map(|step| format!("#{}", step.request)).collect();
+    let _ = write!(text, "a plain server answers the same as far as {}; then it answers #{} with ", order.join(" "), due.request);
+    let own = |reply: &Reply| due.reply.as_ref() != Some(reply);
+    let (gist, answer) = match impasse.reply.filter(own) {
+        Some(reply) => (due.commands.iter().map(Command::name).collect::<Vec<_>>().join(" "), show(&reply)),
+        None if due.role == Role::Nil => ("EXEC answers nil".to_owned(), "an array".to_owned()),
+        None => ("a watch or an expiry is missed".to_owned(), "the same, but a watch breaks or a key expires first".to_owned()),
+    };
+    Finding::new(Kind::Unexplained, gist, format!("{text}{answer:.600}"))
 }
 
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "no order of these commands explains their replies ({} shards, WEFT_ORDERS_SEED={})", self.mode, self.seed)?;
-        let keys = self.program.keys.iter().enumerate().map(|(place, key)| format!("{key} on shard {}", place % SHARDS));
-        writeln!(f, "{}", keys.collect::<Vec<_>>().join(", "))?;
-        for client in 0..=self.program.clients.len() {
-            match self.program.doors.get(client) {
-                Some(door) => writeln!(f, "client {client}, through weft {door}{}", if self.program.resp3 { ", RESP3" } else { "" })?,
-                None => writeln!(f, "at the end")?,
-            }
-            let own = |(_, event): &(usize, &Event)| event.client == client && !event.commands.is_empty();
-            for (number, event) in self.events.iter().enumerate().filter(own) {
-                let [from, to] = [event.invoked, event.completed].map(|time| time.as_secs_f64() * 1_000.0);
-                let replies: Vec<String> = event.replies.iter().map(|reply| reply.as_ref().map_or("anything".to_owned(), show)).collect();
-                writeln!(f, "  #{number:<3} {from:8.3} to {to:8.3} ms  {}", exchange(event, &replies))?;
+/// Takes away the reads that do not matter, and returns their requests. That only removes requirements, so the rest is a finding by itself.
+fn simplify(case: &mut Case<'_>, mut impasse: Impasse, plain: &mut Plain) -> (Impasse, BTreeSet<usize>) {
+    let (began, mut needless) = (Instant::now(), BTreeSet::new());
+    for index in (0..case.steps.len()).rev().take_while(|_| began.elapsed() < PATIENCE) {
+        let step = &mut case.steps[index];
+        if step.is_inert && step.role == Role::Plain && index != impasse.due {
+            let (request, commands) = (step.request, std::mem::take(&mut step.commands));
+            let encoded = std::mem::take(&mut step.encoded);
+            plain.begin(case.program.resp3);
+            match explain(case, plain) {
+                Verdict::Unexplained(shorter) => (impasse, _) = (shorter, needless.insert(request)),
+                _ => (case.steps[index].commands, case.steps[index].encoded) = (commands, encoded),
             }
         }
-        let order: Vec<String> =
-            self.order.iter().filter(|number| !self.events[**number].commands.is_empty()).map(|number| format!("#{number}")).collect();
-        writeln!(f, "a plain server answers the same as far as {}; then it says", order.join(" "))?;
-        for (number, replies) in &self.next {
-            writeln!(f, "  #{number:<3} {}", exchange(&self.events[*number], &replies.iter().map(show).collect::<Vec<_>>()))?;
+    }
+    needless.retain(|request| !case.steps.iter().any(|step| step.request == *request && !step.commands.is_empty()));
+    (impasse, needless)
+}
+
+fn asked(request: &Request) -> String {
+    match &request.what {
+        What::One(command) => spelt(command),
+        What::Exec(commands, watches) => {
+            let watches = watches.iter().map(|watch| {
+                let keys: String = each(watch.keys).take(8).map(|key| format!(" k{key}")).collect();
+                format!("WATCH{keys} ({}); ", times(watch.invoked, watch.completed))
+            });
+            format!("{}MULTI; {}; EXEC", watches.collect::<String>(), commands.iter().map(spelt).collect::<Vec<_>>().join("; "))
         }
-        let is_used = |text: &&&str| self.events.iter().any(|event| event.commands.iter().flatten().any(|word| word == **text));
-        TEXTS.iter().enumerate().filter(|(_, text)| is_used(text)).try_for_each(|(number, text)| writeln!(f, "@{number} is {text}"))
+        What::List { is_scan } => if *is_scan { "SCAN" } else { "KEYS" }.to_owned(),
+        What::Count => "DBSIZE".to_owned(),
+        What::Flush => "a flush".to_owned(),
     }
 }
 
-/// The commands with their replies. A transaction has only its last reply.
-fn exchange(event: &Event, replies: &[String]) -> String {
-    let word = |word: &String| TEXTS.iter().position(|text| text == word).map_or(word.clone(), |number| format!("@{number}"));
-    let commands: Vec<String> = event.commands.iter().map(|command| command.iter().map(word).collect::<Vec<_>>().join(" ")).collect();
-    if event.ends_watch() {
-        return format!("{}: {}", commands.join("; "), replies.last().map_or("", String::as_str));
+fn spelt(command: &Command) -> String {
+    let word = |word: &Word| match word {
+        Word::Text(text) => short(text),
+        Word::Key(index) => format!("k{index}"),
+        Word::Life(time) | Word::Wait(time, _) => format!("{time}ms"),
+    };
+    if command.inner.is_empty() {
+        return command.words.iter().take(WORDS_MAX).map(word).collect::<Vec<_>>().join(" ");
     }
-    let pairs: Vec<String> = commands.iter().zip(replies).map(|(command, reply)| format!("{command}: {reply}")).collect();
-    pairs.join("; ")
+    let declared = 3 + command.word(2).parse::<usize>().unwrap_or(0).min(WORDS_MAX);
+    let head: Vec<String> = command.words[..declared].iter().map(word).collect();
+    format!("{} {{{}}}", head.join(" "), command.inner.iter().map(spelt).collect::<Vec<_>>().join("; "))
 }
 
 /// A reply on one line, in the style of redis-cli.
@@ -64,14 +97,26 @@ fn show(reply: &Reply) -> String {
     let list = |items: &[Reply]| items.iter().map(show).collect::<Vec<_>>().join(" ");
     match reply {
         Reply::Integer(number) => number.to_string(),
-        Reply::Bulk(bytes) => format!("{:?}", String::from_utf8_lossy(bytes)),
+        Reply::Bulk(bytes) => format!("\"{}\"", short(bytes)),
         Reply::Nil | Reply::NilArray => "nil".to_owned(),
-        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => format!("[{}]", list(items)),
+        Reply::Array(items) | Reply::Push(items) => format!("[{}]", list(items)),
+        Reply::Set(items) => format!("~[{}]", list(items)),
         Reply::Map(pairs) => {
-            format!("{{{}}}", pairs.iter().map(|(key, value)| list(&[key.clone(), value.clone()])).collect::<Vec<_>>().join(" "))
+            format!("{{{}}}", pairs.iter().map(|(key, value)| format!("{} {} ", show(key), show(value))).collect::<String>())
         }
-        Reply::Error(text) if text.starts_with("WRONGTYPE") => "WRONGTYPE".to_owned(),
-        Reply::Simple(text) | Reply::Error(text) | Reply::Double(text) => text.clone(),
+        Reply::Error(text) => format!("({})", text.replace(" Operation against a key holding the wrong kind of value", "")),
+        Reply::Simple(text) | Reply::Double(text) => text.clone(),
         other => format!("{other:?}"),
     }
 }
+
+fn short(bytes: &[u8]) -> String {
+    if bytes.len() > 40 { format!("{}…({} bytes)", bytes[..20].escape_ascii(), bytes.len()) } else { bytes.escape_ascii().to_string() }
+}
+
+fn times(from: Duration, to: Duration) -> String {
+    format!("{:.3} to {:.3} ms", from.as_secs_f64() * 1_000.0, to.as_secs_f64() * 1_000.0)
+}
+
+const WORDS_MAX: usize = 14;
+const PATIENCE: Duration = Duration::from_secs(3);

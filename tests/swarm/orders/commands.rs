@@ -1,248 +1,262 @@
-//! The commands of the programs, as templates: `SET K V` is a SET of some key to some value.
+//! Commands, and how they are drawn from the [templates](super::templates).
 //!
-//! Their replies depend on nothing but the order of the commands. So there are no random members and no idle times, and expiries are far in
-//! the future.
+//! A reply depends only on the order of the commands and of the expiries, or [`normal`](super::normal) removes what does not.
+
+use std::collections::BTreeSet;
 
 use fastrand::Rng;
 
-/// The words of a command.
-pub(super) type Command = Vec<String>;
+use super::templates::{TEXTS, Topic};
+use crate::world::Feature::*;
+use crate::world::World;
 
-/// The subject of a program's commands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Topic {
-    Strings,
-    Lists,
-    Hashes,
-    Sets,
-    SortedSets,
-    Streams,
-    Groups,
-    Keys,
-    Copies,
-    Scripts,
-    Keyspace,
+/// A set of a program's keys, as bits.
+pub(super) type Keys = u128;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Command {
+    pub(super) words: Vec<Word>,
+    /// If it is a script that is made of commands, these.
+    pub(super) inner: Vec<Command>,
 }
 
-impl Topic {
-    /// The topics that are a type of values.
-    pub(super) const TYPES: [Self; 7] =
-        [Self::Strings, Self::Lists, Self::Hashes, Self::Sets, Self::SortedSets, Self::Streams, Self::Groups];
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Word {
+    Text(Vec<u8>),
+    /// The program's key with this index.
+    Key(usize),
+    /// A time to live that ends during the program, in milliseconds.
+    Life(u64),
+    /// The time-out of a blocking command in milliseconds, and whether the command takes it in seconds.
+    Wait(u64, bool),
+}
 
-    /// The templates of its commands.
-    pub(super) fn templates(self) -> &'static [&'static str] {
-        match self {
-            Self::Strings => &STRINGS,
-            Self::Lists => &LISTS,
-            Self::Hashes => &HASHES,
-            Self::Sets => &SETS,
-            Self::SortedSets => &SORTED_SETS,
-            Self::Streams => &STREAMS,
-            Self::Groups => &GROUPS,
-            Self::Keys => &KEYS,
-            Self::Copies => &COPIES,
-            Self::Scripts => &SCRIPTS,
-            Self::Keyspace => &["FLUSHDB", "FLUSHDB", "KEYS *"],
-        }
+impl Command {
+    /// The command of these words. `0` to `9` after an underscore is a key: `GET _0`.
+    pub(super) fn of(text: &str) -> Self {
+        let word = |word: &str| word.strip_prefix('_').map_or_else(|| word.into(), |index| Word::Key(index.parse().expect("an index")));
+        Self { words: text.split(' ').map(word).collect(), inner: Vec::new() }
+    }
+
+    /// The word at `place`, if it is text; otherwise nothing.
+    pub(super) fn word(&self, place: usize) -> &str {
+        if let Some(Word::Text(text)) = self.words.get(place) { str::from_utf8(text).unwrap_or_default() } else { "" }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.word(0)
+    }
+
+    pub(super) fn is_script(&self) -> bool {
+        self.name().starts_with("EVAL") || self.name().starts_with("FCALL")
+    }
+
+    /// Its keys, in their order.
+    pub(super) fn key_list(&self) -> impl Iterator<Item = usize> {
+        self.words.iter().filter_map(|word| if let Word::Key(index) = word { Some(*index) } else { None })
+    }
+
+    pub(super) fn keys(&self) -> Keys {
+        self.key_list().fold(0, |keys, index| keys | 1 << index)
+    }
+
+    /// The keys that it may write.
+    pub(super) fn writes(&self) -> Keys {
+        let is_write = match self.name() {
+            _ if !self.inner.is_empty() => return self.inner.iter().fold(0, |keys, command| keys | command.writes()),
+            // PFCOUNT stores its result in the value.
+            "EVAL" | "XGROUP" | "PFCOUNT" => true,
+            name => weft::command::named(name.as_bytes()).is_some_and(|spec| spec.is_write()),
+        };
+        if is_write { self.keys() } else { 0 }
+    }
+
+    /// It and the commands in it.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.inner)
+    }
+
+    /// Its time-out in milliseconds, if it blocks.
+    pub(super) fn wait(&self) -> Option<u64> {
+        self.words.iter().find_map(|word| if let Word::Wait(time, _) = word { Some(*time) } else { None })
+    }
+
+    /// Its arguments with the names of `keys`. `life` gives the number that stands for a short time to live.
+    pub(super) fn spelt(&self, keys: &[Vec<u8>], mut life: impl FnMut(u64) -> u64) -> Vec<Vec<u8>> {
+        let word = |word: &Word| match word {
+            Word::Text(text) => text.clone(),
+            Word::Key(index) => keys[*index].clone(),
+            Word::Life(time) => life(*time).to_string().into_bytes(),
+            Word::Wait(time, true) => (*time as f64 / 1_000.0).to_string().into_bytes(),
+            Word::Wait(time, false) => time.to_string().into_bytes(),
+        };
+        self.words.iter().map(word).collect()
+    }
+
+    /// A script or a function that runs `inner`, and declares only the keys among `declared`.
+    pub(super) fn script(inner: Vec<Self>, declared: Keys, rng: &mut Rng) -> Self {
+        let all = inner.iter().fold(0, |keys, command| keys | command.keys());
+        let keys: Vec<usize> = each(all & declared).collect();
+        let suffix = if inner.iter().all(|command| command.writes() == 0) && rng.bool() { "_RO" } else { "" };
+        let is_literal = all & !declared == 0 && inner.iter().map(|command| command.words.len()).sum::<usize>() < LITERAL_WORDS_MAX;
+        let counted = |command: &Self| [vec![command.words.len().to_string().as_str().into()], command.words.clone()].concat();
+        let mut arguments: Vec<Word> = inner.iter().flat_map(counted).collect();
+        let (name, body) = match rng.u8(..6) {
+            0..3 if is_literal => ("EVAL", literal(&inner, &keys, &mut arguments)),
+            0..4 => ("EVAL", GENERIC.to_owned()),
+            4 => ("EVALSHA", sha1_smol::Sha1::from(GENERIC).digest().to_string()),
+            _ => ("FCALL", format!("run{suffix}")),
+        };
+        let head = [format!("{name}{suffix}"), body, keys.len().to_string()].map(|word| word.as_str().into());
+        Self { words: head.into_iter().chain(keys.into_iter().map(Word::Key)).chain(arguments).collect(), inner }
     }
 }
 
-/// Fills in a template. Each `K` becomes a different key, `V` a value, `N` a number, `F` a field, and `T` a time to live. `I` becomes the
-/// id `next`, which is greater than most earlier ones, and `J` one of those. `$0` becomes the text of a script.
-pub(super) fn fill(template: &str, keys: &[String], next: u32, rng: &mut Rng) -> Command {
-    let mut left = keys.to_vec();
-    let mut pick = |rng: &mut Rng| left.swap_remove(rng.usize(..left.len()));
-    let words = template.split(' ').map(|word| match word {
-        "K" => pick(rng),
-        "V" => ["a", "b", "c", "1", "2"][rng.usize(..5)].to_owned(),
-        "N" => rng.u32(1..4).to_string(),
-        "F" => ["f", "g"][rng.usize(..2)].to_owned(),
-        "T" => (1_000 * rng.u32(1..4)).to_string(),
-        "I" => format!("{next}-0"),
-        "J" => format!("{}-0", rng.u32(..=next)),
-        _ => match word.strip_prefix('@') {
-            Some(script) => TEXTS[script.parse::<usize>().expect("the number of a script")].to_owned(),
-            None => word.to_owned(),
-        },
-    });
-    words.collect()
+impl From<&str> for Word {
+    fn from(text: &str) -> Self {
+        Self::Text(text.as_bytes().to_vec())
+    }
 }
 
-const STRINGS: [&str; 22] = [
-    "SET K V",
-    "SET K N",
-    "SET K V",
-    "GET K",
-    "GET K",
-    "APPEND K V",
-    "INCR K",
-    "INCRBY K N",
-    "SETNX K V",
-    "GETSET K V",
-    "SET K V XX GET",
-    "GETDEL K",
-    "STRLEN K",
-    "SETRANGE K 2 V",
-    "SETEX K T V",
-    "GETEX K PERSIST",
-    "MSET K V K V",
-    "MSET K V K V K V",
-    "MGET K K",
-    "MGET K K K",
-    "MSETNX K V K V",
-    "BITOP OR K K K",
-];
+/// The indexes of `keys`.
+pub(super) fn each(mut keys: Keys) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let index = (keys != 0).then(|| keys.trailing_zeros() as usize)?;
+        keys &= keys - 1;
+        Some(index)
+    })
+}
 
-const LISTS: [&str; 22] = [
-    "BLPOP K K 0.05",
-    "BRPOP K K K 0.05",
-    "BLMPOP 0.05 2 K K LEFT",
-    "RPUSH K V",
-    "RPUSH K V V",
-    "LPUSH K V",
-    "LPUSH K V V",
-    "LPUSHX K V",
-    "LPOP K",
-    "RPOP K 2",
-    "LRANGE K 0 -1",
-    "LRANGE K 0 -1",
-    "LLEN K",
-    "LSET K 0 V",
-    "LREM K 0 V",
-    "LINSERT K BEFORE V V",
-    "LTRIM K 0 2",
-    "LMOVE K K LEFT RIGHT",
-    "RPOPLPUSH K K",
-    "LMPOP 2 K K LEFT",
-    "BLPOP K 0.05",
-    "BLMOVE K K RIGHT LEFT 0.05",
-];
+/// A script that names each command and key of `inner` in its text. Replaces `arguments` by those that it needs.
+fn literal(inner: &[Command], keys: &[usize], arguments: &mut Vec<Word>) -> String {
+    arguments.clear();
+    let mut word = |word: &Word| match word {
+        Word::Key(index) => format!(", KEYS[{}]", 1 + keys.iter().position(|key| key == index).expect("it is declared")),
+        other => {
+            arguments.push(other.clone());
+            format!(", ARGV[{}]", arguments.len())
+        }
+    };
+    let call =
+        |command: &Command| format!("redis.call('{}'{})", command.name(), command.words[1..].iter().map(&mut word).collect::<String>());
+    format!("return {{{}}}", inner.iter().map(call).collect::<Vec<_>>().join(", "))
+}
 
-const HASHES: [&str; 11] = [
-    "HSET K F V",
-    "HSET K F V F V",
-    "HSETNX K F V",
-    "HGET K F",
-    "HMGET K f g",
-    "HGETALL K",
-    "HGETALL K",
-    "HDEL K F",
-    "HINCRBY K F N",
-    "HLEN K",
-    "HKEYS K",
-];
+/// The templates that a world may use.
+pub(super) struct Menu {
+    world: World,
+    /// The names of the commands that some shard lacks or forbids.
+    pub(super) refusable: BTreeSet<String>,
+}
 
-const SETS: [&str; 15] = [
-    "SADD K V",
-    "SADD K V V",
-    "SREM K V",
-    "SCARD K",
-    "SMEMBERS K",
-    "SMEMBERS K",
-    "SISMEMBER K V",
-    "SMOVE K K V",
-    "SMOVE K K V",
-    "SUNION K K",
-    "SINTER K K",
-    "SUNIONSTORE K K K",
-    "SINTERSTORE K K K",
-    "SDIFFSTORE K K K",
-    "SINTERCARD 2 K K",
-];
+impl Menu {
+    pub(super) fn new(world: &World, refusable: BTreeSet<String>) -> Self {
+        Self { world: world.clone(), refusable }
+    }
 
-const SORTED_SETS: [&str; 20] = [
-    "BZPOPMIN K K 0.05",
-    "BZMPOP 0.05 2 K K MAX",
-    "ZADD K N V",
-    "ZADD K N V N V",
-    "ZADD K GT CH N V",
-    "ZINCRBY K N V",
-    "ZREM K V",
-    "ZCARD K",
-    "ZSCORE K V",
-    "ZRANK K V",
-    "ZRANGE K 0 -1 WITHSCORES",
-    "ZRANGE K 0 -1 WITHSCORES",
-    "ZPOPMIN K",
-    "ZPOPMAX K 2",
-    "ZMPOP 2 K K MIN",
-    "ZUNIONSTORE K 2 K K",
-    "ZRANGESTORE K K 0 1",
-    "ZINTER 2 K K WITHSCORES",
-    "ZREMRANGEBYRANK K 0 0",
-    "BZPOPMIN K 0.05",
-];
+    /// The templates of `topic`, without their marks.
+    pub(super) fn of(&self, topic: Topic) -> Vec<&'static str> {
+        let world = &self.world;
+        let is_offered = |template: &&str| {
+            let has = |wanted: &str| template.split(' ').any(|word| word == wanted);
+            (world.has(NewCommands) || !template.starts_with('+'))
+                && !(world.has(Mixed) && template.starts_with('!'))
+                && (world.has(ShortLives) || !has("S"))
+                && (world.has(Blocking) || !has("W") && !has("M"))
+                // The plain server needs the id that the shard has chosen, so the reply must not get lost.
+                && (world.is_calm() || !has("*"))
+                // LCS takes memory for each pair of bytes.
+                && !(world.has(LargeValues) && has("LCS"))
+        };
+        topic.templates().filter(is_offered).map(|template| template.trim_start_matches(['+', '!'])).collect()
+    }
 
-const STREAMS: [&str; 12] = [
-    "XREAD STREAMS K K 0 J",
-    "XADD K I f V",
-    "XADD K I f V",
-    "XADD K * f V",
-    "XADD K NOMKSTREAM I f V",
-    "XLEN K",
-    "XRANGE K - +",
-    "XREVRANGE K + - COUNT 2",
-    "XDEL K J",
-    "XTRIM K MAXLEN 2",
-    "XREAD COUNT 3 STREAMS K 0",
-    "XSETID K I",
-];
+    pub(super) fn is_refusable(&self, template: &str) -> bool {
+        self.refusable.contains(template.split(' ').next().unwrap_or_default())
+    }
+}
 
-const GROUPS: [&str; 17] = [
-    "XREADGROUP GROUP g me STREAMS K K > >",
-    "XADD K I f V",
-    "XADD K I f V",
-    "XADD K I f V",
-    "XGROUP CREATE K g 0 MKSTREAM",
-    "XGROUP CREATE K g 0 MKSTREAM",
-    "XGROUP CREATE K h $ MKSTREAM",
-    "XGROUP SETID K g J",
-    "XGROUP DESTROY K h",
-    "XREADGROUP GROUP g me COUNT 1 STREAMS K >",
-    "XREADGROUP GROUP g you STREAMS K >",
-    "XREADGROUP GROUP g me STREAMS K 0",
-    "XACK K g J J",
-    "XPENDING K g",
-    "XAUTOCLAIM K g you 0 0 COUNT 1 JUSTID",
-    "XINFO GROUPS K",
-    "XLEN K",
-];
+/// Fills in templates for one program.
+pub(super) struct Filler<'a> {
+    pub(super) world: &'a World,
+    pub(super) rng: Rng,
+    /// How many keys the program has.
+    pub(super) keys: usize,
+    /// How many values are many.
+    pub(super) many: usize,
+    /// The longest time-out of a blocking command, in milliseconds.
+    pub(super) wait: u64,
+    /// How many commands it has made.
+    pub(super) made: u32,
+}
 
-const KEYS: [&str; 14] = [
-    "DEL K",
-    "DEL K K",
-    "UNLINK K K K",
-    "EXISTS K",
-    "EXISTS K K K",
-    "TYPE K",
-    "TYPE K",
-    "TOUCH K K",
-    "EXPIRE K T",
-    "EXPIRE K T NX",
-    "EXPIREAT K 4000000000",
-    "PERSIST K",
-    "TTL K",
-    "EXPIRETIME K",
-];
+impl Filler<'_> {
+    /// A command of `template`. It uses the `favoured` keys first.
+    pub(super) fn fill(&mut self, template: &str, favoured: Keys) -> Command {
+        self.made += 1;
+        let mut left: Vec<usize> = (0..self.keys).collect();
+        self.rng.shuffle(&mut left);
+        left.sort_by_key(|index| favoured & 1 << index != 0);
+        let mut words = Vec::new();
+        for word in template.split(' ') {
+            let keys = if self.rng.bool() { left.len() } else { self.rng.usize(2..=left.len().max(2)) };
+            let values = if self.rng.bool() { self.many } else { self.rng.usize(1..4) };
+            let number = |number: u64| Word::from(number.to_string().as_str());
+            match word {
+                "K" => words.extend(left.pop().map(Word::Key)),
+                "K*" => words.extend(left.drain(..).rev().take(keys).map(Word::Key)),
+                "#K*" => words.extend([number(keys as u64)].into_iter().chain(left.drain(..).rev().take(keys).map(Word::Key))),
+                "KV*" => words.extend(left.drain(..).rev().take(keys).flat_map(|key| [Word::Key(key), self.value(keys > 5)])),
+                "V" => words.push(self.value(false)),
+                "V*" => words.extend((0..values).map(|place| self.element(place))),
+                "NV*" => words.extend((0..values).flat_map(|place| [number(self.rng.u64(1..4)), self.element(place)])),
+                "F" => words.push(["f", "g"][self.rng.usize(..2)].into()),
+                "N" => words.push(number(self.rng.u64(1..4))),
+                "T" => words.push(number(1_000 * self.rng.u64(1..4))),
+                "P" => words.push(number(1_000_000 * self.rng.u64(1..4))),
+                "S" => words.push(Word::Life(self.rng.u64(10..20) << self.rng.u8(..4))),
+                "W" | "M" => words.push(Word::Wait(self.rng.u64(self.wait / 2..=self.wait), word == "W")),
+                "I" => words.push(format!("{}-0", self.made).as_str().into()),
+                "J" => words.push(format!("{}-0", self.rng.u32(..=self.made)).as_str().into()),
+                "D" => words.push(Word::Text(b"\x00\xc0\n\t\x00\xbem\x06\x89Z(\x00\n".to_vec())),
+                _ => words.push(word.strip_prefix('@').map_or(word, |script| TEXTS[script.parse::<usize>().expect("a number")]).into()),
+            }
+        }
+        Command { words, inner: Vec::new() }
+    }
 
-const COPIES: [&str; 5] = ["RENAME K K", "RENAMENX K K", "COPY K K", "COPY K K REPLACE", "RENAME K K"];
+    /// One of several values of a command. From the fourth on they are unique.
+    fn element(&mut self, place: usize) -> Word {
+        if place < 3 { self.value(false) } else { format!("e{}.{place}", self.made).as_str().into() }
+    }
 
-const SCRIPTS: [&str; 6] = ["EVAL @0 2 K K V", "EVAL @1 2 K K V", "EVAL @2 2 K K", "EVAL @3 2 K K I", "EVAL @4 3 K K K V", "EVAL @5 2 K K"];
+    /// One of a few values, so that commands meet each other's.
+    fn value(&mut self, is_small: bool) -> Word {
+        const ODD: [&[u8]; 7] = [b"", b"a\r\n+OK\r\n", b"\r\n$-1", b"\0", b"\xff\xfe", b"a b", b"'\"\\"];
+        if self.world.has(LargeValues) && !is_small && self.rng.u8(..6) == 0 {
+            // Around the sizes at which weft changes its way. Random bytes stay large in a DUMP.
+            let size = [600, 600, 20_000, 20_000, 70_000, 70_000, 300_000, 1_100_000][self.rng.usize(..if self.many > 3 { 6 } else { 8 })];
+            let mut bytes = vec![0; size];
+            self.rng.fill(&mut bytes);
+            return Word::Text(bytes);
+        }
+        if self.world.has(OddBytes) && self.rng.u8(..3) == 0 {
+            return Word::Text(self.rng.choice(ODD).unwrap().to_vec());
+        }
+        ["a", "b", "c", "1", "2"][self.rng.usize(..5)].into()
+    }
+}
 
-/// The texts of the scripts. None of them fails, since an error would contain the script's digest.
-pub(super) const TEXTS: [&str; 6] = [
-    // Moves the first key, if it exists.
-    "if redis.call('EXISTS', KEYS[1]) == 0 then return 0 end redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[2], ARGV[1]) return 1",
-    // Writes only if neither key exists.
-    "if redis.call('EXISTS', KEYS[1], KEYS[2]) > 0 then return 0 end redis.call('RPUSH', KEYS[1], ARGV[1]) redis.call('SADD', KEYS[2], ARGV[1]) return 1",
-    // Only reads.
-    "return {redis.call('TYPE', KEYS[1]).ok, redis.call('EXISTS', KEYS[2])}",
-    // Adds to a stream, if the key is one, and writes to another key.
-    "local t = redis.call('TYPE', KEYS[1]).ok if t ~= 'stream' and t ~= 'none' then return t end \
-     local id = redis.pcall('XADD', KEYS[1], ARGV[1], 'f', 'v') redis.call('SET', KEYS[2], 1) return type(id)",
-    // Reads one key and writes the others.
-    "local n = redis.call('EXISTS', KEYS[1]) redis.call('SET', KEYS[2], n) redis.call('SET', KEYS[3], ARGV[1]) return n",
-    // Swaps the values of two keys, if both exist.
-    "if redis.call('EXISTS', KEYS[1], KEYS[2]) < 2 then return 0 end local a, b = redis.call('DUMP', KEYS[1]), redis.call('DUMP', KEYS[2]) \
-     redis.call('RESTORE', KEYS[1], 0, b, 'REPLACE') redis.call('RESTORE', KEYS[2], 0, a, 'REPLACE') return 1",
-];
+/// Runs several commands and returns all their replies. The number of its words precedes each command.
+pub(super) const GENERIC: &str = "local at, replies = 1, {} while at <= #ARGV do local past = at + ARGV[at] \
+    replies[#replies + 1] = redis.call(unpack(ARGV, at + 1, past)) at = past + 1 end return replies";
+
+/// The same as functions.
+pub(super) const LIBRARY: &str = "#!lua name=swarm
+local function run(_, ARGV) local at, replies = 1, {} while at <= #ARGV do local past = at + ARGV[at] \
+    replies[#replies + 1] = redis.call(unpack(ARGV, at + 1, past)) at = past + 1 end return replies end
+redis.register_function('run', run)
+redis.register_function{function_name = 'run_RO', callback = run, flags = {'no-writes'}}";
+
+/// Lua limits the arguments of a call.
+const LITERAL_WORDS_MAX: usize = 60;

@@ -1,31 +1,129 @@
-//! The three cases in which `docs/guarantees.md` lets WATCH differ from a single server. Every other EXEC has to be explained.
+//! Where `docs/guarantees.md` and the pages that it links let weft differ from a single server. The search allows nothing else.
 
-use super::event::Event;
+use std::collections::BTreeSet;
+
+use weft::slot::Slot;
+
+use super::commands::{Command, Keys, Word, each};
+use super::play::{Request, Watch, What};
+use super::program::Program;
+use crate::histories::history::Outcome;
 use crate::support::Reply;
+use crate::told;
+use crate::world::Event::{Failover, Flush, FullMemory, ShardRestarted};
+use crate::world::Feature::{Eviction, Mixed, TinyLimits, TinyTimeouts, With};
+use crate::world::World;
 
-/// Takes the requirement from each EXEC among `events` that one of these cases concerns. `keys` are those of the program.
-pub(super) fn excuse(events: &mut [Event], keys: &[String]) {
-    for first in 0..events.len() {
-        let watch = &events[first];
-        let ends = |later: &usize| watch.watches() && events[*later].client == watch.client && events[*later].ends_watch();
-        let Some(last) = (first..events.len()).find(ends) else { continue };
-        let (exec, watched) = (&events[last], &watch.commands[0][1..]);
-        let is_transaction =
-            |event: &Event| event.ends_watch() || event.commands.iter().flatten().filter(|word| keys.contains(word)).count() > 1;
-        let meanwhile = events.iter().enumerate().filter(|(number, event)| {
-            ![first, last].contains(number) && watch.invoked <= event.completed && event.invoked <= exec.completed && is_transaction(event)
-        });
-        let commands = meanwhile.flat_map(|(_, event)| event.commands.iter().map(move |command| (event, command)));
-        let mut commands = commands.filter(|(_, command)| command.iter().any(|word| watched.contains(word)));
-        if exec.is_broken() {
-            if commands.any(|(event, command)| UNWATCHED.contains(&command[0].as_str()) || exec.invoked <= event.completed) {
-                (events[last].commands, events[last].replies) = (vec![vec!["UNWATCH".to_owned()]], vec![Some(Reply::ok())]);
-            }
-        } else if commands.any(|(_, command)| ["ZADD", "LTRIM"].contains(&command[0].as_str())) {
-            (events[first].commands, events[first].replies) = (Vec::new(), Vec::new());
+/// What the checks must know about a round.
+pub(super) struct Circumstances<'a> {
+    pub(super) world: &'a World,
+    /// The names of the commands that some shard lacks or forbids.
+    pub(super) refusable: &'a BTreeSet<String>,
+    /// For each weft, whether its `watches_lost` has grown.
+    pub(super) has_lost_watches: Vec<bool>,
+    pub(super) moved: Vec<Slot>,
+}
+
+impl Circumstances<'_> {
+    /// "Errors", and "Commands that a shard refuses". [`Outcome::Ok`] means that a plain server must give the same reply.
+    pub(super) fn outcome(&self, request: &Request) -> Outcome {
+        let text = match &request.reply {
+            None => return Outcome::Unknown,
+            Some(Reply::Error(text)) => text,
+            Some(_) => return Outcome::Ok,
+        };
+        let is_denial = ["NOPERM", "EXECABORT", "ERR unknown command"].iter().any(|start| text.starts_with(start));
+        let is_refused = told::is_refusal(text, self.world)
+            || is_denial && request.commands().iter().any(|command| self.refusable.contains(command.name()))
+            || matches!(&request.what, What::One(command) if self.has_failed_alone(command, text));
+        match told::outcome(text) {
+            // It may have reached some shards.
+            Some(_) if matches!(request.what, What::Flush) => Outcome::Unknown,
+            Some(outcome) => outcome,
+            None if is_refused => Outcome::Failed,
+            None => Outcome::Ok,
         }
+    }
+
+    /// Whether the error `text` of a script says that it has done nothing, for a reason that the plain server lacks.
+    pub(super) fn has_failed_alone(&self, command: &Command, text: &str) -> bool {
+        match told::code(text) {
+            // A server refuses the first write of a script when it is full.
+            "OOM" => command.is_script() && self.world.has(With(FullMemory)),
+            // SCRIPT LOAD has failed, or the server has lost the script since.
+            "NOSCRIPT" => command.is_script() && !self.world.is_calm(),
+            // The stream or its group was deleted while the client waited.
+            "UNBLOCKED" | "NOGROUP" => command.wait().is_some() && text.contains("no longer exists"),
+            _ => false,
+        }
+    }
+
+    /// "Commands for all shards", and "When a shard's server changes" in `docs/running.md`.
+    pub(super) fn may_miss(&self, key: &[u8], is_scan: bool) -> bool {
+        self.moved.contains(&Slot::of(key)) || is_scan && self.world.has_any(&[With(ShardRestarted), With(Failover)])
+    }
+
+    /// "WATCH": whether `exec` may answer nil although a plain server would not. `all` are the requests of its program.
+    pub(super) fn may_answer_nil(&self, exec: &Request, watches: &[Watch], program: &Program, all: &[Request]) -> bool {
+        let watched = watches.iter().fold(0, |keys, watch| keys | watch.keys);
+        // A watch can be lost with its connection, its server or its slot, or by a flush. The counter of a weft that has ended is gone.
+        let has_reason = self.world.breaks_connections()
+            || self.world.has(With(Flush))
+            || each(watched).any(|key| self.moved.contains(&Slot::of(&program.keys[key])));
+        if has_reason && (self.has_lost_watches[exec.door] || self.world.ends_wefts()) {
+            return true;
+        }
+        let excuses = |other: &Request| {
+            let outcome = self.outcome(other);
+            let is_until =
+                |time| other.invoked <= exec.completed && (time <= other.completed || ![Outcome::Ok, Outcome::Failed].contains(&outcome));
+            let has_run = outcome != Outcome::Failed && !matches!(other.reply, Some(Reply::Nil | Reply::NilArray));
+            other.commands().iter().filter(|command| command.writes() & watched != 0).any(|command| {
+                let is_of_groups = command.all().any(|one| GROUP_WRITES.contains(&one.name()));
+                // An undone script; a write without effect while EXEC runs; a change of a stream's groups.
+                command.is_script() && is_until(watches[0].invoked)
+                    || has_run && is_compound(other) && is_until(if is_of_groups { watches[0].invoked } else { exec.invoked })
+            })
+        };
+        all.iter().any(|other| !std::ptr::eq(other, exec) && excuses(other))
+    }
+
+    /// "WATCH of a key that is changed back": the keys whose watches `request` need not break.
+    pub(super) fn may_go_unnoticed(&self, request: &Request) -> Keys {
+        let is_silent = |command: &&Command| match command.name() {
+            "ZADD" => !command.words.contains(&Word::from("CH")),
+            name => ["GEOADD", "BITFIELD", "LTRIM"].contains(&name),
+        };
+        let commands = request.commands().iter().flat_map(Command::all).filter(|_| is_compound(request));
+        commands.filter(is_silent).fold(0, |keys, command| keys | command.keys())
+    }
+
+    /// Versions differ in whether a write without effect breaks a watch.
+    pub(super) fn has_one_version(&self) -> bool {
+        !self.world.has(Mixed)
+    }
+
+    /// "Watched keys that expire": whether EXEC may succeed although its commands miss such a key.
+    pub(super) fn may_miss_expiry(&self) -> bool {
+        self.world.has_any(&[TinyTimeouts, TinyLimits]) || self.evicts()
+    }
+
+    /// "What can lose data": a full server evicts keys that have a time to live.
+    pub(super) fn evicts(&self) -> bool {
+        self.world.has(Eviction) && self.world.has(With(FullMemory))
+    }
+
+    /// Keys with the same number here are on one shard throughout the world.
+    pub(super) fn shard_of(&self, key: &[u8]) -> usize {
+        if self.world.moves_keys() { Slot::of(key).index() } else { super::program::shard_of(key, self.world) }
     }
 }
 
+/// Whether `request` may be a transaction over several shards.
+fn is_compound(request: &Request) -> bool {
+    matches!(request.what, What::Exec(..))
+        || request.commands().iter().any(|command| command.keys().count_ones() > 1 || command.is_script())
+}
+
 /// These write a stream, and break no watch on a single server.
-const UNWATCHED: [&str; 5] = ["XREADGROUP", "XACK", "XAUTOCLAIM", "XGROUP", "XSETID"];
+const GROUP_WRITES: [&str; 6] = ["XREADGROUP", "XACK", "XCLAIM", "XAUTOCLAIM", "XGROUP", "XSETID"];

@@ -1,154 +1,171 @@
-//! The plain server of the search. It replays some events one after the other, and then answers the next one.
+//! The plain server of the search. It tells what a step does to given values of its keys, and each answer is remembered.
+//!
+//! The server keeps a copy of every value that has occurred, so a [`Value`] is a small number. No key expires there. A short time to live
+//! becomes a [long one](stand_in) that tells which it was, and the search decides when it ends.
 
-use super::commands::Command;
-use super::event::{Event, all_normal};
-use super::program::CLIENTS;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::commands::{GENERIC, LIBRARY, each};
+use super::normal::{all_normal, normal};
+use super::step::{Case, Step};
 use crate::support::{Client, Flavor, Reply, Server, encode};
 
-/// A server with a connection for each client that may watch, and one for everything else.
+/// The content and the time to live of a key.
+pub(super) type Value = u32;
+pub(super) const ABSENT: Value = 0;
+
+/// What a step does.
+pub(super) struct Effect {
+    /// In its normal form.
+    pub(super) reply: Reply,
+    /// The values of the step's keys afterwards.
+    pub(super) values: Vec<Value>,
+}
+
 pub(super) struct Plain {
     _server: Server,
     main: Client,
-    watching: Vec<Client>,
-    ids: Vec<String>,
-    /// The events that the server has replayed; `None` if its state is another one.
-    at: Option<Vec<usize>>,
+    watcher: Client,
+    /// The name of each value's copy: its type, the thousands of seconds that it lives, and a digest.
+    names: Vec<String>,
+    numbers: HashMap<String, Value>,
+    effects: HashMap<(usize, Vec<Value>), Arc<Effect>>,
+    touches: HashMap<(usize, Vec<Value>, usize), bool>,
+    /// The digests of [`PUT`] and [`KEEP`].
+    scripts: [String; 2],
 }
 
 impl Plain {
-    /// Starts the server.
-    pub(super) fn start() -> Self {
-        let server = Server::start(Flavor::Redis, &[]);
-        let mut watching: Vec<Client> = (0..CLIENTS).map(|_| server.client()).collect();
-        let id = |client: &mut Client| match client.call("CLIENT ID") {
-            Reply::Integer(id) => id.to_string(),
-            other => panic!("{other:?} is no id"),
-        };
-        let ids = watching.iter_mut().map(id).collect();
-        Self { main: server.client(), _server: server, watching, ids, at: None }
+    pub(super) fn start(flavor: Flavor) -> Self {
+        let server = Server::start(flavor, &[]);
+        let (mut main, watcher) = (server.client(), server.client());
+        main.must_bulk(&["FUNCTION", "LOAD", LIBRARY], "swarm");
+        let [put, keep, _] = [PUT, KEEP, GENERIC].map(|text| main.call(&["SCRIPT", "LOAD", text]).text().expect("a digest"));
+        let (numbers, effects, touches) = Default::default();
+        Self { _server: server, main, watcher, names: Vec::new(), numbers, effects, touches, scripts: [put, keep] }
     }
 
-    /// Switches all connections to this version of the protocol.
-    pub(super) fn speak(&mut self, resp3: bool) {
-        let hello = if resp3 { "HELLO 3" } else { "HELLO 2" };
-        std::iter::once(&mut self.main).chain(&mut self.watching).for_each(|client| drop(client.call(hello)));
-        self.at = None;
+    /// Forgets the previous program.
+    pub(super) fn begin(&mut self, resp3: bool) {
+        self.main.call(if resp3 { "HELLO 3" } else { "HELLO 2" });
+        self.main.must_ok("FLUSHALL");
+        (self.names, self.numbers) = (vec![String::new()], [(String::new(), ABSENT)].into());
+        (self.effects, self.touches) = Default::default();
     }
 
-    /// Whether `command` never changes anything.
-    pub(super) fn only_reads(&mut self, command: &Command) -> bool {
-        let info = self.main.call(&["COMMAND", "INFO", &command[0]]);
-        let flags = info.items().and_then(|commands| commands.first()?.items()?.get(2)?.items()).unwrap_or_default();
-        flags.contains(&Reply::Simple("readonly".to_owned()))
+    /// How often the server was asked about this program.
+    pub(super) fn questions(&self) -> usize {
+        self.effects.len() + self.touches.len()
     }
 
-    /// The server's replies to the event `next`, after exactly the events of `order`.
-    pub(super) fn ask(&mut self, events: &[Event], order: &[usize], next: usize) -> Vec<Reply> {
-        if self.at.as_deref() != Some(order) {
-            self.bring_to(events, order);
+    /// The type of `value`, as TYPE names it.
+    pub(super) fn kind(&self, value: Value) -> &str {
+        self.names[value as usize].split(' ').next().unwrap_or_default()
+    }
+
+    /// Whether `value` has any time to live.
+    pub(super) fn is_volatile(&self, value: Value) -> bool {
+        self.thousands(value).is_some()
+    }
+
+    /// The index of the short time to live of `value`.
+    pub(super) fn life(&self, value: Value) -> Option<usize> {
+        self.thousands(value).filter(|time| (FIRST_LIFE..FAR).contains(time)).map(|time| (time - FIRST_LIFE) as usize)
+    }
+
+    fn thousands(&self, value: Value) -> Option<i64> {
+        self.names[value as usize].split(' ').nth(1)?.parse().ok()
+    }
+
+    /// What the step at `index` does if its keys have `values`. Steps with the same commands may use one index.
+    pub(super) fn effect(&mut self, case: &Case<'_>, index: usize, values: &[Value]) -> Arc<Effect> {
+        let (step, question) = (&case.steps[index], (index, values.to_vec()));
+        if let Some(effect) = self.effects.get(&question) {
+            return Arc::clone(effect);
         }
-        let event = &events[next];
-        let replies = if event.watches() || event.ends_watch() && event.client < CLIENTS {
-            call(&mut self.watching[event.client], event)
-        } else {
-            call(&mut self.main, event)
-        };
-        self.at = Some([order, &[next]].concat());
-        replies
-    }
-
-    /// A text of the whole state: the data, and which of the clients' watches are broken.
-    pub(super) fn state(&mut self, events: &[Event], order: &[usize]) -> String {
-        if self.at.as_deref() != Some(order) {
-            self.bring_to(events, order);
-        }
-        let digest = self.main.call(&["EVAL", STATE, "0"]).text().expect("a digest");
-        let clients = self.main.call("CLIENT LIST").text().expect("a list");
-        let flags = clients.lines().filter_map(|line| {
-            let (id, rest) = line.strip_prefix("id=")?.split_once(' ')?;
-            let (_, flags) = rest.split_once("flags=")?;
-            self.ids.iter().any(|own| own == id).then(|| flags.split(' ').next())?
+        self.main.send_raw([self.script(0, case, step, values), in_multi(step), self.script(1, case, step, &[])].concat());
+        assert_eq!(self.main.receive(), Reply::Nil);
+        let reply = self.receive_reply(case, step);
+        let Reply::Array(names) = self.main.receive() else { panic!("the values are not kept") };
+        let after = each(step.keys).zip(names).zip(values).map(|((key, name), before)| {
+            // The DUMP of a value may change without a write.
+            if step.writes & 1 << key == 0 { *before } else { self.number(name.text().expect("a name")) }
         });
-        format!("{digest} {}", flags.collect::<Vec<_>>().join(" "))
+        let effect = Arc::new(Effect { reply, values: after.collect() });
+        self.effects.insert(question, Arc::clone(&effect));
+        effect
     }
 
-    /// Empties the server and replays the events of `order`, whose replies are known.
-    fn bring_to(&mut self, events: &[Event], order: &[usize]) {
-        self.watching.iter_mut().for_each(|client| client.must_ok("UNWATCH"));
-        let (mut bytes, mut replies) = (encode("FLUSHDB"), 1);
-        for (place, event) in order.iter().map(|number| &events[*number]).enumerate() {
-            let ends = |later: &usize| events[*later].client == event.client && events[*later].ends_watch();
-            if event.is_broken() {
-                continue;
-            }
-            if !event.watches() {
-                let requests = requests(event);
-                replies += requests.iter().map(Vec::len).sum::<usize>();
-                bytes.extend(requests.concat().concat());
-            } else if !order[place..].iter().any(ends) {
-                receive(&mut self.main, &std::mem::take(&mut bytes), std::mem::take(&mut replies));
-                call(&mut self.watching[event.client], event);
-            }
+    /// Whether that step breaks a watch of `key`.
+    pub(super) fn touches(&mut self, case: &Case<'_>, index: usize, values: &[Value], key: usize) -> bool {
+        let (step, question) = (&case.steps[index], (index, values.to_vec(), key));
+        if let Some(known) = self.touches.get(&question) {
+            return *known;
         }
-        receive(&mut self.main, &bytes, replies);
-        self.at = Some(order.to_vec());
+        self.watcher.send_raw([self.script(0, case, step, values), encode(&[b"WATCH", &case.program.keys[key][..]])].concat());
+        assert_eq!([self.watcher.receive(), self.watcher.receive()], [Reply::Nil, Reply::ok()]);
+        self.main.send_raw(in_multi(step));
+        self.receive_reply(case, step);
+        self.watcher.send_raw([encode("MULTI"), encode("EXEC")].concat());
+        let [_, exec] = [self.watcher.receive(), self.watcher.receive()];
+        *self.touches.entry(question).or_insert(exec == Reply::NilArray)
+    }
+
+    /// The call of one of `scripts` with the keys of `step`, and the names of `values`.
+    fn script(&self, which: usize, case: &Case<'_>, step: &Step, values: &[Value]) -> Vec<u8> {
+        let count = step.keys.count_ones().to_string();
+        let mut words = vec![b"EVALSHA", self.scripts[which].as_bytes(), count.as_bytes()];
+        words.extend(each(step.keys).map(|key| &case.program.keys[key][..]));
+        words.extend(values.iter().map(|value| self.names[*value as usize].as_bytes()));
+        encode(&words[..])
+    }
+
+    fn receive_reply(&mut self, case: &Case<'_>, step: &Step) -> Reply {
+        let mut queued: Vec<Reply> = (0..=step.commands.len()).map(|_| self.main.receive()).collect();
+        match self.main.receive() {
+            Reply::Array(replies) if step.is_transaction => all_normal(&step.commands, replies, case.known.world),
+            Reply::Array(mut replies) => normal(&step.commands[0], replies.swap_remove(0), case.known.world),
+            refusal if step.is_transaction => refusal,
+            _ => normal(&step.commands[0], queued.swap_remove(1), case.known.world),
+        }
+    }
+
+    fn number(&mut self, name: String) -> Value {
+        *self.numbers.entry(name).or_insert_with_key(|name| {
+            self.names.push(name.clone());
+            self.names.len() as Value - 1
+        })
     }
 }
 
-/// The replies to the commands of `event`, normalised.
-fn call(client: &mut Client, event: &Event) -> Vec<Reply> {
-    let requests = requests(event);
-    let mut replies = receive(client, &requests.concat().concat(), requests.iter().map(Vec::len).sum()).into_iter();
-    let one = |request: &Vec<Vec<u8>>| {
-        let reply = replies.by_ref().nth(request.len() - 1);
-        match reply {
-            Some(Reply::Array(mut items)) if request.len() > 1 => items.swap_remove(0),
-            reply => reply.expect("a reply to each command"),
-        }
-    };
-    let replies = requests.iter().map(one).collect();
-    all_normal(&event.commands, replies)
+/// The milliseconds that stand for the short time to live with this `index`.
+pub(super) fn stand_in(index: usize) -> u64 {
+    1_000_000 * (FIRST_LIFE as u64 + index as u64)
 }
 
-/// The requests for each command of `event`. A blocking command goes into a MULTI, where it does not block.
-fn requests(event: &Event) -> Vec<Vec<Vec<u8>>> {
-    let waits = |command: &Command| !event.ends_watch() && command[0].starts_with('B') && !command[0].starts_with("BIT");
-    let request =
-        |command| if waits(command) { vec![encode("MULTI"), encode(&command[..]), encode("EXEC")] } else { vec![encode(&command[..])] };
-    event.commands.iter().map(request).collect()
+/// Inside MULTI, a blocking command does not block.
+fn in_multi(step: &Step) -> Vec<u8> {
+    [&encode("MULTI")[..], &step.encoded, &encode("EXEC")].concat()
 }
 
-fn receive(client: &mut Client, bytes: &[u8], replies: usize) -> Vec<Reply> {
-    client.send_raw(bytes);
-    (0..replies).map(|_| client.receive()).collect()
-}
+/// In thousands of seconds: the programs' long times to live are below the first, and their moments in the future above the second.
+pub(super) const FIRST_LIFE: i64 = 10;
+pub(super) const FAR: i64 = 100_000;
 
-/// A digest of everything that clients can observe, except what depends on the clock.
-const STATE: &str = "
-local all = {}
-local function add(...) for _, part in ipairs({...}) do all[#all + 1] = tostring(part) end end
-local function deep(part) if type(part) == 'table' then add('(') for _, one in ipairs(part) do deep(one) end add(')') else add(part) end end
-local names = redis.call('KEYS', '*')
-table.sort(names)
-for _, key in ipairs(names) do
-    local kind = redis.call('TYPE', key).ok
-    add(key, kind, math.floor(math.min(redis.call('TTL', key), 1000000) / 1000 + 0.5))
-    if kind == 'string' then add(redis.call('GET', key))
-    elseif kind == 'list' then deep(redis.call('LRANGE', key, 0, -1))
-    elseif kind == 'set' then local items = redis.call('SMEMBERS', key) table.sort(items) deep(items)
-    elseif kind == 'zset' then deep(redis.call('ZRANGE', key, 0, -1, 'WITHSCORES'))
-    elseif kind == 'hash' then
-        local fields = redis.call('HKEYS', key) table.sort(fields)
-        for _, field in ipairs(fields) do add(field, redis.call('HGET', key, field)) end
-    elseif kind == 'stream' then
-        local info = redis.call('XINFO', 'STREAM', key)
-        for place = 1, #info, 2 do if type(info[place + 1]) ~= 'table' and not info[place]:find('radix') then add(info[place + 1]) end end
-        deep(redis.call('XRANGE', key, '-', '+'))
-        for _, group in ipairs(redis.call('XINFO', 'GROUPS', key)) do
-            deep(group)
-            for _, entry in ipairs(redis.call('XPENDING', key, group[2], '-', '+', 100)) do add(entry[1], entry[2], entry[4]) end
-            for _, consumer in ipairs(redis.call('XINFO', 'CONSUMERS', key, group[2])) do add(consumer[2]) end
-        end
+/// Gives each key the value with the name in its argument.
+const PUT: &str = "for place, key in ipairs(KEYS) do
+    if ARGV[place] == '' then redis.call('DEL', key) else assert(redis.call('COPY', ARGV[place], key, 'REPLACE') == 1) end
+end";
+
+/// Keeps a copy of each key, and returns the names of the copies.
+const KEEP: &str = "local names = {}
+for place, key in ipairs(KEYS) do
+    local dump, left = redis.call('DUMP', key), redis.call('PTTL', key)
+    names[place] = ''
+    if dump then
+        names[place] = table.concat({redis.call('TYPE', key).ok, left < 0 and '-' or math.floor(left / 1e6 + 0.5), redis.sha1hex(dump)}, ' ')
+        redis.call('COPY', key, names[place])
     end
 end
-return redis.sha1hex(table.concat(all, ' '))";
+return names";

@@ -1,222 +1,275 @@
 //! Runs a program through weft, and records the replies and their times.
 
-use std::collections::BTreeMap;
 use std::sync::Barrier;
-use std::time::{Duration, Instant};
+use std::thread::sleep;
+use std::time::Duration;
 
-use super::commands::Command;
-use super::event::{Event, all_normal};
-use super::limits;
+use super::commands::{Command, GENERIC, Keys, Word, each};
 use super::program::{Program, Turn};
-use crate::support::{Client, Reply, Shards, Weft, encode};
+use crate::finding::{Finding, Kind};
+use crate::stage::{Line, RETRY, Stage};
+use crate::support::{Args as _, PATIENCE, Reply};
+use crate::told;
+use crate::world::Feature::SecondDatabase;
 
-/// The record of a program.
-#[derive(Default)]
-pub(super) struct Record {
-    pub(super) events: Vec<Event>,
-    /// Errors that say that nothing was applied.
-    pub(super) refused: Vec<String>,
-    /// How often EXEC answered nil.
-    pub(super) nils: usize,
+/// One thing that a client has asked for, and its reply.
+#[derive(Clone)]
+pub(super) struct Request {
+    pub(super) client: usize,
+    pub(super) door: usize,
+    pub(super) what: What,
+    /// `None` if the connection broke first.
+    pub(super) reply: Option<Reply>,
+    /// Requests of one write have the same time here.
+    pub(super) invoked: Duration,
+    pub(super) completed: Duration,
 }
 
-/// One write, and the replies to it.
-struct Exchange {
-    client: usize,
-    turn: Turn,
-    replies: Vec<Reply>,
-    invoked: Duration,
-    completed: Duration,
+#[derive(Clone)]
+pub(super) enum What {
+    One(Command),
+    /// A transaction, and the WATCH commands before it.
+    Exec(Vec<Command>, Vec<Watch>),
+    /// KEYS, or all pages of a SCAN.
+    List {
+        is_scan: bool,
+    },
+    Count,
+    Flush,
 }
 
-/// Runs `program`. When all its clients are done, another client reads all keys and then removes them.
-pub(super) fn play(program: &Program, shards: &Shards, wefts: &[Weft]) -> Record {
-    let (start, began) = (Barrier::new(program.clients.len()), Instant::now());
-    let connect = |door: usize| if program.resp3 { wefts[door].client_resp3() } else { wefts[door].client() };
-    let run = |(number, (turns, door)): (usize, (&Vec<Turn>, &usize))| {
-        let mut client = connect(*door);
+#[derive(Clone, Copy)]
+pub(super) struct Watch {
+    pub(super) keys: Keys,
+    pub(super) invoked: Duration,
+    pub(super) completed: Duration,
+}
+
+impl Request {
+    pub(super) fn commands(&self) -> &[Command] {
+        match &self.what {
+            What::One(command) => std::slice::from_ref(command),
+            What::Exec(commands, _) => commands,
+            What::List { .. } | What::Count | What::Flush => &[],
+        }
+    }
+
+    pub(super) fn has_met_fault(&self) -> bool {
+        is_fault(self.reply.as_ref())
+    }
+}
+
+/// Runs `program`. Its clients have the numbers from 1 on.
+pub(super) fn play(program: &Program, stage: &Stage<'_>) -> Vec<Request> {
+    let mut furnisher = Actor::new(stage, program, 0, program.clients[0].0);
+    furnisher.connect();
+    let start = Barrier::new(program.clients.len() + 1);
+    let run = |number: usize| {
+        let (door, turns) = &program.clients[number];
+        let mut actor = Actor::new(stage, program, number + 1, *door);
+        actor.connect();
+        // Once for the connections, and once for the furniture.
+        (0..2).for_each(|_| drop(start.wait()));
+        turns.iter().take_while(|_| !stage.is_spoilt()).for_each(|turn| actor.take(turn));
+        actor.requests
+    };
+    std::thread::scope(|scope| {
+        let clients: Vec<_> = (0..program.clients.len()).map(|number| scope.spawn(move || run(number))).collect();
         start.wait();
-        turns.iter().map(|turn| exchange(&mut client, number, turn, began)).collect::<Vec<_>>()
-    };
-    let mut exchanges: Vec<Exchange> = std::thread::scope(|scope| {
-        let run = &run;
-        let programs = program.clients.iter().zip(&program.doors).enumerate();
-        let clients: Vec<_> = programs.map(|program| scope.spawn(move || run(program))).collect();
-        clients.into_iter().flat_map(|client| client.join().expect("a client does not fail")).collect()
+        stage.use_keys(program.keys.iter().take(5).cloned());
+        furnisher.plain(&program.furniture);
+        start.wait();
+        furnisher
+            .requests
+            .into_iter()
+            .chain(clients.into_iter().flat_map(|client| client.join().expect("a client does not fail")))
+            .collect()
+    })
+}
+
+/// Sends a flush for each such event.
+pub(super) fn flush_now_and_then(stage: &Stage<'_>) -> Vec<Request> {
+    let (nothing, mut rng) = (Program::default(), stage.world.dice("flushes", stage.round));
+    let mut actor = Actor::new(stage, &nothing, 0, rng.usize(..stage.world.wefts()));
+    while stage.next_flush() {
+        let _still = stage.moved.lock().unwrap();
+        actor.record(&[rng.choice(["FLUSHDB", "FLUSHALL", "FLUSHDB ASYNC"]).unwrap().args()], vec![Some(What::Flush)]);
+    }
+    actor.requests
+}
+
+/// Reads all keys of `program` with their times to live.
+pub(super) fn read_all(program: &Program, stage: &Stage<'_>) -> Result<Vec<Request>, Finding> {
+    let mut actor = Actor::new(stage, program, 0, program.keys.len() % stage.world.wefts());
+    let types = actor.read((0..program.keys.len()).map(|key| format!("TYPE _{key}")).collect())?;
+    let reads = types.iter().enumerate().flat_map(|(key, kind)| {
+        let reads = match kind.text().unwrap_or_default().as_str() {
+            "string" => "GET K",
+            "list" => "LRANGE K 0 -1",
+            "hash" if stage.world.has(crate::world::Feature::NewCommands) => "HGETALL K;HTTL K FIELDS 2 f g",
+            "hash" => "HGETALL K",
+            "set" => "SMEMBERS K",
+            "zset" => "ZRANGE K 0 -1 WITHSCORES",
+            "stream" => "XRANGE K - +;XINFO GROUPS K;XPENDING K g",
+            _ => return Vec::new(),
+        };
+        reads.split(';').chain(["TTL K"]).map(|read| read.replace(" K", &format!(" _{key}"))).collect()
     });
-    let mut reader = connect(program.keys.len() % wefts.len());
-    exchanges.extend(read_all(&mut reader, program, began));
-    reader.call(&[vec!["DEL".to_owned()], program.keys.clone()].concat()[..]);
-
-    let mut record = Record::default();
-    exchanges.into_iter().for_each(|exchange| record.add(exchange, program, shards));
-    limits::excuse(&mut record.events, &program.keys);
-    record
+    actor.read(reads.collect())?;
+    Ok(actor.requests)
 }
 
-fn exchange(client: &mut Client, number: usize, turn: &Turn, began: Instant) -> Exchange {
-    let commands = turn.sent();
-    let invoked = began.elapsed();
-    client.send_raw(commands.iter().flat_map(|command| encode(command.as_slice())).collect::<Vec<u8>>());
-    let replies = commands.iter().map(|_| client.receive()).collect();
-    Exchange { client: number, turn: turn.clone(), replies, invoked, completed: began.elapsed() }
-}
-
-/// Reads all keys of `program`.
-fn read_all(client: &mut Client, program: &Program, began: Instant) -> Vec<Exchange> {
-    let mut exchanges = Vec::new();
-    let mut ask = |text: &str| {
-        let turn = Turn::Plain(vec![text.split(' ').map(str::to_owned).collect()]);
-        exchanges.push(exchange(client, program.clients.len(), &turn, began));
-        exchanges.last().and_then(|exchange| exchange.replies[0].text()).unwrap_or_default()
-    };
-    for key in &program.keys {
-        match ask(&format!("TYPE {key}")).as_str() {
-            "string" => ask(&format!("GET {key}")),
-            "list" => ask(&format!("LRANGE {key} 0 -1")),
-            "hash" => ask(&format!("HGETALL {key}")),
-            "set" => ask(&format!("SMEMBERS {key}")),
-            "zset" => ask(&format!("ZRANGE {key} 0 -1 WITHSCORES")),
-            "stream" => ask(&format!("XRANGE {key} - +")) + &ask(&format!("XINFO GROUPS {key}")) + &ask(&format!("XPENDING {key} g")),
-            _ => continue,
-        };
-        ask(&format!("TTL {key}"));
-    }
-    if program.alone {
-        ask("DBSIZE");
-    }
-    exchanges
-}
-
-impl Record {
-    /// Splits an exchange into events, each with its own place in the order.
-    fn add(&mut self, exchange: Exchange, program: &Program, shards: &Shards) {
-        let Exchange { client, turn, replies, invoked, completed } = exchange;
-        let sent = turn.sent();
-        let sent = with_ids(&sent, &replies);
-        let replies = all_normal(&sent, replies);
-        let first = self.events.len();
-        let event = |commands: Vec<Command>, replies: Vec<Reply>| {
-            let shards =
-                commands.iter().flatten().filter(|word| program.keys.contains(word)).fold(0, |bits, key| bits | 1 << shards.shard_of(key));
-            Event {
-                client,
-                commands,
-                replies: replies.into_iter().map(Some).collect(),
-                invoked,
-                completed,
-                after: vec![],
-                shards,
-                part_of: None,
-                in_vain: false,
-            }
-        };
-        if let Turn::Transaction(_) = turn {
-            let answer = replies.last().cloned().unwrap_or(Reply::Nil);
-            self.nils += usize::from(answer == Reply::Nil);
-            let is_refused = self.is_refused(&sent, &answer);
-            self.events.push(if is_refused { event(vec![vec!["UNWATCH".to_owned()]], vec![Reply::ok()]) } else { event(sent, replies) });
-            return;
-        }
-        for (command, reply) in sent.into_iter().zip(replies) {
-            if self.is_refused(&command, &reply) {
-                continue;
-            }
-            let number = self.events.len();
-            let mut parts = match command[0].as_str() {
-                "FLUSHDB" | "KEYS" => by_shard(&command[0], &reply, program, shards, &event, number),
-                _ if let Some((commands, replies)) = served(&command, &reply, program) => vec![event(commands, replies)],
-                _ => vec![event(vec![command.clone()], vec![reply.clone()])],
-            };
-            if let (Some(patience), Reply::Nil) = (patience(&command), &reply) {
-                // The blocking command found nothing at its start, and nothing that it could take at its time-out.
-                let mut end = Event { in_vain: true, ..parts[0].clone() };
-                end.invoked += patience - TIMER_STEP;
-                if end.invoked > completed {
-                    end.replies = vec![Some(Reply::Simple("nil before its time is over".to_owned()))];
-                }
-                parts.push(end);
-            }
-            for mut part in parts {
-                // Commands of one write count as concurrent if they are on different shards.
-                let earlier = first..if part.in_vain { number + 1 } else { number };
-                part.after = earlier.filter(|earlier| self.events[*earlier].shards & part.shards != 0).collect();
-                self.events.push(part);
-            }
-        }
-    }
-
-    /// Whether `reply` says that nothing was applied; records it if so.
-    fn is_refused(&mut self, sent: &impl std::fmt::Debug, reply: &Reply) -> bool {
-        let Reply::Error(text) = reply else { return false };
-        let is_refused = text.starts_with("LOCKWAIT") || text.starts_with("UNAVAILABLE");
-        if is_refused {
-            self.refused.push(format!("{sent:?}: {text}"));
-        }
-        is_refused
-    }
-}
-
-/// A blocking pop of several keys that was served, as a look for the first key with elements and a pop of that key. While the client
-/// waited, another of its keys may have got a value of another type, which is an error only for a pop that begins then.
-fn served(command: &Command, reply: &Reply, program: &Program) -> Option<(Vec<Command>, Vec<Reply>)> {
-    const FIRST: &str = "for _, key in ipairs(KEYS) do if redis.call('TYPE', key).ok == ARGV[1] then return key end end";
-    let keys: Vec<&str> = command.iter().filter(|word| program.keys.contains(word)).map(String::as_str).collect();
-    let key = reply.items()?.first()?.text().filter(|_| patience(command).is_some() && keys.len() > 1)?;
-    let (count, kind) = (keys.len().to_string(), if command[0].starts_with("BZ") { "zset" } else { "list" });
-    let look = [&["EVAL", FIRST, &count], &keys[..], &[kind]].concat().into_iter().map(str::to_owned).collect();
-    let pop = command.iter().filter(|word| **word == key || !program.keys.contains(word));
-    let pop = pop.map(|word| if *word == count { "1".to_owned() } else { word.clone() }).collect();
-    Some((vec![look, pop], vec![key.as_str().into(), reply.clone()]))
-}
-
-/// A command that reaches every shard, not at one instant, as an event for each shard.
-fn by_shard(
-    name: &str,
-    reply: &Reply,
-    program: &Program,
-    shards: &Shards,
-    event: &impl Fn(Vec<Command>, Vec<Reply>) -> Event,
+/// A client. If its connection breaks, it goes on through the next weft.
+pub(super) struct Actor<'a> {
+    stage: &'a Stage<'a>,
+    program: &'a Program,
     number: usize,
-) -> Vec<Event> {
-    let mut keys: BTreeMap<usize, Vec<&String>> = BTreeMap::new();
-    program.keys.iter().for_each(|key| keys.entry(shards.shard_of(key)).or_default().push(key));
-    let listed = |key: &String| reply.items().is_some_and(|items| items.contains(&Reply::from(key.as_str())));
-    let part = |keys: Vec<&String>| {
-        let command = |key: &&String| vec![if name == "KEYS" { "EXISTS" } else { "DEL" }.to_owned(), (*key).clone()];
-        let mut part = event(keys.iter().map(command).collect(), vec![]);
-        part.replies = keys.iter().map(|key| (name == "KEYS").then(|| Reply::from(i64::from(listed(key))))).collect();
-        part.part_of = (name != "KEYS").then_some(number);
-        part
-    };
-    keys.into_values().map(part).collect()
+    door: usize,
+    line: Option<Line<'a>>,
+    watches: Vec<Watch>,
+    requests: Vec<Request>,
 }
 
-/// `commands` with the ids that the server chose in place of the asterisks. A plain server accepts these if they fit.
-fn with_ids(commands: &[Command], replies: &[Reply]) -> Vec<Command> {
-    let results = match replies.last() {
-        Some(Reply::Array(items)) if commands[0][0] == "MULTI" => [&[Reply::ok()], &items[..]].concat(),
-        _ => replies.to_vec(),
-    };
-    let with_id = |(place, command): (usize, &Command)| match (command[0].as_str(), results.get(place)) {
-        ("XADD", Some(Reply::Bulk(id))) => {
-            let id = String::from_utf8_lossy(id);
-            command.iter().map(|word| if word == "*" { id.to_string() } else { word.clone() }).collect()
+impl<'a> Actor<'a> {
+    fn new(stage: &'a Stage<'a>, program: &'a Program, number: usize, door: usize) -> Self {
+        Self { stage, program, number, door, line: None, watches: Vec::new(), requests: Vec::new() }
+    }
+
+    /// The replies to `commands`, which it repeats until none meets a fault.
+    pub(super) fn insist<A: AsRef<[u8]>>(stage: &Stage<'_>, commands: &[Vec<A>]) -> Result<Vec<Reply>, Finding> {
+        let nothing = Program::default();
+        Actor::new(stage, &nothing, 0, stage.round % stage.world.wefts()).repeat(commands, &vec![None; commands.len()])
+    }
+
+    fn read(&mut self, reads: Vec<String>) -> Result<Vec<Reply>, Finding> {
+        let commands: Vec<Command> = reads.iter().map(|text| Command::of(text)).collect();
+        self.repeat(&self.spelt(&commands), &commands.into_iter().map(What::One).map(Some).collect::<Vec<_>>())
+    }
+
+    /// Repeats those of `commands` that meet a fault. No event is under way, so weft must recover.
+    fn repeat<A: AsRef<[u8]>>(&mut self, commands: &[Vec<A>], whats: &[Option<What>]) -> Result<Vec<Reply>, Finding> {
+        let (since, mut replies) = (self.stage.now(), vec![None; commands.len()]);
+        loop {
+            let open: Vec<usize> = (0..commands.len()).filter(|index| is_fault(replies[*index].as_ref())).collect();
+            if open.is_empty() || self.stage.is_spoilt() {
+                return Ok(replies.into_iter().flatten().collect());
+            }
+            if self.stage.now() > since + 2 * PATIENCE {
+                return Err(Finding::new(Kind::Late, "weft does not recover", format!("{:?}", replies[open[0]])));
+            }
+            let again: Vec<Vec<&[u8]>> = open.iter().map(|index| commands[*index].iter().map(A::as_ref).collect()).collect();
+            let answers = self.record(&again, open.iter().map(|index| whats[*index].clone()).collect());
+            open.into_iter().zip(answers).for_each(|(index, reply)| replies[index] = Some(reply));
         }
-        _ => command.clone(),
-    };
-    commands.iter().enumerate().map(with_id).collect()
+    }
+
+    fn connect(&mut self) {
+        if self.line.is_none() {
+            let is_second = self.stage.world.has(SecondDatabase) && self.stage.round % 3 > 0;
+            let greeting = [self.program.resp3.then_some("HELLO 3"), is_second.then_some("SELECT 1")];
+            self.line = self.stage.connect(self.door, &greeting.into_iter().flatten().collect::<Vec<_>>());
+            self.door = (self.door + usize::from(self.line.is_none())) % self.stage.world.wefts();
+        }
+    }
+
+    fn take(&mut self, turn: &Turn) {
+        match turn {
+            Turn::Think(time) => sleep(*time),
+            Turn::Plain(commands) => self.plain(commands),
+            Turn::Watch(keys) => self.watch(*keys),
+            Turn::Transaction(commands) => self.transaction(commands),
+            Turn::List(None) => drop(self.record(&["KEYS *".args()], vec![Some(What::List { is_scan: false })])),
+            Turn::List(Some(count)) => self.scan(*count),
+            Turn::Count => drop(self.record(&["DBSIZE".args()], vec![Some(What::Count)])),
+        }
+    }
+
+    fn plain(&mut self, commands: &[Command]) {
+        self.load_script(commands);
+        self.record(&self.spelt(commands), commands.iter().cloned().map(What::One).map(Some).collect());
+    }
+
+    /// After an error the client cannot know which keys are watched. It then ends all watches, and its transaction runs without.
+    fn watch(&mut self, keys: Keys) {
+        let command = Command { words: ["WATCH".into()].into_iter().chain(each(keys).map(Word::Key)).collect(), inner: Vec::new() };
+        let invoked = self.stage.now();
+        match &self.record(&self.spelt(&[command]), vec![None])[..] {
+            [reply] if *reply == Reply::ok() => self.watches.push(Watch { keys, invoked, completed: self.stage.now() }),
+            [Reply::Error(text)] if told::outcome(text).is_none() && !told::is_refusal(text, self.stage.world) => {
+                self.stage.report(Finding::new(Kind::Unexplained, "WATCH", text));
+            }
+            _ => {
+                self.watches.clear();
+                self.record(&["UNWATCH".args()], vec![None]);
+            }
+        }
+    }
+
+    fn transaction(&mut self, commands: &[Command]) {
+        self.load_script(commands);
+        if !self.watches.is_empty() {
+            let watched = self.watches.iter().flat_map(|watch| each(watch.keys));
+            self.stage.interlude.offer(watched.map(|key| self.program.keys[key].clone()).collect());
+        }
+        let sent = [vec!["MULTI".args()], self.spelt(commands), vec!["EXEC".args()]].concat();
+        let mut whats = vec![None; commands.len() + 1];
+        whats.push(Some(What::Exec(commands.to_vec(), std::mem::take(&mut self.watches))));
+        let replies = self.record(&sent, whats);
+        let is_queued = |reply: &Reply| matches!(reply, Reply::Simple(text) if text == "OK" || text == "QUEUED");
+        if let Some((Reply::Array(_), before)) = replies.split_last().filter(|(_, before)| !before.iter().all(is_queued)) {
+            self.stage.report(Finding::new(Kind::Unexplained, "EXEC succeeds after an error", format!("{before:?}")));
+        }
+    }
+
+    fn scan(&mut self, count: usize) {
+        let (invoked, mut cursor, mut names) = (self.stage.now(), "0".to_owned(), Vec::new());
+        let reply = loop {
+            let reply = self.record(&[format!("SCAN {cursor} COUNT {count}").args()], vec![None]).pop();
+            let Some([next, Reply::Array(page)]) = reply.as_ref().and_then(Reply::items) else { break reply };
+            names.extend(page.iter().cloned());
+            cursor = next.text().unwrap_or_default();
+            if cursor == "0" {
+                break Some(Reply::Array(names));
+            }
+            if self.stage.now() > invoked + 4 * PATIENCE {
+                return self.stage.report(Finding::new(Kind::Late, "SCAN does not end", cursor));
+            }
+            self.stage.interlude.offer(Vec::new());
+        };
+        let (what, completed) = (What::List { is_scan: true }, self.stage.now());
+        self.requests.push(Request { client: self.number, door: self.door, what, reply, invoked, completed });
+    }
+
+    fn load_script(&mut self, commands: &[Command]) {
+        if commands.iter().any(|command| command.name().starts_with("EVALSHA")) {
+            self.record(&[vec!["SCRIPT", "LOAD", GENERIC]], vec![None]);
+        }
+    }
+
+    fn spelt(&self, commands: &[Command]) -> Vec<Vec<Vec<u8>>> {
+        commands.iter().map(|command| command.spelt(&self.program.keys, |time| time)).collect()
+    }
+
+    /// Sends `commands` in one write, and returns the replies that arrive. Records a request for each command that has one in `whats`.
+    fn record<A: AsRef<[u8]>>(&mut self, commands: &[Vec<A>], whats: Vec<Option<What>>) -> Vec<Reply> {
+        self.connect();
+        let Some(line) = &mut self.line else { return Vec::new() };
+        let (door, invoked) = (line.door, self.stage.now());
+        let replies = line.call(commands);
+        for (place, what) in whats.into_iter().enumerate().filter_map(|(place, what)| Some((place, what?))) {
+            let (reply, completed) = replies.get(place).map_or((None, self.stage.now()), |(reply, time)| (Some(reply.clone()), *time));
+            self.requests.push(Request { client: self.number, door, what, reply, invoked, completed });
+        }
+        if replies.len() < commands.len() {
+            (self.line, self.watches) = (None, Vec::new());
+        }
+        if replies.iter().any(|(reply, _)| is_fault(Some(reply))) {
+            sleep(RETRY);
+        }
+        replies.into_iter().map(|(reply, _)| reply).collect()
+    }
 }
 
-/// The resolution of the servers' time-outs.
-const TIMER_STEP: Duration = Duration::from_millis(2);
-
-/// The time-out of `command`.
-fn patience(command: &Command) -> Option<Duration> {
-    let seconds = match command[0].as_str() {
-        "BLMPOP" | "BZMPOP" => command.get(1),
-        name if name.starts_with("BL") || name.starts_with("BR") || name.starts_with("BZ") => command.last(),
-        _ => None,
-    };
-    Some(Duration::from_secs_f64(seconds?.parse().ok()?))
+fn is_fault(reply: Option<&Reply>) -> bool {
+    reply.is_none_or(|reply| matches!(reply, Reply::Error(text) if told::outcome(text).is_some()))
 }

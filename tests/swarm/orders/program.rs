@@ -1,93 +1,225 @@
-//! Small random programs: three clients at the same time, with a few keys on different shards.
+//! Small random programs: a few clients at the same time, with a few keys on different shards.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use fastrand::Rng;
+use weft::slot::{SLOT_COUNT, Slot};
 
-use super::commands::{Command, Topic, fill};
+use super::commands::{Command, Filler, Keys, Menu};
+use super::templates::{COPIES, KEYLESS, KEYS, QUEUES, SCRIPTS, TYPES};
+use crate::world::Feature::*;
+use crate::world::{Feature, World};
 
 /// A random program of several clients.
-#[derive(Clone, Debug)]
+#[derive(Default)]
 pub(super) struct Program {
-    pub(super) keys: Vec<String>,
-    /// The index of each client's weft.
-    pub(super) doors: Vec<usize>,
-    /// Whether the clients speak RESP3.
+    pub(super) keys: Vec<Vec<u8>>,
     pub(super) resp3: bool,
-    /// Whether it flushes or counts the whole keyspace. No other program may then run at the same time.
-    pub(super) alone: bool,
-    /// The turns of each client, one after the other.
-    pub(super) clients: Vec<Vec<Turn>>,
+    /// These give some keys a value before the clients begin.
+    pub(super) furniture: Vec<Command>,
+    /// Each client's weft, and its turns.
+    pub(super) clients: Vec<(usize, Vec<Turn>)>,
 }
 
-/// The content of one write. The client then waits for all replies.
-#[derive(Clone, Debug)]
+/// What a client does before it waits for all replies.
+#[derive(Clone)]
 pub(super) enum Turn {
-    /// Separate commands, mostly one.
+    Think(Duration),
+    /// Separate commands in one write, mostly one.
     Plain(Vec<Command>),
     /// MULTI, these commands, EXEC.
     Transaction(Vec<Command>),
+    /// WATCH of these keys. A transaction follows later.
+    Watch(Keys),
+    /// KEYS, or SCAN with this COUNT to its end.
+    List(Option<usize>),
+    Count,
 }
-
-/// How many clients there are.
-pub(super) const CLIENTS: usize = 3;
 
 impl Program {
-    /// The program of this seed. `key` returns the name of a key from a letter and a shard.
-    pub(super) fn new(seed: u64, wefts: usize, shards: usize, key: impl Fn(char, usize) -> String) -> Self {
-        let mut rng = Rng::with_seed(seed);
-        let keys: Vec<String> = ('a'..'f').take(rng.usize(3..6)).enumerate().map(|(place, letter)| key(letter, place % shards)).collect();
-        let topics = topics(&mut rng);
-        let mut next = 0;
-        let mut clients = vec![Vec::new(); CLIENTS];
-        for _ in 0..rng.usize(3..8) {
+    /// Draws a program with keys that no other has. In a crowd, all clients but two do the same.
+    pub(super) fn draw(world: &World, menu: &Menu, is_crowd: bool, mut rng: Rng) -> Self {
+        let count = if world.has(ManyKeys) && !is_crowd && rng.u8(..3) == 0 { rng.usize(70..120) } else { rng.usize(3..6) };
+        let keys = names(world, count, &mut rng);
+        let crowd = if is_crowd { rng.usize(8..=38) } else { 0 };
+        let many = if world.has(LargeValues) && rng.u8(..4) == 0 { 200 } else { crowd.max(3) };
+        let filler = Filler { world, rng: rng.fork(), keys: count, many, wait: if is_crowd { 400 } else { 60 }, made: 0 };
+        let mut author = Author::new(menu, filler);
+        let furniture = author.furniture();
+        let (own, turns) = if is_crowd { (2, rng.usize(3..7)) } else { (rng.usize(2..5), rng.usize(3..8)) };
+        let mut clients = vec![Vec::new(); own];
+        if is_crowd {
+            clients.iter_mut().for_each(|turns| turns.push(Turn::Think(Duration::from_millis(rng.u64(..80)))));
+        }
+        // Clients that think between their turns are still at work when an event has happened.
+        let think = rng.choice([0, 0, 3, 15]).unwrap();
+        for _ in 0..turns {
             for turns in &mut clients {
-                next += 1;
-                turns.extend(turn(&topics, &keys, next, &mut rng));
+                turns.extend(author.turn());
+                turns.push(Turn::Think(Duration::from_millis(rng.u64(..=think))));
             }
         }
-        let doors = (0..CLIENTS).map(|_| rng.usize(..wefts)).collect();
-        Self { keys, doors, resp3: rng.u8(..4) == 0, alone: topics.contains(&Topic::Keyspace), clients }
+        clients.extend(vec![author.turns_of_crowd(); crowd]);
+        let only = rng.bool().then(|| rng.usize(..world.wefts())).filter(|_| is_crowd);
+        let clients = clients.into_iter().map(|turns| (only.unwrap_or_else(|| rng.usize(..world.wefts())), turns)).collect();
+        Self { keys, resp3: world.has(Resp3) && rng.bool(), furniture, clients }
     }
 }
 
-impl Turn {
-    /// The commands as they are sent.
-    pub(super) fn sent(&self) -> Vec<Command> {
-        let word = |word: &str| vec![vec![word.to_owned()]];
-        match self {
-            Self::Plain(commands) => commands.clone(),
-            Self::Transaction(commands) => [word("MULTI"), commands.clone(), word("EXEC")].concat(),
+/// The shard that has `key` at the start of `world`.
+pub(super) fn shard_of(key: &[u8], world: &World) -> usize {
+    let border = |index| index * usize::from(SLOT_COUNT) / world.shards();
+    (0..world.shards()).rfind(|index| border(*index) <= Slot::of(key).index()).expect("the first shard has slot 0")
+}
+
+/// New names for keys, mostly on one shard after the other.
+fn names(world: &World, count: usize, rng: &mut Rng) -> Vec<Vec<u8>> {
+    const ODD: [&[u8]; 6] = [b"", b"\r\n", b"\0", b"\xff ", b"{}", b"}*"];
+    static PROGRAMS: AtomicU64 = AtomicU64::new(0);
+    let (program, is_dealt) = (PROGRAMS.fetch_add(1, Ordering::Relaxed), rng.u8(..3) > 0);
+    let name = |index: usize| {
+        let shard = if is_dealt { index } else { rng.usize(..) } % world.shards();
+        let odd = rng.choice(ODD).filter(|_| world.has(OddBytes)).unwrap_or_default();
+        let tag = if world.has(SharedSlots) && rng.bool() { format!("{{p{program}}}") } else { String::new() };
+        let mut names = (0..u32::MAX).map(|number| [format!("{tag}k{index}.{program}.{number}").as_bytes(), odd].concat());
+        names.find(|name| !tag.is_empty() || shard_of(name, world) == shard).expect("some name is there")
+    };
+    (0..count).map(name).collect()
+}
+
+/// Draws the turns of one program.
+struct Author<'a> {
+    menu: &'a Menu,
+    filler: Filler<'a>,
+    /// The templates of each topic. The first is the type of most keys.
+    topics: Vec<Vec<&'static str>>,
+}
+
+/// Where a command stands.
+#[derive(Clone, Copy, PartialEq)]
+enum Place {
+    Alone,
+    InTransaction,
+    InScript,
+}
+
+impl<'a> Author<'a> {
+    /// Draws the topics: one or two types of values, and some commands that work on any type.
+    fn new(menu: &'a Menu, mut filler: Filler<'a>) -> Self {
+        let (world, rng) = (filler.world, &mut filler.rng);
+        let mut first: Vec<_> = TYPES.into_iter().filter(|topic| menu.of(*topic).iter().any(|one| menu.is_refusable(one))).collect();
+        if first.is_empty() || rng.bool() {
+            first = if world.has(Blocking) && rng.bool() { QUEUES.into() } else { TYPES.into() };
+        }
+        let mut topics = vec![rng.choice(first).unwrap(); 2];
+        topics.extend(rng.choice(TYPES).filter(|_| rng.u8(..3) == 0));
+        let others = [(KEYS, true), (COPIES, true), (SCRIPTS, world.has(Scripts)), (KEYLESS, world.has(Keyless))];
+        topics.extend(others.into_iter().filter(|(_, is_offered)| rng.u8(..5) < 2 && *is_offered).map(|(topic, _)| topic));
+        Self { menu, filler, topics: topics.into_iter().map(|topic| menu.of(topic)).collect() }
+    }
+
+    /// Gives no key a value, or some, or all. Some of these get a time to live.
+    fn furniture(&mut self) -> Vec<Command> {
+        let (mut commands, quarters) = (Vec::new(), self.filler.rng.choice([0, 0, 2, 4]).unwrap());
+        for key in 0..self.filler.keys {
+            if self.filler.rng.u8(..4) < quarters {
+                commands.push(self.filler.fill(self.topics[0][0], 1 << key));
+                let expiry = if self.sometimes(ShortLives, 70) { "PEXPIRE K S" } else { "EXPIRE K T" };
+                commands.extend((expiry.ends_with('S') || self.filler.rng.u8(..4) == 0).then(|| self.filler.fill(expiry, 1 << key)));
+            }
+        }
+        commands
+    }
+
+    /// A client's next turns: mostly one, or WATCH, reads and a transaction.
+    fn turn(&mut self) -> Vec<Turn> {
+        if self.sometimes(Watches, 25) {
+            return self.watched();
+        }
+        vec![match () {
+            () if self.sometimes(Keyspace, 10) => {
+                self.filler.rng.choice([Turn::List(None), Turn::List(Some(5)), Turn::List(Some(30)), Turn::Count]).unwrap()
+            }
+            () if self.sometimes(Transactions, 30) => self.transaction(0),
+            () if self.sometimes(Pipelines, 25) => {
+                Turn::Plain((0..self.filler.rng.usize(2..5)).map(|_| self.command(Place::Alone, 0)).collect())
+            }
+            () => Turn::Plain(vec![self.command(Place::Alone, 0)]),
+        }]
+    }
+
+    /// What all clients of a crowd do. Workers mostly wait for something.
+    fn turns_of_crowd(&mut self) -> Vec<Turn> {
+        let waiting: Vec<_> = self.topics[0].iter().copied().filter(|one| one.split(' ').any(|word| word == "W" || word == "M")).collect();
+        match self.filler.rng.choice(waiting) {
+            Some(template) if self.filler.rng.u8(..4) > 0 => vec![Turn::Plain(vec![self.filler.fill(template, 0)])],
+            _ => self.turn(),
         }
     }
-}
 
-/// The topics of a program: one or two types of values, and some commands that work on any type.
-fn topics(rng: &mut Rng) -> Vec<Topic> {
-    let mut topics: Vec<Topic> = (0..rng.usize(1..3)).filter_map(|_| rng.choice(Topic::TYPES)).collect();
-    topics.extend([Topic::Keys, Topic::Copies, Topic::Scripts].into_iter().filter(|_| rng.bool()));
-    if rng.u8(..5) == 0 {
-        topics.push(Topic::Keyspace);
-    }
-    topics
-}
-
-/// A client's next turns: mostly one, or WATCH, reads and a transaction.
-fn turn(topics: &[Topic], keys: &[String], next: u32, rng: &mut Rng) -> Vec<Turn> {
-    let command = |rng: &mut Rng| {
-        let templates = rng.choice(topics).expect("a program has a topic").templates();
-        fill(rng.choice(templates).expect("a topic has commands"), keys, next, rng)
-    };
-    let transaction = |rng: &mut Rng| {
-        let commands = (0..rng.usize(2..5)).map(|_| command(rng));
-        // weft refuses these in a transaction, because they reach every shard separately.
-        Turn::Transaction(commands.filter(|command| !["FLUSHDB", "KEYS"].contains(&command[0].as_str())).collect())
-    };
-    match rng.u32(..20) {
-        0..11 => vec![Turn::Plain(vec![command(rng)])],
-        11..13 => vec![Turn::Plain((0..rng.usize(2..5)).map(|_| command(rng)).collect())],
-        13..17 => vec![transaction(rng)],
-        _ => {
-            let watch = fill(["WATCH K", "WATCH K K"][rng.usize(..2)], keys, next, rng);
-            vec![Turn::Plain(vec![watch]), Turn::Plain(vec![command(rng)]), transaction(rng)]
+    fn watched(&mut self) -> Vec<Turn> {
+        let (mut turns, mut watched) = (Vec::new(), 0);
+        for _ in 0..self.filler.rng.choice([1, 1, 1, 2]).unwrap() {
+            let template = self.filler.rng.choice(["WATCH K", "WATCH K K", "WATCH K K", "WATCH K*"]).unwrap();
+            let keys = self.filler.fill(template, 0).keys();
+            watched |= keys;
+            turns.push(Turn::Watch(keys));
         }
+        if self.filler.rng.bool() {
+            turns.push(Turn::Plain(vec![self.command(Place::Alone, watched)]));
+        }
+        if self.filler.rng.u8(..12) == 0 {
+            turns.push(Turn::Think(Duration::from_millis(self.filler.rng.u64(..300))));
+        }
+        // Most transactions write what they have watched.
+        let favoured = if self.filler.rng.u8(..3) > 0 { watched } else { 0 };
+        turns.push(self.transaction(favoured));
+        turns
+    }
+
+    fn transaction(&mut self, favoured: Keys) -> Turn {
+        let count = self.filler.rng.choice([1, 2, 2, 3, 3, 4]).unwrap();
+        let command = |_| {
+            let favoured = if self.filler.rng.u8(..3) > 0 { favoured } else { 0 };
+            self.command(Place::InTransaction, favoured)
+        };
+        Turn::Transaction((0..count).map(command).collect())
+    }
+
+    fn command(&mut self, place: Place, favoured: Keys) -> Command {
+        let world = self.filler.world;
+        // Redis 7.0 lets a key expire between two scripts of one transaction.
+        let may_be_script = place == Place::Alone || place == Place::InTransaction && !world.has(ShortLives);
+        if may_be_script && self.sometimes(Scripts, 20) {
+            let inner = (0..self.filler.rng.usize(1..4)).map(|_| self.command(Place::InScript, favoured)).collect();
+            // In a transaction, such a script may fail alone (`docs/scripts.md`). Only the reply tells that, so it must not get lost.
+            let may_hide = (place == Place::Alone || world.is_calm()) && !world.has(Earlier);
+            let declared = if may_hide && self.filler.rng.u8(..3) == 0 { self.filler.rng.u128(..) } else { Keys::MAX };
+            return Command::script(inner, declared, &mut self.filler.rng);
+        }
+        loop {
+            let topic = &self.topics[self.filler.rng.usize(..self.topics.len())];
+            let refusable: Vec<_> = topic.iter().filter(|template| self.menu.is_refusable(template)).collect();
+            let favourite = self.filler.rng.choice(refusable).filter(|_| self.filler.rng.u8(..8) == 0);
+            let template = *favourite.or_else(|| self.filler.rng.choice(topic)).expect("a topic has commands");
+            let command = self.filler.fill(template, favoured);
+            let fits = match place {
+                Place::Alone => true,
+                Place::InTransaction => (command.keys() != 0 || command.name() == "ECHO") && (may_be_script || !command.is_script()),
+                Place::InScript => {
+                    let is_special = command.is_script() || command.wait().is_some() || template.contains(" * ");
+                    command.keys() != 0 && !is_special && !self.menu.is_refusable(template)
+                }
+            };
+            if fits {
+                return command;
+            }
+        }
+    }
+
+    /// Whether a `feature` of the world shows now. It does in so many cases of a hundred.
+    fn sometimes(&mut self, feature: Feature, percent: u8) -> bool {
+        self.filler.rng.u8(..100) < percent && self.filler.world.has(feature)
     }
 }

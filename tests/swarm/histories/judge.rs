@@ -2,23 +2,28 @@
 
 use std::time::Duration;
 
-use super::account::Account;
+use weft::slot::Slot;
+
 use super::client::{GROUP, Notes, QUEUES, consumer, create_group, pair_name, queue_name, streams};
 use super::keys::{Keys, answered, entries, number, read};
-use super::world::World;
+use super::workload::Kind;
 use crate::histories::checker;
 use crate::histories::expiry::{self, Access};
 use crate::histories::flushes::{Flush, split};
 use crate::histories::history::{Key, Operation, Outcome, Step};
 use crate::histories::nils;
 use crate::histories::queues::{self, Deed, Queue};
+use crate::rig::{Servers, covers};
 use crate::support::{Client, Reply};
+use crate::tally::{Count, Tally};
 
 /// Reads the shards when no operation is running any more.
 pub(super) struct Judge<'a> {
-    world: &'a World,
+    servers: &'a Servers<'a>,
     keys: &'a Keys,
     shards: Vec<Client>,
+    /// The slots of each shard.
+    slots: Vec<Vec<[u16; 2]>>,
     /// When the clients were done.
     end: Duration,
     /// Its client number, greater than those of the clients.
@@ -26,38 +31,50 @@ pub(super) struct Judge<'a> {
 }
 
 impl<'a> Judge<'a> {
-    /// Connects to the shards of `world`.
-    pub(super) fn new(world: &'a World, keys: &'a Keys, end: Duration, number: usize) -> Self {
-        Self { world, keys, shards: world.shards.servers().iter().map(|server| server.client()).collect(), end, number }
+    /// Connects to the shards.
+    pub(super) fn new(servers: &'a Servers<'a>, keys: &'a Keys, end: Duration, number: usize) -> Self {
+        let shards: Vec<Client> = servers.shards.servers().iter().map(|server| server.client()).collect();
+        Self { servers, keys, slots: (0..shards.len()).map(|index| servers.slots(index)).collect(), shards, end, number }
     }
 
-    /// Adds everything that is wrong to `account`. `flushes` are in order of time.
-    pub(super) fn judge(mut self, clients: Vec<Notes>, flushes: &[Flush], account: &mut Account) {
-        let shard_of = |key| self.world.shards.shard_of(&self.keys.name(key));
-        let (mut history, mut deeds, mut accesses, mut nils) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    /// Describes everything that is wrong. `flushes` are in order of time.
+    pub(super) fn judge(mut self, clients: Vec<Notes>, flushes: &[Flush], tally: &mut Tally) -> Vec<String> {
+        let (mut history, mut deeds, mut accesses, mut nils, mut wrong) = (Vec::new(), Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for notes in clients {
-            account.surprises.extend(notes.surprises);
+            wrong.extend(notes.surprises);
             let forgetful =
                 notes.forgetful.into_iter().filter(|(from, until, _)| !flushes.iter().any(|flush| flush.overlaps(*from, *until)));
-            account.surprises.extend(forgetful.map(|(.., what)| what));
-            account.count_across_shards(&notes.operations, shard_of);
-            history.extend(account.count(notes.operations));
-            deeds.extend(account.count(notes.deeds));
-            accesses.extend(account.count(notes.accesses));
+            wrong.extend(forgetful.map(|(.., what)| what));
+            let transactions = notes.operations.iter().filter(|(kind, operation)| kind.is_transaction() && operation.happened());
+            tally.count(Count::AcrossShards, transactions.filter(|(_, operation)| self.is_across_shards(operation)).count());
+            history.extend(count(notes.operations, tally));
+            deeds.extend(count(notes.deeds, tally));
+            accesses.extend(count(notes.accesses, tally));
             nils.extend(notes.nils);
         }
-        account.nils += nils.len();
-
         let steps = self.keys.all().into_iter().map(|key| self.read_key(key)).collect();
         history.push(self.saw(self.number, steps));
         deeds.extend(self.read_queues());
-        account.anomalies.extend(nils::unfounded(&history, &nils, flushes));
-        account.anomalies.extend(queues::check(&deeds, flushes, self.end).iter().map(ToString::to_string));
-        account.anomalies.extend(expiry::check(&accesses, flushes).iter().map(ToString::to_string));
-        account.anomalies.extend(self.find_immortals(&accesses));
+        wrong.extend(nils::unfounded(&history, &nils, flushes));
+        wrong.extend(queues::check(&deeds, flushes, self.end).iter().map(ToString::to_string));
+        wrong.extend(expiry::check(&accesses, flushes).iter().map(ToString::to_string));
+        wrong.extend(self.find_immortals(&accesses));
         for part in split(history, flushes) {
-            account.anomalies.extend(checker::check(&part).anomalies.iter().map(ToString::to_string));
+            wrong.extend(checker::check(&part).anomalies.iter().map(ToString::to_string));
         }
+        wrong
+    }
+
+    fn is_across_shards(&self, operation: &Operation) -> bool {
+        let mut shards = operation.steps.iter().map(|step| self.servers.shards.shard_of(&self.keys.name(step.key())));
+        let first = shards.next();
+        shards.any(|shard| Some(shard) != first)
+    }
+
+    /// The reply to `command` directly from the shard that has `key`.
+    fn ask(&mut self, key: &str, command: &[String]) -> Reply {
+        let owner = self.slots.iter().position(|ranges| covers(ranges, Slot::of(key.as_bytes())));
+        self.shards[owner.expect("some shard has the slot")].call(command)
     }
 
     /// An operation after all others.
@@ -69,7 +86,7 @@ impl<'a> Judge<'a> {
     #[track_caller]
     fn read_key(&mut self, key: Key) -> Step {
         let step = read(key);
-        let reply = self.world.ask(&mut self.shards, &self.keys.name(key), &self.keys.command(&step));
+        let reply = self.ask(&self.keys.name(key), &self.keys.command(&step));
         answered(&step, &reply).unwrap_or_else(|| panic!("{reply:?} to {step:?}"))
     }
 
@@ -78,8 +95,8 @@ impl<'a> Judge<'a> {
         let mut seen = Vec::new();
         for queue in QUEUES {
             let name = queue_name(self.keys, queue);
-            let mut ask =
-                |command: &str| self.world.ask(&mut self.shards, &name, &command.split(' ').map(str::to_owned).collect::<Vec<_>>());
+            let (create, own) = (create_group(self.keys, queue).join(" "), consumer(self.number));
+            let mut ask = |command: &str| self.ask(&name, &command.split(' ').map(str::to_owned).collect::<Vec<_>>());
             let Queue::Acknowledged(_) = queue else {
                 let is_list = ask(&format!("TYPE {name}")).text().as_deref() == Some("list");
                 let reply = ask(&if is_list { format!("LRANGE {name} 0 -1") } else { format!("ZRANGE {name} 0 -1") });
@@ -89,8 +106,7 @@ impl<'a> Judge<'a> {
                 continue;
             };
             // The group already exists, unless a flush has deleted it.
-            ask(&create_group(self.keys, queue).join(" "));
-            let own = consumer(self.number);
+            ask(&create);
             let new = streams(&ask(&format!("XREADGROUP GROUP {GROUP} {own} COUNT {ALL} STREAMS {name} >"))).expect("it is a stream");
             let new = new.first().map_or(Vec::new(), |(_, stream)| entries(stream).expect("each entry has a value"));
             let all = entries(&ask(&format!("XRANGE {name} - +"))).expect("it is a stream");
@@ -111,10 +127,20 @@ impl<'a> Judge<'a> {
         let mut keys: Vec<Key> = accesses.iter().flat_map(|access| &access.steps).map(Access::key).collect();
         keys.sort_unstable();
         keys.dedup();
-        let names = keys.into_iter().map(|key| pair_name(self.keys, key));
-        let is_immortal = |name: &String| self.world.ask(&mut self.shards, name, &["PTTL".to_owned(), name.clone()]) == Reply::Integer(-1);
-        names.filter(is_immortal).map(|name| format!("{name} has lost its time to live")).collect()
+        let names: Vec<String> = keys.into_iter().map(|key| pair_name(self.keys, key)).collect();
+        let is_immortal = |name: &String| self.ask(name, &["PTTL".to_owned(), name.clone()]) == Reply::Integer(-1);
+        names.into_iter().filter(is_immortal).map(|name| format!("{name} has lost its time to live")).collect()
     }
+}
+
+/// Counts `operations`, and returns them without their kinds.
+fn count<S>(operations: Vec<(Kind, Operation<S>)>, tally: &mut Tally) -> impl Iterator<Item = Operation<S>> + use<S> {
+    tally.count(Count::Operations, operations.len());
+    for (kind, operation) in &operations {
+        *tally.operations.entry(*kind).or_default() += u64::from(operation.outcome == Outcome::Ok);
+        tally.count(Count::Unknown, usize::from(operation.outcome == Outcome::Unknown));
+    }
+    operations.into_iter().map(|(_, operation)| operation)
 }
 
 /// More than the entries of any stream.

@@ -7,7 +7,7 @@ use crate::histories::history::{Key, Step};
 
 /// A kind of operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     /// APPEND, RPUSH, XADD, HINCRBY or ZINCRBY.
     Append,
     /// GET, LRANGE, XRANGE, HGETALL or ZRANGE.
@@ -51,32 +51,6 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// The name in reports.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Append => "append",
-            Self::Read => "read",
-            Self::Set => "MSET or EXEC of SETs",
-            Self::Pipeline => "pipelined append or read",
-            Self::Snapshot => "MGET",
-            Self::StreamSnapshot => "XREAD",
-            Self::Script => "EVAL",
-            Self::WideScript => "EVAL over shards",
-            Self::OneSlot => "EXEC on one slot",
-            Self::Transaction => "EXEC",
-            Self::ReadTransaction => "EXEC of reads",
-            Self::WatchLoop => "WATCH ... EXEC",
-            Self::Put => "transaction on queues",
-            Self::Pop => "BLPOP, BZPOPMIN",
-            Self::GroupRead => "XREADGROUP BLOCK",
-            Self::Acknowledge => "XACK",
-            Self::PendingRead => "XREADGROUP of what is pending",
-            Self::SetPair => "transaction with times to live",
-            Self::GetPair => "read of keys with times to live",
-            Self::Flush => "FLUSHDB",
-        }
-    }
-
     /// Whether it counts as a transaction.
     pub(super) fn is_transaction(self) -> bool {
         matches!(self, Self::Set | Self::OneSlot | Self::Transaction | Self::ReadTransaction | Self::WatchLoop)
@@ -176,7 +150,7 @@ fn pick_kind(rng: &mut Rng) -> Kind {
 }
 
 /// The relative frequency of each kind.
-pub(super) const OFTEN: [(Kind, u32); 19] = [
+pub(crate) const OFTEN: [(Kind, u32); 19] = [
     (Kind::Append, 11),
     (Kind::Read, 11),
     (Kind::Set, 6),

@@ -4,8 +4,8 @@ use fastrand::Rng;
 
 use super::{Actor, Kind, streams};
 use crate::histories::history::{Outcome, Value};
+use crate::histories::keys::{Keys, entries, number};
 use crate::histories::queues::{Deed, Queue};
-use crate::histories::run::keys::{Keys, entries, number};
 use crate::support::Reply;
 
 /// All queues.

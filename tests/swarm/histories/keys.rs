@@ -30,7 +30,7 @@ const TYPES: [Type; 5] = [Type::String, Type::List, Type::Stream, Type::Hash, Ty
 
 /// The keys of one round. Names of different rounds are different.
 pub(super) struct Keys {
-    round: usize,
+    round: u64,
     pool: Mutex<Pool>,
     values: AtomicU64,
 }
@@ -46,8 +46,10 @@ struct Pool {
 }
 
 impl Keys {
-    /// The keys of round number `round`.
-    pub(super) fn new(round: usize) -> Self {
+    /// Keys that no earlier round has used.
+    pub(super) fn new() -> Self {
+        static ROUNDS: AtomicU64 = AtomicU64::new(0);
+        let round = ROUNDS.fetch_add(1, Ordering::Relaxed);
         let groups: Vec<_> = (0..GROUPS).map(|group| (group, 0)).collect();
         let pool = Pool { groups, next: GROUPS, used: (0..GROUPS).collect(), once: vec![key(0, Type::String)] };
         Self { round, pool: Mutex::new(pool), values: AtomicU64::new(1) }

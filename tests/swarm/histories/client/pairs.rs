@@ -7,7 +7,7 @@ use fastrand::Rng;
 use super::{Actor, Kind};
 use crate::histories::expiry::Access;
 use crate::histories::history::Key;
-use crate::histories::run::keys::{Keys, number};
+use crate::histories::keys::{Keys, number};
 use crate::support::Reply;
 
 /// The name of such a key.

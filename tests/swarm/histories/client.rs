@@ -8,34 +8,30 @@ mod pairs;
 mod queues;
 
 use std::fmt::Debug;
-use std::net::SocketAddr;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use fastrand::Rng;
 
 use super::keys::{Keys, answered};
-use super::told;
 use super::workload::{self, Kind, Plan};
+use crate::finding::Finding;
+use crate::finding::Kind::Late;
 use crate::histories::expiry::Access;
 use crate::histories::history::{Operation, Outcome, Step, Value};
 use crate::histories::nils::Nil;
 use crate::histories::queues::Deed;
-use crate::support::{Client, Reply, encode};
+use crate::stage::{Line, Stage};
+use crate::support::{PATIENCE, Reply};
+use crate::told;
 pub(super) use flusher::flush_now_and_then;
 pub(super) use pairs::pair_name;
 pub(super) use queues::{GROUP, QUEUES, consumer, create_group, queue_name};
 
-/// The addresses of the proxies. A restarted proxy has a new address.
-pub(super) type Doors = Mutex<Vec<SocketAddr>>;
-
 /// What all clients of a round share.
 pub(super) struct Scene<'a> {
+    pub(super) stage: &'a Stage<'a>,
     pub(super) keys: &'a Keys,
-    pub(super) doors: &'a Doors,
-    pub(super) began: Instant,
-    pub(super) over: &'a AtomicBool,
     /// How many operations of each client were answered.
     pub(super) progress: &'a [AtomicU64],
 }
@@ -56,17 +52,27 @@ pub(super) struct Notes {
     pub(super) surprises: Vec<String>,
 }
 
-/// Runs operations until the scene is over.
+/// Runs operations until the events are over, and then until one more has been answered.
 pub(super) fn run(scene: &Scene<'_>, number: usize, mut rng: Rng) -> Notes {
     let mut actor = Actor::new(scene, number);
-    while !scene.over.load(Ordering::Relaxed) {
+    let (stage, answered, mut end) = (scene.stage, || scene.progress[number].load(Ordering::Relaxed), None);
+    while end.is_none_or(|(_, before)| answered() == before) && !stage.is_spoilt() {
+        end = end.or_else(|| (stage.is_over() && stage.now() > ROUND_MIN).then(|| (stage.now(), answered())));
+        if end.is_some_and(|(since, _)| stage.now() > since + 3 * PATIENCE) {
+            stage.report(Finding::new(Late, "a client gets only errors, although nothing is broken any more", ""));
+        }
+        let phase = stage.now().as_millis() % PERIOD_MS;
+        if phase > BURST_MS {
+            std::thread::sleep(Duration::from_millis((PERIOD_MS - phase) as u64));
+        }
         // The client sometimes changes its proxy, so that a restarted proxy gets clients again.
         if actor.connection.is_none() || rng.u32(..STAY) == 0 {
-            actor.connection = actor.connect(&mut rng);
+            actor.connect(&mut rng);
             actor.watches_lost = actor.count_lost_watches();
         }
         if actor.connection.is_some() {
             let plan = workload::next(&mut rng, scene.keys);
+            stage.use_keys(scene.keys.names(&plan.steps).into_iter().map(String::into_bytes));
             actor.carry_out(plan, &mut rng);
         }
     }
@@ -76,7 +82,7 @@ pub(super) fn run(scene: &Scene<'_>, number: usize, mut rng: Rng) -> Notes {
 struct Actor<'a> {
     scene: &'a Scene<'a>,
     number: usize,
-    connection: Option<Client>,
+    connection: Option<Line<'a>>,
     /// The proxy's count of lost watches at the last query.
     watches_lost: Option<u64>,
     /// The entries that it has taken from streams and not yet acknowledged, as far as it knows.
@@ -91,19 +97,10 @@ impl<'a> Actor<'a> {
 }
 
 impl Actor<'_> {
-    /// Connects to any proxy, in either version of the protocol. `None` if that proxy does not answer.
-    fn connect(&self, rng: &mut Rng) -> Option<Client> {
-        let door = {
-            let doors = self.scene.doors.lock().unwrap();
-            doors[rng.usize(..doors.len())]
-        };
-        let mut client = Client::try_connect(door).ok()?;
-        client.set_patience(STALL_MAX);
-        if rng.bool() {
-            client.try_send_raw(encode("HELLO 3")).ok()?;
-            client.try_receive().ok()?;
-        }
-        Some(client)
+    /// Connects to any proxy, in either version of the protocol.
+    fn connect(&mut self, rng: &mut Rng) {
+        let stage = self.scene.stage;
+        self.connection = stage.connect(rng.usize(..stage.world.wefts()), if rng.bool() { &["HELLO 3"] } else { &[] });
     }
 
     fn carry_out(&mut self, plan: Plan, rng: &mut Rng) {
@@ -222,6 +219,7 @@ impl Actor<'_> {
             }
             done.extend(steps);
         }
+        self.scene.stage.interlude.offer(self.scene.keys.names(&done).into_iter().map(String::into_bytes).collect());
         let appends = &plan.steps[reads..];
         let invoked = self.now();
         let reply = self.exec(&commands[reads..]);
@@ -279,6 +277,8 @@ impl Actor<'_> {
     ) -> (Outcome, Vec<S>) {
         let Some(reply) = reply else { return (Outcome::Unknown, steps.to_vec()) };
         let outcome = match &reply {
+            // NOGROUP and UNBLOCKED: a flush has deleted the stream with its group, before the command or while it waited.
+            Reply::Error(text) if ["NOGROUP", "UNBLOCKED", "EXECABORT"].contains(&told::code(text)) => Some(Outcome::Failed),
             Reply::Error(text) => told::outcome(text),
             other => match read(other) {
                 Some(steps) => return (Outcome::Ok, steps),
@@ -293,12 +293,8 @@ impl Actor<'_> {
 
     /// Sends `commands` in one write and returns their replies. There are fewer if the connection breaks.
     fn call(&mut self, commands: &[Vec<String>]) -> Vec<Reply> {
-        let Some(client) = &mut self.connection else { return Vec::new() };
-        let bytes: Vec<u8> = commands.iter().flat_map(|command| encode(command.as_slice())).collect();
-        let mut replies = Vec::new();
-        if client.try_send_raw(bytes).is_ok() {
-            replies.extend(commands.iter().map_while(|_| client.try_receive().ok()));
-        }
+        let Some(line) = &mut self.connection else { return Vec::new() };
+        let replies: Vec<Reply> = line.call(commands).into_iter().map(|(reply, _)| reply).collect();
         if replies.len() < commands.len() {
             self.connection = None;
         }
@@ -325,7 +321,7 @@ impl Actor<'_> {
     }
 
     fn now(&self) -> Duration {
-        self.scene.began.elapsed()
+        self.scene.stage.now()
     }
 }
 
@@ -360,7 +356,9 @@ const SCRIPT: &str = "local at, replies = 1, {} \
 /// The average number of operations between two changes of the proxy.
 const STAY: u32 = 30;
 
-/// Longer than any fault lasts, plus weft's own time limits after it.
-const STALL_MAX: Duration = Duration::from_secs(30);
+/// All clients work for the first part of each period, and then rest. So they conflict often, and leave the machine some time.
+const BURST_MS: u128 = 40;
+const PERIOD_MS: u128 = 120;
 
+const ROUND_MIN: Duration = Duration::from_millis(500);
 const SURPRISES_MAX: usize = 10;

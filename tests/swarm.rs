@@ -1,0 +1,115 @@
+//! The swarm: one seeded test that draws its own set-up, clients and faults (Groce et al., "Swarm Testing", ISSTA 2012).
+//!
+//! A seed draws a [`world`]: a set of features, most of them off. A feature that is on occurs often, so rare combinations get their turn. A
+//! [`rig`] runs the world's servers and wefts. In each round clients work, and [`events`] happen between their steps.
+//!
+//! | what must hold | what checks it |
+//! |---|---|
+//! | some order on a plain server explains every reply and the final data | [`orders`] for short programs, [`histories`] for long ones |
+//! | every request is answered within its time-outs | [`stage`] |
+//! | weft stays within its memory, and no assertion fires | [`rig`] |
+//! | no lock outlasts a round, and none of weft's keys outlasts the world | [`rig`] |
+//! | a move of a slot or a shard can finish | [`events`] |
+//!
+//! A seed repeats the world, the programs and the choice of events, but not the timing of threads. So a repetition runs until it fails.
+
+#![expect(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test fails by panicking")]
+
+mod support;
+mod swarm {
+    pub(crate) mod events;
+    pub(crate) mod finding;
+    pub(crate) mod histories;
+    pub(crate) mod orders;
+    pub(crate) mod rig;
+    pub(crate) mod run;
+    pub(crate) mod shrink;
+    pub(crate) mod soak;
+    pub(crate) mod stage;
+    pub(crate) mod tally;
+    pub(crate) mod told;
+    pub(crate) mod world;
+}
+
+use std::time::{Duration, Instant};
+
+use swarm::{events, finding, histories, orders, rig, run, shrink, soak, stage, tally, told, world};
+
+use finding::Kind;
+use tally::{Count, Tally};
+use world::World;
+
+#[test]
+fn the_worlds_of_some_seeds_hold() {
+    let mut tally = Tally::default();
+    SEEDS.into_iter().for_each(|seed| tally.add(must_hold(&World::of(seed))));
+    assert!(tally.of(Count::Programs) >= 50, "too little has happened\n{tally}");
+    tally.must_have_judged();
+}
+
+#[test]
+fn histories_over_static_shards_hold_whatever_dies() {
+    let tally = must_hold(&World::named(1, &format!("{DEATHS},Reshard")));
+    tally.must_have_each_operation();
+}
+
+#[test]
+fn histories_over_a_cluster_hold_whatever_dies() {
+    let tally = must_hold(&World::named(2, &format!("{DEATHS},Cluster,MoveByKeys")));
+    tally.must_have_each_operation();
+}
+
+/// Checks the test itself: with weaker isolation, each checker finds replies that no order explains.
+#[test]
+fn relaxed_isolation_is_noticed() {
+    for clients in ["Histories", "Teams,Transactions"] {
+        let world = World::named(1, &format!("Relaxed,SeveralWefts,Delay,{clients}"));
+        let (_, findings) = run::run(&world, run::Length::UntilItFails { first: 0, time: 5 * support::PATIENCE });
+        assert!(!findings.is_empty(), "nothing is found with {clients}");
+        findings.iter().for_each(|finding| assert_eq!(finding.kind, Kind::Unexplained, "{finding}"));
+    }
+}
+
+/// Repeats the world of `WEFT_SEED`, or only its `WEFT_FEATURES`, until it fails or `WEFT_MINUTES` are over.
+#[test]
+#[ignore = "a failure prints the command that runs it"]
+fn again() {
+    let seed = setting("WEFT_SEED").expect("WEFT_SEED names the world");
+    let world = setting::<String>("WEFT_FEATURES").map_or_else(|| World::of(seed), |names| World::named(seed, &names));
+    let (began, time) = (Instant::now(), minutes());
+    while began.elapsed() < time {
+        must_hold(&world).must_have_judged();
+    }
+}
+
+/// `make soak`: runs the worlds of new seeds for `WEFT_MINUTES`.
+#[test]
+#[ignore = "it runs for minutes: make soak MINUTES=n"]
+fn soak() {
+    let first = setting("WEFT_SEED").unwrap_or_else(|| fastrand::u64(..1_000_000_000));
+    soak::soak(first, minutes(), setting("WEFT_WORLDS").unwrap_or(1), setting("WEFT_GO_ON").unwrap_or(0) > 0);
+}
+
+/// Runs `world` once. After a finding it shrinks the world, and fails.
+#[track_caller]
+fn must_hold(world: &World) -> Tally {
+    let (tally, findings) = run::run(world, run::Length::Usual);
+    if let Some(finding) = findings.into_iter().next() {
+        panic!("{}", shrink::report(world, finding));
+    }
+    tally
+}
+
+fn minutes() -> Duration {
+    Duration::from_secs_f64(60.0 * setting("WEFT_MINUTES").unwrap_or(1.0))
+}
+
+/// The value of an environment variable; `None` if it is missing or empty.
+fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
+    let text = std::env::var(name).ok().filter(|text| !text.is_empty())?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name} cannot be {text}")))
+}
+
+const SEEDS: [u64; 4] = [1, 2, 3, 4];
+
+const DEATHS: &str = "Histories,SeveralWefts,Forced,Roving,Delay,Cut,WeftKilled,WeftDies,WeftPaused,ShardRestarted,ShardPaused,Flush";

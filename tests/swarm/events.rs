@@ -1,0 +1,199 @@
+//! What happens while clients work. Each event begins, lasts a while, and is repaired. None loses an acknowledged write.
+//!
+//! An event has several parts, and each may wait for a [cue](cue): a step of the protocol on a wire, or a client between WATCH and EXEC.
+//! That step or client stands still while the part happens. Between two parts, a whole other event may happen.
+
+mod cue;
+mod failover;
+mod moves;
+
+use std::sync::atomic::Ordering;
+use std::thread::sleep;
+use std::time::Duration;
+
+use fastrand::Rng;
+use rustix::process::Signal;
+
+use crate::finding::{Finding, Kind, catching};
+use crate::rig::{Rig, ask, insist};
+use crate::stage::Stage;
+use crate::support::{Fault, PATIENCE, Way, eventually};
+use crate::world::Event::{self, *};
+use crate::world::Feature;
+use cue::Hold;
+
+/// Makes the events of one round happen.
+pub(crate) struct Conductor<'a, 'w> {
+    rig: &'a mut Rig<'w>,
+    stage: &'a Stage<'w>,
+    rng: Rng,
+    /// What stands still now.
+    hold: Option<Hold<'a>>,
+    /// The events that have begun and not ended.
+    open: Vec<Event>,
+    pub(crate) happened: Vec<Event>,
+    pub(crate) timeline: Vec<String>,
+}
+
+impl<'a, 'w> Conductor<'a, 'w> {
+    pub(crate) fn new(rig: &'a mut Rig<'w>, stage: &'a Stage<'w>) -> Self {
+        let rng = stage.world.dice("events", stage.round);
+        Self { rig, stage, rng, hold: None, open: Vec::new(), happened: Vec::new(), timeline: Vec::new() }
+    }
+
+    /// Makes `event` happen, and returns when the servers are in order again.
+    pub(crate) fn scene(&mut self, event: Event) -> Result<(), Finding> {
+        self.cue();
+        let result = self.happen(event);
+        if self.rng.bool() {
+            // weft has time to notice the change before the step or the client goes on.
+            self.linger();
+        }
+        self.hold = None;
+        result.map(|()| self.rig.servers.heal())
+    }
+
+    fn happen(&mut self, event: Event) -> Result<(), Finding> {
+        let (door, shard) = (self.rng.usize(..self.stage.world.wefts()), self.pick_shard());
+        self.note(&format!("{event:?} begins; it may concern weft {door} or shard {shard}"));
+        self.open.push(event);
+        match event {
+            Delay => self.linger(),
+            Cut => self.cut(shard),
+            WeftKilled | WeftDies | WeftStopped => self.end_weft(event, door)?,
+            WeftPaused => self.pause_weft(door)?,
+            ShardRestarted => {
+                self.rig.servers.shards.server(shard).process().kill();
+                self.meanwhile()?;
+                self.rig.servers.shards.server(shard).restart();
+            }
+            ShardPaused => {
+                self.rig.servers.shards.server(shard).process().pause();
+                self.linger();
+                self.meanwhile()?;
+                self.rig.servers.shards.server(shard).process().resume();
+            }
+            Failover => self.fail_over(shard)?,
+            MoveByKeys | MoveAtOnce => self.move_slot(event)?,
+            Reshard => self.reshard()?,
+            Flush => {
+                self.stage.wants_flush.store(true, Ordering::Relaxed);
+                self.linger();
+            }
+            FullMemory => self.fill_memory(shard)?,
+            ScriptFlush => {
+                let address = if self.rng.bool() { self.rig.servers.primary(shard).address() } else { self.rig.proxies.doors()[door] };
+                ask(address, "SCRIPT FLUSH");
+            }
+        }
+        self.happened.extend(self.open.pop());
+        self.note(&format!("{event:?} ends"));
+        Ok(())
+    }
+
+    /// What lies between two parts of an event: nothing, some time, or the wait for another cue. Sometimes another event happens then.
+    fn meanwhile(&mut self) -> Result<(), Finding> {
+        match self.rng.u8(..6) {
+            0 | 1 => {}
+            2 => self.linger(),
+            3 | 4 => {
+                self.hold = None;
+                self.linger();
+            }
+            _ => self.cue(),
+        }
+        let mut possible = self.stage.world.events();
+        possible.retain(|inner| matches!(self.open[..], [outer] if may_contain(outer, *inner)));
+        match self.rng.choice(possible) {
+            Some(inner) if self.rng.u8(..4) == 0 => self.happen(inner),
+            _ => Ok(()),
+        }
+    }
+
+    /// Lets between 3 and 800 ms pass, short times as often as long ones.
+    fn linger(&mut self) {
+        sleep(Duration::from_secs_f64(0.003 * (8.0 * self.rng.f64()).exp2()));
+    }
+
+    fn note(&mut self, what: &str) {
+        self.timeline.push(format!("  {:9.3} ms  {what}", self.stage.now().as_secs_f64() * 1_000.0));
+    }
+
+    /// Closes all connections of a wire and drops what it holds, or closes the next connection that passes something.
+    fn cut(&mut self, shard: usize) {
+        let wires = std::sync::Arc::clone(&self.rig.servers.wires);
+        if self.rng.bool() {
+            return wires[self.hold.as_ref().and_then(Hold::wire).unwrap_or(shard)].cut_all();
+        }
+        wires[shard].set(if self.rng.bool() { Way::Requests } else { Way::Replies }, "\r\n", Fault::Cut);
+        cue::wait(|| wires[shard].has_sprung());
+        wires[shard].disarm();
+    }
+
+    fn end_weft(&mut self, event: Event, door: usize) -> Result<(), Finding> {
+        if event == WeftDies {
+            // Only at the first participant of the first transaction can no other participant have its commit already.
+            let failpoint = format!("{}:{}", self.rng.choice(FAILPOINTS).unwrap(), self.rng.choice([1, 1, 2, 3, 5, 8]).unwrap());
+            self.hold = None;
+            self.replace_weft(door, Some(&failpoint))?;
+            let has_died = (0..4).any(|_| cue::wait(|| self.rig.proxies.process(door).exit_status().is_some()));
+            self.note(&format!("{failpoint} is {}", if has_died { "hit" } else { "not hit" }));
+        } else if event == WeftStopped {
+            self.rig.proxies.process(door).signal(Signal::TERM);
+            self.linger();
+            self.hold = None;
+            let process = self.rig.proxies.process(door);
+            catching(Kind::Late, || eventually(2 * PATIENCE, "weft ends after SIGTERM", || process.exit_status().is_some()))?;
+        }
+        self.rig.proxies.kill(door);
+        self.meanwhile()?;
+        self.replace_weft(door, None)
+    }
+
+    fn replace_weft(&mut self, door: usize, failpoint: Option<&str>) -> Result<(), Finding> {
+        self.rig.proxies.replace(door, failpoint)?;
+        *self.stage.doors.lock().unwrap() = self.rig.proxies.doors();
+        Ok(())
+    }
+
+    fn pause_weft(&mut self, door: usize) -> Result<(), Finding> {
+        self.rig.proxies.check()?;
+        *self.stage.paused_until.lock().unwrap() = Duration::MAX;
+        self.rig.proxies.process(door).pause();
+        self.linger();
+        let result = self.meanwhile();
+        self.rig.proxies.process(door).resume();
+        *self.stage.paused_until.lock().unwrap() = self.stage.now();
+        result
+    }
+
+    /// Makes `shard` full, or all shards.
+    fn fill_memory(&mut self, shard: usize) -> Result<(), Finding> {
+        let full = if self.rng.bool() { shard..shard + 1 } else { 0..self.stage.world.shards() };
+        full.clone().for_each(|index| insist(self.rig.servers.primary(index), "CONFIG SET maxmemory 1"));
+        self.meanwhile()?;
+        self.linger();
+        let usual = if self.stage.world.has(Feature::Eviction) { "1gb" } else { "0" };
+        full.for_each(|index| insist(self.rig.servers.primary(index), &format!("CONFIG SET maxmemory {usual}")));
+        Ok(())
+    }
+}
+
+/// Whether `inner` can happen and end while `outer` lasts. For example, no weft starts while a shard is frozen.
+fn may_contain(outer: Event, inner: Event) -> bool {
+    let is_of_weft = |event| matches!(event, WeftKilled | WeftDies | WeftStopped | WeftPaused);
+    match outer {
+        _ if outer == inner || inner == Reshard => false,
+        _ if is_of_weft(outer) => !is_of_weft(inner) && inner != ScriptFlush,
+        MoveByKeys | Reshard if is_of_weft(inner) => true,
+        Reshard if matches!(inner, ShardRestarted | ShardPaused) => true,
+        _ => matches!(inner, Delay | Cut | Flush | WeftPaused),
+    }
+}
+
+/// The steps at which a weft may die: those of every transaction, and some of a resolver's.
+#[rustfmt::skip]
+const FAILPOINTS: [&str; 12] = [
+    "before-prepare", "after-prepare", "after-prepare", "before-commit", "before-commit", "before-commit", "after-commit", "after-hold",
+    "before-abort", "after-abort", "after-fence", "after-close",
+];

@@ -1,0 +1,54 @@
+//! The checks of SCAN, KEYS and DBSIZE that concern the whole round. The search checks what they say about a program's own keys.
+
+use weft::slot::Slot;
+
+use super::Record;
+use super::limits::Circumstances;
+use super::play::{Actor, What};
+use crate::finding::{Finding, Kind};
+use crate::rig::Rig;
+use crate::stage::Stage;
+use crate::support::Reply;
+use crate::world::Feature::{Keyspace, SecondDatabase, ShortLives};
+
+/// Writes keys that no program uses, so that a listing has several pages.
+pub(super) fn write_bystanders(stage: &Stage<'_>) -> Vec<Vec<u8>> {
+    let keys: Vec<Vec<u8>> = (0..BYSTANDERS).filter(|_| stage.world.has(Keyspace)).map(|number| format!("still{number}").into()).collect();
+    let sets: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![b"SET", &key[..], b"1"]).collect();
+    // The round's event may have begun, and a shard may refuse the write.
+    let replies = Actor::insist(stage, &sets).unwrap_or_default();
+    keys.into_iter().zip(replies).filter(|(_, reply)| *reply == Reply::ok()).map(|(key, _)| key).collect()
+}
+
+/// Checks that no listing shows weft's own keys or misses a bystander, and that DBSIZE is exact when nothing changes.
+pub(super) fn check(record: &Record, known: &Circumstances<'_>, stage: &Stage<'_>, rig: &Rig<'_>, is_certain: bool) -> Result<(), Finding> {
+    let wrong = |gist: &str, evidence: String| Err(Finding::new(Kind::Unexplained, gist, evidence));
+    let staying: Vec<&Vec<u8>> =
+        record.bystanders.iter().filter(|key| record.flushes.is_empty() && !known.moved.contains(&Slot::of(key))).collect();
+    for request in record.plays.iter().flat_map(|(_, requests)| requests) {
+        let when = format!("from {:.3?} to {:.3?}, through weft {}", request.invoked, request.completed, request.door);
+        match (&request.what, &request.reply) {
+            (What::List { is_scan }, Some(Reply::Array(names))) => {
+                if let Some(own) = names.iter().filter_map(Reply::text).find(|name| name.starts_with("__weft:")) {
+                    return wrong("a listing shows a key of weft's", format!("{own}, {when}"));
+                }
+                let is_missed = |key: &&&Vec<u8>| !known.may_miss(key, *is_scan) && !names.contains(&Reply::Bulk(key.to_vec()));
+                if let Some(key) = staying.iter().find(is_missed) {
+                    return wrong("a listing misses a key", format!("{} of slot {}, {when}", key.escape_ascii(), Slot::of(key)));
+                }
+            }
+            (What::Count, Some(Reply::Integer(count))) if *count < staying.len() as i64 => {
+                return wrong("DBSIZE misses keys", format!("{count} for {} or more, {when}", staying.len()));
+            }
+            _ => {}
+        }
+    }
+    if !known.world.has(Keyspace) || known.world.has_any(&[ShortLives, SecondDatabase]) || !is_certain {
+        return Ok(());
+    }
+    let counted = Actor::insist(stage, &[vec!["DBSIZE"]])?;
+    let there = rig.servers.keys("*").iter().filter(|(_, name)| !name.starts_with(b"__weft:")).count();
+    if counted == [Reply::Integer(there as i64)] { Ok(()) } else { wrong("DBSIZE is wrong", format!("{counted:?} for {there} keys")) }
+}
+
+const BYSTANDERS: usize = 40;

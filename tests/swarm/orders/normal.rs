@@ -1,0 +1,97 @@
+//! Replies without what depends on time, chance or a server's insides, and in a single form.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::commands::Command;
+use crate::support::Reply;
+use crate::told;
+use crate::world::Event::{Failover, MoveAtOnce, ShardRestarted};
+use crate::world::Feature::{Blocking, Mixed, Scripts, With};
+use crate::world::World;
+
+/// The reply to `command` in its normal form.
+pub(super) fn normal(command: &Command, reply: Reply, world: &World) -> Reply {
+    let name = command.name();
+    match (name, reply) {
+        (_, Reply::NilArray) => Reply::Nil,
+        // Versions differ in their words.
+        (_, Reply::Error(text)) if world.has(Mixed) => Reply::Error(told::code(&text).to_owned()),
+        (_, reply @ (Reply::Nil | Reply::Error(_))) => reply,
+        (_, Reply::Array(items)) if !command.inner.is_empty() => all_normal(&command.inner, items, world),
+        ("HGETALL", Reply::Map(pairs)) => sorted(pairs.into_iter().map(|(field, value)| Reply::Array(vec![field, value])).collect()),
+        ("HGETALL", Reply::Array(items)) => sorted(items.chunks(2).map(|pair| Reply::Array(pair.to_vec())).collect()),
+        ("HSCAN" | "SSCAN" | "ZSCAN", Reply::Array(parts)) => {
+            let items = parts.last().and_then(Reply::items).unwrap_or_default();
+            sorted(items.chunks(if name == "SSCAN" { 1 } else { 2 }).map(|item| Reply::Array(item.iter().map(number).collect())).collect())
+        }
+        (_, Reply::Array(items)) if UNORDERED.contains(&name) => sorted(items),
+        (_, Reply::Set(items)) => Reply::Set(sorted(items).items().unwrap_or_default().to_vec()),
+        ("TTL" | "HTTL", reply) => time_left(reply, 1_000, false),
+        ("PTTL" | "HPTTL", reply) => time_left(reply, 1, false),
+        ("EXPIRETIME" | "HEXPIRETIME", reply) => time_left(reply, 1_000, true),
+        ("PEXPIRETIME" | "HPEXPIRETIME", reply) => time_left(reply, 1, true),
+        ("XINFO", Reply::Array(groups)) if command.word(1) == "GROUPS" => Reply::array(groups.into_iter().map(|one| group(one, world))),
+        ("DUMP" | "MEMORY" | "OBJECT" | "XINFO", _) => Reply::Simple("something".to_owned()),
+        (_, reply) => reply,
+    }
+}
+
+/// The replies to the commands of a transaction or a script.
+pub(super) fn all_normal(commands: &[Command], replies: Vec<Reply>, world: &World) -> Reply {
+    if replies.len() != commands.len() {
+        return Reply::Array(replies);
+    }
+    Reply::array(commands.iter().zip(replies).map(|(command, reply)| normal(command, reply, world)))
+}
+
+/// The thousands of seconds that a time to live has left. A short one has 0, also on the [plain server](super::plain).
+///
+/// A moment in the far future is exact. `unit` is in milliseconds.
+fn time_left(reply: Reply, unit: i64, is_moment: bool) -> Reply {
+    match reply {
+        Reply::Array(items) => Reply::array(items.into_iter().map(|item| time_left(item, unit, is_moment))),
+        Reply::Integer(time @ 0..) => {
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
+            match (time * unit - if is_moment { now } else { 0 } + 500_000) / 1_000_000 {
+                thousands @ 1..super::plain::FIRST_LIFE => Reply::Integer(1_000 * thousands),
+                super::plain::FAR.. => Reply::Integer(if is_moment { time } else { i64::MAX }),
+                _ => Reply::Integer(0),
+            }
+        }
+        other => other,
+    }
+}
+
+/// A group in the reply to XINFO GROUPS.
+///
+/// Three of its counters differ between versions, and a server that replays commands does not restore them. A client that waits for
+/// entries and an undone script change them too.
+fn group(reply: Reply, world: &World) -> Reply {
+    let is_exact = !world.has_any(&[Mixed, Blocking, Scripts, With(ShardRestarted), With(Failover), With(MoveAtOnce)]);
+    let pairs: Vec<Reply> = match reply {
+        Reply::Map(pairs) => pairs.into_iter().flat_map(<[Reply; 2]>::from).collect(),
+        other => other.items().unwrap_or_default().to_vec(),
+    };
+    let counts = |pair: &&[Reply]| is_exact || !["consumers", "entries-read", "lag"].map(Reply::from).contains(&pair[0]);
+    Reply::Array(pairs.chunks(2).filter(counts).flatten().cloned().collect())
+}
+
+/// ZSCAN spells a large score as its set's encoding does.
+fn number(reply: &Reply) -> Reply {
+    reply.text().and_then(|text| text.parse::<f64>().ok()).map_or_else(|| reply.clone(), |number| Reply::Double(number.to_string()))
+}
+
+fn sorted(mut items: Vec<Reply>) -> Reply {
+    fn bytes(reply: &Reply) -> Vec<u8> {
+        match reply {
+            Reply::Bulk(bytes) => bytes.clone(),
+            Reply::Array(items) => items.iter().flat_map(|item| [bytes(item), vec![0]].concat()).collect(),
+            other => format!("{other:?}").into_bytes(),
+        }
+    }
+    items.sort_by_cached_key(bytes);
+    Reply::Array(items)
+}
+
+const UNORDERED: [&str; 10] =
+    ["SMEMBERS", "SUNION", "SINTER", "SDIFF", "SPOP", "SRANDMEMBER", "HKEYS", "HVALS", "HRANDFIELD", "ZRANDMEMBER"];

@@ -1,0 +1,234 @@
+//! The requests of a program as steps, each of which has one place in the order.
+
+use std::time::Duration;
+
+use super::commands::{Command, Keys, Word, each};
+use super::limits::Circumstances;
+use super::normal::{all_normal, normal};
+use super::plain::stand_in;
+use super::play::{Request, Watch, What};
+use super::program::Program;
+use crate::histories::history::Outcome;
+use crate::support::{Reply, encode};
+
+/// What the search must explain.
+pub(super) struct Case<'a> {
+    pub(super) program: &'a Program,
+    pub(super) known: &'a Circumstances<'a>,
+    pub(super) steps: Vec<Step>,
+    /// For each short time to live, the earliest and the latest moment at which it ends.
+    pub(super) lives: Vec<(Duration, Duration)>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Step {
+    /// The index of its request.
+    pub(super) request: usize,
+    pub(super) role: Role,
+    /// They run without anything in between.
+    pub(super) commands: Vec<Command>,
+    /// The same as the plain server gets them.
+    pub(super) encoded: Vec<u8>,
+    pub(super) is_transaction: bool,
+    /// The normal form of its reply; `None` allows any.
+    pub(super) reply: Option<Reply>,
+    /// Its client does not know whether it has happened. It may also happen after `completed`.
+    pub(super) is_optional: bool,
+    /// With this reply it has changed nothing, whatever the data were.
+    pub(super) is_inert: bool,
+    pub(super) invoked: Duration,
+    pub(super) completed: Duration,
+    /// The latest moment at which a shard runs its commands.
+    pub(super) applied: Duration,
+    /// The steps of the same write that come before it.
+    pub(super) after: Vec<usize>,
+    pub(super) keys: Keys,
+    pub(super) writes: Keys,
+    /// The keys whose watches it need not break.
+    pub(super) unnoticed: Keys,
+    /// A blocking command has waited for a value of this type at these keys. Meanwhile it takes any other value for none.
+    pub(super) awaits: Option<(&'static str, Keys)>,
+    /// The streams that a woken XREAD has not read.
+    pub(super) unread: Keys,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) enum Role {
+    #[default]
+    Plain,
+    /// A WATCH for the EXEC with this index.
+    Watch(usize),
+    /// An EXEC whose watches have held.
+    Exec,
+    /// An EXEC that answered nil, so one of its watches must be broken.
+    Nil,
+    /// One shard's part of a flush.
+    Flush,
+}
+
+impl<'a> Case<'a> {
+    pub(super) fn of(program: &'a Program, requests: &[Request], known: &'a Circumstances<'a>) -> Self {
+        let mut case = Self { program, known, steps: Vec::new(), lives: Vec::new() };
+        for (index, request) in requests.iter().enumerate() {
+            let outcome = known.outcome(request);
+            let step = Step {
+                request: index,
+                reply: request.reply.clone().filter(|_| outcome == Outcome::Ok),
+                is_optional: outcome == Outcome::Unknown,
+                invoked: request.invoked,
+                completed: request.completed,
+                applied: if outcome == Outcome::Ok { request.completed } else { NEVER },
+                unnoticed: known.may_go_unnoticed(request),
+                ..Step::default()
+            };
+            match (&request.what, &step.reply) {
+                _ if outcome == Outcome::Failed => {}
+                (What::One(command), _) => case.add_command(step, command, requests),
+                (What::Exec(_, watches), Some(Reply::Nil | Reply::NilArray)) if !watches.is_empty() => {
+                    if !known.may_answer_nil(request, watches, program, requests) {
+                        case.add_watched(Step { role: Role::Nil, is_inert: true, ..step }, watches);
+                    }
+                }
+                (What::Exec(commands, watches), _) => case.add_transaction(step, commands, watches),
+                (What::List { is_scan }, Some(Reply::Array(names))) => case.add_listing(&step, names, *is_scan),
+                (What::Flush, reply) if reply.as_ref().is_none_or(|reply| *reply == Reply::ok()) => case.add_flush(&step),
+                (What::Count, Some(Reply::Integer(_))) | (_, None) => {}
+                // No plain server gives such a reply.
+                (_, Some(_)) => case.add(Step { commands: vec![Command::of("PING")], ..step }),
+            }
+        }
+        case.prolong_lives();
+        case
+    }
+
+    fn add_command(&mut self, mut step: Step, command: &Command, requests: &[Request]) {
+        if command.keys() == 0 && command.name() != "ECHO" {
+            return;
+        }
+        let (own, shards) = (&requests[step.request], |keys: Keys| each(keys).map(|key| self.known.shard_of(&self.program.keys[key])));
+        // Commands of one write count as concurrent if they are on different shards.
+        let is_before = |other: &Step| {
+            let is_same_write = (requests[other.request].client, requests[other.request].invoked) == (own.client, own.invoked);
+            is_same_write && !other.is_optional && shards(other.keys).any(|shard| shards(command.keys()).any(|own| own == shard))
+        };
+        step.after = (0..self.steps.len()).filter(|index| is_before(&self.steps[*index])).collect();
+        step.commands = vec![with_id(command, step.reply.as_ref())];
+        step.reply = step.reply.map(|reply| normal(command, reply, self.known.world));
+        let (is_error, is_nil) = (matches!(step.reply, Some(Reply::Error(_))), step.reply == Some(Reply::Nil));
+        step.is_inert = is_error && !command.is_script() || is_nil && (command.name().contains("POP") || command.name().contains("LMOVE"));
+        let Some(wait) = command.wait().filter(|_| !is_error) else { return self.add(step) };
+        if is_nil {
+            // The command found nothing at its start, and nothing that it could take at its time-out.
+            self.add(step.clone());
+            step.invoked += Duration::from_millis(wait) - TIMER_STEP;
+            if step.invoked > step.completed {
+                (step.invoked, step.reply) = (step.completed, Some(Reply::Simple("nil only after the time-out".to_owned())));
+            }
+        } else if let Some(reply) = step.reply.as_ref().filter(|_| command.name() == "XREAD") {
+            let names: Vec<&Reply> = match reply {
+                Reply::Map(streams) => streams.iter().map(|(name, _)| name).collect(),
+                other => other.items().unwrap_or_default().iter().filter_map(|stream| stream.items()?.first()).collect(),
+            };
+            let unread = command.key_list().filter(|key| !names.contains(&&Reply::Bulk(self.program.keys[*key].clone())));
+            step.unread = unread.fold(0, |keys, key| keys | 1 << key);
+        }
+        step.awaits = Some(match command.name() {
+            "BLMOVE" | "BRPOPLPUSH" => ("list", command.key_list().take(1).fold(0, |_, key| 1 << key)),
+            "XREAD" | "XREADGROUP" => ("stream", command.keys()),
+            name => (if name.starts_with("BZ") { "zset" } else { "list" }, command.keys()),
+        });
+        self.add(step);
+    }
+
+    fn add_transaction(&mut self, mut step: Step, commands: &[Command], watches: &[Watch]) {
+        (step.commands, step.is_transaction) = (commands.to_vec(), true);
+        if let Some(Reply::Array(replies)) =
+            step.reply.take_if(|reply| matches!(reply, Reply::Array(items) if items.len() == commands.len()))
+        {
+            // A script that lacks an undeclared key fails alone in a transaction: `docs/scripts.md`.
+            let has_run = |(command, reply): &(&Command, Reply)| match reply {
+                Reply::Error(text) if text.starts_with("CROSSSLOT a script") => command.word(2).parse() == Ok(command.keys().count_ones()),
+                Reply::Error(text) => !self.known.has_failed_alone(command, text),
+                _ => true,
+            };
+            let with_ids = commands.iter().zip(replies).filter(has_run).map(|(command, reply)| (with_id(command, Some(&reply)), reply));
+            let replies;
+            (step.commands, replies) = with_ids.unzip();
+            step.reply = Some(all_normal(&step.commands, replies, self.known.world));
+        }
+        if watches.is_empty() { self.add(step) } else { self.add_watched(Step { role: Role::Exec, ..step }, watches) }
+    }
+
+    /// A watch that must break is best begun as early as possible, and one that must hold as late as possible. So each has one moment.
+    fn add_watched(&mut self, step: Step, watches: &[Watch]) {
+        let exec = self.steps.len() + watches.len();
+        for watch in watches {
+            let moment = if step.role == Role::Nil { watch.invoked } else { watch.completed };
+            let (role, request) = (Role::Watch(exec), step.request);
+            self.steps.push(Step { request, role, keys: watch.keys, invoked: moment, completed: moment, ..Step::default() });
+        }
+        self.add(step);
+    }
+
+    /// A listing sees each key at some moment of its own.
+    fn add_listing(&mut self, step: &Step, names: &[Reply], is_scan: bool) {
+        for (key, name) in self.program.keys.iter().enumerate() {
+            let is_listed = names.iter().any(|listed| matches!(listed, Reply::Bulk(listed) if listed == name));
+            if is_listed || !self.known.may_miss(name, is_scan) {
+                let (commands, reply) = (vec![Command::of(&format!("EXISTS _{key}"))], Some(i64::from(is_listed).into()));
+                self.add(Step { commands, reply, ..step.clone() });
+            }
+        }
+    }
+
+    /// A flush reaches each shard at a moment of its own.
+    fn add_flush(&mut self, step: &Step) {
+        let mut keys: Vec<(usize, usize)> = self.program.keys.iter().map(|key| self.known.shard_of(key)).zip(0..).collect();
+        keys.sort_unstable();
+        for shard in keys.chunk_by(|one, other| one.0 == other.0) {
+            let words = ["DEL".into()].into_iter().chain(shard.iter().map(|(_, key)| Word::Key(*key))).collect();
+            self.add(Step { role: Role::Flush, commands: vec![Command { words, inner: Vec::new() }], reply: None, ..step.clone() });
+        }
+    }
+
+    fn add(&mut self, mut step: Step) {
+        for command in &step.commands {
+            let life = |time: u64| {
+                let time = Duration::from_millis(time);
+                self.lives.push(((step.invoked + time).saturating_sub(TIMER_STEP), step.applied + time + TIMER_STEP));
+                stand_in(self.lives.len() - 1)
+            };
+            step.encoded.extend(encode(&command.spelt(&self.program.keys, life)[..]));
+            (step.keys, step.writes) = (step.keys | command.keys(), step.writes | command.writes());
+        }
+        step.is_inert |= step.writes == 0;
+        self.steps.push(step);
+    }
+
+    /// An EXEC may bring a watched key back for its commands, which then lives 3 ms longer than they take.
+    fn prolong_lives(&mut self) {
+        let mut execs: Vec<&Step> = self.steps.iter().filter(|step| step.role == Role::Exec).collect();
+        execs.sort_by_key(|exec| exec.invoked);
+        for (_, latest) in &mut self.lives {
+            for exec in &execs {
+                if exec.invoked <= *latest {
+                    *latest = (exec.applied + 3 * TIMER_STEP).max(*latest);
+                }
+            }
+        }
+    }
+}
+
+/// `command` with the id that the server chose in place of an asterisk. A plain server accepts that id if it fits.
+fn with_id(command: &Command, reply: Option<&Reply>) -> Command {
+    let mut command = command.clone();
+    if let ("XADD", "*", Some(Reply::Bulk(id))) = (command.name(), command.word(2), reply) {
+        command.words[2] = Word::Text(id.clone());
+    }
+    command
+}
+
+/// The resolution of the servers' clocks and time-outs.
+const TIMER_STEP: Duration = Duration::from_millis(2);
+/// Later than anything in a round.
+pub(super) const NEVER: Duration = Duration::from_secs(1 << 30);

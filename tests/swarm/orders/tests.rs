@@ -1,0 +1,98 @@
+//! The search on small records whose verdict is known: what it must find, and what it must let pass.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::commands::{Command, Word};
+use super::limits::Circumstances;
+use super::plain::Plain;
+use super::play::{Request, Watch, What};
+use super::program::Program;
+use super::search::{Verdict, explain};
+use super::step::Case;
+use crate::support::{Flavor, Reply};
+use crate::world::World;
+
+#[test]
+fn half_a_transaction_is_found() {
+    let set = one((0, 50), "MSET _0 1 _1 1", Reply::ok());
+    assert!(is_explained(&[set.clone(), one((10, 20), "GET _0", Reply::Nil), one((30, 40), "GET _1", "1".into())]));
+    assert!(!is_explained(&[set, one((10, 20), "GET _0", "1".into()), one((30, 40), "GET _1", Reply::Nil)]));
+}
+
+#[test]
+fn a_request_of_unknown_outcome_happens_once_or_never() {
+    let lost = one((0, 10), "INCR _0", Reply::Error("UNKNOWN".to_owned()));
+    let reads = |first: Reply, second: Reply| [lost.clone(), one((20, 30), "GET _0", first), one((40, 50), "GET _0", second)];
+    assert!(is_explained(&reads(Reply::Nil, Reply::Nil)) && is_explained(&reads(Reply::Nil, "1".into())));
+    assert!(!is_explained(&reads("1".into(), Reply::Nil)) && !is_explained(&reads("1".into(), "2".into())));
+    assert!(!is_explained(&[one((0, 10), "INCR _0", Reply::Error("LOCKWAIT".to_owned())), one((20, 30), "GET _0", "1".into())]));
+}
+
+#[test]
+fn a_key_expires_neither_early_nor_late_nor_twice() {
+    let reads = |reads: &[(u64, bool)]| {
+        let read = |(at, is_there): &(u64, bool)| one((*at, at + 1), "EXISTS _0", i64::from(*is_there).into());
+        is_explained(&[expiring((0, 20), 100)].into_iter().chain(reads.iter().map(read)).collect::<Vec<_>>())
+    };
+    assert!(reads(&[(50, true), (105, true), (110, false)]));
+    assert!(!reads(&[(50, false)]) && !reads(&[(150, true)]) && !reads(&[(105, false), (110, true)]));
+}
+
+#[test]
+fn a_lost_time_to_live_is_found() {
+    let after = |ttl: i64| {
+        [one((0, 1), "SETEX _0 2000 a", Reply::ok()), one((2, 3), "RENAME _0 _1", Reply::ok()), one((4, 5), "TTL _1", ttl.into())]
+    };
+    assert!(is_explained(&after(1_999)) && !is_explained(&after(-1)));
+}
+
+#[test]
+fn exec_answers_nil_exactly_after_a_write_or_an_expiry() {
+    let write = |times| one(times, "SET _0 1", Reply::ok());
+    assert!(is_explained(&[write((30, 40)), watched(Reply::NilArray)]) && !is_explained(&[write((30, 40)), watched(Reply::array([2]))]));
+    assert!(!is_explained(&[write((0, 5)), watched(Reply::NilArray)]) && is_explained(&[write((0, 5)), watched(Reply::array([2]))]));
+    assert!(
+        is_explained(&[expiring((0, 5), 100), watched(Reply::NilArray)])
+            && is_explained(&[expiring((0, 5), 100), watched(Reply::array([2]))])
+    );
+    assert!(!is_explained(&[expiring((0, 5), 100), watched(Reply::array([1]))]), "its commands have missed the key");
+}
+
+#[test]
+fn forty_equal_clients_are_judged() {
+    let increments =
+        |last: i64| (1..40).chain([last]).map(|count| one((0, 100 - count as u64), "INCR _0", count.into())).collect::<Vec<_>>();
+    assert!(is_explained(&increments(40)) && !is_explained(&increments(39)));
+}
+
+fn one((invoked, completed): (u64, u64), command: &str, reply: Reply) -> Request {
+    let [invoked, completed] = [invoked, completed].map(Duration::from_millis);
+    // Each has a client of its own.
+    let client = (invoked + 1_000 * completed).as_millis() as usize;
+    Request { client, door: 0, what: What::One(Command::of(command)), reply: Some(reply), invoked, completed }
+}
+
+fn expiring(times: (u64, u64), life: u64) -> Request {
+    let mut command = Command::of("SET _0 1 PX");
+    command.words.push(Word::Life(life));
+    Request { what: What::One(command), ..one(times, "SET", Reply::ok()) }
+}
+
+/// WATCH from 10 to 20 ms, and a transaction with an INCR of that key from 50 to 200 ms.
+fn watched(reply: Reply) -> Request {
+    let watch = Watch { keys: 1, invoked: Duration::from_millis(10), completed: Duration::from_millis(20) };
+    Request { what: What::Exec(vec![Command::of("INCR _0")], vec![watch]), ..one((50, 200), "EXEC", reply) }
+}
+
+#[track_caller]
+fn is_explained(requests: &[Request]) -> bool {
+    let program = Program { keys: vec![b"a".to_vec(), b"b".to_vec()], ..Program::default() };
+    let (world, mut plain) = (World::named(0, "none"), Plain::start(Flavor::Redis));
+    let known = Circumstances { world: &world, refusable: &BTreeSet::new(), has_lost_watches: vec![false], moved: Vec::new() };
+    plain.begin(false);
+    match explain(&Case::of(&program, requests, &known), &mut plain) {
+        Verdict::GivenUp => panic!("the search was given up"),
+        verdict => matches!(verdict, Verdict::Explained),
+    }
+}

@@ -1,0 +1,56 @@
+//! The processes of a world, and the checks that look at them and not at replies.
+
+mod proxies;
+mod servers;
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use crate::finding::{Finding, Kind};
+use crate::support::PATIENCE;
+use crate::world::World;
+pub(crate) use proxies::{Proxies, time_outs};
+pub(crate) use servers::{Servers, ask, covers, info, insist};
+
+/// Everything that can break.
+pub(crate) struct Rig<'a> {
+    pub(crate) proxies: Proxies<'a>,
+    pub(crate) servers: Servers<'a>,
+}
+
+impl<'a> Rig<'a> {
+    pub(crate) fn start(world: &'a World) -> Result<Self, Finding> {
+        let servers = Servers::start(world);
+        Ok(Self { proxies: Proxies::start(world, &servers)?, servers })
+    }
+
+    /// Waits until the wefts have released all locks. A participant has its gate exactly while it has a lock.
+    pub(crate) fn settle(&self) -> Result<(), Finding> {
+        self.until_gone("locks", "__weft:*g", |name| name == "__weft:g" || name.ends_with("}g"))
+    }
+
+    /// Checks that the sweeper removes all of weft's keys but those that `docs/protocol.md` lets stay.
+    ///
+    /// Records must outlast every delay of a live coordinator. So one weft with short ages does this when the others have ended.
+    pub(crate) fn sweep(&mut self) -> Result<(), Finding> {
+        self.proxies.replace_by_sweeper()?;
+        self.until_gone("weft's own keys", "__weft:*", |name| !["l:loaded", "l:run", "__weft:m"].iter().any(|end| name.ends_with(end)))
+    }
+
+    /// Waits until no shard has a key that matches `pattern` and `counts`.
+    pub(crate) fn until_gone(&self, what: &str, pattern: &str, counts: impl Fn(&str) -> bool) -> Result<(), Finding> {
+        let (began, mut pause) = (Instant::now(), Duration::from_millis(5));
+        loop {
+            if !self.servers.keys(pattern).iter().any(|(_, name)| counts(&String::from_utf8_lossy(name))) {
+                return Ok(());
+            }
+            if began.elapsed() > 2 * PATIENCE {
+                let left = self.servers.keys(pattern).into_iter().take(40);
+                let lines: Vec<String> = left.map(|(shard, name)| format!("  {} at shard {shard}", name.escape_ascii())).collect();
+                return Err(Finding::new(Kind::LeftOver, what, lines.join("\n")));
+            }
+            sleep(pause);
+            pause = (2 * pause).min(Duration::from_millis(200));
+        }
+    }
+}

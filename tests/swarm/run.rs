@@ -1,0 +1,115 @@
+//! The life of one world: it starts, plays rounds until it has a finding or has had each of its events, and is swept.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use crate::events::Conductor;
+use crate::finding::{Finding, Kind, catching};
+use crate::rig::Rig;
+use crate::stage::Stage;
+use crate::tally::{Count, Tally};
+use crate::world::{Event, Feature, World};
+use crate::{histories, orders};
+
+/// How long a world plays.
+#[derive(Clone, Copy)]
+pub(crate) enum Length {
+    Usual,
+    /// For up to `time`, from the round `first` on. Every third round is that one again.
+    UntilItFails {
+        first: usize,
+        time: Duration,
+    },
+}
+
+/// Runs `world`. The findings are those of one round, likely causes first.
+pub(crate) fn run(world: &World, length: Length) -> (Tally, Vec<Finding>) {
+    let mut tally = Tally::default();
+    tally.count(Count::Worlds, 1);
+    let findings = catching(Kind::Rig, || live(world, length, &mut tally)).and_then(|findings| findings);
+    (tally, findings.unwrap_or_else(|finding| vec![finding]))
+}
+
+fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>, Finding> {
+    let mut rig = Rig::start(world)?;
+    let mut programs = if world.has(Feature::Histories) { None } else { Some(orders::Programs::start(world, &rig)?) };
+    let began = Instant::now();
+    for turn in 0.. {
+        let number = match length {
+            Length::Usual if began.elapsed() > PLAY && turn >= world.events().len().max(1) => break,
+            Length::Usual => turn,
+            Length::UntilItFails { time, .. } if began.elapsed() > time => break,
+            Length::UntilItFails { first, .. } => first + if turn % 3 == 0 { 0 } else { turn },
+        };
+        let findings = round(&mut rig, Stage::new(world, number, Vec::new()), programs.as_mut(), tally);
+        if !findings.is_empty() {
+            return Ok(findings);
+        }
+    }
+    rig.sweep()?;
+    rig.proxies.check()?;
+    tally.ways = std::mem::take(&mut rig.proxies.ways);
+    Ok(Vec::new())
+}
+
+/// Clients work while an event happens, and then the checks run.
+fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::Programs<'_>>, tally: &mut Tally) -> Vec<Finding> {
+    *stage.doors.lock().unwrap() = rig.proxies.doors();
+    let timeline = match programs {
+        Some(programs) => {
+            let (record, timeline) = perform(rig, &stage, tally, || programs.play(&stage));
+            check(&stage, || programs.judge(record?, &stage, rig, tally).err());
+            timeline
+        }
+        None => {
+            let (record, timeline) = perform(rig, &stage, tally, || histories::play(&stage));
+            check(&stage, || histories::judge(record?, rig, tally).err());
+            timeline
+        }
+    };
+    let (number, mut findings) = (stage.round, stage.into_findings());
+    findings.extend(rig.proxies.check().err());
+    findings.sort_by_key(|finding| finding.kind);
+    for finding in &mut findings {
+        finding.round = number;
+        finding.evidence += &format!("\nthe events of the round:\n{}\nthe logs:\n{}", timeline.join("\n"), rig.proxies.logs());
+    }
+    findings
+}
+
+/// Runs `clients` beside the round's event. Returns their record, and the timeline of the event.
+fn perform<'w, T: Send>(
+    rig: &mut Rig<'w>,
+    stage: &Stage<'w>,
+    tally: &mut Tally,
+    clients: impl FnOnce() -> T + Send,
+) -> (Option<T>, Vec<String>) {
+    std::thread::scope(|scope| {
+        let clients = scope.spawn(|| catching(Kind::Rig, clients).map_err(|finding| stage.report(finding)).ok());
+        let mut conductor = Conductor::new(rig, stage);
+        check(stage, || event_of(stage.world, stage.round).and_then(|event| conductor.scene(event).err()));
+        let (happened, timeline) = (std::mem::take(&mut conductor.happened), std::mem::take(&mut conductor.timeline));
+        drop(conductor);
+        stage.end();
+        let record = clients.join().expect("their panic is caught");
+        happened.into_iter().for_each(|event| tally.note_event(event, stage.longest_ms.load(Ordering::Relaxed)));
+        (record, timeline)
+    })
+}
+
+/// Reports the finding or the panic of `work`. Skips it if the round has a finding already.
+fn check(stage: &Stage<'_>, work: impl FnOnce() -> Option<Finding>) {
+    if !stage.is_spoilt() {
+        catching(Kind::Rig, work).unwrap_or_else(Some).into_iter().for_each(|finding| stage.report(finding));
+    }
+}
+
+/// The world's events take turns.
+fn event_of(world: &World, round: usize) -> Option<Event> {
+    let mut events = world.events();
+    world.dice("order of events", 0).shuffle(&mut events);
+    events.get(round % events.len().max(1)).copied()
+}
+
+/// How long a world plays at least.
+const PLAY: Duration = Duration::from_secs(5);

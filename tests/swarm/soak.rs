@@ -1,0 +1,72 @@
+//! The long run: the worlds of one seed after the other.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use crate::finding::{Finding, Kind};
+use crate::run::{Length, run};
+use crate::shrink;
+use crate::tally::{Count, Tally};
+use crate::world::World;
+
+/// Runs worlds from the seed `first` on for `time`, so many `at_once`. It ends at the first finding, unless it `goes_on`.
+pub(crate) fn soak(first: u64, time: Duration, at_once: usize, goes_on: bool) {
+    let (began, next) = (Instant::now(), AtomicU64::new(first));
+    let (tally, found) = (Mutex::new(Tally::default()), Mutex::new(Vec::<(World, Finding)>::new()));
+    let work = || {
+        while began.elapsed() < time && (goes_on || found.lock().unwrap().is_empty()) {
+            let (world, since) = (World::of(next.fetch_add(1, Ordering::Relaxed)), Instant::now());
+            let (mut own, findings) = run(&world, Length::Usual);
+            let (took, operations) = (since.elapsed(), own.of(Count::Operations));
+            println!("{:4} s  seed {}, {took:.1?}, {operations} operations: {world}", began.elapsed().as_secs(), world.seed);
+            if let Some(finding) = findings.into_iter().next() {
+                if goes_on || finding.kind == Kind::Rig {
+                    println!("seed {}, {finding}\n{}\n", world.seed, world.command());
+                }
+                match finding.kind {
+                    Kind::Rig => own.count(Count::Abandoned, 1),
+                    _ => found.lock().unwrap().push((world, finding)),
+                }
+            }
+            tally.lock().unwrap().add(own);
+        }
+    };
+    std::thread::scope(|scope| (0..at_once).for_each(|_| drop(scope.spawn(work))));
+    let (tally, mut found) = (tally.into_inner().unwrap(), found.into_inner().unwrap());
+    println!("{tally}");
+    if !goes_on && !found.is_empty() {
+        let (world, finding) = found.swap_remove(0);
+        panic!("{}", shrink::report(&world, finding));
+    }
+    assert!(found.is_empty(), "\n{}", grouped(&found));
+    tally.must_have_judged();
+    // Another program may have no counters, and its figures are not this one's.
+    if std::env::var_os("WEFT_PROGRAM").is_none() {
+        let untaken: Vec<_> = tally.ways.iter().filter(|(_, count)| **count == 0).map(|(way, _)| way).collect();
+        assert!(!tally.ways.is_empty() && untaken.is_empty(), "these ways were never taken: {untaken:?}");
+        record(&tally, first, began.elapsed());
+    }
+}
+
+/// A line for each title, with the seeds that have shown it.
+fn grouped(found: &[(World, Finding)]) -> String {
+    let mut seeds: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    found.iter().for_each(|(world, finding)| seeds.entry(finding.title()).or_default().push(world.seed));
+    seeds.iter().map(|(title, seeds)| format!("{title}, seeds {seeds:?}\n")).collect()
+}
+
+/// Writes `benches/results/soak.json`.
+fn record(tally: &Tally, first: u64, time: Duration) {
+    let date = Command::new("date").args(["-u", "+%Y-%m-%d"]).output().unwrap().stdout;
+    let cores = std::thread::available_parallelism().map_or(0, usize::from);
+    let date = String::from_utf8_lossy(&date);
+    let results = json!({"date": date.trim(), "cores": cores, "first_seed": first, "seconds": time.as_secs(), "tally": tally.to_json()});
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/results/soak.json");
+    std::fs::write(path, serde_json::to_string_pretty(&results).unwrap() + "\n").unwrap();
+}

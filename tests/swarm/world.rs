@@ -1,0 +1,314 @@
+//! What a seed draws: a set of features. Everything else follows from the seed and that set.
+//!
+//! Each choice has [dice](World::dice) of its own. So a world without one of its features keeps its other choices, and can be shrunk.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use fastrand::Rng;
+
+use crate::support::{Flavor, Mode};
+use Event::*;
+use Feature::*;
+
+/// A seed and its features. Without any, three clients send single commands through one weft to three static shards of Redis 7.0.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct World {
+    pub(crate) seed: u64,
+    features: BTreeSet<Feature>,
+}
+
+/// One way in which a world differs from the plainest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Feature {
+    Cluster,
+    OneShard,
+    Redis8,
+    Valkey,
+    /// The shards have servers of different versions.
+    Mixed,
+    /// Each shard has a replica. Unless the next two say otherwise, a static shard's address leads to its present primary.
+    Replicas,
+    /// A sentinel names the first shard's primary.
+    Sentinel,
+    /// The first shard has a DNS name.
+    Name,
+    WaitReplicas,
+    /// The servers have a `maxmemory-policy` that evicts.
+    Eviction,
+    /// One shard or all of them forbid or lack a command.
+    MissingRight,
+
+    /// Two to four wefts.
+    SeveralWefts,
+    /// The first weft is the program that `WEFT_EARLIER` names, if it names one.
+    Earlier,
+    /// Each weft has some optimizations forced on, and some off.
+    Forced,
+    OneWorker,
+    /// Clients move between the workers.
+    Roving,
+    /// weft asks a cluster for its slots ten times a second.
+    EagerMap,
+    TinyLimits,
+    TinyTimeouts,
+    /// `isolation: relaxed`, which no seed draws.
+    Relaxed,
+
+    /// The clients record long histories in place of short programs.
+    Histories,
+    /// Up to ten programs run at a time.
+    Teams,
+    /// Up to 38 clients of a program send the same commands.
+    Crowd,
+    Resp3,
+    SecondDatabase,
+    Pipelines,
+    Transactions,
+    Watches,
+    Scripts,
+    Blocking,
+    /// Keys expire while their program runs.
+    ShortLives,
+    LargeValues,
+    /// Some programs have about a hundred keys.
+    ManyKeys,
+    /// Keys and values have line breaks, zeros and bytes that are no UTF-8.
+    OddBytes,
+    /// Some keys of a program have the same hash tag.
+    SharedSlots,
+    /// SCAN, KEYS and DBSIZE.
+    Keyspace,
+    /// Commands without keys.
+    Keyless,
+    /// Commands and options that Redis 7.0 lacks.
+    NewCommands,
+
+    With(Event),
+}
+
+/// Something that happens while clients work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Event {
+    Delay,
+    Cut,
+    WeftKilled,
+    WeftDies,
+    WeftStopped,
+    WeftPaused,
+    ShardRestarted,
+    ShardPaused,
+    Failover,
+    MoveByKeys,
+    MoveAtOnce,
+    Reshard,
+    Flush,
+    FullMemory,
+    ScriptFlush,
+}
+
+impl World {
+    /// The world that `seed` draws.
+    pub(crate) fn of(seed: u64) -> Self {
+        let plain = Self { seed, features: BTreeSet::new() };
+        let drawn = CHANCES.iter().filter(|(feature, percent)| plain.dice(&feature.to_string(), 0).u8(..100) < *percent);
+        Self::fitted(seed, drawn.map(|(feature, _)| *feature).collect())
+    }
+
+    /// The world of `seed` with these features, which commas separate.
+    pub(crate) fn named(seed: u64, names: &str) -> Self {
+        let feature = |name| Feature::all().find(|feature| feature.to_string() == name).unwrap_or_else(|| panic!("{name} is no feature"));
+        let features: BTreeSet<Feature> = names.split(',').filter(|name| *name != "none").map(feature).collect();
+        let world = Self::fitted(seed, features.clone());
+        assert_eq!(world.features, features, "these features do not go together");
+        world
+    }
+
+    /// This world without `feature`, and without those that need it.
+    pub(crate) fn without(&self, feature: Feature) -> Self {
+        Self::fitted(self.seed, self.features().filter(|other| *other != feature).collect())
+    }
+
+    fn fitted(seed: u64, mut features: BTreeSet<Feature>) -> Self {
+        for (feature, excluded) in EXCLUDES {
+            if features.contains(feature) {
+                features.retain(|other| !excluded.contains(other));
+            }
+        }
+        for (feature, any_of) in NEEDS {
+            if !any_of.iter().any(|needed| features.contains(needed)) {
+                features.remove(feature);
+            }
+        }
+        Self { seed, features }
+    }
+
+    pub(crate) fn features(&self) -> impl DoubleEndedIterator<Item = Feature> {
+        self.features.iter().copied()
+    }
+
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    pub(crate) fn has_any(&self, features: &[Feature]) -> bool {
+        features.iter().any(|feature| self.has(*feature))
+    }
+
+    pub(crate) fn events(&self) -> Vec<Event> {
+        self.features().filter_map(|feature| if let With(event) = feature { Some(event) } else { None }).collect()
+    }
+
+    /// Random numbers that depend only on the seed, their `purpose` and a `number`.
+    pub(crate) fn dice(&self, purpose: &str, number: usize) -> Rng {
+        let digest = sha1_smol::Sha1::from(format!("{} {purpose} {number}", self.seed)).digest().bytes();
+        Rng::with_seed(u64::from_le_bytes(digest[..8].try_into().unwrap()))
+    }
+
+    pub(crate) fn mode(&self) -> Mode {
+        if self.has(Cluster) { Mode::Cluster } else { Mode::Static }
+    }
+
+    pub(crate) fn shards(&self) -> usize {
+        if self.has(OneShard) { 1 } else { 3 }
+    }
+
+    pub(crate) fn wefts(&self) -> usize {
+        if self.has(SeveralWefts) { [2, 2, 3, 4][self.dice("wefts", 0).usize(..4)] } else { 1 }
+    }
+
+    /// The server of each shard. Redis 8 and Valkey form no cluster together.
+    pub(crate) fn flavors(&self) -> Vec<Flavor> {
+        let newest = self.newest_flavor();
+        if !self.has(Mixed) {
+            return vec![newest; self.shards()];
+        }
+        let mut rng = self.dice("flavors", 0);
+        let third = rng.choice([Flavor::Redis, newest, if self.has(Cluster) { newest } else { Flavor::Redis8 }]).unwrap();
+        let mut flavors = vec![Flavor::Redis, newest, third];
+        rng.shuffle(&mut flavors);
+        flavors
+    }
+
+    /// The server that has each command of weft's table that any shard has.
+    pub(crate) fn newest_flavor(&self) -> Flavor {
+        match () {
+            () if self.has(Valkey) => Flavor::Valkey,
+            () if self.has_any(&[Redis8, Mixed]) => Flavor::Redis8,
+            () => Flavor::Redis,
+        }
+    }
+
+    /// The command that [`MissingRight`] takes away. weft's user needs none of them, by `docs/running.md`.
+    pub(crate) fn denied(&self) -> Option<&'static str> {
+        const SPARE: [&str; 12] =
+            ["append", "incr", "incrby", "setnx", "getex", "pfadd", "zincrby", "hincrby", "hsetnx", "lrem", "ltrim", "client|tracking"];
+        self.dice("denied", 0).choice(SPARE).filter(|_| self.has(MissingRight))
+    }
+
+    /// Whether weft may lose a connection to a shard, or give up waiting for one.
+    pub(crate) fn breaks_connections(&self) -> bool {
+        self.has_any(&[TinyTimeouts, With(Cut), With(ShardRestarted), With(Failover), With(Reshard)])
+    }
+
+    /// Whether a weft may end.
+    pub(crate) fn ends_wefts(&self) -> bool {
+        self.has_any(&[With(WeftKilled), With(WeftDies), With(WeftStopped)])
+    }
+
+    /// Whether keys may change their shard.
+    pub(crate) fn moves_keys(&self) -> bool {
+        self.has_any(&[With(MoveByKeys), With(MoveAtOnce), With(Reshard)])
+    }
+
+    /// Whether nothing gives weft a reason for an error of its own.
+    pub(crate) fn is_calm(&self) -> bool {
+        self.events().is_empty() && !self.has_any(&[TinyTimeouts, TinyLimits, WaitReplicas])
+    }
+
+    /// The command that runs this world again.
+    pub(crate) fn command(&self) -> String {
+        format!("WEFT_SEED={} WEFT_FEATURES={self} cargo test --test swarm again -- --ignored --nocapture", self.seed)
+    }
+}
+
+impl Feature {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        CHANCES.iter().map(|(feature, _)| *feature)
+    }
+}
+
+impl fmt::Display for World {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<String> = self.features().map(|feature| feature.to_string()).collect();
+        if names.is_empty() { f.write_str("none") } else { f.write_str(&names.join(",")) }
+    }
+}
+
+impl fmt::Display for Feature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let With(event) = self { write!(f, "{event:?}") } else { write!(f, "{self:?}") }
+    }
+}
+
+/// In how many of a hundred worlds each feature is drawn.
+#[rustfmt::skip]
+const CHANCES: &[(Feature, u8)] = &[
+    (Cluster, 55), (OneShard, 8), (Redis8, 30), (Valkey, 30), (Mixed, 15), (Replicas, 18), (Sentinel, 35), (Name, 50), (WaitReplicas, 30),
+    (Eviction, 10), (MissingRight, 15),
+    (SeveralWefts, 70), (Earlier, 15), (Forced, 55), (OneWorker, 40), (Roving, 15), (EagerMap, 45), (TinyLimits, 15), (TinyTimeouts, 12),
+    (Relaxed, 0),
+    (Histories, 10), (Teams, 30), (Crowd, 30), (Resp3, 25), (SecondDatabase, 15), (Pipelines, 45), (Transactions, 70), (Watches, 60),
+    (Scripts, 40), (Blocking, 40), (ShortLives, 25), (LargeValues, 12), (ManyKeys, 15), (OddBytes, 20), (SharedSlots, 30), (Keyspace, 30),
+    (Keyless, 15), (NewCommands, 25),
+    (With(Delay), 25), (With(Cut), 12), (With(WeftKilled), 10), (With(WeftDies), 10), (With(WeftStopped), 6), (With(WeftPaused), 10),
+    (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
+    (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10),
+];
+
+/// Each feature on the left rules out those on its right.
+#[rustfmt::skip]
+const EXCLUDES: &[(Feature, &[Feature])] = &[
+    (Cluster, &[OneShard, Sentinel, Name, SecondDatabase, With(Reshard)]),
+    (OneShard, &[Mixed, Histories]),
+    (Valkey, &[Redis8]),
+    (Sentinel, &[Name]),
+    // The release has faults of its own with these, which this program has mended.
+    (Earlier, &[
+        Mixed, MissingRight, Sentinel, Crowd, ShortLives, OddBytes, Keyless, NewCommands, Keyspace, With(MoveByKeys), With(MoveAtOnce),
+        With(Reshard), With(Flush),
+    ]),
+    // Histories have commands of their own, and their checkers know no refusals.
+    (Histories, &[
+        Mixed, Eviction, MissingRight, TinyLimits, TinyTimeouts, Teams, Crowd, Resp3, SecondDatabase, Pipelines, Transactions, Watches,
+        Scripts, Blocking, ShortLives, LargeValues, ManyKeys, OddBytes, SharedSlots, Keyspace, Keyless, NewCommands, With(FullMemory),
+    ]),
+    // An older server cannot read what a newer one sends it.
+    (Mixed, &[With(MoveAtOnce), With(Reshard)]),
+    // The new shard has no replica, and `weft reshard` needs all rights and has no file of hosts.
+    (Replicas, &[With(Reshard)]),
+    (MissingRight, &[With(Reshard)]),
+];
+
+/// Each feature on the left needs one of those on its right.
+const NEEDS: &[(Feature, &[Feature])] = &[
+    (Earlier, &[SeveralWefts]),
+    (EagerMap, &[Cluster]),
+    (WaitReplicas, &[Replicas]),
+    (With(Failover), &[Replicas]),
+    (Sentinel, &[With(Failover)]),
+    (Name, &[With(Failover)]),
+    (With(MoveByKeys), &[Cluster]),
+    (With(MoveAtOnce), &[Cluster]),
+    (With(MoveAtOnce), &[Redis8, Valkey]),
+];
+
+#[test]
+fn each_feature_is_drawn_and_most_are_off() {
+    let worlds: Vec<World> = (0..500).map(World::of).collect();
+    for feature in Feature::all() {
+        assert_eq!(worlds.iter().any(|world| world.has(feature)), feature != Relaxed, "{feature}");
+    }
+    assert!(worlds.iter().all(|world| 2 * world.features().count() < CHANCES.len()));
+    assert!(worlds.iter().all(|world| World::named(world.seed, &world.to_string()) == *world));
+}
