@@ -11,6 +11,7 @@
 //! |---|---|---|
 //! | process | [`cli`], [`server`], [`dev`], [`reshard`], [`telemetry`] | threads, listeners, signals; `weft dev`; `weft reshard`; logging |
 //! | client side | [`session`] | one task for each client: order of replies, MULTI, commands that weft answers itself |
+//! | all clients | [`clients`] | what the sessions of all workers share: registry, users, memory budget, wait queues, scripts, slow log |
 //! | transactions | [`txn`] | the commit protocol: state machines (pure), scripts, locks, recovery |
 //! | Redis side | [`upstream`] | shared and leased connections of a worker |
 //! | routing | [`route`] (pure) | from keys to participants; merging the replies of several shards |
@@ -101,7 +102,7 @@
 //! | which worker serves a client? | `session/placement.rs` |
 //! | what is the default of a setting? | [`config`] |
 //! | which settings change while weft runs? | `config/running.rs` |
-//! | how much memory may clients take? | `session/budget.rs`, [`config::LimitsConfig`] |
+//! | how much memory may clients take? | `clients/budget.rs`, `session/weight.rs`, [`config::LimitsConfig`] |
 //! | how are the subscribers of all proxies counted? | `upstream/subscriber/topic.rs`, `session/pubsub/questions.rs` |
 //! | which clients are told that a key has changed? | `session/tracking.rs` |
 //! | what may a client do? | [`acl`], `session/permission.rs`; in scripts `txn/compute/lua/rights.lua` |
@@ -114,6 +115,7 @@
 pub mod acl;
 pub mod affinity;
 pub mod cli;
+pub mod clients;
 pub mod command;
 pub mod config;
 pub mod dev;

@@ -31,12 +31,10 @@ use self::hand_over::Predecessor;
 use self::pulse::Pulse;
 use self::signals::Signals;
 use self::sockets::ListeningSockets;
+use crate::clients::{Budget, ClientRegistry, Scripts, SlowLog, Users, WaitingRoom};
 use crate::config::{Config, ConfigError, Running};
 use crate::metrics::{Metrics, WorkerMetrics};
-use crate::session::{
-    Budget, ClientRegistry, Monitors, Placement, Question, Scripts, ServerIdentity, SlowLog, SubscriberCounts, TrackingTotals, Users,
-    WaitingRoom,
-};
+use crate::session::{Monitors, Placement, Question, ServerIdentity, SubscriberCounts, TrackingTotals};
 use crate::topology::Topology;
 use crate::txn::Latches;
 

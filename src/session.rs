@@ -24,19 +24,12 @@
 //! | `local`, `connection` | those that need no shard: the pure part, and the rest |
 //! | `operator` | WEFT, SLOWLOG, and the questions of the console |
 //!
-//! These concern all clients of the process:
-//!
-//! | module | what it knows |
-//! |---|---|
-//! | `client` | the state of each, and the list of all |
-//! | `budget` | how much memory they may hold together |
-//! | `placement` | which worker serves each |
+//! `weight` estimates the memory that a request needs, and `placement` moves a session to another worker. What concerns all clients of the
+//! process is in [`crate::clients`].
 
 mod admission;
 mod all_shards;
 mod blocking;
-mod budget;
-mod client;
 mod connection;
 mod cross_shard;
 mod dispatch;
@@ -53,6 +46,7 @@ mod run_exclusive;
 mod script;
 mod task;
 mod tracking;
+mod weight;
 mod window;
 
 use std::cell::RefCell;
@@ -66,28 +60,24 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 pub use admission::barrier::Barrier;
-pub use all_shards::Scripts;
 pub use blocking::alarm::Alarm;
-pub use blocking::lines::{Release, WaitingRoom};
-pub use budget::{Budget, CommonRoom};
-pub use client::registry::{ClientRegistry, Registration};
-pub use client::{ClientState, Peer, PeerAddr};
 pub use local::info::ServerIdentity;
 pub use local::weft::Inquiry;
 pub use local::{Databases, LocalSettings};
 pub use monitor::Monitors;
 pub use operator::console::{Operator, OperatorRefusal, Question, ShardReport, answer_questions, clients};
-pub use operator::slow_log::SlowLog;
-pub use permission::users::Users;
 pub use placement::{ActiveClients, MigratingClient, Placement};
 pub use pubsub::hub::Hub;
 pub use pubsub::subscriber_counts::SubscriberCounts;
 pub use task::closing::Closing;
-pub use tracking::invalidation_queue::InvalidationQueue;
 pub use tracking::totals::TrackingTotals;
 pub use tracking::tracker::Tracker;
 pub use window::IdleBuffers;
 
+use crate::clients::budget::{Claim, Kept, Running};
+use crate::clients::pause;
+use crate::clients::precedence::Subscribing;
+use crate::clients::{Budget, ClientRegistry, ClientState, Registration, Scripts, SlowLog, Users, WaitingRoom};
 use crate::command::{CommandSpec, Handling, MultiKeyClass};
 use crate::config::{self, Config, Current, Isolation, MultiKey, ReadFrom};
 use crate::metrics::{Metrics, Seldom, WorkerMetrics};
@@ -97,17 +87,14 @@ use crate::txn::watch::Watch;
 use crate::txn::{ContentionHint, Engine, PendingAcks};
 use crate::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 
-use admission::pause;
-use budget::weight::Weight;
-use budget::{Claim, Kept, Running};
 use forward::WriteRuns;
 use forward::replica_reads::ReplicaReads;
 use monitor::Watching;
 use multi::Queue;
 use placement::SessionState;
 use pubsub::Subscriptions;
-use pubsub::precedence::Subscribing;
 use tracking::Tracked;
+use weight::Weight;
 use window::{Room, Window};
 
 /// State that the sessions of a worker share.

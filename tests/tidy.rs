@@ -35,9 +35,11 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("route", &["command", "topology", "slot", "affinity", "resp"]),
     ("upstream", &["command", "topology", "slot", "node_addr", "resp", "config", "metrics", "ways", "transport"]),
     ("txn", &["command", "route", "topology", "slot", "affinity", "resp", "upstream", "node_addr", "config", "metrics", "ways"]),
+    ("clients", &["txn", "upstream", "acl", "command", "route", "topology", "affinity", "resp", "config"]),
     (
         "session",
         &[
+            "clients",
             "txn",
             "acl",
             "command",
@@ -55,7 +57,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "tls",
         ],
     ),
-    ("server", &["session", "txn", "upstream", "acl", "transport", "topology", "node_addr", "resp", "config", "metrics", "tls"]),
+    ("server", &["session", "clients", "txn", "upstream", "acl", "transport", "topology", "node_addr", "resp", "config", "metrics", "tls"]),
     ("dev", &["server", "telemetry", "topology", "node_addr", "slot", "config"]),
     ("reshard", &["txn", "upstream", "route", "topology", "resp", "config", "metrics"]),
     ("cli", &["dev", "reshard", "node_addr", "server", "telemetry", "topology", "config", "ways"]),

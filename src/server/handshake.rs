@@ -15,9 +15,9 @@ use tokio_rustls::TlsAcceptor;
 
 use super::Stop;
 use super::proxy_header::{self, Origin};
+use crate::clients::PeerAddr;
 use crate::config::Config;
 use crate::metrics::{Counter, Seldom, WorkerMetrics};
-use crate::session::PeerAddr;
 use crate::tls::{FIRST_BYTE, TlsSession};
 
 /// The handshakes of one worker.

@@ -12,8 +12,8 @@ use socket2::Socket;
 use tokio::net::TcpStream;
 
 use super::sockets::ListeningSockets;
+use crate::clients::PeerAddr;
 use crate::config::{Endpoint, ListenConfig};
-use crate::session::PeerAddr;
 
 /// What one worker accepts clients from, before its runtime knows it.
 pub(super) type Sockets = Vec<Bound>;

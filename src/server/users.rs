@@ -9,10 +9,10 @@ use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::oneshot;
 
 use crate::acl;
+use crate::clients::Users;
 use crate::config::{Config, ConfigError, Running, TopologyConfig};
 use crate::metrics::Metrics;
 use crate::node_addr::NodeAddr;
-use crate::session::Users;
 use crate::topology::{Tenure, Topology};
 use crate::upstream::{Handshake, Node, learn_catalogue};
 

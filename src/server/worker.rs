@@ -22,11 +22,11 @@ use super::listener::{Accepted, Listeners, Sockets};
 use super::proxy_header::Origin;
 use super::pulse::Pulse;
 use super::{Shared, Stop};
+use crate::clients::{ClientState, CommonRoom, Peer, Registration};
 use crate::config::{Current, Endpoint, Isolation, TopologyConfig};
 use crate::metrics::{Counter, Seldom};
 use crate::session::{
-    self, ActiveClients, Alarm, Barrier, ClientState, Closing, CommonRoom, Context, Databases, Hub, IdleBuffers, LocalSettings,
-    MigratingClient, Peer, Question, Registration, Tracker,
+    self, ActiveClients, Alarm, Barrier, Closing, Context, Databases, Hub, IdleBuffers, LocalSettings, MigratingClient, Question, Tracker,
 };
 use crate::transport::keep_alive;
 use crate::txn::{Engine, Script, TxnIds, gate};

@@ -2,7 +2,6 @@
 
 pub(super) mod barrier;
 pub(super) mod learnt;
-pub(super) mod pause;
 
 use std::time::Instant;
 

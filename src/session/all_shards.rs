@@ -25,7 +25,6 @@ mod config;
 mod cursor;
 mod keyspace;
 mod persistence;
-mod scripts;
 mod texts;
 
 use std::rc::Rc;
@@ -33,8 +32,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 pub(super) use acknowledge::Writes;
-pub(super) use scripts::Called;
-pub use scripts::Scripts;
 
 use super::{Databases, Pending, Session, local};
 use crate::command::{Flags, Handling, Survey};

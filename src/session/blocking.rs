@@ -10,7 +10,7 @@
 //! when very many clients wait. Before a try that may change something, the client looks at its keys without a lock check. That look is
 //! only a hint, but many times cheaper. When a client's time-out is over, it gets a last try without that hint.
 //!
-//! **Which client tries.** Of the clients of this process that wait for the same key, the one that came first: see [`lines`]. A writer's
+//! **Which client tries.** Of the clients of this process that wait for the same key, the one that came first: see [`lines`](crate::clients::lines). A writer's
 //! reply waits until the clients have tried that the write may serve. So the writer finds what it would find in Redis ([`wake`]). It waits
 //! at most [`SERVING_MAX`], because those clients may also wait for keys of other shards, one of which may hang.
 //!
@@ -20,7 +20,6 @@
 
 pub(super) mod alarm;
 mod form;
-pub(super) mod lines;
 mod take;
 pub(super) mod wake;
 
@@ -34,13 +33,14 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::form::{Form, Operation, is_nothing};
-use self::lines::{Family, Line, PlaceInLine, Release, Tokens, WakeToken};
-use super::budget::{Kept, weight};
 use super::tracking::Touched;
 use super::{Context, Pending, Session, rescue};
+use crate::clients::budget::Kept;
+use crate::clients::lines::{Family, Line, PlaceInLine, Release, Tokens, WakeToken};
 use crate::command::{self, Handling};
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{self, Route, RouteError, Routed};
+use crate::session::weight;
 use crate::txn::ExecError;
 
 /// A client that waits.

@@ -1,7 +1,7 @@
 //! Hot path: chooses the path of a command by its row.
 
-use super::client::ReplyMode;
 use super::{Mode, Pending, Session};
+use crate::clients::state::ReplyMode;
 use crate::command::{Handling, Scope};
 use crate::resp::error_reply;
 

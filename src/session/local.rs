@@ -21,12 +21,12 @@ mod tests;
 use std::time::{Duration, Instant};
 
 use self::info::Sections;
-use super::WaitingRoom;
-use super::client::ClientState;
-use super::client::registry::ClientRegistry;
-use super::operator::slow_log::SlowLog;
-use super::permission::users::Users;
-use super::tracking::options::TrackingRequest;
+use crate::clients::WaitingRoom;
+use crate::clients::registry::ClientRegistry;
+use crate::clients::slow_log::SlowLog;
+use crate::clients::state::ClientState;
+use crate::clients::tracking_options::TrackingRequest;
+use crate::clients::users::Users;
 use crate::command::{CommandSpec, Flags};
 use crate::resp::{Proto, ReplyWriter, Request};
 

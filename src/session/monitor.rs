@@ -31,7 +31,6 @@ use bytes::Bytes;
 use futures::future::join_all;
 use futures::task::AtomicWaker;
 
-pub(super) use self::line::is_secret;
 use self::scripts::Calls;
 use super::window::Window;
 use super::{Context, Mode, Session, dispatch, local};

@@ -18,12 +18,11 @@ use futures::future::try_join_all;
 
 use self::queue::Element;
 pub(super) use self::queue::Queue;
-use super::client::Queued;
 use super::cross_shard::split;
 use super::dispatch::Step;
-use super::operator::slow_log::Words;
 use super::window::{RequestClass, Shape, Window};
 use super::{Context, Mode, Pending, Session, local, pubsub, rescue};
+use crate::clients::state::Queued;
 use crate::command::{self, CommandSpec, Flags, Handling, KeyError, Scope, Sort, SplitKind};
 use crate::metrics::Counter;
 use crate::resp::{ReplyWriter, Request, error_reply};
@@ -342,7 +341,7 @@ impl Session {
             // No server has run them.
             own_scripts.iter().for_each(|digest| context.scripts.forget(digest));
         }
-        let slow = context.slow_log.is_slow(begun.elapsed()).then(|| Words::transaction(&queue));
+        let slow = context.slow_log.is_slow(begun.elapsed()).then(|| queue.words());
         match executed {
             Ok(Executed::Replies(replies)) => {
                 self.exec_replies(queue, replies).await;

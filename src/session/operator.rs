@@ -3,7 +3,7 @@
 //! They show names of settings, commands and keys, but never values.
 
 pub(super) mod console;
-pub(super) mod slow_log;
+mod slow_log;
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -10,17 +10,15 @@
 //! | a script calls a command | the same as for a request, in the sandbox of the script: `txn/compute/lua/rights.lua` |
 //! | a user's rules change | whether its subscribers may still hear their channels |
 
-pub(super) mod users;
-
 use std::sync::Arc;
 use std::task::Context as TaskContext;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use self::users::Account;
 use super::{Mode, Session, local};
 use crate::acl::{self, Denial, Entry, Reason};
+use crate::clients::users::Account;
 use crate::command::{CommandSpec, sort_patterns};
 use crate::resp::Request;
 use crate::resp::error_reply::{self, acl as texts};

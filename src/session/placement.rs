@@ -30,8 +30,9 @@ use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::Notify;
 
 use super::all_shards::Writes;
-use super::tracking::invalidation_queue::InvalidationQueue;
-use super::{ClientState, Mode, Pending, Registration, Session};
+use super::{Mode, Pending, Session};
+use crate::clients::invalidation_queue::InvalidationQueue;
+use crate::clients::{ClientState, Registration};
 use crate::config::Spread;
 use crate::metrics::Counter;
 use crate::resp::RequestDecoder;

@@ -17,7 +17,7 @@
 
 pub(super) mod hub;
 mod notification;
-pub(super) mod precedence;
+mod precedence;
 mod questions;
 pub(super) mod subscriber_counts;
 
@@ -29,15 +29,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::hub::{Hub, Listener, home_slot};
-use super::budget::weight::LISTENER_BYTES;
-use super::budget::{Budget, Kept};
-use super::client;
 use super::dispatch::Step;
 use super::window::{RequestClass, Shape, Window};
 use super::{Context, Pending, Session};
+use crate::clients::budget::{Budget, Kept};
+use crate::clients::state;
 use crate::command::{self, CommandSpec, Keys};
 use crate::resp::{Proto, ReplyWriter, Request, Value, error_reply};
 use crate::route::{Place, Reach, Routed};
+use crate::session::weight::LISTENER_BYTES;
 use crate::topology::Mode;
 use crate::txn::ExecError;
 use crate::txn::compute::notes::{CALL, DENIED};
@@ -50,7 +50,7 @@ pub(super) struct Subscriptions {
     listener: Rc<Listener>,
     topics: BTreeSet<Topic>,
     /// How many there are of each kind.
-    count: client::Subscriptions,
+    count: state::Subscriptions,
     /// The memory for `topics`.
     kept: Kept,
 }
@@ -62,7 +62,7 @@ impl Subscriptions {
             hub,
             listener: Rc::new(Listener { window, proto: Cell::new(Proto::Resp2), listens: Cell::new(false) }),
             topics: BTreeSet::new(),
-            count: client::Subscriptions::default(),
+            count: state::Subscriptions::default(),
             kept: Kept::new(budget),
         }
     }
@@ -80,7 +80,7 @@ impl Subscriptions {
     /// Ends all subscriptions.
     pub(super) fn clear(&mut self) {
         std::mem::take(&mut self.topics).iter().for_each(|topic| self.hub.leave(topic, &self.listener));
-        self.count = client::Subscriptions::default();
+        self.count = state::Subscriptions::default();
         self.listener.listens.set(false);
         self.kept.set(0);
     }
@@ -96,7 +96,7 @@ impl Subscriptions {
     }
 
     /// Subscribes to `topics`, for which so many bytes are `reserved`. Returns the numbers of subscriptions after each.
-    async fn add(&mut self, topics: &[Topic], reserved: usize) -> Vec<client::Subscriptions> {
+    async fn add(&mut self, topics: &[Topic], reserved: usize) -> Vec<state::Subscriptions> {
         let mut bytes = self.kept.bytes() - reserved;
         let mut counts = Vec::with_capacity(topics.len());
         for topic in topics {
@@ -116,7 +116,7 @@ impl Subscriptions {
     }
 
     /// Unsubscribes from `topic`. Returns the new numbers of subscriptions.
-    fn remove(&mut self, topic: &Topic) -> client::Subscriptions {
+    fn remove(&mut self, topic: &Topic) -> state::Subscriptions {
         if self.topics.remove(topic) {
             self.hub.leave(topic, &self.listener);
             self.kept.set(self.kept.bytes() - weight(topic));
@@ -283,7 +283,7 @@ impl Session {
         self.tell_all(kind, UNSUBSCRIBED, &topics, counts).await;
     }
 
-    async fn tell_all(&mut self, kind: TopicKind, words: [&str; 3], topics: &[Topic], counts: Vec<client::Subscriptions>) {
+    async fn tell_all(&mut self, kind: TopicKind, words: [&str; 3], topics: &[Topic], counts: Vec<state::Subscriptions>) {
         for (topic, count) in topics.iter().zip(counts) {
             self.tell(kind, words, Some(&topic.name), count);
             give_way().await;
@@ -291,7 +291,7 @@ impl Session {
     }
 
     /// Confirms that the client has subscribed to `name`, or unsubscribed, and tells how many subscriptions it has now.
-    fn tell(&mut self, kind: TopicKind, words: [&str; 3], name: Option<&[u8]>, count: client::Subscriptions) {
+    fn tell(&mut self, kind: TopicKind, words: [&str; 3], name: Option<&[u8]>, count: state::Subscriptions) {
         self.client.profile.subscriptions = count;
         self.client.publish();
         let (word, left) = match kind {

@@ -16,7 +16,7 @@
 //! runs on copies, if that is possible. The exception is a script that has always found everything where its keys are, if these keys have
 //! groups or are too large to copy each time.
 
-pub(super) mod running_scripts;
+mod running_scripts;
 pub(super) mod views;
 
 use std::collections::BTreeSet;
@@ -25,10 +25,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::all_shards::Called;
 use super::multi::Queue;
 use super::rescue;
 use super::{Context, Session};
+use crate::clients::scripts::Called;
 use crate::command::{self, CommandSpec, Handling};
 use crate::resp::{Proto, Request, Value};
 use crate::route::{self, Place, Reach, Route, Routed};

@@ -22,10 +22,10 @@ use tokio::net::tcp::OwnedReadHalf;
 
 use self::socket::is_filled;
 use super::blocking::Blocked;
-use super::budget::FREE_BYTES;
 use super::dispatch::Step;
 use super::window::{Room, Window};
 use super::{Mode, Pending, Session};
+use crate::clients::budget::FREE_BYTES;
 use crate::resp::RequestDecoder;
 use crate::tls::TlsSession;
 use crate::txn::with_lock_time;

@@ -33,8 +33,6 @@
 //!
 //! With REDIRECT, the application reads two connections, and must not rely on their order, as in Redis.
 
-pub(super) mod invalidation_queue;
-pub(super) mod options;
 mod table;
 pub(super) mod totals;
 pub(super) mod tracker;
@@ -44,14 +42,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::options::{Kind, TrackingOptions, TrackingRequest};
 use self::tracker::Tracker;
-use super::budget::{Budget, Kept, weight};
 use super::dispatch::{Step, acts_at_once};
 use super::pubsub::hub::Listener;
 use super::{Mode, Pending, Session};
+use crate::clients::budget::{Budget, Kept};
+use crate::clients::tracking_options::{Kind, TrackingOptions, TrackingRequest};
 use crate::command::{self, Access, CommandSpec, Flags, Handling, Keys};
 use crate::resp::{Request, error_reply};
+use crate::session::weight;
 use crate::txn::compute::shim::keys_of;
 
 /// A client's entry in the tracker. Dropping it removes the client.

@@ -17,8 +17,9 @@ use hyper::header::{AUTHORIZATION, HOST, HeaderName, ORIGIN};
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode, Uri};
 
+use crate::clients::PeerAddr;
 use crate::server::Shared;
-use crate::session::{Operator, OperatorRefusal, PeerAddr};
+use crate::session::{Operator, OperatorRefusal};
 
 /// A refusal: the status, and the reason in words.
 pub(super) type Refusal = (StatusCode, String);

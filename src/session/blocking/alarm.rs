@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::lines::WaitingRoom;
+use crate::clients::lines::WaitingRoom;
 use crate::route::Place;
 use crate::upstream::{KeySink, KeyTrackingConn, Node, Upstreams};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::lines::Family;
+use crate::clients::lines::Family;
 use crate::resp::{Proto, ReplyWriter, Request, elements, error_reply};
 
 /// A parsed blocking command.

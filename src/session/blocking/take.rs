@@ -17,8 +17,8 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::form::{Operation, Pop, is_nothing};
-use super::lines::{Family, Tokens};
 use super::{Blocked, SERVING_MAX, look_at_each};
+use crate::clients::lines::{Family, Tokens};
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed};
 use crate::session::{Context, Session};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::SERVING_MAX;
-use super::lines::{Underway, WakeToken};
+use crate::clients::lines::{Underway, WakeToken};
 use crate::command::{Access, Categories, CommandSpec, KeyRef};
 use crate::resp::Request;
 use crate::route::{Place, Routed};

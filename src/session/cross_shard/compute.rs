@@ -14,11 +14,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::clients::scripts::running::Guard;
 use crate::command::{self, Access, CommandSpec, KeyRef, Keys};
 use crate::config::MultiKey;
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{self, Place};
-use crate::session::script::running_scripts::Guard;
 use crate::session::script::{is_function, is_loaded_by};
 use crate::session::{Context, Session, local};
 use crate::topology::{ShardId, SlotMap};

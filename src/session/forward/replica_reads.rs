@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 
+use crate::clients::state::ReplyMode;
 use crate::command::Handling;
 use crate::route::{self, Located, Routed};
-use crate::session::client::ReplyMode;
 use crate::session::dispatch::Step;
 use crate::session::window::RequestClass;
 use crate::session::{Pending, Session};

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use super::client::is_label;
 use super::{Call, LocalOutcome, integer};
 use crate::acl::{self, DEFAULT, Entry, Reason};
+use crate::clients::state::Label;
+use crate::clients::users::Users;
 use crate::resp::{Proto, Request, error_reply};
-use crate::session::client::Label;
-use crate::session::permission::users::Users;
 
 /// `AUTH [username] password`. After a wrong password, a client that was authenticated remains so.
 pub(super) fn auth(mut call: Call<'_>) -> LocalOutcome {

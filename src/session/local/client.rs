@@ -5,13 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Call, LocalOutcome, integer};
+use crate::clients::lines::Release;
+use crate::clients::pause::Held;
+use crate::clients::registry::{ClientFilter, ClientKind, KillTarget};
+use crate::clients::state::{Label, ReplyMode};
+use crate::clients::tracking_options::{self, TrackingRequest};
+use crate::clients::users::Users;
 use crate::resp::{ReplyWriter, Request, error_reply};
-use crate::session::admission::pause::Held;
-use crate::session::blocking::lines::Release;
-use crate::session::client::registry::{ClientFilter, ClientKind, KillTarget};
-use crate::session::client::{Label, ReplyMode};
-use crate::session::permission::users::Users;
-use crate::session::tracking::options::{self, TrackingRequest};
 
 /// `CLIENT ID`.
 pub(super) fn id(mut call: Call<'_>) -> LocalOutcome {
@@ -238,7 +238,7 @@ pub(super) fn tracking(mut call: Call<'_>) -> LocalOutcome {
 
 /// `CLIENT CACHING YES|NO`: concerns the next command, or the next transaction.
 pub(super) fn caching(mut call: Call<'_>) -> LocalOutcome {
-    match options::caching(call.request.arg(2), call.client.profile.tracking.as_mut()) {
+    match tracking_options::caching(call.request.arg(2), call.client.profile.tracking.as_mut()) {
         Ok(()) => call.ok(),
         Err(text) => call.error(text),
     }
@@ -246,13 +246,13 @@ pub(super) fn caching(mut call: Call<'_>) -> LocalOutcome {
 
 /// `CLIENT TRACKINGINFO`.
 pub(super) fn tracking_info(call: Call<'_>) -> LocalOutcome {
-    options::describe(call.client, &mut ReplyWriter::new(call.out, call.client.proto()));
+    tracking_options::describe(call.client, &mut ReplyWriter::new(call.out, call.client.proto()));
     LocalOutcome::Replied
 }
 
 /// `CLIENT GETREDIR`: the client that gets this client's invalidations.
 pub(super) fn redirection(mut call: Call<'_>) -> LocalOutcome {
-    let id = options::redirection(call.client.profile.tracking.as_ref());
+    let id = tracking_options::redirection(call.client.profile.tracking.as_ref());
     call.reply().integer(id);
     LocalOutcome::Replied
 }

@@ -5,11 +5,11 @@
 use std::sync::Arc;
 
 use super::*;
+use crate::clients::registry::Registration;
+use crate::clients::state::{Peer, PeerAddr, Queued, ReplyMode, Subscriptions};
 use crate::command;
 use crate::config::{ClusterConfig, Config, Credentials, TopologyConfig};
 use crate::resp::error_reply;
-use crate::session::client::registry::Registration;
-use crate::session::client::{Peer, PeerAddr, Queued, ReplyMode, Subscriptions};
 
 /// A server and one connection to it.
 struct Connection {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::BufMut;
 
+use crate::clients::slow_log::is_secret;
 use crate::resp::Request;
 
 /// Appends the line for `request`, which came at `time` for database `db`: `from` is a client's address, or `lua`.
@@ -17,13 +18,6 @@ pub(super) fn write(out: &mut Vec<u8>, time: Duration, db: u32, from: impl Displ
         quote(out, if is_secret(request, index) { REDACTED } else { arg });
     }
     out.put_slice(b"\r\n");
-}
-
-/// Whether the argument at `index` is a name or a password of AUTH, or of HELLO's option of that name.
-pub(in crate::session) fn is_secret(request: &Request, index: usize) -> bool {
-    let is = |index: usize, word: &[u8]| request.arg(index).eq_ignore_ascii_case(word);
-    let behind = |distance: usize| index.checked_sub(distance).is_some_and(|at| at >= 2 && is(at, b"auth"));
-    index > 0 && (is(0, b"auth") || (is(0, b"hello") && (behind(1) || behind(2))))
 }
 
 fn quote(out: &mut Vec<u8>, arg: &[u8]) {

@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 
+use crate::clients::budget::FREE_BYTES;
+use crate::clients::pause;
 use crate::command::{CommandSpec, Handling};
 use crate::resp::{Proto, Request};
 use crate::route::{Place, Routed};
 use crate::session::Pending;
-use crate::session::admission::pause;
 use crate::session::blocking::wake::{Effect, Writer};
-use crate::session::budget::FREE_BYTES;
-use crate::session::budget::weight::Weight;
 use crate::session::cross_shard::split;
 use crate::session::monitor::Shown;
+use crate::session::weight::Weight;
 use crate::topology::ShardId;
 use crate::txn::compute::CrossShardCommand;
 

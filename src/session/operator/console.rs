@@ -13,11 +13,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::acl::{self, Entry, Reason};
+use crate::clients::registry::{ClientFilter, ClientRegistry};
+use crate::clients::users::Users;
 use crate::command;
 use crate::resp::{Proto, ReplyWriter, Request, Value};
-use crate::session::client::registry::{ClientFilter, ClientRegistry};
 use crate::session::local::weft::Inquiry;
-use crate::session::permission::users::Users;
 use crate::session::{Context, operator};
 use crate::topology::ShardId;
 

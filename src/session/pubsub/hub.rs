@@ -23,10 +23,10 @@ use smallvec::SmallVec;
 
 use super::notification;
 use super::subscriber_counts::SubscriberCounts;
+use crate::clients::budget::{Budget, Kept};
 use crate::resp::{Proto, elements};
 use crate::route::is_hidden;
-use crate::session::budget::weight::TOPIC_BYTES;
-use crate::session::budget::{Budget, Kept};
+use crate::session::weight::TOPIC_BYTES;
 use crate::session::window::Window;
 use crate::slot::Slot;
 use crate::topology::{Mode, SlotMap, Topology};

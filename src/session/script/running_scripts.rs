@@ -10,11 +10,9 @@
 //!
 //! The shard decides whether a script is overdue. weft sends it a PING, which it answers late or with `BUSY`, as it answers any command. A
 //! client's PING does not wait for a late answer: until then the shard's last one stands. While no script has run for longer than
-//! [`LONG`], all this costs the reading of one number.
+//! [`LONG`](crate::clients::scripts::running::LONG), all this costs the reading of one number.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -25,97 +23,6 @@ use crate::route::{self, Route};
 use crate::session::{Context, Pending, Session};
 use crate::topology::ShardId;
 use crate::txn::ExecError;
-
-/// The users' scripts that are running, of all workers.
-#[derive(Debug, Default)]
-pub(crate) struct Running {
-    count: AtomicUsize,
-    calls: Mutex<Vec<Call>>,
-}
-
-#[derive(Clone, Debug)]
-struct Call {
-    shard: ShardId,
-    names_keys: bool,
-    /// The request, if it calls a function. weft runs that as a script, so the shard takes it for one.
-    function: Option<Request>,
-    since: Instant,
-    /// The shard's last answer, if that was `BUSY`.
-    busy: Option<Bytes>,
-}
-
-/// Commands simply wait for a shorter script, as for any other command.
-const LONG: Duration = Duration::from_millis(20);
-
-/// How long a PING waits for the shards' answers about scripts. A shard with an overdue script answers at once.
-const PING_PATIENCE: Duration = Duration::from_millis(50);
-
-impl Running {
-    /// Notes that a script, or a function as a script, runs on `shard` until the returned guard is dropped.
-    pub(in crate::session) fn begin(&self, shard: ShardId, names_keys: bool, function: Option<&Request>) -> Guard<'_> {
-        let since = Instant::now();
-        self.lock().push(Call { shard, names_keys, function: function.cloned(), since, busy: None });
-        self.count.fetch_add(1, Ordering::Relaxed);
-        Guard { running: self, shard, since }
-    }
-
-    /// Whether any script runs.
-    pub(in crate::session) fn is_any(&self) -> bool {
-        self.count.load(Ordering::Relaxed) > 0
-    }
-
-    /// Whether a function runs on `shard` as a script.
-    fn has_function(&self, shard: ShardId) -> bool {
-        self.lock().iter().any(|call| call.function.is_some() && call.shard == shard)
-    }
-
-    /// The call of a function that has been running as a script for long, and its start.
-    fn long_function(&self) -> Option<(Request, Instant)> {
-        let calls = self.lock();
-        let long = calls.iter().filter(|call| call.function.is_some() && call.since.elapsed() > LONG);
-        long.min_by_key(|call| call.since).and_then(|call| Some((call.function.clone()?, call.since)))
-    }
-
-    /// The shards with scripts that have been running for long and concern `shards`.
-    fn concerning(&self, shards: &[ShardId]) -> Vec<ShardId> {
-        let concerns = |call: &Call| (!call.names_keys || shards.contains(&call.shard)) && call.since.elapsed() > LONG;
-        let mut found: Vec<ShardId> = self.lock().iter().filter(|call| concerns(call)).map(|call| call.shard).collect();
-        found.sort_unstable();
-        found.dedup();
-        found
-    }
-
-    /// Notes the last answer of `shard`: its `BUSY` error, or `None`.
-    fn note(&self, shard: ShardId, busy: Option<&Bytes>) {
-        self.lock().iter_mut().filter(|call| call.shard == shard).for_each(|call| call.busy = busy.cloned());
-    }
-
-    /// The `BUSY` error of a shard whose last answer it was.
-    fn last_heard(&self) -> Option<Bytes> {
-        self.lock().iter().find_map(|call| call.busy.clone())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Call>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// A running script.
-pub(in crate::session) struct Guard<'a> {
-    running: &'a Running,
-    shard: ShardId,
-    since: Instant,
-}
-
-impl Drop for Guard<'_> {
-    fn drop(&mut self) {
-        let mut calls = self.running.lock();
-        if let Some(index) = calls.iter().position(|call| (call.shard, call.since) == (self.shard, self.since)) {
-            calls.swap_remove(index);
-            self.running.count.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-}
 
 impl Context {
     /// The replies of all shards to SCRIPT KILL or FUNCTION KILL. What a shard takes for a script may be a function to the client.
@@ -195,23 +102,5 @@ impl Session {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_shard_stays_busy_until_it_says_otherwise_or_the_script_ends() {
-        let (running, shard, busy) = (Running::default(), ShardId::new(1), Bytes::from_static(b"-BUSY x\r\n"));
-        let script = running.begin(shard, false, None);
-        running.note(ShardId::new(2), Some(&busy));
-        assert_eq!(running.last_heard(), None);
-        running.note(shard, Some(&busy));
-        assert_eq!(running.last_heard(), Some(busy.clone()));
-        running.note(shard, None);
-        assert_eq!(running.last_heard(), None);
-        running.note(shard, Some(&busy));
-        drop(script);
-        let _next = running.begin(shard, false, None);
-        assert_eq!(running.last_heard(), None);
-    }
-}
+/// How long a PING waits for the shards' answers about scripts. A shard with an overdue script answers at once.
+const PING_PATIENCE: Duration = Duration::from_millis(50);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::session::Budget;
+use crate::clients::Budget;
 
 /// The size of one worker's tables, or of all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -18,13 +18,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use self::own::Own;
-use super::invalidation_queue::{Invalidation, InvalidationQueue};
-use super::options::{Kind, TrackingOptions};
 use super::table::Table;
 use super::totals::{Totals, TrackingTotals};
+use crate::clients::ClientRegistry;
+use crate::clients::invalidation_queue::{Invalidation, InvalidationQueue};
+use crate::clients::tracking_options::{Kind, TrackingOptions};
 use crate::resp::{Proto, ReplyWriter};
 use crate::route;
-use crate::session::ClientRegistry;
 use crate::session::pubsub::hub::Listener;
 use crate::upstream::{InvalidationConn, InvalidationSink, Node, Upstreams};
 

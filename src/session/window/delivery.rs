@@ -17,8 +17,8 @@ use tokio::net::tcp::OwnedWriteHalf;
 
 use super::flow::Flow;
 use super::{Inner, Window};
+use crate::clients::budget::Claim;
 use crate::metrics::Counter;
-use crate::session::budget::Claim;
 use crate::tls::TlsSession;
 
 impl Window {

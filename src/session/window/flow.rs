@@ -12,7 +12,7 @@
 use std::rc::Rc;
 
 use super::{Entry, Inner, Window};
-use crate::session::budget::Claim;
+use crate::clients::budget::Claim;
 use crate::upstream::reply_room::ReplyRoom;
 
 /// Whether weft may take one more request from a client.

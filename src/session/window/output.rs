@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
 
+use crate::clients::slow_log::Answered;
 use crate::resp::SendBuffer;
-use crate::session::operator::slow_log::Answered;
 
 /// Bytes that wait to be written to a client.
 #[derive(Default)]

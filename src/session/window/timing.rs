@@ -10,11 +10,11 @@ use smallvec::SmallVec;
 
 use super::output::PIECE_BYTES_MIN;
 use super::{Inner, Sent, Window};
+use crate::clients::slow_log::{Answered, SlowLog, Words};
+use crate::clients::state::ClientShared;
 use crate::command::{self, CommandSpec, Keys};
 use crate::metrics::{ONE_IN, Timed, WorkerMetrics};
 use crate::resp::Request;
-use crate::session::client::ClientShared;
-use crate::session::operator::slow_log::{Answered, SlowLog, Words};
 
 /// The requests that are timed.
 #[derive(Default)]
@@ -109,7 +109,7 @@ impl Inner {
         }
         let words = match self.index(number).and_then(|index| self.entries[index].sent.as_ref()) {
             Some(Sent::Command(request)) => Words::Command(request.clone()),
-            Some(Sent::Transaction(queue)) => Words::transaction(queue),
+            Some(Sent::Transaction(queue)) => queue.words(),
             // It ran again, and the session has timed that.
             None => return,
         };

@@ -9,7 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::{ClientShared, Labels, Profile};
-use crate::session::tracking::options::{self, Kind};
+use crate::clients::tracking_options::{self, Kind};
 
 /// Appends the line, with its line feed.
 pub(super) fn write(out: &mut Vec<u8>, client: &ClientShared, profile: &Profile, labels: &Labels, now: Instant) {
@@ -29,7 +29,7 @@ pub(super) fn write(out: &mut Vec<u8>, client: &ClientShared, profile: &Profile,
     put(out, format_args!(" obl={output} oll=0 omem=0 tot-mem={} events=r", input + multi_bytes + output));
     put(out, format_args!(" cmd={} user=", profile.command.unwrap_or("NULL")));
     out.extend_from_slice(&client.user());
-    put(out, format_args!(" redir={}", options::redirection(profile.tracking.as_ref())));
+    put(out, format_args!(" redir={}", tracking_options::redirection(profile.tracking.as_ref())));
     put(out, format_args!(" resp={} lib-name=", profile.resp()));
     out.extend_from_slice(&labels.lib_name);
     out.extend_from_slice(b" lib-ver=");
@@ -39,7 +39,7 @@ pub(super) fn write(out: &mut Vec<u8>, client: &ClientShared, profile: &Profile,
 
 impl ClientShared {
     /// The name that the client has given itself.
-    pub(in crate::session) fn name(&self) -> Bytes {
+    pub(crate) fn name(&self) -> Bytes {
         self.labels.lock().unwrap_or_else(PoisonError::into_inner).name.clone()
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 /// What a client is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::session) enum Invalidation {
+pub(crate) enum Invalidation {
     /// These keys have changed.
     Keys(Arc<[Bytes]>),
     /// Any key may have changed.
@@ -27,7 +27,7 @@ pub struct InvalidationQueue {
 
 impl InvalidationQueue {
     /// Adds `news` for client `id`.
-    pub(in crate::session) fn put(&self, id: u64, news: Invalidation) {
+    pub(crate) fn put(&self, id: u64, news: Invalidation) {
         let mut all = self.lock();
         let letters = all.entry(id).or_default();
         if letters.len() >= LETTERS_MAX {
@@ -40,7 +40,7 @@ impl InvalidationQueue {
     }
 
     /// Takes everything that is there. Waits if there is nothing.
-    pub(super) async fn take(&self) -> HashMap<u64, Vec<Invalidation>> {
+    pub(crate) async fn take(&self) -> HashMap<u64, Vec<Invalidation>> {
         self.arrived.notified().await;
         std::mem::take(&mut *self.lock())
     }

@@ -7,7 +7,7 @@
 //! (`window/flow.rs`). On a connection that only this client uses, the reply waits at the shard instead. See
 //! [`reply_room`](crate::upstream::reply_room).
 //!
-//! Keys, arguments and queued commands take far more memory than their bytes, so a request also claims its [`weight`]. What outlasts a
+//! Keys, arguments and queued commands take far more memory than their bytes, so a request also claims its weight (`session::weight`). What outlasts a
 //! request, such as a subscription, is [`Kept`].
 //!
 //! No client waits for ever:
@@ -20,7 +20,6 @@
 //!   disconnected first, after [`HASTE`].
 
 mod kept;
-pub(super) mod weight;
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -31,8 +30,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
-pub(super) use self::kept::Kept;
-use super::client::ClientShared;
+pub(crate) use self::kept::Kept;
+use crate::clients::state::ClientShared;
 use crate::upstream::reply_room::ReplyRoom;
 
 /// What all clients together may claim. All workers share it. Only clients that hold much take its lock.
@@ -183,7 +182,7 @@ impl ReplyRoom for CommonRoom {
 
 /// What a request that runs exclusively may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Running {
+pub(crate) enum Running {
     /// It changes nothing.
     Read,
     /// It may change something.
@@ -191,7 +190,7 @@ pub(super) enum Running {
 }
 
 /// What one client holds of the budget.
-pub(super) struct Claim {
+pub(crate) struct Claim {
     budget: Arc<Budget>,
     client: Arc<ClientShared>,
     bytes: Cell<usize>,
@@ -209,24 +208,24 @@ pub(super) struct Claim {
 
 impl Claim {
     /// An empty claim for `client`.
-    pub(super) fn new(budget: Arc<Budget>, client: Arc<ClientShared>) -> Self {
+    pub(crate) fn new(budget: Arc<Budget>, client: Arc<ClientShared>) -> Self {
         let (bytes, arriving, reserved, needed) = Default::default();
         Self { budget, client, bytes, arriving, reserved, needed, running: Cell::new(None), acted: Cell::new(0) }
     }
 
     /// How many bytes the client holds, beside replies that are arriving.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.get().saturating_sub(self.arriving.get())
     }
 
     /// Ready when the client may hold `bytes` beside replies that are arriving. Otherwise the task of `cx` is woken when that may have
     /// changed.
-    pub(super) fn poll_grow(&self, bytes: usize, cx: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_grow(&self, bytes: usize, cx: &Context<'_>) -> Poll<()> {
         if self.try_grow(bytes + self.arriving.get(), Some(cx.waker())) { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Like [`poll_grow`](Self::poll_grow), with room for a reply of `expected` bytes, for which the next request [runs](Self::begin).
-    pub(super) fn poll_expect(&self, bytes: usize, expected: usize, cx: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_expect(&self, bytes: usize, expected: usize, cx: &Context<'_>) -> Poll<()> {
         // What other clients keep may have grown since the reply was dropped. The repeated read is then refused.
         if !self.may_ever_hold(expected) {
             return Poll::Ready(());
@@ -237,28 +236,28 @@ impl Claim {
     }
 
     /// Whether there can be room for `bytes` of one client.
-    pub(super) fn may_ever_hold(&self, bytes: usize) -> bool {
+    pub(crate) fn may_ever_hold(&self, bytes: usize) -> bool {
         counted(bytes) <= self.budget.room_beyond()
     }
 
     /// Notes that the client no longer waits for room.
-    fn stop_waiting(&self) {
+    pub(crate) fn stop_waiting(&self) {
         self.budget.lock().waiting.remove(&self.client.id);
     }
 
     /// Claims `bytes` for the client, beside replies that are arriving. Returns whether there is room for them.
-    pub(super) fn grow(&self, bytes: usize) -> bool {
+    pub(crate) fn grow(&self, bytes: usize) -> bool {
         self.try_grow(bytes + self.arriving.get(), None)
     }
 
     /// Notes that a request begins to run, with nothing else of the client in flight. Its large replies take room from what this returns.
-    pub(super) fn begin(self: &Rc<Self>, running: Running) -> Rc<dyn ReplyRoom> {
+    pub(crate) fn begin(self: &Rc<Self>, running: Running) -> Rc<dyn ReplyRoom> {
         self.running.set(Some(running));
         Rc::<Self>::clone(self)
     }
 
     /// Notes that the request has ended. The session counts what the client keeps of its replies.
-    pub(super) fn end(&self) {
+    pub(crate) fn end(&self) {
         self.arriving.set(0);
         self.reserved.set(0);
         self.needed.set(0);
@@ -301,7 +300,7 @@ impl Claim {
     }
 
     /// Notes that the client holds `bytes` now, beside replies that are arriving, whether or not there is room for them.
-    pub(super) fn set(&self, bytes: usize) {
+    pub(crate) fn set(&self, bytes: usize) {
         let (bytes, before) = (counted(bytes + self.arriving.get()), self.bytes.get());
         if bytes == before {
             return;
@@ -317,7 +316,7 @@ impl Claim {
 
     /// Notes at time `now` that weft waits for the client to send or read something. It has done so `acted` times. A client that waits for
     /// room is excused, unless it has something to read.
-    pub(super) fn rests(&self, now: Instant, acted: u32, may_read: bool) {
+    pub(crate) fn rests(&self, now: Instant, acted: u32, may_read: bool) {
         if self.bytes.get() == 0 {
             return;
         }
@@ -331,7 +330,7 @@ impl Claim {
     }
 
     /// Notes that weft does something for the client, so the client need not act.
-    pub(super) fn works(&self) {
+    pub(crate) fn works(&self) {
         if self.bytes.get() > 0
             && let Some(holder) = self.budget.lock().holders.get_mut(&self.client.id)
         {
@@ -415,7 +414,7 @@ fn counted(bytes: usize) -> usize {
 }
 
 /// What every client may hold without being counted.
-pub(super) const FREE_BYTES: usize = 64 * 1024;
+pub(crate) const FREE_BYTES: usize = 64 * 1024;
 
 /// How long a client may do nothing while it holds what other clients need.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 
+use crate::clients::state::ClientState;
 use crate::resp::{ReplyWriter, Request, error_reply};
-use crate::session::client::ClientState;
 
 /// The options of a client's CLIENT TRACKING.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub enum Kind {
 
 impl TrackingOptions {
     /// Whether to remember the keys that the client reads now.
-    pub(in crate::session) fn remembers(&self) -> bool {
+    pub(crate) fn remembers(&self) -> bool {
         match self.kind {
             Kind::Read => true,
             Kind::OptIn => self.caching,
@@ -62,7 +62,7 @@ impl TrackingRequest {
     ///
     /// # Errors
     /// The text of the error reply.
-    pub(in crate::session) fn read(request: &Request, client: &ClientState, is_connected: impl Fn(u64) -> bool) -> Result<Self, String> {
+    pub(crate) fn read(request: &Request, client: &ClientState, is_connected: impl Fn(u64) -> bool) -> Result<Self, String> {
         let options = Options::read(request, is_connected)?;
         match request.arg(2) {
             word if word.eq_ignore_ascii_case(b"on") => options.checked(client),
@@ -172,7 +172,7 @@ impl Options {
 ///
 /// # Errors
 /// Why the client cannot use this word.
-pub(in crate::session) fn caching(word: &[u8], terms: Option<&mut TrackingOptions>) -> Result<(), &'static str> {
+pub(crate) fn caching(word: &[u8], terms: Option<&mut TrackingOptions>) -> Result<(), &'static str> {
     let Some(terms) = terms else { return Err(error_reply::CACHING_WITHOUT_TRACKING) };
     terms.caching |= match terms.kind {
         Kind::OptIn if word.eq_ignore_ascii_case(b"yes") => true,
@@ -186,12 +186,12 @@ pub(in crate::session) fn caching(word: &[u8], terms: Option<&mut TrackingOption
 
 /// The id of the client that gets the invalidations instead, as in CLIENT LIST and CLIENT GETREDIR. 0 means none, and -1 that tracking is
 /// off.
-pub(in crate::session) fn redirection(terms: Option<&TrackingOptions>) -> i64 {
+pub(crate) fn redirection(terms: Option<&TrackingOptions>) -> i64 {
     terms.map_or(-1, |terms| terms.redirect.unwrap_or(0) as i64)
 }
 
 /// Writes the reply to CLIENT TRACKINGINFO.
-pub(in crate::session) fn describe(client: &ClientState, reply: &mut ReplyWriter<'_>) {
+pub(crate) fn describe(client: &ClientState, reply: &mut ReplyWriter<'_>) {
     let terms = client.profile.tracking;
     let is = |kind| terms.is_some_and(|terms| terms.kind == kind);
     let has = |flag: fn(&TrackingOptions) -> bool| terms.as_ref().is_some_and(flag);
@@ -227,7 +227,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::session::client::{Peer, PeerAddr};
+    use crate::clients::state::{Peer, PeerAddr};
 
     /// Parses `words` after CLIENT TRACKING, for a client that has already sent `before`. Client 7 is another one.
     fn read(before: &str, words: &str) -> Result<TrackingRequest, String> {

@@ -15,16 +15,16 @@ use tokio::sync::oneshot;
 use super::{Family, Key, Line, PlaceInLine, Tokens, Waiter, WaitingRoom, WakeToken};
 
 /// Ready when the clients have read that came before. The channel then closes; nothing is sent on it.
-pub(in crate::session) type Arrivals = oneshot::Receiver<()>;
+pub(crate) type Arrivals = oneshot::Receiver<()>;
 
 impl WaitingRoom {
     /// Whether any client has come to a stream and has not read it yet. Every write reads this, without the lock.
-    pub(in crate::session) fn has_arrivals(&self) -> bool {
+    pub(crate) fn has_arrivals(&self) -> bool {
         self.arriving.load(Ordering::Relaxed) > 0
     }
 
     /// Waits for the clients that have come to one of the streams `keys`. `None` if there are none.
-    pub(in crate::session) fn arrivals(&self, keys: impl Iterator<Item = Key>) -> Option<Arrivals> {
+    pub(crate) fn arrivals(&self, keys: impl Iterator<Item = Key>) -> Option<Arrivals> {
         let lines = self.has_arrivals().then(|| self.lock())?;
         waited_for(
             keys.flat_map(|(db, key)| lines.at(db, &key)).filter(|(line, _)| line.family == Family::Stream).flat_map(|(_, queue)| queue),
@@ -32,7 +32,7 @@ impl WaitingRoom {
     }
 
     /// Waits for the clients that have come to any stream. `None` if there are none.
-    pub(in crate::session) fn arrivals_anywhere(&self) -> Option<Arrivals> {
+    pub(crate) fn arrivals_anywhere(&self) -> Option<Arrivals> {
         let lines = self.has_arrivals().then(|| self.lock())?;
         waited_for(lines.by_client.values())
     }

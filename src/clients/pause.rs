@@ -126,7 +126,7 @@ impl Drop for Waiting<'_> {
 
 /// Whether `spec`, which is not EXEC, waits during a pause of writes. Commands do that may reach replicas (`is_may_replicate_command` in
 /// Redis's server.c).
-pub(in crate::session) fn may_replicate(spec: &CommandSpec) -> bool {
+pub(crate) fn may_replicate(spec: &CommandSpec) -> bool {
     spec.flags.contains(Flags::WRITE) || MAY_REPLICATE.contains(&spec.name)
 }
 

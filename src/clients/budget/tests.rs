@@ -3,7 +3,7 @@
 use std::task::Waker;
 
 use super::*;
-use crate::session::client::{ClientState, Peer, PeerAddr};
+use crate::clients::state::{ClientState, Peer, PeerAddr};
 
 const MIB: usize = 1024 * 1024;
 

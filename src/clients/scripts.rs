@@ -6,17 +6,19 @@
 //! Inside a transaction, NOSCRIPT would be one of EXEC's replies, after the other commands have run. So EXEC asks the shards first.
 //!
 //! weft remembers the scripts that clients load or run through this process. SCRIPT FLUSH makes it forget them. It finds scripts that
-//! clients have loaded through other proxies in a store that all proxies share ([`texts`](super::texts)).
+//! clients have loaded through other proxies in a store that all proxies share (`session::all_shards::texts`).
+
+pub(crate) mod running;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
 
+use self::running::Running;
 use crate::affinity::Affinity;
 use crate::command;
 use crate::resp::Request;
-use crate::session::script::running_scripts::Running;
 use crate::topology::SlotMap;
 use crate::txn::compute::CrossShardCommand;
 use crate::txn::compute::shim::{Conduct, Sandbox, SandboxedScript, keys_of};
@@ -50,7 +52,7 @@ struct Inner {
 }
 
 /// How weft calls a script.
-pub(in crate::session) enum Called {
+pub(crate) enum Called {
     /// As the client calls it.
     AsItIs,
     /// As the client calls it. The script uses nothing but its keys.
@@ -84,12 +86,12 @@ impl Scripts {
     }
 
     /// Whether scripts may need a sandbox.
-    pub(in crate::session) fn are_held(&self) -> bool {
+    pub(crate) fn are_held(&self) -> bool {
         self.holder().is_some()
     }
 
     /// How to call the script of `request`, whose command is `name`. If `is_checked`, its caller may not do everything.
-    pub(in crate::session) fn called(&self, name: &str, request: &Request, is_checked: bool) -> Called {
+    pub(crate) fn called(&self, name: &str, request: &Request, is_checked: bool) -> Called {
         // A server refuses a request whose keys are declared wrongly.
         if !name.starts_with("eval") || keys_of(request).is_none() {
             return Called::AsItIs;
@@ -120,12 +122,12 @@ impl Scripts {
     }
 
     /// Whether the function that `request` calls needs a sandbox. A server refuses a request whose keys are declared wrongly.
-    pub(in crate::session) fn holds(&self, request: &Request, is_checked: bool) -> bool {
+    pub(crate) fn holds(&self, request: &Request, is_checked: bool) -> bool {
         (self.holder().is_some() || is_checked) && keys_of(request).is_some()
     }
 
     /// How to call `source`.
-    pub(in crate::session) fn called_as(&self, source: &Source, is_checked: bool) -> Called {
+    pub(crate) fn called_as(&self, source: &Source, is_checked: bool) -> Called {
         let needs = if source.is_function() { |_: &[u8]| true } else { uses_other_keys };
         let holder = self.holder();
         let holder = holder.as_ref().or(is_checked.then_some(&self.alone));
@@ -133,7 +135,7 @@ impl Scripts {
     }
 
     /// Notes what the cross-shard script `command` has needed beside its keys and their groups, on copies of `copied_bytes`.
-    pub(in crate::session) fn note_run(&self, command: &CrossShardCommand, affinity: &Affinity, copied_bytes: usize) {
+    pub(crate) fn note_run(&self, command: &CrossShardCommand, affinity: &Affinity, copied_bytes: usize) {
         if let Some(Called::SandboxedScript(held)) = command.source.as_ref().map(|source| self.called_as(source, command.caller.is_some()))
         {
             let groups = Vec::from_iter(command.keys.iter().map(|(key, _)| affinity.group(command.request.arg(key.index as usize))));
@@ -148,12 +150,12 @@ impl Scripts {
     }
 
     /// The library that last contained the function `name`.
-    pub(in crate::session) fn library_of(&self, name: &[u8]) -> Option<Bytes> {
+    pub(crate) fn library_of(&self, name: &[u8]) -> Option<Bytes> {
         self.lock().libraries.get(name).cloned()
     }
 
     /// Notes that the function `name` is in `library`.
-    pub(in crate::session) fn note_library(&self, name: &[u8], library: Bytes) {
+    pub(crate) fn note_library(&self, name: &[u8], library: Bytes) {
         let mut inner = self.lock();
         if inner.libraries.get(name) != Some(&library) {
             if inner.libraries.len() >= SCRIPTS_MAX {

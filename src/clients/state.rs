@@ -17,21 +17,19 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::task::AtomicWaker;
 
-use super::permission::users::Account;
-use super::tracking::invalidation_queue::InvalidationQueue;
-use super::tracking::options::TrackingOptions;
 use crate::acl;
+use crate::clients::invalidation_queue::InvalidationQueue;
+use crate::clients::tracking_options::TrackingOptions;
+use crate::clients::users::Account;
 use crate::resp::Proto;
 use crate::upstream::TopicKind;
 
 mod line;
 mod peer;
-pub(super) mod registry;
 mod reply_mode;
-pub(super) mod silence;
 
 pub use peer::{Peer, PeerAddr};
-pub(super) use reply_mode::ReplyMode;
+pub(crate) use reply_mode::ReplyMode;
 
 /// The state of one connection. Only its session owns and changes it.
 #[derive(Debug)]
@@ -40,11 +38,11 @@ pub struct ClientState {
     /// Whether the client has authenticated, or need not.
     pub authenticated: bool,
     /// Whether the client may do everything, so that its requests need no check.
-    pub(super) is_free: bool,
+    pub(crate) is_free: bool,
     /// Whether the client wants replies.
     pub reply_mode: ReplyMode,
     /// Whether its last word was READONLY or READWRITE, if it has sent either.
-    pub(super) reads_replicas: Option<bool>,
+    pub(crate) reads_replicas: Option<bool>,
     /// The registry holds the other reference.
     shared: Arc<ClientShared>,
     /// What `CLIENT LIST` shows and commands change.
@@ -109,12 +107,12 @@ impl ClientState {
     }
 
     /// The client's user.
-    pub(super) fn account(&self) -> Option<&Arc<Account>> {
+    pub(crate) fn account(&self) -> Option<&Arc<Account>> {
         self.account.as_ref()
     }
 
     /// Notes that the client is the user `account` from now on, or still is and the user has changed.
-    pub(super) fn set_account(&mut self, account: &Arc<Account>) {
+    pub(crate) fn set_account(&mut self, account: &Arc<Account>) {
         if !self.account.as_ref().is_some_and(|known| Arc::ptr_eq(known, account)) {
             self.account = Some(Arc::clone(account));
             *self.shared.account.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(account));
@@ -199,22 +197,22 @@ impl ClientState {
     }
 
     /// Whether the session has anything to do at once: the client was killed, or its user has changed.
-    pub(super) fn is_called(&self) -> bool {
+    pub(crate) fn is_called(&self) -> bool {
         self.shared.calls.load(Ordering::Acquire) != 0
     }
 
     /// Whether the client's user may have changed since the last call.
-    pub(super) fn takes_user_change(&self) -> bool {
+    pub(crate) fn takes_user_change(&self) -> bool {
         self.shared.calls.fetch_and(!USER_CHANGED, Ordering::AcqRel) & USER_CHANGED != 0
     }
 
     /// Notes that the client migrates to another worker, whose inbox is `mailbox`.
-    pub(super) fn is_moved_to(&self, mailbox: &Arc<InvalidationQueue>) {
+    pub(crate) fn is_moved_to(&self, mailbox: &Arc<InvalidationQueue>) {
         *self.shared.mailbox.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(mailbox);
     }
 
     /// The part of the state that the registry shares.
-    pub(super) fn shared(&self) -> &Arc<ClientShared> {
+    pub(crate) fn shared(&self) -> &Arc<ClientShared> {
         &self.shared
     }
 }
@@ -286,7 +284,7 @@ impl Profile {
     }
 
     /// Whether the client has sent no request for `timeout`, and waits for nothing either.
-    pub(super) fn is_idle(&self, timeout: Duration, now: Instant) -> bool {
+    pub(crate) fn is_idle(&self, timeout: Duration, now: Instant) -> bool {
         let waits = self.blocked || self.monitors || self.subscriptions.any();
         !waits && now.saturating_duration_since(self.last_interaction) >= timeout
     }
@@ -333,7 +331,7 @@ pub struct Subscriptions {
 
 impl Subscriptions {
     /// The number of subscriptions of one kind.
-    pub(super) fn of(&mut self, kind: TopicKind) -> &mut u32 {
+    pub(crate) fn of(&mut self, kind: TopicKind) -> &mut u32 {
         match kind {
             TopicKind::Channel => &mut self.channels,
             TopicKind::Pattern => &mut self.patterns,
@@ -382,13 +380,13 @@ pub enum Label {
 /// The part of a client's state that other threads may see. The registry holds it for listings.
 #[derive(Debug)]
 #[repr(C)]
-pub(super) struct ClientShared {
+pub(crate) struct ClientShared {
     /// What the session has to do at once: [`KILLED`], [`USER_CHANGED`].
     calls: AtomicU8,
     /// The task of the client's session.
     session: AtomicWaker,
     profile: Mutex<Profile>,
-    pub(super) id: u64,
+    pub(crate) id: u64,
     peer: Peer,
     /// What a load balancer has said about the connection.
     introduced: OnceLock<Box<Peer>>,
@@ -407,55 +405,55 @@ const USER_CHANGED: u8 = 1 << 1;
 
 impl ClientShared {
     /// Where other workers put invalidations for the client.
-    pub(super) fn mailbox(&self) -> Arc<InvalidationQueue> {
+    pub(crate) fn mailbox(&self) -> Arc<InvalidationQueue> {
         Arc::clone(&self.mailbox.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The two ends of the connection.
-    pub(super) fn peer(&self) -> Peer {
+    pub(crate) fn peer(&self) -> Peer {
         self.introduced.get().map_or(self.peer, |peer| **peer)
     }
 
     /// Ends the client's session once the current command is done. The client gets no message.
-    pub(super) fn kill(&self) {
+    pub(crate) fn kill(&self) {
         self.calls.fetch_or(KILLED, Ordering::Release);
         self.session.wake();
     }
 
     /// Makes the client's session look at its user again, before it takes another request.
-    pub(super) fn note_user_change(&self) {
+    pub(crate) fn note_user_change(&self) {
         self.calls.fetch_or(USER_CHANGED, Ordering::Release);
         self.session.wake();
     }
 
     /// The name of the client's user.
-    pub(super) fn user(&self) -> Bytes {
+    pub(crate) fn user(&self) -> Bytes {
         let account = self.account.lock().unwrap_or_else(PoisonError::into_inner);
         account.as_ref().map_or(Bytes::from_static(acl::DEFAULT), |account| account.name().clone())
     }
 
     /// Whether the client was idle for `timeout` when it last published, so that it may be disconnected.
-    pub(super) fn is_idle(&self, timeout: Duration, now: Instant) -> bool {
+    pub(crate) fn is_idle(&self, timeout: Duration, now: Instant) -> bool {
         self.published().is_idle(timeout, now)
     }
 
     /// Wakes the client's session, so that it checks what there is to do.
-    pub(super) fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.session.wake();
     }
 
     /// Whether the client was killed.
-    pub(super) fn is_killed(&self) -> bool {
+    pub(crate) fn is_killed(&self) -> bool {
         self.calls.load(Ordering::Acquire) & KILLED != 0
     }
 
     /// Whether the client was subscribed when it last published.
-    pub(super) fn is_subscriber(&self) -> bool {
+    pub(crate) fn is_subscriber(&self) -> bool {
         self.published().subscriptions.any()
     }
 
     /// Appends this client's line in `CLIENT LIST`, with its line feed.
-    pub(super) fn write_line(&self, out: &mut Vec<u8>, now: Instant) {
+    pub(crate) fn write_line(&self, out: &mut Vec<u8>, now: Instant) {
         let labels = self.labels.lock().unwrap_or_else(PoisonError::into_inner).clone();
         line::write(out, self, &self.published(), &labels, now);
     }
@@ -464,7 +462,7 @@ impl ClientShared {
         *self.profile.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn age(&self, now: Instant) -> Duration {
+    pub(crate) fn age(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.created)
     }
 }

@@ -10,15 +10,15 @@ use foldhash::HashMap;
 use tokio::sync::oneshot;
 
 /// Held by the clients that have yet to try because of one write. The writer waits at the other end until all clones are dropped.
-pub(in crate::session) type WakeToken = Arc<oneshot::Sender<()>>;
+pub(crate) type WakeToken = Arc<oneshot::Sender<()>>;
 
 /// A set of tokens, by their addresses.
 #[derive(Clone, Debug, Default)]
-pub(in crate::session) struct Tokens(HashMap<usize, WakeToken>);
+pub(crate) struct Tokens(HashMap<usize, WakeToken>);
 
 impl Tokens {
     /// Adds those of `other`. That takes as long as the smaller set is large.
-    pub(in crate::session) fn add(&mut self, mut other: Self) {
+    pub(crate) fn add(&mut self, mut other: Self) {
         if other.0.len() > self.0.len() {
             std::mem::swap(self, &mut other);
         }

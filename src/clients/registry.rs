@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::session::admission::pause::Pause;
-use crate::session::client::silence::Times;
-use crate::session::client::{ClientShared, ClientState, Peer, PeerAddr};
-use crate::session::pubsub::precedence::Precedence;
-use crate::session::tracking::invalidation_queue::InvalidationQueue;
+use crate::clients::invalidation_queue::InvalidationQueue;
+use crate::clients::pause::Pause;
+use crate::clients::precedence::Precedence;
+use crate::clients::silence::Times;
+use crate::clients::state::{ClientShared, ClientState, Peer, PeerAddr};
 
 /// The clients that are connected now.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl ClientRegistry {
     }
 
     /// Makes every session look at its user again, before it takes another request.
-    pub(in crate::session) fn note_user_change(&self) {
+    pub(crate) fn note_user_change(&self) {
         self.lock().clients.values().for_each(|client| client.note_user_change());
     }
 
@@ -83,7 +83,7 @@ impl ClientRegistry {
     }
 
     /// Where to put invalidations for client `id`, if it is connected.
-    pub(in crate::session) fn mailbox(&self, id: u64) -> Option<Arc<InvalidationQueue>> {
+    pub(crate) fn mailbox(&self, id: u64) -> Option<Arc<InvalidationQueue>> {
         self.lock().clients.get(&id).map(|client| client.mailbox())
     }
 
@@ -103,7 +103,7 @@ impl ClientRegistry {
     }
 
     /// For how many clients the process has descriptors.
-    pub(in crate::session) fn clients_possible(&self) -> usize {
+    pub(crate) fn clients_possible(&self) -> usize {
         self.clients_possible.load(Ordering::Relaxed)
     }
 
@@ -168,7 +168,7 @@ impl ClientRegistry {
     }
 
     /// For how long a client that has connected is served in any case, while sessions are to end.
-    pub(in crate::session) fn newcomers(&self) -> Duration {
+    pub(crate) fn newcomers(&self) -> Duration {
         Duration::from_millis(self.newcomers.load(Ordering::Relaxed))
     }
 

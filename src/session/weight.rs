@@ -19,7 +19,7 @@ use crate::topology;
 
 /// The weight of one request, or of all commands in a queue.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::session) struct Weight {
+pub(super) struct Weight {
     bytes: usize,
     /// How many participants of a cluster there may be. Many keys share the slots, so this part of the weight has a limit.
     slots: usize,
@@ -28,7 +28,7 @@ pub(in crate::session) struct Weight {
 impl Weight {
     /// All of it, in bytes.
     #[inline]
-    pub(in crate::session) fn total(self) -> usize {
+    pub(super) fn total(self) -> usize {
         self.bytes + self.slots * SLOT_BYTES
     }
 
@@ -41,14 +41,14 @@ impl Weight {
 impl Session {
     /// Whether `pending` has to claim its weight. All other requests fit into what a client may hold without being counted.
     #[inline(always)]
-    pub(in crate::session) fn is_heavy(&self, pending: &Pending) -> bool {
+    pub(super) fn is_heavy(&self, pending: &Pending) -> bool {
         pending.request.argc() > LIGHT_ARGS || matches!(&self.mode, Mode::Multi(queue) if queue.is_heavy())
     }
 
     /// Ready with true when the client has room for `pending`, which was weighed last, and for `input` bytes behind it. False means that
     /// the client has got an error instead.
     #[cold]
-    pub(in crate::session) fn poll_afford(&mut self, pending: &Pending, input: usize, cx: &Context<'_>) -> Poll<bool> {
+    pub(super) fn poll_afford(&mut self, pending: &Pending, input: usize, cx: &Context<'_>) -> Poll<bool> {
         let more = match &self.mode {
             Mode::Plain => self.weight.total(),
             // The queue has claimed what EXEC needs.
@@ -74,7 +74,7 @@ impl Session {
 
     /// What `pending` weighs, whether it runs now or is queued.
     #[cold]
-    pub(in crate::session) fn weigh(&self, Pending { spec, request }: &Pending) -> Weight {
+    pub(super) fn weigh(&self, Pending { spec, request }: &Pending) -> Weight {
         let is_queued = matches!(self.mode, Mode::Multi(_));
         if is_queued && acts_at_once(spec.name) {
             return Weight::default();
@@ -122,17 +122,17 @@ impl Session {
 }
 
 /// What a client keeps while `request` waits for so many `keys`, including the looks at them.
-pub(in crate::session) fn of_blocked(keys: usize, request: &Request) -> usize {
+pub(super) fn of_blocked(keys: usize, request: &Request) -> usize {
     keys * BLOCKED_KEY_BYTES + keys.min(LOOKS_AT_ONCE) * LOOK_BYTES + NAME_COPIES * request.bytes().len()
 }
 
 /// What a client keeps of a WATCH `request` whose keys are at so many `places`.
-pub(in crate::session) fn of_watch(request: &Request, places: usize) -> usize {
+pub(super) fn of_watch(request: &Request, places: usize) -> usize {
     (request.argc() - 1) * KEY_BYTES + places * SLOT_BYTES + NAME_COPIES * request.bytes().len()
 }
 
 /// What a client keeps for a prefix of CLIENT TRACKING.
-pub(in crate::session) fn of_prefix(prefix: &[u8]) -> usize {
+pub(super) fn of_prefix(prefix: &[u8]) -> usize {
     KEY_BYTES + prefix.len()
 }
 
@@ -160,9 +160,6 @@ const BLOCKED_KEY_BYTES: usize = 896;
 /// A request of weft's own about one key or channel, while it is in flight.
 const LOOK_BYTES: usize = 2816;
 
-/// A key in the table of CLIENT TRACKING, with a name of usual length.
-pub(in crate::session) const TRACKED_KEY_BYTES: usize = 320;
-
 /// A participant of a command or transaction.
 const SLOT_BYTES: usize = 896;
 
@@ -173,7 +170,7 @@ const QUEUED_BYTES: usize = 384;
 const NAME_COPIES: usize = 2;
 
 /// A client's subscription, without its name.
-pub(in crate::session) const LISTENER_BYTES: usize = 160;
+pub(super) const LISTENER_BYTES: usize = 160;
 
 /// A worker's subscription at the shards, which all its clients share.
-pub(in crate::session) const TOPIC_BYTES: usize = 640;
+pub(super) const TOPIC_BYTES: usize = 640;

@@ -30,13 +30,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-pub(in crate::session) use self::tokens::{Tokens, WakeToken};
+pub(crate) use self::tokens::{Tokens, WakeToken};
 use self::underway::InFlight;
-pub(in crate::session) use self::underway::Underway;
+pub(crate) use self::underway::Underway;
 
 /// What a client waits for a key to become.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::session) enum Family {
+pub(crate) enum Family {
     /// A list with an element.
     List,
     /// A sorted set with a member.
@@ -48,12 +48,12 @@ pub(in crate::session) enum Family {
 /// Names a queue: the clients that wait for the same type of value under the same key of the same database. The queues of a key are
 /// neighbours in the order of names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::session) struct Line {
-    pub(in crate::session) db: u32,
-    pub(in crate::session) key: Bytes,
-    pub(in crate::session) family: Family,
+pub(crate) struct Line {
+    pub(crate) db: u32,
+    pub(crate) key: Bytes,
+    pub(crate) family: Family,
     /// The consumer group whose new entries the clients wait for.
-    pub(in crate::session) group: Option<Arc<[u8]>>,
+    pub(crate) group: Option<Arc<[u8]>>,
 }
 
 impl Line {
@@ -135,7 +135,7 @@ impl WaitingRoom {
     }
 
     /// Something may have come to `key` of database `db`. Wakes the clients that may try next.
-    pub(in crate::session) fn signal_key_ready(&self, db: u32, key: &Bytes) {
+    pub(crate) fn signal_key_ready(&self, db: u32, key: &Bytes) {
         for (line, queue) in self.lock().at(db, key) {
             let served = if line.has_turns() { 1 } else { queue.len() };
             queue.iter().take(served).for_each(|waiter| waiter.bell.notify_one());
@@ -143,17 +143,17 @@ impl WaitingRoom {
     }
 
     /// Something may have come to any key. Wakes all clients.
-    pub(in crate::session) fn ring_all(&self) {
+    pub(crate) fn ring_all(&self) {
         self.lock().by_client.values().for_each(|waiter| waiter.bell.notify_one());
     }
 
     /// Whether a client waits for `key` of database `db`, whatever type it waits for.
-    pub(in crate::session) fn is_waited_for(&self, db: u32, key: &Bytes) -> bool {
+    pub(crate) fn is_waited_for(&self, db: u32, key: &Bytes) -> bool {
         self.lock().at(db, key).next().is_some()
     }
 
     /// Whether a client waits to take something away from `key` of database `db`.
-    pub(in crate::session) fn awaits(&self, db: u32, key: &Bytes) -> bool {
+    pub(crate) fn awaits(&self, db: u32, key: &Bytes) -> bool {
         self.lock().at(db, key).any(|(line, _)| line.has_turns())
     }
 
@@ -168,7 +168,7 @@ impl WaitingRoom {
     }
 
     /// Puts client `id` at the end of the queues `lines`. It leaves them when the returned place is dropped.
-    pub(in crate::session) fn join(self: &Arc<Self>, id: u64, lines: Vec<Line>) -> PlaceInLine {
+    pub(crate) fn join(self: &Arc<Self>, id: u64, lines: Vec<Line>) -> PlaceInLine {
         let arrival = Mutex::new(self.arrive(&lines));
         let mut all = self.lock();
         let waiter =
@@ -243,7 +243,7 @@ impl Waiter {
 
 /// A client's place in its queues. Dropping it leaves them and wakes the next client in each.
 #[derive(Debug)]
-pub(in crate::session) struct PlaceInLine {
+pub(crate) struct PlaceInLine {
     room: Arc<WaitingRoom>,
     id: u64,
     waiter: Arc<Waiter>,
@@ -254,7 +254,7 @@ pub(in crate::session) struct PlaceInLine {
 
 impl PlaceInLine {
     /// Notes that the client has looked once and found nothing.
-    pub(in crate::session) fn block(&mut self) {
+    pub(crate) fn block(&mut self) {
         self.settle();
         if !std::mem::replace(&mut self.blocked, true) {
             self.room.blocked.fetch_add(1, Ordering::Relaxed);
@@ -262,7 +262,7 @@ impl PlaceInLine {
     }
 
     /// Whether this client may try the queue `line` now.
-    pub(in crate::session) fn is_next(&self, line: &Line) -> bool {
+    pub(crate) fn is_next(&self, line: &Line) -> bool {
         !line.has_turns()
             || self
                 .room
@@ -274,19 +274,19 @@ impl PlaceInLine {
     }
 
     /// Whether this client may try the key with this `number` now.
-    pub(in crate::session) fn is_next_at(&self, number: usize) -> bool {
+    pub(crate) fn is_next_at(&self, number: usize) -> bool {
         self.lines.get(number).is_some_and(|line| self.is_next(line))
     }
 
     /// Whether a consumer is ahead at the stream with this `number`, for which the stream once had nothing.
-    pub(in crate::session) fn is_behind_starved(&self, number: usize) -> bool {
+    pub(crate) fn is_behind_starved(&self, number: usize) -> bool {
         let lines = self.room.lock();
         let Some(queue) = self.lines.get(number).and_then(|line| lines.by_key.get(line)) else { return false };
         queue.waiters.front().is_some_and(|first| first.number < self.waiter.number.min(queue.starved_below))
     }
 
     /// Notes that the streams for which `were_read` says so have nothing for this consumer's group.
-    pub(in crate::session) fn found_nothing(&self, were_read: &[bool]) {
+    pub(crate) fn found_nothing(&self, were_read: &[bool]) {
         let mut lines = self.room.lock();
         for (line, _) in self.lines.iter().zip(were_read).filter(|(_, was_read)| **was_read) {
             if let Some(queue) = lines.by_key.get_mut(line) {
@@ -296,18 +296,18 @@ impl PlaceInLine {
     }
 
     /// Lets the clients try that are first in the queues of the keys with these `numbers`, and hands them `tokens`.
-    pub(in crate::session) fn give_way(&self, numbers: &[usize], tokens: Tokens) {
+    pub(crate) fn give_way(&self, numbers: &[usize], tokens: Tokens) {
         let lines = self.room.lock();
         hand(tokens, numbers.iter().filter_map(|number| lines.by_key.get(self.lines.get(*number)?)?.waiters.front().cloned()).collect());
     }
 
     /// Ready when the client was woken since the last call.
-    pub(in crate::session) async fn rung(&self) {
+    pub(crate) async fn rung(&self) {
         self.waiter.bell.notified().await;
     }
 
     /// Takes the tokens that this client was handed. The client is about to try.
-    pub(in crate::session) fn tokens(&self) -> Tokens {
+    pub(crate) fn tokens(&self) -> Tokens {
         std::mem::take(&mut self.waiter.tokens())
     }
 
@@ -315,7 +315,7 @@ impl PlaceInLine {
     /// to the first client where the move went.
     ///
     /// All this happens under one lock. Otherwise a writer could look for the client that has the moved element, and find none.
-    pub(in crate::session) fn leave(&mut self, moving: Option<&Underway>, mut tokens: Tokens) {
+    pub(crate) fn leave(&mut self, moving: Option<&Underway>, mut tokens: Tokens) {
         let mut lines = self.room.lock();
         tokens.add(self.tokens());
         let mut next = lines.remove(&self.waiter, &self.lines);
@@ -328,7 +328,7 @@ impl PlaceInLine {
     }
 
     /// How CLIENT UNBLOCK has ended the wait, if it has.
-    pub(in crate::session) fn released(&self) -> Option<Release> {
+    pub(crate) fn released(&self) -> Option<Release> {
         match self.waiter.release.load(Ordering::Relaxed) {
             1 => Some(Release::TimedOut),
             2 => Some(Release::Error),

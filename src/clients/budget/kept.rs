@@ -9,28 +9,27 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-use super::weight::TRACKED_KEY_BYTES;
 use super::{Budget, FREE_BYTES};
 
 /// The memory that one holder keeps of one kind. Dropping it gives the memory back.
-pub(in crate::session) struct Kept {
+pub(crate) struct Kept {
     budget: Arc<Budget>,
     bytes: Cell<usize>,
 }
 
 impl Kept {
     /// Nothing yet.
-    pub(in crate::session) fn new(budget: &Arc<Budget>) -> Self {
+    pub(crate) fn new(budget: &Arc<Budget>) -> Self {
         Self { budget: Arc::clone(budget), bytes: Cell::new(0) }
     }
 
     /// How many bytes the holder keeps.
-    pub(in crate::session) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.get()
     }
 
     /// Notes that the holder is to keep `bytes`, if there is room for them. Returns whether there is.
-    pub(in crate::session) fn try_set(&self, bytes: usize) -> bool {
+    pub(crate) fn try_set(&self, bytes: usize) -> bool {
         let more = counted(bytes).saturating_sub(counted(self.bytes.get()));
         // With the lock, two workers cannot both take the last room.
         let state = (more > 0).then(|| self.budget.lock());
@@ -45,7 +44,7 @@ impl Kept {
 
     /// Notes that the holder keeps `bytes` now, whether or not there is room for them.
     #[inline]
-    pub(in crate::session) fn set(&self, bytes: usize) {
+    pub(crate) fn set(&self, bytes: usize) {
         if bytes != self.bytes.get() {
             self.wake(self.count(bytes));
         }
@@ -79,12 +78,12 @@ impl Drop for Kept {
 
 impl Budget {
     /// How many keys the tables of CLIENT TRACKING may have. They drop keys instead of refusing reads, and leave half of the room to others.
-    pub(in crate::session) fn tracked_keys_max(&self) -> usize {
+    pub(crate) fn tracked_keys_max(&self) -> usize {
         self.kept_max() / 2 / TRACKED_KEY_BYTES
     }
 
     /// Notes that such a table had `before` keys, and has `now`.
-    pub(in crate::session) fn track_keys(&self, before: usize, now: usize) {
+    pub(crate) fn track_keys(&self, before: usize, now: usize) {
         // The sum wraps around, so that this works for a decrease too.
         self.kept.fetch_add(now.wrapping_sub(before).wrapping_mul(TRACKED_KEY_BYTES), Ordering::Relaxed);
     }
@@ -97,3 +96,6 @@ fn counted(bytes: usize) -> usize {
 }
 
 const STEP_BYTES: usize = 16 * 1024;
+
+/// A key in the table of CLIENT TRACKING, with a name of usual length.
+const TRACKED_KEY_BYTES: usize = 320;

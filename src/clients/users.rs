@@ -15,9 +15,9 @@ use std::{fs, io};
 use bytes::Bytes;
 
 use crate::acl::{self, DEFAULT, Log, User};
+use crate::clients::registry::{ClientRegistry, KillTarget};
 use crate::config::{Config, Credentials};
 use crate::resp::error_reply::acl as texts;
-use crate::session::client::registry::{ClientRegistry, KillTarget};
 
 /// The users of the process.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub struct Users {
 
 /// A user, and what follows from its rules.
 #[derive(Debug)]
-pub(in crate::session) struct Account {
+pub(crate) struct Account {
     user: User,
     may_do_all: bool,
     for_scripts: OnceLock<Bytes>,
@@ -44,12 +44,12 @@ impl Account {
     }
 
     /// Whether no request has to be checked.
-    pub(in crate::session) fn may_do_all(&self) -> bool {
+    pub(crate) fn may_do_all(&self) -> bool {
         self.may_do_all
     }
 
     /// The rights in the form in which a script checks them.
-    pub(in crate::session) fn for_scripts(&self) -> &Bytes {
+    pub(crate) fn for_scripts(&self) -> &Bytes {
         self.for_scripts.get_or_init(|| self.user.for_scripts().into())
     }
 }
@@ -83,13 +83,13 @@ impl Users {
     }
 
     /// The password that `proxy.yaml` or CONFIG SET has given to the default user. Empty if there is none.
-    pub(in crate::session) fn password(&self) -> String {
+    pub(crate) fn password(&self) -> String {
         self.password.login().map(|login| login.password.expose().to_string()).unwrap_or_default()
     }
 
     /// Makes `password` the only one of the default user, or lets clients be that user without one if it is empty. Those that are connected
     /// stay.
-    pub(in crate::session) fn require_password(&self, password: &str) {
+    pub(crate) fn require_password(&self, password: &str) {
         let credentials = if password.is_empty() { Credentials::default() } else { Credentials::password(password) };
         self.password.replace(&credentials);
         let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
@@ -102,32 +102,32 @@ impl Users {
     }
 
     /// Whether AUTH with only a password makes no sense.
-    pub(in crate::session) fn needs_no_password(&self) -> bool {
+    pub(crate) fn needs_no_password(&self) -> bool {
         self.password.is_none() && self.default_user().is_open()
     }
 
     /// Whether ACL LIST shows the passwords of `user`. It does not show the one in `proxy.yaml`.
-    pub(in crate::session) fn shows_passwords(&self, user: &User) -> bool {
+    pub(crate) fn shows_passwords(&self, user: &User) -> bool {
         user.name() != DEFAULT || self.password.is_none()
     }
 
     /// The user `name`.
-    pub(in crate::session) fn find(&self, name: &[u8]) -> Option<Arc<Account>> {
+    pub(crate) fn find(&self, name: &[u8]) -> Option<Arc<Account>> {
         self.read().get(name).cloned()
     }
 
     /// The default user, which always exists.
-    pub(in crate::session) fn default_user(&self) -> Arc<Account> {
+    pub(crate) fn default_user(&self) -> Arc<Account> {
         self.find(DEFAULT).unwrap_or_else(|| Account::new(User::default_user()))
     }
 
     /// All users, in the order of their names.
-    pub(in crate::session) fn all(&self) -> Vec<Arc<Account>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Account>> {
         self.read().values().cloned().collect()
     }
 
     /// The user `name`, if it may log in with `password`.
-    pub(in crate::session) fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
+    pub(crate) fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
         let account = self.find(name).filter(|account| account.is_on())?;
         let is_right = match self.password.login().filter(|_| name == DEFAULT) {
             Some(login) => login.password.matches(password),
@@ -137,7 +137,7 @@ impl Users {
     }
 
     /// Whether the user `account` has a password.
-    pub(in crate::session) fn has_password(&self, account: &Account) -> bool {
+    pub(crate) fn has_password(&self, account: &Account) -> bool {
         !account.is_open() || account.name() == DEFAULT && !self.password.is_none()
     }
 
@@ -145,7 +145,7 @@ impl Users {
     ///
     /// # Errors
     /// The error to answer with.
-    pub(in crate::session) fn set(&self, name: &[u8], rules: &[&[u8]]) -> Result<(), String> {
+    pub(crate) fn set(&self, name: &[u8], rules: &[&[u8]]) -> Result<(), String> {
         if acl::has_spaces(name) {
             return Err(texts::USER_NAME.to_owned());
         }
@@ -173,7 +173,7 @@ impl Users {
     }
 
     /// Deletes the user `name`, and disconnects its clients except `own`. Returns whether there was one, and whether `own` is its client.
-    pub(in crate::session) fn delete(&self, name: &[u8], own: u64) -> (bool, bool) {
+    pub(crate) fn delete(&self, name: &[u8], own: u64) -> (bool, bool) {
         let before = self.accounts.write().unwrap_or_else(PoisonError::into_inner).remove(name);
         let Some(account) = before else { return (false, false) };
         let target = KillTarget { user: Some(account.name().clone()), ..KillTarget::default() };
@@ -184,7 +184,7 @@ impl Users {
     }
 
     /// Whether there is a file of users.
-    pub(in crate::session) fn has_file(&self) -> bool {
+    pub(crate) fn has_file(&self) -> bool {
         self.file.is_some()
     }
 
@@ -208,7 +208,7 @@ impl Users {
     ///
     /// # Errors
     /// The file is as before.
-    pub(in crate::session) fn save(&self) -> io::Result<()> {
+    pub(crate) fn save(&self) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
         let text = acl::write(self.all().iter().map(|account| account.line(self.shows_passwords(account))));
         // The new file is only for weft's own eyes, unless the old one was for others too.
@@ -229,7 +229,7 @@ impl Users {
     }
 
     /// The log of denials.
-    pub(in crate::session) fn log(&self) -> MutexGuard<'_, Log> {
+    pub(crate) fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

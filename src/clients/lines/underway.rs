@@ -18,7 +18,7 @@ use super::{Key, Line, WaitingRoom, WakeToken, hand};
 
 /// A write, or a move by a waiting client, that is not answered yet.
 #[derive(Debug)]
-pub(in crate::session) struct Underway {
+pub(crate) struct Underway {
     room: Arc<WaitingRoom>,
     number: u64,
 }
@@ -36,7 +36,7 @@ pub(super) struct InFlight {
 
 impl WaitingRoom {
     /// Registers a command that is about to bring something to `keys`.
-    pub(in crate::session) fn set_out(self: &Arc<Self>, keys: impl IntoIterator<Item = Key>) -> Underway {
+    pub(crate) fn set_out(self: &Arc<Self>, keys: impl IntoIterator<Item = Key>) -> Underway {
         let in_flight = &mut self.lock().in_flight;
         let number = in_flight.next;
         in_flight.next += 1;
@@ -47,7 +47,7 @@ impl WaitingRoom {
 
 impl Underway {
     /// The write was answered, and may have brought something to `keys` too. Hands `token` to the clients that may have what it brought.
-    pub(in crate::session) fn arrive(self, keys: impl IntoIterator<Item = Key>, token: WakeToken) {
+    pub(crate) fn arrive(self, keys: impl IntoIterator<Item = Key>, token: WakeToken) {
         let mut lines = self.room.lock();
         let places = lines.in_flight.remove(self.number).into_iter().chain(keys);
         hand(token.into(), places.flat_map(|place| lines.firsts(&place)).cloned().collect());
