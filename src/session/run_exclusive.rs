@@ -31,8 +31,9 @@ use crate::upstream::give_way_after;
 impl Session {
     /// Runs `pending` and appends its reply, unless the client has turned replies off.
     ///
-    /// If the client has to wait in a blocking command, this returns [`Blocked`], which the session's task then handles.
-    pub(super) async fn alone(&mut self, mut pending: Pending) -> Option<Blocked> {
+    /// If the client has to wait in a blocking command, this returns [`Blocked`], which the session's task then handles. It is boxed,
+    /// because each poll of this future moves its result several times.
+    pub(super) async fn alone(&mut self, mut pending: Pending) -> Option<Box<Blocked>> {
         if self.replica_reads.is_some() {
             pending = Box::pin(self.choose_replica(pending)).await?;
         }
@@ -79,7 +80,7 @@ impl Session {
         blocked
     }
 
-    async fn carry_out(&mut self, pending: Pending) -> Option<Blocked> {
+    async fn carry_out(&mut self, pending: Pending) -> Option<Box<Blocked>> {
         if matches!(self.mode, Mode::Multi(_)) && !dispatch::acts_at_once(pending.spec.name) {
             match Box::pin(self.busy_with(&pending)).await {
                 Some(busy) => {
@@ -104,10 +105,12 @@ impl Session {
     }
 
     /// Everything except transactions is boxed. Otherwise each future would be as large as the largest of them.
-    pub(super) async fn carry_out_now(&mut self, pending: Pending) -> Option<Blocked> {
+    pub(super) async fn carry_out_now(&mut self, pending: Pending) -> Option<Box<Blocked>> {
         match pending.spec.handling {
-            Handling::Blocking => return Box::pin(self.block(pending)).await,
-            Handling::Keyed if command::may_wait(pending.spec, &pending.request) => return Box::pin(self.block(pending)).await,
+            Handling::Blocking => return Box::pin(self.block(pending)).await.map(Box::new),
+            Handling::Keyed if command::may_wait(pending.spec, &pending.request) => {
+                return Box::pin(self.block(pending)).await.map(Box::new);
+            }
             Handling::Transaction if pending.spec.name == "exec" => self.exec(&pending.request).await,
             Handling::Transaction => self.watch(pending).await,
             Handling::Local | Handling::PubSub | Handling::AnyShard => Box::pin(self.alone_local(pending)).await,

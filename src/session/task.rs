@@ -272,7 +272,7 @@ impl Downstream {
     /// Handles a client in a blocking command until it is answered. Returns false if the client is gone.
     ///
     /// A try is never dropped halfway, because the element that it fetches could get lost.
-    async fn wait_while_blocked(&mut self, session: &mut Session, mut blocked: Blocked) -> bool {
+    async fn wait_while_blocked(&mut self, session: &mut Session, mut blocked: Box<Blocked>) -> bool {
         // `blocked` keeps what the command needs from now on. Other clients must not wait for its weight until a key is written.
         session.claim.set(self.input.len() + session.held());
         session.client.profile.blocked = true;
