@@ -89,11 +89,11 @@ use crate::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 
 use forward::WriteRuns;
 use forward::replica_reads::ReplicaReads;
-use monitor::Watching;
+use monitor::Monitoring;
 use multi::Queue;
 use placement::SessionState;
 use pubsub::Subscriptions;
-use tracking::Tracked;
+use tracking::CacheTracking;
 use weight::Weight;
 use window::{Room, Window};
 
@@ -199,7 +199,7 @@ struct Session {
     /// Set if reads may go to replicas.
     replica_reads: Option<Box<ReplicaReads>>,
     /// Set while the client is in MONITOR.
-    monitoring: Option<Box<Watching>>,
+    monitoring: Option<Box<Monitoring>>,
     /// The worker that the client is to migrate to.
     leaving: Option<usize>,
     /// Set while commands of other clients wait for this one's SUBSCRIBE.
@@ -219,7 +219,7 @@ struct Session {
     weight: Weight,
     /// What WAIT has to know about the client's writes.
     writes: all_shards::Writes,
-    tracked: Tracked,
+    tracked: CacheTracking,
     /// The keys that EXEC depends on.
     watch: Option<Watch>,
     /// The memory for those keys.
@@ -281,7 +281,7 @@ fn begin(
     subscriptions.set_proto(client.proto());
     let seen = context.active_clients.turn();
     let session = Box::new(Session {
-        tracked: Tracked::new(Rc::clone(&context.tracker), client.id(), Rc::clone(subscriptions.listener()), &context.budget),
+        tracked: CacheTracking::new(Rc::clone(&context.tracker), client.id(), Rc::clone(subscriptions.listener()), &context.budget),
         subscriptions,
         replica_reads: (context.config.replicas.read_from != ReadFrom::Primary).then(|| ReplicaReads::new(has_past)),
         claim: Rc::new(Claim::new(Arc::clone(&context.budget), Arc::clone(client.shared()))),

@@ -85,7 +85,7 @@ impl Session {
         match (path, to.batcher, to.shared) {
             (None, ..) => Step::Stalled(routed.into()),
             (Some(Path::Batched), Some(batcher), _) => {
-                self.arm(&batcher, routed, if write { RequestClass::Armed } else { RequestClass::ArmedRead })
+                self.send_batched(&batcher, routed, if write { RequestClass::Batched } else { RequestClass::BatchedRead })
             }
             (Some(Path::Scripted), ..) => self.join_run(routed, in_flight.writes),
             (Some(Path::Native | Path::Batched), ..) => Step::Alone(routed.into()),
@@ -145,9 +145,9 @@ impl Session {
 
     /// The write batcher for a write to `place`, if it is ready.
     #[inline(always)]
-    pub(super) fn armed(&mut self, place: Place) -> Option<Rc<WriteBatcher>> {
+    pub(super) fn write_batcher(&mut self, place: Place) -> Option<Rc<WriteBatcher>> {
         let batcher = self.context.upstreams.with_primary(place.shard, |node| {
-            let batcher = |index| node.armed(place.db, self.client.proto(), index, gate::watch_and_look());
+            let batcher = |index| node.write_batcher(place.db, self.client.proto(), index, gate::watch_and_look());
             if self.window.has_writes() {
                 return batcher(self.conn_index);
             }
@@ -159,16 +159,16 @@ impl Session {
         batcher.filter(|batcher| batcher.is_ready())
     }
 
-    /// Gives a write, or a read after writes, to `armed`, which is the write batcher of its participant.
-    fn arm(&mut self, armed: &WriteBatcher, routed: Routed, class: RequestClass) -> Step {
+    /// Gives a write, or a read after writes, to `batcher`, which is the write batcher of its participant.
+    fn send_batched(&mut self, batcher: &WriteBatcher, routed: Routed, class: RequestClass) -> Step {
         let (ticket, sink): (_, Rc<dyn ReplySink>) = (self.window.next(), Rc::<Window>::clone(&self.window));
         let is_quick = self.context.slow_log.is_quick([&routed]);
-        armed.send_one(sink, ticket, routed.spec, &routed.request);
+        batcher.send_one(sink, ticket, routed.spec, &routed.request);
         self.window.push(Shape::Command(Path::Batched), routed.place, class, routed.request);
         if !is_quick {
             self.window.time(ticket, Instant::now());
         }
-        self.note_sent(armed.conn());
+        self.note_sent(batcher.conn());
         Step::Sent
     }
 
@@ -241,7 +241,7 @@ impl Towards<'_> {
 impl Connections for Towards<'_> {
     #[inline(always)]
     fn is_batcher_ready(&mut self) -> bool {
-        self.batcher = self.session.armed(self.place);
+        self.batcher = self.session.write_batcher(self.place);
         self.batcher.is_some()
     }
 

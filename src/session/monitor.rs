@@ -123,7 +123,7 @@ impl MonitorQueue {
 }
 
 /// A client's MONITOR. Dropping it ends that.
-pub(super) struct Watching {
+pub(super) struct Monitoring {
     monitors: Arc<Monitors>,
     post: Arc<MonitorQueue>,
     monitor_conns: Vec<MonitorConn>,
@@ -131,12 +131,12 @@ pub(super) struct Watching {
     version: u64,
 }
 
-impl Watching {
+impl Monitoring {
     fn new(context: &Context) -> Self {
         let post = context.monitors.join(context.config.limits.client_output_bytes_max);
-        let mut watching = Self { monitors: Arc::clone(&context.monitors), post, monitor_conns: Vec::new(), version: 0 };
-        watching.follow(context);
-        watching
+        let mut monitoring = Self { monitors: Arc::clone(&context.monitors), post, monitor_conns: Vec::new(), version: 0 };
+        monitoring.follow(context);
+        monitoring
     }
 
     /// Connects to the present primaries.
@@ -157,7 +157,7 @@ impl Watching {
     }
 }
 
-impl Drop for Watching {
+impl Drop for Monitoring {
     fn drop(&mut self) {
         self.monitors.leave(&self.post);
     }
@@ -170,19 +170,21 @@ impl Session {
             return;
         }
         let context = Rc::clone(&self.context);
-        let watching = self.monitoring.insert(Box::new(Watching::new(&context)));
+        let monitoring = self.monitoring.insert(Box::new(Monitoring::new(&context)));
         // If a shard cannot be reached, the commands that its scripts call are not shown.
-        let _ =
-            tokio::time::timeout(context.config.upstream.connect_timeout, join_all(watching.monitor_conns.iter().map(MonitorConn::ready)))
-                .await;
+        let _ = tokio::time::timeout(
+            context.config.upstream.connect_timeout,
+            join_all(monitoring.monitor_conns.iter().map(MonitorConn::ready)),
+        )
+        .await;
         self.client.profile.monitors = true;
         self.reply(|reply| reply.simple("OK"));
     }
 
     /// If the client monitors, shows it the waiting lines.
     pub(super) fn drain_monitor(&mut self, cx: &TaskContext<'_>) {
-        if let Some(watching) = &mut self.monitoring {
-            watching.show(&self.context, &self.window, cx);
+        if let Some(monitoring) = &mut self.monitoring {
+            monitoring.show(&self.context, &self.window, cx);
         }
     }
 

@@ -89,11 +89,11 @@ impl Session {
         let Mode::Multi(queue) = std::mem::replace(&mut self.mode, Mode::Plain) else { return false };
         let (proto, mut batcher) = (self.client.proto(), None);
         let is_ready = || {
-            batcher = self.armed(place);
+            batcher = self.write_batcher(place);
             batcher.is_some()
         };
         match (Path::choose(queue.singles(), Duty::Atomic, proto, InFlight::default(), &mut Batcher(is_ready)), batcher) {
-            (Some(Path::Batched), Some(batcher)) => self.exec_armed(place, &batcher, queue),
+            (Some(Path::Batched), Some(batcher)) => self.exec_batched(place, &batcher, queue),
             // A script can meet locks. In relaxed isolation on static shards, the requests after it would not wait for that.
             (Some(Path::Scripted), _) if self.context.is_strict() || place.slot.is_some() => self.exec_scripted(place, queue),
             _ => {
@@ -116,20 +116,21 @@ impl Session {
         self.send_run(place, &[ticket], &commands);
     }
 
-    fn exec_armed(&mut self, place: Place, armed: &WriteBatcher, queue: Box<Queue>) {
+    fn exec_batched(&mut self, place: Place, batcher: &WriteBatcher, queue: Box<Queue>) {
         let (commands, sink): (_, Rc<dyn ReplySink>) = (queue.elements.len() as u32, Rc::<Window>::clone(&self.window));
         let ticket = self.window.next();
         if queue.singles().all(|command| command::is_plain_set(command.spec, &command.request)) {
-            armed.send_sets(sink, ticket, commands, |out| queue.singles().for_each(|set| out.extend_from_slice(set.request.behind_name())));
+            batcher
+                .send_sets(sink, ticket, commands, |out| queue.singles().for_each(|set| out.extend_from_slice(set.request.behind_name())));
         } else {
-            armed.send(sink, ticket, commands, |out| queue.singles().for_each(|command| out.extend_from_slice(command.request.bytes())));
+            batcher.send(sink, ticket, commands, |out| queue.singles().for_each(|command| out.extend_from_slice(command.request.bytes())));
         }
         let is_quick = self.context.slow_log.is_quick(queue.singles());
-        self.window.push(Shape::Exec(commands), place, RequestClass::Armed, queue);
+        self.window.push(Shape::Exec(commands), place, RequestClass::Batched, queue);
         if !is_quick {
             self.window.time(ticket, Instant::now());
         }
-        self.note_sent(armed.conn());
+        self.note_sent(batcher.conn());
     }
 
     fn multi(&mut self) -> Step {

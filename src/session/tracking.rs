@@ -54,14 +54,14 @@ use crate::session::weight;
 use crate::txn::compute::shim::keys_of;
 
 /// A client's entry in the tracker. Dropping it removes the client.
-pub(super) struct Tracked {
+pub(super) struct CacheTracking {
     tracker: Rc<Tracker>,
     id: u64,
     /// The memory for the client's prefixes.
     kept: Kept,
 }
 
-impl Tracked {
+impl CacheTracking {
     /// An entry for client `id`, with tracking off.
     pub(super) fn new(tracker: Rc<Tracker>, id: u64, listener: Rc<Listener>, budget: &Arc<Budget>) -> Self {
         tracker.connect(id, listener);
@@ -80,7 +80,7 @@ impl Tracked {
     }
 }
 
-impl Drop for Tracked {
+impl Drop for CacheTracking {
     fn drop(&mut self) {
         self.tracker.disconnect(self.id);
     }

@@ -314,7 +314,7 @@ impl Window {
                 RequestClass::Read => exact.reads = true,
                 RequestClass::TrackedRead => exact.tracked = true,
                 RequestClass::Write | RequestClass::RunRead => exact.writes = true,
-                RequestClass::Armed | RequestClass::ArmedRead => exact.batched = true,
+                RequestClass::Batched | RequestClass::BatchedRead => exact.batched = true,
             }
         }
         Some(exact)

@@ -71,8 +71,8 @@ async fn read_watching(target: &Target, proto: Proto, batch: &Batch, wait: Durat
 }
 
 /// Sends the commands through the write batcher of a static shard. `None` if it is not ready, or did not carry them out.
-pub(super) async fn armed(target: &Target, proto: Proto, batch: &Batch) -> Option<Attempt<Vec<Bytes>>> {
-    let conn = target.armed(proto).filter(|conn| conn.is_ready())?;
+pub(super) async fn batched(target: &Target, proto: Proto, batch: &Batch) -> Option<Attempt<Vec<Bytes>>> {
+    let conn = target.write_batcher(proto).filter(|conn| conn.is_ready())?;
     let requests: Vec<Request> = batch.commands.iter().map(|command| command.request.clone()).collect();
     match call_armed(&conn, &requests).await {
         Ok(replies) => replies.map(Attempt::Done),

@@ -58,12 +58,12 @@ async fn batch_at(waits: &Waits, commands: &[Routed], proto: Proto, confirms: bo
     waits
         .persist(&batch, async |target| {
             let choose = |may_batch: bool| {
-                let mut batcher = Batcher(|| may_batch && target.armed(proto).is_some_and(|batcher| batcher.is_ready()));
+                let mut batcher = Batcher(|| may_batch && target.write_batcher(proto).is_some_and(|batcher| batcher.is_ready()));
                 Path::choose(commands.iter(), Duty::Atomic, proto, InFlight::default(), &mut batcher)
             };
             let done = |attempt: Attempt<_>| attempt.map(|replies| (replies, Some(Rc::clone(target.node()))));
             let path = match choose(true) {
-                Some(Path::Batched) if let Some(attempt) = one_phase::armed(&target, proto, &batch).await => return done(attempt),
+                Some(Path::Batched) if let Some(attempt) = one_phase::batched(&target, proto, &batch).await => return done(attempt),
                 Some(Path::Batched) => choose(false),
                 path => path,
             };

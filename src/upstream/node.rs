@@ -209,7 +209,7 @@ impl Node {
     ///
     /// There are several, because a batcher with a batch in flight sends the next one only after the reply.
     #[inline(always)]
-    pub fn armed(&self, db: u32, proto: Proto, index: ConnIndex, tail: &Bytes) -> Rc<WriteBatcher> {
+    pub fn write_batcher(&self, db: u32, proto: Proto, index: ConnIndex, tail: &Bytes) -> Rc<WriteBatcher> {
         if let Some((.., conn)) = self.armed.borrow().iter().find(|entry| entry.0 == db && entry.1 == proto && entry.2 == index) {
             return Rc::clone(conn);
         }

@@ -36,7 +36,7 @@ use self::late::Partial;
 use self::runs::Runs;
 pub use self::runs::{Coding, RunScript};
 pub use self::sink::ReplySink;
-use self::tracked::Tracked;
+use self::tracked::TrackedSlots;
 use self::trust::Trust;
 pub(super) use self::trust::{DOUBT, IDLE};
 use super::batch::Batch;
@@ -102,7 +102,7 @@ struct State {
     /// How often the connection was lost. State that lived in it (a watch) is gone when this has changed.
     losses: u64,
     gate: Gate,
-    tracked: Tracked,
+    tracked: TrackedSlots,
     /// The number of buffered requests, and whether they wait for more.
     gathered: usize,
     flush_delay: FlushDelay,
@@ -179,7 +179,7 @@ impl SharedConn {
                 cuts: VecDeque::new(),
                 losses: 0,
                 gate: Gate::default(),
-                tracked: Tracked::default(),
+                tracked: TrackedSlots::default(),
                 waker: None,
                 gathered: 0,
                 flush_delay: FlushDelay::new(),

@@ -15,9 +15,9 @@ pub(in crate::session) enum RequestClass {
     /// It changes nothing, and keeps its place in a run of writes.
     RunRead,
     /// A write on the write batcher, which always keeps its own order.
-    Armed,
+    Batched,
     /// It changes nothing, and keeps its place among the writes on the write batcher.
-    ArmedRead,
+    BatchedRead,
 }
 
 impl RequestClass {
@@ -28,7 +28,7 @@ impl RequestClass {
 
     /// Whether it may change something.
     pub(in crate::session) fn changes(self) -> bool {
-        matches!(self, Self::Write | Self::Armed)
+        matches!(self, Self::Write | Self::Batched)
     }
 
     /// The counter that it belongs to.
@@ -36,7 +36,7 @@ impl RequestClass {
         match self {
             Self::Read => 0,
             Self::Write | Self::RunRead => 1,
-            Self::Armed | Self::ArmedRead => 2,
+            Self::Batched | Self::BatchedRead => 2,
             Self::TrackedRead => 3,
         }
     }

@@ -118,7 +118,7 @@ impl Computations {
         let command = Routed { spec, request: request.clone(), place, keys, reach: Reach::Keys };
         let batch = self.shards.batch_of(place, std::iter::once(&command), &[], proto)?;
         self.waits
-            .persist(&batch, async |target| match one_phase::armed(&target, proto, &batch).await {
+            .persist(&batch, async |target| match one_phase::batched(&target, proto, &batch).await {
                 None => Attempt::Done(None),
                 // A read can be repeated.
                 Some(Attempt::Failed(ExecError::OutcomeUnknown)) if sort.destination().is_none() => Attempt::Done(None),

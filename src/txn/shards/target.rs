@@ -106,8 +106,8 @@ impl Target {
     }
 
     /// The connection that batches writes under a WATCH of the gate; none in a cluster.
-    pub(in crate::txn) fn armed(&self, proto: Proto) -> Option<Rc<WriteBatcher>> {
-        self.place.slot.is_none().then(|| self.node.armed(self.place.db, proto, ConnIndex::default(), gate::watch_and_look()))
+    pub(in crate::txn) fn write_batcher(&self, proto: Proto) -> Option<Rc<WriteBatcher>> {
+        self.place.slot.is_none().then(|| self.node.write_batcher(self.place.db, proto, ConnIndex::default(), gate::watch_and_look()))
     }
 
     /// The connection for records that are prepared without a script; none in a cluster, where every participant would need its own.

@@ -17,7 +17,7 @@ use crate::ways::Optimization;
 
 /// What lives as long as one socket does.
 #[derive(Default)]
-pub(super) struct Tracked {
+pub(super) struct TrackedSlots {
     pub(super) slots: FreeSlots,
     /// The node tracks nothing for this connection.
     is_refused: bool,
@@ -97,7 +97,7 @@ impl SharedConn {
     }
 }
 
-impl Tracked {
+impl TrackedSlots {
     /// The connection was lost, and with it what the node had agreed to.
     pub(super) fn forget(&mut self) {
         self.slots.invalidate(None);

@@ -14,7 +14,7 @@ use futures::future::{Either, select};
 use tokio::io::AsyncWrite;
 
 use super::input::Input;
-use super::{Due, FlushPolicy, Pending, SharedConn, State, Tracked};
+use super::{Due, FlushPolicy, Pending, SharedConn, State, TrackedSlots};
 use crate::topology::Pass;
 use crate::transport::ShardStream;
 use crate::upstream::contain::{CONNECTION, contained};
@@ -130,7 +130,7 @@ impl SharedConn {
         let mut state = self.state.borrow_mut();
         state.seen = (state.answered, None);
         (state.trust, state.idle, state.stalled, state.run) = (Trust::Fresh, None, false, run);
-        (state.tracked, state.partial) = (Tracked::default(), None);
+        (state.tracked, state.partial) = (TrackedSlots::default(), None);
     }
 }
 
