@@ -20,6 +20,7 @@ use crate::command::{self, KeyError};
 use crate::route::{self, Located, Place, RouteError, Routed};
 use crate::topology::SlotMap;
 use crate::txn::path::{Connections, Duty, Path};
+use crate::txn::policy::Policy;
 use crate::txn::{gate, runs};
 use crate::upstream::{ConnIndex, ReplySink, SharedConn, UpstreamError, WriteBatcher, needs_own_conn};
 use crate::ways::Optimization;
@@ -33,14 +34,6 @@ struct WriteRun {
     members: SmallVec<[u64; 4]>,
     commands: SmallVec<[Routed; 1]>,
 }
-
-/// So many writes are half a batch. Where they are queued, a new write had better use another connection. While fewer are queued, it joins
-/// them, which costs less.
-const CROWD: usize = 64;
-
-/// With so many writes in flight or fewer, a new write does not wait for them. Otherwise the few clients that write would all wait for each
-/// other.
-const FEW: usize = 8;
 
 /// A script must not keep the shard from other clients for long.
 const RUN_COMMANDS_MAX: usize = 256;
@@ -153,7 +146,7 @@ impl Session {
             }
             // With no write in flight, the session may change the connection: the new write cannot overtake an earlier one.
             let picked;
-            (self.conn_index, picked) = pick_conn(batcher);
+            (self.conn_index, picked) = pick_batcher(batcher);
             picked
         });
         batcher.filter(|batcher| batcher.is_ready())
@@ -255,7 +248,9 @@ impl Connections for Towards<'_> {
     fn is_slot_free(&mut self) -> Option<bool> {
         // The connection for tracked reads has database 0.
         let Place { shard, slot: Some(slot), db: 0 } = self.place else { return None };
-        let (conn, is_free) = self.session.context.upstreams.with_primary(shard, |node| node.tracked(slot, gate::of_slot))??;
+        let context = &self.session.context;
+        let pays = |in_flight| Policy::tracks_locks(in_flight, context.config.upstream.track_locks_from);
+        let (conn, is_free) = context.upstreams.with_primary(shard, |node| node.tracked(slot, gate::of_slot, pays))??;
         self.shared = Some(conn);
         Some(is_free)
     }
@@ -271,19 +266,12 @@ impl Connections for Towards<'_> {
     }
 }
 
-/// Which write batcher sends a write soonest. It is the first one, unless too many writes are queued there, or only a few are in flight on
-/// it.
-fn pick_conn(connection: impl Fn(ConnIndex) -> Rc<WriteBatcher>) -> (ConnIndex, Rc<WriteBatcher>) {
-    let first = connection(ConnIndex::default());
-    let waiting = |index: &ConnIndex| connection(*index).waiting();
-    let other = if first.waiting() >= CROWD {
-        ConnIndex::all().find(|index| waiting(index) < CROWD).or_else(|| ConnIndex::all().min_by_key(waiting))
-    } else if first.flying().is_some_and(|commands| commands <= FEW) {
-        ConnIndex::all().nth(1).filter(|second| connection(*second).flying().is_none())
-    } else {
-        None
-    };
-    other.map(|index| (index, connection(index))).filter(|(_, other)| other.is_ready()).unwrap_or((ConnIndex::default(), first))
+/// The write batcher that sends a write soonest, with its index.
+fn pick_batcher(batcher: impl Fn(ConnIndex) -> Rc<WriteBatcher>) -> (ConnIndex, Rc<WriteBatcher>) {
+    let first = batcher(ConnIndex::default());
+    let at = |index| if index == ConnIndex::default() { Rc::clone(&first) } else { batcher(index) };
+    let other = Policy::other_batcher(|index| at(index).waiting(), |index| at(index).flying());
+    other.map(|index| (index, at(index))).filter(|(_, other)| other.is_ready()).unwrap_or((ConnIndex::default(), first))
 }
 
 impl From<Routed> for Pending {

@@ -6,6 +6,7 @@ use foldhash::{HashMap, HashSet};
 use smallvec::SmallVec;
 
 use crate::route::Place;
+use crate::upstream::{ConnIndex, LARGE_FRAME_BYTES};
 use crate::ways::Optimization;
 
 /// Places without their slots, in order. The slots of a node count as one, because their steps travel together.
@@ -108,6 +109,49 @@ impl Policy {
     }
 }
 
+/// Plain commands.
+impl Policy {
+    /// Whether a node with so many requests `in_flight` is asked to report its locks. `from` is `upstream.track_locks_from`.
+    #[inline(always)]
+    pub(crate) fn tracks_locks(in_flight: usize, from: usize) -> bool {
+        Optimization::TrackedReads.is_taken((1..=in_flight + 1).contains(&from))
+    }
+
+    /// The write batcher that sends a write sooner than the first one, if any. The arguments tell how many writes are `waiting` at a batcher,
+    /// and how many are `flying` if it has a batch in flight.
+    #[inline(always)]
+    pub(crate) fn other_batcher(waiting: impl Fn(ConnIndex) -> usize, flying: impl Fn(ConnIndex) -> Option<usize>) -> Option<ConnIndex> {
+        let first = ConnIndex::default();
+        if waiting(first) >= WAITING_WRITES_MAX {
+            ConnIndex::all()
+                .find(|index| waiting(*index) < WAITING_WRITES_MAX)
+                .or_else(|| ConnIndex::all().min_by_key(|index| waiting(*index)))
+        } else if flying(first).is_some_and(|writes| writes <= SMALL_BATCH_MAX) {
+            ConnIndex::all().nth(1).filter(|second| flying(*second).is_none())
+        } else {
+            None
+        }
+    }
+
+    /// Below how many bytes the reads of a client overtake a reply of `ahead` bytes. `None` if its `recent` replies were larger.
+    pub(crate) fn overtakes_below(ahead: usize, recent: usize) -> Option<usize> {
+        let small = (ahead / OVERTAKING_RATIO_MIN).clamp(LARGE_FRAME_BYTES, OVERTAKING_BYTES_MAX);
+        Optimization::Overtaking.is_taken(recent < small).then_some(small)
+    }
+}
+
+/// With half a batch waiting at a batcher, a new write uses another one. Until then it joins that batch, which costs less.
+const WAITING_WRITES_MAX: usize = 64;
+
+/// A new write does not wait for so small a batch in flight. Otherwise the few clients that write would all wait for each other.
+const SMALL_BATCH_MAX: usize = 8;
+
+/// Reads that are so many times smaller than the reply before them add little to the shard's work.
+const OVERTAKING_RATIO_MIN: usize = 16;
+
+/// A connection carries this in about a millisecond.
+const OVERTAKING_BYTES_MAX: usize = 1024 * 1024;
+
 const LARGE_GROUP_MIN: usize = 4;
 
 /// A single abort may be chance, and an ordered attempt takes more round trips and has no last agent.
@@ -145,6 +189,41 @@ mod tests {
         }
         policy.note_contention(7);
         assert_eq!([7, 8].map(|latch| policy.orders_latch(latch)), [true, false]);
+    }
+
+    #[test]
+    fn a_node_reports_locks_from_the_configured_load_on_and_never_with_zero() {
+        for (in_flight, from, tracks) in [(62, 64, false), (63, 64, true), (0, 1, true), (1_000, 0, false)] {
+            assert_eq!(Policy::tracks_locks(in_flight, from), tracks, "{in_flight} of {from}");
+        }
+    }
+
+    #[test]
+    fn a_write_leaves_the_first_batcher_when_that_is_crowded_or_waits_for_a_small_batch() {
+        let at = |index| ConnIndex::all().position(|known| known == index).unwrap();
+        for (waiting, flying, other) in [
+            ([0; 4], [None; 4], None),
+            ([63, 0, 0, 0], [Some(9), None, None, None], None),
+            ([0; 4], [Some(8), None, None, None], Some(1)),
+            ([0; 4], [Some(8), Some(1), None, None], None),
+            ([64, 64, 63, 0], [Some(128); 4], Some(2)),
+            ([90, 80, 70, 64], [Some(128); 4], Some(3)),
+        ] {
+            assert_eq!(
+                Policy::other_batcher(|index| waiting[at(index)], |index| flying[at(index)]).map(at),
+                other,
+                "{waiting:?} {flying:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_much_smaller_reads_overtake() {
+        for (ahead_kib, recent_kib, below_kib) in
+            [(100, 0, Some(64)), (4_096, 0, Some(256)), (4_096, 256, None), (65_536, 256, Some(1_024))]
+        {
+            assert_eq!(Policy::overtakes_below(ahead_kib << 10, recent_kib << 10).map(|bytes| bytes >> 10), below_kib);
+        }
     }
 
     #[test]

@@ -1,15 +1,17 @@
 //! One server: its shared connections, its batchers and listeners, and its pool of leased connections.
 
-use std::cell::{Cell, OnceCell, RefCell};
+mod roles;
+
+use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use self::roles::{Role, SharedConns};
 use super::error::UpstreamError;
 use super::handshake::Handshake;
 use super::invalidation_conn::{InvalidationConn, InvalidationSink};
@@ -37,19 +39,12 @@ pub struct Node {
     handshake: Handshake,
     config: UpstreamConfig,
     counts: Arc<WorkerMetrics>,
-    shared: RefCell<SmallVec<[Shared; 2]>>,
-    /// See [`bypass`](Self::bypass).
-    bypasses: RefCell<Vec<Shared>>,
-    /// The connection on which the node reports its locks.
-    tracked: OnceCell<Rc<SharedConn>>,
-    armed: RefCell<SmallVec<[Armed; 2]>>,
-    step_batchers: RefCell<Vec<(u32, Rc<StepBatcher>)>>,
+    shared: SharedConns,
     #[expect(clippy::vec_box, reason = "a connection keeps its box when it is leased again")]
     idle: RefCell<Vec<Box<LeasedConn>>>,
     /// Where the leased connections are between two calls. Those that no longer exist are removed now and then.
     seats: RefCell<Vec<Weak<Seat>>>,
     subscriber: RefCell<Option<Rc<Subscriber>>>,
-    rounds: RefCell<Option<Rc<ReplicaWaitConn>>>,
     pulse: Rc<Pulse>,
     complaints: Rc<Seldom>,
     /// The shard has another server, or the topology no longer names this one.
@@ -61,12 +56,6 @@ pub struct Node {
     /// Limits how many connections to lease are made at once. A server that gets many at once greets none of them in time.
     dials: Semaphore,
 }
-
-/// A shared connection, with its database and protocol version.
-type Shared = (u32, Proto, Rc<SharedConn>);
-
-/// A write batcher, with its database, protocol version and index.
-type Armed = (u32, Proto, ConnIndex, Rc<WriteBatcher>);
 
 /// The index of a write batcher among those for one database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,15 +85,10 @@ impl Node {
             handshake,
             config,
             counts,
-            shared: RefCell::default(),
-            bypasses: RefCell::default(),
-            tracked: OnceCell::new(),
-            armed: RefCell::default(),
-            step_batchers: RefCell::default(),
+            shared: SharedConns::default(),
             idle: RefCell::default(),
             seats: RefCell::default(),
             subscriber: RefCell::default(),
-            rounds: RefCell::default(),
             pulse: Rc::default(),
             complaints: Rc::default(),
             closed: Cell::new(false),
@@ -155,54 +139,43 @@ impl Node {
     }
 
     /// The shared connection for database `db` and protocol `proto`.
-    #[inline]
+    #[inline(always)]
     pub fn shared(&self, db: u32, proto: Proto) -> Rc<SharedConn> {
-        if let Some((.., conn)) = self.shared.borrow().iter().find(|entry| entry.0 == db && entry.1 == proto) {
-            return Rc::clone(conn);
-        }
-        self.open_shared(db, proto)
-    }
-
-    #[cold]
-    fn open_shared(&self, db: u32, proto: Proto) -> Rc<SharedConn> {
-        let conn = SharedConn::open(self.link(db, proto), FlushPolicy::Coalesce);
-        self.shared.borrow_mut().push((db, proto, Rc::clone(&conn)));
-        conn
+        let known = self.shared.find(db, proto, |entry| matches!(entry.role, Role::Common).then_some(&entry.conn));
+        known.unwrap_or_else(|| self.open(db, proto, Role::Common))
     }
 
     /// A second shared connection, for small reads while large replies congest the first. `None` once the node is closed.
     pub fn bypass(&self, db: u32, proto: Proto) -> Option<Rc<SharedConn>> {
-        let mut bypasses = self.bypasses.borrow_mut();
-        let known = bypasses.iter().find(|entry| entry.0 == db && entry.1 == proto).map(|(.., conn)| Rc::clone(conn));
-        if known.is_some() || self.closed.get() {
-            return known;
-        }
-        let mut link = self.link(db, proto);
-        link.handshake.preload = Rc::new([]);
-        let conn = SharedConn::open(link, FlushPolicy::Coalesce);
-        bypasses.push((db, proto, Rc::clone(&conn)));
-        Some(conn)
+        let known = self.shared.find(db, proto, |entry| matches!(entry.role, Role::Bypass).then_some(&entry.conn));
+        known.or_else(|| (!self.closed.get()).then(|| self.open(db, proto, Role::Bypass)))
     }
 
     /// The connection on which the node reports its locks, if it does, and whether a read of `slot` will probably need no lock check
-    /// there. If it will need one, a busy node is asked to track the slot's `gate`, for later reads.
-    #[inline]
-    pub fn tracked(&self, slot: Slot, gate: fn(Slot) -> Bytes) -> Option<(Rc<SharedConn>, bool)> {
-        let tracked = self.tracked.get();
-        if let Some(conn) = tracked.filter(|conn| conn.is_free(slot)) {
-            return Some((Rc::clone(conn), true));
+    /// there. If it will need one, the node is asked to track the slot's `gate` for later reads, if that `pays` with so many requests in
+    /// flight.
+    #[inline(always)]
+    pub fn tracked(&self, slot: Slot, gate: fn(Slot) -> Bytes, pays: impl FnOnce(usize) -> bool) -> Option<(Rc<SharedConn>, bool)> {
+        let (tracked, in_flight) = self.shared.reading();
+        let is_free = tracked.as_ref().is_some_and(|conn| conn.is_free(slot));
+        if !is_free && pays(in_flight) && !self.closed.get() {
+            tracked.clone().unwrap_or_else(|| self.open(0, Proto::Resp3, Role::Tracked)).track(slot, gate);
         }
-        let in_flight: usize = self.shared.borrow().iter().map(|(.., conn)| conn).chain(tracked).map(|conn| conn.in_flight()).sum();
-        if (1..=in_flight + 1).contains(&self.config.track_locks_from) {
-            self.tracked.get_or_init(|| self.open_tracked()).track(slot, gate);
-        }
-        tracked.filter(|conn| conn.is_tracking()).map(|conn| (Rc::clone(conn), false))
+        tracked.filter(|conn| is_free || conn.is_tracking()).map(|conn| (conn, is_free))
     }
 
-    fn open_tracked(&self) -> Rc<SharedConn> {
-        let mut link = self.link(0, Proto::Resp3);
-        link.handshake.preload = Rc::new([SharedConn::tracking_on()]);
-        SharedConn::open(link, FlushPolicy::Coalesce)
+    /// Opens a connection on which all sessions send.
+    #[cold]
+    fn open(&self, db: u32, proto: Proto, role: Role) -> Rc<SharedConn> {
+        let mut link = self.link(db, proto);
+        match role {
+            Role::Bypass => link.handshake.preload = Rc::new([]),
+            Role::Tracked => link.handshake.preload = Rc::new([SharedConn::tracking_on()]),
+            Role::Common | Role::Writes(..) | Role::Steps(_) | Role::Rounds(_) => {}
+        }
+        let conn = SharedConn::open(link, FlushPolicy::Coalesce);
+        self.shared.add(db, proto, role, &conn);
+        conn
     }
 
     /// The write batcher `index` for database `db`. `tail` sets the watch on the gate and checks it.
@@ -210,28 +183,28 @@ impl Node {
     /// There are several, because a batcher with a batch in flight sends the next one only after the reply.
     #[inline(always)]
     pub fn write_batcher(&self, db: u32, proto: Proto, index: ConnIndex, tail: &Bytes) -> Rc<WriteBatcher> {
-        if let Some((.., conn)) = self.armed.borrow().iter().find(|entry| entry.0 == db && entry.1 == proto && entry.2 == index) {
-            return Rc::clone(conn);
-        }
-        self.open_armed(db, proto, index, tail)
+        let known = self.shared.find(db, proto, |entry| match &entry.role {
+            Role::Writes(at, batcher) if *at == index => Some(batcher),
+            _ => None,
+        });
+        known.unwrap_or_else(|| self.open_write_batcher(db, proto, index, tail))
     }
 
     #[cold]
-    fn open_armed(&self, db: u32, proto: Proto, index: ConnIndex, tail: &Bytes) -> Rc<WriteBatcher> {
-        let conn = WriteBatcher::open(self.link(db, proto), tail.clone());
-        self.armed.borrow_mut().push((db, proto, index, Rc::clone(&conn)));
-        conn
+    fn open_write_batcher(&self, db: u32, proto: Proto, index: ConnIndex, tail: &Bytes) -> Rc<WriteBatcher> {
+        let batcher = WriteBatcher::open(self.link(db, proto), tail.clone());
+        self.shared.add(db, proto, Role::Writes(index, Rc::clone(&batcher)), batcher.conn());
+        batcher
     }
 
     /// The step batcher for database `db`.
     pub fn step_batcher(&self, db: u32, names: &Names) -> Rc<StepBatcher> {
-        let mut step_batchers = self.step_batchers.borrow_mut();
-        if let Some((_, step_batcher)) = step_batchers.iter().find(|entry| entry.0 == db) {
-            return Rc::clone(step_batcher);
-        }
-        let step_batcher = StepBatcher::open(self.link(db, Proto::Resp2), names.clone());
-        step_batchers.push((db, Rc::clone(&step_batcher)));
-        step_batcher
+        let known = self.shared.find(db, Proto::Resp2, |entry| if let Role::Steps(batcher) = &entry.role { Some(batcher) } else { None });
+        known.unwrap_or_else(|| {
+            let batcher = StepBatcher::open(self.link(db, Proto::Resp2), names.clone());
+            self.shared.add(db, Proto::Resp2, Role::Steps(Rc::clone(&batcher)), batcher.conn().conn());
+            batcher
+        })
     }
 
     /// The connection that subscribes to the node's channels. It passes messages to the `sink` of the first call.
@@ -259,15 +232,16 @@ impl Node {
 
     /// The connection for shared calls in database 0, one call at a time. All calls fail once the node is closed.
     pub fn rounds(&self) -> Rc<ReplicaWaitConn> {
-        let mut rounds = self.rounds.borrow_mut();
-        let rounds = rounds.get_or_insert_with(|| {
+        let known = self.shared.find(0, Proto::Resp2, |entry| if let Role::Rounds(rounds) = &entry.role { Some(rounds) } else { None });
+        known.unwrap_or_else(|| {
             let conn = SharedConn::open(self.link(0, Proto::Resp2), FlushPolicy::Immediate);
             if self.closed.get() {
                 conn.close();
             }
-            ReplicaWaitConn::new(conn)
-        });
-        Rc::clone(rounds)
+            let rounds = ReplicaWaitConn::new(Rc::clone(&conn));
+            self.shared.add(0, Proto::Resp2, Role::Rounds(Rc::clone(&rounds)), &conn);
+            rounds
+        })
     }
 
     /// Leases a connection to the caller: one from the pool, or a new one while fewer than `leased_connections_max` are leased.
@@ -377,12 +351,8 @@ impl Node {
     /// Must be called regularly.
     pub fn check_timeouts(&self, now: Instant) {
         let is_lost = |since| self.is_lost(since, now);
-        self.shared.borrow().iter().chain(&*self.bypasses.borrow()).for_each(|(.., conn)| conn.check_timeouts(now, is_lost));
-        self.tracked.get().inspect(|conn| conn.check_timeouts(now, is_lost));
-        self.armed.borrow().iter().for_each(|(.., armed)| armed.conn().check_timeouts(now, is_lost));
-        self.step_batchers.borrow().iter().for_each(|(_, step_batcher)| step_batcher.conn().conn().check_timeouts(now, is_lost));
+        self.shared.all().iter().for_each(|conn| conn.check_timeouts(now, is_lost));
         self.subscriber.borrow().iter().for_each(|subscriber| subscriber.check_timeouts(now, is_lost));
-        self.rounds.borrow().iter().for_each(|rounds| rounds.conn().check_timeouts(now, is_lost));
     }
 
     /// Whether this is a cluster's node that could not be connected to since the last call. A static shard tells its tenure instead.
@@ -399,21 +369,7 @@ impl Node {
     /// if that takes no longer than `LAST_REPLIES`.
     pub fn close(&self) {
         self.closed.set(true);
-        let mut last: Vec<Rc<SharedConn>> = self.shared.borrow_mut().drain(..).chain(self.bypasses.take()).map(|(.., conn)| conn).collect();
-        last.extend(self.tracked.get().cloned());
-        last.iter().for_each(|conn| conn.close());
-        for batcher in self.armed.borrow_mut().drain(..).map(|(.., conn)| conn) {
-            batcher.close();
-            last.push(Rc::clone(batcher.conn()));
-        }
-        for (_, step_batcher) in self.step_batchers.borrow_mut().drain(..) {
-            step_batcher.conn().close();
-            last.push(Rc::clone(step_batcher.conn().conn()));
-        }
-        for rounds in self.rounds.borrow().iter() {
-            rounds.close();
-            last.push(Rc::clone(rounds.conn()));
-        }
+        let last = self.shared.close();
         self.subscriber.take().iter().for_each(|subscriber| subscriber.close());
         self.idle.borrow_mut().clear();
         if self.is_left() {

@@ -63,12 +63,4 @@ impl ReplicaWaitConn {
         self.last.replace(Some(round.clone()));
         round
     }
-
-    pub(super) fn conn(&self) -> &Rc<SharedConn> {
-        &self.conn
-    }
-
-    pub(super) fn close(&self) {
-        self.conn.close();
-    }
 }

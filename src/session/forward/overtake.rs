@@ -18,17 +18,13 @@ use crate::resp::{Request, Value};
 use crate::route::{self, Place, Route, Routed};
 use crate::session::Session;
 use crate::txn::path::{Batcher, InFlight, Path, Verdict};
-use crate::upstream::{LARGE_FRAME_BYTES, SharedConn, call_written};
-use crate::ways::Optimization;
+use crate::txn::policy::Policy;
+use crate::upstream::{SharedConn, call_written};
 
 impl Session {
     /// Answers the reads in flight by way of the bypass connections, if it can. Otherwise they go on waiting.
     pub(in crate::session) async fn overtake(&self) {
-        let small = (self.window.held_up_by() / SMALLER).clamp(LARGE_FRAME_BYTES, SMALL_BYTES_MAX);
-        // It does not pay if the client's last replies were large themselves.
-        if !Optimization::Overtaking.is_taken(self.window.expected() < small) {
-            return;
-        }
+        let Some(small) = Policy::overtakes_below(self.window.held_up_by(), self.window.expected()) else { return };
         let is_needless = || {
             poll_fn(|cx| {
                 self.register(cx);
@@ -101,12 +97,6 @@ impl Session {
         self.context.upstreams.primary(read.place.shard)?.bypass(read.place.db, self.client.proto())
     }
 }
-
-/// Reads that are so many times smaller than the reply before them add little to the shard's work.
-const SMALLER: usize = 16;
-
-/// A connection carries this in about a millisecond.
-const SMALL_BYTES_MAX: usize = 1024 * 1024;
 
 /// Asking for the size of more keys would take longer than waiting.
 const KEYS_MAX: usize = 1024;

@@ -13,7 +13,6 @@ use crate::metrics::Counter;
 use crate::resp::{EXEC, MULTI, Proto, Request, Value};
 use crate::slot::Slot;
 use crate::upstream::{FreeSlots, UpstreamError};
-use crate::ways::Optimization;
 
 /// What lives as long as one socket does.
 #[derive(Default)]
@@ -105,7 +104,7 @@ impl TrackedSlots {
     }
 
     fn ask(&mut self, slot: Slot) -> Option<bool> {
-        if self.is_refused || !Optimization::TrackedReads.is_allowed() { None } else { self.slots.ask(slot) }
+        if self.is_refused { None } else { self.slots.ask(slot) }
     }
 
     /// Must be called regularly.
