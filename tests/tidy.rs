@@ -85,6 +85,8 @@ const PURE: &[&str] = &[
     "src/route.rs",
     "src/route/",
     "src/upstream/free_slots.rs",
+    "src/txn/plan.rs",
+    "src/txn/policy.rs",
     "src/txn/state.rs",
     "src/txn/state/",
     "tests/swarm/histories/checker.rs",
@@ -97,8 +99,35 @@ const PURE: &[&str] = &[
     "src/txn/protocol/",
 ];
 
-/// A folder that imports nothing else from its own module, so that it can be read by itself.
-const ALONE: (&str, &str) = ("src/txn/protocol", "crate::txn::");
+/// The modules of `txn`, lowest first. Each may import only those before it.
+const TXN_LAYERS: &[&str] = &[
+    "protocol",
+    "state",
+    "policy",
+    "plan",
+    "outcome",
+    "failpoint",
+    "shards",
+    "one_phase",
+    "watching",
+    "step",
+    "recovery",
+    "wait",
+    "single",
+    "coordinator",
+    "group",
+    "watch",
+    "hold",
+    "snapshot",
+    "exec",
+    "compute",
+    "keyspace",
+    "engine",
+    "model",
+];
+
+/// The only file with methods of the engine. Otherwise modules could call each other through it, in a circle.
+const ENGINE: &str = "src/txn/engine.rs";
 
 /// How connections are opened, and where: to shards only by `transport`, in tests, and to the servers that `weft dev` has started itself.
 const CONNECTS: &[&str] = &["TcpStream::connect", "TcpSocket::", "Client::open"];
@@ -143,12 +172,11 @@ fn check(path: &str, text: &str) -> Vec<String> {
         {
             flaw(number, "a connection that TLS does not protect", "open it with `transport::dial`");
         }
-        if path.starts_with(ALONE.0) && line.contains(ALONE.1) {
-            flaw(
-                number,
-                &format!("`{}` imports something else of its module", ALONE.0),
-                "take the value as an argument, or move what is needed here",
-            );
+        if let Some(inner) = path.strip_prefix("src/txn/") {
+            check_layers(inner, line, |problem, remedy| flaw(number, problem, remedy));
+        }
+        if line.starts_with("impl") && contains_word(line, "Engine") && path.starts_with("src/") && path != ENGINE {
+            flaw(number, "methods of `Engine` outside its file", "give them to the part that owns the state");
         }
         if let Some(module) = module_of(path) {
             check_imports(module, line, |problem, remedy| flaw(number, problem, remedy));
@@ -177,6 +205,24 @@ fn check_imports(module: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
                 &format!("`{module}` is not in the import table"),
                 "add it to MAY_IMPORT in tests/tidy.rs, at its layer, with what it may import",
             ),
+        }
+    }
+}
+
+/// Reports a line of `src/txn/<inner>` that uses a higher layer of `txn`, or hides which one it uses.
+fn check_layers(inner: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
+    let layer = |name: &str| TXN_LAYERS.iter().position(|layer| *layer == name);
+    let own = identifier(inner);
+    if layer(own).is_none() {
+        return flaw(&format!("`{own}` is in no layer of `txn`"), "add it to TXN_LAYERS in tests/tidy.rs");
+    }
+    if !inner.contains('/') && line.contains("super::") && !line.contains("super::*") {
+        flaw("a path through `txn` itself", "write it from the top, as `crate::txn::…`");
+    }
+    for rest in line.split("crate::txn::").skip(1) {
+        let names = rest.strip_prefix('{').map_or(rest.split(',').take(1), |names| names.split(',').take(usize::MAX));
+        for used in names.map(|name| identifier(name.trim_start())).filter(|used| layer(used).is_none_or(|used| Some(used) > layer(own))) {
+            flaw(&format!("`{own}` may not use `txn::{used}`"), "name a lower module, or hand the value down as an argument");
         }
     }
 }
@@ -250,15 +296,19 @@ fn every_rule_can_be_broken() {
     let long = format!("//! Long.\n{}", "\n".repeat(LINES_MAX));
     let broken = [
         ("src/slot.rs", "use std::fmt;\n", "no `//!` header"),
-        ("src/txn/utils.rs", "//! Things.\n", "the name says nothing"),
+        ("src/route/utils.rs", "//! Things.\n", "the name says nothing"),
         ("tests/long.rs", &long, "more than 800 lines"),
         ("src/route/plan.rs", "//! Plans.\nuse std::time::Instant;\n", "`Instant` in a pure file"),
         ("src/route/plan.rs", "//! Plans.\nuse crate::upstream::Pool;\n", "`route` may not import `upstream`"),
         ("src/extra.rs", "//! New.\nuse crate::resp::Request;\n", "`extra` is not in the import table"),
         ("src/txn/state.rs", "//! States.\nuse crate::{resp, slot};\n", "a grouped import"),
-        ("src/txn/hold.rs", "//! Locks.\nuse super::super::session;\n", "a path that climbs"),
+        ("src/txn/hold/bundles.rs", "//! Locks.\nuse super::super::session;\n", "a path that climbs"),
         ("src/topology/ask.rs", "//! Asks.\nlet stream = TcpStream::connect(address);\n", "a connection that TLS does not protect"),
-        ("src/txn/protocol/lock.rs", "//! Locks.\nuse crate::txn::engine::Engine;\n", "imports something else of its module"),
+        ("src/txn/protocol/lock.rs", "//! Locks.\nuse crate::txn::engine::Engine;\n", "`protocol` may not use `txn::engine`"),
+        ("src/txn/wait.rs", "//! Waits.\nuse crate::txn::{step, group};\n", "`wait` may not use `txn::group`"),
+        ("src/txn/wait.rs", "//! Waits.\nuse super::group;\n", "a path through `txn` itself"),
+        ("src/txn/turbo.rs", "//! New.\nmod boost;\n", "in no layer"),
+        ("src/txn/hold.rs", "//! Locks.\nimpl Engine {\n", "methods of `Engine`"),
     ];
     for (path, text, problem) in broken {
         let flaws = check(path, text);
