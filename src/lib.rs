@@ -85,7 +85,8 @@
 //! | what happens when a proxy dies? | `txn/recovery/resolve.rs`, `txn/recovery/sweeper.rs`, `txn/state/resolver.rs` |
 //! | what do operators see? | `txn/recovery/overview.rs`, `session/operator.rs`, `server/admin/console.rs` |
 //! | why does FLUSHDB never delete only part of a transaction? | `txn/keyspace/flush.rs` |
-//! | why does an idle WATCH need no connection? | `txn/watch/parking.rs` |
+//! | in which way does a participant prepare and commit? | `txn/plan.rs`; what load decides, `txn/policy.rs` |
+//! | what if idle watches use up the connections? | `txn/watch/parking.rs` |
 //! | when does a read in a cluster need no lock check? | `upstream/free_slots.rs`, `upstream/shared/tracked.rs` |
 //! | what wakes a blocked client? | `session/blocking/wake.rs`; after writes of other proxies, `session/blocking/alarm.rs` |
 //! | how do writes reach a cluster's node? | `txn/protocol/runs.rs`; while their slot moves, `txn/one_phase/migrating.rs` |

@@ -19,8 +19,7 @@ use crate::txn::plan::{Commit, Facts, Footing, Plan, Prepare};
 use crate::txn::policy::Policy;
 use crate::txn::protocol::LockMode;
 use crate::txn::protocol::commit::Left;
-use crate::txn::protocol::watch::Conditional;
-use crate::txn::protocol::watch::Fate;
+use crate::txn::protocol::watch::{Conditional, Fate};
 use crate::txn::protocol::{
     Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare,
     reapply, record, scriptless, unlock,

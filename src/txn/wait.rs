@@ -33,8 +33,7 @@ use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Batch, Locked, Script, TxnId, guarded, part};
 use crate::txn::recovery::Recovery;
 use crate::txn::shards::Shards;
-use crate::txn::shards::target::Redirect;
-use crate::txn::shards::target::{Attempt, Target};
+use crate::txn::shards::target::{Attempt, Redirect, Target};
 use crate::txn::wait::latch::LatchGuard;
 use crate::txn::wait::lock_time::LockWait;
 

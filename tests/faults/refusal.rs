@@ -302,3 +302,23 @@ fn a_slot_that_moves_key_by_key_holds_a_commit_back_until_it_has_moved() {
     reader.must_bulk(&format!("GET {}", keys[1]), "1");
     eventually(PATIENCE, "no lock is left", || shards.internal_keys().iter().all(|(_, name)| kind(name) == 't'));
 }
+
+#[test]
+fn a_denial_that_arrives_after_a_lock_elsewhere_is_no_lost_watch() {
+    let wire = super::wire::Wire::start(Mode::Static);
+    let (mut client, mut direct) = (wire.weft.client(), wire.shards.servers()[0].client());
+    wire.shards.servers()[1].client().must_ok("ACL SETUSER default -incr");
+    direct.must_ok(&["SET", &format!("__weft:x:{}", wire.keys[0]), "1-1-1-1 9999999999999"]);
+    direct.must_int("SADD __weft:g 1-1-1-1", 1);
+    client.must_ok(&["WATCH", &wire.keys[1]]);
+    wire.proxy.set(Way::Replies, "NOPERM", Fault::Hold);
+    send_transaction(&mut client, increments(&wire.keys));
+    let mut observer = wire.weft.client();
+    eventually(PATIENCE, "the lock has aborted the attempt", || {
+        observer.call("INFO weft").text().unwrap().contains("txn_two_phase_aborted:1")
+    });
+    wire.proxy.must_spring();
+    wire.proxy.release();
+    let reply = client.receive();
+    assert!(matches!(&reply, Reply::Error(text) if text.starts_with("EXECABORT") && text.contains("NOPERM")), "{reply:?}");
+}

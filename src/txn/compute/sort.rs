@@ -16,8 +16,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::Computations;
-use super::{integer, room};
+use super::{Computations, integer, room};
 use crate::command::{self, Arranged, CommandSpec, Keys, Known, Lookup, Sort};
 use crate::metrics::Counter;
 use crate::resp::{Proto, ReplyWriter, Request, Value, error_reply};
@@ -25,11 +24,9 @@ use crate::route::{self, Place, Reach, Route, RouteError, Routed};
 use crate::slot::Slot;
 use crate::topology::Mode;
 use crate::txn::hold::Hold;
-use crate::txn::one_phase;
-use crate::txn::outcome::ExecError;
-use crate::txn::outcome::Executed;
+use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::shards::target::Attempt;
-use crate::txn::single;
+use crate::txn::{one_phase, single};
 use crate::upstream::{give_way_after, reply_room};
 
 /// The result of one round.

@@ -12,9 +12,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::Computations;
 use super::sort::{Reads, array};
-use super::{CrossShardCommand, Search, room};
+use super::{Computations, CrossShardCommand, Search, room};
 use crate::command::{self, KeyError, Keys, Lookup, Sort};
 use crate::resp::Proto;
 use crate::txn::outcome::ExecError;

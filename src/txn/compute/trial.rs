@@ -20,11 +20,10 @@ use bytes::Bytes;
 use futures::future::join_all;
 use memchr::memmem;
 
-use super::Computations;
 use super::home::{Image, RESTORE};
 use super::shim::{Setting, Token};
 use super::written::Change;
-use super::{Round, payload};
+use super::{Computations, Round, payload};
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::Site;
 use crate::txn::outcome::ExecError;

@@ -13,16 +13,15 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use crate::resp::Proto;
+use crate::txn::coordinator;
 use crate::txn::coordinator::early_ack::PendingAcks;
-use crate::txn::coordinator::{self};
-use crate::txn::outcome::ExecError;
-use crate::txn::outcome::Executed;
+use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::part::Parts;
+use crate::txn::protocol::path::Redirect;
 use crate::txn::protocol::renewal::Renewal;
-use crate::txn::protocol::watch::Fate;
+use crate::txn::protocol::watch::{Conditional, Fate};
 use crate::txn::protocol::{Terms, TxnId};
-use crate::txn::step::ParticipantDriver;
-use crate::txn::step::Role;
+use crate::txn::step::{ParticipantDriver, Role};
 use crate::txn::wait::Waits;
 use crate::txn::watch::Watch;
 use crate::txn::watching::Watching;
@@ -69,7 +68,7 @@ pub(super) async fn exec(
         }
     }
     // Rare: boxed, so that not every EXEC reserves room for it.
-    Ok(Box::pin(renew_all(waits, watch, &terms, renewals, deadline)).await)
+    Box::pin(renew_all(waits, watch, &terms, renewals, deadline)).await
 }
 
 /// Returns the connections to `watch` when they watch their keys again; otherwise the result of EXEC.
@@ -79,24 +78,25 @@ async fn renew_all(
     terms: &Terms,
     renewals: Vec<oneshot::Receiver<Renewed>>,
     deadline: Instant,
-) -> Option<Executed> {
+) -> Result<Option<Executed>, ExecError> {
     let renewed = renewals.into_iter().map(async |renewal| match timeout_at(deadline, renewal).await {
-        Ok(Ok(Ok(renewal))) => renewed(waits, terms, renewal).await,
-        Ok(Ok(Err(fate))) => Err(fate),
-        _ => Err(Fate::Lost),
+        Ok(Ok(Ok(renewal))) => Ok(renewed(waits, terms, renewal).await),
+        Ok(Ok(Err(Conditional::Changed))) => Ok(Err(Fate::Changed)),
+        Ok(Ok(Err(Conditional::Refused(error)))) if Redirect::parse(&error).is_none() => Err(ExecError::Refused(error)),
+        _ => Ok(Err(Fate::Lost)),
     });
     let mut failed = Vec::new();
     for renewed in join_all(renewed).await {
-        match renewed {
+        match renewed? {
             Ok(watching) => watch.connections.push(watching),
             Err(fate) => failed.push(fate),
         }
     }
-    match () {
+    Ok(match () {
         () if failed.is_empty() => None,
         () if failed.contains(&Fate::Changed) => Some(Executed::WatchBroken),
         () => Some(waits.shards.watch_lost()),
-    }
+    })
 }
 
 /// Gives back what refusing participants share, although the watch is over: a key had changed at another participant, for example.

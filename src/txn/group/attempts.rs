@@ -6,13 +6,11 @@ use super::Groups;
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::txn::coordinator::{self, BRIEFLY};
-use crate::txn::outcome::ExecError;
-use crate::txn::outcome::Executed;
+use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::policy::Databases;
 use crate::txn::protocol::part::Parts;
 use crate::txn::state::Order;
-use crate::txn::step::Role;
-use crate::txn::step::{ParticipantDriver, last_agent};
+use crate::txn::step::{ParticipantDriver, Role, last_agent};
 use crate::txn::wait::Admission;
 use crate::txn::wait::latch::Want;
 

@@ -1,4 +1,4 @@
-//! Takes and releases the keys of many slots of a node in one request, as [`drive::bundle`](crate::txn::step::bundle) does other steps.
+//! Takes and releases the keys of many slots of a node in one request, as [`step::bundle`](crate::txn::step::bundle) does other steps.
 
 use std::collections::BTreeMap;
 

@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::batch;
 use super::internal_keys::{EXCLUSIVE, SHARED, write};
-use super::memory;
 use super::script::SCRIPT_ARGS_MAX;
-use super::{Batch, Command, KeyLock, Kind, LockMode, Locked, Participant, Refusal, Script, Terms, TxnId, answer, internal_keys};
+use super::{
+    Batch, Command, KeyLock, Kind, LockMode, Locked, Participant, Refusal, Script, Terms, TxnId, answer, batch, internal_keys, memory,
+};
 use crate::resp::{Pieces, Proto, Request, elements};
 
 /// A participant's answer to a guarded batch.

@@ -4,9 +4,8 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::answer::{self, Said};
-use super::memory;
 use super::script::Locks;
-use super::{Batch, KeyLock, Locked, Refusal, Refused, Script, State, Terms, TxnId, denial, record};
+use super::{Batch, KeyLock, Locked, Refusal, Refused, Script, State, Terms, TxnId, denial, memory, record};
 use crate::resp::{FrameWriter, Pieces};
 
 /// A participant's answer to prepare.

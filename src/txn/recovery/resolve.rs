@@ -15,8 +15,7 @@ use crate::metrics::Counter;
 use crate::txn::protocol::{KeyLock, Participant, TxnId};
 use crate::txn::shards::Shards;
 use crate::txn::state::{Action, Resolver, Verdict};
-use crate::txn::step::STEPS_AT_ONCE;
-use crate::txn::step::{ParticipantDriver, foreign_terms};
+use crate::txn::step::{ParticipantDriver, STEPS_AT_ONCE, foreign_terms};
 
 impl Recovery {
     /// Resolves `tid`, which was found at `home` by its record, or by its lock on one of the keys `met`. Returns when the transaction blocks

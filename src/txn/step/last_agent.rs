@@ -17,8 +17,7 @@
 
 use std::rc::Rc;
 
-use super::Role;
-use super::{ParticipantDriver, unreachable};
+use super::{ParticipantDriver, Role, unreachable};
 use crate::metrics::Counter;
 use crate::route::Site;
 use crate::txn::plan::Facts;

@@ -2,7 +2,7 @@
 //!
 //! Most of what a transaction costs a shard is the call of a script, and the creation and deletion of a record. While few transactions run,
 //! waiting gains nothing. With many clients, the transactions that arrive while all permits are taken become one transaction when the next
-//! permit is free ([`group_commit`](crate::txn::group)). So the work for each falls as the load grows. This is the group commit of
+//! permit is free ([`group`](crate::txn::group)). So the work for each falls as the load grows. This is the group commit of
 //! databases, for two phases (DeWitt et al., *Implementation Techniques for Main Memory Database Systems*, SIGMOD 1984).
 //!
 //! A large group takes all permits that are free: a second group beside it would be half as large, and each would cost the shards as much.

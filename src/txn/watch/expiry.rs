@@ -17,13 +17,11 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
-use super::Watch;
-use super::Watches;
+use super::{Watch, Watches};
 use crate::command::{self, Access, KeyRef, Keys};
 use crate::resp::{Proto, Request, Value, head_len, write_head};
 use crate::route::{Place, Routed};
-use crate::txn::outcome::ExecError;
-use crate::txn::outcome::Executed;
+use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::{Script, part};
 use crate::txn::shards::target::Redirect;
 

@@ -14,9 +14,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local};
 
-use super::Watches;
 use super::lot::{Parked, Parking};
-use super::{Fate, Watch, Watching, each};
+use super::{Fate, Watch, Watches, Watching, each};
 use crate::metrics::Counter;
 use crate::resp::Request;
 use crate::topology::Mode;

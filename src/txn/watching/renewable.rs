@@ -21,8 +21,8 @@ pub(in crate::txn) struct Renewable {
     tell: RefCell<Option<oneshot::Sender<Renewed>>>,
 }
 
-/// The result of a consumed watch. It is an error if nothing can renew the watch.
-pub(in crate::txn) type Renewed = Result<Consumed, Fate>;
+/// The result of a consumed watch. If nothing can renew the watch, the error is what has ended it.
+pub(in crate::txn) type Renewed = Result<Consumed, Conditional>;
 
 /// A watch after prepare has consumed it.
 pub(in crate::txn) struct Consumed {
@@ -53,11 +53,7 @@ impl Renewable {
         drop(watched);
         let reply = match watching.run_if_unchanged(&request).await {
             Conditional::Ran(reply) => reply,
-            Conditional::Changed => {
-                self.tell(Err(Fate::Changed));
-                return Err(Conditional::Changed);
-            }
-            other => return Err(other),
+            ended => return Err(self.end(ended)),
         };
         match prepare::watched_answer(&reply) {
             Ok((answer @ prepare::Answer::Locked(_), owners)) => {
@@ -68,7 +64,7 @@ impl Renewable {
                 self.watching.replace(Some(watching));
                 Ok(answer)
             }
-            Err(refusal) if denial::is_denial(&refusal.text) => Err(Conditional::Refused(reply)),
+            Err(refusal) if denial::is_denial(&refusal.text) => Err(self.end(Conditional::Refused(reply))),
             Err(refusal) if refusal.kind.is_passing() => {
                 // Nothing ran, and nothing protects the keys from changes any more.
                 prepare::watched_script(batch).load_again(&mut watching.leased).await;
@@ -86,6 +82,12 @@ impl Renewable {
         if protection.renew(Renewal::Prepared, &mut watching).await == Fate::Unchanged {
             self.tell(Ok(Consumed { watching, shared: None }));
         }
+    }
+
+    /// Tells the client's task what has `ended` the watch. The attempt may have been aborted for a lock elsewhere, before this answer came.
+    fn end(&self, ended: Conditional) -> Conditional {
+        self.tell(Err(ended.clone()));
+        ended
     }
 
     fn tell(&self, renewed: Renewed) {

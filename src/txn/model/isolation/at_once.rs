@@ -104,7 +104,7 @@ impl World {
         (share(op, watched, server, scenario.has(Mutant::NothingShared)), locks)
     }
 
-    /// As `Engine::release_shared`.
+    /// As `release_shared` in `txn/exec/at_once.rs`.
     fn release_shared(&mut self, scenario: &Scenario, transaction: usize, server: usize) {
         if scenario.has(Mutant::SharesLeftBehind) {
             return;
