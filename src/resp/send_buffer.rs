@@ -21,7 +21,7 @@ impl SendBuffer {
 
     /// Whether all were sent.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.sent == self.bytes.len()
     }
 
     /// The bytes to send next.

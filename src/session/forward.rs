@@ -8,6 +8,7 @@
 mod overtake;
 pub(super) mod replica_reads;
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -35,22 +36,33 @@ struct WriteRun {
     commands: SmallVec<[Routed; 1]>,
 }
 
+thread_local! {
+    /// An empty list for the next session that collects runs. A list that each session kept would cost memory for idle clients.
+    static SPARE_RUNS: Cell<Vec<WriteRun>> = const { Cell::new(Vec::new()) };
+}
+
+/// A longer list is freed.
+const SPARE_RUNS_MAX: usize = 1024;
+
 /// A script must not keep the shard from other clients for long.
 const RUN_COMMANDS_MAX: usize = 256;
 
 impl Session {
     /// Sends a command to the participant that has all its keys.
     pub(super) fn forward(&mut self, pending: Pending) -> Step {
-        let Pending { spec, request } = pending;
+        let Pending { spec, mut request } = pending;
         if command::may_wait(spec, &request) {
             return Step::Alone(Pending { spec, request });
         }
         let map = self.context.upstreams.map();
-        let routed = match route::locate(&map, self.client.profile.db, spec, &request) {
-            Ok(Located::One(place, keys)) => Routed::new(spec, request, place, keys),
+        let (place, keys) = match route::locate(&map, self.client.profile.db, spec, &request) {
+            Ok(Located::One(place, keys)) => (place, keys),
             Ok(Located::Several(_)) => return Step::Alone(Pending { spec, request }),
             Err(RouteError::Keys(error)) if rescue::is_the_shards_to_tell(error) => match route::anywhere(&map, spec, request) {
-                Some(routed) => routed,
+                Some(routed) => {
+                    request = routed.request;
+                    (routed.place, routed.keys)
+                }
                 None => return self.refuse(crate::resp::error_reply::CLUSTERDOWN_SLOT),
             },
             Err(RouteError::Keys(KeyError::OtherDatabase | KeyError::Pattern | KeyError::Get)) => {
@@ -58,7 +70,7 @@ impl Session {
             }
             Err(error) => return self.refuse(&rescue::route(&error, spec)),
         };
-        self.send(routed, &map)
+        self.send(Routed::new(spec, request, place, keys), &map)
     }
 
     #[inline(always)]
@@ -149,7 +161,8 @@ impl Session {
             (self.conn_index, picked) = pick_batcher(batcher);
             picked
         });
-        batcher.filter(|batcher| batcher.is_ready())
+        let batcher = batcher?;
+        batcher.is_ready().then_some(batcher)
     }
 
     /// Gives a write, or a read after writes, to `batcher`, which is the write batcher of its participant.
@@ -166,6 +179,7 @@ impl Session {
     }
 
     /// Adds a command to the run for its participant. There can only be one already if the command `follows_writes`.
+    #[inline(always)]
     fn join_run(&mut self, routed: Routed, follows_writes: bool) -> Step {
         let place = routed.place;
         let open = if follows_writes { self.runs.0.iter().rposition(|run| run.place == place) } else { None };
@@ -180,18 +194,32 @@ impl Session {
                 run.members.push(ticket);
                 run.commands.push(routed);
             }
-            None => self.runs.0.push(WriteRun { place, members: SmallVec::from_slice(&[ticket]), commands: SmallVec::from_buf([routed]) }),
+            None => {
+                if self.runs.0.is_empty() {
+                    self.runs.0 = SPARE_RUNS.take();
+                }
+                self.runs.0.push(WriteRun { place, members: SmallVec::from_slice(&[ticket]), commands: SmallVec::from_buf([routed]) });
+            }
         }
         Step::Sent
     }
 
     /// Sends the runs that were collected.
+    #[inline(always)]
     pub(super) fn flush_runs(&mut self) {
-        if self.runs.0.is_empty() {
-            return;
+        if !self.runs.0.is_empty() {
+            self.send_runs();
         }
-        for WriteRun { place, members, commands } in &std::mem::take(&mut self.runs).0 {
+    }
+
+    fn send_runs(&mut self) {
+        let mut runs = std::mem::take(&mut self.runs.0);
+        for WriteRun { place, members, commands } in &runs {
             self.send_run(*place, members, commands);
+        }
+        runs.clear();
+        if runs.capacity() <= SPARE_RUNS_MAX {
+            SPARE_RUNS.set(runs);
         }
     }
 
@@ -255,6 +283,7 @@ impl Connections for Towards<'_> {
         Some(is_free)
     }
 
+    #[inline(always)]
     fn has_open_run(&mut self) -> bool {
         self.open_run().is_some()
     }

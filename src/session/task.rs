@@ -42,6 +42,8 @@ pub(super) struct Downstream {
     reads: u32,
     /// The last read brought much, so the next one gets a buffer of its own.
     sends_much: bool,
+    /// The last read has probably emptied the socket.
+    is_emptied: bool,
     /// The client will send nothing more.
     ended: bool,
 }
@@ -120,6 +122,7 @@ pub(super) async fn run(
         is_tls,
         reads: 0,
         sends_much: false,
+        is_emptied: false,
         ended: false,
     };
     'serving: loop {

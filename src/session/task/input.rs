@@ -53,12 +53,15 @@ impl Downstream {
         if self.sends_much {
             return self.poll_read_much(session, cx);
         }
+        if std::mem::take(&mut self.is_emptied) {
+            ready!(self.stream.as_ref().poll_read_ready(cx))?;
+        }
         let mut scratch = scratch(session);
         let read = poll_receive(self.stream.as_ref(), &mut *scratch, cx);
         if let Poll::Ready(Ok(received)) = read {
             session.context.counts.add(Counter::BytesRead, received as u64);
             self.reads = self.reads.wrapping_add(1);
-            (self.input, self.sends_much) = (scratch.split(), received >= READ_BYTES);
+            (self.input, self.sends_much, self.is_emptied) = (scratch.split(), received >= READ_BYTES, true);
         }
         read
     }

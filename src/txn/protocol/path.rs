@@ -319,7 +319,7 @@ impl Redirect {
 }
 
 /// Whether `frame` says that the command did not run because its slot is on another node.
-#[inline]
+#[inline(always)]
 pub fn is_redirect(frame: &[u8]) -> bool {
     frame.first() == Some(&b'-') && Redirect::parse(frame).is_some()
 }

@@ -9,7 +9,7 @@ use tokio::io::AsyncReadExt;
 
 use super::congestion::Congestion;
 use super::large_reply::{Arrived, LargeReply};
-use super::{Condition, Due, ReplySink, SharedConn, State};
+use super::{Condition, Due, Pending, ReplySink, SharedConn, State};
 use crate::resp::{Proto, ReplyError};
 use crate::topology::Tenure;
 use crate::transport::ShardStream;
@@ -219,77 +219,33 @@ impl SharedConn {
     /// Delivers `frame` to its sink, if it has one.
     #[inline(always)]
     fn hand_on(&self, mut frame: Frame<'_>) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
-        let (sink, ticket, counts) = {
-            let mut state = self.state.borrow_mut();
-            state.reply_arrived();
-            let State { pending, gate, tracked, written, .. } = &mut *state;
-            let entry = pending.front_mut().filter(|entry| entry.is_asked(*written)).ok_or_else(Desync::unasked)?;
-            let whose = match &mut entry.due {
-                Due::Sets(sets) => {
-                    let sets = std::mem::take(&mut **sets);
-                    pending.pop_front();
-                    drop(state);
-                    if frame.bytes() == b"+OK\r\n" {
-                        self.counts.count_joined(sets.joined());
-                    }
-                    sets.deliver(frame.bytes(), None);
-                    return Ok(None);
-                }
-                Due::Gate => {
-                    gate.answered(frame.bytes());
-                    if !gate.is_free() && frame.bytes().starts_with(READONLY) {
-                        pending.pop_front();
-                        state.doubt();
-                        self.tenure.iter().for_each(Tenure::doubt);
-                        return Ok(None);
-                    }
-                    None
-                }
-                Due::Doubtful { sink, ticket, is_told } => {
-                    // A refusal says that nothing ran. Anything else may be old, or the server is a primary again.
-                    let (sink, ticket, is_told) = (Rc::clone(sink), *ticket, std::mem::replace(is_told, true));
-                    entry.frames -= 1;
-                    if entry.frames == 0 {
-                        pending.pop_front();
-                    }
-                    drop(state);
-                    match frame.bytes().starts_with(READONLY) {
-                        _ if is_told => {}
-                        true => sink.frame(ticket, frame.bytes()),
-                        false => sink.failed(ticket, UpstreamError::MaybeApplied),
-                    }
-                    return Ok(Some(sink));
-                }
-                Due::Life => {
-                    pending.pop_front();
-                    state.lives();
-                    return Ok(None);
-                }
-                Due::Frame { sink, ticket, condition } => {
-                    let counts = match *condition {
-                        Condition::None => true,
-                        Condition::FreeGate => gate.is_free(),
-                        Condition::FreeSlot(slot, proto) => {
-                            frame.adapt_null(proto);
-                            tracked.slots.is_free(slot)
-                        }
-                        Condition::Checked(proto) => {
-                            frame.adapt_null(proto);
-                            true
-                        }
-                    };
-                    Some((Rc::clone(sink), *ticket, counts))
-                }
-            };
-            entry.frames -= 1;
-            if entry.frames == 0 {
-                pending.pop_front();
+        let mut state = self.state.borrow_mut();
+        state.reply_arrived();
+        let State { pending, gate, tracked, written, .. } = &mut *state;
+        let Some(Pending { due: Due::Frame { sink, ticket, condition }, frames, .. }) =
+            pending.front_mut().filter(|next| next.start < *written)
+        else {
+            drop(state);
+            return self.take_in(frame.bytes());
+        };
+        let counts = match *condition {
+            Condition::None => true,
+            Condition::FreeGate => gate.is_free(),
+            Condition::FreeSlot(slot, proto) => {
+                frame.adapt_null(proto);
+                tracked.slots.is_free(slot)
             }
-            match whose {
-                Some(whose) => whose,
-                None => return Ok(None),
+            Condition::Checked(proto) => {
+                frame.adapt_null(proto);
+                true
             }
         };
+        let (sink, ticket) = (Rc::clone(sink), *ticket);
+        *frames -= 1;
+        if *frames == 0 {
+            pending.pop_front();
+        }
+        drop(state);
         match frame {
             _ if !counts => sink.gated(ticket),
             Frame::Small(frame) => sink.frame(ticket, frame),
@@ -297,5 +253,49 @@ impl SharedConn {
             Frame::Dropped(len) => sink.dropped(ticket, len),
         }
         Ok(Some(sink))
+    }
+
+    /// Takes in a `frame` that does not simply go to one sink.
+    #[inline(never)]
+    fn take_in(&self, frame: &[u8]) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
+        let mut state = self.state.borrow_mut();
+        let written = state.written;
+        let next = state.pending.pop_front_if(|next| next.is_asked(written)).ok_or_else(Desync::unasked)?;
+        match next.due {
+            Due::Gate => {
+                state.gate.answered(frame);
+                if frame.starts_with(READONLY) {
+                    state.doubt();
+                    self.tenure.iter().for_each(Tenure::doubt);
+                }
+            }
+            Due::Sets(sets) => {
+                drop(state);
+                if frame == b"+OK\r\n" {
+                    self.counts.count_joined(sets.joined());
+                }
+                sets.deliver(frame, None);
+            }
+            Due::Life => state.lives(),
+            Due::Doubtful { sink, ticket, is_told } => {
+                if next.frames > 1 {
+                    let due = Due::Doubtful { sink: Rc::clone(&sink), ticket, is_told: true };
+                    state.pending.push_front(Pending { due, frames: next.frames - 1, start: next.start });
+                }
+                drop(state);
+                // A refusal says that nothing ran. Anything else may be old, or the server is a primary again.
+                match frame.starts_with(READONLY) {
+                    _ if is_told => {}
+                    true => sink.frame(ticket, frame),
+                    false => sink.failed(ticket, UpstreamError::MaybeApplied),
+                }
+                return Ok(Some(sink));
+            }
+            Due::Frame { .. } => {
+                state.pending.push_front(next);
+                return Err(Desync::unasked());
+            }
+        }
+        Ok(None)
     }
 }

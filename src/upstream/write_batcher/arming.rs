@@ -104,7 +104,7 @@ impl Arming {
     }
 
     /// Takes the next frame, from a connection with so many `losses`.
-    #[inline]
+    #[inline(always)]
     pub fn read<'a>(&mut self, frame: &'a [u8], guard: &dyn Guard, losses: u64) -> Heard<'a> {
         let Self::Flying(Flight { replies, seen, is_accepted, is_free }) = self else { return Heard::Nothing };
         *seen += 1;
