@@ -447,7 +447,7 @@ mod tests {
     use super::*;
     use crate::command::{Keys, lookup};
     use crate::resp::Request;
-    use crate::route::Routed;
+    use crate::route::{Place, Routed};
     use crate::slot::Slot;
     use crate::topology::ShardId;
     use crate::txn::protocol::part::divide;
