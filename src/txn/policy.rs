@@ -1,6 +1,7 @@
 //! All that load decides. Counts go in, and a choice comes out.
 //!
-//! No choice here changes a reply. So [`WEFT_WAYS`](crate::ways) may overrule each of them, and tests do.
+//! No choice here changes a reply, so [`WEFT_WAYS`](crate::ways) may overrule each. The exception is [`parks`](Policy::parks): it chooses between
+//! a watch that a flush may lose and a WATCH that fails.
 
 use foldhash::{HashMap, HashSet};
 use smallvec::SmallVec;

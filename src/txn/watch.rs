@@ -25,6 +25,7 @@ pub(super) mod expiry;
 pub(super) mod lot;
 pub(super) mod parking;
 pub(super) mod queue;
+mod scarcity;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -35,6 +36,7 @@ use tokio::time::Instant;
 
 use self::lot::Lots;
 use self::parking::{Away, IdleWatches};
+use self::scarcity::Scarcity;
 use crate::resp::{Frame, Proto, Request};
 use crate::route::{Place, Site};
 use crate::topology::ShardId;
@@ -215,11 +217,12 @@ pub struct Watches {
     /// The watches that may be parked, and the connections that parked ones share.
     idle: IdleWatches,
     lots: Lots,
+    scarcity: Scarcity,
 }
 
 impl Watches {
     pub(super) fn new(waits: Rc<Waits>) -> Self {
-        Self { shards: Rc::clone(&waits.shards), waits, idle: IdleWatches::default(), lots: Lots::default() }
+        Self { shards: Rc::clone(&waits.shards), waits, idle: IdleWatches::default(), lots: Lots::default(), scarcity: Scarcity::default() }
     }
 
     /// Adds `keys`, by their places, to `watch`, after queueing as `contention_hint` suggests. When this returns, every participant has answered.

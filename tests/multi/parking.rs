@@ -101,12 +101,11 @@ fn another_database_breaks_no_watch() {
 #[test]
 fn a_flush_of_another_database_breaks_no_watch_while_connections_are_left() {
     let mut scene = Scene::new(Shards::fixed(Flavor::Redis, 2), "");
-    let mut direct = scene.shards.servers()[0].client();
-    let mut asked = || {
-        let calls = direct.call("INFO commandstats").text().unwrap();
-        calls.split_once("client|info:calls=").map_or(0, |(_, rest)| rest.split(',').next().unwrap().parse().unwrap())
-    };
-    eventually(PATIENCE, "weft has thought of parking each watch", || asked() >= CLIENTS - 16);
+    let mut monitor = scene.shards.servers()[0].client();
+    monitor.must_ok("MONITOR");
+    // weft asks that while watches are idle. By the second time, each has been.
+    let is_question = |line: &Reply| line.text().is_some_and(|line| line.ends_with(r#""INFO" "clients""#));
+    assert_eq!(std::iter::repeat_with(|| monitor.receive()).take(1_000).filter(is_question).take(2).count(), 2);
     let mut other = scene.weft.client();
     other.must_ok(&format!("SET {} 1", scene.watchers[60].1));
     other.must_ok("SELECT 1");
@@ -135,5 +134,16 @@ fn watches_are_lost_with_the_connection_that_they_share() {
 #[test]
 fn more_clients_may_watch_than_a_shard_takes() {
     let mut scene = Scene::new(Shards::fixed_with(Flavor::Redis, 2, &["--maxclients", "60"]), "");
+    assert_eq!(scene.broken(), [0; 0]);
+}
+
+#[test]
+fn watches_that_were_idle_before_give_way_when_others_take_the_connections() {
+    let mut scene = Scene::new(Shards::fixed_with(Flavor::Redis, 2, &["--maxclients", "400"]), "");
+    let server = &scene.shards.servers()[0];
+    let mut others: Vec<Client> = (0..60).map(|_| server.client()).collect();
+    let connected = |client: &mut Client| client.call("CLIENT LIST").text().unwrap().lines().count();
+    eventually(PATIENCE, "watches have been parked", || others[0].call("CLIENT LIST").text().unwrap().contains(" flags=t"));
+    eventually(PATIENCE, "half of the connections are free again", || connected(&mut others[0]) < 200);
     assert_eq!(scene.broken(), [0; 0]);
 }

@@ -12,17 +12,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
-use rustix::process::{Resource, getrlimit};
 use tokio::sync::Mutex;
 
 use super::{Fate, Keys, Watching, each};
 use crate::resp::{Proto, Request, Value};
 use crate::topology::ShardId;
-use crate::txn::policy::{Connections, Policy};
 use crate::upstream::{Leased, Node};
 
 /// The lots of a worker. Each ends with its last watch.
@@ -159,26 +156,10 @@ impl Conn {
     }
 }
 
-/// Whether connections run out, and the server of `watching` allows what a lot needs and has keys in no other database.
+/// Whether the server of `watching` allows what a lot needs, and has keys in no other database.
 async fn is_fit(watching: &mut Watching) -> bool {
-    let requests = [Request::new(&["CLIENT", "TRACKING", "OFF"]), client_info(), keyspace(), Request::new(&["INFO", "clients"])];
-    let replies = watching.call(&requests).await;
-    let Ok([_, client, keyspace, clients]) = replies.as_deref() else { return false };
-    is_dirty(client).is_some() && has_only(watching.db, keyspace) && is_scarce(clients)
-}
-
-/// Whether connections run out, by a server's reply to `INFO clients`. A server that names no limit has Redis's default.
-fn is_scarce(clients: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(clients);
-    let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
-    let server = Connections { open: field("connected_clients:").unwrap_or(0), max: field("maxclients:").unwrap_or(10_000) };
-    Policy::parks(server, descriptors())
-}
-
-/// The file descriptors of this process. A new one gets the lowest free number, so at least that many are open.
-fn descriptors() -> Connections {
-    let next = std::io::stderr().as_fd().try_clone_to_owned().map_or(u64::MAX, |new| new.as_raw_fd().unsigned_abs().into());
-    Connections { open: next, max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) }
+    let replies = watching.call(&[Request::new(&["CLIENT", "TRACKING", "OFF"]), client_info(), keyspace()]).await;
+    matches!(replies.as_deref(), Ok([_, client, keyspace]) if is_dirty(client).is_some() && has_only(watching.db, keyspace))
 }
 
 /// Whether no database but `db` has keys, by the reply to [`keyspace`]. A static shard always has its layout in database 0.

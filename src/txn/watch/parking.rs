@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::timeout;
 
 use super::lot::{Parked, Parking};
 use super::{Fate, Watch, Watches, Watching, each};
@@ -72,12 +73,17 @@ impl Watches {
         }
     }
 
-    /// Parks `watching` until it is `recalled`.
-    async fn park(self: Rc<Self>, watching: Watching, recalled: oneshot::Receiver<()>) -> Result<Watching, Fate> {
+    /// Parks `watching` as soon as connections run out, until it is `recalled`.
+    async fn park(self: Rc<Self>, mut watching: Watching, mut recalled: oneshot::Receiver<()>) -> Result<Watching, Fate> {
         // Only a single static shard takes SWAPDB, which changes keys without an invalidation.
         let map = self.shards.upstreams.map();
         if map.mode() == Mode::Static && map.ids().count() == 1 {
             return Ok(watching);
+        }
+        while !Box::pin(self.scarcity.is_felt_by(&mut watching)).await {
+            if timeout(LOOK, &mut recalled).await.is_ok() {
+                return Ok(watching);
+            }
         }
         match Box::pin(self.lots.park(watching)).await? {
             Parking::Refused(watching) => Ok(watching),
@@ -119,3 +125,6 @@ impl Watch {
 
 /// A client in a WATCH loop is faster than this. For a slower one, two more round trips do not matter.
 const IDLE: Duration = Duration::from_millis(200);
+
+/// Other clients may use the connections up later, so an idle watch looks again after this.
+const LOOK: Duration = Duration::from_millis(300);
