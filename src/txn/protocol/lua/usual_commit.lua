@@ -1,5 +1,4 @@
 -- The usual commit: one plain command on one exclusive key, for a client of RESP2. It stands first for the same reason as the usual prepare.
-local text = redis.call('GET', KEYS[1]) or ''
 local length = #KEYS == 4 and ARGV[2] == '1' and string.match(text, '^2p.............200000001(........)')
 if length then
   local at = 32 + length
