@@ -1,7 +1,7 @@
 //! The sweeper: after a while, no shard holds internal keys of weft.
 
 use super::*;
-use crate::support::{PATIENCE, eventually};
+use crate::support::{Fault, FaultProxy, PATIENCE, Way, eventually};
 
 /// A weft that sweeps often, and treats everything older than `age_ms` as old.
 fn sweeping(shards: &Shards, age_ms: u32) -> Setup {
@@ -65,4 +65,31 @@ fn what_is_young_is_left_alone() {
         stats.lines().find_map(|line| line.strip_prefix("cmdstat_scan:calls=")?.split(',').next()?.parse().ok()).unwrap_or(0) >= 3
     });
     assert_eq!(shards.internal_keys(), before);
+}
+
+#[test]
+fn a_record_that_is_forgotten_while_the_sweeper_looks_at_it_does_not_change_dbsize() {
+    let shards = static_shards(2);
+    let (server, counter) = (&shards.servers()[0], setup(&shards).start());
+    let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "after-commit:2").start();
+    send_transaction(&mut doomed.client(), increments(&keys(&shards, 2, "k")));
+    doomed.process().must_exit();
+    let (_, record) = shards.internal_keys().into_iter().find(|(shard, _)| *shard == 0).unwrap();
+
+    let wire = FaultProxy::start(server.address());
+    wire.set(Way::Replies, "$9\r\ncommitted\r\n", Fault::Hold);
+    let _sweeper = setup(&shards).through(&wire, server).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
+    wire.must_spring();
+    // As the coordinator's forget does.
+    server.client().must_int(&["DEL", &record, "__weft:r"], 2);
+    let calls = |name: &str| {
+        let (stats, start) = (server.client().call("INFO commandstats").text().unwrap(), format!("cmdstat_{name}:calls="));
+        stats.lines().find_map(|line| line.strip_prefix(&start)?.split(',').next()?.parse::<u32>().ok())
+    };
+    let (scans, entries) = (calls("scan"), calls("sadd"));
+    wire.release();
+    eventually(PATIENCE, "the sweeper's round is over", || calls("scan") > scans);
+    // DBSIZE alone would not tell, since the next round repairs the ledger.
+    assert_eq!(calls("sadd"), entries, "the ledger has named a record that is gone");
+    counter.client().must_int("DBSIZE", 2);
 }

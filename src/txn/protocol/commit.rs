@@ -92,6 +92,11 @@ pub fn listing(tid: TxnId, participant: &Participant) -> Request {
     Request::new(&[b"SADD", &internal_keys::ledger(participant)[..], tid.name().as_bytes()])
 }
 
+/// [`listing`] for the sweeper, which has seen the record a round trip ago. The coordinator or a flush may have deleted it since.
+pub fn late_listing(tid: TxnId, participant: &Participant) -> Request {
+    Script::Enlist.call(&[internal_keys::record(participant, tid), internal_keys::ledger(participant)], &[tid.name().as_bytes()])
+}
+
 /// What a resolver sends before commit, so that a flush keeps the record for the coordinator.
 pub fn resolving(tid: TxnId, participant: &Participant) -> Request {
     Script::Resolving.call(&[internal_keys::resolved(participant)], &[tid.name().as_bytes()])

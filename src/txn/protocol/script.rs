@@ -40,6 +40,8 @@ pub enum Script {
     Inspect,
     /// Committed or aborted to gone.
     Forget,
+    /// Enters a closed record in the ledger.
+    Enlist,
     /// Deletes locks without a record.
     Unlock,
     /// Reads the record and the names of its commands.
@@ -92,7 +94,7 @@ pub enum Script {
 
 impl Script {
     /// Every script. They are loaded at each node when a connection to it is made.
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 36] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -104,6 +106,7 @@ impl Script {
         Self::Fence,
         Self::Inspect,
         Self::Forget,
+        Self::Enlist,
         Self::Unlock,
         Self::Show,
         Self::Standing,
@@ -185,6 +188,7 @@ impl Script {
             Self::Fence => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "fence"),
             Self::Inspect => source!("#!lua flags=no-writes\n", "clock", "record", "state", "describe", "inspect"),
             Self::Forget => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "forget"),
+            Self::Enlist => source!("#!lua flags=allow-oom\n", "enlist"),
             Self::Unlock => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "unlock"),
             Self::Show => source!("#!lua flags=no-writes\n", "clock", "record", "state", "describe", "show"),
             Self::Standing => {

@@ -157,7 +157,7 @@ impl Recovery {
             State::Aborted if age >= config.aborted_age => self.forget_old(tid, at, Age::OldTombstone(config.aborted_age)).await,
             // A weft version without a ledger may have closed this record.
             State::Committed(_) | State::Aborted => {
-                self.shards.target(at, None)?.call(Proto::Resp2, &[commit::listing(tid, at)]).await.ok()?;
+                self.shards.target(at, None)?.eval(Proto::Resp2, Script::Enlist, &commit::late_listing(tid, at)).await.ok()?;
             }
             State::Prepared | State::Gone => {}
         }
