@@ -68,7 +68,7 @@ pub(super) async fn exec(
         }
     }
     // Rare: boxed, so that not every EXEC reserves room for it.
-    Box::pin(renew_all(waits, watch, &terms, renewals, deadline)).await
+    Box::pin(renew_all(waits, watch, &terms, renewals)).await
 }
 
 /// Returns the connections to `watch` when they watch their keys again; otherwise the result of EXEC.
@@ -77,8 +77,9 @@ async fn renew_all(
     watch: &mut Watch,
     terms: &Terms,
     renewals: Vec<oneshot::Receiver<Renewed>>,
-    deadline: Instant,
 ) -> Result<Option<Executed>, ExecError> {
+    // The wait for latches must not shorten this one, or a busy key would lose its watches.
+    let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
     let renewed = renewals.into_iter().map(async |renewal| match timeout_at(deadline, renewal).await {
         Ok(Ok(Ok(renewal))) => Ok(renewed(waits, terms, renewal).await),
         Ok(Ok(Err(Conditional::Changed))) => Ok(Err(Fate::Changed)),

@@ -5,10 +5,9 @@
 //! keys first, and later ones queue. All workers share the latches, because the clients of one hot key are spread over all workers.
 //!
 //! - **Performance, not safety.** The locks at the shards keep transactions apart. A latch that is lost, given up early or shared by
-//!   accident (two keys may hash to the same number) costs time and nothing else. Only inside a [group of
-//!   watchers](crate::txn::watch::group) do latches keep transactions apart: each member keeps its own until the group is formed.
+//!   accident (two keys may hash to the same number) costs time and nothing else.
 //! - **No deadlock.** All transactions take latches in the order of their numbers. None waits for a latch while it holds a lock at a shard.
-//! - **First come, first served**, for readers too: a reader does not pass a writer that came before. [`watch_queue`](super::watch_queue)
+//! - **First come, first served**, for readers too: a reader does not pass a writer that came before. [The WATCH queue](crate::txn::watch::queue)
 //!   explains the one exception.
 //! - **Cancellation is safe.** Dropping [`LatchGuard`], or the future that waits for it, releases everything at any moment.
 //! - **Bounded.** A transaction releases its latches when its outcome is told, or when an attempt has lasted for longer than a lease. The
