@@ -58,8 +58,6 @@ optimizations! {
     WatchTurns = "watch_turns";
     /// Idle watches share a connection at a server that runs out of them.
     Parking = "parking";
-    /// Scripts begin with a short form for their usual case.
-    UsualCases = "usual_cases";
 }
 
 impl Optimization {

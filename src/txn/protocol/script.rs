@@ -13,7 +13,6 @@ use super::internal_keys::{EXCLUSIVE, GATE, RECORD, SHARED, write};
 use super::{KeyLock, Participant, Step, TxnId};
 use crate::resp::{FrameWriter, Request};
 use crate::upstream::Leased;
-use crate::ways::Optimization;
 
 /// One of the scripts. Each is put together from fragments in `lua/`. The last one begins with the script's name and format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -134,12 +133,7 @@ impl Script {
     ];
 
     /// The whole text.
-    pub fn text(self) -> String {
-        let left_out = USUAL_CASES.iter().filter(|_| !Optimization::UsualCases.is_allowed());
-        left_out.fold(self.fragments().to_owned(), |text, fragment| text.replace(fragment, ""))
-    }
-
-    const fn fragments(self) -> &'static str {
+    pub const fn text(self) -> &'static str {
         match self {
             Self::Guarded => guarded!("#!lua\n"),
             Self::GuardedFull => guarded!("#!lua flags=allow-oom\n"),
@@ -226,7 +220,7 @@ impl Script {
 
     /// `SCRIPT LOAD` of this script.
     pub fn load(self) -> Request {
-        Request::new(&["SCRIPT", "LOAD", &self.text()])
+        Request::new(&["SCRIPT", "LOAD", self.text()])
     }
 
     /// Loads the script at the node of `leased`, which had forgotten it at EXEC. That EXEC has consumed the watches, and the client has to
@@ -313,19 +307,8 @@ pub fn fits_script(request: &Request) -> bool {
 static DIGESTS: LazyLock<[String; Script::ALL.len()]> =
     LazyLock::new(|| Script::ALL.map(|script| sha1_smol::Sha1::from(script.text()).digest().to_string()));
 
-/// The fragments that only save time.
-const USUAL_CASES: [&str; 5] = [
-    include_str!("lua/usual_prepare.lua"),
-    include_str!("lua/usual_held.lua"),
-    include_str!("lua/usual_hold.lua"),
-    include_str!("lua/usual_commit.lua"),
-    include_str!("lua/usual_watching.lua"),
-];
-
-const HOLD: &str =
-    source!("#!lua flags=allow-oom\n", "usual_hold", "clock", "held", "many", "record", "state", "take", "owned", "obstacle", "hold");
-const COMMIT: &str =
-    source!("#!lua flags=allow-oom\n", "ledger", "finish", "usual_commit", "record", "run", "many", "release", "batch", "commit");
+const HOLD: &str = source!("#!lua flags=allow-oom\n", "clock", "held", "many", "record", "state", "take", "owned", "obstacle", "hold");
+const COMMIT: &str = source!("#!lua flags=allow-oom\n", "ledger", "finish", "record", "run", "many", "release", "batch", "commit");
 const REAPPLY: &str = source!(
     "#!lua flags=allow-oom\n",
     "clock",
@@ -358,7 +341,7 @@ use guarded;
 
 macro_rules! watching {
     ($flags:literal) => {
-        source!($flags, "denial", "usual_watching", "clock", "held", "run", "share", "watching", "guarded")
+        source!($flags, "denial", "clock", "held", "run", "share", "watching", "guarded")
     };
 }
 use watching;
@@ -370,8 +353,6 @@ macro_rules! prepare {
             "denial",
             "staged_denial",
             "prepare_denied",
-            "usual_prepare",
-            "usual_held",
             "clock",
             "held",
             "many",
@@ -394,7 +375,6 @@ macro_rules! prepare_watched {
             "denial",
             "staged_denial",
             "prepare_denied",
-            "usual_prepare",
             "clock",
             "held",
             "many",

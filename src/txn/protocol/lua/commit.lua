@@ -4,6 +4,7 @@
 -- KEYS: the record, the locks that tid holds, x-locks first, the keys, the gate.
 -- ARGV: tid, the number of x-locks, the maximum size of the kept replies; one more argument to run everything here.
 local tid, exclusive = ARGV[1], tonumber(ARGV[2])
+local text = redis.call('GET', KEYS[1]) or ''
 local state = STATES[string.sub(text, 1, 2)] or 'gone'
 if state == 'committed' then return committed(text) end
 if state ~= 'prepared' then return { state } end

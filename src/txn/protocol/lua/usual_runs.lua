@@ -1,5 +1,5 @@
 -- The usual runs: lone SETs in slots without locks. All checks come first, which costs a server less than taking turns. If there are no
--- other runs, the answer is their number. It stands first for the same reason as the usual prepare.
+-- other runs, the answer is their number. It stands first, because Lua makes each function below anew at each call.
 local args, call, next_run = ARGV, redis.pcall, 2
 for at = 2, #args, 3 do
   -- A gate's name is longer than any of the numbers.
