@@ -75,7 +75,6 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
             let sizes = [(1, WATCHERS), (FLEET, WATCHERS)];
             vec![Work { kind: Kind::IdleWatches, sizes, ..work("idle watches, maxclients 600", &[], Draw::TwoShards) }]
         }
-        "usual_cases" => vec![watch_loop(), work("SET", &[&[Set(A)]], Draw::TwoShards).in_cluster().first(1, 1)],
         _ => Vec::new(),
     }
 }
