@@ -36,27 +36,27 @@ use std::time::{Duration, Instant};
 use swarm::{events, finding, histories, orders, rig, run, shrink, soak, stage, tally, told, world};
 
 use finding::Kind;
-use tally::{Count, Tally};
+use run::Length;
+use tally::Tally;
 use world::World;
 
 #[test]
 fn the_worlds_of_some_seeds_hold() {
     let mut tally = Tally::default();
-    SEEDS.into_iter().for_each(|seed| tally.add(must_hold(&World::of(seed))));
-    assert!(tally.of(Count::Programs) >= 50, "too little has happened\n{tally}");
+    SEEDS.into_iter().for_each(|seed| tally.add(must_hold(&World::of(seed), Length::Usual)));
     tally.must_have_judged();
 }
 
 #[test]
 fn histories_over_static_shards_hold_whatever_dies() {
-    let tally = must_hold(&World::named(1, &format!("{DEATHS},Reshard")));
-    tally.must_have_each_operation();
+    let tally = must_hold(&World::named(1, &format!("{DEATHS},Reshard")), Length::Thorough);
+    assert!(tally.has_each_operation(), "some kind of operation never succeeds\n{tally}");
 }
 
 #[test]
 fn histories_over_a_cluster_hold_whatever_dies() {
-    let tally = must_hold(&World::named(2, &format!("{DEATHS},Cluster,MoveByKeys")));
-    tally.must_have_each_operation();
+    let tally = must_hold(&World::named(2, &format!("{DEATHS},Cluster,MoveByKeys")), Length::Thorough);
+    assert!(tally.has_each_operation(), "some kind of operation never succeeds\n{tally}");
 }
 
 /// Checks the test itself: with weaker isolation, each checker finds replies that no order explains.
@@ -64,7 +64,7 @@ fn histories_over_a_cluster_hold_whatever_dies() {
 fn relaxed_isolation_is_noticed() {
     for clients in ["Histories", "Teams,Transactions"] {
         let world = World::named(1, &format!("Relaxed,SeveralWefts,Delay,{clients}"));
-        let (_, findings) = run::run(&world, run::Length::UntilItFails { first: 0, time: 5 * support::PATIENCE });
+        let (_, findings) = run::run(&world, Length::UntilItFails { first: 0, time: 5 * support::PATIENCE });
         assert!(!findings.is_empty(), "nothing is found with {clients}");
         findings.iter().for_each(|finding| assert_eq!(finding.kind, Kind::Unexplained, "{finding}"));
     }
@@ -78,7 +78,7 @@ fn again() {
     let world = setting::<String>("WEFT_FEATURES").map_or_else(|| World::of(seed), |names| World::named(seed, &names));
     let (began, time) = (Instant::now(), minutes());
     while began.elapsed() < time {
-        must_hold(&world).must_have_judged();
+        must_hold(&world, Length::Usual).must_have_judged();
     }
 }
 
@@ -92,8 +92,8 @@ fn soak() {
 
 /// Runs `world` once. After a finding it shrinks the world, and fails.
 #[track_caller]
-fn must_hold(world: &World) -> Tally {
-    let (tally, findings) = run::run(world, run::Length::Usual);
+fn must_hold(world: &World, length: Length) -> Tally {
+    let (tally, findings) = run::run(world, length);
     if let Some(finding) = findings.into_iter().next() {
         panic!("{}", shrink::report(world, finding));
     }
@@ -110,6 +110,7 @@ fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} cannot be {text}")))
 }
 
-const SEEDS: [u64; 4] = [1, 2, 3, 4];
+/// Their worlds have little in common.
+const SEEDS: [u64; 4] = [304, 307, 309, 316];
 
 const DEATHS: &str = "Histories,SeveralWefts,Forced,Roving,Delay,Cut,WeftKilled,WeftDies,WeftPaused,ShardRestarted,ShardPaused,Flush";

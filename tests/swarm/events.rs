@@ -41,8 +41,17 @@ impl<'a, 'w> Conductor<'a, 'w> {
         Self { rig, stage, rng, hold: None, open: Vec::new(), happened: Vec::new(), timeline: Vec::new() }
     }
 
+    /// Makes `event` happen, a quick one several times.
+    pub(crate) fn scenes(&mut self, event: Event) -> Result<(), Finding> {
+        let began = self.stage.now();
+        while self.timeline.is_empty() || self.stage.now() < began + REPEATS && !self.stage.is_spoilt() {
+            self.scene(event)?;
+        }
+        Ok(())
+    }
+
     /// Makes `event` happen, and returns when the servers are in order again.
-    pub(crate) fn scene(&mut self, event: Event) -> Result<(), Finding> {
+    fn scene(&mut self, event: Event) -> Result<(), Finding> {
         self.cue();
         let result = self.happen(event);
         if self.rng.bool() {
@@ -161,7 +170,8 @@ impl<'a, 'w> Conductor<'a, 'w> {
         *self.stage.paused_until.lock().unwrap() = Duration::MAX;
         self.rig.proxies.process(door).pause();
         self.linger();
-        let result = self.meanwhile();
+        // Even after a panic the pause must end, or the clients would wait for ever.
+        let result = catching(Kind::Rig, || self.meanwhile()).and_then(|result| result);
         self.rig.proxies.process(door).resume();
         *self.stage.paused_until.lock().unwrap() = self.stage.now();
         result
@@ -190,6 +200,8 @@ fn may_contain(outer: Event, inner: Event) -> bool {
         _ => matches!(inner, Delay | Cut | Flush | WeftPaused),
     }
 }
+
+const REPEATS: Duration = Duration::from_millis(700);
 
 /// The steps at which a weft may die: those of every transaction, and some of a resolver's.
 #[rustfmt::skip]

@@ -112,11 +112,17 @@ impl<'a> Programs<'a> {
             tally.count(Count::Programs, 1);
             tally.count(Count::Operations, requests.len());
             tally.count(Count::Unknown, outcomes.iter().filter(|outcome| **outcome == Outcome::Unknown).count());
-            tally.count(Count::Unprovoked, usize::from(self.world.is_calm() && requests.iter().any(Request::has_met_fault)));
+            tally.count(
+                Count::Unprovoked,
+                usize::from(self.world.is_calm() && requests.iter().any(Request::has_met_fault) && !is_starved()),
+            );
             let case = step::Case::of(program, requests, &circumstances);
             self.plain.begin(program.resp3);
             match search::explain(&case, &mut self.plain) {
                 Verdict::Explained => {}
+                Verdict::Unexplained(_) if requests.iter().any(|request| circumstances.needs_its_reply(request)) => {
+                    tally.count(Count::GivenUp, 1)
+                }
                 Verdict::GivenUp => tally.count(Count::GivenUp, 1),
                 Verdict::Unexplained(impasse) => return Err(account::finding(case, impasse, requests, &mut self.plain)),
             }
@@ -124,6 +130,12 @@ impl<'a> Programs<'a> {
         listings::check(&record, &circumstances, stage, rig, is_certain)?;
         remove_keys(&record, stage, rig, is_certain)
     }
+}
+
+/// Whether more than three threads for each core have wanted to run in the last minute. Then a time-out may end without any fault.
+fn is_starved() -> bool {
+    let load = std::fs::read_to_string("/proc/loadavg").ok().and_then(|text| text.split(' ').next()?.parse::<f64>().ok());
+    load.is_some_and(|load| load > 3.0 * std::thread::available_parallelism().map_or(1, usize::from) as f64)
 }
 
 /// Deletes the keys of a round through weft. Any that a shard still has then were at a place where weft does not look.

@@ -37,14 +37,16 @@ impl<'a> Rig<'a> {
         self.until_gone("weft's own keys", "__weft:*", |name| !["l:loaded", "l:run", "__weft:m"].iter().any(|end| name.ends_with(end)))
     }
 
-    /// Waits until no shard has a key that matches `pattern` and `counts`.
-    pub(crate) fn until_gone(&self, what: &str, pattern: &str, counts: impl Fn(&str) -> bool) -> Result<(), Finding> {
-        let (began, mut pause) = (Instant::now(), Duration::from_millis(5));
+    /// Waits until no shard has a key that matches `pattern` and `counts`. It waits as long as they become fewer.
+    fn until_gone(&self, what: &str, pattern: &str, counts: impl Fn(&str) -> bool) -> Result<(), Finding> {
+        let (mut since, mut fewest, mut pause) = (Instant::now(), usize::MAX, Duration::from_millis(5));
         loop {
-            if !self.servers.keys(pattern).iter().any(|(_, name)| counts(&String::from_utf8_lossy(name))) {
-                return Ok(());
+            match self.servers.keys(pattern).iter().filter(|(_, name)| counts(&String::from_utf8_lossy(name))).count() {
+                0 => return Ok(()),
+                left if left < fewest => (since, fewest) = (Instant::now(), left),
+                _ => {}
             }
-            if began.elapsed() > 2 * PATIENCE {
+            if since.elapsed() > 2 * PATIENCE {
                 let left = self.servers.keys(pattern).into_iter().take(40);
                 let lines: Vec<String> = left.map(|(shard, name)| format!("  {} at shard {shard}", name.escape_ascii())).collect();
                 return Err(Finding::new(Kind::LeftOver, what, lines.join("\n")));

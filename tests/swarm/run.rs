@@ -15,6 +15,8 @@ use crate::{histories, orders};
 #[derive(Clone, Copy)]
 pub(crate) enum Length {
     Usual,
+    /// The same, and until a history has each kind of operation, for a few minutes at most.
+    Thorough,
     /// For up to `time`, from the round `first` on. Every third round is that one again.
     UntilItFails {
         first: usize,
@@ -35,13 +37,17 @@ fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>
     let mut programs = if world.has(Feature::Histories) { None } else { Some(orders::Programs::start(world, &rig)?) };
     let began = Instant::now();
     for turn in 0.. {
+        let has_worked = tally.of(Count::Operations) >= OPERATIONS || began.elapsed() > 6 * PLAY;
+        let has_played = began.elapsed() > PLAY && turn >= world.events().len() && has_worked;
         let number = match length {
-            Length::Usual if began.elapsed() > PLAY && turn >= world.events().len().max(1) => break,
-            Length::Usual => turn,
+            Length::Usual if has_played => break,
+            Length::Thorough if has_played && (tally.has_each_operation() || began.elapsed() > 40 * PLAY) => break,
+            Length::Usual | Length::Thorough => turn,
             Length::UntilItFails { time, .. } if began.elapsed() > time => break,
             Length::UntilItFails { first, .. } => first + if turn % 3 == 0 { 0 } else { turn },
         };
-        let findings = round(&mut rig, Stage::new(world, number, Vec::new()), programs.as_mut(), tally);
+        let stage = Stage::new(world, number, rig.proxies.doors());
+        let findings = round(&mut rig, stage, programs.as_mut(), tally);
         if !findings.is_empty() {
             return Ok(findings);
         }
@@ -54,7 +60,6 @@ fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>
 
 /// Clients work while an event happens, and then the checks run.
 fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::Programs<'_>>, tally: &mut Tally) -> Vec<Finding> {
-    *stage.doors.lock().unwrap() = rig.proxies.doors();
     let timeline = match programs {
         Some(programs) => {
             let (record, timeline) = perform(rig, &stage, tally, || programs.play(&stage));
@@ -68,6 +73,10 @@ fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::
         }
     };
     let (number, mut findings) = (stage.round, stage.into_findings());
+    if findings.first().is_some_and(|first| first.kind == Kind::Rig) {
+        // What is still broken then is no fault of weft's.
+        findings.truncate(1);
+    }
     findings.extend(rig.proxies.check().err());
     findings.sort_by_key(|finding| finding.kind);
     for finding in &mut findings {
@@ -87,7 +96,7 @@ fn perform<'w, T: Send>(
     std::thread::scope(|scope| {
         let clients = scope.spawn(|| catching(Kind::Rig, clients).map_err(|finding| stage.report(finding)).ok());
         let mut conductor = Conductor::new(rig, stage);
-        check(stage, || event_of(stage.world, stage.round).and_then(|event| conductor.scene(event).err()));
+        check(stage, || event_of(stage.world, stage.round).and_then(|event| conductor.scenes(event).err()));
         let (happened, timeline) = (std::mem::take(&mut conductor.happened), std::mem::take(&mut conductor.timeline));
         drop(conductor);
         stage.end();
@@ -111,5 +120,6 @@ fn event_of(world: &World, round: usize) -> Option<Event> {
     events.get(round % events.len().max(1)).copied()
 }
 
-/// How long a world plays at least.
+/// How long a world plays at least, and how many operations it has. So a busy machine takes up to six times as long.
+const OPERATIONS: u64 = 500;
 const PLAY: Duration = Duration::from_secs(5);

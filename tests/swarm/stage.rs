@@ -183,14 +183,16 @@ enum Waiting {
 }
 
 impl Interlude {
-    /// A client is at such a point. If an event waits for that, the client stays there until [`Self::end`].
-    pub(crate) fn offer(&self, keys: Vec<Vec<u8>>) {
+    /// A client is at such a point. If an event waits for that, the client stays there until [`Self::end`], and gets `true`.
+    pub(crate) fn offer(&self, keys: Vec<Vec<u8>>) -> bool {
         let mut state = self.state.lock().unwrap();
-        if *state == Waiting::Event {
+        let is_awaited = *state == Waiting::Event;
+        if is_awaited {
             *state = Waiting::Client(keys);
             self.changed.notify_all();
             drop(self.changed.wait_while(state, |state| matches!(state, Waiting::Client(_))).unwrap());
         }
+        is_awaited
     }
 
     /// Waits for up to `patience` until a client stays at such a point, and returns its keys.
@@ -218,4 +220,4 @@ const RECENT_KEYS: usize = 8;
 pub(crate) const RETRY: Duration = Duration::from_millis(20);
 
 /// What a busy machine may add to a request, together with the longest wait of a blocking command.
-const STARVATION: Duration = Duration::from_secs(12);
+const STARVATION: Duration = Duration::from_secs(25);

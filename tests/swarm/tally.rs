@@ -25,12 +25,12 @@ pub(crate) enum Count {
     /// Worlds that ended early because the test's own servers failed.
     Abandoned,
     Programs,
-    /// Programs whose search took too long.
+    /// Programs without a verdict: the search took too long, or needed a reply that was lost.
     GivenUp,
     /// Commands and transactions of programs, and operations of histories.
     Operations,
     Unknown,
-    /// Errors of weft in worlds that give it no reason for one. Only a starved machine explains them.
+    /// Programs with an error of weft, although neither their world nor a starved machine gives it a reason for one.
     Unprovoked,
     /// Transactions of histories that committed on several shards.
     AcrossShards,
@@ -71,11 +71,9 @@ impl Tally {
         assert!(self.of(Count::Abandoned) <= self.of(Count::Worlds) / 50, "too many worlds were abandoned\n{self}");
     }
 
-    /// Checks that the histories have enough in them to mean something.
-    #[track_caller]
-    pub(crate) fn must_have_each_operation(&self) {
-        assert!(self.of(Count::AcrossShards) >= 50, "too little has happened\n{self}");
-        assert!(OFTEN.iter().all(|(kind, _)| self.operations.get(kind) > Some(&0)), "some kind of operation never succeeds\n{self}");
+    /// Whether the histories have enough in them to mean something.
+    pub(crate) fn has_each_operation(&self) -> bool {
+        self.of(Count::AcrossShards) >= 50 && OFTEN.iter().all(|(kind, _)| self.operations.get(kind) > Some(&0))
     }
 
     pub(crate) fn to_json(&self) -> Value {

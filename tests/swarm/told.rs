@@ -15,10 +15,10 @@ pub(crate) fn is_refusal(text: &str, world: &World) -> bool {
     match code(text) {
         "OOM" => world.has_any(&[With(FullMemory), TinyLimits]),
         "TXNREFUSED" => world.has(Eviction),
+        _ if text.ends_with("has another version or other modules; nothing was applied") => world.has(Mixed),
         // A shard has refused one of the commands, which is one of the cases here or in `TOLD`.
         "EXECABORT" => !world.is_calm(),
         "ERR" if text.contains("_max") || text.contains("patience_ms") => !world.is_calm(),
-        "ERR" => world.has(Mixed) && text.ends_with("has another version or other modules; nothing was applied"),
         _ => false,
     }
 }

@@ -275,8 +275,8 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     (Sentinel, &[Name]),
     // The release has faults of its own with these, which this program has mended.
     (Earlier, &[
-        Mixed, MissingRight, Sentinel, Crowd, ShortLives, OddBytes, Keyless, NewCommands, Keyspace, With(MoveByKeys), With(MoveAtOnce),
-        With(Reshard), With(Flush),
+        Mixed, MissingRight, Sentinel, Crowd, Watches, ShortLives, OddBytes, Keyless, NewCommands, Keyspace, With(MoveByKeys),
+        With(MoveAtOnce), With(Reshard), With(Flush), With(ScriptFlush),
     ]),
     // Histories have commands of their own, and their checkers know no refusals.
     (Histories, &[

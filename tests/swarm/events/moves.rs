@@ -42,7 +42,7 @@ impl Conductor<'_, '_> {
                 break;
             }
             self.rng.shuffle(&mut names);
-            names.truncate(self.rng.usize(1..=names.len()));
+            names.truncate(if names.len() < 8 && self.rng.bool() { 1 } else { self.rng.usize(1..=names.len()) });
             let names = names.iter().filter_map(|name| if let Reply::Bulk(name) = name { Some(&name[..]) } else { None });
             let head = ["MIGRATE", "127.0.0.1", &port, "", "0", "15000", "KEYS"].map(str::as_bytes);
             if self.rng.u8(..4) == 0 && pauses.next().is_some() {

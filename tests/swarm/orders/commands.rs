@@ -51,6 +51,11 @@ impl Command {
         self.name().starts_with("EVAL") || self.name().starts_with("FCALL")
     }
 
+    /// Whether it is a script that does not declare all of its keys.
+    pub(super) fn hides_keys(&self) -> bool {
+        self.is_script() && self.word(2).parse() != Ok(self.keys().count_ones())
+    }
+
     /// Its keys, in their order.
     pub(super) fn key_list(&self) -> impl Iterator<Item = usize> {
         self.words.iter().filter_map(|word| if let Word::Key(index) = word { Some(*index) } else { None })
@@ -160,7 +165,7 @@ impl Menu {
         let is_offered = |template: &&str| {
             let has = |wanted: &str| template.split(' ').any(|word| word == wanted);
             (world.has(NewCommands) || !template.starts_with('+'))
-                && !(world.has(Mixed) && template.starts_with('!'))
+                && !(world.has_any(&[Mixed, Earlier]) && template.starts_with('!'))
                 && (world.has(ShortLives) || !has("S"))
                 && (world.has(Blocking) || !has("W") && !has("M"))
                 // The plain server needs the id that the shard has chosen, so the reply must not get lost.
@@ -214,7 +219,7 @@ impl Filler<'_> {
                 "N" => words.push(number(self.rng.u64(1..4))),
                 "T" => words.push(number(1_000 * self.rng.u64(1..4))),
                 "P" => words.push(number(1_000_000 * self.rng.u64(1..4))),
-                "S" => words.push(Word::Life(self.rng.u64(10..20) << self.rng.u8(..4))),
+                "S" => words.push(Word::Life(self.rng.u64(5..10) << self.rng.u8(..6))),
                 "W" | "M" => words.push(Word::Wait(self.rng.u64(self.wait / 2..=self.wait), word == "W")),
                 "I" => words.push(format!("{}-0", self.made).as_str().into()),
                 "J" => words.push(format!("{}-0", self.rng.u32(..=self.made)).as_str().into()),

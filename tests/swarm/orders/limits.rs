@@ -1,6 +1,7 @@
 //! Where `docs/guarantees.md` and the pages that it links let weft differ from a single server. The search allows nothing else.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use weft::slot::Slot;
 
@@ -11,7 +12,7 @@ use crate::histories::history::Outcome;
 use crate::support::Reply;
 use crate::told;
 use crate::world::Event::{Failover, Flush, FullMemory, ShardRestarted};
-use crate::world::Feature::{Eviction, Mixed, TinyLimits, TinyTimeouts, With};
+use crate::world::Feature::{Eviction, Forced, Mixed, TinyLimits, TinyTimeouts, With};
 use crate::world::World;
 
 /// What the checks must know about a round.
@@ -63,12 +64,34 @@ impl Circumstances<'_> {
         self.moved.contains(&Slot::of(key)) || is_scan && self.world.has_any(&[With(ShardRestarted), With(Failover)])
     }
 
+    /// "Blocking commands": whether the nil of `request`, which waits for `time`, may come from a last try that has failed.
+    pub(super) fn may_have_failed_to_look(&self, request: &Request, time: Duration) -> bool {
+        self.world.breaks_connections() || request.completed >= request.invoked + time + LAST_TRY
+    }
+
+    /// "Blocking commands": whether `request` may have stood behind another client from its start.
+    pub(super) fn may_have_queued(request: &Request, command: &Command, all: &[Request]) -> bool {
+        let is_ahead = |other: &Request| {
+            let waits = matches!(&other.what, What::One(own) if own.wait().is_some() && own.keys() & command.keys() != 0);
+            waits && other.door == request.door && other.invoked <= request.completed && request.invoked <= other.completed
+        };
+        all.iter().any(|other| !std::ptr::eq(other, request) && is_ahead(other))
+    }
+
+    /// Whether only its lost reply could tell what `request` has done: the id of XADD, or that a script has failed alone.
+    pub(super) fn needs_its_reply(&self, request: &Request) -> bool {
+        let may_fail_alone = |command: &Command| command.is_script() && (self.world.has(With(FullMemory)) || command.hides_keys());
+        let needs = |command: &Command| command.word(2) == "*" || matches!(request.what, What::Exec(..)) && may_fail_alone(command);
+        [Outcome::Unknown, Outcome::Committed].contains(&self.outcome(request)) && request.commands().iter().any(needs)
+    }
+
     /// "WATCH": whether `exec` may answer nil although a plain server would not. `all` are the requests of its program.
     pub(super) fn may_answer_nil(&self, exec: &Request, watches: &[Watch], program: &Program, all: &[Request]) -> bool {
         let watched = watches.iter().fold(0, |keys, watch| keys | watch.keys);
-        // A watch can be lost with its connection, its server or its slot, or by a flush. The counter of a weft that has ended is gone.
+        // A watch can be lost with its connection, its server or its slot, and a parked one by a flush.
+        // The counter of a weft that has ended is gone.
         let has_reason = self.world.breaks_connections()
-            || self.world.has(With(Flush))
+            || self.world.has(With(Flush)) && self.world.has(Forced)
             || each(watched).any(|key| self.moved.contains(&Slot::of(&program.keys[key])));
         if has_reason && (self.has_lost_watches[exec.door] || self.world.ends_wefts()) {
             return true;
@@ -88,14 +111,14 @@ impl Circumstances<'_> {
         all.iter().any(|other| !std::ptr::eq(other, exec) && excuses(other))
     }
 
-    /// "WATCH of a key that is changed back": the keys whose watches `request` need not break.
+    /// "WATCH of a key that is changed back", and "WATCH of a HyperLogLog": the keys whose watches `request` may break or not.
     pub(super) fn may_go_unnoticed(&self, request: &Request) -> Keys {
         let is_silent = |command: &&Command| match command.name() {
             "ZADD" => !command.words.contains(&Word::from("CH")),
             name => ["GEOADD", "BITFIELD", "LTRIM"].contains(&name),
         };
-        let commands = request.commands().iter().flat_map(Command::all).filter(|_| is_compound(request));
-        commands.filter(is_silent).fold(0, |keys, command| keys | command.keys())
+        let is_doubtful = |command: &&Command| is_compound(request) && is_silent(command) || command.name() == "PFCOUNT";
+        request.commands().iter().flat_map(Command::all).filter(is_doubtful).fold(0, |keys, command| keys | command.keys())
     }
 
     /// Versions differ in whether a write without effect breaks a watch.
@@ -124,6 +147,8 @@ fn is_compound(request: &Request) -> bool {
     matches!(request.what, What::Exec(..))
         || request.commands().iter().any(|command| command.keys().count_ones() > 1 || command.is_script())
 }
+
+const LAST_TRY: Duration = Duration::from_secs(1);
 
 /// These write a stream, and break no watch on a single server.
 const GROUP_WRITES: [&str; 6] = ["XREADGROUP", "XACK", "XCLAIM", "XAUTOCLAIM", "XGROUP", "XSETID"];

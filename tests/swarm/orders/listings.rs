@@ -9,7 +9,8 @@ use crate::finding::{Finding, Kind};
 use crate::rig::Rig;
 use crate::stage::Stage;
 use crate::support::Reply;
-use crate::world::Feature::{Keyspace, SecondDatabase, ShortLives};
+use crate::world::Event::MoveByKeys;
+use crate::world::Feature::{Keyspace, SecondDatabase, ShortLives, With};
 
 /// Writes keys that no program uses, so that a listing has several pages.
 pub(super) fn write_bystanders(stage: &Stage<'_>) -> Vec<Vec<u8>> {
@@ -25,6 +26,8 @@ pub(super) fn check(record: &Record, known: &Circumstances<'_>, stage: &Stage<'_
     let wrong = |gist: &str, evidence: String| Err(Finding::new(Kind::Unexplained, gist, evidence));
     let staying: Vec<&Vec<u8>> =
         record.bystanders.iter().filter(|key| record.flushes.is_empty() && !known.moved.contains(&Slot::of(key))).collect();
+    // `docs/guarantees.md` lets DBSIZE be wrong by some records after such a move.
+    let counts_exactly = !known.world.has(With(MoveByKeys));
     for request in record.plays.iter().flat_map(|(_, requests)| requests) {
         let when = format!("from {:.3?} to {:.3?}, through weft {}", request.invoked, request.completed, request.door);
         match (&request.what, &request.reply) {
@@ -37,13 +40,13 @@ pub(super) fn check(record: &Record, known: &Circumstances<'_>, stage: &Stage<'_
                     return wrong("a listing misses a key", format!("{} of slot {}, {when}", key.escape_ascii(), Slot::of(key)));
                 }
             }
-            (What::Count, Some(Reply::Integer(count))) if *count < staying.len() as i64 => {
+            (What::Count, Some(Reply::Integer(count))) if *count < staying.len() as i64 && counts_exactly => {
                 return wrong("DBSIZE misses keys", format!("{count} for {} or more, {when}", staying.len()));
             }
             _ => {}
         }
     }
-    if !known.world.has(Keyspace) || known.world.has_any(&[ShortLives, SecondDatabase]) || !is_certain {
+    if !known.world.has(Keyspace) || known.world.has_any(&[ShortLives, SecondDatabase]) || !is_certain || !counts_exactly {
         return Ok(());
     }
     let counted = Actor::insist(stage, &[vec!["DBSIZE"]])?;

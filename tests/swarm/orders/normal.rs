@@ -14,9 +14,10 @@ pub(super) fn normal(command: &Command, reply: Reply, world: &World) -> Reply {
     let name = command.name();
     match (name, reply) {
         (_, Reply::NilArray) => Reply::Nil,
-        // Versions differ in their words.
-        (_, Reply::Error(text)) if world.has(Mixed) => Reply::Error(told::code(&text).to_owned()),
-        (_, reply @ (Reply::Nil | Reply::Error(_))) => reply,
+        (_, Reply::Error(text)) => error(text, world),
+        (_, Reply::Nil) => Reply::Nil,
+        // PFCOUNT keeps its result in these bytes, unless it runs on a copy.
+        (_, Reply::Bulk(bytes)) if bytes.starts_with(b"HYLL") && bytes.len() >= 16 => Reply::Bulk([&bytes[..8], &bytes[16..]].concat()),
         (_, Reply::Array(items)) if !command.inner.is_empty() => all_normal(&command.inner, items, world),
         ("HGETALL", Reply::Map(pairs)) => sorted(pairs.into_iter().map(|(field, value)| Reply::Array(vec![field, value])).collect()),
         ("HGETALL", Reply::Array(items)) => sorted(items.chunks(2).map(|pair| Reply::Array(pair.to_vec())).collect()),
@@ -34,6 +35,12 @@ pub(super) fn normal(command: &Command, reply: Reply, world: &World) -> Reply {
         ("DUMP" | "MEMORY" | "OBJECT" | "XINFO", _) => Reply::Simple("something".to_owned()),
         (_, reply) => reply,
     }
+}
+
+/// Versions differ in the words of their errors. weft's EXECABORT has the shard's reason, which a server gives at the command itself.
+pub(super) fn error(text: String, world: &World) -> Reply {
+    let code = told::code(&text);
+    Reply::Error(if world.has(Mixed) || code == "EXECABORT" { code.to_owned() } else { text })
 }
 
 /// The replies to the commands of a transaction or a script.

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::commands::{GENERIC, LIBRARY, each};
-use super::normal::{all_normal, normal};
+use super::normal::{all_normal, error, normal};
 use super::step::{Case, Step};
 use crate::support::{Client, Flavor, Reply, Server, encode};
 
@@ -126,7 +126,7 @@ impl Plain {
         match self.main.receive() {
             Reply::Array(replies) if step.is_transaction => all_normal(&step.commands, replies, case.known.world),
             Reply::Array(mut replies) => normal(&step.commands[0], replies.swap_remove(0), case.known.world),
-            refusal if step.is_transaction => refusal,
+            Reply::Error(text) if step.is_transaction => error(text, case.known.world),
             _ => normal(&step.commands[0], queued.swap_remove(1), case.known.world),
         }
     }

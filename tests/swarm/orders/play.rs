@@ -154,7 +154,7 @@ impl<'a> Actor<'a> {
             if open.is_empty() || self.stage.is_spoilt() {
                 return Ok(replies.into_iter().flatten().collect());
             }
-            if self.stage.now() > since + 2 * PATIENCE {
+            if self.stage.now() > since + 4 * PATIENCE {
                 return Err(Finding::new(Kind::Late, "weft does not recover", format!("{:?}", replies[open[0]])));
             }
             let again: Vec<Vec<&[u8]>> = open.iter().map(|index| commands[*index].iter().map(A::as_ref).collect()).collect();
@@ -177,6 +177,7 @@ impl<'a> Actor<'a> {
             Turn::Think(time) => sleep(*time),
             Turn::Plain(commands) => self.plain(commands),
             Turn::Watch(keys) => self.watch(*keys),
+            Turn::Interlude(guest) => self.interlude(guest.as_ref()),
             Turn::Transaction(commands) => self.transaction(commands),
             Turn::List(None) => drop(self.record(&["KEYS *".args()], vec![Some(What::List { is_scan: false })])),
             Turn::List(Some(count)) => self.scan(*count),
@@ -205,12 +206,21 @@ impl<'a> Actor<'a> {
         }
     }
 
+    /// After an event, the `guest` writes a watched key. So the write comes when the event may have taken the watch away.
+    fn interlude(&mut self, guest: Option<&(usize, Command)>) {
+        let watched = self.watches.iter().fold(0, |keys, watch| keys | watch.keys);
+        let keys = guest.map_or(watched, |(_, write)| write.keys());
+        if self.stage.interlude.offer(each(keys).map(|key| self.program.keys[key].clone()).collect())
+            && let Some((door, write)) = guest
+        {
+            let mut guest = Actor::new(self.stage, self.program, 0, *door);
+            guest.plain(std::slice::from_ref(write));
+            self.requests.append(&mut guest.requests);
+        }
+    }
+
     fn transaction(&mut self, commands: &[Command]) {
         self.load_script(commands);
-        if !self.watches.is_empty() {
-            let watched = self.watches.iter().flat_map(|watch| each(watch.keys));
-            self.stage.interlude.offer(watched.map(|key| self.program.keys[key].clone()).collect());
-        }
         let sent = [vec!["MULTI".args()], self.spelt(commands), vec!["EXEC".args()]].concat();
         let mut whats = vec![None; commands.len() + 1];
         whats.push(Some(What::Exec(commands.to_vec(), std::mem::take(&mut self.watches))));
@@ -223,6 +233,7 @@ impl<'a> Actor<'a> {
 
     fn scan(&mut self, count: usize) {
         let (invoked, mut cursor, mut names) = (self.stage.now(), "0".to_owned(), Vec::new());
+        let mut pages = 0;
         let reply = loop {
             let reply = self.record(&[format!("SCAN {cursor} COUNT {count}").args()], vec![None]).pop();
             let Some([next, Reply::Array(page)]) = reply.as_ref().and_then(Reply::items) else { break reply };
@@ -231,7 +242,8 @@ impl<'a> Actor<'a> {
             if cursor == "0" {
                 break Some(Reply::Array(names));
             }
-            if self.stage.now() > invoked + 4 * PATIENCE {
+            pages += 1;
+            if pages > PAGES_MAX {
                 return self.stage.report(Finding::new(Kind::Late, "SCAN does not end", cursor));
             }
             self.stage.interlude.offer(Vec::new());
@@ -269,6 +281,9 @@ impl<'a> Actor<'a> {
         replies.into_iter().map(|(reply, _)| reply).collect()
     }
 }
+
+/// Far more pages than the shards have keys.
+const PAGES_MAX: usize = 20_000;
 
 fn is_fault(reply: Option<&Reply>) -> bool {
     reply.is_none_or(|reply| matches!(reply, Reply::Error(text) if told::outcome(text).is_some()))

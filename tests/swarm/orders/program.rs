@@ -7,7 +7,7 @@ use fastrand::Rng;
 use weft::slot::{SLOT_COUNT, Slot};
 
 use super::commands::{Command, Filler, Keys, Menu};
-use super::templates::{COPIES, KEYLESS, KEYS, QUEUES, SCRIPTS, TYPES};
+use super::templates::{COPIES, KEYLESS, KEYS, QUEUES, SCRIPTS, SKETCHES, TYPES};
 use crate::world::Feature::*;
 use crate::world::{Feature, World};
 
@@ -32,6 +32,8 @@ pub(super) enum Turn {
     Transaction(Vec<Command>),
     /// WATCH of these keys. A transaction follows later.
     Watch(Keys),
+    /// A point between WATCH and EXEC at which an event may happen. Then a guest may send a command through this weft.
+    Interlude(Option<(usize, Command)>),
     /// KEYS, or SCAN with this COUNT to its end.
     List(Option<usize>),
     Count,
@@ -113,7 +115,8 @@ impl<'a> Author<'a> {
             first = if world.has(Blocking) && rng.bool() { QUEUES.into() } else { TYPES.into() };
         }
         let mut topics = vec![rng.choice(first).unwrap(); 2];
-        topics.extend(rng.choice(TYPES).filter(|_| rng.u8(..3) == 0));
+        // Commands for strings would show the count that PFCOUNT may store in a value.
+        topics.extend(rng.choice(TYPES).filter(|second| rng.u8(..3) == 0 && ![topics[0], *second].contains(&SKETCHES)));
         let others = [(KEYS, true), (COPIES, true), (SCRIPTS, world.has(Scripts)), (KEYLESS, world.has(Keyless))];
         topics.extend(others.into_iter().filter(|(_, is_offered)| rng.u8(..5) < 2 && *is_offered).map(|(topic, _)| topic));
         Self { menu, filler, topics: topics.into_iter().map(|topic| menu.of(topic)).collect() }
@@ -166,12 +169,19 @@ impl<'a> Author<'a> {
             watched |= keys;
             turns.push(Turn::Watch(keys));
         }
+        if self.sometimes(ShortLives, 60) {
+            // The key's time is meant to end near the EXEC.
+            let key = self.filler.fill("WATCH K", watched).keys();
+            turns.insert(0, Turn::Plain(vec![self.filler.fill(self.topics[0][0], key), self.filler.fill("PEXPIRE K S", key)]));
+        }
         if self.filler.rng.bool() {
             turns.push(Turn::Plain(vec![self.command(Place::Alone, watched)]));
         }
         if self.filler.rng.u8(..12) == 0 {
             turns.push(Turn::Think(Duration::from_millis(self.filler.rng.u64(..300))));
         }
+        let (door, write) = (self.filler.rng.usize(..self.filler.world.wefts()), self.filler.fill(self.topics[0][0], watched));
+        turns.push(Turn::Interlude(self.filler.rng.bool().then_some((door, write))));
         // Most transactions write what they have watched.
         let favoured = if self.filler.rng.u8(..3) > 0 { watched } else { 0 };
         turns.push(self.transaction(favoured));
@@ -209,6 +219,8 @@ impl<'a> Author<'a> {
                 Place::InTransaction => (command.keys() != 0 || command.name() == "ECHO") && (may_be_script || !command.is_script()),
                 Place::InScript => {
                     let is_special = command.is_script() || command.wait().is_some() || template.contains(" * ");
+                    // The nodes of a cluster refuse that in a script.
+                    let is_special = is_special || world.has(Cluster) && template.contains(" GET #");
                     command.keys() != 0 && !is_special && !self.menu.is_refusable(template)
                 }
             };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::commands::{Command, Keys, Word, each};
 use super::limits::Circumstances;
-use super::normal::{all_normal, normal};
+use super::normal::{all_normal, error, normal};
 use super::plain::stand_in;
 use super::play::{Request, Watch, What};
 use super::program::Program;
@@ -119,10 +119,15 @@ impl<'a> Case<'a> {
         let Some(wait) = command.wait().filter(|_| !is_error) else { return self.add(step) };
         if is_nil {
             // The command found nothing at its start, and nothing that it could take at its time-out.
-            self.add(step.clone());
+            if !Circumstances::may_have_queued(own, command, requests) {
+                self.add(step.clone());
+            }
             step.invoked += Duration::from_millis(wait) - TIMER_STEP;
             if step.invoked > step.completed {
                 (step.invoked, step.reply) = (step.completed, Some(Reply::Simple("nil only after the time-out".to_owned())));
+            } else if self.known.may_have_failed_to_look(own, Duration::from_millis(wait)) {
+                // A consumer that has not looked may or may not exist, which the normal form of XINFO GROUPS leaves out.
+                return;
             }
         } else if let Some(reply) = step.reply.as_ref().filter(|_| command.name() == "XREAD") {
             let names: Vec<&Reply> = match reply {
@@ -147,7 +152,7 @@ impl<'a> Case<'a> {
         {
             // A script that lacks an undeclared key fails alone in a transaction: `docs/scripts.md`.
             let has_run = |(command, reply): &(&Command, Reply)| match reply {
-                Reply::Error(text) if text.starts_with("CROSSSLOT a script") => command.word(2).parse() == Ok(command.keys().count_ones()),
+                Reply::Error(text) if text.starts_with("CROSSSLOT a script") => !command.hides_keys(),
                 Reply::Error(text) => !self.known.has_failed_alone(command, text),
                 _ => true,
             };
@@ -155,6 +160,10 @@ impl<'a> Case<'a> {
             let replies;
             (step.commands, replies) = with_ids.unzip();
             step.reply = Some(all_normal(&step.commands, replies, self.known.world));
+        }
+        if let Some(Reply::Error(text)) = &step.reply {
+            // It is refused whatever its watches say.
+            return self.add(Step { reply: Some(error(text.clone(), self.known.world)), ..step });
         }
         if watches.is_empty() { self.add(step) } else { self.add_watched(Step { role: Role::Exec, ..step }, watches) }
     }

@@ -102,15 +102,23 @@ impl<'a> Proxies<'a> {
     fn setup_of(&self, door: usize) -> Setup {
         let (world, mut setup) = (self.world, self.setup.clone());
         let [lock_wait, patience, reply] = time_outs(world);
+        // Leases end while events last. Without events, a slow machine must not end them.
+        let lease = if world.has(TinyTimeouts) {
+            100
+        } else if world.is_calm() {
+            2_000
+        } else {
+            400
+        };
         let mut settings = vec![
             ("transactions.lock_wait_timeout_ms", lock_wait),
             ("transactions.patience_ms", patience),
             ("upstream.reply_timeout_ms", reply),
             ("transactions.wait_timeout_ms", (reply / 2).min(1_500)),
             ("transactions.wait_replicas", u64::from(world.has(WaitReplicas))),
-            ("transactions.lease_ms", if world.has(TinyTimeouts) { 100 } else { 400 }),
+            ("transactions.lease_ms", lease),
             ("sweep.interval_ms", 500),
-            ("sweep.prepared_age_ms", 600),
+            ("sweep.prepared_age_ms", 3 * lease / 2),
             ("workers", if world.has(OneWorker) { 1 } else { 2 }),
         ];
         let mut rng = world.dice("limits", door);
