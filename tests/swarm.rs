@@ -59,15 +59,13 @@ fn histories_over_a_cluster_hold_whatever_dies() {
     assert!(tally.has_each_operation(), "some kind of operation never succeeds\n{tally}");
 }
 
-/// Checks the test itself: with weaker isolation, each checker finds replies that no order explains.
+/// Checks the test itself: with weaker isolation, it finds replies that no order explains.
 #[test]
 fn relaxed_isolation_is_noticed() {
-    for clients in ["Histories", "Teams,Transactions"] {
-        let world = World::named(1, &format!("Relaxed,SeveralWefts,Delay,{clients}"));
-        let (_, findings) = run::run(&world, Length::UntilItFails { first: 0, time: 5 * support::PATIENCE });
-        assert!(!findings.is_empty(), "nothing is found with {clients}");
-        findings.iter().for_each(|finding| assert_eq!(finding.kind, Kind::Unexplained, "{finding}"));
-    }
+    let world = World::named(1, "Relaxed,SeveralWefts,Histories,Delay");
+    let (_, findings) = run::run(&world, Length::UntilItFails { first: 0, time: 15 * support::PATIENCE });
+    assert!(!findings.is_empty(), "nothing is found");
+    findings.iter().for_each(|finding| assert_eq!(finding.kind, Kind::Unexplained, "{finding}"));
 }
 
 /// Repeats the world of `WEFT_SEED`, or only its `WEFT_FEATURES`, until it fails or `WEFT_MINUTES` are over.

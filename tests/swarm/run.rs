@@ -41,7 +41,7 @@ fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>
         let has_played = began.elapsed() > PLAY && turn >= world.events().len() && has_worked;
         let number = match length {
             Length::Usual if has_played => break,
-            Length::Thorough if has_played && (tally.has_each_operation() || began.elapsed() > 40 * PLAY) => break,
+            Length::Thorough if has_played && (tally.has_each_operation() || began.elapsed() > 80 * PLAY) => break,
             Length::Usual | Length::Thorough => turn,
             Length::UntilItFails { time, .. } if began.elapsed() > time => break,
             Length::UntilItFails { first, .. } => first + if turn % 3 == 0 { 0 } else { turn },

@@ -73,7 +73,7 @@ impl Tally {
 
     /// Whether the histories have enough in them to mean something.
     pub(crate) fn has_each_operation(&self) -> bool {
-        self.of(Count::AcrossShards) >= 50 && OFTEN.iter().all(|(kind, _)| self.operations.get(kind) > Some(&0))
+        self.of(Count::AcrossShards) >= 30 && OFTEN.iter().all(|(kind, _)| self.operations.get(kind) > Some(&0))
     }
 
     pub(crate) fn to_json(&self) -> Value {

@@ -170,6 +170,8 @@ impl Menu {
                 && (world.has(Blocking) || !has("W") && !has("M"))
                 // The plain server needs the id that the shard has chosen, so the reply must not get lost.
                 && (world.is_calm() || !has("*"))
+                // MEMORY USAGE also answers for a key that has expired and is not deleted yet.
+                && !(world.has(ShortLives) && has("MEMORY"))
                 // LCS takes memory for each pair of bytes.
                 && !(world.has(LargeValues) && has("LCS"))
         };

@@ -66,7 +66,13 @@ impl Actor<'_> {
     /// XACK of an entry that the client has taken, alone or together with an element for another queue.
     pub(super) fn acknowledge(&mut self, rng: &mut Rng) {
         if self.taken.is_empty() {
-            return self.read_group(rng);
+            // So a short round has acknowledgements too.
+            let queue = STREAMS[rng.usize(..STREAMS.len())];
+            self.queue_transaction(Kind::Put, None, vec![self.new_element(queue)], false);
+            self.queue_transaction(Kind::Put, Some(queue), Vec::new(), false);
+        }
+        if self.taken.is_empty() {
+            return;
         }
         let Taken { queue, id, value } = self.taken.swap_remove(rng.usize(..self.taken.len()));
         let mut deeds = vec![Deed::Acknowledge { queue, value, found: true }];
