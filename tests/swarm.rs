@@ -76,7 +76,9 @@ fn again() {
     let world = setting::<String>("WEFT_FEATURES").map_or_else(|| World::of(seed), |names| World::named(seed, &names));
     let (began, time) = (Instant::now(), minutes());
     while began.elapsed() < time {
-        must_hold(&world, Length::Usual).must_have_judged();
+        let tally = must_hold(&world, Length::Usual);
+        println!("{tally}");
+        tally.must_have_judged();
     }
 }
 

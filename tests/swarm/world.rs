@@ -50,6 +50,8 @@ pub(crate) enum Feature {
     Roving,
     /// weft asks a cluster for its slots ten times a second.
     EagerMap,
+    /// The sweepers look at all records twice a second.
+    EagerSweeper,
     TinyLimits,
     TinyTimeouts,
     /// `isolation: relaxed`, which no seed draws.
@@ -257,7 +259,7 @@ const CHANCES: &[(Feature, u8)] = &[
     (Cluster, 55), (OneShard, 8), (Redis8, 30), (Valkey, 30), (Mixed, 15), (Replicas, 18), (Sentinel, 35), (Name, 50), (WaitReplicas, 30),
     (Eviction, 10), (MissingRight, 15),
     (SeveralWefts, 70), (Earlier, 15), (Forced, 55), (OneWorker, 40), (Roving, 15), (EagerMap, 45), (TinyLimits, 15), (TinyTimeouts, 12),
-    (Relaxed, 0),
+    (EagerSweeper, 10), (Relaxed, 0),
     (Histories, 10), (Teams, 30), (Crowd, 30), (Resp3, 25), (SecondDatabase, 15), (Pipelines, 45), (Transactions, 70), (Watches, 60),
     (Scripts, 40), (Blocking, 40), (ShortLives, 25), (LargeValues, 12), (ManyKeys, 15), (OddBytes, 20), (SharedSlots, 30), (Keyspace, 30),
     (Keyless, 15), (NewCommands, 25),

@@ -110,6 +110,8 @@ impl<'a> Proxies<'a> {
         } else {
             400
         };
+        // A sweeper that looks at young records takes more time than the clients do.
+        let needs_sweeper = world.has(EagerSweeper) || world.ends_wefts() || world.breaks_connections();
         let mut settings = vec![
             ("transactions.lock_wait_timeout_ms", lock_wait),
             ("transactions.patience_ms", patience),
@@ -117,8 +119,8 @@ impl<'a> Proxies<'a> {
             ("transactions.wait_timeout_ms", (reply / 2).min(1_500)),
             ("transactions.wait_replicas", u64::from(world.has(WaitReplicas))),
             ("transactions.lease_ms", lease),
-            ("sweep.interval_ms", 500),
-            ("sweep.prepared_age_ms", 3 * lease / 2),
+            ("sweep.interval_ms", if world.has(EagerSweeper) { 500 } else { 3_000 }),
+            ("sweep.prepared_age_ms", if needs_sweeper { 3 * lease / 2 } else { 8_000 }),
             ("workers", if world.has(OneWorker) { 1 } else { 2 }),
         ];
         let mut rng = world.dice("limits", door);
