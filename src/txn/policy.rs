@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_write_leaves_the_first_batcher_when_that_is_crowded_or_waits_for_a_small_batch() {
-        let at = |index| ConnIndex::all().position(|known| known == index).unwrap();
+        let at = |index| ConnIndex::all().take_while(|known| *known != index).count();
         for (waiting, flying, other) in [
             ([0; 4], [None; 4], None),
             ([63, 0, 0, 0], [Some(9), None, None, None], None),

@@ -26,7 +26,7 @@ fn takes(node: &mut Client, script: Script, is_exclusive: bool, names: &[&str]) 
     }
     let now = now();
     let fourth = if script == Script::Decide { "100" } else { "free" };
-    let words = ["EVAL", &script.text(), "0", TID, &now, "1000", fourth, PREFIX, "1", if is_exclusive { "1" } else { "0" }, "{a}"];
+    let words = ["EVAL", script.text(), "0", TID, &now, "1000", fourth, PREFIX, "1", if is_exclusive { "1" } else { "0" }, "{a}"];
     let words = Vec::from_iter(words.map(str::as_bytes).into_iter().chain((script != Script::Holds).then_some(TEXT)));
     let before = node.call("INFO persistence").text().map(changes);
     let is_taken = match node.call(&words[..]) {
@@ -49,7 +49,7 @@ fn a_bundle_checks_the_right_to_more_keys_than_lua_passes_on_at_once() {
     let mut node = shards.servers()[shards.shard_of("{a}")].client();
     node.must_ok("ACL SETUSER default resetkeys ~{a}k* ~__weft:*");
     for (last, is_taken) in [("{a}other", false), ("{a}k", true)] {
-        let mut words = Vec::from(["EVAL", &Script::Holds.text(), "0", TID, &now(), "1000", "ordered"].map(String::from));
+        let mut words = Vec::from(["EVAL", Script::Holds.text(), "0", TID, &now(), "1000", "ordered"].map(String::from));
         for share in 0..64 {
             // Any text may follow the tag, so these stand for different slots.
             words.extend([format!("{PREFIX}{share}"), "64".to_owned(), "64".to_owned()]);

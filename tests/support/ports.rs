@@ -19,7 +19,10 @@ pub(crate) fn free_port() -> u16 {
 pub(crate) fn reserved_port() -> (u16, Reservation) {
     static HANDED_OUT: AtomicU32 = AtomicU32::new(0);
     let first = std::process::id().wrapping_mul(GOLDEN);
-    for _ in 0..COUNT {
+    let mut tried = 0;
+    loop {
+        assert!(tried < COUNT, "no port is free");
+        tried += 1;
         let step = HANDED_OUT.fetch_add(1, Ordering::Relaxed);
         let port = LOWEST + (first.wrapping_add(step) % COUNT) as u16;
         // The reservation comes first: its previous owner may have started to listen on the port.
@@ -29,7 +32,6 @@ pub(crate) fn reserved_port() -> (u16, Reservation) {
             return (port, Reservation { _socket: socket });
         }
     }
-    panic!("no port is free");
 }
 
 /// Keeps a port from other processes of these tests while it lives. It binds the UDP port of the same number, which no test uses.

@@ -69,7 +69,8 @@ pub(super) fn play(program: &Program, stage: &Stage<'_>) -> Vec<Request> {
         let mut actor = Actor::new(stage, program, number + 1, *door);
         actor.connect();
         // Once for the connections, and once for the furniture.
-        (0..2).for_each(|_| drop(start.wait()));
+        start.wait();
+        start.wait();
         turns.iter().take_while(|_| !stage.is_spoilt()).for_each(|turn| actor.take(turn));
         actor.requests
     };
@@ -165,7 +166,7 @@ impl<'a> Actor<'a> {
 
     fn connect(&mut self) {
         if self.line.is_none() {
-            let is_second = self.stage.world.has(SecondDatabase) && self.stage.round % 3 > 0;
+            let is_second = self.stage.world.has(SecondDatabase) && !self.stage.round.is_multiple_of(3);
             let greeting = [self.program.resp3.then_some("HELLO 3"), is_second.then_some("SELECT 1")];
             self.line = self.stage.connect(self.door, &greeting.into_iter().flatten().collect::<Vec<_>>());
             self.door = (self.door + usize::from(self.line.is_none())) % self.stage.world.wefts();

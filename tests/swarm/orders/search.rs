@@ -198,7 +198,7 @@ impl Search<'_> {
                 .rev()
                 .take_while(|(other, _)| other.role == Role::Watch(index))
                 .all(|(_, is)| *is)
-            && !(!self.case.lives.is_empty() && each(step.keys & !expired).any(is_overdue))
+            && (self.case.lives.is_empty() || !each(step.keys & !expired).any(is_overdue))
             && !self.is_inside_flush(state, step);
         if !is_allowed {
             return None;
