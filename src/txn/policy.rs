@@ -1,6 +1,6 @@
 //! All that load decides. Counts go in, and a choice comes out.
 //!
-//! No choice here changes a reply, so [`WEFT_WAYS`](crate::ways) may overrule each. The exception is [`parks`](Policy::parks): it chooses between
+//! No choice here changes a reply, so [`WEFT_WAYS`](crate::ways) may overrule each. The exception is `parks`: it chooses between
 //! a watch that a flush may lose and a WATCH that fails.
 
 use foldhash::{HashMap, HashSet};
