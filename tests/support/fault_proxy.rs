@@ -10,6 +10,7 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
+use std::time::Duration;
 
 use super::{PATIENCE, eventually};
 
@@ -53,6 +54,8 @@ struct State {
     traps: Vec<Trap>,
     mangle: Option<Box<Mangle>>,
     holding: bool,
+    /// The pause in the middle of each large piece.
+    pause: Option<Duration>,
     ended: bool,
     /// Both streams of each connection by the connection's number, so that they can be closed.
     streams: HashMap<u64, [TcpStream; 2]>,
@@ -130,6 +133,11 @@ impl FaultProxy {
     /// the connection after them.
     pub(crate) fn mangle(&self, mangle: impl FnMut(&[u8]) -> Vec<u8> + Send + 'static) {
         self.shared.lock().mangle = Some(Box::new(mangle));
+    }
+
+    /// From now on, each large piece passes in two halves with a `pause` between them, as on a slow network.
+    pub(crate) fn slow_down(&self, pause: Duration) {
+        self.shared.lock().pause = Some(pause);
     }
 
     /// Ends [`Self::mangle`].
@@ -220,7 +228,10 @@ impl Shared {
                 Some(mangle) if way == Way::Replies => mangle(&bytes).into(),
                 _ => bytes,
             };
-            if to.write_all(&bytes).is_err() || bytes.len() < length {
+            let pause = self.lock().pause.filter(|_| bytes.len() >= LARGE_PIECE_BYTES);
+            let (first, rest) = bytes.split_at(if pause.is_some() { bytes.len() / 2 } else { bytes.len() });
+            let sent = to.write_all(first).map(|()| pause.map(thread::sleep)).and_then(|_| to.write_all(rest));
+            if sent.is_err() || bytes.len() < length {
                 break;
             }
         }
@@ -245,6 +256,8 @@ impl Shared {
         Some(fault)
     }
 }
+
+const LARGE_PIECE_BYTES: usize = 32 * 1024;
 
 fn contains(chunk: &[u8], pattern: &[u8]) -> bool {
     chunk.windows(pattern.len()).any(|window| window == pattern)

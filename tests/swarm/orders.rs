@@ -18,6 +18,7 @@ mod templates;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ use crate::rig::{Rig, ask};
 use crate::stage::Stage;
 use crate::support::Reply;
 use crate::tally::{Count, Tally};
-use crate::world::Feature::{Crowd, Scripts, Teams};
+use crate::world::Feature::{Congestion, Crowd, Scripts, Teams};
 use crate::world::World;
 use commands::{LIBRARY, Menu};
 use limits::Circumstances;
@@ -73,7 +74,7 @@ impl<'a> Programs<'a> {
         let (world, menu, mut rng) = (self.world, &self.menu, self.world.dice("teams", stage.round));
         let is_crowd = world.has(Crowd) && rng.bool();
         let teams = if world.has(Teams) && !is_crowd { rng.usize(2..=10) } else { 1 };
-        let bystanders = listings::write_bystanders(stage);
+        let (bystanders, is_done) = (listings::write_bystanders(stage), AtomicBool::new(false));
         let team = |team: usize| {
             let (mut rng, mut plays) = (world.dice(&format!("team {team}"), stage.round), Vec::new());
             while (plays.is_empty() || !stage.is_over()) && !stage.is_spoilt() {
@@ -87,8 +88,13 @@ impl<'a> Programs<'a> {
         };
         std::thread::scope(|scope| {
             let teams: Vec<_> = (0..teams).map(|number| scope.spawn(move || team(number))).collect();
+            if world.has(Congestion) {
+                scope.spawn(|| play::congest(stage, &is_done));
+            }
             let flushes = play::flush_now_and_then(stage);
-            Record { plays: teams.into_iter().flat_map(|team| team.join().expect("a team does not fail")).collect(), flushes, bystanders }
+            let plays: Vec<_> = teams.into_iter().map(|team| team.join()).collect();
+            is_done.store(true, Ordering::Relaxed);
+            Record { plays: plays.into_iter().flat_map(|team| team.expect("a team does not fail")).collect(), flushes, bystanders }
         })
     }
 

@@ -73,6 +73,8 @@ pub(crate) enum Feature {
     /// Keys expire while their program runs.
     ShortLives,
     LargeValues,
+    /// One more client reads large values all the time, and the wires pass them slowly.
+    Congestion,
     /// Some programs have about a hundred keys.
     ManyKeys,
     /// Keys and values have line breaks, zeros and bytes that are no UTF-8.
@@ -262,7 +264,7 @@ const CHANCES: &[(Feature, u8)] = &[
     (EagerSweeper, 10), (Relaxed, 0),
     (Histories, 10), (Teams, 30), (Crowd, 30), (Resp3, 25), (SecondDatabase, 15), (Pipelines, 45), (Transactions, 70), (Watches, 60),
     (Scripts, 40), (Blocking, 40), (ShortLives, 25), (LargeValues, 12), (ManyKeys, 15), (OddBytes, 20), (SharedSlots, 30), (Keyspace, 30),
-    (Keyless, 15), (NewCommands, 25),
+    (Congestion, 12), (Keyless, 15), (NewCommands, 25),
     (With(Delay), 25), (With(Cut), 12), (With(WeftKilled), 10), (With(WeftDies), 10), (With(WeftStopped), 6), (With(WeftPaused), 10),
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
     (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10),
@@ -285,6 +287,9 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
         Mixed, Eviction, MissingRight, TinyLimits, TinyTimeouts, Teams, Crowd, Resp3, SecondDatabase, Pipelines, Transactions, Watches,
         Scripts, Blocking, ShortLives, LargeValues, ManyKeys, OddBytes, SharedSlots, Keyspace, Keyless, NewCommands, With(FullMemory),
     ]),
+    // The reader of large values checks for no refusal, and takes part in no history.
+    (TinyLimits, &[Congestion]),
+    (Histories, &[Congestion]),
     // An older server cannot read what a newer one sends it.
     (Mixed, &[With(MoveAtOnce), With(Reshard)]),
     // The new shard has no replica, and `weft reshard` needs all rights and has no file of hosts.

@@ -1,6 +1,7 @@
 //! Runs a program through weft, and records the replies and their times.
 
 use std::sync::Barrier;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -97,6 +98,22 @@ pub(super) fn flush_now_and_then(stage: &Stage<'_>) -> Vec<Request> {
         actor.record(&[rng.choice(["FLUSHDB", "FLUSHALL", "FLUSHDB ASYNC"]).unwrap().args()], vec![Some(What::Flush)]);
     }
     actor.requests
+}
+
+/// Reads one large value again and again until the round `is_done`, so that other clients' replies wait behind it.
+pub(super) fn congest(stage: &Stage<'_>, is_done: &AtomicBool) {
+    let (nothing, value) = (Program::default(), vec![b'v'; 300_000]);
+    let mut actor = Actor::new(stage, &nothing, 0, stage.round % stage.world.wefts());
+    actor.record(&[vec![&b"SET"[..], b"ballast", &value]], vec![None]);
+    while !is_done.load(Ordering::Relaxed) && !stage.is_spoilt() {
+        match actor.record(&["GET ballast".args()], vec![None]).pop() {
+            Some(Reply::Bulk(read)) if read == value => {}
+            // A flush or a full shard leaves no value.
+            None | Some(Reply::Nil | Reply::Error(_)) => {}
+            Some(other) => stage.report(Finding::new(Kind::Unexplained, "GET of a large value", format!("{:.200}", format!("{other:?}")))),
+        }
+        sleep(RETRY);
+    }
 }
 
 /// Reads all keys of `program` with their times to live.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use weft::slot::{SLOT_COUNT, Slot};
 
-use super::commands::{Command, Filler, Keys, Menu};
+use super::commands::{Command, Filler, Keys, Menu, each};
 use super::templates::{COPIES, KEYLESS, KEYS, QUEUES, SCRIPTS, SKETCHES, TYPES};
 use crate::world::Feature::*;
 use crate::world::{Feature, World};
@@ -177,8 +177,8 @@ impl<'a> Author<'a> {
         if self.filler.rng.bool() {
             turns.push(Turn::Plain(vec![self.command(Place::Alone, watched)]));
         }
-        if self.filler.rng.u8(..12) == 0 {
-            turns.push(Turn::Think(Duration::from_millis(self.filler.rng.u64(..300))));
+        if self.filler.rng.u8(..15) == 0 {
+            turns.push(Turn::Think(Duration::from_millis(self.filler.rng.u64(150..400))));
         }
         let (door, write) = (self.filler.rng.usize(..self.filler.world.wefts()), self.filler.fill(self.topics[0][0], watched));
         turns.push(Turn::Interlude(self.filler.rng.bool().then_some((door, write))));
@@ -190,6 +190,11 @@ impl<'a> Author<'a> {
 
     fn transaction(&mut self, favoured: Keys) -> Turn {
         let count = self.filler.rng.choice([1, 2, 2, 3, 3, 4]).unwrap();
+        if self.topics[0][0].starts_with("SET ") && self.filler.rng.u8(..3) == 0 {
+            // A transaction of plain SETs has ways of its own. This one writes all that it has watched.
+            let sets = each(favoured).chain(0..count.min(self.filler.keys)).take(count.max(favoured.count_ones() as usize));
+            return Turn::Transaction(sets.map(|key| self.filler.fill("SET K V", 1 << key)).collect());
+        }
         let command = |_| {
             let favoured = if self.filler.rng.u8(..3) > 0 { favoured } else { 0 };
             self.command(Place::InTransaction, favoured)

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tempfile::TempDir;
 use weft::slot::Slot;
@@ -23,7 +24,7 @@ pub(crate) struct Servers<'a> {
     pub(crate) shards: Shards,
     /// The replica of each, if there are any.
     pub(crate) replicas: Vec<Server>,
-    /// A wire to each primary, and then to each replica of a cluster or behind a name. A world without events has none.
+    /// A wire to each primary, and then to each replica of a cluster or behind a name. A world that needs none has none.
     pub(crate) wires: Arc<Vec<FaultProxy>>,
     /// The sentinel of the first shard, and its address.
     pub(crate) sentinel: Option<(Process, SocketAddr)>,
@@ -34,7 +35,11 @@ pub(crate) struct Servers<'a> {
 impl<'a> Servers<'a> {
     pub(super) fn start(world: &'a World) -> Self {
         let (count, flavors) = (world.shards(), world.flavors());
-        let wired = if world.events().is_empty() { 0 } else { count << usize::from(world.has(Cluster) && world.has(Replicas)) };
+        let wired = if world.events().is_empty() && !world.has(Congestion) {
+            0
+        } else {
+            count << usize::from(world.has(Cluster) && world.has(Replicas))
+        };
         // A node announces its wire from its start, so the wire must be there first.
         let mut wires: Vec<FaultProxy> = (0..wired).map(|_| FaultProxy::start(([127, 0, 0, 1], free_port()).into())).collect();
         let options: Vec<Vec<String>> = (0..2 * count).map(|node| options(world, node % count, wires.get(node))).collect();
@@ -55,6 +60,7 @@ impl<'a> Servers<'a> {
             starting.into_iter().map(|replica| replica.join().expect("a replica starts")).collect()
         });
         wires.iter().skip(count).zip(&replicas).for_each(|(wire, replica)| wire.lead_to(replica.address()));
+        wires.iter().filter(|_| world.has(Congestion)).for_each(|wire| wire.slow_down(Duration::from_millis(30)));
         let folder = tempfile::tempdir().unwrap();
         if world.has(Name) {
             wires.push(FaultProxy::start_at(([127, 0, 0, 2], wires[0].address().port()).into(), replicas[0].address()));
