@@ -137,8 +137,12 @@ impl Engine {
         match () {
             () if same => single::counted(&self.waits, Box::pin(single::exec(&self.waits, &commands, proto)).await),
             () if !commands.iter().any(Routed::writes) => {
-                let scripts: Vec<usize> = (0..commands.len()).filter(|position| commands[*position].is_script()).collect();
-                undenied(Box::pin(self.snapshots.read(commands, proto)).await?, &scripts).map(Executed::Replies)
+                let tests: Vec<_> = commands.iter().map(denial::test_for).collect();
+                let replies = Box::pin(self.snapshots.read(commands, proto)).await?;
+                match replies.iter().zip(tests).find(|(reply, is_denial)| is_denial(reply)) {
+                    Some((denial, _)) => Err(ExecError::Refused(denial.clone())),
+                    None => Ok(Executed::Replies(replies)),
+                }
             }
             () => self.groups.exec(divide(commands), proto, client).await,
         }
@@ -184,13 +188,5 @@ impl Engine {
             Executed::Replies(replies) => Ok(Some(replies)),
             Executed::WatchBroken => Ok(None),
         }
-    }
-}
-
-/// The `replies` of a snapshot, unless a server has refused one of its commands. Those at the positions `scripts` may reply anything.
-fn undenied(replies: Vec<Bytes>, scripts: &[usize]) -> Result<Vec<Bytes>, ExecError> {
-    match replies.iter().enumerate().find(|(position, reply)| denial::is_denied(reply) && scripts.binary_search(position).is_err()) {
-        Some((_, denial)) => Err(ExecError::Refused(denial.clone())),
-        None => Ok(replies),
     }
 }

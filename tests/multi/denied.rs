@@ -72,6 +72,16 @@ fn in_a_cluster() {
 }
 
 #[test]
+fn a_lone_command_over_shards_and_a_snapshot_are_aborted_too() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
+    let (mut client, lone) = (weft.client(), format!("MSETEX 2 {a} 1 {b} 2 EX 100"));
+    must_abort(&mut client, std::slice::from_ref(&lone), "unknown command 'MSETEX'");
+    assert!(!client.must_err(&lone, "ERR unknown command 'MSETEX'").contains("__weft"));
+    must_abort(&mut client, &[format!("GET {a}"), format!("ZRANK {b} m WITHSCORE")], "wrong number of arguments");
+}
+
+#[test]
 fn a_right_counts_from_the_moment_at_which_it_changes() {
     let shards = Shards::fixed(Flavor::Redis, 2);
     let (weft, mut shard) = (Weft::start(&shards), shards.servers()[1].client());

@@ -30,7 +30,7 @@ use crate::command::{Flags, Handling};
 use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use crate::route::Place;
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::{Participant, memory};
+use crate::txn::protocol::{Participant, denial, memory};
 use crate::upstream::give_way;
 
 /// A key, and its value.
@@ -255,9 +255,11 @@ impl<'a> Script<'a> {
         Ok(Worked { final_error: shim::final_error(self.commands, &worked.replies, self.token), ..worked })
     }
 
-    /// The server refused to queue a command, so nothing ran. If there is only one command, the error is its reply.
+    /// The server refused to queue a command, so nothing ran. If there is only one command, the error is its reply, unless it is
+    /// one that aborts a transaction.
     fn not_queued(&self, error: &Bytes) -> Result<Worked, ExecError> {
         match self.commands {
+            [only] if denial::is_denial(error) => Err(ExecError::Refused(self.unnamed(only, error))),
             [only] => {
                 let replies = vec![self.unnamed(only, error)];
                 Ok(Worked { replies, after: vec![None; self.items.len()], notes: Vec::new(), final_error: None })

@@ -3,10 +3,9 @@
 //! On one server such a command aborts its whole transaction. Inside a script it only fails. So every script that runs or stages a client's
 //! commands asks the server first (`lua/denial.lua`), and answers with the server's words for the refusal.
 
-use bytes::Bytes;
-
 use super::Script;
 use crate::resp::Request;
+use crate::route::Routed;
 
 /// Whether `error`, with or without its leading `-`, says that a script has run nothing because the server would refuse a command.
 pub(in crate::txn) fn is_denial(error: &[u8]) -> bool {
@@ -14,10 +13,15 @@ pub(in crate::txn) fn is_denial(error: &[u8]) -> bool {
     NEVER_RAN.iter().chain([&WRONG_ARITY]).any(|start| text.starts_with(start))
 }
 
-/// Whether `reply`, to a command that is no script, says that the server has refused it. Commands that run can complain of their
-/// arguments' number, too.
-pub(in crate::txn) fn is_denied(reply: &Bytes) -> bool {
-    reply.strip_prefix(b"-").is_some_and(|text| NEVER_RAN.iter().any(|start| text.starts_with(start)))
+/// What tells by the reply to `command`, outside MULTI, that the server has refused it.
+pub(in crate::txn) fn test_for(command: &Routed) -> fn(&[u8]) -> bool {
+    match command.spec.name {
+        // A script may reply anything.
+        _ if command.is_script() => |_| false,
+        // Redis 7.0 lacks WITHSCORE. Other commands complain of their arguments' number when they run, too.
+        "zrank" | "zrevrank" if command.request.argc() == 4 => |reply| reply.starts_with(b"-") && is_denial(reply),
+        _ => |reply| reply.strip_prefix(b"-").is_some_and(|text| NEVER_RAN.iter().any(|start| text.starts_with(start))),
+    }
 }
 
 /// The request that asks whether the server would queue `commands`, which have no keys. Only a subcommand or a channel matters among their
