@@ -390,8 +390,8 @@ fn a_replica_and_a_server_without_the_scripts_refuse() {
         let (tid, write) = (shard.begin(0), batch("x:k", &["SET k v"]));
         shard.must_prepare(tid, &write);
         shard.run("REPLICAOF 127.0.0.1 1");
-        assert_refused(shard.commit(tid, &write), Refused::Later, "READONLY");
-        assert_refused(shard.guarded(&write), Refused::Later, "READONLY");
+        assert_refused(shard.commit(tid, &write), Refused::Moving, "READONLY");
+        assert_refused(shard.guarded(&write), Refused::Moving, "READONLY");
         shard.run("REPLICAOF NO ONE");
         shard.run("SCRIPT FLUSH");
         assert_refused(shard.commit(tid, &write), Refused::NoScript, "NOSCRIPT");
