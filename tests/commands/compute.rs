@@ -225,3 +225,17 @@ pub(super) fn all_or_nothing_of(
 fn pfmerge_without_a_source_makes_its_key_where_that_belongs() {
     on_each(|stage| stage.must_agree("PFMERGE X; PFMERGE Y; MULTI; PFMERGE Z; SINTER Z X; EXEC; EXISTS X Y Z; PFCOUNT Y"));
 }
+
+#[test]
+fn an_error_names_no_copy_although_the_server_has_changed_the_name() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
+    let mut client = weft.client();
+    for (odd, shown) in [("\0x", ""), ("\r\nx", "  x")] {
+        client.must_ok("MULTI");
+        client.must_queue(&["SUNION", &a, &b]);
+        client.must_queue(&["XPENDING", &format!("{a}{odd}"), "g"]);
+        let error = Reply::Error(format!("NOGROUP No such key '{a}{shown}' or consumer group 'g'"));
+        client.must_reply("EXEC", Reply::Array(vec![Reply::Array(Vec::new()), error]));
+    }
+}

@@ -336,10 +336,9 @@ impl<'a> Script<'a> {
         for at in named {
             let key_at = at + prefix.len();
             if is_error {
-                if names.iter().any(|name| reply[key_at..].starts_with(name)) {
-                    out.extend_from_slice(&reply[rest..at]);
-                    rest = key_at;
-                }
+                // A server may have cut the name short, or replaced its line breaks. No client can guess the prefix.
+                out.extend_from_slice(&reply[rest..at]);
+                rest = key_at;
             } else if let Some(string) = string_at(reply, at)
                 && let Some(name) = names.get(&reply[key_at..string.end - 2])
             {
