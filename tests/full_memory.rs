@@ -151,3 +151,17 @@ fn a_lock_that_a_dead_proxy_has_left_does_not_keep_a_full_memory_full() {
 }
 
 const REFUSED: &str = "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.";
+
+#[test]
+fn a_transaction_of_one_command_over_shards_is_aborted_like_any_other() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
+    let mut client = weft.client();
+    client.must_ok(&["SET", &a, "1"]);
+    limit(&shards, 300);
+    client.must_ok("MULTI");
+    client.must_queue(&["COPY", &a, &b]);
+    assert!(client.must_err("EXEC", "EXECABORT").contains("OOM"));
+    client.must_err(&["COPY", &a, &b], "OOM");
+    client.must_nil(&["GET", &b]);
+}

@@ -30,7 +30,7 @@ use crate::command::{Flags, Handling};
 use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use crate::route::Place;
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::{Participant, denial, memory};
+use crate::txn::protocol::{Participant, memory};
 use crate::upstream::give_way;
 
 /// A key, and its value.
@@ -230,7 +230,8 @@ impl<'a> Script<'a> {
     pub(super) fn read(&self, replies: &[Bytes]) -> Result<Worked, ExecError> {
         let [_, queued @ .., executed] = replies else { return Err(ExecError::Unreachable) };
         match queued.iter().find(|reply| reply.first() == Some(&b'-')) {
-            Some(error) => self.not_queued(error),
+            // Nothing ran. Outside a transaction, this error becomes the reply to the one command.
+            Some(error) => Err(ExecError::Refused(self.commands.first().map_or_else(|| error.clone(), |first| self.unnamed(first, error)))),
             None => match elements(executed) {
                 Ok(Some(inner)) if inner.len() == self.roles.len() => self.worked(&inner),
                 _ => Err(ExecError::Refused(executed.clone())),
@@ -253,19 +254,6 @@ impl<'a> Script<'a> {
             }
         }
         Ok(Worked { final_error: shim::final_error(self.commands, &worked.replies, self.token), ..worked })
-    }
-
-    /// The server refused to queue a command, so nothing ran. If there is only one command, the error is its reply, unless it is
-    /// one that aborts a transaction.
-    fn not_queued(&self, error: &Bytes) -> Result<Worked, ExecError> {
-        match self.commands {
-            [only] if denial::is_denial(error) => Err(ExecError::Refused(self.unnamed(only, error))),
-            [only] => {
-                let replies = vec![self.unnamed(only, error)];
-                Ok(Worked { replies, after: vec![None; self.items.len()], notes: Vec::new(), final_error: None })
-            }
-            _ => Err(ExecError::Refused(error.clone())),
-        }
     }
 
     /// `request`, which has this role, for a server whose memory is full. RESTORE is allowed there because its copy is deleted soon.
