@@ -46,6 +46,14 @@ impl Scene {
         self.watchers.iter_mut().enumerate().filter_map(broken).collect()
     }
 
+    /// Waits until weft has asked twice whether connections run out. By then, each watch has been idle.
+    fn must_be_idle(&self) {
+        let mut monitor = self.shards.servers()[0].client();
+        monitor.must_ok("MONITOR");
+        let is_question = |line: &Reply| line.text().is_some_and(|line| line.ends_with(r#""INFO" "clients""#));
+        assert_eq!(std::iter::repeat_with(|| monitor.receive()).take(1_000).filter(is_question).take(2).count(), 2);
+    }
+
     fn lost(&self) -> usize {
         let info = self.weft.client().call("INFO weft").text().unwrap();
         info.lines().find_map(|line| line.strip_prefix("watches_lost:")).unwrap().parse().unwrap()
@@ -101,11 +109,7 @@ fn another_database_breaks_no_watch() {
 #[test]
 fn a_flush_of_another_database_breaks_no_watch_while_connections_are_left() {
     let mut scene = Scene::new(Shards::fixed(Flavor::Redis, 2), "");
-    let mut monitor = scene.shards.servers()[0].client();
-    monitor.must_ok("MONITOR");
-    // weft asks that while watches are idle. By the second time, each has been.
-    let is_question = |line: &Reply| line.text().is_some_and(|line| line.ends_with(r#""INFO" "clients""#));
-    assert_eq!(std::iter::repeat_with(|| monitor.receive()).take(1_000).filter(is_question).take(2).count(), 2);
+    scene.must_be_idle();
     let mut other = scene.weft.client();
     other.must_ok(&format!("SET {} 1", scene.watchers[60].1));
     other.must_ok("SELECT 1");
@@ -140,6 +144,7 @@ fn more_clients_may_watch_than_a_shard_takes() {
 #[test]
 fn watches_that_were_idle_before_give_way_when_others_take_the_connections() {
     let mut scene = Scene::new(Shards::fixed_with(Flavor::Redis, 2, &["--maxclients", "400"]), "");
+    scene.must_be_idle();
     let server = &scene.shards.servers()[0];
     let mut others: Vec<Client> = (0..60).map(|_| server.client()).collect();
     let connected = |client: &mut Client| client.call("CLIENT LIST").text().unwrap().lines().count();
