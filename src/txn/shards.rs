@@ -3,6 +3,7 @@
 //! Nothing here waits for a lock or knows a transaction's state. Every other part of [`txn`](super) sends through this one.
 
 pub(super) mod durable;
+pub(super) mod ground;
 pub(super) mod target;
 
 use std::cell::RefCell;

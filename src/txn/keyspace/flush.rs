@@ -39,9 +39,9 @@ use super::Keyspace;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request};
 use crate::txn::failpoint::{self, Deed, Moment};
-use crate::txn::keyspace::settle::{Ground, Standing};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Script, internal_keys};
+use crate::txn::shards::ground::{Ground, Standing};
 
 impl Keyspace {
     /// Carries out `request`, a FLUSHDB of database `db`, or a FLUSHALL if `db` is `None`. Returns the reply of each shard.
@@ -49,7 +49,7 @@ impl Keyspace {
     /// # Errors
     /// See [`ExecError`]. Unless it is [`ExecError::LockWait`], some shards may have carried it out.
     pub async fn flush(&self, request: &Request, db: Option<u32>) -> Result<Vec<Bytes>, ExecError> {
-        let grounds: Vec<Ground> = self.shards.upstreams.map().ids().filter_map(|shard| self.ground(shard, db)).collect();
+        let grounds: Vec<Ground> = self.shards.upstreams.map().ids().filter_map(|shard| self.shards.ground(shard, db)).collect();
         // Leave the doors open for as long as the last flush kept them closed.
         tokio::time::sleep_until(self.next_flush.get()).await;
         let start = Instant::now();
@@ -57,7 +57,7 @@ impl Keyspace {
         let flushed = self.flush_closed(&grounds, tid.as_bytes(), request).await;
         if !matches!(&flushed, Ok(replies) if replies.iter().all(|reply| reply.first() == Some(&b'+'))) {
             // A shard that does not answer keeps its doors closed until their lease is over.
-            join_all(grounds.iter().map(async |ground| self.call_ground(ground, Script::Open, &[tid.as_bytes()]).await)).await;
+            join_all(grounds.iter().map(async |ground| self.shards.call_ground(ground, Script::Open, &[tid.as_bytes()]).await)).await;
         }
         self.next_flush.set(Instant::now() + start.elapsed().min(COURTESY_MAX));
         flushed
@@ -107,7 +107,7 @@ impl Keyspace {
         loop {
             let waits = if Instant::now() < patience { b"1" } else { b"0" };
             let command: Vec<&[u8]> = [tid, waits].into_iter().chain(request.args_from(0)).collect();
-            match self.call_ground(ground, Script::Flush, &command).await? {
+            match self.shards.call_ground(ground, Script::Flush, &command).await? {
                 reply if reply == ":0\r\n" => self.shards.pause(1).await,
                 reply => return Ok(reply),
             }
@@ -136,7 +136,8 @@ impl Keyspace {
         let mut standing = Vec::new();
         for grounds in [first, others] {
             let closed = join_all(grounds.iter().map(async |ground| {
-                let reply = self.call_ground(ground, Script::Close, &[tid, lease.as_bytes(), if with_holds { b"1" } else { b"0" }]).await?;
+                let reply =
+                    self.shards.call_ground(ground, Script::Close, &[tid, lease.as_bytes(), if with_holds { b"1" } else { b"0" }]).await?;
                 if reply == NOT_CLOSED { Ok(None) } else { self.standing(ground, &reply).await.map(Some) }
             }));
             for found in closed.await {

@@ -13,8 +13,6 @@
 //! thousands. One script checks all of them, without declared keys. If the node has few keys, the script lists their names instead. A slot
 //! that is moving to another node, or has arrived there, is asked for separately.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::Instant;
@@ -23,25 +21,12 @@ use super::Keyspace;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, elements};
 use crate::route::is_hidden;
-use crate::slot::Slot;
-use crate::topology::{Mode, ShardId};
+use crate::topology::ShardId;
 use crate::txn::one_phase;
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Batch, Participant, Script, State, TxnId, gate, internal_keys};
-use crate::txn::shards::target::{Attempt, Target};
-
-/// A transaction that is prepared at a participant.
-pub(in crate::txn) type Standing = (Participant, TxnId);
-
-/// The participants of one shard, as the scripts' arguments name them.
-pub(in crate::txn) struct Ground {
-    /// One of the participants.
-    first: Participant,
-    /// The database; `None` for all.
-    db: Option<u32>,
-    /// The prefix of the internal keys at each participant.
-    prefixes: Vec<u8>,
-}
+use crate::txn::shards::ground::{Ground, Standing};
+use crate::txn::shards::target::Attempt;
 
 impl Keyspace {
     /// Waits until every transaction is finished that is prepared now in database `db`, or anywhere if `db` is `None`.
@@ -51,8 +36,8 @@ impl Keyspace {
     pub async fn settle(&self, db: Option<u32>) -> Result<(), ExecError> {
         let deadline = Instant::now() + self.shards.config.lock_wait_timeout;
         let looks = self.shards.upstreams.map().ids().map(async |shard| {
-            let Some(ground) = self.ground(shard, db) else { return Ok(Vec::new()) };
-            let reply = self.call_ground(&ground, Script::Standing, &[]).await?;
+            let Some(ground) = self.shards.ground(shard, db) else { return Ok(Vec::new()) };
+            let reply = self.shards.call_ground(&ground, Script::Standing, &[]).await?;
             self.standing(&ground, &reply).await
         });
         let standing: Vec<Vec<Standing>> = try_join_all(looks).await?;
@@ -81,10 +66,10 @@ impl Keyspace {
     /// INFO's keyspace section of `shard`, and the transactions that are prepared there. The count of a large database includes locks
     /// that neither a record nor the list of holds names. While there may be any, this counts again for a short time.
     async fn keyspace(&self, shard: ShardId, db: Option<u32>) -> Result<(String, Vec<Standing>), ExecError> {
-        let Some(ground) = self.ground(shard, db) else { return Ok((String::new(), Vec::new())) };
+        let Some(ground) = self.shards.ground(shard, db) else { return Ok((String::new(), Vec::new())) };
         let (end, mut tries) = (Instant::now() + self.shards.config.lease / COUNTINGS_PER_LEASE, 0);
         loop {
-            let reply = self.call_ground(&ground, Script::Keyspace, &[]).await?;
+            let reply = self.shards.call_ground(&ground, Script::Keyspace, &[]).await?;
             let parts = elements(&reply).ok().flatten().unwrap_or_default();
             let [text, found, exact] = &parts[..] else { return Err(ExecError::Unreachable) };
             if exact == ":1\r\n" || Instant::now() >= end {
@@ -112,49 +97,10 @@ impl Keyspace {
         Ok(text)
     }
 
-    /// The participants of `shard` in database `db`, or in all; `None` if it has none.
-    pub(in crate::txn) fn ground(&self, shard: ShardId, db: Option<u32>) -> Option<Ground> {
-        let map = self.shards.upstreams.map();
-        let name = map.shard(shard)?.name.as_str().into();
-        if map.mode() == Mode::Static {
-            let first = Participant::Shard { name, db: db.unwrap_or(0) };
-            return Some(Ground { first, db, prefixes: internal_keys::PREFIX.to_vec() });
-        }
-        let mut slots =
-            map.ranges(shard).into_iter().flatten().filter_map(Slot::new).map(|slot| Participant::Slot(slot, db.unwrap_or(0))).peekable();
-        let first = slots.peek()?.clone();
-        Some(Ground { first, db, prefixes: internal_keys::prefixes(slots) })
-    }
-
-    /// Runs `script` over all of `ground`, with `args` after the participants.
-    pub(in crate::txn) async fn call_ground(&self, ground: &Ground, script: Script, args: &[&[u8]]) -> Result<Bytes, ExecError> {
-        let target: Target = self.shards.target(&ground.first, None).ok_or(ExecError::Unreachable)?;
-        let db = ground.db.map(|db| db.to_string()).unwrap_or_default();
-        let args = [&[db.as_bytes(), &ground.prefixes], args].concat();
-        let reply = target.eval(Proto::Resp2, script, &script.call(&NO_KEYS, &args)).await.map_err(|_| ExecError::Unreachable)?;
-        if reply.starts_with(b"-READONLY") {
-            self.shards.topology.request_refresh();
-            return Err(ExecError::Unreachable);
-        }
-        if reply.first() == Some(&b'-') { Err(ExecError::Refused(reply)) } else { Ok(reply) }
-    }
-
     /// The transactions that a script has found at the participants of `ground`. Participants that the server does not have are asked for
     /// at their own nodes.
     pub(in crate::txn) async fn standing(&self, ground: &Ground, reply: &Bytes) -> Result<Vec<Standing>, ExecError> {
-        let reply = Value::parse(reply).map_err(|_| ExecError::Unreachable)?;
-        let (mut standing, mut elsewhere) = (Vec::new(), Vec::new());
-        for found in reply.items().unwrap_or_default().iter().filter_map(Value::text) {
-            let mut words = std::str::from_utf8(found).unwrap_or_default().split(' ');
-            let db = words.next().and_then(|db| db.parse().ok()).ok_or(ExecError::Unreachable)?;
-            let at = ground.participant(db, words.next().unwrap_or_default());
-            match words.next().map(str::parse) {
-                Some(Ok(tid)) => standing.push((at, tid)),
-                // A name in the format of a later weft version.
-                Some(Err(_)) => {}
-                None => elsewhere.push(at),
-            }
-        }
+        let (mut standing, elsewhere) = ground.found(reply)?;
         for gate in try_join_all(elsewhere.into_iter().map(|at| self.at_the_gate(at))).await? {
             standing.extend(gate);
         }
@@ -213,21 +159,6 @@ impl Keyspace {
     }
 }
 
-impl Ground {
-    /// One of the participants.
-    pub(in crate::txn) fn first(&self) -> &Participant {
-        &self.first
-    }
-
-    /// The participant in database `db` whose internal keys begin with `prefix`.
-    fn participant(&self, db: u32, prefix: &str) -> Participant {
-        match &self.first {
-            Participant::Slot(..) => Participant::Slot(Slot::of(prefix.as_bytes()), db),
-            Participant::Shard { name, .. } => Participant::Shard { name: Arc::clone(name), db },
-        }
-    }
-}
-
 /// The databases in INFO's `keyspace` section, each with the number of its keys.
 pub fn sizes(keyspace: &str) -> impl Iterator<Item = (u32, i64)> {
     let lines = keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
@@ -236,8 +167,6 @@ pub fn sizes(keyspace: &str) -> impl Iterator<Item = (u32, i64)> {
 
 /// Listing more keys would block a server for too long.
 const LISTED_MAX: i64 = 20_000;
-
-const NO_KEYS: [&[u8]; 0] = [];
 
 /// Counting again goes on for this part of a lease.
 const COUNTINGS_PER_LEASE: u32 = 20;

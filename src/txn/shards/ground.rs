@@ -1,0 +1,90 @@
+//! Scripts over all participants of one shard. They declare no keys, because a node of a cluster has some thousand participants.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Shards;
+use super::target::Target;
+use crate::resp::{Proto, Value};
+use crate::slot::Slot;
+use crate::topology::{Mode, ShardId};
+use crate::txn::outcome::ExecError;
+use crate::txn::protocol::{Participant, Script, TxnId, internal_keys};
+
+/// A transaction that is prepared at a participant.
+pub(in crate::txn) type Standing = (Participant, TxnId);
+
+/// The participants of one shard, as the scripts' arguments name them.
+pub(in crate::txn) struct Ground {
+    /// One of the participants.
+    first: Participant,
+    /// The database; `None` for all.
+    db: Option<u32>,
+    /// The prefix of the internal keys at each participant.
+    prefixes: Vec<u8>,
+}
+
+impl Shards {
+    /// The participants of `shard` in database `db`, or in all; `None` if it has none.
+    pub(in crate::txn) fn ground(&self, shard: ShardId, db: Option<u32>) -> Option<Ground> {
+        let map = self.upstreams.map();
+        let name = map.shard(shard)?.name.as_str().into();
+        if map.mode() == Mode::Static {
+            let first = Participant::Shard { name, db: db.unwrap_or(0) };
+            return Some(Ground { first, db, prefixes: internal_keys::PREFIX.to_vec() });
+        }
+        let mut slots =
+            map.ranges(shard).into_iter().flatten().filter_map(Slot::new).map(|slot| Participant::Slot(slot, db.unwrap_or(0))).peekable();
+        let first = slots.peek()?.clone();
+        Some(Ground { first, db, prefixes: internal_keys::prefixes(slots) })
+    }
+
+    /// Runs `script` over all of `ground`, with `args` after the participants.
+    pub(in crate::txn) async fn call_ground(&self, ground: &Ground, script: Script, args: &[&[u8]]) -> Result<Bytes, ExecError> {
+        let target: Target = self.target(&ground.first, None).ok_or(ExecError::Unreachable)?;
+        let db = ground.db.map(|db| db.to_string()).unwrap_or_default();
+        let args = [&[db.as_bytes(), &ground.prefixes], args].concat();
+        let reply = target.eval(Proto::Resp2, script, &script.call(&NO_KEYS, &args)).await.map_err(|_| ExecError::Unreachable)?;
+        if reply.starts_with(b"-READONLY") {
+            self.topology.request_refresh();
+            return Err(ExecError::Unreachable);
+        }
+        if reply.first() == Some(&b'-') { Err(ExecError::Refused(reply)) } else { Ok(reply) }
+    }
+}
+
+impl Ground {
+    /// One of the participants.
+    pub(in crate::txn) fn first(&self) -> &Participant {
+        &self.first
+    }
+
+    /// Reads what `look.lua` has found: the transactions, and the participants that another node has or may have.
+    pub(in crate::txn) fn found(&self, reply: &Bytes) -> Result<(Vec<Standing>, Vec<Participant>), ExecError> {
+        let reply = Value::parse(reply).map_err(|_| ExecError::Unreachable)?;
+        let (mut standing, mut elsewhere) = (Vec::new(), Vec::new());
+        for found in reply.items().unwrap_or_default().iter().filter_map(Value::text) {
+            let mut words = std::str::from_utf8(found).unwrap_or_default().split(' ');
+            let db = words.next().and_then(|db| db.parse().ok()).ok_or(ExecError::Unreachable)?;
+            let at = self.participant(db, words.next().unwrap_or_default());
+            match words.next().map(str::parse) {
+                Some(Ok(tid)) => standing.push((at, tid)),
+                // A name in the format of a later weft version.
+                Some(Err(_)) => {}
+                None => elsewhere.push(at),
+            }
+        }
+        Ok((standing, elsewhere))
+    }
+
+    /// The participant in database `db` whose internal keys begin with `prefix`.
+    fn participant(&self, db: u32, prefix: &str) -> Participant {
+        match &self.first {
+            Participant::Slot(..) => Participant::Slot(Slot::of(prefix.as_bytes()), db),
+            Participant::Shard { name, .. } => Participant::Shard { name: Arc::clone(name), db },
+        }
+    }
+}
+
+const NO_KEYS: [&[u8]; 0] = [];
