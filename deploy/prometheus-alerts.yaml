@@ -25,11 +25,11 @@ groups:
         annotations:
           summary: "A fault in {{ $labels.instance }} has ended a transaction or a connection; its log says where"
       - alert: WeftTransactionsInDoubt
-        expr: weft_txn_in_doubt > 0
-        for: 5m
+        # With the defaults of `sweep`, weft resolves within 150 s whatever it can resolve.
+        expr: weft_txn_in_doubt_oldest_seconds > 180
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} transactions are in doubt; WEFT TXN LIST names them"
+          summary: "A transaction has locked its keys for {{ $value | humanizeDuration }}; WEFT TXN LIST PREPARED names it"
       - alert: WeftLockTimeouts
         expr: rate(weft_lock_timeouts_total[5m]) > 1
         for: 5m

@@ -5,6 +5,7 @@
 //! that there is no third cell that could disagree.
 
 mod calls;
+mod doubts;
 mod hot_keys;
 mod latency;
 mod process;
@@ -19,6 +20,7 @@ use std::time::{Duration, Instant};
 
 pub use calls::Joined;
 use calls::{Calls, Tally};
+pub use doubts::Doubts;
 pub use hot_keys::HotKeySample;
 use hot_keys::{HotKeys, Readings};
 pub use latency::{Latency, ONE_IN, Timed};
@@ -35,6 +37,7 @@ pub struct Metrics {
     /// The counters at the last reset. INFO shows the difference.
     reset: Mutex<Option<Snapshot>>,
     hot_keys: Mutex<Readings>,
+    doubts: Mutex<Doubts>,
 }
 
 impl Metrics {
@@ -54,7 +57,12 @@ impl Metrics {
                 *value = value.wrapping_add(cell.load(Ordering::Relaxed));
             }
         }
-        Snapshot { values, throughput: lock(&self.gauge).throughput() }
+        Snapshot { values, throughput: lock(&self.gauge).throughput(), doubts: *lock(&self.doubts) }
+    }
+
+    /// Notes what the last look at the shards has found.
+    pub fn set_doubts(&self, doubts: Doubts) {
+        *lock(&self.doubts) = doubts;
     }
 
     /// Like [`snapshot`](Self::snapshot), counted since the last [`reset`](Self::reset).
@@ -211,11 +219,13 @@ pub struct Snapshot {
     values: [u64; Counter::COUNT],
     /// The figures per second.
     pub throughput: Throughput,
+    /// The transactions in doubt.
+    pub doubts: Doubts,
 }
 
 impl Snapshot {
-    /// Transactions that are in doubt right now.
-    pub fn in_doubt(&self) -> u64 {
+    /// Resolutions that are under way.
+    pub fn resolving(&self) -> u64 {
         self[Counter::InDoubtBegan].saturating_sub(self[Counter::InDoubtEnded])
     }
 
@@ -314,9 +324,9 @@ counters! {
     TwoPhasePending = "weft_txn_total" r#"kind="two_phase",outcome="pending""#;
     /// Whether it was applied could not be found out for as long as the client may wait.
     TwoPhaseUnknown = "weft_txn_total" r#"kind="two_phase",outcome="unknown""#;
-    /// A transaction began to be in doubt.
+    /// A worker began to resolve a transaction.
     InDoubtBegan = "weft_txn_in_doubt_total" r#"event="began""#;
-    /// A transaction in doubt was settled.
+    /// It has resolved the transaction, or has given up for now.
     InDoubtEnded = "weft_txn_in_doubt_total" r#"event="ended""#;
     /// A transaction of another coordinator was found and committed.
     RecoveredCommitted = "weft_txn_recovered_total" r#"outcome="committed""#;
@@ -495,9 +505,9 @@ mod tests {
         other.add(Counter::Commands, 2);
         other.count(Counter::InDoubtBegan);
         let snapshot = metrics.snapshot();
-        assert_eq!((snapshot[Counter::Commands], snapshot[Counter::LockWaits], snapshot.in_doubt()), (3, 0, 1));
+        assert_eq!((snapshot[Counter::Commands], snapshot[Counter::LockWaits], snapshot.resolving()), (3, 0, 1));
         one.count(Counter::InDoubtEnded);
-        assert_eq!(metrics.snapshot().in_doubt(), 0);
+        assert_eq!(metrics.snapshot().resolving(), 0);
     }
 
     #[test]

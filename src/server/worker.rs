@@ -63,6 +63,7 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
         // One is enough for all workers.
         () = lasting(|| context.follow_slow_log()), if index == 0 => {}
         () = lasting(|| context.engine.recovery.sweep(&context.config.sweep)), if index == 0 => {}
+        () = lasting(|| context.engine.recovery.count_doubts(&context.config.sweep, &shared.metrics)), if index == 0 => {}
     }
     sessions.shutdown().await;
     context.engine.shards.finish().await;

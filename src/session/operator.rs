@@ -58,7 +58,7 @@ impl Session {
 /// Writes the reply to a WEFT TXN.
 pub(super) async fn transactions(engine: &Engine, inquiry: Inquiry, reply: &mut ReplyWriter<'_>) {
     match inquiry {
-        Inquiry::List { count, least_age } => list(reply, &engine.recovery.overview(count, least_age).await),
+        Inquiry::List { scope, count, least_age } => list(reply, &engine.recovery.overview(scope, count, least_age).await),
         Inquiry::Show(tid) => match engine.recovery.sighting(tid).await {
             Some(sighting) => show(reply, &sighting),
             None => reply.null(),

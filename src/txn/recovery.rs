@@ -5,9 +5,11 @@
 //! | [`resolve`](mod@resolve) | a transaction meets a lock whose lease is over: the owner is committed everywhere or aborted everywhere |
 //! | [`forget`] | a few seconds after this worker has committed a transaction |
 //! | [`sweeper`] | periodically, for the records that no lock leads to |
+//! | [`doubt`] | periodically, for the gauges of the transactions that hold locks after their lease |
 //! | [`overview`] | an operator asks which transactions are in doubt |
 //! | [`scan`] | the sweeper and the overview look through the keys of a shard |
 
+mod doubt;
 mod forget;
 mod overview;
 mod resolve;
@@ -20,7 +22,7 @@ use std::rc::Rc;
 
 use crate::txn::protocol::TxnId;
 use crate::txn::shards::Shards;
-pub use overview::{Decision, Found, Overview, ParticipantView, Resolution, TxnView};
+pub use overview::{Decision, Found, Overview, ParticipantView, Resolution, Scope, TxnView};
 
 /// A worker's part in finishing transactions.
 pub struct Recovery {

@@ -75,6 +75,12 @@ impl Shards {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64
     }
 
+    /// Whether `participant` is of a static shard that has left the layout.
+    pub(super) fn is_removed(&self, participant: &Participant) -> bool {
+        let (Participant::Shard { name, .. }, Some(register)) = (participant, self.topology.register()) else { return false };
+        register.layout().removed.iter().any(|removed| **removed == **name)
+    }
+
     /// The batch of `commands` and `watched` keys for the participant at `place`.
     pub(super) fn batch_of<'a>(
         &self,

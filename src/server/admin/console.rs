@@ -9,8 +9,8 @@
 //! All figures are those of INFO, `/metrics`, CLIENT LIST and WEFT TXN, under the same names. The page computes rates from two answers.
 //! `guard` decides who gets the data.
 //!
-//! Listing the transactions looks through the keys of all shards. So all pages share one list, and at most one moment in [`LOOK_SHARE`] is
-//! spent on it.
+//! The list has only the transactions that still hold locks. It asks all of their participants. So all pages share one list, and one moment
+//! in [`LOOK_SHARE`] is spent on it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -26,7 +26,8 @@ use crate::metrics::{Counter, Timed};
 use crate::resp::Value;
 use crate::server::Shared;
 use crate::session::{self, Inquiry, OperatorRefusal, Question, ShardReport};
-use crate::topology::ShardId;
+use crate::topology::{Mode, ShardId};
+use crate::txn::Scope;
 
 /// A file of the page: its media type and its text.
 pub(super) fn file(path: &str) -> Option<(&'static str, &'static str)> {
@@ -125,7 +126,8 @@ impl Console {
     async fn look_for_transactions(self: &Arc<Self>, shared: &Shared) {
         {
             let mut look = self.look();
-            let is_recent = |(at, took, _): &(Instant, Duration, Json)| at.elapsed() < LOOK_PAUSE_MIN.max(*took * LOOK_SHARE);
+            let is_recent =
+                |(at, took, _): &(Instant, Duration, Json)| at.elapsed() < (*took * LOOK_SHARE).clamp(LOOK_PAUSE_MIN, LOOK_PAUSE_MAX);
             if look.is_running || look.last.as_ref().is_some_and(is_recent) {
                 return;
             }
@@ -134,7 +136,7 @@ impl Console {
         let (this, shared) = (Arc::clone(self), shared.clone());
         let looking = tokio::spawn(async move {
             let begun = Instant::now();
-            let list = ask(&shared, Inquiry::List { count: TRANSACTIONS_LISTED, least_age: AGE_MIN }).await;
+            let list = ask(&shared, Inquiry::List { scope: Scope::Prepared, count: TRANSACTIONS_LISTED, least_age: AGE_MIN }).await;
             *this.look() = Look { is_running: false, last: list.map(|list| (Instant::now(), begun.elapsed(), list)) };
         });
         let _ = timeout(LOOK_WAIT, looking).await;
@@ -164,10 +166,14 @@ async fn shards(shared: &Shared) -> Vec<Json> {
     let shard = |id: ShardId| {
         let (shard, report) = (map.shard(id)?, reports.get(map.position(id)?).and_then(Option::as_ref));
         let figure = |name: &str| report.and_then(|report: &ShardReport| report.info.get(name)?.parse::<u64>().ok());
+        let replicas = match map.mode() {
+            Mode::Cluster => shard.replicas.iter().map(ToString::to_string).collect(),
+            Mode::Static => report.map(|report| report.replicas.clone()).unwrap_or_default(),
+        };
         Some(json!({
             "name": shard.name,
             "address": shard.address.to_string(),
-            "replicas": shard.replicas.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "replicas": replicas,
             "slots": map.ranges(id).iter().map(|range| [*range.start(), *range.end()]).collect::<Vec<_>>(),
             "up": !silent.contains(&shard.address),
             "latency_us": report.map(|report| u64::try_from(report.latency.as_micros()).unwrap_or(u64::MAX)),
@@ -219,6 +225,8 @@ const AGE_MIN: Duration = Duration::from_secs(1);
 /// One part in so many of the time is spent on looking for transactions.
 const LOOK_SHARE: u32 = 20;
 const LOOK_PAUSE_MIN: Duration = Duration::from_secs(2);
+/// A look also takes long when a shard has just frozen. Then the next one is needed most.
+const LOOK_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// How long an answer waits for the list.
 const LOOK_WAIT: Duration = Duration::from_millis(500);

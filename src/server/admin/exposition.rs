@@ -52,11 +52,12 @@ pub(super) fn text(shared: &Shared) -> String {
 pub(super) fn process_gauges(shared: &Shared, snapshot: &Snapshot) -> impl Iterator<Item = (&'static str, &'static str, f64)> {
     let usage = ProcessUsage::read();
     let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(shared.identity.started.elapsed());
-    let gauges: [(&str, &str, f64); 8] = [
+    let gauges: [(&str, &str, f64); 9] = [
         ("weft_slots_covered", "Hash slots that have a shard, of 16384.", shared.topology.current().covered() as f64),
         ("weft_client_connections", "Clients that are connected.", shared.registry.connected() as f64),
         ("weft_client_connections_max", "Clients that may be connected.", shared.registry.clients_max() as f64),
-        ("weft_txn_in_doubt", "Transactions of which this process does not know the outcome.", snapshot.in_doubt() as f64),
+        ("weft_txn_in_doubt", "Transactions that hold locks at the shards after their lease.", snapshot.doubts.count as f64),
+        ("weft_txn_in_doubt_oldest_seconds", "The age of the oldest of them, or 0.", snapshot.doubts.oldest_age().as_secs_f64()),
         ("weft_workers", "Worker threads.", shared.identity.workers as f64),
         ("process_resident_memory_bytes", "Memory in use.", usage.resident as f64),
         ("process_start_time_seconds", "When the process started, in seconds since 1970.", started.as_secs_f64()),
@@ -148,7 +149,7 @@ fn help(metric: &str) -> &'static str {
         "weft_compute_retries_total" => "Commands over several shards that were computed again because a key had changed.",
         "weft_redirects_total" => "Redirections by nodes of a cluster.",
         "weft_txn_total" => "Transactions by their kind and outcome.",
-        "weft_txn_in_doubt_total" => "Transactions that began to be in doubt, and that were settled.",
+        "weft_txn_in_doubt_total" => "Attempts of this process to resolve a transaction that began, and that ended.",
         "weft_txn_recovered_total" => "Transactions of other coordinators that this process finished.",
         "weft_txn_reapplied_total" => "Committed batches that were applied again at a shard that had lost them.",
         "weft_wait_rounds_total" => "Times that a shard was asked whether its replicas or its file have all writes.",

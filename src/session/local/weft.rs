@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Call, LocalOutcome, integer};
 use crate::resp::error_reply;
-use crate::txn::TxnId;
+use crate::txn::{Scope, TxnId};
 
 /// What an operator asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,8 +17,10 @@ pub enum Inquiry {
     LoadUsers,
     /// `ACL SAVE`
     SaveUsers,
-    /// `WEFT TXN LIST [COUNT count] [MINAGE milliseconds]`
+    /// `WEFT TXN LIST [COUNT count] [MINAGE milliseconds] [PREPARED]`
     List {
+        /// Which transactions.
+        scope: Scope,
         /// How many transactions to list at most.
         count: usize,
         /// How long ago they must have started at least.
@@ -62,9 +64,13 @@ fn inquiry(call: &Call<'_>) -> Result<Option<Inquiry>, String> {
 }
 
 fn list(call: &Call<'_>) -> Result<Inquiry, String> {
-    let (mut count, mut least_age) = (LIST_COUNT, Duration::ZERO);
+    let (mut scope, mut count, mut least_age) = (Scope::All, LIST_COUNT, Duration::ZERO);
     let mut options = call.args_from(3);
     while let Some(option) = options.next() {
+        if option.eq_ignore_ascii_case(b"prepared") {
+            scope = Scope::Prepared;
+            continue;
+        }
         let number = options.next().ok_or(error_reply::SYNTAX)?;
         let number = integer(number).ok_or(error_reply::NOT_AN_INTEGER)?;
         if option.eq_ignore_ascii_case(b"count") {
@@ -75,7 +81,7 @@ fn list(call: &Call<'_>) -> Result<Inquiry, String> {
             return Err(error_reply::SYNTAX.to_owned());
         }
     }
-    Ok(Inquiry::List { count, least_age })
+    Ok(Inquiry::List { scope, count, least_age })
 }
 
 fn tid(call: &Call<'_>) -> Result<TxnId, String> {
@@ -111,11 +117,11 @@ const HELP: &[&str] = &[
 
 const TXN_HELP: &[&str] = &[
     "WEFT TXN <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "LIST [COUNT <count>] [MINAGE <milliseconds>]",
+    "LIST [COUNT <count>] [MINAGE <milliseconds>] [PREPARED]",
     "    Return the transactions of which a shard has a record, the oldest first, with their",
     "    state at each participant. At most <count>, by default 100, that started at least",
     "    <milliseconds> ago. `complete` is 0 if there are more, or if a shard could not be",
-    "    looked through within 10 seconds.",
+    "    looked through within 10 seconds. With PREPARED, only those that still hold locks.",
     "SHOW <tid>",
     "    Return all that the shards know of a transaction, but for the values. Nil if they",
     "    know nothing.",

@@ -37,6 +37,8 @@ pub struct ShardReport {
     pub latency: Duration,
     /// Fields of the shard's INFO, by their names.
     pub info: BTreeMap<String, String>,
+    /// The addresses of its connected replicas, as it knows them.
+    pub replicas: Vec<String>,
 }
 
 /// Answers questions as long as the process runs.
@@ -70,11 +72,20 @@ impl Context {
         let asked = Instant::now();
         ask(&["PING"]).await?;
         let latency = asked.elapsed();
-        let info = Value::parse(&ask(&["INFO", "memory", "stats"]).await?).ok()?;
+        let info = Value::parse(&ask(&["INFO", "memory", "stats", "replication"]).await?).ok()?;
         let info = String::from_utf8_lossy(info.text()?).into_owned();
         let fields = info.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| REPORTED.contains(name));
-        Some(ShardReport { latency, info: fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect() })
+        let replicas = info.lines().filter_map(replica).collect();
+        Some(ShardReport { latency, info: fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(), replicas })
     }
+}
+
+/// The address in a `line` of INFO like `slave0:ip=10.0.0.2,port=6379,state=online`.
+fn replica(line: &str) -> Option<String> {
+    let (_, fields) = line.strip_prefix("slave")?.split_once(':')?;
+    let field = |name: &str| fields.split(',').find_map(|field| field.strip_prefix(name));
+    let (host, port) = (field("ip=")?, field("port=")?);
+    Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 
 /// Why the admin port refuses something.

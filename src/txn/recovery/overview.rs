@@ -4,6 +4,8 @@
 //! is not one instant. Participants are asked one after the other, so a transaction that commits meanwhile may show as prepared here and
 //! committed there.
 //!
+//! After an outage, records of finished transactions are many and old. [`Scope::Prepared`] leaves them out, and needs no SCAN.
+//!
 //! Two bounds limit the list: a count, which keeps the oldest transactions, and [`LOOK_TIME_MAX`]. The list says whether it is complete.
 
 use std::cell::RefCell;
@@ -16,12 +18,21 @@ use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
 
 use super::Recovery;
-use super::scan::{FoundKey, Walk};
+use super::scan::{FoundKey, RECORDS, Walk};
 use crate::resp::{Proto, Value, elements};
 use crate::topology::ShardId;
 use crate::txn::protocol::fence::{self, Record};
 use crate::txn::protocol::{Participant, Refusal, Script, State, TxnId, internal_keys, part};
 use crate::txn::state::Verdict;
+
+/// Which transactions to list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// All that have a record.
+    All,
+    /// Those that are still prepared at some participant, and so hold locks.
+    Prepared,
+}
 
 /// The transactions whose records were found.
 #[derive(Clone, Debug)]
@@ -112,23 +123,34 @@ impl TxnView {
 }
 
 impl Recovery {
-    /// The `count` oldest transactions that have a record and started at least `least_age` ago.
-    pub async fn overview(&self, count: usize, least_age: Duration) -> Overview {
+    /// The `count` oldest transactions of `scope` that started at least `least_age` ago.
+    pub async fn overview(&self, scope: Scope, count: usize, least_age: Duration) -> Overview {
         let oldest = RefCell::new(Oldest { count, left_out: false, found: BTreeMap::new() });
         let newest_ms = self.shards.unix_ms().saturating_sub(least_age.as_millis() as u64);
-        let look = |shard: ShardId| {
-            self.walk(shard, RECORDS, Duration::ZERO, async |met| {
-                let records = met.into_iter().filter_map(|FoundKey { key, at }| Some((internal_keys::tid_of(&key)?, at)));
-                oldest.borrow_mut().extend(records.filter(|(tid, _)| tid.start_ms <= newest_ms));
-                Walk::On
-            })
+        let note = |at: Participant, tid: TxnId| {
+            if tid.start_ms <= newest_ms {
+                oldest.borrow_mut().add(tid, at);
+            }
+        };
+        let look = async |shard: ShardId| match scope {
+            Scope::Prepared => self.prepared(shard).await.map(|found| found.into_iter().for_each(|(at, tid)| note(at, tid))),
+            Scope::All => {
+                let visit = async |met: Vec<FoundKey>| {
+                    let records = met.into_iter().filter_map(|FoundKey { key, at }| Some((at, internal_keys::tid_of(&key)?)));
+                    records.for_each(|(at, tid)| note(at, tid));
+                    Walk::On
+                };
+                self.walk(shard, RECORDS, Duration::ZERO, visit).await
+            }
         };
         let looks = join_all(self.shards.upstreams.map().ids().map(look));
         let looked = tokio::time::timeout(LOOK_TIME_MAX, looks).await;
         let Oldest { left_out, found, .. } = oldest.into_inner();
         let complete = !left_out && looked.is_ok_and(|shards| shards.iter().all(Option::is_some));
         let sightings = stream::iter(found.into_iter().map(|((_, tid), homes)| self.sight(tid, homes)));
-        Overview { complete, transactions: sightings.buffered(SIGHTED_AT_ONCE).collect().await }
+        let mut transactions: Vec<TxnView> = sightings.buffered(SIGHTED_AT_ONCE).collect().await;
+        transactions.retain(|view| scope == Scope::All || view.lease_left_ms().is_some());
+        Overview { complete, transactions }
     }
 
     /// The state of `tid`; `None` if no shard has a record of it.
@@ -142,8 +164,9 @@ impl Recovery {
         let Some(sighting) = self.sighting(tid).await else { return Resolution::Unknown };
         let staged = |standing: &&ParticipantView| standing.found.as_ref().is_some_and(|found| found.record.staged.is_some());
         let Some(home) = sighting.standings.iter().find(staged) else {
-            // There are only tombstones, so there is nothing to finish.
-            return Resolution::Aborted;
+            // If all have answered, there are only tombstones, so there is nothing to finish.
+            let have_answered = sighting.standings.iter().all(|standing| standing.found.is_some());
+            return if have_answered { Resolution::Aborted } else { Resolution::Unresolved };
         };
         let Some(resolving) = self.begin(tid, &home.participant, Vec::new()) else { return Resolution::Unresolved };
         match resolving.ended.await {
@@ -187,7 +210,7 @@ impl Recovery {
 
     async fn stand(&self, tid: TxnId, at: &Participant) -> ParticipantView {
         let map = self.shards.upstreams.map();
-        let shard = part::place(&map, at).and_then(|place| map.shard(place.shard));
+        let id = part::place(&map, at).map(|place| place.shard);
         let found = async {
             let request = Script::Show.call(&[internal_keys::record(at, tid)], &NO_ARGS);
             let reply = self.shards.target(at, None)?.eval(Proto::Resp2, Script::Show, &request).await.ok()?;
@@ -195,8 +218,8 @@ impl Recovery {
         };
         ParticipantView {
             participant: at.clone(),
-            address: shard.map(|shard| shard.address.to_string()).unwrap_or_default(),
-            found: found.await,
+            address: id.and_then(|id| map.shard(id)).map(|shard| shard.address.to_string()).unwrap_or_default(),
+            found: async { self.unless_silent(id?, found).await }.await,
         }
     }
 }
@@ -221,23 +244,18 @@ struct Oldest {
 }
 
 impl Oldest {
-    fn extend(&mut self, records: impl Iterator<Item = (TxnId, Participant)>) {
-        for (tid, at) in records {
-            let homes = self.found.entry((tid.start_ms, tid)).or_default();
-            // SCAN may return a key twice.
-            if !homes.contains(&at) {
-                homes.push(at);
-            }
-            if self.found.len() > self.count {
-                self.left_out = true;
-                self.found.pop_last();
-            }
+    fn add(&mut self, tid: TxnId, at: Participant) {
+        let homes = self.found.entry((tid.start_ms, tid)).or_default();
+        // SCAN may return a key twice.
+        if !homes.contains(&at) {
+            homes.push(at);
+        }
+        if self.found.len() > self.count {
+            self.left_out = true;
+            self.found.pop_last();
         }
     }
 }
-
-/// The pattern for the names of records; some names of locks match it, too.
-const RECORDS: &str = "__weft:*t:*";
 
 /// How long a scan for keys may take.
 const LOOK_TIME_MAX: Duration = Duration::from_secs(10);

@@ -135,7 +135,7 @@ impl Recovery {
     }
 
     /// Whether `tid` may have been prepared `age` ago.
-    fn is_older(&self, tid: TxnId, age: Duration) -> bool {
+    pub(super) fn is_older(&self, tid: TxnId, age: Duration) -> bool {
         self.shards.unix_ms() >= tid.start_ms.saturating_add(age.as_millis() as u64)
     }
 
@@ -167,9 +167,7 @@ impl Recovery {
     /// Whether no participant of `tid`, which is committed at `home`, is still prepared. If one is, this resolves the transaction.
     async fn is_over(&self, tid: TxnId, home: &Participant, record: &Record) -> Option<bool> {
         // A shard has finished all of its transactions before it was removed.
-        let removed = self.shards.topology.register().map(|register| register.layout().removed.clone()).unwrap_or_default();
-        let is_removed = |at: &Participant| matches!(at, Participant::Shard { name, .. } if removed.iter().any(|gone| **gone == **name));
-        for participant in record.staged.as_ref()?.participants.iter().filter(|at| *at != home && !is_removed(at)) {
+        for participant in record.staged.as_ref()?.participants.iter().filter(|at| *at != home && !self.shards.is_removed(at)) {
             if self.inspect(tid, participant).await?.state == State::Prepared {
                 self.resolve(tid, home, Vec::new()).await;
                 return Some(false);

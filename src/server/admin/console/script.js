@@ -201,7 +201,7 @@ function show(sample) {
   document.body.removeAttribute('data-stale');
   byId('figures').hidden = false;
   write(byId('instance'), `${sample.address} · version ${sample.version} · up ${duration(sample.uptime_ms)}`);
-  const transactions = unfinished(sample);
+  const transactions = listed(sample);
   judge(sample, transactions);
   showRates(sample);
   showShards(sample);
@@ -231,8 +231,8 @@ function judge(sample, transactions) {
   const covered = sample.metrics.weft_slots_covered;
   if (covered < SLOTS) bad.push(`${count(SLOTS - covered, 'slot has', 'slots have')} no shard`);
   if (!sample.ready && down.length < sample.shards.length) bad.push(sample.readiness.split('\n')[0]);
-  const inDoubt = transactions.filter(isInDoubt).length;
-  if (inDoubt) warn.push(`${count(inDoubt, 'transaction is', 'transactions are')} in doubt and may hold locks`);
+  const inDoubt = countInDoubt(sample, transactions);
+  if (inDoubt) warn.push(`${count(inDoubt, 'transaction is', 'transactions are')} in doubt, with keys locked`);
   sample.shards.filter(shard => shard.up && shard.latency_us === null).forEach(shard => warn.push(`${plain(shard.name)} at ${shard.address} answers late`));
   sample.shards.filter(isFull).forEach(shard => warn.push(`${plain(shard.name)} has used ${Math.round(shard.used_memory / shard.maxmemory * 100)} % of its memory`));
   const { weft_client_connections: clients, weft_client_connections_max: most } = sample.metrics;
@@ -327,13 +327,14 @@ function showShards(sample) {
 
 // ---- Transactions ----
 
+/** Those that are still prepared at a shard. */
 const listed = sample => sample.transactions?.list.transactions ?? [];
 
-/** Those that still have something to do at a shard. The records of the others are deleted by themselves. */
-const unfinished = sample => listed(sample).filter(transaction => Object.values(transaction.participants).some(state => ['prepared', 'unreachable'].includes(state)));
-
 /** Whether the weft that runs the transaction has let its lease pass. */
-const isInDoubt = transaction => (transaction['lease-left-ms'] ?? 0) <= 0;
+const isInDoubt = transaction => transaction['lease-left-ms'] <= 0;
+
+/** The list is limited, and lacks what only a silent shard has. The gauge may be a look behind. */
+const countInDoubt = (sample, transactions) => Math.max(transactions.filter(isInDoubt).length, sample.metrics.weft_txn_in_doubt);
 
 const OUTLOOK = { committed: 'to be committed', aborted: 'to be aborted', open: 'outcome open' };
 
@@ -343,10 +344,10 @@ function showTransactions(sample, transactions) {
   table.hidden = !transactions.length;
   const looked = sample.transactions;
   const all = looked && !looked.list.complete ? ' Not all shards could be looked through, or there are more.' : '';
-  const figures = `${count(inDoubt.length, 'transaction')} in doubt, ${number(underWay.length)} under way for more than a second.`;
-  const resolving = sample.metrics.weft_txn_in_doubt;
-  const own = resolving ? ` This weft is resolving ${number(resolving)}.` : '';
-  write(byId('transactions-note'), looked ? `${figures}${own}${all}` : 'Looking through the shards …');
+  const figures = `${count(countInDoubt(sample, transactions), 'transaction')} in doubt, ${number(underWay.length)} under way for more than a second.`;
+  const oldest = sample.metrics.weft_txn_in_doubt_oldest_seconds;
+  const age = oldest ? ` The oldest in doubt began ${duration(oldest * 1000)} ago.` : '';
+  write(byId('transactions-note'), looked ? `${figures}${age}${all}` : 'Looking through the shards …');
   rows(table, [...inDoubt, ...underWay], transaction => transaction.tid, transaction => {
     const lease = transaction['lease-left-ms'];
     const state = isInDoubt(transaction) ? 'in doubt' : `under way, lease for ${duration(lease)}`;

@@ -197,7 +197,8 @@ fn weft(text: &mut Text, facts: &Facts<'_>) {
     for &(name, counters) in WEFT_COUNTERS {
         text.field(name, counters.iter().map(|&counter| metrics[counter]).sum::<u64>());
     }
-    text.field("txn_in_doubt", metrics.in_doubt());
+    text.field("txn_in_doubt", metrics.doubts.count);
+    text.field("txn_in_doubt_oldest_seconds", metrics.doubts.oldest_age().as_secs());
 }
 
 /// What `# Weft` sums up. The metrics have it in detail.

@@ -1,0 +1,106 @@
+//! Keeps count of the transactions in doubt, for the gauges that wake an operator.
+//!
+//! A transaction is *in doubt* while it is prepared at a participant and its lease there is over. It holds locks that its coordinator should
+//! have released. That is a state of the shards, so every proxy finds the same, whichever has begun the transaction and whichever ends it.
+//! A transaction stays in doubt until each such participant has answered that it is no longer prepared. Silence ends no doubt.
+//!
+//! The gates name the prepared transactions, so a look takes one script at each shard.
+//!
+//! | when | looks |
+//! |---|---|
+//! | a transaction is in doubt, a shard is silent, or this proxy has met trouble | every second |
+//! | otherwise | once in `sweep.interval_ms` |
+//!
+//! The look of each interval also resolves what is older than `sweep.prepared_age_ms`. On a large shard, the sweeper would take hours to
+//! get there, and an operator would be woken for nothing.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures::future::join_all;
+use futures::{StreamExt as _, stream};
+use tokio::time::{Instant, sleep};
+
+use super::Recovery;
+use crate::config::SweepConfig;
+use crate::metrics::{Counter, Doubts, Metrics, Snapshot};
+use crate::txn::protocol::{Participant, State, TxnId, part};
+use crate::txn::shards::ground::Standing;
+
+impl Recovery {
+    /// Tells `metrics` which transactions are in doubt, for ever.
+    pub async fn count_doubts(&self, config: &SweepConfig, metrics: &Metrics) {
+        // Random, so that proxies do not look in step.
+        let next_round = || Instant::now() + config.interval.mul_f64(0.5 + fastrand::f64());
+        let (mut doubts, mut round, mut pause) = (BTreeSet::new(), next_round(), PAUSE_MIN);
+        let mut seen = troubles(&metrics.snapshot());
+        loop {
+            sleep(pause).await;
+            let (snapshot, begun) = (metrics.snapshot(), Instant::now());
+            let has_met_trouble = std::mem::replace(&mut seen, troubles(&snapshot)) != seen || snapshot.resolving() > 0;
+            let is_shard_silent = self.shards.upstreams.map().ids().any(|shard| self.is_silent(shard));
+            if begun < round && doubts.is_empty() && !has_met_trouble && !is_shard_silent {
+                pause = PAUSE_MIN;
+                continue;
+            }
+            doubts = self.in_doubt(doubts).await;
+            metrics.set_doubts(summary(&doubts));
+            pause = (begun.elapsed() * LOOK_SHARE).clamp(PAUSE_MIN, PAUSE_MAX);
+            if begun >= round {
+                round = next_round();
+                // While a shard is silent, most resolutions would only wait for it.
+                let old = doubts.iter().filter(|(_, tid)| !is_shard_silent && self.is_older(*tid, config.prepared_age));
+                old.take(RESOLVED_AT_ONCE).for_each(|(at, tid)| drop(self.begin(*tid, at, Vec::new())));
+            }
+        }
+    }
+
+    /// The transactions that are in doubt now, with their participants. Those that were `known` before need no second proof.
+    async fn in_doubt(&self, known: BTreeSet<Standing>) -> BTreeSet<Standing> {
+        let answering = self.shards.upstreams.map().ids().filter(|shard| !self.is_silent(*shard));
+        let found = join_all(answering.map(|shard| self.prepared(shard))).await.into_iter().flatten().flatten();
+        // Younger transactions are many, and end by themselves.
+        let found: BTreeSet<Standing> = found.filter(|(_, tid)| self.is_older(*tid, PAUSE_MIN)).collect();
+        let checks = found.union(&known).map(async |standing| {
+            let is_in_doubt = self.is_in_doubt(standing.1, &standing.0).await.unwrap_or_else(|| known.contains(standing));
+            is_in_doubt.then(|| standing.clone())
+        });
+        stream::iter(checks).buffer_unordered(INSPECTED_AT_ONCE).filter_map(std::future::ready).collect().await
+    }
+
+    /// Whether `tid` is prepared at `at`, with a lease that is over; `None` if `at` does not tell.
+    async fn is_in_doubt(&self, tid: TxnId, at: &Participant) -> Option<bool> {
+        let Some(place) = part::place(&self.shards.upstreams.map(), at) else {
+            return self.shards.is_removed(at).then_some(false);
+        };
+        if self.is_silent(place.shard) {
+            return None;
+        }
+        let record = self.unless_silent(place.shard, self.inspect(tid, at)).await?;
+        let is_late = record.staged.is_some_and(|staged| u64::try_from(record.age_ms).is_ok_and(|age_ms| age_ms >= staged.lease_ms));
+        Some(record.state == State::Prepared && is_late)
+    }
+}
+
+/// A number that grows whenever this proxy meets a transaction that does not end.
+fn troubles(snapshot: &Snapshot) -> u64 {
+    [Counter::TwoPhasePending, Counter::TwoPhaseUnknown, Counter::LockTimeouts].iter().map(|counter| snapshot[*counter]).sum()
+}
+
+fn summary(doubts: &BTreeSet<Standing>) -> Doubts {
+    let tids: BTreeSet<TxnId> = doubts.iter().map(|(_, tid)| *tid).collect();
+    let first_ms = tids.iter().map(|tid| tid.start_ms).min();
+    Doubts { count: tids.len() as u64, since: first_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms))) }
+}
+
+/// The bounds of the time between two looks.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Within these bounds, one part in so many of the time is spent on looking.
+const LOOK_SHARE: u32 = 10;
+
+const INSPECTED_AT_ONCE: usize = 16;
+
+/// Each is a task. The next round takes the others.
+const RESOLVED_AT_ONCE: usize = 1024;
