@@ -7,6 +7,7 @@ use rustix::process::Signal;
 
 use crate::support::{Authority, Flavor, Mode, PATIENCE, Reservation, Setup, Shards, Weft, eventually, in_tests, reserved_port, venv};
 
+mod alerts;
 mod browser;
 mod console;
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::Administered;
 use crate::operators::leave;
-use crate::support::{Flavor, Mode, PATIENCE, Shards, Weft, eventually, eventually_some};
+use crate::support::{Flavor, Mode, PATIENCE, Server, Shards, Weft, eventually, eventually_some};
 
 /// `default` with the password `sesame`.
 const LOGIN: &str = "Authorization: Basic ZGVmYXVsdDpzZXNhbWU=\r\n";
@@ -154,4 +154,26 @@ fn its_data_is_for_those_that_clients_data_is_for() {
     }
     let (_, head, _) = closed.answer_to("GET /console.json", &format!("Host: {}\r\n", closed.address));
     assert!(!head.contains("www-authenticate: basic"), "the browser would keep the password: {head}");
+}
+
+#[test]
+fn it_lists_only_what_holds_locks_while_a_shard_is_down() {
+    let mut shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    leave(&shards, &[0, 1].map(|shard| shards.key_on(shard, "done")), "after-commit:2");
+    leave(&shards, &[0, 1].map(|shard| shards.key_on(shard, "stuck")), "before-commit");
+    shards.server(1).process().kill();
+    let administered = Administered::start(&shards);
+    let listed = eventually_some(PATIENCE, "the stuck one is listed", || {
+        let list = administered.overview("")["transactions"]["list"]["transactions"].as_array()?.clone();
+        list.iter().any(|listed| listed["decision"] == "open").then_some(list)
+    });
+    assert_eq!(listed.len(), 1, "{listed:?}");
+}
+
+#[test]
+fn it_shows_the_replicas_of_a_static_shard() {
+    let (shards, replica) = (Shards::start(Mode::Static, Flavor::Redis, 1), Server::start(Flavor::Redis, &[]));
+    replica.client().must_ok(&format!("REPLICAOF 127.0.0.1 {}", shards.servers()[0].address().port()));
+    let administered = Administered::start(&shards);
+    eventually(PATIENCE, "it is shown", || administered.overview("")["shards"][0]["replicas"][0] == replica.address().to_string());
 }
