@@ -76,7 +76,8 @@ fn samples(scrape: &str, name: &str) -> Vec<f64> {
 #[test]
 fn a_stuck_transaction_is_told_until_another_weft_resolves_it() {
     for mode in Mode::ALL {
-        let mut shards = Shards::start(mode, Flavor::Redis, 2);
+        // The other node of a cluster is to go on serving.
+        let mut shards = Shards::start_with(mode, Flavor::Redis, 2, &["--cluster-node-timeout", "60000"]);
         let keys = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let setup = Weft::setup(&shards).set("transactions.lease_ms", 100);
         let admin = Administered::with(setup.clone().set("transactions.lock_wait_timeout_ms", 300));
@@ -91,7 +92,6 @@ fn a_stuck_transaction_is_told_until_another_weft_resolves_it() {
         clients.iter_mut().for_each(|client| client.send(&format!("GET {}", keys[0])));
         [&waits, &doubt, &down].iter().for_each(|alert| alert.must_fire(&admin));
         let mut client = admin.weft.client();
-        client.must_ok("CONFIG RESETSTAT");
         let info = client.call("INFO weft").text().unwrap();
         assert!(info.contains("txn_in_doubt:1\r") && info.contains("txn_in_doubt_oldest_seconds:2"), "{info}");
         let listed = format!("{:?}", client.call("WEFT TXN LIST PREPARED"));
