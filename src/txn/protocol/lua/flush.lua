@@ -12,10 +12,10 @@ each_participant(function(prefix)
 end, true)
 if not is_closed then return false end
 -- What stays: the layout of a static shard, and the records that resolvers have committed, without their replies. A stalled coordinator
--- would take a missing record for a lost one.
+-- would take a missing record for a lost one. Tombstones stay too, or its late prepare would succeed after the other parts were aborted.
 local is_held, kept = false, {}
 each_participant(function(prefix, db)
-  local found = redis.pcall('EXISTS', prefix .. 'h', prefix .. 'm', prefix .. 'k')
+  local found = redis.pcall('EXISTS', prefix .. 'h', prefix .. 'm', prefix .. 'k', prefix .. 'r')
   if found == 0 or type(found) == 'table' then return end
   is_held = ARGV[4] == '1' and redis.call('EXISTS', prefix .. 'h') == 1
   local layout = redis.call('GET', prefix .. 'm')
@@ -26,6 +26,14 @@ each_participant(function(prefix, db)
     if length then
       kept[#kept + 1] = { db, 'SET', record, redis.call('GETRANGE', record, 0, 31 + length) }
       kept[#kept + 1] = { db, 'SADD', prefix .. 'k', tid }
+      kept[#kept + 1] = { db, 'SADD', prefix .. 'r', tid }
+    end
+  end
+  for _, tid in ipairs(is_held and {} or redis.call('SMEMBERS', prefix .. 'r')) do
+    local record = prefix .. 't:' .. tid
+    local head = redis.pcall('GETRANGE', record, '0', '14')
+    if type(head) == 'string' and string.sub(head, 1, 2) == '2a' then
+      kept[#kept + 1] = { db, 'SET', record, head }
       kept[#kept + 1] = { db, 'SADD', prefix .. 'r', tid }
     end
   end
