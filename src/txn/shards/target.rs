@@ -99,10 +99,19 @@ impl Target {
         }
         // Rare: boxed, so that not every step reserves room for it.
         let again = Box::pin(async {
-            self.call(proto, &[script.load()]).await?;
-            self.call(proto, std::slice::from_ref(request)).await
+            loop {
+                let loaded = self.call(proto, &[script.load()]).await.map_err(|_| UpstreamError::NotSent)?.remove(0);
+                let reply = self.call(proto, std::slice::from_ref(request)).await?.remove(0);
+                // Another SCRIPT FLUSH may come between the two.
+                if !reply.starts_with(b"-NOSCRIPT") {
+                    return Ok(reply);
+                }
+                if loaded.starts_with(b"-") {
+                    return Ok(loaded);
+                }
+            }
         });
-        Ok(again.await?.remove(0))
+        again.await
     }
 
     /// The connection that batches writes under a WATCH of the gate; none in a cluster.
