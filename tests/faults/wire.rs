@@ -56,7 +56,8 @@ impl Wire {
 
 /// The call of `script` on the wire.
 pub(super) fn call_of(script: Script) -> String {
-    format!("EVALSHA\r\n$40\r\n{}", script.sha1())
+    let [verb, script] = script.head();
+    format!("{verb}\r\n${}\r\n{script}", script.len())
 }
 
 /// The ways to lose a step's message: the request or the reply, in both modes.

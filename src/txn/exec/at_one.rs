@@ -79,11 +79,6 @@ impl Watching {
             Conditional::Lost => return Ok(Err(waits.shards.watch_lost())),
             Conditional::Unknown | Conditional::Unwatched => return Err(ExecError::OutcomeUnknown),
         };
-        if answer.starts_with(b"-NOSCRIPT") {
-            // Nothing ran, and nothing protects the keys from changes any more.
-            guarded::watching_script(batch).load_again(&mut self.leased).await;
-            return Ok(Err(waits.shards.watch_lost()));
-        }
         match guarded::watching_answer(&answer, &batch.commands) {
             Ok(answer) => Ok(Ok(answer)),
             Err(refusal) if refusal.kind == Refused::Malformed => Err(ExecError::OutcomeUnknown),

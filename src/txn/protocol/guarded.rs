@@ -118,7 +118,7 @@ pub(in crate::txn) fn mset_argc(commands: &[Command]) -> Option<usize> {
 }
 
 /// The script that [`watching`] calls for `batch`.
-pub(in crate::txn) fn watching_script(batch: &Batch) -> Script {
+fn watching_script(batch: &Batch) -> Script {
     if memory::needs_no_memory(batch) { Script::WatchingFull } else { Script::Watching }
 }
 

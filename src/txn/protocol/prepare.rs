@@ -52,7 +52,7 @@ pub fn watched(terms: &Terms, batch: &Batch, run_id: &str, is_watched: impl Fn(&
 }
 
 /// The script that [`watched`] calls for `batch`.
-pub(in crate::txn) fn watched_script(batch: &Batch) -> Script {
+fn watched_script(batch: &Batch) -> Script {
     if memory::needs_no_memory(batch) { Script::PrepareWatchedFull } else { Script::PrepareWatched }
 }
 

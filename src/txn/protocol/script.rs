@@ -10,9 +10,9 @@
 use std::sync::LazyLock;
 
 use super::internal_keys::{EXCLUSIVE, GATE, RECORD, SHARED, write};
+use super::lua_text::code;
 use super::{KeyLock, Participant, Step, TxnId};
 use crate::resp::{FrameWriter, Request};
-use crate::upstream::Leased;
 
 /// One of the scripts. Each is put together from fragments in `lua/`. The last one begins with the script's name and format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -223,18 +223,22 @@ impl Script {
         Request::new(&["SCRIPT", "LOAD", self.text()])
     }
 
-    /// Loads the script at the node of `leased`, which had forgotten it at EXEC. That EXEC has consumed the watches, and the client has to
-    /// start again. Without this, it would find the script missing each time.
-    pub(in crate::txn) async fn load_again(self, leased: &mut Leased) {
-        // If loading fails, the next call finds the script missing and handles that.
-        let _ = leased.call(&[self.load()]).await;
+    /// The first two words of its call.
+    ///
+    /// A script under a client's watch travels with its text. After a SCRIPT FLUSH its digest would fail, in an EXEC that consumes the watch.
+    pub fn head(self) -> [&'static str; 2] {
+        match self {
+            Self::Watching | Self::WatchingFull | Self::PrepareWatched | Self::PrepareWatchedFull => ["EVAL", &SHORT_TEXTS[self as usize]],
+            _ => ["EVALSHA", self.sha1()],
+        }
     }
 
-    /// Begins `EVALSHA` of this script. The caller then writes `keys` keys and `args` arguments, of about `size` bytes.
+    /// Begins the call of this script. The caller then writes `keys` keys and `args` arguments, of about `size` bytes.
     pub(in crate::txn) fn begin(self, keys: usize, args: usize, size: usize) -> FrameWriter {
-        let mut call = FrameWriter::new(3 + keys + args, HEAD_BYTES + size);
-        call.arg(b"EVALSHA");
-        call.arg(self.sha1().as_bytes());
+        let [verb, script] = self.head();
+        let mut call = FrameWriter::new(3 + keys + args, HEAD_BYTES + script.len() + size);
+        call.arg(verb.as_bytes());
+        call.arg(script.as_bytes());
         call.number(keys as u64);
         call
     }
@@ -292,8 +296,8 @@ pub(in crate::txn) enum Locks {
     Own,
 }
 
-/// The approximate size of a call's head, and of a transaction's name or the overhead of a key's name.
-const HEAD_BYTES: usize = 96;
+/// The approximate size of a call's head without its script, and of a transaction's name or the overhead of a key's name.
+const HEAD_BYTES: usize = 56;
 const NAME_BYTES: usize = 32;
 
 /// How many arguments a command in a script may have: `unpack` puts them on Lua's stack, which holds 8,000 values.
@@ -306,6 +310,11 @@ pub fn fits_script(request: &Request) -> bool {
 
 static DIGESTS: LazyLock<[String; Script::ALL.len()]> =
     LazyLock::new(|| Script::ALL.map(|script| sha1_smol::Sha1::from(script.text()).digest().to_string()));
+
+/// The texts without comments and indentation, because a server computes the digest of a text at each call.
+static SHORT_TEXTS: LazyLock<[String; Script::ALL.len()]> = LazyLock::new(|| {
+    Script::ALL.map(|script| script.text().split_once('\n').map(|(flags, rest)| format!("{flags}\n{}", code(rest))).unwrap_or_default())
+});
 
 const HOLD: &str = source!("#!lua flags=allow-oom\n", "clock", "held", "many", "record", "state", "take", "owned", "obstacle", "hold");
 const COMMIT: &str = source!("#!lua flags=allow-oom\n", "ledger", "finish", "record", "run", "many", "release", "batch", "commit");

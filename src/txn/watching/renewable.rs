@@ -65,11 +65,8 @@ impl Renewable {
                 Ok(answer)
             }
             Err(refusal) if denial::is_denial(&refusal.text) => Err(self.end(Conditional::Refused(reply))),
-            Err(refusal) if refusal.kind.is_passing() => {
-                // Nothing ran, and nothing protects the keys from changes any more.
-                prepare::watched_script(batch).load_again(&mut watching.leased).await;
-                Err(Conditional::Lost)
-            }
+            // Nothing ran, and nothing protects the keys from changes any more.
+            Err(refusal) if refusal.kind.is_passing() => Err(Conditional::Lost),
             // The script may have stopped half way: only a fence can tell.
             Err(_) => Err(Conditional::Unknown),
         }

@@ -12,7 +12,7 @@ use crate::txn::protocol::{KeyLock, LockMode, Participant, Script, State, TxnId,
 impl Server {
     pub(super) fn eval(&mut self, at: usize, command: &[Bytes]) -> Bytes {
         let (keys, args) = command[3..].split_at(parse(&command[2]));
-        let script = Script::ALL.into_iter().find(|script| command[1].as_ref() == script.sha1().as_bytes());
+        let script = Script::ALL.into_iter().find(|script| command[1].as_ref() == script.head()[1].as_bytes());
         match script {
             Some(Script::Guarded) => self.guarded(at, keys, args, None).unwrap_or_else(|owner| locked(&owner)),
             Some(Script::Watching) => self.watching(at, keys, args),

@@ -112,7 +112,7 @@ impl Server {
             }
             // The beginning of a record.
             b"GETRANGE" => bulk(if self.keys.get(&command[1]).is_some_and(|record| record == "prepared") { &b"2p"[..] } else { b"" }),
-            b"EVALSHA" => self.eval(at, command),
+            b"EVAL" | b"EVALSHA" => self.eval(at, command),
             _ => self.data(command, true),
         }
     }
