@@ -165,3 +165,31 @@ fn a_transaction_of_one_command_over_shards_is_aborted_like_any_other() {
     client.must_err(&["COPY", &a, &b], "OOM");
     client.must_nil(&["GET", &b]);
 }
+
+#[test]
+fn a_transaction_of_one_native_command_is_aborted_like_any_other() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    limit(&shards, 300);
+    for command in ["BITFIELD k INCRBY u4 1 1", "SORT {k}a ALPHA STORE {k}b"] {
+        client.must_ok("MULTI");
+        client.must_queue(command);
+        assert!(client.must_err("EXEC", "EXECABORT").contains("OOM"));
+        client.must_err(command, "OOM");
+    }
+}
+
+#[test]
+fn a_command_that_a_full_shard_lacks_aborts_a_transaction_over_shards() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
+    let mut client = weft.client();
+    client.must_ok(&["SET", &a, "1"]);
+    limit(&shards, 300);
+    client.must_ok("MULTI");
+    client.must_queue(&["EVAL", "return redis.call('DEL', KEYS[1], KEYS[2])", "2", &a, &b]);
+    client.must_queue(&["HPERSIST", &b, "FIELDS", "1", "f"]);
+    client.must_err("EXEC", "EXECABORT");
+    client.must_bulk(&["GET", &a], "1");
+}

@@ -14,7 +14,7 @@ use crate::resp::{Proto, Request, elements};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::snapshot::{Found, Snapshot};
 use crate::txn::protocol::watch::ran_without_multi;
-use crate::txn::protocol::{Batch, LockKeys, Refused, Script, denial, guarded, memory, migration_guard};
+use crate::txn::protocol::{Batch, LockKeys, Refused, Script, guarded, memory, migration_guard};
 use crate::txn::shards::target::{Attempt, Redirect, Target};
 use crate::upstream::{Leased, UpstreamError, call_armed};
 
@@ -200,7 +200,7 @@ pub(super) fn checked_transaction(locks: &LockKeys, batch: &Batch) -> Vec<Reques
 pub(super) fn checked_replies(replies: &[Bytes], batch: &Batch) -> Attempt<Vec<Bytes>> {
     let [_, queued @ .., executed] = replies else { return Attempt::Failed(ExecError::Unreachable) };
     if let Some(error) = queued.iter().find(|reply| reply.first() == Some(&b'-')) {
-        return not_queued(error, batch.commands.len());
+        return refused(error.clone());
     }
     match elements(executed) {
         Ok(Some(mut all)) if all.len() == batch.commands.len() + 1 => {
@@ -220,23 +220,13 @@ pub(super) fn native_replies(replies: &[Bytes], count: usize) -> Attempt<Vec<Byt
         return Attempt::Failed(ExecError::OutcomeUnknown);
     }
     if let Some(error) = queued.iter().find(|reply| reply.first() == Some(&b'-')) {
-        return not_queued(error, count);
+        return refused(error.clone());
     }
     match elements(executed) {
         Ok(Some(mut all)) if all.len() == queued.len() && count <= all.len() => Attempt::Done(all.split_off(all.len() - count)),
         Ok(Some(_)) => Attempt::Failed(ExecError::OutcomeUnknown),
         Ok(None) => Attempt::Locked(None),
         Err(_) => refused(executed.clone()),
-    }
-}
-
-/// The result for a command that the server refused to queue; nothing ran. If it is the only command, the error is its reply, unless
-/// it is one that aborts a transaction.
-pub(super) fn not_queued(error: &Bytes, commands: usize) -> Attempt<Vec<Bytes>> {
-    match Redirect::parse(error) {
-        Some(redirect) => Attempt::Redirected(redirect),
-        None if commands == 1 && !denial::is_denial(error) => Attempt::Done(vec![error.clone()]),
-        None => Attempt::Failed(ExecError::Refused(error.clone())),
     }
 }
 

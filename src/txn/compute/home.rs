@@ -30,7 +30,7 @@ use crate::command::{Flags, Handling};
 use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use crate::route::Place;
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::{Participant, memory};
+use crate::txn::protocol::{Participant, denial, memory};
 use crate::upstream::give_way;
 
 /// A key, and its value.
@@ -204,7 +204,9 @@ impl<'a> Script<'a> {
     /// the commands may run all the same.
     pub(super) fn apart(&self, replies: &[Bytes]) -> Option<Vec<Bytes>> {
         let may_run = self.commands.iter().all(|command| !command.spec.flags.contains(Flags::DENYOOM));
-        if !may_run || !replies.iter().any(|reply| memory::is_refusal(reply)) {
+        // A server checks that it has and allows a command before it checks its memory.
+        let is_denied = replies.iter().any(|reply| denial::is_denial(reply));
+        if !may_run || is_denied || !replies.iter().any(|reply| memory::is_refusal(reply)) {
             return None;
         }
         let inner = self.requests.get(1..self.requests.len() - 1)?;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crate::command::{self, Handling};
 use crate::resp::Proto;
 use crate::txn::one_phase::guard::Guard;
-use crate::txn::one_phase::{guarded_answer, lost, not_queued};
+use crate::txn::one_phase::{guarded_answer, lost, refused};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Batch, Script, guarded, memory};
 use crate::txn::shards::target::{Attempt, Target};
@@ -47,7 +47,7 @@ pub(in crate::txn) async fn unqueued(
                 Err(error) => lost(error, true),
             }
         }
-        commands => not_queued(refusal, commands.len()),
+        _ => refused(refusal.clone()),
     }
 }
 
