@@ -385,9 +385,7 @@ impl Session {
     pub(super) async fn reload_script(&self, routed: &Routed) -> bool {
         let digest = routed.request.arg(1);
         match self.context.scripts.body(digest) {
-            Some(body) if !self.context.scripts.are_held() || self.context.knows_script(digest).await => {
-                self.load_script(routed.place, digest, &body).await
-            }
+            Some(body) if self.context.knows_script(digest).await => self.load_script(routed.place, digest, &body).await,
             _ => false,
         }
     }

@@ -32,6 +32,23 @@ fn scripts_that_a_shard_has_forgotten_are_loaded_again_at_any_step() {
 }
 
 #[test]
+fn a_script_that_is_forgotten_while_it_is_loaded_again_is_loaded_once_more() {
+    let wire = Wire::start(Mode::Cluster);
+    let mut client = wire.weft.client();
+    let [a, b] = ["a", "b"].map(|name| format!("{{{}}}{name}", wire.keys[1]));
+    client.must_ok(&["SET", &a, "1"]);
+    wire.proxy.set_after(1, Way::Requests, call_of(Script::Keyspace), Fault::Hold);
+    let flush = || wire.shards.servers()[1].client().must_ok("SCRIPT FLUSH");
+    client.must_ok(&["SET", &b, "1"]);
+    flush();
+    client.send("DBSIZE");
+    wire.proxy.must_spring();
+    flush();
+    wire.proxy.release();
+    assert_eq!(client.receive(), Reply::Integer(2));
+}
+
+#[test]
 fn an_abort_and_a_fence_are_loaded_again() {
     for mode in Mode::ALL {
         let wire = Wire::start(mode);
@@ -93,7 +110,7 @@ fn the_forgetting_of_records_is_loaded_again() {
 }
 
 #[test]
-fn a_watch_is_broken_once_at_most_by_scripts_that_shards_have_forgotten() {
+fn a_watch_is_not_broken_by_scripts_that_shards_have_forgotten() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);
         // With more workers, another one could open a connection meanwhile, which would load the scripts.
@@ -109,9 +126,32 @@ fn a_watch_is_broken_once_at_most_by_scripts_that_shards_have_forgotten() {
         for keys in [&[&a][..], &[&a, &b]] {
             assert!(sets(keys), "{mode:?} {keys:?}");
             shards.servers().iter().for_each(|server| server.client().must_ok("SCRIPT FLUSH"));
-            assert!(sets(keys) || sets(keys), "{mode:?} {keys:?}");
+            assert!(sets(keys), "{mode:?} {keys:?}");
             other.must_ok("SCRIPT FLUSH");
             assert!(sets(keys), "{mode:?} {keys:?}: flushed through weft");
         }
+    }
+}
+
+#[test]
+fn a_loaded_script_that_needs_a_sandbox_runs_before_a_single_server() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let digest = client.call(&["SCRIPT", "LOAD", "return redis.call(unpack(ARGV))"]).text().unwrap();
+    client.must_int(&["EVALSHA", &digest, "1", "k", "INCR", "k"], 1);
+}
+
+#[test]
+fn a_flush_keeps_the_tombstone_that_refuses_a_late_prepare() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::start(&shards);
+    let (mut client, mut server, record) = (weft.client(), shards.servers()[0].client(), "__weft:t:1-1-1-1");
+    server.call(&["EVAL", Script::Fence.text(), "1", record]);
+    let tombstone = server.call(&["GET", record]).text().unwrap();
+    for flush in ["FLUSHDB", "FLUSHALL"] {
+        client.must_ok(flush);
+        server.must_bulk(&["GET", record], &tombstone);
+        client.must_int("DBSIZE", 0);
     }
 }

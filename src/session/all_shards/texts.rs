@@ -68,11 +68,11 @@ impl Context {
     }
 
     /// Whether a proxy of these shards knows the script with this digest. It does if the script is in the store, or known here and too long
-    /// for the store.
+    /// for the store. Before a single server there is no store to say otherwise.
     pub(in crate::session) async fn knows_script(&self, digest: &[u8]) -> bool {
         let is_long = |text: Bytes| text.len() > RUN_BYTES_MAX;
         // If the store cannot be asked, the script counts as known.
-        self.scripts.body(digest).is_some_and(is_long) || !matches!(self.kept_text(digest).await, Ok(None))
+        !self.scripts.are_held() || self.scripts.body(digest).is_some_and(is_long) || !matches!(self.kept_text(digest).await, Ok(None))
     }
 
     /// Deletes all scripts.
