@@ -316,7 +316,13 @@ impl Session {
         // Look whether the streams exist when the command begins. They may be gone when the try reaches them.
         let found = async { blocked.loses_streams() && blocked.tries == 0 && context.are_streams(&blocked.form.keys, db).await };
         let (found, frame) = join(found, context.try_once(&request, db, proto)).await;
-        let frame = if spares { form::without_empty_streams(frame?, proto) } else { frame? };
+        let frame = match frame {
+            Ok(error) | Err(ExecError::Refused(error)) if turns.is_empty() && error.starts_with(b"-WRONGTYPE") && blocked.bears(&error) => {
+                Box::pin(context.read_remaining(&request, &blocked.form.keys, db, proto)).await?.unwrap_or(error)
+            }
+            frame if spares => form::without_empty_streams(frame?, proto),
+            frame => frame?,
+        };
         if blocked.loses_streams() && is_about_streams(&frame) && (found || blocked.tries > 0) {
             return match context.are_streams(&blocked.form.keys, db).await {
                 false => Err(ExecError::Rejected(error_reply::STREAM_GONE.to_owned())),
@@ -406,6 +412,17 @@ impl Context {
             }
         }
         turns
+    }
+
+    /// Sends `request`, an XREAD, for those of its `keys` that are streams; `None` if none is. A key that has got another type while the
+    /// client waits must not hide the entries of the others.
+    async fn read_remaining(&self, request: &Request, keys: &[Bytes], db: u32, proto: Proto) -> Result<Option<Bytes>, ExecError> {
+        let kinds = look_at_each(keys, async |key| Some(self.kind(key, db).await)).await;
+        let are_streams: Vec<bool> = kinds.iter().map(|kind| kind.as_deref() == Some(b"+stream\r\n")).collect();
+        if !are_streams.contains(&true) {
+            return Ok(None);
+        }
+        self.try_once(&form::narrowed(request, &are_streams), db, proto).await.map(Some)
     }
 
     /// Whether `keys` are streams. There is no lock check, so this is only a hint.

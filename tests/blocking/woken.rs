@@ -63,3 +63,19 @@ fn a_client_is_served_when_the_word_of_its_key_is_lost_or_never_given() {
         assert_eq!(waiter.receive(), Reply::array(["k", "v"]));
     }
 }
+
+#[test]
+fn a_stream_that_gets_another_type_does_not_hide_the_entries_of_the_others() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::start(&shards);
+    let (mut waiter, mut writer) = (weft.client(), weft.client());
+    for other in [0, 1] {
+        let [a, b] = [shards.key_on(0, &format!("a{other}")), shards.key_on(other, &format!("b{other}"))];
+        waiter.send(&format!("XREAD BLOCK 0 STREAMS {a} {b} 0 0"));
+        until_blocked(&mut writer, 1);
+        writer.must_ok(&["SET", &a, "v"]);
+        writer.must_bulk(&["XADD", &b, "1-0", "f", "v"], "1-0");
+        let entry = Reply::array(["1-0".into(), Reply::array(["f", "v"])]);
+        assert_eq!(waiter.receive(), Reply::array([Reply::array([b.as_str().into(), Reply::array([entry])])]));
+    }
+}
