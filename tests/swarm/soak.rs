@@ -34,7 +34,12 @@ pub(crate) fn soak(first: u64, time: Duration, at_once: usize, goes_on: bool) {
                     _ => found.lock().unwrap().push((world, finding)),
                 }
             }
-            tally.lock().unwrap().add(own);
+            let mut tally = tally.lock().unwrap();
+            let new: Vec<_> = own.ways.iter().filter(|(way, count)| **count > 0 && tally.ways.get(*way) < Some(&1)).collect();
+            if !new.is_empty() {
+                println!("        ways taken for the first time: {new:?}");
+            }
+            tally.add(own);
         }
     };
     std::thread::scope(|scope| (0..at_once).for_each(|_| drop(scope.spawn(work))));

@@ -45,6 +45,8 @@ pub(crate) enum Feature {
     Earlier,
     /// Each weft has some optimizations forced on, and some off.
     Forced,
+    /// All optimizations are forced on, except ordered attempts first, which would keep groups from their other ways.
+    Eager,
     OneWorker,
     /// Clients move between the workers.
     Roving,
@@ -116,7 +118,9 @@ impl World {
     pub(crate) fn of(seed: u64) -> Self {
         let plain = Self { seed, features: BTreeSet::new() };
         let drawn = CHANCES.iter().filter(|(feature, percent)| plain.dice(&feature.to_string(), 0).u8(..100) < *percent);
-        Self::fitted(seed, drawn.map(|(feature, _)| *feature).collect())
+        let (needed, harmful) = RECIPES.get((seed % RECIPES_PERIOD) as usize).copied().unwrap_or_default();
+        let drawn = drawn.map(|(feature, _)| *feature).filter(|feature| !harmful.contains(feature));
+        Self::fitted(seed, drawn.chain(needed.iter().copied()).collect())
     }
 
     /// The world of `seed` with these features, which commas separate.
@@ -260,7 +264,7 @@ impl fmt::Display for Feature {
 const CHANCES: &[(Feature, u8)] = &[
     (Cluster, 55), (OneShard, 8), (Redis8, 30), (Valkey, 30), (Mixed, 15), (Replicas, 18), (Sentinel, 35), (Name, 50), (WaitReplicas, 30),
     (Eviction, 10), (MissingRight, 15),
-    (SeveralWefts, 70), (Earlier, 15), (Forced, 55), (OneWorker, 40), (Roving, 15), (EagerMap, 45), (TinyLimits, 15), (TinyTimeouts, 12),
+    (SeveralWefts, 70), (Earlier, 15), (Forced, 55), (Eager, 10), (OneWorker, 40), (Roving, 15), (EagerMap, 45), (TinyLimits, 15), (TinyTimeouts, 12),
     (EagerSweeper, 10), (Relaxed, 0),
     (Histories, 10), (Teams, 30), (Crowd, 30), (Resp3, 25), (SecondDatabase, 15), (Pipelines, 45), (Transactions, 70), (Watches, 60),
     (Scripts, 40), (Blocking, 40), (ShortLives, 25), (LargeValues, 12), (ManyKeys, 15), (OddBytes, 20), (SharedSlots, 30), (Keyspace, 30),
@@ -269,6 +273,21 @@ const CHANCES: &[(Feature, u8)] = &[
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
     (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10),
 ];
+
+/// Some ways need several features at once, which chance seldom gives. So the first seeds of each period get those on the left, and none
+/// of those on the right.
+#[rustfmt::skip]
+const RECIPES: [(&[Feature], &[Feature]); 4] = [
+    // Groups, last agents and tracked reads.
+    (&[Cluster, Forced, Eager, OneWorker, Teams, Crowd, Transactions], &[Histories, Earlier, Replicas, Eviction]),
+    // Adopted commits, parked watches and turns.
+    (&[Forced, Eager, Teams, Watches], &[Cluster, OneShard, Histories, Earlier, SecondDatabase, Eviction]),
+    // Anchors.
+    (&[Cluster, Forced, Eager, Teams, ManyKeys], &[Histories, Earlier, SharedSlots, Crowd, Eviction]),
+    // Reads that overtake.
+    (&[Forced, Eager, OneWorker, Teams, Congestion], &[Histories, Earlier, TinyLimits, SeveralWefts]),
+];
+const RECIPES_PERIOD: u64 = 20;
 
 /// Each feature on the left rules out those on its right.
 #[rustfmt::skip]
@@ -300,6 +319,7 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
 /// Each feature on the left needs one of those on its right.
 const NEEDS: &[(Feature, &[Feature])] = &[
     (Earlier, &[SeveralWefts]),
+    (Eager, &[Forced]),
     (EagerMap, &[Cluster]),
     (WaitReplicas, &[Replicas]),
     (With(Failover), &[Replicas]),

@@ -23,7 +23,12 @@ pub(super) fn finding(mut case: Case<'_>, impasse: Impasse, requests: &[Request]
     for (index, key) in case.program.keys.iter().enumerate().take(6) {
         let _ = writeln!(text, "k{index} is {}, of slot {}, at first on shard {}", key.escape_ascii(), Slot::of(key), shard_of(key, world));
     }
-    let is_shown = |(index, request): &(usize, &Request)| request.invoked <= due.completed && !needless.contains(index);
+    // A transaction matters from its first WATCH on.
+    let begin = |request: &Request| match &request.what {
+        What::Exec(_, watches) => watches.first().map_or(request.invoked, |watch| watch.invoked),
+        _ => request.invoked,
+    };
+    let is_shown = |(index, request): &(usize, &Request)| begin(request) <= due.completed && !needless.contains(index);
     let mut shown: Vec<_> = requests.iter().enumerate().filter(is_shown).collect();
     shown.sort_by_key(|(_, request)| request.invoked);
     for (index, request) in shown {

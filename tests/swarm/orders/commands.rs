@@ -53,7 +53,12 @@ impl Command {
 
     /// Whether it is a script that does not declare all of its keys.
     pub(super) fn hides_keys(&self) -> bool {
-        self.is_script() && self.word(2).parse() != Ok(self.keys().count_ones())
+        self.hidden_keys() > 0
+    }
+
+    /// How many keys it uses as a script without declaring them.
+    pub(super) fn hidden_keys(&self) -> u32 {
+        self.word(2).parse().ok().filter(|_| self.is_script()).map_or(0, |declared| self.keys().count_ones().saturating_sub(declared))
     }
 
     /// Its keys, in their order.

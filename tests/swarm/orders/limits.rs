@@ -53,6 +53,8 @@ impl Circumstances<'_> {
             "OOM" => command.is_script() && self.world.has(With(FullMemory)),
             // SCRIPT LOAD has failed, or the server has lost the script since.
             "NOSCRIPT" => command.is_script() && !self.world.is_calm(),
+            // The script needs more keys than `undeclared_keys_max` allows, and weft has undone it: `docs/scripts.md`.
+            "CROSSSLOT" => self.world.has(TinyLimits) && command.hidden_keys() > 1,
             // The stream or its group was deleted while the client waited.
             "UNBLOCKED" | "NOGROUP" => command.wait().is_some() && text.contains("no longer exists"),
             _ => false,

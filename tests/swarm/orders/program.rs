@@ -7,7 +7,7 @@ use fastrand::Rng;
 use weft::slot::{SLOT_COUNT, Slot};
 
 use super::commands::{Command, Filler, Keys, Menu, each};
-use super::templates::{COPIES, KEYLESS, KEYS, QUEUES, SCRIPTS, SKETCHES, TYPES};
+use super::templates::{COPIES, KEYLESS, KEYS, PLAIN_WRITES, QUEUES, SCRIPTS, SKETCHES, TYPES};
 use crate::world::Feature::*;
 use crate::world::{Feature, World};
 
@@ -113,6 +113,10 @@ impl<'a> Author<'a> {
         let mut first: Vec<_> = TYPES.into_iter().filter(|topic| menu.of(*topic).iter().any(|one| menu.is_refusable(one))).collect();
         if first.is_empty() || rng.bool() {
             first = if world.has(Blocking) && rng.bool() { QUEUES.into() } else { TYPES.into() };
+        }
+        if world.has(Eager) && rng.bool() {
+            // Most optimizations concern plain writes.
+            first = vec![PLAIN_WRITES];
         }
         let mut topics = vec![rng.choice(first).unwrap(); 2];
         // Commands for strings would show the count that PFCOUNT may store in a value.

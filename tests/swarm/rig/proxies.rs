@@ -127,7 +127,7 @@ impl<'a> Proxies<'a> {
         settings.extend(TINY_LIMITS.into_iter().filter(|_| world.has(TinyLimits) && rng.u8(..3) == 0));
         if world.has(Forced) {
             let mut rng = world.dice("ways", door);
-            setup = setup.env("WEFT_WAYS", &forced(&mut rng));
+            setup = setup.env("WEFT_WAYS", &forced(world, &mut rng));
             // A weft that keeps no replies commits more without scripts.
             settings.extend(rng.choice([Some(("transactions.kept_reply_bytes_max", 0)), None, None]).flatten());
             settings.extend(rng.choice([0, 1, 64]).map(|requests| ("upstream.track_locks_from", requests)));
@@ -190,8 +190,12 @@ pub(crate) fn time_outs(world: &World) -> [u64; 3] {
     if world.has(TinyTimeouts) { [rng.u64(10..300), rng.u64(100..400), rng.u64(100..400)] } else { [5_000, 10_000, 5_000] }
 }
 
-/// A value of `WEFT_WAYS`: half of the optimizations are on, a quarter is off, and load decides about the others.
-fn forced(rng: &mut Rng) -> String {
+/// A value of `WEFT_WAYS`. Unless `world` is eager, half of the optimizations are on, a quarter is off, and load decides the rest.
+fn forced(world: &World, rng: &mut Rng) -> String {
+    if world.has(Eager) {
+        let ways = Optimization::ALL.iter().filter(|way| **way != Optimization::OrderedFirst);
+        return ways.map(|way| format!("{}=on", way.name())).collect::<Vec<_>>().join(",");
+    }
     let force = |way: &Optimization| Some(format!("{}={}", way.name(), rng.choice([Some("on"), Some("on"), Some("off"), None])??));
     Optimization::ALL.iter().filter_map(force).collect::<Vec<_>>().join(",")
 }
