@@ -94,15 +94,14 @@ fn a_stuck_transaction_is_told_until_another_weft_resolves_it() {
         let mut client = admin.weft.client();
         let info = client.call("INFO weft").text().unwrap();
         assert!(info.contains("txn_in_doubt:1\r") && info.contains("txn_in_doubt_oldest_seconds:2"), "{info}");
-        let listed = format!("{:?}", client.call("WEFT TXN LIST PREPARED"));
-        assert!(listed.contains("unreachable"), "{listed}");
+        let mut listed = |options: &str| client.call(&format!("WEFT TXN LIST {options}")).items().unwrap()[3].items().unwrap().len();
+        assert_eq!(listed("PREPARED"), 1);
 
         shards.server(1).process().resume();
         other.client().must_bulk(&format!("GET {}", keys[0]), "1");
         eventually(PATIENCE, "the doubt has ended", || !doubt.holds(&admin) && admin.metric("weft_txn_in_doubt") == 0.0);
         // The committed records are still there.
-        assert!(!format!("{:?}", client.call("WEFT TXN LIST PREPARED")).contains("tid"));
-        assert!(format!("{:?}", client.call("WEFT TXN LIST")).contains("tid"));
+        assert_eq!([listed("PREPARED"), listed("")], [0, 1]);
     }
 }
 
