@@ -55,6 +55,18 @@ enum Command {
     Dev(DevArgs),
     /// Add static shards, remove them or change their shares, while clients work
     Reshard(reshard::ReshardArgs),
+    /// List the transactions of a shard that is lost for good, and free their keys at the other shards
+    DeclareLost {
+        /// The file with which the proxies serve
+        #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
+        config: PathBuf,
+        /// The name or the address of each lost shard
+        #[arg(value_name = "SHARD", required = true)]
+        shards: Vec<String>,
+        /// Finish the transactions; without this, nothing is changed
+        #[arg(long)]
+        apply: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -108,6 +120,10 @@ impl Cli {
                 let path = args.config.clone();
                 let config = Running::new(Config::load(&path)?, Some(&path), |_| {}).current();
                 args.run(config).map_err(located(config, &path))
+            }
+            (Some(Command::DeclareLost { config: path, shards, apply }), _) => {
+                let config = Running::new(Config::load(&path)?, Some(&path), |_| {}).current();
+                crate::reshard::declare_lost(config, &shards, apply).map_err(located(config, &path))
             }
             (None, Some(path)) => {
                 let config = load(&path, self.accept_strays)?;

@@ -8,6 +8,7 @@ mod check;
 mod copy;
 mod fleet;
 mod inventory;
+mod loss;
 mod proxies;
 mod step;
 
@@ -19,6 +20,7 @@ use tokio::runtime::{Builder, LocalOptions};
 use tokio::time::{Instant, sleep};
 
 use self::fleet::Fleet;
+pub use self::loss::declare_lost;
 use crate::config::{Config, StaticConfig, StaticShard, TopologyConfig};
 use crate::topology::layout::{Change, Head, KEY, Layout, ranges_text};
 use crate::topology::{Topology, connect_shard};

@@ -125,7 +125,7 @@ pub use protocol::{
     prepare, reapply, runs, unlock,
 };
 pub use recovery::Recovery;
-pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, Scope, TxnView};
+pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, Scope, Stranded, TxnView};
 pub use shards::Shards;
 pub use shards::durable::trace;
 pub use shards::target::Redirect;

@@ -2,6 +2,7 @@
 
 mod interrupted;
 mod layout;
+mod lost;
 mod strays;
 
 use std::collections::BTreeSet;

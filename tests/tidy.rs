@@ -59,7 +59,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     ("server", &["session", "clients", "txn", "upstream", "acl", "transport", "topology", "node_addr", "resp", "config", "metrics", "tls"]),
     ("dev", &["server", "telemetry", "topology", "node_addr", "slot", "config"]),
-    ("reshard", &["txn", "upstream", "route", "topology", "resp", "config", "metrics"]),
+    ("reshard", &["txn", "upstream", "transport", "route", "topology", "resp", "config", "metrics"]),
     ("cli", &["dev", "reshard", "node_addr", "server", "telemetry", "topology", "config", "ways"]),
 ];
 

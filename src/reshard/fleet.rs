@@ -32,25 +32,8 @@ pub(super) struct Fleet {
 impl Fleet {
     /// Its task ends with the runtime.
     pub(super) fn new(config: &'static Config, file: &'static StaticConfig, topology: Topology) -> Result<Self> {
-        let (register, counts) = (Arc::clone(topology.register().context("the shards are not static")?), Metrics::default().worker());
-        let handshake = Handshake {
-            credentials: config.upstream.credentials.clone(),
-            role_check: Some(gate::look().clone()),
-            register: Some(Arc::clone(&register)),
-            ..Handshake::default()
-        };
-        let upstreams = Upstreams::new(topology.current(), handshake, config.upstream.clone(), Arc::clone(&counts));
-        // It begins no transaction of its own.
-        let engine = Engine::new(Rc::clone(&upstreams), topology.clone(), config, TxnIds::new(0, 0), counts, Arc::default());
-        let (followed, following) = (topology.clone(), Rc::clone(&upstreams));
-        tokio::task::spawn_local(async move {
-            loop {
-                if tokio::time::timeout(TICK, followed.changed_since(following.map().epoch())).await.is_ok() {
-                    following.apply(followed.current());
-                }
-                following.check_timeouts(Instant::now());
-            }
-        });
+        let register = Arc::clone(topology.register().context("the shards are not static")?);
+        let (engine, upstreams) = engine(config, &topology);
         Ok(Self { config, file, topology, register, engine, upstreams, controls: RefCell::default() })
     }
 
@@ -115,6 +98,30 @@ impl Fleet {
         });
         try_join_all(stored).await.map(drop)
     }
+}
+
+/// An engine before the shards of `topology`, and its connections. Its task ends with the runtime.
+pub(super) fn engine(config: &'static Config, topology: &Topology) -> (Rc<Engine>, Rc<Upstreams>) {
+    let counts = Metrics::default().worker();
+    let handshake = Handshake {
+        credentials: config.upstream.credentials.clone(),
+        role_check: topology.register().map(|_| gate::look().clone()),
+        register: topology.register().cloned(),
+        ..Handshake::default()
+    };
+    let upstreams = Upstreams::new(topology.current(), handshake, config.upstream.clone(), Arc::clone(&counts));
+    // It begins no transaction of its own.
+    let engine = Engine::new(Rc::clone(&upstreams), topology.clone(), config, TxnIds::new(0, 0), counts, Arc::default());
+    let (followed, following) = (topology.clone(), Rc::clone(&upstreams));
+    tokio::task::spawn_local(async move {
+        loop {
+            if tokio::time::timeout(TICK, followed.changed_since(following.map().epoch())).await.is_ok() {
+                following.apply(followed.current());
+            }
+            following.check_timeouts(Instant::now());
+        }
+    });
+    (engine, upstreams)
 }
 
 const TICK: Duration = Duration::from_millis(100);

@@ -77,7 +77,7 @@ impl Register {
     }
 
     /// How to reach `member`.
-    pub(super) fn shard(&self, member: &Member) -> StaticShard {
+    pub fn shard(&self, member: &Member) -> StaticShard {
         let credentials = self.file.sentinel_credentials();
         let sentinel = member.sentinel.clone().map(|(master, sentinels)| SentinelConfig { master, sentinels, credentials });
         let stored = StaticShard { name: member.name.clone(), address: member.address.clone(), sentinel, slots: Vec::new() };

@@ -6,11 +6,13 @@
 //! | [`forget`] | a few seconds after this worker has committed a transaction |
 //! | [`sweeper`] | periodically, for the records that no lock leads to |
 //! | [`doubt`] | periodically, for the gauges of the transactions that hold locks after their lease |
+//! | [`loss`] | an operator declares a shard lost |
 //! | [`overview`] | an operator asks which transactions are in doubt |
 //! | [`scan`] | the sweeper and the overview look through the keys of a shard |
 
 mod doubt;
 mod forget;
+mod loss;
 mod overview;
 mod resolve;
 mod scan;
@@ -22,6 +24,7 @@ use std::rc::Rc;
 
 use crate::txn::protocol::TxnId;
 use crate::txn::shards::Shards;
+pub use loss::Stranded;
 pub use overview::{Decision, Found, Overview, ParticipantView, Resolution, Scope, TxnView};
 
 /// A worker's part in finishing transactions.

@@ -19,6 +19,9 @@ _weft() {
             weft,check)
                 cmd="weft__subcmd__check"
                 ;;
+            weft,declare-lost)
+                cmd="weft__subcmd__declare__subcmd__lost"
+                ;;
             weft,dev)
                 cmd="weft__subcmd__dev"
                 ;;
@@ -30,6 +33,9 @@ _weft() {
                 ;;
             weft__subcmd__help,check)
                 cmd="weft__subcmd__help__subcmd__check"
+                ;;
+            weft__subcmd__help,declare-lost)
+                cmd="weft__subcmd__help__subcmd__declare__subcmd__lost"
                 ;;
             weft__subcmd__help,dev)
                 cmd="weft__subcmd__help__subcmd__dev"
@@ -47,7 +53,7 @@ _weft() {
 
     case "${cmd}" in
         weft)
-            opts="-h -V --config --take-over --accept-strays --help --version check dev reshard help"
+            opts="-h -V --config --take-over --accept-strays --help --version check dev reshard declare-lost help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -80,6 +86,24 @@ _weft() {
                     return 0
                     ;;
                 --pool)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        weft__subcmd__declare__subcmd__lost)
+            opts="-h --config --apply --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --config)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -125,7 +149,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__help)
-            opts="check dev reshard help"
+            opts="check dev reshard declare-lost help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -139,6 +163,20 @@ _weft() {
             return 0
             ;;
         weft__subcmd__help__subcmd__check)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        weft__subcmd__help__subcmd__declare__subcmd__lost)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )

@@ -32,6 +32,7 @@ complete -c weft -n "__fish_weft_needs_command" -s V -l version -d 'Print versio
 complete -c weft -n "__fish_weft_needs_command" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
 complete -c weft -n "__fish_weft_needs_command" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
 complete -c weft -n "__fish_weft_needs_command" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
+complete -c weft -n "__fish_weft_needs_command" -f -a "declare-lost" -d 'List the transactions of a shard that is lost for good, and free their keys at the other shards'
 complete -c weft -n "__fish_weft_needs_command" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c weft -n "__fish_weft_using_subcommand check" -l config -d 'The file to check' -r -F
 complete -c weft -n "__fish_weft_using_subcommand check" -l import -d 'Print the configuration with which weft takes the place of the twemproxy of this file' -r -F
@@ -61,7 +62,11 @@ complete -c weft -n "__fish_weft_using_subcommand reshard" -l cancel -d 'End a c
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l forget -d 'Delete the layout at the shards, so that the next proxy places keys as its file says. Moves no key'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l delete-strays -d 'Also delete keys of the moving slots that lie on the wrong shard and are no copies of this reshard'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard help" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard help" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard help" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l config -d 'The file with which the proxies serve' -r -F
+complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l apply -d 'Finish the transactions; without this, nothing is changed'
+complete -c weft -n "__fish_weft_using_subcommand declare-lost" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard declare-lost help" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard declare-lost help" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard declare-lost help" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard declare-lost help" -f -a "declare-lost" -d 'List the transactions of a shard that is lost for good, and free their keys at the other shards'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard declare-lost help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
