@@ -141,7 +141,7 @@ enum Due {
     Gate,
     /// The request sent with `ticket`.
     Frame { sink: Rc<dyn ReplySink>, ticket: u64, condition: Condition },
-    /// The same, sent to a server that had become a replica.
+    /// The same, sent to a server that had become a replica. `is_told`: the sink has heard that no further frame will come.
     Doubtful { sink: Rc<dyn ReplySink>, ticket: u64, is_told: bool },
     /// SETs that were merged.
     Sets(Box<Batch>),

@@ -1,7 +1,7 @@
 //! Another server takes over behind an address that stays the same.
 
 use super::*;
-use crate::support::{FaultProxy, Flavor, Mode};
+use crate::support::{Fault, FaultProxy, Flavor, Mode, Way};
 
 /// The old primary lives on as a replica, and the address leads to it for a while. So connections to it would stay, and it would answer
 /// reads.
@@ -66,4 +66,23 @@ fn a_transaction_that_a_replica_refuses_to_prepare_waits_for_the_next_primary() 
     address.lead_to(next.address());
     client.must_ok(&format!("MSET {} v {} v", keys[0], keys[1]));
     client.must_bulk(&format!("GET {}", keys[1]), "v");
+}
+
+#[test]
+fn a_script_over_shards_is_answered_if_a_replica_refuses_to_try_its_values() {
+    let (shards, next) = (Shards::start(Mode::Static, Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+    let (address, first) = (FaultProxy::start(shards.servers()[1].address()), shards.key_on(0, "k"));
+    let [second, third] = ["a", "b"].map(|name| shards.key_on(1, name));
+    let weft = Weft::setup(&shards).through(&address, &shards.servers()[1]).start();
+    let mut client = weft.client();
+    client.must_ok(&["SET", &first, "1"]);
+    // The two values for the second shard go in one call, and the replica refuses both.
+    address.set(Way::Requests, "$7\r\nREPLACE\r\n$6\r\nABSTTL", Fault::Hold);
+    client.send(&["EVAL", "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return 1", "3", &first, &second, &third]);
+    address.must_spring();
+    shards.servers()[1].client().must_ok(&format!("REPLICAOF 127.0.0.1 {}", next.address().port()));
+    address.release();
+    address.lead_to(next.address());
+    assert_eq!(client.receive(), Reply::Integer(1));
+    client.must_reply(&["MGET", &first, &second, &third], Reply::array(["2", "1", "1"]));
 }

@@ -278,13 +278,15 @@ impl SharedConn {
             }
             Due::Life => state.lives(),
             Due::Doubtful { sink, ticket, is_told } => {
+                let is_refusal = frame.starts_with(READONLY);
                 if next.frames > 1 {
-                    let due = Due::Doubtful { sink: Rc::clone(&sink), ticket, is_told: true };
+                    // After a refusal the sink still waits for its other frames.
+                    let due = Due::Doubtful { sink: Rc::clone(&sink), ticket, is_told: is_told || !is_refusal };
                     state.pending.push_front(Pending { due, frames: next.frames - 1, start: next.start });
                 }
                 drop(state);
                 // A refusal says that nothing ran. Anything else may be old, or the server is a primary again.
-                match frame.starts_with(READONLY) {
+                match is_refusal {
                     _ if is_told => {}
                     true => sink.frame(ticket, frame),
                     false => sink.failed(ticket, UpstreamError::MaybeApplied),
