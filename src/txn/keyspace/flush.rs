@@ -49,26 +49,32 @@ impl Keyspace {
     /// # Errors
     /// See [`ExecError`]. Unless it is [`ExecError::LockWait`], some shards may have carried it out.
     pub async fn flush(&self, request: &Request, db: Option<u32>) -> Result<Vec<Bytes>, ExecError> {
-        let grounds: Vec<Ground> = self.shards.upstreams.map().ids().filter_map(|shard| self.shards.ground(shard, db)).collect();
         // Leave the doors open for as long as the last flush kept them closed.
         tokio::time::sleep_until(self.next_flush.get()).await;
         let start = Instant::now();
         let tid = self.shards.terms(Proto::Resp2).tid.to_string();
-        let flushed = self.flush_closed(&grounds, tid.as_bytes(), request).await;
+        let flushed = self.flush_closed(db, tid.as_bytes(), request).await;
         if !matches!(&flushed, Ok(replies) if replies.iter().all(|reply| reply.first() == Some(&b'+'))) {
             // A shard that does not answer keeps its doors closed until their lease is over.
+            let grounds = self.grounds(db);
             join_all(grounds.iter().map(async |ground| self.shards.call_ground(ground, Script::Open, &[tid.as_bytes()]).await)).await;
         }
         self.next_flush.set(Instant::now() + start.elapsed().min(COURTESY_MAX));
         flushed
     }
 
-    async fn flush_closed(&self, grounds: &[Ground], tid: &[u8], request: &Request) -> Result<Vec<Bytes>, ExecError> {
+    /// The participants of each shard in database `db`, by the current slot map.
+    fn grounds(&self, db: Option<u32>) -> Vec<Ground> {
+        self.shards.upstreams.map().ids().filter_map(|shard| self.shards.ground(shard, db)).collect()
+    }
+
+    async fn flush_closed(&self, db: Option<u32>, tid: &[u8], request: &Request) -> Result<Vec<Bytes>, ExecError> {
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
         let (mut begun, mut with_holds) = (false, true);
         let (mut lease, lease_max) = (self.shards.config.lease, self.shards.config.lease.max(self.shards.config.lock_wait_timeout));
         while Instant::now() < deadline {
-            let closing = Instant::now();
+            // Slots may have moved since the last attempt.
+            let (closing, grounds) = (Instant::now(), &self.grounds(db)[..]);
             let Some(standing) = self.close(grounds, tid, lease, with_holds).await? else {
                 self.shards.counts.count(Counter::LockWaits);
                 self.wait_for_flush(grounds, deadline.min(Instant::now() + CLOSING_INTERVAL)).await?;

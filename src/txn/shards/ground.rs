@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::Shards;
 use super::target::Target;
 use crate::resp::{Proto, Value};
+use crate::route::Place;
 use crate::slot::Slot;
 use crate::topology::{Mode, ShardId};
 use crate::txn::outcome::ExecError;
@@ -17,6 +18,8 @@ pub(in crate::txn) type Standing = (Participant, TxnId);
 
 /// The participants of one shard, as the scripts' arguments name them.
 pub(in crate::txn) struct Ground {
+    /// The shard. Its participants may move to other shards, so none of them tells where the scripts go.
+    shard: ShardId,
     /// One of the participants.
     first: Participant,
     /// The database; `None` for all.
@@ -32,17 +35,18 @@ impl Shards {
         let name = map.shard(shard)?.name.as_str().into();
         if map.mode() == Mode::Static {
             let first = Participant::Shard { name, db: db.unwrap_or(0) };
-            return Some(Ground { first, db, prefixes: internal_keys::PREFIX.to_vec() });
+            return Some(Ground { shard, first, db, prefixes: internal_keys::PREFIX.to_vec() });
         }
         let mut slots =
             map.ranges(shard).into_iter().flatten().filter_map(Slot::new).map(|slot| Participant::Slot(slot, db.unwrap_or(0))).peekable();
         let first = slots.peek()?.clone();
-        Some(Ground { first, db, prefixes: internal_keys::prefixes(slots) })
+        Some(Ground { shard, first, db, prefixes: internal_keys::prefixes(slots) })
     }
 
     /// Runs `script` over all of `ground`, with `args` after the participants.
     pub(in crate::txn) async fn call_ground(&self, ground: &Ground, script: Script, args: &[&[u8]]) -> Result<Bytes, ExecError> {
-        let target: Target = self.target(&ground.first, None).ok_or(ExecError::Unreachable)?;
+        let place = Place { slot: None, shard: ground.shard, db: ground.db.unwrap_or(0) };
+        let target: Target = self.target_at(place).ok_or(ExecError::Unreachable)?;
         let db = ground.db.map(|db| db.to_string()).unwrap_or_default();
         let args = [&[db.as_bytes(), &ground.prefixes], args].concat();
         let reply = target.eval(Proto::Resp2, script, &script.call(&NO_KEYS, &args)).await.map_err(|_| ExecError::Unreachable)?;

@@ -149,6 +149,11 @@ impl Shards {
         Some(Target { place, node, asking, run: RefCell::default() })
     }
 
+    /// The primary of `place`'s shard, even if its slot has gone to another shard since.
+    pub(super) fn target_at(&self, place: Place) -> Option<Target> {
+        Some(Target { place, node: self.upstreams.primary(place.shard)?, asking: false, run: RefCell::default() })
+    }
+
     /// Does what a redirect asks for. Returns the node to ask next, if the redirect named one that the topology knows.
     pub(in crate::txn) async fn follow(&self, redirect: Redirect, tries: u32) -> Option<Rc<Node>> {
         self.counts.count(match redirect {
