@@ -134,6 +134,32 @@ fn a_transaction_that_was_queued_before_is_carried_out_if_it_needs_no_memory() {
 }
 
 #[test]
+fn nulls_inside_a_reply_keep_their_kind() {
+    on_each_isolation(|stage| {
+        let (mut client, [x, y, _]) = (stage.client(), stage.keys());
+        for command in ["XADD X 1-0 f 1", "XGROUP CREATE X g 0", "XGROUP CREATE X idle 0", "XREADGROUP GROUP g c STREAMS X >", "XDEL X 1-0"]
+        {
+            client.call(&command.replace(" X ", &format!(" {x} ")));
+        }
+        for connect in [Stage::client, Stage::client_resp3] {
+            let mut client = connect(stage);
+            for command in [format!("GEOPOS {y} a b"), format!("XPENDING {x} idle"), format!("XREADGROUP GROUP g c STREAMS {x} 0")] {
+                let [usual, when_full] = [0, 1].map(|bytes| {
+                    client.must_ok("MULTI");
+                    client.must_queue(&command);
+                    client.must_queue(&format!("PERSIST {x}"));
+                    limit(stage.shards(), bytes);
+                    client.call("EXEC")
+                });
+                limit(stage.shards(), 0);
+                assert!(usual.items().is_some(), "{command}: {usual:?}");
+                assert_eq!(when_full, usual, "{command}");
+            }
+        }
+    });
+}
+
+#[test]
 fn a_lock_that_a_dead_proxy_has_left_does_not_keep_a_full_memory_full() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 2);

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::Participant;
 use crate::command::{self, Handling};
 use crate::metrics::Joined;
-use crate::resp::{FrameWriter, Proto, Request};
+use crate::resp::{FrameWriter, Proto, Request, elements};
 
 /// How a transaction holds a key between prepare and commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -190,11 +190,25 @@ impl Command {
         command::lookup(&self.request).is_ok_and(|spec| !matches!(spec.handling, Handling::Learnt(_)))
     }
 
+    /// Restores the null arrays inside the array `reply`.
+    fn restore_inner_nulls(&self, reply: Bytes) -> Bytes {
+        let first = match command::lookup(&self.request).map(|spec| spec.name) {
+            Ok("geopos" | "xreadgroup") => 0,
+            // The summary of an empty list has two null IDs before its consumers.
+            Ok("xpending") => 3,
+            _ => return reply,
+        };
+        with_null_arrays(reply, first)
+    }
+
     /// The client's reply for the one that a script returned. An integer that Lua could not hold came as a string, and a null array as a
     /// null.
     pub(in crate::txn) fn restore(&self, reply: Bytes) -> Bytes {
         if self.kind == Kind::Native && reply == "$-1\r\n" && self.answers_null_array() {
             return Bytes::from_static(b"*-1\r\n");
+        }
+        if self.kind == Kind::Native && reply.starts_with(b"*") {
+            return self.restore_inner_nulls(reply);
         }
         if !matches!(self.kind, Kind::WideInteger(_)) || !reply.starts_with(b"$") {
             return reply;
@@ -206,6 +220,21 @@ impl Command {
         integer.put_u8(b'\n');
         integer.freeze()
     }
+}
+
+/// `reply` with a null array for each null of RESP2 in it, from its element number `first` on and at any depth.
+fn with_null_arrays(reply: Bytes, first: usize) -> Bytes {
+    const NULL: &[u8] = b"$-1\r\n";
+    if reply == NULL {
+        return Bytes::from_static(b"*-1\r\n");
+    }
+    let may_have_nulls = reply.starts_with(b"*") && reply.windows(NULL.len()).any(|window| window == NULL);
+    let Some(Ok(Some(items))) = may_have_nulls.then(|| elements(&reply)) else { return reply };
+    let mut restored = format!("*{}\r\n", items.len()).into_bytes();
+    for (at, item) in items.into_iter().enumerate() {
+        restored.extend_from_slice(&if at < first { item } else { with_null_arrays(item, 0) });
+    }
+    restored.into()
 }
 
 impl PartialEq for Command {

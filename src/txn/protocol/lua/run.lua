@@ -3,7 +3,7 @@
 local function run_native(args, first, last, proto)
   -- In RESP3 a null would end the array in their reply that contains it. So commands that answer nulls run in RESP2, and their other
   -- RESP3 types are restored.
-  local with_nulls = ' bitfield geohash geopos hgetdel hgetex hmget mget sort sort_ro xread xreadgroup zmscore '
+  local with_nulls = ' bitfield geohash geopos hgetdel hgetex hmget mget sort sort_ro xpending xread xreadgroup zmscore '
   local function doubles(value)
     if type(value) == 'string' then return { double = tonumber(value) } end
     for i, item in ipairs(type(value) == 'table' and value or {}) do value[i] = doubles(item) end
