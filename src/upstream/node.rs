@@ -174,6 +174,10 @@ impl Node {
             Role::Common | Role::Writes(..) | Role::Steps(_) | Role::Rounds(_) => {}
         }
         let conn = SharedConn::open(link, FlushPolicy::Coalesce);
+        if self.is_left() {
+            // It could never connect, and would keep its requests from the next server until the time-out.
+            conn.close();
+        }
         self.shared.add(db, proto, role, &conn);
         conn
     }
