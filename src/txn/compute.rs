@@ -277,10 +277,13 @@ impl Computations {
                 return other.map(|round| round.map(|_| Executed::WatchBroken));
             }
         };
-        let watching = watch.is_some();
-        match hold.exec(staged, watch.take(), proto, None).await? {
-            None if watching => Ok(Round::Done(self.shards.watch_lost())),
-            None => Ok(Round::Again),
+        let mut watched = watch.take();
+        match hold.exec(staged, watched.as_mut(), proto, None).await? {
+            None if watched.as_ref().is_some_and(Watch::is_empty) => Ok(Round::Done(self.shards.watch_lost())),
+            None => {
+                *watch = watched;
+                Ok(Round::Again)
+            }
             Some(Executed::WatchBroken) => Ok(Round::Done(Executed::WatchBroken)),
             Some(Executed::Replies(applied)) => match applied.into_iter().find(|reply| reply.first() == Some(&b'-')) {
                 None => Ok(Round::Done(Executed::Replies(replies))),

@@ -5,6 +5,8 @@ mod at_one;
 
 use std::rc::Rc;
 
+use tokio::time::Instant;
+
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Routed;
@@ -71,17 +73,24 @@ async fn exec_at_one(waits: &Waits, parts: &Parts, mut watch: Watch, proto: Prot
 async fn exec_holding(
     waits: &Rc<Waits>,
     parts: Parts,
-    watch: Watch,
+    mut watch: Watch,
     proto: Proto,
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Executed, ExecError> {
     waits.shards.counts.count(Counter::ExecHolding);
     let keys = parts.iter().map(|(place, part)| Ok((*place, waits.shards.batch_of_part(*place, part, proto)?.keys)));
     let keys = keys.collect::<Result<Vec<_>, ExecError>>()?;
-    let hold = Hold::of_locks(waits, keys, tokio::time::Instant::now() + waits.shards.config.lock_wait_timeout).await?;
     let mut commands: Vec<_> = parts.into_values().flat_map(|part| part.commands).collect();
     commands.sort_unstable_by_key(|(position, _)| *position);
-    let commands = commands.into_iter().map(|(_, command)| command).collect();
-    let executed = hold.exec(commands, Some(watch), proto, client).await?;
-    Ok(executed.unwrap_or_else(|| waits.shards.watch_lost()))
+    let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
+    loop {
+        let hold = Hold::of_locks(waits, keys.clone(), deadline).await?;
+        let commands = commands.iter().map(|(_, command)| command.clone()).collect();
+        match hold.exec(commands, Some(&mut watch), proto, client).await? {
+            Some(executed) => return Ok(executed),
+            None if watch.is_empty() => return Ok(waits.shards.watch_lost()),
+            None if Instant::now() >= deadline => return Err(ExecError::Unreachable),
+            None => {}
+        }
+    }
 }

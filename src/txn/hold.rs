@@ -295,17 +295,22 @@ impl Hold {
     /// write only keys that are held exclusively. `None`: keys were taken away meanwhile, and nothing was applied. A `client` may be
     /// answered early.
     ///
+    /// This ends the watch. Only after `None` it may still watch all of its keys, for another attempt; otherwise it is empty.
+    ///
     /// # Errors
     /// See [`ExecError`].
     pub async fn exec(
         mut self,
         commands: Vec<Routed>,
-        mut watch: Option<Watch>,
+        mut given: Option<&mut Watch>,
         proto: Proto,
         client: Option<&Rc<PendingAcks>>,
     ) -> Result<Option<Executed>, ExecError> {
         self.renewal.take().inspect(AbortHandle::abort);
         let parts = part::divide(commands);
+        let mut watch = given.as_deref_mut().map(std::mem::take).unwrap_or_default();
+        // A participant without watched keys may refuse its prepare, which must not cost the client its watch.
+        let keeps_watch = !watch.is_empty() && !watch.covers(parts.keys());
         let mut members = Vec::with_capacity(parts.len());
         for (place, part) in &parts {
             give_way_after(part.commands.len()).await;
@@ -314,23 +319,18 @@ impl Hold {
             let held = &self.batches[at].1;
             let batch = self.waits.shards.batch_of_part(*place, part, proto)?;
             assert!(covers(&held.keys, &batch.keys), "a transaction writes only keys that it holds exclusively");
-            let watching = watch.as_mut().and_then(|watch| watch.take_apart(*place));
+            let watching = if keeps_watch { None } else { watch.take_apart(*place) };
             let role = watching.map_or(Role::Held, |watching| Role::HeldWatched(Cell::new(Some(Box::new(watching)))));
             members.push(ParticipantDriver::new(Batch { keys: held.keys.clone(), ..batch }, role, parts.len()));
         }
         // A prepare vouches for the watch of its own participant only. All other watches are asked first.
-        match watch {
-            Some(watch) if !watch.is_empty() => match watch.ask(self.terms.tid, |places| self.locks_of(places)).await {
-                Fate::Unchanged => {}
-                fate => {
-                    if fate == Fate::Lost {
-                        self.waits.shards.watch_lost();
-                    }
-                    self.release().await;
-                    return Ok(Some(Executed::WatchBroken));
-                }
-            },
-            _ => {}
+        let fate = watch.ask(self.terms.tid, keeps_watch, |places| self.locks_of(places)).await;
+        if fate != Fate::Unchanged {
+            if fate == Fate::Lost {
+                self.waits.shards.watch_lost();
+            }
+            self.release().await;
+            return Ok(Some(Executed::WatchBroken));
         }
         // The transaction has its place in the order, so keys that it only read can be released.
         let (written, read): (Vec<_>, Vec<_>) = self.batches.iter().cloned().partition(|(place, _)| parts.contains_key(place));
@@ -348,6 +348,9 @@ impl Hold {
             }
             // A participant that did not prepare keeps its locks until they are released.
             _ => self.release().await,
+        }
+        if let (Ok(None), Some(given)) = (&executed, given) {
+            *given = watch;
         }
         executed
     }

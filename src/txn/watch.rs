@@ -16,7 +16,8 @@
 //! After that, the locks come first. EXEC [holds](crate::txn::hold) all keys,
 //! which may take several attempts, and only then checks the watches. A prepare runs inside `MULTI … EXEC` on a connection that watches
 //! its participant alone. Nil there means that a watched key has changed, because no lock can block any more. Other connections are asked
-//! before.
+//! before. If a participant has commands but no watched key, all connections are asked, and watch their keys again under the locks. Then
+//! the transaction can start again when that participant's slot moves.
 //!
 //! WATCH itself waits for transactions that hold one of the keys. A transaction may be answered before all of its shards have applied it.
 //! Its writes must not break the watch of a client that was told of them before.
@@ -141,13 +142,28 @@ impl Watch {
     ///
     /// The locks must be at the node that watches. A hold follows a slot that has moved, and the old node hears of no write to an absent
     /// key at the new one.
-    pub(super) async fn ask(self, tid: TxnId, looks: impl Fn(BTreeSet<Place>) -> Vec<Request>) -> Fate {
-        let own = self.connections.into_iter().map(async |watching| {
+    ///
+    /// With `again`, all connections watch their keys anew under these locks. If one of them cannot, the watch ends all the same.
+    pub(super) async fn ask(&mut self, tid: TxnId, again: bool, looks: impl Fn(BTreeSet<Place>) -> Vec<Request>) -> Fate {
+        let own = self.connections.iter_mut().map(async |watching| {
             let looks = looks(watching.keys.iter().map(|(place, _)| *place).collect());
-            let (fate, found) = watching.ask_after(&looks).await;
-            fate.under_locks(has_all(tid, &found))
+            let watches = if again { each(b"WATCH", &watching.keys).collect() } else { Vec::new() };
+            let count = watches.len();
+            let (fate, mut found) = watching.ask_before(watches, looks).await;
+            let is_watching = again && found.drain(..count.min(found.len())).filter(|reply| reply.starts_with(b"+")).count() == count;
+            (fate.under_locks(has_all(tid, &found)), is_watching)
         });
-        join_all(own).await.into_iter().max().unwrap_or_default()
+        let asked = join_all(own).await;
+        if !asked.iter().all(|(_, is_watching)| *is_watching) {
+            self.connections.clear();
+        }
+        asked.into_iter().map(|(fate, _)| fate).max().unwrap_or_default()
+    }
+
+    /// Whether it has keys at each of `places`.
+    pub(super) fn covers<'a>(&self, mut places: impl Iterator<Item = &'a Place>) -> bool {
+        let watched: BTreeSet<&Place> = self.places().map(|(place, _)| place).collect();
+        places.all(|place| watched.contains(place))
     }
 }
 

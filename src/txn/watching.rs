@@ -48,21 +48,21 @@ impl Watching {
         result
     }
 
-    pub(super) async fn ask(self) -> Fate {
-        self.ask_after(&[]).await.0
+    pub(super) async fn ask(mut self) -> Fate {
+        self.ask_before(Vec::new(), Vec::new()).await.0
     }
 
-    /// Sends `looks`, and then asks whether a watched key has changed. Also returns the replies to `looks`. This consumes the watch.
-    pub(super) async fn ask_after(mut self, looks: &[Request]) -> (Fate, Vec<Bytes>) {
-        let requests: Vec<&Bytes> = looks.iter().map(Request::bytes).chain([&MULTI, &EXEC]).collect();
+    /// Asks whether a watched key has changed, which consumes the watch. Then sends `watches` and `looks`, and also returns their replies.
+    pub(super) async fn ask_before(&mut self, watches: Vec<Request>, looks: Vec<Request>) -> (Fate, Vec<Bytes>) {
+        let requests: Vec<&Bytes> = [&MULTI, &EXEC].into_iter().chain(watches.iter().chain(&looks).map(Request::bytes)).collect();
         let mut replies = self.leased.call(&requests).await.unwrap_or_default();
-        self.leased.set_watching(false);
+        self.leased.set_watching(!watches.is_empty());
+        let behind = replies.split_off(replies.len().min(2));
         let fate = match Fate::asked(&replies) {
             Fate::Changed => self.broken().await,
             fate => fate,
         };
-        replies.truncate(looks.len());
-        (fate, replies)
+        (fate, behind)
     }
 
     /// What has broken the watch, after EXEC answered nil. A node deletes each key that it hands over with a slot, and that breaks watches as

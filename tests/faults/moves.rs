@@ -200,6 +200,46 @@ fn a_script_over_shards_whose_slot_begins_to_move_waits_until_it_has_moved() {
 }
 
 #[test]
+fn a_watch_outlasts_the_move_of_a_slot_that_is_written_but_not_watched() {
+    for (computes, is_changed) in [(true, false), (true, true), (false, false), (false, true)] {
+        let wire = Wire::with(Mode::Cluster, |setup| setup.set("upstream.reply_timeout_ms", 20_000));
+        let (shards, keys, mut client) = (&wire.shards, &wire.keys, wire.weft.client());
+        client.must_ok(&format!("MSET {} 1 {} 1", keys[0], keys[1]));
+        // With two watched slots on one connection, EXEC holds its keys first.
+        let beside = shards.key_on(0, "beside");
+        client.must_ok(&["WATCH", &keys[0], if computes { &keys[0] } else { &beside }]);
+        wire.proxy.set(Way::Requests, Script::Prepare.sha1(), Fault::Hold);
+        let script = format!("EVAL redis.call('incr',KEYS[1])return(redis.call('incr',KEYS[2])) 2 {} {}", keys[0], keys[1]);
+        send_transaction(&mut client, if computes { vec![script] } else { keys[..2].iter().map(|key| format!("INCR {key}")).collect() });
+        wire.proxy.must_spring();
+        let moving = Move::begin(shards, &keys[1], 1, 0);
+        wire.proxy.release();
+        client.must_stay_silent(Duration::from_millis(200));
+        if is_changed {
+            // Directly, because the transaction holds the key again while it waits.
+            shards.servers()[0].client().must_ok(&["SET", &keys[0], "1"]);
+        }
+        moving.move_keys();
+        moving.finish();
+        let applied = Reply::array(vec![2; if computes { 1 } else { 2 }]);
+        assert_eq!(client.receive(), if is_changed { Reply::NilArray } else { applied });
+        client.must_reply(&["MGET", &keys[0], &keys[1]], Reply::array([if is_changed { "1" } else { "2" }; 2]));
+        assert!(client.call("INFO weft").text().is_some_and(|info| info.contains("watches_lost:0\r\n")));
+    }
+}
+
+#[test]
+fn a_flush_reaches_a_node_whose_first_slot_has_moved_since() {
+    let (shards, weft, keys) = settled();
+    let mut client = weft.client();
+    client.must_ok(&format!("MSET {} 1 {} 1", keys[0], keys[1]));
+    let first = (0..).map(|number| format!("k{number}")).find(|key| Slot::of(key.as_bytes()).index() == shards.slots(1).start);
+    move_away(&shards, &first.unwrap());
+    client.must_ok("FLUSHDB");
+    assert_eq!(shards.client_keys(), []);
+}
+
+#[test]
 fn a_watch_on_a_slot_that_has_moved_is_broken() {
     let (shards, weft, keys) = settled();
     let mut client = weft.client();
