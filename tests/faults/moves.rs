@@ -230,12 +230,18 @@ fn a_watch_outlasts_the_move_of_a_slot_that_is_written_but_not_watched() {
 
 #[test]
 fn a_flush_reaches_a_node_whose_first_slot_has_moved_since() {
-    let (shards, weft, keys) = settled();
-    let mut client = weft.client();
-    client.must_ok(&format!("MSET {} 1 {} 1", keys[0], keys[1]));
-    let first = (0..).map(|number| format!("k{number}")).find(|key| Slot::of(key.as_bytes()).index() == shards.slots(1).start);
-    move_away(&shards, &first.unwrap());
-    client.must_ok("FLUSHDB");
+    let wire = Wire::with(Mode::Cluster, |setup| setup.believing_its_map().set("upstream.reply_timeout_ms", 20_000));
+    let (shards, mut client) = (&wire.shards, wire.weft.client());
+    (0..3).for_each(|shard| client.must_ok(&["SET", &shards.key_on(shard, "k"), "1"]));
+    let first = (0..).map(|number| format!("k{number}")).find(|key| Slot::of(key.as_bytes()).index() == shards.slots(2).start).unwrap();
+    Move::begin(shards, &first, 2, 0).finish();
+    wire.proxy.set(Way::Requests, Script::Close.sha1(), Fault::Hold);
+    client.send("FLUSHDB");
+    wire.proxy.must_spring();
+    // The redirect gives weft the new map in the middle of the flush.
+    wire.weft.client().must_nil(&["GET", &first]);
+    wire.proxy.release();
+    assert_eq!(client.receive(), Reply::ok());
     assert_eq!(shards.client_keys(), []);
 }
 
