@@ -123,9 +123,11 @@ transactions:
   # MGET, MSET, DEL, RENAME ... over several shards. atomic; split, where it is possible: each shard for itself, in one round trip;
   # reject: CROSSSLOT. For all of them, or by class: {reads: split, writes: atomic, deletes: split, computed: atomic, scripts: reject}.
   multi_key: atomic
-  # Durability, off by default; the same for all proxies before the same shards. A transaction counts only when so many replicas of each
-  # of its shards have it, in memory (WAIT); 1 of 1 replica, 2 of 2: a failover then loses none that a client was told.
-  wait_replicas: 0
+  # Which replicas a transaction waits for (WAIT); the same for all proxies before the same shards. auto: one over several shards waits
+  # for the replicas that are in step, so that a failover does not tear it. A number: every transaction needs so many, or fails. 0: none.
+  wait_replicas: auto
+  # With auto, a replica that takes longer is not waited for until it has caught up. At most half of reply_timeout_ms counts.
+  wait_lag_ms: 500
   # Who must have it in the append-only file on disk, too (WAITAOF: Redis 7.2, Valkey): none, primary, or all, the replicas counted above.
   wait_fsync: none
   # How long that may take: more than the second of `appendfsync everysec`, less than reply_timeout_ms. Then it is committed all the

@@ -18,7 +18,13 @@ groups:
         expr: increase(weft_txn_torn_total[10m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "A shard has lost its part of a committed transaction"
+          summary: "A shard has lost its part of a committed transaction; WEFT TXN LIST TORN has its keys"
+      - alert: WeftShardUnprotected
+        expr: weft_shard_unprotected == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "No replica of shard {{ $labels.shard }} is in step, so a failover may tear transactions"
       - alert: WeftAssertionFailed
         expr: increase(weft_assertions_failed_total[10m]) > 0
         labels: {severity: warning}

@@ -358,8 +358,10 @@ impl MultiKeys {
 /// What a transaction waits for at each of its shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaitConfig {
-    /// How many replicas must have it.
-    pub replicas: u16,
+    /// How many replicas must have it. `None`: those that are in step, for a transaction over shards.
+    pub replicas: Option<u16>,
+    /// A replica that takes longer is no longer in step.
+    pub lag: Duration,
     /// Which servers must have it in the append-only file, with that file on disk.
     pub fsync: WaitFsync,
     /// How long that may take.
@@ -367,17 +369,22 @@ pub struct WaitConfig {
 }
 
 impl WaitConfig {
-    /// Whether a transaction waits for nothing.
-    pub fn is_off(&self) -> bool {
-        self.replicas == 0 && self.fsync == WaitFsync::None
+    /// Whether every transaction requires replicas or files, and fails without them.
+    pub fn is_required(&self) -> bool {
+        self.replicas > Some(0) || self.fsync != WaitFsync::None
+    }
+
+    /// Whether a transaction over shards waits for the replicas that are in step.
+    pub fn is_auto(&self) -> bool {
+        self.replicas.is_none()
     }
 }
 
 impl Default for WaitConfig {
     fn default() -> Self {
-        // Off, which is what Redis itself promises. Replicas in one network answer within milliseconds. A disk with `appendfsync everysec`
+        // Replicas in one network answer within milliseconds. A disk with `appendfsync everysec`
         // takes a second or a little more. The time is also below the lease, so that a waiting coordinator is not taken for dead.
-        Self { replicas: 0, fsync: WaitFsync::None, timeout: Duration::from_millis(1500) }
+        Self { replicas: None, lag: Duration::from_millis(500), fsync: WaitFsync::None, timeout: Duration::from_millis(1500) }
     }
 }
 

@@ -462,6 +462,8 @@ counters! {
     ErrorTxnPending = "weft_errors_total" r#"code="TXNPENDING""#;
     /// A transaction committed, too few replicas have confirmed it.
     ErrorTxnUnconfirmed = "weft_errors_total" r#"code="TXNUNCONFIRMED""#;
+    /// A shard has lost its part of a transaction for good.
+    ErrorTxnTorn = "weft_errors_total" r#"code="TXNTORN""#;
     /// It is not known whether a transaction was applied.
     ErrorTxnUnknown = "weft_errors_total" r#"code="TXNUNKNOWN""#;
     /// Any other code: of a module, of a user's script, of a server newer than this list.

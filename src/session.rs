@@ -166,7 +166,7 @@ impl Context {
     /// and replicas need not confirm transactions.
     fn is_undisturbed(&self) -> bool {
         let waits = !self.waiting.is_empty() || self.waiting.has_arrivals();
-        !waits && !self.monitors.is_any() && !self.scripts.running.is_any() && self.config.transactions.wait.is_off()
+        !waits && !self.monitors.is_any() && !self.scripts.running.is_any() && !self.config.transactions.wait.is_required()
     }
 
     /// How to handle a command of `spec` whose keys are on several participants.

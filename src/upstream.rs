@@ -62,7 +62,7 @@ pub use leased::{Leased, LeasedConn};
 pub use link::Link;
 pub use monitor_conn::{MonitorConn, MonitorSink};
 pub use node::{ConnIndex, Node};
-pub use replica_wait_conn::ReplicaWaitConn;
+pub use replica_wait_conn::{Confirmation, ReplicaWaitConn};
 pub use replicas::{Pin, Replicas};
 pub use server_run::ServerRun;
 pub use set::Upstreams;

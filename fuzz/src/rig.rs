@@ -218,7 +218,7 @@ fn step(request: &Request) -> String {
         Some(Script::Decide) => ":0\r\n",
         Some(Script::Open | Script::Flush) => "+OK\r\n",
         Some(Script::Keyspace) => "*2\r\n$32\r\ndb0:keys=1,expires=0,avg_ttl=0\r\n\r\n*0\r\n",
-        Some(Script::Forget | Script::Forgets | Script::Resolving) => ":1\r\n",
+        Some(Script::Forget | Script::Forgets | Script::Resolving | Script::Tear) => ":1\r\n",
         Some(Script::Enlist) => ":0\r\n",
         Some(Script::Vet) => "$-1\r\n",
         Some(Script::Expiring) => "*1\r\n$-1\r\n",

@@ -12,7 +12,7 @@ use serde::de::{self, DeserializeSeed, Deserializer, Error as _, IgnoredAny, Int
 use super::error::ConfigError;
 use super::text::misleading;
 use super::tls::YesNo;
-use super::value::{Loose, Text};
+use super::value::{CountOrAuto, Loose, Text};
 use super::{Isolation, LogFormat, LogLevel, MultiKey, ReadFrom, Secret, Spread, WaitFsync};
 use crate::ring::{Distribution, Hash};
 
@@ -139,7 +139,8 @@ pub(super) struct RawTransactions {
     pub(super) compute_bytes_max: Option<Loose<u64>>,
     pub(super) undeclared_keys_max: Option<Loose<u64>>,
     pub(super) multi_key: Option<RawMultiKey>,
-    pub(super) wait_replicas: Option<Loose<u64>>,
+    pub(super) wait_replicas: Option<Loose<CountOrAuto>>,
+    pub(super) wait_lag_ms: Option<Loose<u64>>,
     pub(super) wait_fsync: Option<Loose<WaitFsync>>,
     pub(super) wait_timeout_ms: Option<Loose<u64>>,
 }

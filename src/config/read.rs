@@ -173,14 +173,23 @@ impl Reader<'_> {
 
     fn wait(&self, raw: &RawTransactions, reply_timeout: Duration) -> Result<WaitConfig, ConfigError> {
         let default = WaitConfig::default();
-        let replicas = self.size("transactions.wait_replicas", raw.wait_replicas, 0..=100, default.replicas.into())?;
+        let replicas = match raw.wait_replicas.and_then(|Loose(written)| written.0) {
+            Some(count @ 0..=100) => Some(count as u16),
+            Some(count) => {
+                let problem = format!("{count} is not between 0 and 100");
+                return Err(self.fail("transactions.wait_replicas", problem, "remove the line to use auto".into()));
+            }
+            None => default.replicas,
+        };
         let key = "transactions.wait_timeout_ms";
         let wait = WaitConfig {
-            replicas: u16::try_from(replicas).unwrap_or(u16::MAX),
+            replicas,
+            // A wait must end before its connection is given up.
+            lag: self.millis("transactions.wait_lag_ms", raw.wait_lag_ms, 10..=60_000, default.lag)?.min(reply_timeout / 2),
             fsync: given(raw.wait_fsync, default.fsync),
             timeout: self.millis(key, raw.wait_timeout_ms, 10..=60_000, default.timeout)?,
         };
-        if !wait.is_off() && wait.timeout >= reply_timeout {
+        if wait.is_required() && wait.timeout >= reply_timeout {
             let (timeout, limit) = (wait.timeout.as_millis(), reply_timeout.as_millis());
             let problem = format!("{timeout} is not below upstream.reply_timeout_ms, {limit}, when the connection is given up");
             return Err(self.fail(key, problem, "lower it, or raise the other".into()));

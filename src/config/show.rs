@@ -123,7 +123,8 @@ impl Display for TransactionConfig {
         writeln!(f, "  compute_bytes_max: {}", self.compute_bytes_max)?;
         writeln!(f, "  undeclared_keys_max: {}", self.undeclared_keys_max)?;
         write!(f, "{}", self.multi_key)?;
-        writeln!(f, "  wait_replicas: {}", self.wait.replicas)?;
+        writeln!(f, "  wait_replicas: {}", self.wait.replicas.map_or("auto".to_owned(), |count| count.to_string()))?;
+        writeln!(f, "  wait_lag_ms: {}", self.wait.lag.as_millis())?;
         writeln!(f, "  wait_fsync: {}", word(self.wait.fsync))?;
         writeln!(f, "  wait_timeout_ms: {}", self.wait.timeout.as_millis())
     }

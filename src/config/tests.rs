@@ -157,9 +157,13 @@ fn errors_of_shape_name_file_line_key_and_remedy() {
 #[test]
 fn waiting_for_replicas_ends_before_the_connection_is_given_up() {
     let beside = |text: &str| Config::parse(&format!("{SHARDS}{text}\n"), "proxy.yaml").map(|config| config.transactions.wait);
-    let wait = WaitConfig { replicas: 2, fsync: WaitFsync::All, timeout: Duration::from_millis(100) };
+    let wait = WaitConfig { replicas: Some(2), fsync: WaitFsync::All, timeout: Duration::from_millis(100), ..WaitConfig::default() };
     assert_eq!(beside("transactions: {wait_replicas: 2, wait_fsync: all, wait_timeout_ms: 100}"), Ok(wait));
-    assert!(WaitConfig::default().is_off() && beside("upstream: {reply_timeout_ms: 100}").unwrap().is_off());
+    assert_eq!(beside("transactions: {wait_replicas: Auto}"), Ok(WaitConfig::default()));
+    let hasty = beside("upstream: {reply_timeout_ms: 100}").unwrap();
+    assert!(hasty.is_auto() && !hasty.is_required() && hasty.lag == Duration::from_millis(50));
+    assert!(!beside("transactions: {wait_replicas: 0}").unwrap().is_auto());
+    assert!(error_beside_shards("transactions: {wait_replicas: all}").contains("`auto` or a number"));
     assert_eq!(
         error_beside_shards("upstream: {reply_timeout_ms: 1000}\ntransactions:\n  wait_replicas: 1\n  wait_timeout_ms: 1000"),
         "proxy.yaml:5: transactions.wait_timeout_ms: 1000 is not below upstream.reply_timeout_ms, 1000, when the connection is given up; \

@@ -55,6 +55,32 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Written<T> {
     }
 }
 
+/// A number, or `None` for the word `auto`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct CountOrAuto(pub(super) Option<u64>);
+
+impl<'de> Deserialize<'de> for CountOrAuto {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Either;
+        impl Visitor<'_> for Either {
+            type Value = CountOrAuto;
+
+            fn expecting(&self, f: &mut Formatter<'_>) -> fmt::Result {
+                f.write_str("`auto` or a number")
+            }
+
+            fn visit_u64<E: de::Error>(self, number: u64) -> Result<CountOrAuto, E> {
+                Ok(CountOrAuto(Some(number)))
+            }
+
+            fn visit_str<E: de::Error>(self, word: &str) -> Result<CountOrAuto, E> {
+                if word == "auto" { Ok(CountOrAuto(None)) } else { Err(E::invalid_value(de::Unexpected::Str(word), &self)) }
+            }
+        }
+        deserializer.deserialize_any(Either)
+    }
+}
+
 /// A text, or the variable that it names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Text(pub(super) String);

@@ -260,6 +260,9 @@ pub const REPLY_DROPPED: &str =
 pub const TXNUNCONFIRMED: &str = "TXNUNCONFIRMED committed, but too few replicas have confirmed it in time";
 /// A shard's clock and weft's are more than five minutes apart, so weft could not tell a late message from a current one.
 pub const CLOCK_APART: &str = "TXNREFUSED the clocks of weft and of a shard are more than five minutes apart; nothing was applied";
+/// A shard has lost its part of a committed transaction, and weft cannot apply it again.
+pub const TXNTORN: &str =
+    "TXNTORN a shard has lost its part of the transaction, and the other parts are applied; WEFT TXN LIST has its keys";
 /// Every shard lost a decided transaction before any of them applied it.
 pub const TXN_LOST: &str = "TXNLOST all shards lost the transaction before it was applied; nothing was applied";
 /// The shard could not be reached, and nothing was sent to it. Safe to retry.

@@ -62,6 +62,7 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
         () = session::answer_questions(&context, questions) => {}
         // One is enough for all workers.
         () = lasting(|| context.follow_slow_log()), if index == 0 => {}
+        () = lasting(|| context.engine.shards.tend_replicas()), if index == 0 => {}
         () = lasting(|| context.engine.recovery.sweep(&context.config.sweep)), if index == 0 => {}
         () = lasting(|| context.engine.recovery.count_doubts(&context.config.sweep, &shared.metrics)), if index == 0 => {}
     }

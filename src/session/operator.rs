@@ -85,13 +85,19 @@ fn list(reply: &mut ReplyWriter<'_>, overview: &Overview) {
     reply.bulk(b"transactions");
     reply.array(overview.transactions.len());
     for sighting in &overview.transactions {
-        reply.map(6);
+        let is_torn = sighting.decision() == Decision::Torn;
+        reply.map(6 + usize::from(is_torn));
         head(reply, sighting);
         reply.bulk(b"participants");
         reply.map(sighting.standings.len());
         for standing in &sighting.standings {
             text(reply, &standing.participant.to_string());
             reply.bulk(state(standing));
+        }
+        if is_torn {
+            reply.bulk(b"keys");
+            reply.array(sighting.keys().count());
+            sighting.keys().for_each(|key| reply.bulk(key));
         }
     }
 }
@@ -118,6 +124,7 @@ fn head(reply: &mut ReplyWriter<'_>, sighting: &TxnView) {
         match sighting.decision() {
             Decision::Committed => "committed",
             Decision::Aborted => "aborted",
+            Decision::Torn => "torn",
             Decision::Open => "open",
         },
     );
@@ -160,6 +167,7 @@ fn state(standing: &ParticipantView) -> &'static [u8] {
     match standing.found.as_ref().map(|found| &found.record.state) {
         Some(State::Prepared) => b"prepared",
         Some(State::Committed(_)) => b"committed",
+        Some(State::Aborted) if standing.found.as_ref().is_some_and(|found| found.record.is_torn()) => b"lost",
         Some(State::Aborted) => b"aborted",
         Some(State::Gone) => b"gone",
         None => b"unreachable",

@@ -38,6 +38,7 @@ pub(super) fn exec(reply: &mut ReplyWriter<'_>, error: &ExecError) {
         ExecError::Unreachable => reply.error(error_reply::UPSTREAM_UNAVAILABLE),
         ExecError::OutcomeUnknown => reply.error(error_reply::OUTCOME_UNKNOWN),
         ExecError::TxnUnknown => reply.error(error_reply::TXNUNKNOWN),
+        ExecError::TxnTorn => reply.error(error_reply::TXNTORN),
         ExecError::TxnPending => reply.error(error_reply::TXNPENDING),
         ExecError::Unconfirmed => reply.error(error_reply::TXNUNCONFIRMED),
         ExecError::Rejected(text) => reply.error(text),

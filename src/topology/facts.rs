@@ -21,6 +21,8 @@ pub struct ServerFacts {
     pub cluster_enabled: bool,
     /// Whether the server is a primary, which accepts writes from clients.
     pub primary: bool,
+    /// Its replication, if the control plane has asked a primary.
+    pub(super) replication: Option<super::Report>,
 }
 
 impl ServerFacts {
@@ -49,6 +51,7 @@ impl ServerFacts {
             maxmemory_policy: policy.to_owned(),
             cluster_enabled: cluster_enabled == "1",
             primary: role != "slave",
+            replication: None,
         })
     }
 

@@ -235,10 +235,23 @@ async fn ask_node(
 }
 
 async fn ask_facts(connection: &mut MultiplexedConnection, mode: Mode) -> Result<ServerFacts, AskError> {
+    let asked = std::time::Instant::now();
     let info: String = redis::cmd("INFO").arg(&ServerFacts::SECTIONS).query_async(connection).await?;
     let facts = ServerFacts::from_info(&info).ok_or(AskError::NotRedis)?;
     facts.check(mode)?;
-    Ok(facts)
+    Ok(ServerFacts { replication: super::Report::read(&info, asked), ..facts })
+}
+
+/// Whether a failover could promote the replica at `address`. Only its own answer can deny that.
+pub async fn is_promotable(upstream: &UpstreamConfig, address: &NodeAddr, mode: Mode) -> bool {
+    let declines = async {
+        let mut connection = connect(upstream, address).await.ok()?;
+        let [command, subject] = if mode == Mode::Cluster { ["CLUSTER", "NODES"] } else { ["INFO", "replication"] };
+        let text: String = redis::cmd(command).arg(subject).query_async(&mut connection).await.ok()?;
+        let has_flags = |line: &str| line.split(' ').nth(2).is_some_and(|flags| flags.contains("myself") && flags.contains("nofailover"));
+        Some(text.lines().any(|line| line == "slave_priority:0" || has_flags(line)))
+    };
+    !matches!(timeout(upstream.connect_timeout, declines).await, Ok(Some(true)))
 }
 
 async fn ask_view(upstream: &UpstreamConfig, connection: &mut MultiplexedConnection, node: &NodeAddr) -> Result<View, AskError> {

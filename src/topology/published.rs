@@ -8,6 +8,7 @@ use tracing::{info, warn};
 
 use super::facts::ServerFacts;
 use super::inquiry::AskError;
+use super::replication::Replication;
 use super::slot_map::SlotMap;
 use crate::node_addr::NodeAddr;
 
@@ -22,12 +23,14 @@ pub(super) struct Published {
     pub(super) silent: watch::Sender<HashSet<NodeAddr>>,
     /// For each worker, the epoch of the last map under whose hold it has drained.
     pub(super) drained: watch::Sender<BTreeMap<usize, u64>>,
+    pub(super) replication: Arc<Replication>,
 }
 
 impl Published {
     /// Begins with `map`, as its first epoch.
     pub(super) fn new(map: SlotMap) -> Arc<Self> {
         Arc::new(Self {
+            replication: Replication::of(&map),
             map: watch::Sender::new(Arc::new(map.with_epoch(1))),
             facts: watch::Sender::default(),
             drained: watch::Sender::default(),
@@ -65,6 +68,9 @@ impl Published {
         self.facts.send_if_modified(|current| {
             let mut facts = Facts::clone(current);
             change(&mut facts);
+            for (address, facts) in &mut facts {
+                facts.replication.take().inspect(|report| self.replication.observe(address, report));
+            }
             let is_modified = **current != facts;
             if is_modified {
                 *current = Arc::new(facts);
@@ -79,6 +85,7 @@ impl Published {
             let map = change(current);
             let is_modified = !current.agrees_with(&map);
             if is_modified {
+                self.replication.follow(&map);
                 *current = Arc::new(map.with_epoch(current.epoch() + 1));
             }
             is_modified

@@ -15,6 +15,7 @@ use super::inquiry::AskError;
 use super::placement;
 use super::published::{Facts, Published};
 use super::register::{Disagreement, Register};
+use super::replication::Replication;
 use super::slot_map::{Mode, SlotMap};
 use super::tenure::Tenure;
 use crate::config::{ClusterConfig, StaticConfig, TopologyConfig, UpstreamConfig};
@@ -28,6 +29,7 @@ pub struct Topology {
     silent: watch::Receiver<HashSet<NodeAddr>>,
     drained: watch::Sender<BTreeMap<usize, u64>>,
     register: Option<Arc<Register>>,
+    replication: Arc<Replication>,
     /// The task of a cluster waits on it between rounds.
     wake: Arc<Notify>,
     _tasks: Arc<JoinSet<()>>,
@@ -97,13 +99,14 @@ impl Topology {
     }
 
     fn of(published: &Published, wake: Arc<Notify>, tasks: JoinSet<()>) -> Self {
-        let Published { map, facts, silent, drained } = published;
+        let Published { map, facts, silent, drained, replication } = published;
         Self {
             map: map.subscribe(),
             facts: facts.subscribe(),
             silent: silent.subscribe(),
             drained: drained.clone(),
             register: None,
+            replication: Arc::clone(replication),
             wake,
             _tasks: Arc::new(tasks),
         }
@@ -148,6 +151,11 @@ impl Topology {
     /// The primaries' reports about themselves.
     pub fn facts(&self) -> Arc<Facts> {
         Arc::clone(&self.facts.borrow())
+    }
+
+    /// The replicas and the history of each primary.
+    pub fn replication(&self) -> &Arc<Replication> {
+        &self.replication
     }
 
     /// The nodes that gave no usable answer in the last round.

@@ -288,6 +288,12 @@ impl SlotMap {
         self.ids.get(self.shards.iter().position(|shard| shard.address == *address || shard.replicas.contains(address))?).copied()
     }
 
+    /// Whether the server at `address` is the primary of a static shard, or has slots of a cluster. A cluster lists a failed primary for
+    /// some time after its replica has taken over.
+    pub fn is_serving(&self, address: &NodeAddr) -> bool {
+        self.find(address).is_some_and(|id| self.mode == Mode::Static || self.first_slot(id).is_some())
+    }
+
     /// The kind of servers.
     pub fn mode(&self) -> Mode {
         self.mode

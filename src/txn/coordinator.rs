@@ -28,7 +28,7 @@ use crate::resp::{Proto, error_reply};
 use crate::route::Site;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::part::{Parts, in_order};
-use crate::txn::protocol::{Locked, Refused, State, Step, Terms, TxnId, participants_text};
+use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, participants_text};
 use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
 use crate::txn::step::bundle::{self, StepResult};
 use crate::txn::step::{ParticipantDriver, Role, STEPS_AT_ONCE, unreachable};
@@ -158,6 +158,7 @@ fn result_of(parts: &Parts, agent: Option<Site>, outcome: Outcome, confirmed: bo
         Outcome::Committed(replies) => replies_of(parts, agent, replies),
         Outcome::Pending | Outcome::Decided => Err(ExecError::TxnPending),
         Outcome::Unknown => Err(ExecError::TxnUnknown),
+        Outcome::Torn => Err(ExecError::TxnTorn),
         Outcome::Aborted(Reason::Refused(refusal)) if refusal.kind != Refused::Moving => {
             Err(ExecError::Refused([b"-", &refusal.text[..], b"\r\n"].concat().into()))
         }
@@ -204,7 +205,17 @@ fn attempt(
     let agent = members.iter().position(ParticipantDriver::is_last_agent);
     let is_usual = order == Order::Parallel && anchors.is_none();
     assert!(agent.is_none_or(|at| is_usual && at + 1 == members.len()), "a last agent decides, so nothing may come after it");
-    let driver = Driver { waits: Rc::clone(waits), terms, members, order, deadline, anchors, budgets: RefCell::default() };
+    let driver = Driver {
+        waits: Rc::clone(waits),
+        terms,
+        members,
+        order,
+        deadline,
+        anchors,
+        budgets: RefCell::default(),
+        begun: std::time::Instant::now(),
+        torn: RefCell::default(),
+    };
     // Boxed, because spawning moves a future several times. With the allocation first, it is built in place.
     let run = Box::into_pin(Box::write(Box::new_uninit(), driver.run(tell, early)));
     waits.shards.spawn(part_of_command(run));
@@ -216,7 +227,7 @@ fn counter(outcome: &Outcome) -> Counter {
     match outcome {
         Outcome::Committed(_) | Outcome::Decided => Counter::TwoPhaseCommitted,
         Outcome::Pending => Counter::TwoPhasePending,
-        Outcome::Unknown => Counter::TwoPhaseUnknown,
+        Outcome::Unknown | Outcome::Torn => Counter::TwoPhaseUnknown,
         Outcome::Aborted(Reason::Locked(_)) => Counter::TwoPhaseLocked,
         Outcome::Aborted(Reason::WatchBroken) => Counter::TwoPhaseWatch,
         Outcome::Aborted(Reason::Resolved) => Counter::TwoPhaseFenced,
@@ -239,6 +250,9 @@ struct Driver {
     anchors: Option<Anchors>,
     /// How long the participants that have met a lock may still wait, by their numbers.
     budgets: RefCell<BTreeMap<usize, LockWaitBudget>>,
+    begun: std::time::Instant,
+    /// The participants that have lost their parts for good.
+    torn: RefCell<Vec<usize>>,
 }
 
 impl Driver {
@@ -255,6 +269,11 @@ impl Driver {
         let mut patience = pin!(tokio::time::sleep(self.waits.shards.config.patience).map(|()| Event::Impatient).fuse());
         loop {
             let waiting = queue.len();
+            // The client that hears of a loss finds it listed. Rare: boxed, so that not every attempt reserves room for it.
+            if actions.contains(&Action::Done) && (!self.torn.borrow().is_empty() || actions.iter().any(|it| matches!(it, Action::Torn(_))))
+            {
+                Box::pin(self.note_torn(&actions)).await;
+            }
             if !self.act(actions, &mut tell, &mut queue) {
                 return;
             }
@@ -296,7 +315,7 @@ impl Driver {
                 }
                 let mut follows;
                 if let Event::Commit(at, State::Gone | State::Aborted) = event
-                    && self.members[at].has_failed_over()
+                    && self.members[at].has_failed_over(&self.waits.shards.upstreams.map())
                 {
                     (machine, follows) = machine.on(self.waits.shards.unix_ms(), Event::FailedOver(at));
                     actions.extend(follows);
@@ -318,7 +337,8 @@ impl Driver {
                 Action::Tell(outcome) => {
                     let confirmed = !self.members.iter().any(ParticipantDriver::is_unconfirmed);
                     // A success would tell the client that its watched keys were unchanged.
-                    let is_known = matches!(outcome, Outcome::Aborted(_)) || !self.members.iter().any(|member| member.unwatched.get());
+                    let is_known =
+                        matches!(outcome, Outcome::Aborted(_) | Outcome::Torn) || !self.members.iter().any(|member| member.unwatched.get());
                     let outcome = if is_known { outcome } else { Outcome::Unknown };
                     // The client may have gone.
                     let _ = tell.take().map(|tell| tell.send((outcome, confirmed)));
@@ -327,15 +347,25 @@ impl Driver {
                     waits.shards.counts.count(Counter::Reapplied);
                     tracing::error!(tid = %terms.tid, participant = %self.members[at].batch.participant, "a shard lost its part of a committed transaction; applying it again")
                 }
-                Action::Torn(at) => {
-                    waits.shards.counts.count(Counter::Torn);
-                    tracing::error!(tid = %terms.tid, participant = %self.members[at].batch.participant, "a shard lost its part of a committed transaction for good")
-                }
-                Action::Forget => waits.recovery.forget(terms.tid, &self.members),
+                Action::Torn(at) => self.torn.borrow_mut().push(at),
+                Action::Forget => waits.recovery.committed(terms.tid, self.begun, &self.members),
                 Action::Done => return false,
             }
         }
         true
+    }
+
+    /// Notes the losses of this attempt, whose `last` actions may name some more.
+    async fn note_torn(&self, last: &Actions) {
+        let mut torn = self.torn.take();
+        torn.extend(last.iter().filter_map(|action| if let Action::Torn(at) = action { Some(*at) } else { None }));
+        let lost = |member: &ParticipantDriver| Batch {
+            participant: member.batch.participant.clone(),
+            keys: member.keys().cloned().collect(),
+            commands: Vec::new(),
+        };
+        let lost: Vec<Batch> = torn.iter().map(|at| lost(&self.members[*at])).collect();
+        self.waits.recovery.note_torn(&self.terms, &lost).await;
     }
 
     /// Carries out `pending`. Once the attempt has stopped `voting`, it prepares no participant any more.

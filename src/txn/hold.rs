@@ -343,7 +343,8 @@ impl Hold {
         let executed = coordinator::exec_once(&self.waits, self.terms.tid, &parts, members, proto, &mut { turn }, client).await;
         match executed {
             // The records own the locks now, or have released them.
-            Ok(Some(Executed::Replies(_))) | Err(ExecError::TxnUnknown | ExecError::TxnPending | ExecError::Unconfirmed) => {
+            Ok(Some(Executed::Replies(_)))
+            | Err(ExecError::TxnUnknown | ExecError::TxnTorn | ExecError::TxnPending | ExecError::Unconfirmed) => {
                 self.batches = Rc::new([]);
             }
             // A participant that did not prepare keeps its locks until they are released.

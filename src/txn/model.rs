@@ -63,6 +63,8 @@ struct Spec {
     ages: bool,
     /// How often a prepared participant may lose everything. Without resolvers, also how often a committed one may lose its record.
     wipes: usize,
+    /// How often a participant may be replaced by its replica, which has what it had at some earlier moment.
+    failovers: usize,
     /// Whether a prepared participant loses only its record and keeps its lock.
     lone_locks: bool,
     /// Whether transactions after the first prepare in order, and wait for locks.
@@ -123,6 +125,10 @@ enum Mutant {
     ReapplyAfterLostCommit,
     /// prepare does not require the lock that its transaction holds.
     HoldTakenForGranted,
+    /// A vote counts before the replica has it.
+    VoteUnreplicated,
+    /// Records are forgotten before the replicas have the commits.
+    ForgetUnreplicated,
 }
 
 const SMALL: Spec = Spec {
@@ -132,6 +138,7 @@ const SMALL: Spec = Spec {
     losses: 1,
     ages: false,
     wipes: 0,
+    failovers: 0,
     lone_locks: false,
     ordered: false,
     anchors: 0,
@@ -182,17 +189,19 @@ impl Model for Spec {
                 world.shards.iter().all(|shard| !shard.overtaken)
             }),
             Property::always("the gate is closed for those who hold locks", |_: &Self, world: &World| world.gates_tell()),
-            Property::always("what was lost is made good in the end, or reported as torn", |_: &Self, world: &World| {
-                world.torn || !world.is_quiet() || world.is_whole()
+            Property::always("what was lost is made good in the end, or reported as torn", |spec: &Self, world: &World| {
+                spec.failovers > 0 || world.torn || !world.is_quiet() || world.is_whole()
             }),
             Property::sometimes("what was lost is made good", |spec: &Self, world: &World| spec.wipes == 0 || world.is_repaired()),
             // A part that is applied again comes after transactions that found its key unlocked meanwhile.
             Property::always("all participants see one order", |spec: &Self, world: &World| spec.wipes > 0 || world.is_serial()),
-            Property::always("invariant 7: what a client is told is what happened", |_: &Self, world: &World| world.told_the_truth()),
+            Property::always("invariant 7: what a client is told is what happened", |spec: &Self, world: &World| {
+                if spec.failovers > 0 { world.has_what_was_told() } else { world.told_the_truth() }
+            }),
             Property::always("nothing is torn where nothing was lost", |spec: &Self, world: &World| spec.wipes > 0 || !world.torn),
             Property::always("invariant 6: whoever is heard out leaves no lock", |spec: &Self, world: &World| {
-                // A lock without a record stays until another transaction meets it.
-                spec.lone_locks || !world.is_quiet() || world.is_clean()
+                // A lock without a record stays until another transaction meets it. So does one that a failover brings back.
+                spec.lone_locks || spec.failovers > 0 || !world.is_quiet() || world.is_clean()
             }),
         ]
     }
@@ -321,6 +330,17 @@ fn a_prepared_participant_loses_its_record_and_keeps_its_lock() {
 #[test]
 fn a_committed_participant_loses_its_record() {
     must_hold(Spec { wipes: 1, resolvers: 0, losses: 3, ..SMALL });
+}
+
+/// A vote waits for the replica, and a commit does not. What a failover takes back to *prepared*, a resolver commits again.
+#[test]
+fn a_failover_takes_a_transaction_whole_or_not_at_all() {
+    let lagging = Spec { failovers: 1, ..SMALL };
+    must_hold(Spec { resolvers: 2, losses: 0, failovers: 2, ..lagging.clone() });
+    must_hold(Spec { early: true, ..lagging.clone() });
+    must_hold(lagging.clone());
+    must_break(Spec { losses: 0, ..lagging.clone() }, Mutant::VoteUnreplicated);
+    must_break(Spec { losses: 0, ..lagging }, Mutant::ForgetUnreplicated);
 }
 
 /// Larger worlds, in which everything happens together. `make model` runs them.

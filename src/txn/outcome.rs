@@ -26,6 +26,9 @@ pub enum ExecError {
     /// A transaction over several participants is undecided, as far as this proxy can tell. It will be applied everywhere or nowhere.
     #[error("transaction outcome unknown")]
     TxnUnknown,
+    /// A shard has lost its part of a transaction for good. The other parts are applied.
+    #[error("transaction torn")]
+    TxnTorn,
     /// A transaction is decided and will be applied everywhere, but its replies are not available.
     #[error("transaction committed, replies unavailable")]
     TxnPending,

@@ -3,7 +3,8 @@
 //! | what | when |
 //! |---|---|
 //! | [`resolve`](mod@resolve) | a transaction meets a lock whose lease is over: the owner is committed everywhere or aborted everywhere |
-//! | [`forget`] | a few seconds after this worker has committed a transaction |
+//! | [`journal`], [`forget`] | a few seconds after this worker has committed a transaction |
+//! | [`repair`] | a shard has another history |
 //! | [`sweeper`] | periodically, for the records that no lock leads to |
 //! | [`doubt`] | periodically, for the gauges of the transactions that hold locks after their lease |
 //! | [`loss`] | an operator declares a shard lost |
@@ -12,8 +13,10 @@
 
 mod doubt;
 mod forget;
+mod journal;
 mod loss;
 mod overview;
+mod repair;
 mod resolve;
 mod scan;
 mod sweeper;
@@ -32,11 +35,13 @@ pub struct Recovery {
     shards: Rc<Shards>,
     /// The transactions of other proxies that this worker is resolving.
     resolving: Rc<RefCell<HashSet<TxnId>>>,
-    forgettable: RefCell<forget::Forgettable>,
+    journal: RefCell<journal::Journal>,
+    /// The age from which sweepers delete committed records.
+    committed_age: std::time::Duration,
 }
 
 impl Recovery {
-    pub(super) fn new(shards: Rc<Shards>) -> Self {
-        Self { shards, resolving: Rc::default(), forgettable: RefCell::default() }
+    pub(super) fn new(shards: Rc<Shards>, sweep: &crate::config::SweepConfig) -> Self {
+        Self { shards, resolving: Rc::default(), journal: RefCell::default(), committed_age: sweep.committed_age }
     }
 }

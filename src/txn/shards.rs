@@ -4,6 +4,7 @@
 
 pub(super) mod durable;
 pub(super) mod ground;
+mod semi_sync;
 pub(super) mod target;
 
 use std::cell::RefCell;

@@ -12,10 +12,9 @@ use crate::txn::one_phase;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::protocol::{LockKeys, Participant, part};
-use crate::txn::shards::durable::Confirmation;
 use crate::txn::shards::target::{Attempt, Redirect};
 use crate::txn::wait::Waits;
-use crate::upstream::Node;
+use crate::upstream::{Confirmation, Node};
 
 /// Carries out one command at its participant, respecting locks if `strict`. Users' scripts always respect them: they need a connection
 /// of their own anyway, and an error that a script makes up must not be taken for a redirect.
@@ -99,7 +98,7 @@ pub(super) async fn exec(waits: &Waits, commands: &[Routed], proto: Proto) -> Re
     };
     waits.shards.refuse_unconfirmable(std::iter::once(&place)).await?;
     let participant = part::participant(&waits.shards.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
-    let (replies, node) = batch_at(waits, commands, proto, !waits.shards.config.wait.is_off()).await?;
+    let (replies, node) = batch_at(waits, commands, proto, waits.shards.config.wait.is_required()).await?;
     confirmed(waits, Ok(Executed::Replies(replies)), node, &participant).await
 }
 
@@ -110,7 +109,10 @@ pub(super) async fn confirmed(
     node: Option<Rc<Node>>,
     participant: &Participant,
 ) -> Result<Executed, ExecError> {
-    let (Ok(Executed::Replies(_)), Some(node)) = (&executed, node) else { return executed };
+    // A failover takes one step whole or not at all, so `auto` has nothing to wait for.
+    let (Ok(Executed::Replies(_)), Some(node)) = (&executed, node.filter(|_| waits.shards.config.wait.is_required())) else {
+        return executed;
+    };
     match waits.shards.confirm(&node, participant).await {
         Confirmation::Enough => executed,
         Confirmation::TooFew => Err(ExecError::Unconfirmed),

@@ -107,6 +107,8 @@ pub enum Outcome {
     Aborted(Reason),
     /// Decided, but some participant has not answered yet: `TXNPENDING`.
     Pending,
+    /// Applied at some participants, while another has lost its part for good: `TXNTORN`.
+    Torn,
     /// Not known: `TXNUNKNOWN`.
     Unknown,
 }

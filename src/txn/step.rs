@@ -25,12 +25,11 @@ use crate::txn::protocol::{
     reapply, record, scriptless, unlock,
 };
 use crate::txn::shards::Shards;
-use crate::txn::shards::durable::Confirmation;
 use crate::txn::shards::target::Redirect;
 use crate::txn::state::Event;
 use crate::txn::watching::Watching;
 use crate::txn::watching::renewable::Renewable;
-use crate::upstream::{Node, ServerRun, UpstreamError};
+use crate::upstream::{Confirmation, Node, ServerRun, UpstreamError};
 use crate::ways::Optimization;
 
 pub(super) mod bundle;
@@ -138,6 +137,11 @@ impl ParticipantDriver {
         self.batch.has_only_sets()
     }
 
+    /// Whether its commands were chosen for values that the transaction has read here, or for keys that were absent.
+    pub(super) fn rests_on_reads(&self) -> bool {
+        self.role.is_held() || matches!(self.role, Role::Watched(_)) || self.keys().any(|lock| lock.mode == LockMode::ExclusiveAbsent)
+    }
+
     /// Whether too few replicas have confirmed the transaction's state here.
     pub(super) fn is_unconfirmed(&self) -> bool {
         self.unconfirmed.get()
@@ -176,7 +180,7 @@ impl ParticipantDriver {
             Step::Prepare => self.prepare(shards, terms, at).await,
             Step::Commit => self.commit(shards, terms, at).await,
             Step::Reapply => {
-                let request = reapply::request(terms, &self.batch, &self.run_id(shards));
+                let request = reapply::request(terms, &self.batch, &self.run_id(shards), self.rests_on_reads() && !self.batch.only_adds());
                 match self.eval(shards, terms.proto, at, step, &request, |reply| reapply::answer(reply, commands)).await {
                     Ok(reapply::Answer::Found(State::Prepared)) => Box::pin(self.commit(shards, terms, at)).await,
                     answer => answer.map(|answer| Event::Reapply(at, answer)),
@@ -211,8 +215,9 @@ impl ParticipantDriver {
 
     /// Returns the event of `step`, which was sent when `map` was current. If there was no answer, the error is the event.
     async fn settled(&self, shards: &Shards, at: usize, step: Step, map: Rc<SlotMap>, event: Result<Event, Event>) -> Event {
+        let confirms = step != Step::Commit && self.reached.borrow().as_ref().is_some_and(|node| shards.confirms_at(node));
         let event = match event {
-            Ok(event) if !shards.config.wait.is_off() => Box::pin(self.confirmed(shards, at, step, event)).await,
+            Ok(event) if confirms => Box::pin(self.confirmed(shards, at, step, event)).await,
             Ok(event) | Err(event) => event,
         };
         self.note_doubt(step, &event, map);
@@ -238,17 +243,17 @@ impl ParticipantDriver {
         };
         let Some(node) = self.reached() else { return event };
         let confirmation = shards.confirm(&node, &self.batch.participant).await;
-        self.unconfirmed.set(confirmation != Confirmation::Enough);
+        self.unconfirmed.set(confirmation != Confirmation::Enough && shards.config.wait.is_required());
         if vote && confirmation == Confirmation::Lost { Event::Lost(at, step) } else { event }
     }
 
     /// Whether the server that answered last got its data by a failover or a restart after every unanswered commit. Then such a commit has
     /// left a trace in the record, or none at all.
-    pub(super) fn has_failed_over(&self) -> bool {
+    pub(super) fn has_failed_over(&self, now: &SlotMap) -> bool {
         let (unanswered, run) = (self.unanswered.borrow(), self.run.borrow());
         let Some(run) = &*run else { return false };
         let gave_way =
-            |(before, map): &(Option<ServerRun>, Rc<SlotMap>)| before.as_ref().is_some_and(|before| before.was_replaced_by(run, map));
+            |(before, map): &(Option<ServerRun>, Rc<SlotMap>)| before.as_ref().is_some_and(|before| before.was_replaced_by(run, map, now));
         !unanswered.is_empty() && unanswered.iter().all(gave_way)
     }
 
@@ -285,6 +290,7 @@ impl ParticipantDriver {
     }
 
     async fn prepare(&self, shards: &Shards, terms: &Terms, at: usize) -> Result<Event, Event> {
+        shards.look_beside(&self.batch.participant);
         let plan = self.plan.get();
         // Rare ways are boxed, so that not every step reserves room for them.
         match (plan.prepare, &self.role) {

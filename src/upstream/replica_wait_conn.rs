@@ -10,13 +10,10 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use futures::future::{FutureExt as _, LocalBoxFuture, Shared};
 
-use super::call::call;
 use super::error::UpstreamError;
 use super::shared::SharedConn;
-use crate::resp::Request;
 
 /// The shared calls to one node.
 pub struct ReplicaWaitConn {
@@ -27,36 +24,50 @@ pub struct ReplicaWaitConn {
     last: RefCell<Option<Round>>,
 }
 
-/// A call, with the frame that answers each of its requests. Every caller that awaits it drives it.
-type Round = Shared<LocalBoxFuture<'static, Result<Rc<[Bytes]>, UpstreamError>>>;
+/// What a shard says about its replicas and its file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Confirmation {
+    /// They have what was asked for, or the configuration asks for nothing.
+    Enough,
+    /// Too few have it.
+    TooFew,
+    /// No answer: the shard was unreachable, or was no longer a primary.
+    Lost,
+}
+
+/// A call. Every caller that awaits it drives it.
+type Round = Shared<LocalBoxFuture<'static, Result<Confirmation, UpstreamError>>>;
 
 impl ReplicaWaitConn {
     pub(super) fn new(conn: Rc<SharedConn>) -> Rc<Self> {
         Rc::new(Self { conn, next: RefCell::default(), last: RefCell::default() })
     }
 
-    /// Joins a call that begins after this, and returns the frames that answer it. The first caller provides its `requests`; for later
-    /// callers the closure is not called.
-    ///
-    /// # Errors
-    /// As [`call`].
-    pub async fn join(self: &Rc<Self>, requests: impl FnOnce() -> Vec<Request>) -> Result<Rc<[Bytes]>, UpstreamError> {
+    /// Joins a call that begins after this. The first caller's `make` builds it for the connection; for later callers it is not called.
+    pub async fn join<F>(self: &Rc<Self>, make: impl FnOnce(Rc<SharedConn>) -> F) -> Confirmation
+    where
+        F: Future<Output = Result<Confirmation, UpstreamError>> + 'static,
+    {
         let joined = self.next.borrow().clone();
-        let round = joined.unwrap_or_else(|| self.begin(requests()));
-        round.await
+        let round = joined.unwrap_or_else(|| self.begin(make(Rc::clone(&self.conn))));
+        round.await.unwrap_or(Confirmation::Lost)
     }
 
-    fn begin(self: &Rc<Self>, requests: Vec<Request>) -> Round {
-        let (this, conn) = (Rc::downgrade(self), Rc::clone(&self.conn));
+    fn begin(self: &Rc<Self>, call: impl Future<Output = Result<Confirmation, UpstreamError>> + 'static) -> Round {
+        let this = Rc::downgrade(self);
         let before = self.last.take().filter(|round| round.peek().is_none());
         let round = async move {
+            let mut failed = None;
             if let Some(before) = before {
-                before.await?;
+                failed = before.await.err();
             }
             if let Some(this) = this.upgrade() {
                 this.next.take();
             }
-            call(&conn, &requests).await.map(Rc::from)
+            match failed {
+                Some(error) => Err(error),
+                None => call.await,
+            }
         };
         let round = round.boxed_local().shared();
         self.next.replace(Some(round.clone()));

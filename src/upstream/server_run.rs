@@ -33,12 +33,13 @@ impl ServerRun {
     }
 
     /// Whether `later` took over from this run by a restart or a failover. After a failover, `map`, the map from before, lists `later` as a
-    /// replica of this one. Otherwise this run may still exist, and its data was moved to `later`. A static shard has only one server at a
-    /// time.
-    pub fn was_replaced_by(&self, later: &Self, map: &SlotMap) -> bool {
+    /// replica of this one. If it had joined just then, it was no primary, and this one is none `now`. Otherwise this run may still exist,
+    /// and its data was moved to `later`. A static shard has only one server at a time.
+    pub fn was_replaced_by(&self, later: &Self, map: &SlotMap, now: &SlotMap) -> bool {
         let (before, after) = (&self.0, &later.0);
         let succeeded = |shard: &Shard| shard.address == before.address && shard.replicas.contains(&after.address);
-        before.id != after.id && (map.mode() == Mode::Static || before.address == after.address || map.shards().iter().any(succeeded))
+        let has_failed_over = map.shards().iter().any(succeeded) || !map.is_serving(&after.address) && !now.is_serving(&before.address);
+        before.id != after.id && (map.mode() == Mode::Static || before.address == after.address || has_failed_over)
     }
 }
 
@@ -61,12 +62,13 @@ mod tests {
     fn a_restart_and_a_failover_are_told_from_a_move() {
         let replicas = vec!["b:1".parse().unwrap()];
         let shard = Shard { name: "a".to_owned(), address: "a:1".parse().unwrap(), replicas };
-        let map = SlotMap::new(Mode::Cluster, vec![(shard, vec![])]);
+        let map = SlotMap::new(Mode::Cluster, vec![(shard, vec![0..=9])]);
         let before = run("a:1", "x");
-        assert!(!before.was_replaced_by(&run("a:1", "x"), &map));
-        assert!(before.was_replaced_by(&run("a:1", "y"), &map));
-        assert!(before.was_replaced_by(&run("b:1", "y"), &map));
-        assert!(!before.was_replaced_by(&run("c:1", "y"), &map));
+        assert!(!before.was_replaced_by(&run("a:1", "x"), &map, &map));
+        assert!(before.was_replaced_by(&run("a:1", "y"), &map, &map));
+        assert!(before.was_replaced_by(&run("b:1", "y"), &map, &map));
+        assert!(!before.was_replaced_by(&run("c:1", "y"), &map, &map));
+        assert!(before.was_replaced_by(&run("c:1", "y"), &map, &SlotMap::new(Mode::Cluster, vec![])));
         assert_eq!(ServerRun::read(&"a:1".parse().unwrap(), &Bytes::from_static(b"-NOPERM no\r\n")), None);
     }
 }

@@ -160,7 +160,7 @@ impl Shard {
     }
 
     pub(crate) fn reapply(&mut self, tid: TxnId, batch: &Batch) -> Result<reapply::Answer, Refusal> {
-        let frame = self.call(&reapply::request(&self.terms(tid), batch, "run-1"));
+        let frame = self.call(&reapply::request(&self.terms(tid), batch, "run-1", false));
         reapply::answer(&frame, &batch.commands)
     }
 

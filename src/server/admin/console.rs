@@ -174,6 +174,7 @@ async fn shards(shared: &Shared) -> Vec<Json> {
             "name": shard.name,
             "address": shard.address.to_string(),
             "replicas": replicas,
+            "unprotected": shared.topology.replication().is_unprotected(&shard.address),
             "slots": map.ranges(id).iter().map(|range| [*range.start(), *range.end()]).collect::<Vec<_>>(),
             "up": !silent.contains(&shard.address),
             "latency_us": report.map(|report| u64::try_from(report.latency.as_micros()).unwrap_or(u64::MAX)),

@@ -10,6 +10,7 @@ use crate::config::Config;
 use crate::metrics::{Counter, FAILED_ASSERTIONS, ProcessUsage, Snapshot, Timed};
 use crate::server::Shared;
 use crate::tls::Validity;
+use crate::topology::Shard;
 
 /// The media type of the format.
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -34,6 +35,11 @@ pub(super) fn text(shared: &Shared) -> String {
     for shard in map.shards() {
         let labels = format!("shard=\"{}\",address=\"{}\"", escaped(&shard.name), escaped(&shard.address.to_string()));
         sample(&mut out, "weft_upstream_up", &labels, u8::from(!silent.contains(&shard.address)));
+    }
+    let label = |shard: &Shard| format!("shard=\"{}\"", escaped(&shard.name));
+    head(&mut out, "weft_shard_unprotected", "gauge", "Whether the shard has or had replicas, and none is in step.");
+    for shard in map.shards() {
+        sample(&mut out, "weft_shard_unprotected", &label(shard), u8::from(shared.topology.replication().is_unprotected(&shard.address)));
     }
     certificates(&mut out, shared.config);
     for (name, help, value) in process_gauges(shared, &snapshot) {

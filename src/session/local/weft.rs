@@ -67,8 +67,11 @@ fn list(call: &Call<'_>) -> Result<Inquiry, String> {
     let (mut scope, mut count, mut least_age) = (Scope::All, LIST_COUNT, Duration::ZERO);
     let mut options = call.args_from(3);
     while let Some(option) = options.next() {
-        if option.eq_ignore_ascii_case(b"prepared") {
-            scope = Scope::Prepared;
+        if let Some((_, named)) = [("prepared", Scope::Prepared), ("torn", Scope::Torn)]
+            .into_iter()
+            .find(|(name, _)| option.eq_ignore_ascii_case(name.as_bytes()))
+        {
+            scope = named;
             continue;
         }
         let number = options.next().ok_or(error_reply::SYNTAX)?;
@@ -117,11 +120,12 @@ const HELP: &[&str] = &[
 
 const TXN_HELP: &[&str] = &[
     "WEFT TXN <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "LIST [COUNT <count>] [MINAGE <milliseconds>] [PREPARED]",
+    "LIST [COUNT <count>] [MINAGE <milliseconds>] [PREPARED | TORN]",
     "    Return the transactions of which a shard has a record, the oldest first, with their",
     "    state at each participant. At most <count>, by default 100, that started at least",
     "    <milliseconds> ago. `complete` is 0 if there are more, or if a shard could not be",
     "    looked through within 10 seconds. With PREPARED, only those that still hold locks.",
+    "    With TORN, only those of which a shard has lost its part, each with its keys.",
     "SHOW <tid>",
     "    Return all that the shards know of a transaction, but for the values. Nil if they",
     "    know nothing.",

@@ -81,6 +81,18 @@ impl World {
         })
     }
 
+    /// The same where a failover can take a commit back. Then the participant has the record from which any proxy commits it again.
+    pub(super) fn has_what_was_told(&self) -> bool {
+        self.transactions().all(|transaction| {
+            let has = |shard: &Shard| shard.applied(transaction) == 1 || shard.records[transaction] == Cell::Prepared;
+            match self.told[transaction] {
+                Told::Committed | Told::Decided => self.shards.iter().all(has),
+                Told::Aborted => self.shards.iter().all(|shard| shard.applied(transaction) == 0),
+                Told::Nothing | Told::Unknown => true,
+            }
+        })
+    }
+
     /// No step is in flight, and no transaction waits for a lock.
     pub(super) fn is_quiet(&self) -> bool {
         self.sent.is_empty()

@@ -22,6 +22,8 @@ pub(super) struct Shard {
     pub(super) held: BTreeMap<usize, usize>,
     /// Another transaction was applied between that moment and the holder's own.
     pub(super) overtaken: bool,
+    /// What its replica has, in worlds with failovers.
+    pub(super) replica: Option<Box<Shard>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -34,6 +36,18 @@ pub(super) enum Cell {
 }
 
 impl Shard {
+    /// The replica catches up.
+    pub(super) fn replicate(&mut self) {
+        self.replica = None;
+        self.replica = Some(Box::new(self.clone()));
+    }
+
+    /// The replica takes over, and gets a replica of its own.
+    pub(super) fn fail_over(&mut self) {
+        *self = *self.replica.take().unwrap();
+        self.replicate();
+    }
+
     pub(super) fn state(&self, transaction: usize) -> State {
         match self.records[transaction] {
             Cell::Absent => State::Gone,

@@ -35,6 +35,7 @@ pub(super) struct World {
     ages: Vec<u8>,
     losses: usize,
     pub(super) wipes: usize,
+    failovers: usize,
     pub(super) torn: bool,
 }
 
@@ -98,13 +99,18 @@ pub(super) enum Act {
     GrowOld(usize),
     DeleteOld(usize, usize),
     Wipe(usize),
+    Replicate(usize),
+    FailOver(usize),
     LoseRecord(usize, usize),
     Evict(usize, usize),
 }
 
 impl World {
     pub(super) fn new(spec: &Spec) -> Self {
-        let shard = Shard { records: vec![Cell::Absent; spec.transactions], ..Shard::default() };
+        let mut shard = Shard { records: vec![Cell::Absent; spec.transactions], ..Shard::default() };
+        if spec.failovers > 0 {
+            shard.replicate();
+        }
         let mut world = Self {
             shards: vec![shard; spec.participants],
             coordinators: Vec::new(),
@@ -120,6 +126,7 @@ impl World {
             ages: vec![0; spec.transactions],
             losses: 0,
             wipes: 0,
+            failovers: 0,
             torn: false,
         };
         world.coordinators.resize(spec.transactions, None);
@@ -154,6 +161,9 @@ impl World {
         if self.losses < spec.losses {
             acts.extend(self.sent.iter().copied().map(Act::GiveUp));
         }
+        if self.failovers < spec.failovers {
+            acts.extend((0..spec.participants).flat_map(|at| [Act::Replicate(at), Act::FailOver(at)]));
+        }
         acts.extend(self.orphans.keys().copied().map(Act::Straggle));
         for &(transaction, at) in &self.waiting {
             acts.push(if self.shards[at].lock.is_none() { Act::Free(transaction, at) } else { Act::StopWaiting(transaction, at) });
@@ -181,7 +191,11 @@ impl World {
         if met && self.resolvers.len() < spec.resolvers {
             acts.push(Act::Resolve(transaction, at));
         }
-        if cell == Cell::Committed && self.forgettable.contains(&transaction) {
+        // txn/recovery/journal.rs
+        let is_safe = |shard: &Shard| {
+            shard.replica.as_ref().is_none_or(|replica| replica.applied(transaction) > 0 || spec.mutant == Some(Mutant::ForgetUnreplicated))
+        };
+        if cell == Cell::Committed && self.forgettable.contains(&transaction) && self.shards.iter().all(is_safe) {
             acts.push(Act::Forget(transaction, at));
         }
         let everywhere = self.shards.iter().all(|shard| matches!(shard.records[transaction], Cell::Committed | Cell::Absent));
@@ -206,20 +220,7 @@ impl World {
 
     pub(super) fn perform(&mut self, spec: &Spec, act: Act) {
         match act {
-            Act::Deliver(sent) => {
-                self.sent.remove(&sent);
-                let Some(event) = self.execute(spec, sent) else {
-                    // txn/step.rs: the script runs afterwards and says why.
-                    self.sent.insert(sent);
-                    return;
-                };
-                if let Event::Reapply(_, reapply::Answer::Found(State::Prepared)) = event {
-                    // txn/step.rs: the batch has to run natively, so commit follows.
-                    self.sent.insert(Sent { step: Step::Commit, ..sent });
-                } else {
-                    self.hear(spec, sent, event);
-                }
-            }
+            Act::Deliver(sent) => self.deliver(spec, sent),
             Act::GiveUp(sent) => {
                 self.sent.remove(&sent);
                 self.abandon(sent);
@@ -280,12 +281,36 @@ impl World {
                 }
                 self.shards[at].records[transaction] = Cell::Absent;
             }
+            Act::Replicate(at) => self.shards[at].replicate(),
+            Act::FailOver(at) => {
+                self.failovers += 1;
+                self.shards[at].fail_over();
+            }
             Act::GrowOld(transaction) => self.ages[transaction] += 1,
             Act::Wipe(at) => {
                 self.wipes += 1;
                 let records = vec![Cell::Absent; spec.transactions];
                 self.shards[at] = Shard { records, lock: None, ..std::mem::take(&mut self.shards[at]) };
             }
+        }
+    }
+
+    fn deliver(&mut self, spec: &Spec, sent: Sent) {
+        self.sent.remove(&sent);
+        let Some(event) = self.execute(spec, sent) else {
+            // txn/step.rs: the script runs afterwards and says why.
+            self.sent.insert(sent);
+            return;
+        };
+        // txn/shards/durable.rs. A vote whose primary dies before that is a step whose sender gives up.
+        if spec.failovers > 0 && matches!(sent.step, Step::Prepare | Step::Fence) && spec.mutant != Some(Mutant::VoteUnreplicated) {
+            self.shards[sent.to].replicate();
+        }
+        if let Event::Reapply(_, reapply::Answer::Found(State::Prepared)) = event {
+            // txn/step.rs: the batch has to run natively, so commit follows.
+            self.sent.insert(Sent { step: Step::Commit, ..sent });
+        } else {
+            self.hear(spec, sent, event);
         }
     }
 
@@ -361,7 +386,7 @@ impl World {
                         Outcome::Decided => Told::Decided,
                         Outcome::Committed(_) => Told::Committed,
                         Outcome::Aborted(_) => Told::Aborted,
-                        Outcome::Pending | Outcome::Unknown => Told::Unknown,
+                        Outcome::Pending | Outcome::Torn | Outcome::Unknown => Told::Unknown,
                     };
                 }
                 Action::Torn(_) => self.torn = true,

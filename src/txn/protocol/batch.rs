@@ -273,6 +273,13 @@ impl Batch {
         self.commands.iter().all(|command| command.kind == Kind::Set)
     }
 
+    /// Whether each command only adds to a counter or a list. Applied late, such a command undoes no write that came in between.
+    pub(in crate::txn) fn only_adds(&self) -> bool {
+        const NAMES: [&str; 11] =
+            ["INCR", "DECR", "INCRBY", "DECRBY", "INCRBYFLOAT", "HINCRBY", "HINCRBYFLOAT", "ZINCRBY", "LPUSH", "RPUSH", "PFADD"];
+        self.commands.iter().all(|command| NAMES.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(command.request.arg(0))))
+    }
+
     /// Writes the commands as a part of an argument, as the record stores them: msgpack, an array of arrays of kind and arguments.
     pub(in crate::txn) fn write(&self, out: &mut FrameWriter) {
         out.copy(&array(Command::staged(&self.commands).count()));

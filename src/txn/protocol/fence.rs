@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{KeyLock, Participant, Refusal, Script, State, TxnId, answer, internal_keys, participant};
 use crate::resp::{Request, Value};
 
-/// A record as its participant has it. A tombstone has nothing staged; replies are not read.
+/// A record as its participant has it. A tombstone has nothing staged, unless it [notes a loss](super::tear); replies are not read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Record {
     /// Never `Gone` after a fence.
@@ -16,6 +16,13 @@ pub struct Record {
     pub age_ms: i64,
     /// What prepare stored.
     pub staged: Option<Staged>,
+}
+
+impl Record {
+    /// Whether it notes that the participant has lost its part of a committed transaction for good.
+    pub fn is_torn(&self) -> bool {
+        self.state == State::Aborted && self.staged.is_some()
+    }
 }
 
 /// What a resolver must know to finish another proxy's transaction.
@@ -52,7 +59,7 @@ pub fn answer(frame: &Bytes) -> Result<Record, Refusal> {
         return Ok(Record { state, age_ms: 0, staged: None });
     }
     let age_ms = number(text(1))?;
-    if state == State::Aborted {
+    if state == State::Aborted && fields.len() <= 2 {
         return Ok(Record { state, age_ms, staged: None });
     }
     let keys = fields.get(6).and_then(Value::items).ok_or_else(Refusal::malformed)?;

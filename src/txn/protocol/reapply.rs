@@ -16,14 +16,15 @@ pub enum Answer {
     Found(State),
     /// Another transaction holds a key: wait, then send it again.
     Locked(Locked),
-    /// The transaction is too old.
+    /// The transaction is too old, or would overwrite what others may have written since.
     TooLate,
 }
 
-/// The reapply of `batch`.
-pub fn request(terms: &Terms, batch: &Batch, run_id: &str) -> Pieces {
-    let mut call = terms.begin_staging(Script::Reapply, batch, run_id, 1);
+/// The reapply of `batch`. If it was `computed` from values that it replaces, it is refused where a key has a value and has lost its lock.
+pub fn request(terms: &Terms, batch: &Batch, run_id: &str, computed: bool) -> Pieces {
+    let mut call = terms.begin_staging(Script::Reapply, batch, run_id, 2);
     call.number(terms.kept_reply_bytes_max.into());
+    call.number(computed.into());
     call.finish()
 }
 
@@ -31,7 +32,7 @@ pub fn request(terms: &Terms, batch: &Batch, run_id: &str) -> Pieces {
 pub fn answer(frame: &Bytes, commands: &[Command]) -> Result<Answer, Refusal> {
     match answer::read(frame)? {
         Said::Locked(locked) => Ok(Answer::Locked(locked)),
-        Said::Word(word, _) if word == "clock" => Ok(Answer::TooLate),
+        Said::Word(word, _) if word == "clock" || word == "exists" => Ok(Answer::TooLate),
         Said::Word(word, rest) => Ok(Answer::Found(State::of(&word, &rest)?.restored(commands))),
     }
 }

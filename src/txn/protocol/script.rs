@@ -89,11 +89,13 @@ pub enum Script {
     Vet,
     /// Copies watched keys that expire soon.
     Expiring,
+    /// Notes that a part is lost for good.
+    Tear,
 }
 
 impl Script {
     /// Every script. They are loaded at each node when a connection to it is made.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 37] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -130,6 +132,7 @@ impl Script {
         Self::Decide,
         Self::Vet,
         Self::Expiring,
+        Self::Tear,
     ];
 
     /// The whole text.
@@ -182,6 +185,7 @@ impl Script {
             Self::Fence => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "fence"),
             Self::Inspect => source!("#!lua flags=no-writes\n", "clock", "record", "state", "describe", "inspect"),
             Self::Forget => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "forget"),
+            Self::Tear => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "tear"),
             Self::Enlist => source!("#!lua flags=allow-oom\n", "enlist"),
             Self::Unlock => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "unlock"),
             Self::Show => source!("#!lua flags=no-writes\n", "clock", "record", "state", "describe", "show"),

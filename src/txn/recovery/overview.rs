@@ -32,6 +32,8 @@ pub enum Scope {
     All,
     /// Those that are still prepared at some participant, and so hold locks.
     Prepared,
+    /// Those of which a participant has lost its part for good.
+    Torn,
 }
 
 /// The transactions whose records were found.
@@ -81,6 +83,8 @@ pub enum Decision {
     Committed,
     /// Some participant holds a tombstone, and none has committed.
     Aborted,
+    /// It is committed, and a participant has lost its part for good.
+    Torn,
     /// Neither: a participant is not prepared yet, has lost its record, or does not answer.
     Open,
 }
@@ -103,6 +107,7 @@ impl TxnView {
     pub fn decision(&self) -> Decision {
         let states = || self.standings.iter().map(|standing| standing.found.as_ref().map(|found| &found.record.state));
         match () {
+            () if self.records().any(Record::is_torn) => Decision::Torn,
             () if states().any(|state| matches!(state, Some(State::Committed(_)))) => Decision::Committed,
             () if states().all(|state| state == Some(&State::Prepared)) => Decision::Committed,
             // Only after all have answered: a participant that has not may have committed.
@@ -111,10 +116,22 @@ impl TxnView {
         }
     }
 
+    /// The keys that it writes, as far as its records name them.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.records()
+            .flat_map(|record| &record.staged)
+            .flat_map(|staged| &staged.keys)
+            .filter(|lock| lock.is_exclusive())
+            .map(|lock| &lock.key)
+    }
+
+    fn records(&self) -> impl Iterator<Item = &Record> {
+        self.standings.iter().filter_map(|standing| Some(&standing.found.as_ref()?.record))
+    }
+
     /// What is left of the coordinator's lease, by the clocks of the shards; `None` if nothing is prepared.
     pub fn lease_left_ms(&self) -> Option<i64> {
-        let prepared = self.standings.iter().filter_map(|standing| Some(&standing.found.as_ref()?.record));
-        let left = prepared.filter(|record| record.state == State::Prepared).filter_map(|record| {
+        let left = self.records().filter(|record| record.state == State::Prepared).filter_map(|record| {
             let lease_ms = record.staged.as_ref()?.lease_ms;
             Some(i64::try_from(lease_ms).unwrap_or(i64::MAX).saturating_sub(record.age_ms))
         });
@@ -134,10 +151,14 @@ impl Recovery {
         };
         let look = async |shard: ShardId| match scope {
             Scope::Prepared => self.prepared(shard).await.map(|found| found.into_iter().for_each(|(at, tid)| note(at, tid))),
-            Scope::All => {
+            Scope::All | Scope::Torn => {
                 let visit = async |met: Vec<FoundKey>| {
                     let records = met.into_iter().filter_map(|FoundKey { key, at }| Some((at, internal_keys::tid_of(&key)?)));
-                    records.for_each(|(at, tid)| note(at, tid));
+                    let is_listed = async |at: &Participant, tid| {
+                        scope == Scope::All || self.inspect(tid, at).await.is_some_and(|record| record.is_torn())
+                    };
+                    let listed = join_all(records.map(async |(at, tid)| is_listed(&at, tid).await.then_some((at, tid)))).await;
+                    listed.into_iter().flatten().for_each(|(at, tid)| note(at, tid));
                     Walk::On
                 };
                 self.walk(shard, RECORDS, Duration::ZERO, visit).await
@@ -149,7 +170,7 @@ impl Recovery {
         let complete = !left_out && looked.is_ok_and(|shards| shards.iter().all(Option::is_some));
         let sightings = stream::iter(found.into_iter().map(|((_, tid), homes)| self.sight(tid, homes)));
         let mut transactions: Vec<TxnView> = sightings.buffered(SIGHTED_AT_ONCE).collect().await;
-        transactions.retain(|view| scope == Scope::All || view.lease_left_ms().is_some());
+        transactions.retain(|view| scope != Scope::Prepared || view.lease_left_ms().is_some());
         Overview { complete, transactions }
     }
 
@@ -162,7 +183,9 @@ impl Recovery {
     /// Resolves `tid`, even if its coordinator is still at work.
     pub async fn resolve_on_request(&self, tid: TxnId) -> Resolution {
         let Some(sighting) = self.sighting(tid).await else { return Resolution::Unknown };
-        let staged = |standing: &&ParticipantView| standing.found.as_ref().is_some_and(|found| found.record.staged.is_some());
+        let staged = |standing: &&ParticipantView| {
+            standing.found.as_ref().is_some_and(|found| found.record.staged.is_some() && !found.record.is_torn())
+        };
         let Some(home) = sighting.standings.iter().find(staged) else {
             // If all have answered, there are only tombstones, so there is nothing to finish.
             let have_answered = sighting.standings.iter().all(|standing| standing.found.is_some());

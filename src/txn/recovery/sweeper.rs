@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | a prepared record | `prepared_age` | resolved: its coordinator has died or has lost track of it |
 //! | a committed one | `committed_age` | deleted, unless a participant is still prepared: then that one is resolved first |
+//! | one whose part a shard has lost with its history | at once | noted as torn ([`repair`](super::repair)) |
 //! | an aborted one, a tombstone | `aborted_age` | deleted |
 //! | a lock without a record | `prepared_age` | deleted ([`unlock`]) |
 //! | a transaction without a record in the gate, the list of holds or the ledger | `prepared_age` | removed |
@@ -17,27 +18,33 @@
 //! prepared one. The sweeper checks that and does not assume it. Sweepers of several proxies may handle the same record; each step
 //! tolerates it.
 
-use std::time::Duration;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
 
 use super::Recovery;
+use super::repair::Suspect;
 use super::scan::{self, FoundKey, Walk};
 use crate::config::SweepConfig;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value};
-use crate::topology::ShardId;
+use crate::topology::{Need, ShardId};
 use crate::txn::protocol::fence::{self, Record};
 use crate::txn::protocol::forget::{self, Age};
 use crate::txn::protocol::{KeyLock, LockMode, Participant, Script, State, TxnId, commit, internal_keys, unlock};
+use crate::upstream::{Confirmation, Node};
 
 impl Recovery {
     /// Sweeps round after round, for ever.
     pub async fn sweep(&self, config: &SweepConfig) {
         loop {
             // Random, so that proxies do not sweep in step.
-            tokio::time::sleep(config.interval.mul_f64(0.5 + fastrand::f64())).await;
+            let pause = config.interval.mul_f64(0.5 + fastrand::f64());
+            if tokio::time::timeout(pause, self.shards.topology.replication().broken()).await.is_ok() {
+                tokio::time::sleep(REPAIR_TIME).await;
+            }
             let shards: Vec<ShardId> = self.shards.upstreams.map().ids().collect();
             join_all(shards.into_iter().map(|shard| self.sweep_shard(config, shard))).await;
         }
@@ -46,8 +53,10 @@ impl Recovery {
     /// Scans one primary. If something cannot be read now, the next round tries again.
     async fn sweep_shard(&self, config: &SweepConfig, shard: ShardId) {
         let visit = async |met: Vec<FoundKey>| {
+            let mut suspects = Vec::new();
             for FoundKey { key, at } in met {
                 if let Some(tid) = internal_keys::tid_of(&key) {
+                    suspects.extend(self.examine(tid, &at).await);
                     self.tend(config, tid, &at).await;
                 } else if let Some(lock) = internal_keys::locked_by(&key) {
                     self.tend_lock(config, &key, lock, &at).await;
@@ -61,9 +70,23 @@ impl Recovery {
                     self.tend_ledger(config, &key, &at).await;
                 }
             }
+            self.note_suspects(suspects).await;
             Walk::On
         };
         let _ = self.walk(shard, scan::ANY, PAGE_PAUSE, visit).await;
+    }
+
+    /// The transaction `tid`, if it is committed at `at`, and another shard has lost its part since. Its coordinator has had time for that.
+    async fn examine(&self, tid: TxnId, at: &Participant) -> Option<Suspect> {
+        let has_settled =
+            |node: Rc<Node>| self.shards.topology.replication().with(node.address(), |server| server.since.elapsed() >= REPAIR_TIME);
+        if !self.is_from_break(tid) {
+            return None;
+        }
+        let record = self.inspect(tid, at).await.filter(|record| matches!(record.state, State::Committed(_)))?;
+        let have_settled =
+            record.staged.iter().flat_map(|staged| &staged.participants).all(|at| self.primary_of(at).and_then(has_settled) != Some(false));
+        if have_settled { self.suspect(tid, &record).await } else { None }
     }
 
     /// Resolves the owner of a lock that should be gone by now. That deletes the lock if the owner has no record.
@@ -154,7 +177,9 @@ impl Recovery {
             State::Committed(_) if age >= config.committed_age && self.is_over(tid, at, &record).await? => {
                 self.forget_old(tid, at, Age::OldCommitted(config.committed_age)).await;
             }
-            State::Aborted if age >= config.aborted_age => self.forget_old(tid, at, Age::OldTombstone(config.aborted_age)).await,
+            State::Aborted if age >= config.aborted_age && (!record.is_torn() || age >= TORN_AGE) => {
+                self.forget_old(tid, at, Age::OldTombstone(config.aborted_age)).await
+            }
             // A weft version without a ledger may have closed this record.
             State::Committed(_) | State::Aborted => {
                 self.shards.target(at, None)?.eval(Proto::Resp2, Script::Enlist, &commit::late_listing(tid, at)).await.ok()?;
@@ -168,12 +193,31 @@ impl Recovery {
     async fn is_over(&self, tid: TxnId, home: &Participant, record: &Record) -> Option<bool> {
         // A shard has finished all of its transactions before it was removed.
         for participant in record.staged.as_ref()?.participants.iter().filter(|at| *at != home && !self.shards.is_removed(at)) {
-            if self.inspect(tid, participant).await?.state == State::Prepared {
+            let other = self.inspect(tid, participant).await?;
+            if other.state == State::Prepared {
                 self.resolve(tid, home, Vec::new()).await;
+                return Some(false);
+            }
+            // The records of a torn transaction name the rest of its keys.
+            if other.is_torn() || !self.is_replicated(tid, participant).await? {
                 return Some(false);
             }
         }
         Some(true)
+    }
+
+    /// Whether no failover can take `at` back to where `tid` was prepared.
+    async fn is_replicated(&self, tid: TxnId, at: &Participant) -> Option<bool> {
+        let (node, now) = (self.primary_of(at)?, Instant::now());
+        if self.shards.confirm(&node, at).await != Confirmation::Enough {
+            return Some(false);
+        }
+        if !self.shards.config.wait.is_auto() {
+            return Some(true);
+        }
+        self.shards.look_at(&node).await.then_some(())?;
+        let begun = self.moment(tid.start_ms).unwrap_or(now);
+        self.shards.topology.replication().with(node.address(), |server| server.replicas.need(begun, now) < Need::Decision)
     }
 
     pub(in crate::txn) async fn inspect(&self, tid: TxnId, at: &Participant) -> Option<Record> {
@@ -193,3 +237,9 @@ impl Recovery {
 
 /// The pause between two steps.
 const PAGE_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long coordinators have to repair their transactions after a shard has got another history.
+const REPAIR_TIME: Duration = Duration::from_secs(8);
+
+/// How long a torn transaction stays listed.
+const TORN_AGE: Duration = Duration::from_secs(7 * 24 * 3600);

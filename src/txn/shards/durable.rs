@@ -1,5 +1,8 @@
 //! Waits until replicas, and append-only files, have what a shard was told (`transactions.wait_replicas`, `wait_fsync`).
 //!
+//! This page is about a number of replicas. With `auto`, votes are confirmed in the same way, by the replicas that
+//! [`semi_sync`](super::semi_sync) finds in step, and there are never too few.
+//!
 //! # Guarantee
 //!
 //! With *n* replicas configured, EXEC's array is answered only when *n* replicas of each participant have all that the transaction needs.
@@ -50,33 +53,35 @@ use crate::route::Place;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Participant, internal_keys, part};
-use crate::upstream::Node;
-
-/// What a shard says about its replicas and its file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::txn) enum Confirmation {
-    /// They have what was asked for, or the configuration asks for nothing.
-    Enough,
-    /// Too few have it.
-    TooFew,
-    /// No answer: the shard was unreachable, or was no longer a primary.
-    Lost,
-}
+use crate::upstream::{Confirmation, Node, call};
 
 impl Shards {
+    /// Whether a vote at `node` has anything to wait for.
+    pub(in crate::txn) fn confirms_at(&self, node: &Node) -> bool {
+        self.config.wait.is_required() || self.awaits_replicas(node)
+    }
+
     /// Waits until replicas have what `node` has answered until now. `participant` is any participant of that node.
     pub(in crate::txn) async fn confirm(&self, node: &Rc<Node>, participant: &Participant) -> Confirmation {
         let wait = self.config.wait;
-        if wait.is_off() {
+        if !self.confirms_at(node) {
             return Confirmation::Enough;
         }
         failpoint::hit(Moment::Before(Deed::Wait));
         let rounds = node.rounds();
-        let begin = || {
+        let begin = |mut conn| {
             self.counts.count(Counter::WaitRounds);
-            requests(wait, participant)
+            let (primary, participant) = (self.primary_at(node), participant.clone());
+            async move {
+                let required =
+                    if wait.is_required() { read(wait, &call(&conn, &requests(wait, &participant)).await?) } else { Confirmation::Enough };
+                match required {
+                    Confirmation::Enough if wait.is_auto() => primary.wait(&mut conn, &participant, wait.lag).await,
+                    _ => Ok(required),
+                }
+            }
         };
-        let confirmation = rounds.join(begin).await.map_or(Confirmation::Lost, |replies| read(wait, &replies));
+        let confirmation = rounds.join(begin).await;
         let mut confirming = self.confirming.borrow_mut();
         match confirmation {
             Confirmation::Enough if confirming.contains(node.address()) => {}
@@ -94,7 +99,7 @@ impl Shards {
 
     /// Refuses a transaction at `places` whose replicas did not confirm the last time, and do not now.
     pub(in crate::txn) async fn refuse_unconfirmable(&self, places: impl Iterator<Item = &Place>) -> Result<(), ExecError> {
-        if self.config.wait.is_off() {
+        if !self.config.wait.is_required() {
             return Ok(());
         }
         let map = self.upstreams.map();
@@ -120,7 +125,7 @@ impl Shards {
 
 /// The requests of one wait: a write, and the question which replicas have it.
 fn requests(wait: WaitConfig, participant: &Participant) -> Vec<Request> {
-    let (replicas, timeout) = (wait.replicas.to_string(), wait.timeout.as_millis().to_string());
+    let (replicas, timeout) = (wait.replicas.unwrap_or(0).to_string(), wait.timeout.as_millis().to_string());
     let mut requests = vec![trace(participant)];
     match wait.fsync {
         WaitFsync::All => requests.push(Request::new(&["WAITAOF", "1", &replicas, &timeout])),
@@ -128,7 +133,7 @@ fn requests(wait: WaitConfig, participant: &Participant) -> Vec<Request> {
             if wait.fsync == WaitFsync::Primary {
                 requests.push(Request::new(&["WAITAOF", "1", "0", &timeout]));
             }
-            if wait.replicas > 0 {
+            if wait.replicas > Some(0) {
                 requests.push(Request::new(&["WAIT", &replicas, &timeout]));
             }
         }
@@ -145,7 +150,7 @@ pub fn trace(participant: &Participant) -> Request {
 /// Reads the replies to [`requests`].
 fn read(wait: WaitConfig, replies: &[Bytes]) -> Confirmation {
     let [traced, waited @ ..] = replies else { return Confirmation::Lost };
-    let wanted = i64::from(wait.replicas);
+    let wanted = i64::from(wait.replicas.unwrap_or(0));
     for reply in std::iter::once(traced).chain(waited) {
         let enough = match Value::parse(reply) {
             Ok(Value::Error(text)) => return read_error(&text),
@@ -166,13 +171,17 @@ fn read(wait: WaitConfig, replies: &[Bytes]) -> Confirmation {
 /// A primary that cannot confirm anything at all counts as having too few replicas. A server that is not the primary says nothing about the
 /// participant.
 fn read_error(text: &[u8]) -> Confirmation {
-    let code = text.split(|byte| *byte == b' ').next().unwrap_or_default();
-    let unable = [&b"ERR"[..], b"NOREPLICAS", b"MISCONF", b"NOPERM", b"OOM"].contains(&code);
-    if unable && memchr::memmem::find(text, b"replica instance").is_none() {
+    if is_unable(text) {
         tracing::warn!(error = %String::from_utf8_lossy(text), "a shard cannot confirm what it was told");
         return Confirmation::TooFew;
     }
     Confirmation::Lost
+}
+
+/// Whether the error `text` is that of a primary which cannot write or cannot wait.
+pub(super) fn is_unable(text: &[u8]) -> bool {
+    let code = text.split(|byte| *byte == b' ').next().unwrap_or_default();
+    [&b"ERR"[..], b"NOREPLICAS", b"MISCONF", b"NOPERM", b"OOM"].contains(&code) && memchr::memmem::find(text, b"replica instance").is_none()
 }
 
 #[cfg(test)]
@@ -182,7 +191,7 @@ mod tests {
     use super::*;
 
     fn wait(replicas: u16, fsync: WaitFsync) -> WaitConfig {
-        WaitConfig { replicas, fsync, timeout: Duration::from_millis(70) }
+        WaitConfig { replicas: Some(replicas), fsync, timeout: Duration::from_millis(70), ..WaitConfig::default() }
     }
 
     fn asked(wait: WaitConfig) -> Vec<String> {

@@ -344,7 +344,7 @@ impl Coordinator {
             _ => None,
         });
         let outcome = Outcome::Committed(replies.collect());
-        self.tell(if torn { Outcome::Unknown } else { outcome }, actions);
+        self.tell(if torn { Outcome::Torn } else { outcome }, actions);
         if !torn && !self.repaired {
             actions.push(Action::Forget);
         }
@@ -394,8 +394,8 @@ impl Coordinator {
                 self.done(actions);
             }
             (Some(_), Evidence::Absence) => self.stand_by_decision(actions),
-            (Some(at), Evidence::Refusal) => {
-                actions.push(Action::Torn(at));
+            (Some(_), Evidence::Refusal) => {
+                actions.extend((0..self.members.len()).filter(|at| self.members[*at].stand == Stand::Nothing).map(Action::Torn));
                 self.done(actions);
             }
         }

@@ -93,7 +93,7 @@ impl Resolver {
     pub fn on(mut self, event: Event) -> (Self, Actions) {
         let mut actions = smallvec![];
         match event {
-            Event::Inspect(_, record) if self.phase == Phase::Looking => match record.staged {
+            Event::Inspect(_, record) if self.phase == Phase::Looking => match record.staged.filter(|_| record.state != State::Aborted) {
                 Some(staged) => self.fence_all(staged.participants, &mut actions),
                 None => self.done(Verdict::Finished, &mut actions),
             },

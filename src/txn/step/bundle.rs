@@ -23,10 +23,9 @@ use crate::txn::plan::{Commit, Prepare};
 use crate::txn::protocol::bundle::{self, DONE, Requires};
 use crate::txn::protocol::{Batch, Command, Script, State, Step, Terms, memory, part, prepare};
 use crate::txn::shards::Shards;
-use crate::txn::shards::durable::Confirmation;
 use crate::txn::shards::target::Target;
 use crate::txn::state::{Event, Order};
-use crate::upstream::UpstreamError;
+use crate::upstream::{Confirmation, UpstreamError};
 
 /// The result of one step of a bundle.
 pub(in crate::txn) enum StepResult {
@@ -85,6 +84,9 @@ pub(in crate::txn) async fn send(shards: &Shards, step: Step, order: Order, memb
     members.iter().for_each(|_| failpoint::hit(Moment::Before(Deed::Step(step))));
     let map = shards.upstreams.map();
     let in_order = step == Step::Prepare && order == Order::Ordered;
+    if step == Step::Prepare {
+        shards.look_beside(&first.batch.participant);
+    }
     let target = shards.target(&first.batch.participant, None);
     let answers = match &target {
         Some(target) => match call(shards, target, step, in_order, members).await {
@@ -120,7 +122,7 @@ pub(in crate::txn) async fn send(shards: &Shards, step: Step, order: Order, memb
             Err(UpstreamError::NotSent) => unreachable(*at, step),
         };
         if step == Step::Prepare {
-            member.unconfirmed.set(confirmation != Confirmation::Enough);
+            member.unconfirmed.set(confirmation == Confirmation::TooFew);
         }
         match event {
             Event::Prepare(..) => shards.counts.count(Counter::PrepareBundled),

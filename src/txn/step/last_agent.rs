@@ -12,7 +12,7 @@
 //! | the coordinator dies | a resolver of any version does the same; the other records name the slot of this one |
 //! | the slots move apart afterwards | nothing: no step is left to do there |
 //!
-//! This takes a third round trip, so it pays only for many slots. A transaction that waits for replicas has no last agent: its writes would
+//! This takes a third round trip, so it pays only for many slots. A node whose replicas are waited for is no last agent: its writes would
 //! be visible before replicas have the decision.
 
 use std::rc::Rc;
@@ -23,7 +23,7 @@ use crate::route::Site;
 use crate::txn::plan::Facts;
 use crate::txn::policy::Policy;
 use crate::txn::protocol::part::Parts;
-use crate::txn::protocol::{Batch, Command, Kind, Refusal, Script, State, Step, Terms, bundle, prepare};
+use crate::txn::protocol::{Batch, Command, KeyLock, Kind, Refusal, Script, State, Step, Terms, bundle, prepare};
 use crate::txn::shards::Shards;
 use crate::txn::state::Event;
 use crate::upstream::UpstreamError;
@@ -32,7 +32,7 @@ use crate::upstream::UpstreamError;
 pub(in crate::txn) fn choose(shards: &Shards, parts: &Parts) -> Option<Site> {
     let (last, _) = parts.iter().max_by_key(|(_, part)| part.commands.last().map(|(position, _)| *position))?;
     let slots = parts.keys().filter(|place| place.site() == last.site() && place.slot.is_some()).count();
-    (Policy::has_last_agent(slots) && shards.config.wait.is_off()).then_some(last.site())
+    (Policy::has_last_agent(slots) && !shards.confirms_at(&*shards.upstreams.primary(last.shard)?)).then_some(last.site())
 }
 
 /// The slots of a node that commit in one step.
@@ -52,6 +52,12 @@ impl ParticipantDriver {
         let batch = Batch { participant: slots.first()?.participant.clone(), keys: Vec::new(), commands };
         assert!(!batch.is_native(), "a last agent runs its commands in a script");
         Some(Self::planned(batch, Role::LastAgent(Box::new(LastAgent { site, slots })), Facts::default()))
+    }
+
+    /// The keys of its part; those of all slots if it is a last agent.
+    pub(in crate::txn) fn keys(&self) -> impl Iterator<Item = &KeyLock> {
+        let slots = if let Role::LastAgent(agent) = &self.role { &agent.slots[..] } else { &[] };
+        self.batch.keys.iter().chain(slots.iter().flat_map(|slot| &slot.keys))
     }
 
     /// Whether its prepare commits it.

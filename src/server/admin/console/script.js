@@ -249,7 +249,7 @@ function judge(sample, transactions) {
 
 /** Errors that are not the fault of the client that gets them. */
 const GRAVE = ['CLUSTERDOWN', 'OOM', 'READONLY', 'LOADING', 'BUSY', 'MISCONF', 'NOREPLICAS', 'UNAVAILABLE', 'UNKNOWN', 'LOCKWAIT', 'TXNREFUSED',
-  'TXNLOST', 'TXNPENDING', 'TXNUNCONFIRMED', 'TXNUNKNOWN'];
+  'TXNLOST', 'TXNPENDING', 'TXNTORN', 'TXNUNCONFIRMED', 'TXNUNKNOWN'];
 
 /** Codes of error replies with how many there were lately, the most frequent first. */
 function errors(sample) {
@@ -312,6 +312,7 @@ function showShards(sample) {
   rows(byId('shards'), sample.shards, shard => shard.name, shard => {
     const replicas = shard.replicas.length ? `, replicas ${shard.replicas.join(', ')}` : '';
     const state = !shard.up ? { text: 'down', tone: 'bad' } : shard.latency_us === null ? { text: 'late', tone: 'warn' } : { text: duration(shard.latency_us / 1000) };
+    if (shard.up && shard.unprotected) Object.assign(state, { small: 'unprotected: no replica is in step', tone: 'warn' });
     const limit = shard.maxmemory ? `of ${bytes(shard.maxmemory)}` : 'no limit';
     return [
       { text: plain(shard.name), name: true, small: `primary ${shard.address}${replicas}` },

@@ -1,7 +1,7 @@
 -- weft reapply 2
 -- gone or aborted -> committed, for a transaction that is committed elsewhere and whose record was lost here. A batch that must run
 -- natively is prepared again instead: commit follows. KEYS: as for prepare. ARGV: as for prepare, then the maximum size of the kept
--- replies.
+-- replies, then 1 if the batch must not replace a value that others may have written.
 local text, tid, start, modes, rest = redis.call('GET', KEYS[1]) or '', ARGV[1], ARGV[2], ARGV[4], ARGV[5]
 local state = STATES[string.sub(text, 1, 2)]
 if state == 'committed' then return committed(text) end
@@ -14,6 +14,9 @@ local count, exclusive = #modes, #string.match(modes, '^[^s]*')
 for i = 2, 1 + count + exclusive do
   local refusal = held(KEYS[i], tid)
   if refusal then return refusal end
+end
+for i = 1, ARGV[7] == '1' and exclusive or 0 do
+  if redis.call('EXISTS', KEYS[1 + i]) == 0 and redis.call('EXISTS', KEYS[1 + 2 * count + i]) == 1 then return { 'exists' } end
 end
 local at = 17 + string.sub(rest, 10, 17)
 local commands, is_native = unpacked(rest, at)

@@ -7,5 +7,6 @@
 -- - 25 to 32: the length of the next part
 --
 -- The next part, packed, is what other proxies have to know of the transaction. The batch follows, packed, or its replies. A tombstone ends
--- after the time. A proxy does not interpret a record of another version, and leaves it to proxies that know that version.
+-- after the time, or after that part if it notes a loss (`tear.lua`).
+-- A proxy does not interpret a record of another version, and leaves it to proxies that know that version.
 local STATES = { ['2p'] = 'prepared', ['2c'] = 'committed', ['2a'] = 'aborted' }

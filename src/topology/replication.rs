@@ -1,0 +1,158 @@
+//! What this process knows of each primary's replication: which replicas are in step, and since when the server has its history.
+//!
+//! All of it comes from the primaries' `INFO replication`, which lists a replica before any slot map does. The control plane and the workers
+//! hand in each [`Report`] that they get, so a busy weft knows more recent ones than an idle one.
+
+mod replicas;
+mod report;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+use tracing::{info, warn};
+
+use self::replicas::Replicas;
+pub use self::replicas::{Need, Standing};
+pub use self::report::Report;
+use super::slot_map::SlotMap;
+use crate::node_addr::NodeAddr;
+
+/// The replication of all primaries. All threads share it.
+#[derive(Debug, Default)]
+pub struct Replication {
+    known: Mutex<Known>,
+    broke: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    servers: BTreeMap<NodeAddr, Server>,
+    /// The last times in which a server may have acknowledged writes that its successor lacks.
+    breaks: VecDeque<RangeInclusive<Instant>>,
+}
+
+/// One primary.
+#[derive(Debug)]
+pub struct Server {
+    shard: String,
+    /// Its replication ID, which a restart and a promotion change.
+    history: Option<String>,
+    /// Since when it is known as a primary with that history. It may lack what was written to its shard before.
+    pub since: Instant,
+    /// When its last report was asked for.
+    pub heard: Option<Instant>,
+    /// When a worker has last asked for one.
+    asked: Option<Instant>,
+    /// Its replicas.
+    pub replicas: Replicas,
+}
+
+impl Server {
+    /// Whether a worker should ask for a report, because none was asked for within `age`. The caller then does.
+    pub fn claim_look(&mut self, now: Instant, age: Duration) -> bool {
+        let is_due = self.asked.max(self.heard).is_none_or(|last| now.saturating_duration_since(last) >= age);
+        if is_due {
+            self.asked = Some(now);
+        }
+        is_due
+    }
+
+    /// The time in which it has taken writes that a successor may lack, if it ends `now`.
+    fn doubtful(&self, now: Instant) -> Option<RangeInclusive<Instant>> {
+        let heard = self.heard?;
+        Some(self.replicas.have_until().map_or(heard, |until| until.min(heard))..=now)
+    }
+}
+
+impl Replication {
+    /// Calls `visit` with the primary at `address`; `None` if no shard has that one. It logs when the shard loses or regains its protection.
+    pub fn with<T>(&self, address: &NodeAddr, visit: impl FnOnce(&mut Server) -> T) -> Option<T> {
+        let mut known = self.lock();
+        let server = known.servers.get_mut(address)?;
+        let before = server.replicas.is_unprotected();
+        let result = visit(server);
+        match (before, server.replicas.is_unprotected()) {
+            (false, true) => {
+                warn!(shard = server.shard, %address, "the shard is unprotected: no replica is in step, so a failover may tear transactions")
+            }
+            (true, false) => info!(shard = server.shard, %address, "the shard is protected again: a replica is in step"),
+            _ => {}
+        }
+        Some(result)
+    }
+
+    /// Whether the shard of the primary at `address` has or had replicas, and none is in step.
+    pub fn is_unprotected(&self, address: &NodeAddr) -> bool {
+        self.lock().servers.get(address).is_some_and(|server| server.replicas.is_unprotected())
+    }
+
+    /// Takes in what the primary at `address` has reported, unless a later report is known.
+    pub fn observe(&self, address: &NodeAddr, report: &Report) {
+        let now = Instant::now();
+        let broken = self.with(address, |server| {
+            if server.heard.is_some_and(|heard| heard >= report.asked) {
+                return None;
+            }
+            let is_other = server.history.as_ref().is_some_and(|history| *history != report.history);
+            let broken = server.doubtful(now).filter(|_| is_other);
+            if is_other {
+                server.since = now;
+                server.replicas.lose_all(now);
+            }
+            (server.history, server.heard) = (Some(report.history.clone()), Some(report.asked));
+            server.replicas.observe(report, now);
+            broken
+        });
+        self.note_breaks(&mut self.lock(), broken.flatten());
+    }
+
+    /// Takes over the primaries of `map`.
+    pub(super) fn follow(&self, map: &SlotMap) {
+        let (mut known, now) = (self.lock(), Instant::now());
+        let left = known.servers.extract_if(.., |address, _| !map.is_serving(address));
+        let broken: Vec<_> = left.filter_map(|(_, server)| server.doubtful(now)).collect();
+        self.note_breaks(&mut known, broken);
+        for shard in map.shards().iter().filter(|shard| map.is_serving(&shard.address)) {
+            let new =
+                || Server { shard: String::new(), history: None, since: now, heard: None, asked: None, replicas: Replicas::default() };
+            known.servers.entry(shard.address.clone()).or_insert_with(new).shard.clone_from(&shard.name);
+        }
+    }
+
+    /// Whether some shard may have lost a write that it took within `during`.
+    pub fn may_have_lost(&self, during: &RangeInclusive<Instant>) -> bool {
+        self.lock().breaks.iter().any(|doubtful| doubtful.start() <= during.end() && during.start() <= doubtful.end())
+    }
+
+    /// Returns when a shard has got another history since the last call. Only one task may call it.
+    pub async fn broken(&self) {
+        self.broke.notified().await;
+    }
+
+    fn note_breaks(&self, known: &mut Known, broken: impl IntoIterator<Item = RangeInclusive<Instant>>) {
+        for doubtful in broken {
+            if known.breaks.len() == BREAKS_MAX {
+                known.breaks.pop_front();
+            }
+            known.breaks.push_back(doubtful);
+            self.broke.notify_one();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// For the primaries of `map`, of which nothing is known yet.
+    pub(super) fn of(map: &SlotMap) -> Arc<Self> {
+        let replication = Arc::<Self>::default();
+        replication.follow(map);
+        replication
+    }
+}
+
+/// The sweeper examines a break within one round. So many do not happen in that time.
+const BREAKS_MAX: usize = 256;

@@ -1,0 +1,68 @@
+//! A primary's `INFO replication`.
+
+use std::time::Instant;
+
+use crate::node_addr::NodeAddr;
+
+/// What a primary says about its replication.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// A moment before the server wrote it.
+    pub asked: Instant,
+    /// Its replication ID; empty if it tells none.
+    pub(super) history: String,
+    /// Whether it has taken over the history of another run.
+    pub(super) is_successor: bool,
+    /// How many bytes it has written for replicas.
+    pub offset: u64,
+    /// The replicas that have got their first copy.
+    pub(super) online: Vec<Listed>,
+}
+
+/// A replica that is online.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Listed {
+    /// The address that it announces. A program that only reads the stream may announce none.
+    pub(super) address: Option<NodeAddr>,
+    /// How many bytes it has acknowledged.
+    pub(super) offset: u64,
+    /// For how many seconds it has been silent.
+    pub(super) silence: u64,
+}
+
+impl Report {
+    /// Reads the text of `INFO`; `None` unless it is a primary's.
+    pub fn read(info: &str, asked: Instant) -> Option<Self> {
+        let mut report = Self { asked, history: String::new(), is_successor: false, offset: 0, online: Vec::new() };
+        let mut is_primary = false;
+        for (name, value) in info.lines().filter_map(|line| line.split_once(':')) {
+            match name {
+                "role" => is_primary = value != "slave",
+                "master_replid" => value.clone_into(&mut report.history),
+                "master_replid2" => report.is_successor = value.bytes().any(|digit| digit != b'0'),
+                "master_repl_offset" => report.offset = value.parse().unwrap_or(0),
+                _ if name.starts_with("slave") => report.online.extend(listed(value)),
+                _ => {}
+            }
+        }
+        is_primary.then_some(report)
+    }
+
+    /// How many replicas WAIT can count.
+    pub fn online(&self) -> usize {
+        self.online.len()
+    }
+
+    /// How many replicas have everything up to `offset`.
+    pub fn having(&self, offset: u64) -> usize {
+        self.online.iter().filter(|replica| replica.offset >= offset).count()
+    }
+}
+
+/// Reads `ip=10.0.0.2,port=6379,state=online,offset=14,lag=0`.
+fn listed(fields: &str) -> Option<Listed> {
+    let field = |name: &str| fields.split(',').find_map(|field| field.strip_prefix(name));
+    let number = |name| field(name).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+    let address = || NodeAddr::new(field("ip=")?, field("port=")?.parse().ok()?);
+    (field("state=")? == "online").then(|| Listed { address: address(), offset: number("offset="), silence: number("lag=") })
+}

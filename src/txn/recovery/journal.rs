@@ -1,0 +1,224 @@
+//! The transactions that this worker has committed, until no failover or restart can take a part of them.
+//!
+//! Five seconds after its commit, the primaries of a transaction are asked for their replicas and their history. Then:
+//!
+//! | what is found | the transaction |
+//! |---|---|
+//! | a primary does not answer | stays |
+//! | a shard has another history | is [checked](super::repair), and begins its five seconds again |
+//! | a replica that could be promoted lacks the commit | stays |
+//! | otherwise | is [forgotten](super::forget) |
+
+mod parts;
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt as _;
+use futures::future::join_all;
+
+use self::parts::PackedParts;
+use super::Recovery;
+use super::repair::Checked;
+use crate::topology::{Need, Server};
+use crate::txn::protocol::{Batch, Participant, TxnId, part};
+use crate::txn::step::ParticipantDriver;
+use crate::upstream::{Confirmation, Node};
+
+/// Committed transactions, the oldest first.
+#[derive(Default)]
+pub(super) struct Journal {
+    recent: VecDeque<Entry>,
+    /// Those that had to stay when they were due.
+    kept: VecDeque<Entry>,
+    /// When these are next examined.
+    kept_due: Option<Instant>,
+    /// The size of the parts in `recent`.
+    bytes: usize,
+}
+
+/// A committed transaction.
+pub(super) struct Entry {
+    pub(super) tid: TxnId,
+    begun: Instant,
+    pub(super) ended: Instant,
+    /// Each participant, and the node that has answered its commit.
+    participants: Box<[(Participant, Option<Rc<Node>>)]>,
+    /// Whether the last participant stands for all slots of a last agent.
+    pub(super) has_last_agent: bool,
+    /// How often static shards had given keys to each other.
+    pub(super) switches: u64,
+    /// A part was sent again. That request may still arrive, and only the record keeps it from being applied twice.
+    pub(super) is_repaired: bool,
+    parts: PackedParts,
+}
+
+impl Entry {
+    pub(super) fn participants(&self) -> impl Iterator<Item = &Participant> {
+        self.participants.iter().map(|(participant, _)| participant)
+    }
+
+    /// The part of each participant. It has commands only if it may be applied again.
+    pub(super) fn batches(&self) -> Vec<Batch> {
+        self.parts.unpack(self.participants())
+    }
+
+    fn size(&self) -> usize {
+        size_of::<Self>() + size_of_val(&*self.participants) + self.parts.len()
+    }
+}
+
+/// What is to become of an entry.
+enum Fate {
+    /// Its records are needed so much.
+    Needed(Need),
+    /// For each participant, whether its shard has got another history.
+    Doubtful(Vec<bool>),
+}
+
+impl Recovery {
+    /// Enters `tid`, which has `begun` then. Each of `members` has answered commit.
+    pub(in crate::txn) fn committed(&self, tid: TxnId, begun: Instant, members: &[ParticipantDriver]) {
+        let mut journal = self.journal.borrow_mut();
+        let parts = PackedParts::of(members, PARTS_BYTES_MAX.min(JOURNAL_BYTES_MAX.saturating_sub(journal.bytes)));
+        journal.bytes += parts.len();
+        journal.recent.push_back(Entry {
+            tid,
+            begun,
+            ended: Instant::now(),
+            participants: members.iter().map(|member| (member.batch.participant.clone(), member.reached())).collect(),
+            has_last_agent: members.last().is_some_and(ParticipantDriver::is_last_agent),
+            switches: self.shards.upstreams.map().moves().switches,
+            is_repaired: false,
+            parts,
+        });
+    }
+
+    /// Forgets, checks or keeps the transactions that are due. To be called a few times a second.
+    pub async fn forget_due(&self) {
+        let due = self.journal.borrow_mut().take_due(Instant::now());
+        if due.is_empty() {
+            return;
+        }
+        let answering = self.answering(&due).await;
+        let (mut safe, mut kept, mut doubtful) = (Vec::new(), Vec::new(), Vec::new());
+        for entry in due {
+            match self.fate(&entry, &answering) {
+                Fate::Needed(Need::None) => safe.push(entry),
+                Fate::Needed(need) => kept.push((need, entry)),
+                Fate::Doubtful(changed) => doubtful.push((entry, changed)),
+            }
+        }
+        let mut bytes: usize = kept.iter().map(|(_, entry)| entry.size()).sum();
+        for (need, entry) in kept {
+            let size = entry.size();
+            match (bytes > JOURNAL_BYTES_MAX, need) {
+                (false, _) => self.journal.borrow_mut().kept.push_back(entry),
+                // Its records stay at the shards, for the sweeper.
+                (true, Need::Decision) => bytes -= size,
+                (true, Need::Evidence | Need::None) => {
+                    bytes -= size;
+                    safe.push(entry);
+                }
+            }
+        }
+        self.check_all(doubtful).await;
+        self.forget(safe.iter().filter(|entry| !entry.is_repaired).flat_map(|entry| entry.participants().map(|at| (at, entry.tid)))).await;
+    }
+
+    /// The primaries of `entries` that answer now. If the configuration requires replicas or files, these have everything.
+    async fn answering(&self, entries: &[Entry]) -> Vec<Rc<Node>> {
+        let mut nodes: Vec<(Rc<Node>, &Participant)> = Vec::new();
+        for at in entries.iter().flat_map(Entry::participants) {
+            if let Some(node) = self.primary_of(at).filter(|node| !nodes.iter().any(|(known, _)| Rc::ptr_eq(known, node))) {
+                nodes.push((node, at));
+            }
+        }
+        let answers = join_all(nodes.into_iter().map(async |(node, at)| {
+            let is_confirmed = !self.shards.config.wait.is_required() || self.shards.confirm(&node, at).await == Confirmation::Enough;
+            (is_confirmed && self.shards.look_at(&node).await).then_some(node)
+        }));
+        let answers = answers.await;
+        if answers.iter().any(Option::is_none) {
+            self.shards.topology.request_refresh();
+        }
+        answers.into_iter().flatten().collect()
+    }
+
+    pub(super) fn primary_of(&self, participant: &Participant) -> Option<Rc<Node>> {
+        self.shards.upstreams.primary(part::place(&self.shards.upstreams.map(), participant)?.shard)
+    }
+
+    fn fate(&self, entry: &Entry, answering: &[Rc<Node>]) -> Fate {
+        let (mut need, mut changed) = (Need::None, Vec::new());
+        for (index, (at, reached)) in entry.participants.iter().enumerate().filter(|(_, (at, _))| !self.shards.is_removed(at)) {
+            let node = self.primary_of(at).filter(|node| answering.iter().any(|other| Rc::ptr_eq(node, other)));
+            let ask = |server: &mut Server| (server.since, server.replicas.need(entry.begun, entry.ended));
+            let Some((since, needed)) = node.and_then(|node| self.shards.topology.replication().with(node.address(), ask)) else {
+                return Fate::Needed(Need::Decision);
+            };
+            // A worker may still use a primary for a moment after the process has learnt of its successor.
+            if since > entry.begun || reached.as_ref().is_some_and(|node| node.is_closed()) {
+                changed.resize(entry.participants.len(), false);
+                changed[index] = true;
+            }
+            need = need.max(needed);
+        }
+        if changed.is_empty() { Fate::Needed(need) } else { Fate::Doubtful(changed) }
+    }
+
+    /// Looks at many transactions at once, and repairs them in the order of their commits.
+    async fn check_all(&self, doubtful: Vec<(Entry, Vec<bool>)>) {
+        let looks = futures::stream::iter(doubtful).map(async |(entry, changed)| {
+            let begun = Instant::now();
+            (begun, self.find_losses(entry.tid, &entry.participants().collect::<Vec<_>>(), &changed).await, entry)
+        });
+        let looks: Vec<_> = looks.buffered(CHECKED_AT_ONCE).collect().await;
+        for (begun, losses, mut entry) in looks {
+            let checked = match losses {
+                Some(losses) => self.repair(&mut entry, &losses).await,
+                None => Checked::Later,
+            };
+            let mut journal = self.journal.borrow_mut();
+            match checked {
+                Checked::Whole => {
+                    (entry.begun, entry.ended) = (begun, Instant::now());
+                    entry.participants.iter_mut().for_each(|(_, reached)| *reached = None);
+                    journal.bytes += entry.parts.len();
+                    journal.recent.push_back(entry);
+                }
+                Checked::Later => journal.kept.push_back(entry),
+                Checked::Torn => {}
+            }
+        }
+    }
+}
+
+impl Journal {
+    fn take_due(&mut self, now: Instant) -> Vec<Entry> {
+        let mut due = Vec::new();
+        if self.kept_due.is_none_or(|at| at <= now) {
+            self.kept_due = Some(now + KEPT_PAUSE);
+            due.extend(std::mem::take(&mut self.kept));
+        }
+        let count = self.recent.partition_point(|entry| entry.ended + FORGET_AFTER <= now);
+        self.bytes -= self.recent.range(..count).map(|entry| entry.parts.len()).sum::<usize>();
+        due.extend(self.recent.drain(..count));
+        due
+    }
+}
+
+/// Longer than an append-only file with `appendfsync everysec` is behind. No server tells what its file has without being waited for.
+pub(super) const FORGET_AFTER: Duration = Duration::from_secs(5);
+
+/// The pause between two looks at the transactions that had to stay.
+const KEPT_PAUSE: Duration = Duration::from_millis(500);
+
+/// How much a worker keeps of the recent transactions' keys and commands, and as much again of those that had to stay.
+const JOURNAL_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// The same for one transaction.
+const PARTS_BYTES_MAX: usize = 1024 * 1024;
+
+const CHECKED_AT_ONCE: usize = 64;

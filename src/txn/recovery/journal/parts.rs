@@ -1,0 +1,77 @@
+//! The keys and commands of a committed transaction, as the journal keeps them: in one allocation, which holds no client's buffer.
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+
+use crate::resp::Request;
+use crate::txn::protocol::{Batch, Command, KeyLock, Kind, LockMode, Participant};
+use crate::txn::step::ParticipantDriver;
+
+/// For each participant its keys, and its commands if they may be applied again later.
+#[derive(Default)]
+pub(super) struct PackedParts(Box<[u8]>);
+
+impl PackedParts {
+    /// The parts of `members`; none if they take more than `room` bytes.
+    pub(super) fn of(members: &[ParticipantDriver], room: usize) -> Self {
+        let rests_on_reads = members.iter().any(ParticipantDriver::rests_on_reads);
+        let mut out = Vec::with_capacity(USUAL_BYTES);
+        for member in members {
+            let may_repeat = !rests_on_reads && member.batch.only_adds();
+            let commands = if may_repeat { &member.batch.commands[..] } else { &[] };
+            let size = member.keys().map(|lock| lock.key.len()).chain(commands.iter().map(|command| command.request.bytes().len()));
+            if out.len() + size.sum::<usize>() > room {
+                return Self::default();
+            }
+            for is_exclusive in [true, false] {
+                let keys = || member.keys().filter(|lock| lock.is_exclusive() == is_exclusive);
+                put_words(&mut out, keys().count(), keys().map(|lock| &lock.key[..]));
+            }
+            out.put_u32_le(commands.len() as u32);
+            commands.iter().for_each(|command| put_words(&mut out, command.request.argc(), command.request.args_from(0)));
+        }
+        Self(out.into())
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The batch of each of `participants`, in the order of the members.
+    pub(super) fn unpack<'a>(&self, participants: impl Iterator<Item = &'a Participant>) -> Vec<Batch> {
+        let mut rest = &self.0[..];
+        let batch = |participant: &Participant| {
+            let mut keys = Vec::new();
+            for mode in [LockMode::Exclusive, LockMode::Shared] {
+                keys.extend(take_words(&mut rest).into_iter().map(|key| KeyLock { key: Bytes::copy_from_slice(key), mode }));
+            }
+            // No client reads the replies, so no command needs care for its reply.
+            let commands = (0..take_count(&mut rest)).map(|_| Command { request: Request::new(&take_words(&mut rest)), kind: Kind::Plain });
+            Batch { participant: participant.clone(), keys, commands: commands.collect() }
+        };
+        participants.map(batch).collect()
+    }
+}
+
+fn put_words<'a>(out: &mut Vec<u8>, count: usize, words: impl Iterator<Item = &'a [u8]>) {
+    out.put_u32_le(count as u32);
+    for word in words {
+        out.put_u32_le(word.len() as u32);
+        out.put_slice(word);
+    }
+}
+
+fn take_count(rest: &mut &[u8]) -> usize {
+    rest.try_get_u32_le().unwrap_or(0) as usize
+}
+
+fn take_words<'a>(rest: &mut &'a [u8]) -> Vec<&'a [u8]> {
+    let mut words = Vec::new();
+    for _ in 0..take_count(rest) {
+        let len = take_count(rest);
+        words.extend(rest.split_off(..len));
+    }
+    words
+}
+
+/// The size of a transfer.
+const USUAL_BYTES: usize = 160;

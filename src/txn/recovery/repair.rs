@@ -1,0 +1,205 @@
+//! Finds the parts of committed transactions that a shard has lost with its history. Applies them again, or notes them as torn.
+//!
+//! Others may have written the keys meanwhile. So a part is applied again only if it [adds](Batch::only_adds) to what is there, and the
+//! transaction has depended on no value that it read. Only the coordinator has the commands. The sweeper notes the losses of the others.
+
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+
+use super::Recovery;
+use super::journal::{Entry, FORGET_AFTER};
+use crate::metrics::Counter;
+use crate::resp::{Proto, Request};
+use crate::slot::Slot;
+use crate::txn::protocol::fence::Record;
+use crate::txn::protocol::{
+    Batch, KeyLock, Participant, Script, State, Step, Terms, TxnId, internal_keys, part, participants_text, prepare, reapply, tear,
+};
+use crate::txn::state::Event;
+use crate::txn::step::{ParticipantDriver, Role, foreign_terms};
+
+/// What a check has left of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Checked {
+    /// All participants have it, or none.
+    Whole,
+    /// A participant lacks its part for good.
+    Torn,
+    /// A shard or a lock was in the way.
+    Later,
+}
+
+/// A transaction that the sweeper has found committed, and of which a shard may have lost its part.
+pub(super) struct Suspect {
+    tid: TxnId,
+    participants: Vec<Participant>,
+    changed: Vec<bool>,
+}
+
+impl Recovery {
+    /// The numbers of those `participants` whose history has `changed`, and that lack a part which another one has committed. `None` if
+    /// that cannot be told yet.
+    pub(super) async fn find_losses(&self, tid: TxnId, participants: &[&Participant], changed: &[bool]) -> Option<Vec<usize>> {
+        let doubtful = participants.iter().zip(changed).enumerate().filter(|(_, (_, changed))| **changed);
+        let mut lost = Vec::new();
+        for (index, record) in join_all(doubtful.map(async |(index, (at, _))| (index, self.inspect(tid, at).await))).await {
+            match record?.state {
+                State::Committed(_) => {}
+                State::Gone | State::Aborted => lost.push(index),
+                State::Prepared => {
+                    self.resolve(tid, participants[index], Vec::new()).await;
+                    return None;
+                }
+            }
+        }
+        if !lost.is_empty() {
+            for at in participants.iter().filter(|at| !self.shards.is_removed(at)) {
+                if self.is_witness(tid, at).await? {
+                    return Some(lost);
+                }
+            }
+        }
+        Some(Vec::new())
+    }
+
+    /// Whether `at` has the effects of `tid`. A flush keeps the records that resolvers have committed, so these prove nothing.
+    async fn is_witness(&self, tid: TxnId, at: &Participant) -> Option<bool> {
+        if !matches!(self.inspect(tid, at).await?.state, State::Committed(_)) {
+            return Some(false);
+        }
+        let is_resolved = Request::new(&[&b"SISMEMBER"[..], &internal_keys::resolved(at), tid.name().as_bytes()]);
+        Some(self.shards.target(at, None)?.call(Proto::Resp2, &[is_resolved]).await.ok()?.pop()? != ":1\r\n")
+    }
+
+    /// Applies the `lost` parts of `entry` again where that is safe, and notes the others.
+    pub(super) async fn repair(&self, entry: &mut Entry, lost: &[usize]) -> Checked {
+        if lost.is_empty() {
+            return Checked::Whole;
+        }
+        let (batches, map) = (entry.batches(), self.shards.upstreams.map());
+        let terms = Terms { participants: participants_text(entry.participants()).into(), ..foreign_terms(entry.tid, 0) };
+        // A missing record proves a missing effect only if no sweeper can have deleted it, and no eviction.
+        let is_proven = entry.ended.elapsed() < self.committed_age && entry.switches == map.moves().switches;
+        let mut torn = Vec::new();
+        for (index, batch) in batches.iter().enumerate().filter(|(index, _)| lost.contains(index)) {
+            let facts = self.primary_of(&batch.participant).and_then(|node| self.shards.topology.facts().get(node.address()).cloned());
+            let is_safe = is_proven && !batch.commands.is_empty() && facts.is_none_or(|facts| !facts.may_evict_records());
+            entry.is_repaired |= is_safe;
+            let is_agent = entry.has_last_agent && index + 1 == batches.len();
+            match if is_safe { self.apply_again(&terms, batch, is_agent).await } else { Checked::Torn } {
+                Checked::Whole => {
+                    self.shards.counts.count(Counter::Reapplied);
+                    tracing::warn!(tid = %entry.tid, participant = %batch.participant, "a shard lost its part of a committed transaction; it is applied again");
+                }
+                Checked::Torn => torn.push(batch.clone()),
+                Checked::Later => return Checked::Later,
+            }
+        }
+        if torn.is_empty() {
+            return Checked::Whole;
+        }
+        self.note_torn(&terms, &torn).await;
+        Checked::Torn
+    }
+
+    async fn apply_again(&self, terms: &Terms, batch: &Batch, is_agent: bool) -> Checked {
+        let (member, step) = match is_agent {
+            true => (self.as_last_agent(batch), Step::Prepare),
+            false => (Some(ParticipantDriver::new(batch.clone(), Role::Contended, 1)), Step::Reapply),
+        };
+        let Some(member) = member else { return Checked::Torn };
+        for tries in 0..TRIES_MAX {
+            match member.send(&self.shards, terms, 0, step).await {
+                Event::Reapply(_, reapply::Answer::Found(State::Committed(_)))
+                | Event::Prepare(_, prepare::Answer::Found(State::Committed(_))) => return Checked::Whole,
+                Event::Reapply(_, reapply::Answer::TooLate) => return Checked::Torn,
+                Event::Reapply(_, reapply::Answer::Locked(locked)) if locked.lease_left_ms <= 0 => {
+                    self.resolve(locked.owner, &batch.participant, batch.keys.clone()).await;
+                }
+                Event::Lost(..) => return Checked::Later,
+                _ => self.shards.pause(tries).await,
+            }
+        }
+        // A last agent does not say what is in its way, and some things stay.
+        if is_agent && self.is_older(terms.tid, AGENT_AGE_MAX) { Checked::Torn } else { Checked::Later }
+    }
+
+    /// The last agent that has the keys and commands of `batch`.
+    fn as_last_agent(&self, batch: &Batch) -> Option<ParticipantDriver> {
+        let Participant::Slot(_, db) = batch.participant else { return None };
+        let slot = |lock: &KeyLock| Batch {
+            participant: Participant::Slot(Slot::of(&lock.key), db),
+            keys: vec![lock.clone()],
+            commands: Vec::new(),
+        };
+        let mut slots: Vec<Batch> = batch.keys.iter().map(slot).collect();
+        slots.first_mut().filter(|first| first.participant == batch.participant)?.commands.clone_from(&batch.commands);
+        ParticipantDriver::last_agent(part::place(&self.shards.upstreams.map(), &batch.participant)?.site(), slots)
+    }
+
+    /// Notes at the participants of `lost` that these parts are lost for good. Counts and logs it, unless another proxy has.
+    pub(in crate::txn) async fn note_torn(&self, terms: &Terms, lost: &[Batch]) {
+        let note = async |batch: &Batch| {
+            let target = self.shards.target(&batch.participant, None)?;
+            tear::answer(&target.eval(Proto::Resp2, Script::Tear, &tear::request(terms, batch)).await.ok()?)
+        };
+        let answers = join_all(lost.iter().map(note)).await;
+        for (batch, _) in lost.iter().zip(&answers).filter(|(_, answer)| **answer != Some(tear::Answer::Whole)) {
+            tracing::error!(tid = %terms.tid, participant = %batch.participant, "a shard lost its part of a committed transaction for good");
+        }
+        // All proxies ask in the same order, so the first part decides which of them counts.
+        let first = answers.iter().find(|answer| **answer != Some(tear::Answer::Whole));
+        self.shards.counts.add(Counter::Torn, u64::from(matches!(first, Some(None | Some(tear::Answer::Noted)))));
+    }
+
+    /// Whether a record of `tid` may be from a time of which a shard has lost writes.
+    pub(super) fn is_from_break(&self, tid: TxnId) -> bool {
+        self.moment(tid.start_ms).is_some_and(|begun| self.shards.topology.replication().may_have_lost(&(begun..=begun + FORGET_AFTER)))
+    }
+
+    /// The moment at which the clock showed `unix_ms`.
+    pub(super) fn moment(&self, unix_ms: u64) -> Option<Instant> {
+        Instant::now().checked_sub(Duration::from_millis(self.shards.unix_ms().saturating_sub(unix_ms)))
+    }
+
+    /// The transaction of the committed `record`, if one of its shards has lost it with its history.
+    ///
+    /// An older one may lack a record for another reason: its coordinator was stopped while it forgot it.
+    pub(super) async fn suspect(&self, tid: TxnId, record: &Record) -> Option<Suspect> {
+        let (begun, participants) = (self.moment(tid.start_ms)?, record.staged.as_ref()?.participants.clone());
+        let since = |at| self.shards.topology.replication().with(self.primary_of(at)?.address(), |server| server.since);
+        let changed = participants.iter().map(|at| since(at) > Some(begun)).collect();
+        let suspect = Suspect { tid, participants, changed };
+        self.losses_of(&suspect).await.is_some_and(|lost| !lost.is_empty()).then_some(suspect)
+    }
+
+    async fn losses_of(&self, suspect: &Suspect) -> Option<Vec<usize>> {
+        self.find_losses(suspect.tid, &suspect.participants.iter().collect::<Vec<_>>(), &suspect.changed).await
+    }
+
+    /// Notes the losses of `suspects` that last. A coordinator that forgets, and a flush, reach one shard after the other.
+    pub(super) async fn note_suspects(&self, suspects: Vec<Suspect>) {
+        if !suspects.is_empty() {
+            tokio::time::sleep(SECOND_LOOK).await;
+        }
+        for suspect in suspects {
+            let terms = Terms { participants: participants_text(suspect.participants.iter()).into(), ..foreign_terms(suspect.tid, 0) };
+            let mut lost = Vec::new();
+            for at in self.losses_of(&suspect).await.unwrap_or_default().into_iter().map(|index| &suspect.participants[index]) {
+                if self.inspect(suspect.tid, at).await.is_some_and(|record| !record.is_torn()) {
+                    lost.push(Batch { participant: at.clone(), keys: Vec::new(), commands: Vec::new() });
+                }
+            }
+            self.note_torn(&terms, &lost).await;
+        }
+    }
+}
+
+/// How often a part is sent before the journal goes on with the others.
+const TRIES_MAX: u32 = 6;
+
+/// A shard refuses a last agent five minutes after the start anyway.
+const AGENT_AGE_MAX: Duration = Duration::from_secs(120);
+
+const SECOND_LOOK: Duration = Duration::from_secs(2);
