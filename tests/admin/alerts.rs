@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::Administered;
-use crate::support::{Authority, Clock, Flavor, Mode, PATIENCE, Shards, Weft, eventually, in_tests, reserved_port};
+use crate::support::{Authority, Clock, Flavor, Lagging, Mode, PATIENCE, Shards, Weft, eventually, in_tests, reserved_port};
 
 /// A shipped rule, and the first scrape of the weft that it watches. That scrape is the beginning of every range.
 struct Alert {
@@ -142,4 +142,18 @@ fn a_certificate_that_ends_soon_and_a_damaged_one_are_told() {
     expires.must_fire(&admin);
     std::fs::write(&certificate, "damaged").unwrap();
     unusable.must_fire(&admin);
+}
+
+#[test]
+fn an_unprotected_shard_and_what_its_failover_tears_are_told() {
+    let mut servers = Lagging::start(Mode::Static, Flavor::Redis);
+    let admin = Administered::with(servers.setup());
+    let [unprotected, torn] = ["WeftShardUnprotected", "WeftTransactionTorn"].map(|name| Alert::quiet(name, &admin));
+    servers.lag.set(Duration::from_secs(600));
+    admin.weft.client().must_ok(&format!("MSET {} 1 {} 1", servers.shards.key_on(0, "k"), servers.shards.key_on(1, "k")));
+    unprotected.must_fire(&admin);
+    assert!(admin.answer("GET /metrics").1.contains("weft_shard_unprotected{shard=\"s1\"} 0"));
+    servers.primary().kill();
+    servers.fail_over();
+    torn.must_fire(&admin);
 }

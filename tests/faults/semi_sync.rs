@@ -1,0 +1,191 @@
+//! `wait_replicas: auto`, the default: which replicas a transaction waits for, and what it does without them.
+
+use super::durable::must_have_a_replica;
+use super::*;
+use crate::admin::Administered;
+use crate::support::{Fault, FaultProxy, Lag, Lagging, PATIENCE, Server, Way, eventually};
+
+/// The counter `name` in INFO.
+pub(super) fn counted(weft: &Weft, name: &str) -> u64 {
+    let info = weft.client().call("INFO weft").text().unwrap();
+    info.lines().find_map(|line| line.strip_prefix(&format!("{name}:"))).unwrap().parse().unwrap()
+}
+
+/// The keys of each torn transaction.
+pub(super) fn torn_keys(weft: &Weft) -> Vec<Vec<String>> {
+    let list = weft.client().call("WEFT TXN LIST TORN COUNT 10000");
+    let keys = |listed: &Reply| listed.items().unwrap()[13].items().unwrap().iter().filter_map(Reply::text).collect();
+    list.items().unwrap()[3].items().unwrap().iter().map(keys).collect()
+}
+
+const FOR_EVER: Duration = Duration::from_secs(600);
+
+fn is_unprotected(admin: &Administered) -> bool {
+    admin.metric("weft_shard_unprotected{shard=\"s0\"}") == 1.0
+}
+
+#[track_caller]
+fn transfer(client: &mut Client, keys: &[String]) {
+    send_transaction(client, increments(keys));
+    let reply = client.receive();
+    assert!(matches!(reply, Reply::Array(_)), "{reply:?}");
+}
+
+/// A transaction over `keys` is answered only when `lag` lets the replica have it.
+#[track_caller]
+fn must_wait_for(lag: &Lag, client: &mut Client, keys: &[String]) {
+    lag.set(FOR_EVER);
+    send_transaction(client, increments(keys));
+    client.must_stay_silent(Duration::from_millis(300));
+    lag.set(Duration::ZERO);
+    assert!(matches!(client.receive(), Reply::Array(_)));
+}
+
+/// A replica of the first static shard, behind a relay of its own.
+fn replica(shards: &Shards, options: &[&str]) -> (Lag, Server) {
+    let primary = &shards.servers()[0];
+    let (lag, mut direct) = (Lag::start(primary.address()), primary.client());
+    let before = direct.call("ROLE").items().unwrap()[2].items().unwrap().len();
+    let replica = Server::start(Flavor::Redis, &[&["--replicaof", "127.0.0.1", &lag.address().port().to_string()], options].concat());
+    must_have_a_replica(primary);
+    eventually(PATIENCE, "the replica gets the stream", || {
+        direct.call("INCR joined");
+        direct.call(&format!("WAIT {} 100", before + 1)) == Reply::Integer(before as i64 + 1)
+    });
+    (lag, replica)
+}
+
+fn unreplicated() -> Shards {
+    Shards::fixed_with(Flavor::Redis, 2, &["--repl-diskless-sync-delay", "0"])
+}
+
+/// No replica falls behind during a test.
+fn patient(setup: Setup) -> Setup {
+    setup.set("transactions.wait_lag_ms", 20_000).set("upstream.reply_timeout_ms", 40_000)
+}
+
+#[test]
+fn only_transactions_over_shards_wait() {
+    for (mode, flavor) in [(Mode::Static, Flavor::Redis8), (Mode::Cluster, Flavor::Valkey)] {
+        let servers = Lagging::start(mode, flavor);
+        let weft = patient(servers.setup()).start();
+        let (keys, mut client) = (keys(&servers.shards, 3, "k"), weft.client());
+        servers.lag.set(FOR_EVER);
+        client.must_int(&format!("INCR {}", keys[0]), 1);
+        transfer(&mut client, &keys[..1]);
+        transfer(&mut client, &keys[1..]);
+        assert_eq!(counted(&weft, "replica_waits"), 0);
+        must_wait_for(&servers.lag, &mut client, &keys);
+        client.must_ok(&format!("WATCH {}", keys[0]));
+        must_wait_for(&servers.lag, &mut client, &keys);
+    }
+}
+
+#[test]
+fn a_replica_that_has_just_joined_is_waited_for() {
+    let shards = unreplicated();
+    let weft = patient(Weft::setup(&shards)).start();
+    let (keys, mut client) = (keys(&shards, 2, "k"), weft.client());
+    let (first, _first) = replica(&shards, &[]);
+    must_wait_for(&first, &mut client, &keys);
+    let (second, _second) = replica(&shards, &[]);
+    [&second, &first].into_iter().for_each(|lag| must_wait_for(lag, &mut client, &keys));
+}
+
+#[test]
+fn a_replica_that_lags_or_is_away_is_left_out_until_it_has_caught_up() {
+    let shards = unreplicated();
+    let (lag, mut replica) = replica(&shards, &[]);
+    let mut admin = Administered::with(Weft::setup(&shards).set("transactions.wait_lag_ms", 1000));
+    let (keys, mut client) = (keys(&shards, 2, "k"), admin.weft.client());
+    assert!(!is_unprotected(&admin));
+    for is_killed in [false, true] {
+        if is_killed {
+            replica.process().kill()
+        } else {
+            lag.set(FOR_EVER)
+        }
+        transfer(&mut client, &keys);
+        assert!(is_unprotected(&admin));
+        let waits = counted(&admin.weft, "replica_waits");
+        (0..200).for_each(|_| transfer(&mut client, &keys));
+        assert_eq!(counted(&admin.weft, "replica_waits"), waits);
+        if is_killed {
+            replica.restart()
+        } else {
+            lag.set(Duration::ZERO)
+        }
+        eventually(PATIENCE, "the replica is in step again", || !is_unprotected(&admin));
+        must_wait_for(&lag, &mut client, &keys);
+    }
+    let log = admin.weft.process().log();
+    assert!(log.contains("the shard is unprotected") && log.contains("the shard is protected again"), "{log}");
+}
+
+#[test]
+fn a_replica_that_is_never_promoted_is_not_waited_for_and_stands_in_for_none() {
+    let shards = unreplicated();
+    let ((far, _far), (near, _near)) = (replica(&shards, &["--replica-priority", "0"]), replica(&shards, &[]));
+    let weft = patient(Weft::setup(&shards)).start();
+    let (keys, mut client) = (keys(&shards, 2, "k"), weft.client());
+    eventually(PATIENCE, "weft waits for one replica", || {
+        let mut monitor = shards.servers()[0].client();
+        monitor.must_ok("MONITOR");
+        transfer(&mut client, &keys);
+        std::iter::repeat_with(|| monitor.receive().text().unwrap())
+            .find(|line| line.contains("\"WAIT\""))
+            .unwrap()
+            .contains("\"WAIT\" \"1\"")
+    });
+    must_wait_for(&near, &mut client, &keys);
+    far.set(FOR_EVER);
+    transfer(&mut client, &keys);
+    assert_eq!(counted(&weft, "replica_wait_timeouts"), 0);
+}
+
+#[test]
+fn a_server_without_wait_is_unprotected_and_serves() {
+    let shards = unreplicated();
+    let _replica = replica(&shards, &[]);
+    shards.servers()[0].client().must_ok("ACL SETUSER default -wait");
+    let admin = Administered::with(Weft::setup(&shards));
+    (0..20).for_each(|_| transfer(&mut admin.weft.client(), &keys(&shards, 2, "k")));
+    assert!(is_unprotected(&admin));
+}
+
+#[test]
+fn records_stay_for_as_long_as_a_replica_lacks_the_commit() {
+    let mut servers = Lagging::start(Mode::Static, Flavor::Redis);
+    let weft = servers.setup().start();
+    let (keys, mut client) = (keys(&servers.shards, 3, "k"), weft.client());
+    servers.lag.set(FOR_EVER);
+    transfer(&mut client, &keys[..2]);
+    transfer(&mut client, &keys[1..]);
+    let records = |shard: usize| servers.shards.servers()[shard].client().call("KEYS __weft:t:*").items().unwrap().len();
+    eventually(PATIENCE, "the later transaction is forgotten", || records(2) == 0 && records(1) < 2);
+    assert_eq!([records(0), records(1)], [1, 1]);
+    servers.primary().kill();
+    servers.fail_over();
+    eventually(PATIENCE, "the lost part is back", || client.call(&format!("GET {}", keys[0])) == Reply::from("1"));
+    client.must_bulk(&format!("GET {}", keys[1]), "2");
+}
+
+#[test]
+fn a_part_that_rests_on_a_watch_overwrites_no_later_write() {
+    let mut shards = static_shards(2);
+    let keys = keys(&shards, 2, "k");
+    let wire = FaultProxy::start(shards.servers()[0].address());
+    let weft = Weft::setup(&shards).through(&wire, &shards.servers()[0]).start();
+    let mut client = weft.client();
+    client.must_ok(&format!("WATCH {} {}", keys[0], keys[1]));
+    wire.set(Way::Requests, format!("{}\r\n$1\r\n4", weft::txn::Script::Commit.sha1()), Fault::Hold);
+    send_transaction(&mut client, keys.iter().map(|key| format!("SET {key} computed EX 100")));
+    wire.must_spring();
+    let mut direct = shards.server(0).client();
+    direct.must_ok("FLUSHALL");
+    direct.must_ok(&format!("SET {} later", keys[0]));
+    wire.release();
+    assert!(matches!(client.receive(), Reply::Error(text) if text.starts_with("TXNTORN ")));
+    client.must_bulk(&format!("GET {}", keys[0]), "later");
+    assert_eq!((torn_keys(&weft), counted(&weft, "txn_torn")), (vec![keys], 1));
+}
