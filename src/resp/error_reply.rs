@@ -263,6 +263,9 @@ pub const CLOCK_APART: &str = "TXNREFUSED the clocks of weft and of a shard are 
 /// A shard has lost its part of a committed transaction, and weft cannot apply it again.
 pub const TXNTORN: &str =
     "TXNTORN a shard has lost its part of the transaction, and the other parts are applied; WEFT TXN LIST has its keys";
+/// A shard has lost the record of a part that it may have applied.
+pub const TXN_MAYBE_TORN: &str =
+    "TXNUNKNOWN a shard may have lost its part of the transaction, and the other parts are applied; WEFT TXN LIST has its keys";
 /// Every shard lost a decided transaction before any of them applied it.
 pub const TXN_LOST: &str = "TXNLOST all shards lost the transaction before it was applied; nothing was applied";
 /// The shard could not be reached, and nothing was sent to it. Safe to retry.

@@ -158,7 +158,7 @@ fn result_of(parts: &Parts, agent: Option<Site>, outcome: Outcome, confirmed: bo
         Outcome::Committed(replies) => replies_of(parts, agent, replies),
         Outcome::Pending | Outcome::Decided => Err(ExecError::TxnPending),
         Outcome::Unknown => Err(ExecError::TxnUnknown),
-        Outcome::Torn => Err(ExecError::TxnTorn),
+        Outcome::Torn { is_certain } => Err(ExecError::TxnTorn { is_certain }),
         Outcome::Aborted(Reason::Refused(refusal)) if refusal.kind != Refused::Moving => {
             Err(ExecError::Refused([b"-", &refusal.text[..], b"\r\n"].concat().into()))
         }
@@ -227,7 +227,7 @@ fn counter(outcome: &Outcome) -> Counter {
     match outcome {
         Outcome::Committed(_) | Outcome::Decided => Counter::TwoPhaseCommitted,
         Outcome::Pending => Counter::TwoPhasePending,
-        Outcome::Unknown | Outcome::Torn => Counter::TwoPhaseUnknown,
+        Outcome::Unknown | Outcome::Torn { .. } => Counter::TwoPhaseUnknown,
         Outcome::Aborted(Reason::Locked(_)) => Counter::TwoPhaseLocked,
         Outcome::Aborted(Reason::WatchBroken) => Counter::TwoPhaseWatch,
         Outcome::Aborted(Reason::Resolved) => Counter::TwoPhaseFenced,
@@ -337,8 +337,8 @@ impl Driver {
                 Action::Tell(outcome) => {
                     let confirmed = !self.members.iter().any(ParticipantDriver::is_unconfirmed);
                     // A success would tell the client that its watched keys were unchanged.
-                    let is_known =
-                        matches!(outcome, Outcome::Aborted(_) | Outcome::Torn) || !self.members.iter().any(|member| member.unwatched.get());
+                    let is_known = matches!(outcome, Outcome::Aborted(_) | Outcome::Torn { .. })
+                        || !self.members.iter().any(|member| member.unwatched.get());
                     let outcome = if is_known { outcome } else { Outcome::Unknown };
                     // The client may have gone.
                     let _ = tell.take().map(|tell| tell.send((outcome, confirmed)));

@@ -344,7 +344,7 @@ impl Hold {
         match executed {
             // The records own the locks now, or have released them.
             Ok(Some(Executed::Replies(_)))
-            | Err(ExecError::TxnUnknown | ExecError::TxnTorn | ExecError::TxnPending | ExecError::Unconfirmed) => {
+            | Err(ExecError::TxnUnknown | ExecError::TxnTorn { .. } | ExecError::TxnPending | ExecError::Unconfirmed) => {
                 self.batches = Rc::new([]);
             }
             // A participant that did not prepare keeps its locks until they are released.

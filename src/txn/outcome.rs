@@ -28,7 +28,10 @@ pub enum ExecError {
     TxnUnknown,
     /// A shard has lost its part of a transaction for good. The other parts are applied.
     #[error("transaction torn")]
-    TxnTorn,
+    TxnTorn {
+        /// False if a commit there went unanswered, so that the shard may have lost only the record.
+        is_certain: bool,
+    },
     /// A transaction is decided and will be applied everywhere, but its replies are not available.
     #[error("transaction committed, replies unavailable")]
     TxnPending,

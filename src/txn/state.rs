@@ -108,7 +108,10 @@ pub enum Outcome {
     /// Decided, but some participant has not answered yet: `TXNPENDING`.
     Pending,
     /// Applied at some participants, while another has lost its part for good: `TXNTORN`.
-    Torn,
+    Torn {
+        /// False if a commit there went unanswered.
+        is_certain: bool,
+    },
     /// Not known: `TXNUNKNOWN`.
     Unknown,
 }

@@ -106,7 +106,7 @@ fn a_part_that_may_be_there_is_not_applied_again_when_its_record_is_lost_otherwi
     let names = shard.call("KEYS __weft:t:*").items().unwrap()[0].text().unwrap();
     shard.must_int(&["DEL", &names], 1);
     proxies[1].release();
-    assert!(matches!(client.receive(), Reply::Error(text) if text.starts_with("TXNUNKNOWN")));
+    assert!(matches!(client.receive(), Reply::Error(text) if text.starts_with("TXNUNKNOWN a shard may have lost its part")));
     client.must_bulk(&format!("GET {}", keys[0]), "1");
     let counters = client.call("INFO weft").text().unwrap();
     assert!(counters.contains("txn_reapplied:0\r\n") && counters.contains("txn_torn:1\r\n"), "{counters}");

@@ -386,7 +386,7 @@ impl World {
                         Outcome::Decided => Told::Decided,
                         Outcome::Committed(_) => Told::Committed,
                         Outcome::Aborted(_) => Told::Aborted,
-                        Outcome::Pending | Outcome::Torn | Outcome::Unknown => Told::Unknown,
+                        Outcome::Pending | Outcome::Torn { .. } | Outcome::Unknown => Told::Unknown,
                     };
                 }
                 Action::Torn(_) => self.torn = true,

@@ -102,6 +102,10 @@ impl Recovery {
             return;
         }
         let answering = self.answering(&due).await;
+        if answering.iter().any(|(_, is_confirmed)| !is_confirmed) {
+            // Each wait in vain delays those of clients.
+            self.journal.borrow_mut().kept_due = Some(Instant::now() + FORGET_AFTER);
+        }
         let (mut safe, mut kept, mut doubtful) = (Vec::new(), Vec::new(), Vec::new());
         for entry in due {
             match self.fate(&entry, &answering) {
@@ -127,17 +131,25 @@ impl Recovery {
         self.forget(safe.iter().filter(|entry| !entry.is_repaired).flat_map(|entry| entry.participants().map(|at| (at, entry.tid)))).await;
     }
 
-    /// The primaries of `entries` that answer now. If the configuration requires replicas or files, these have everything.
-    async fn answering(&self, entries: &[Entry]) -> Vec<Rc<Node>> {
-        let mut nodes: Vec<(Rc<Node>, &Participant)> = Vec::new();
-        for at in entries.iter().flat_map(Entry::participants) {
-            if let Some(node) = self.primary_of(at).filter(|node| !nodes.iter().any(|(known, _)| Rc::ptr_eq(known, node))) {
-                nodes.push((node, at));
+    /// The primaries of `entries` that answer now, each with whether the replicas and files that the configuration requires have everything.
+    async fn answering(&self, entries: &[Entry]) -> Vec<(Rc<Node>, bool)> {
+        let mut nodes: Vec<(Rc<Node>, Option<&Participant>)> = Vec::new();
+        for (at, reached) in entries.iter().flat_map(|entry| &entry.participants) {
+            let Some(node) = self.primary_of(at) else { continue };
+            // A wait delays those of clients, and a successor has to be checked first anyway.
+            let waited = reached.as_ref().is_none_or(|reached| !self.is_succeeded(reached)).then_some(at);
+            match nodes.iter_mut().find(|(known, _)| Rc::ptr_eq(known, &node)) {
+                Some((_, known)) => *known = known.or(waited),
+                None => nodes.push((node, waited)),
             }
         }
-        let answers = join_all(nodes.into_iter().map(async |(node, at)| {
-            let is_confirmed = !self.shards.config.wait.is_required() || self.shards.confirm(&node, at).await == Confirmation::Enough;
-            (is_confirmed && self.shards.look_at(&node).await).then_some(node)
+        let answers = join_all(nodes.into_iter().map(async |(node, waited)| {
+            let is_confirmed = match waited {
+                _ if !self.shards.config.wait.is_required() => true,
+                Some(at) => self.shards.confirm(&node, at).await == Confirmation::Enough,
+                None => false,
+            };
+            self.shards.look_at(&node).await.then_some((node, is_confirmed))
         }));
         let answers = answers.await;
         if answers.iter().any(Option::is_none) {
@@ -146,20 +158,26 @@ impl Recovery {
         answers.into_iter().flatten().collect()
     }
 
+    /// Whether `node` is no shard's primary any more.
+    fn is_succeeded(&self, node: &Node) -> bool {
+        node.is_closed() || self.shards.topology.replication().with(node.address(), |_| ()).is_none()
+    }
+
     pub(super) fn primary_of(&self, participant: &Participant) -> Option<Rc<Node>> {
         self.shards.upstreams.primary(part::place(&self.shards.upstreams.map(), participant)?.shard)
     }
 
-    fn fate(&self, entry: &Entry, answering: &[Rc<Node>]) -> Fate {
+    fn fate(&self, entry: &Entry, answering: &[(Rc<Node>, bool)]) -> Fate {
         let (mut need, mut changed) = (Need::None, Vec::new());
         for (index, (at, reached)) in entry.participants.iter().enumerate().filter(|(_, (at, _))| !self.shards.is_removed(at)) {
-            let node = self.primary_of(at).filter(|node| answering.iter().any(|other| Rc::ptr_eq(node, other)));
-            let ask = |server: &mut Server| (server.since, server.replicas.need(entry.begun, entry.ended));
-            let Some((since, needed)) = node.and_then(|node| self.shards.topology.replication().with(node.address(), ask)) else {
-                return Fate::Needed(Need::Decision);
-            };
+            let known = self.primary_of(at).and_then(|node| {
+                let (_, is_confirmed) = answering.iter().find(|(other, _)| Rc::ptr_eq(&node, other))?;
+                let needed = |server: &Server| if *is_confirmed { server.replicas.need(entry.begun, entry.ended) } else { Need::Decision };
+                self.shards.topology.replication().with(node.address(), |server| (server.since, needed(server)))
+            });
+            let Some((since, needed)) = known else { return Fate::Needed(Need::Decision) };
             // A worker may still use a primary for a moment after the process has learnt of its successor.
-            if since > entry.begun || reached.as_ref().is_some_and(|node| node.is_closed()) {
+            if since > entry.begun || reached.as_ref().is_some_and(|node| self.is_succeeded(node)) {
                 changed.resize(entry.participants.len(), false);
                 changed[index] = true;
             }

@@ -339,12 +339,13 @@ impl Coordinator {
     /// Ends the attempt: every participant has committed, or has lost its part for good.
     fn finish(&mut self, actions: &mut Actions) {
         let torn = self.any(|stand| *stand == Stand::Torn);
+        let is_certain = self.members.iter().any(|member| member.stand == Stand::Torn && !member.unanswered);
         let replies = self.members.iter_mut().map(|member| match &mut member.stand {
             Stand::Committed(replies) => replies.take(),
             _ => None,
         });
         let outcome = Outcome::Committed(replies.collect());
-        self.tell(if torn { Outcome::Torn } else { outcome }, actions);
+        self.tell(if torn { Outcome::Torn { is_certain } } else { outcome }, actions);
         if !torn && !self.repaired {
             actions.push(Action::Forget);
         }
