@@ -163,7 +163,7 @@ fn what_a_participant_lost_of_a_committed_transaction_is_applied_again_and_never
     let again = Event::Reapply(1, reapply::Answer::Found(State::Committed(None)));
     assert_eq!(parallel(lost.clone().into_iter().chain([again])), [Action::Tell(Outcome::Committed(replies)), Action::Done]);
     let late = lost.into_iter().chain([Event::Reapply(1, reapply::Answer::TooLate)]);
-    assert_eq!(parallel(late), [Action::Torn(1), Action::Tell(Outcome::Unknown), Action::Done]);
+    assert_eq!(parallel(late), [Action::Torn(1), Action::Tell(Outcome::Torn { is_certain: true }), Action::Done]);
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn nothing_is_applied_again_after_an_unanswered_commit_unless_a_failover_was_see
     let unanswered = [yes(0), yes(1), committed(0, "+A\r\n"), Event::Lost(1, Step::Commit)];
     let gone = Event::Commit(1, State::Gone);
     let events = unanswered.clone().into_iter().chain([gone.clone()]);
-    assert_eq!(parallel(events), [Action::Torn(1), Action::Tell(Outcome::Unknown), Action::Done]);
+    assert_eq!(parallel(events), [Action::Torn(1), Action::Tell(Outcome::Torn { is_certain: false }), Action::Done]);
     let events = unanswered.into_iter().chain([Event::FailedOver(1), gone]);
     assert_eq!(parallel(events), [Action::Repair(1), Action::Send(1, Step::Reapply)]);
 }

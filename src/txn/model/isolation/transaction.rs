@@ -171,7 +171,7 @@ impl World {
             }
             Outcome::Decided => self.complete(entry(transaction), BTreeMap::new()),
             Outcome::Aborted(_) => self.history.void(transaction),
-            Outcome::Pending | Outcome::Unknown => panic!("nothing was in doubt"),
+            Outcome::Pending | Outcome::Torn { .. } | Outcome::Unknown => panic!("nothing was in doubt"),
         }
         self.clients[client].unwatch();
         self.next(scenario, client);
