@@ -63,7 +63,8 @@ impl Server {
     /// The time in which it has taken writes that a successor may lack, if it ends `now`.
     fn doubtful(&self, now: Instant) -> Option<RangeInclusive<Instant>> {
         let heard = self.heard?;
-        Some(self.replicas.have_until().map_or(heard, |until| until.min(heard))..=now)
+        let unknown = heard.checked_sub(UNKNOWN_LAG).unwrap_or(heard);
+        Some(self.replicas.have_until().map(|until| until.unwrap_or(unknown)).fold(heard, Instant::min)..=now)
     }
 }
 
@@ -127,6 +128,14 @@ impl Replication {
         self.lock().breaks.iter().any(|doubtful| doubtful.start() <= during.end() && during.start() <= doubtful.end())
     }
 
+    /// The same for the server that has had its history `since` then.
+    pub fn may_lack(&self, since: Instant, during: &RangeInclusive<Instant>) -> bool {
+        let known = self.lock();
+        let end = known.breaks.iter().map(RangeInclusive::end).filter(|end| **end <= since).max();
+        let mut own = known.breaks.iter().filter(|doubtful| Some(doubtful.end()) == end);
+        *during.start() < since && own.any(|doubtful| doubtful.start() <= during.end())
+    }
+
     /// Returns when a shard has got another history since the last call. Only one task may call it.
     pub async fn broken(&self) {
         self.broke.notified().await;
@@ -156,3 +165,6 @@ impl Replication {
 
 /// The sweeper examines a break within one round. So many do not happen in that time.
 const BREAKS_MAX: usize = 256;
+
+/// How far a replica counts as behind that has never been seen to catch up: as long as sweepers keep records by default.
+const UNKNOWN_LAG: Duration = Duration::from_secs(3600);

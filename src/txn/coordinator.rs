@@ -222,6 +222,13 @@ fn attempt(
     told
 }
 
+/// The replies in `outcome`, if all are integers.
+fn integers_of(outcome: &Outcome) -> Option<SmallVec<[i64; 8]>> {
+    let Outcome::Committed(replies) = outcome else { return None };
+    let integer = |reply: &Bytes| std::str::from_utf8(reply.strip_prefix(b":")?).ok()?.trim_end().parse().ok();
+    replies.iter().flatten().flatten().map(integer).collect()
+}
+
 /// The counter for an attempt's outcome.
 fn counter(outcome: &Outcome) -> Counter {
     match outcome {
@@ -328,13 +335,14 @@ impl Driver {
 
     /// Carries out the state machine's `actions`, or adds them to `queue`; false when the attempt is over.
     fn act(&self, actions: Actions, tell: &mut Option<oneshot::Sender<ClientOutcome>>, queue: &mut VecDeque<PendingStep>) -> bool {
-        let (waits, terms) = (&self.waits, &self.terms);
+        let (waits, terms, mut integers) = (&self.waits, &self.terms, SmallVec::new());
         for action in actions {
             match action {
                 Action::Send(at, step) => queue.push_back(PendingStep::Send(at, step, None)),
                 Action::Resend(at, step, refused) => queue.push_back(PendingStep::Send(at, step, Some(refused))),
                 Action::Wait(at, locked) => queue.push_back(PendingStep::Wait(at, locked)),
                 Action::Tell(outcome) => {
+                    integers = integers_of(&outcome).unwrap_or_default();
                     let confirmed = !self.members.iter().any(ParticipantDriver::is_unconfirmed);
                     // A success would tell the client that its watched keys were unchanged.
                     let is_known = matches!(outcome, Outcome::Aborted(_) | Outcome::Torn { .. })
@@ -348,7 +356,7 @@ impl Driver {
                     tracing::error!(tid = %terms.tid, participant = %self.members[at].batch.participant, "a shard lost its part of a committed transaction; applying it again")
                 }
                 Action::Torn(at) => self.torn.borrow_mut().push(at),
-                Action::Forget => waits.recovery.committed(terms.tid, self.begun, &self.members),
+                Action::Forget => waits.recovery.committed(terms.tid, self.begun, &self.members, &integers),
                 Action::Done => return false,
             }
         }

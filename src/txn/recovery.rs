@@ -20,6 +20,7 @@ mod repair;
 mod resolve;
 mod scan;
 mod sweeper;
+mod tally;
 
 use std::cell::RefCell;
 use std::collections::HashSet;

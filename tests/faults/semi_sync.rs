@@ -160,14 +160,14 @@ fn records_stay_for_as_long_as_a_replica_lacks_the_commit() {
     let (keys, mut client) = (keys(&servers.shards, 3, "k"), weft.client());
     servers.lag.set(FOR_EVER);
     transfer(&mut client, &keys[..2]);
-    transfer(&mut client, &keys[1..]);
+    transfer(&mut client, &[1, 2].map(|shard| servers.shards.key_on(shard, "later")));
     let records = |shard: usize| servers.shards.servers()[shard].client().call("KEYS __weft:t:*").items().unwrap().len();
     eventually(PATIENCE, "the later transaction is forgotten", || records(2) == 0 && records(1) < 2);
     assert_eq!([records(0), records(1)], [1, 1]);
     servers.primary().kill();
     servers.fail_over();
     eventually(PATIENCE, "the lost part is back", || client.call(&format!("GET {}", keys[0])) == Reply::from("1"));
-    client.must_bulk(&format!("GET {}", keys[1]), "2");
+    client.must_bulk(&format!("GET {}", keys[1]), "1");
 }
 
 #[test]
@@ -188,4 +188,52 @@ fn a_part_that_rests_on_a_watch_overwrites_no_later_write() {
     assert!(matches!(client.receive(), Reply::Error(text) if text.starts_with("TXNTORN ")));
     client.must_bulk(&format!("GET {}", keys[0]), "later");
     assert_eq!((torn_keys(&weft), counted(&weft, "txn_torn")), (vec![keys], 1));
+}
+
+/// A weft that does not wait, after `commands` have committed while the first shard's replica got nothing.
+fn unreplicated_commit(servers: &Lagging, commands: [String; 2]) -> Weft {
+    let weft = servers.setup().set("transactions.wait_replicas", 0).start();
+    servers.lag.set(FOR_EVER);
+    let mut client = weft.client();
+    send_transaction(&mut client, commands);
+    assert!(matches!(client.receive(), Reply::Array(_)));
+    weft
+}
+
+#[test]
+fn a_lost_increment_is_not_applied_to_a_key_that_was_reset_since() {
+    let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
+    let keys = keys(&servers.shards, 2, "k");
+    let weft = unreplicated_commit(&servers, [0, 1].map(|at| format!("INCRBY {} 5", keys[at])));
+    let mut client = weft.client();
+    client.must_ok(&format!("MSET {} 0 {} 0", keys[0], keys[1]));
+    servers.primary().kill();
+    servers.fail_over();
+    eventually(PATIENCE, "both are listed", || torn_keys(&weft).len() == 2);
+    client.must_reply(&format!("MGET {} {}", keys[0], keys[1]), Reply::Array(vec![Reply::Nil, "0".into()]));
+}
+
+#[test]
+fn a_lost_part_that_only_read_is_no_loss() {
+    let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
+    let keys = keys(&servers.shards, 2, "k");
+    let weft = unreplicated_commit(&servers, [format!("GET {}", keys[0]), format!("INCR {}", keys[1])]);
+    servers.primary().kill();
+    servers.fail_over();
+    eventually(PATIENCE, "it is checked", || counted(&weft, "txn_reapplied") + counted(&weft, "txn_torn") > 0);
+    assert_eq!(counted(&weft, "txn_torn"), 0);
+}
+
+#[test]
+fn a_flush_is_answered_when_the_replicas_have_it() {
+    let servers = Lagging::start(Mode::Static, Flavor::Redis);
+    let weft = patient(servers.setup()).start();
+    let mut client = weft.client();
+    transfer(&mut client, &keys(&servers.shards, 2, "k"));
+    servers.lag.set(FOR_EVER);
+    client.send("FLUSHALL");
+    client.must_stay_silent(Duration::from_millis(300));
+    servers.lag.set(Duration::ZERO);
+    assert_eq!(client.receive(), Reply::ok());
+    servers.replica.client().must_reply("KEYS k*", Reply::Array(Vec::new()));
 }

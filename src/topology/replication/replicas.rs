@@ -145,9 +145,9 @@ impl Replicas {
         lacking.map(need).max().unwrap_or(Need::None)
     }
 
-    /// The last moment of which all connected replicas are known to have everything.
-    pub(super) fn have_until(&self) -> Option<Instant> {
-        self.all.iter().filter(|replica| replica.standing != Standing::Away).filter_map(|replica| replica.has_until).min()
+    /// For each connected replica, the last moment of which it is known to have everything.
+    pub(super) fn have_until(&self) -> impl Iterator<Item = Option<Instant>> {
+        self.all.iter().filter(|replica| replica.standing != Standing::Away && replica.offset > 0).map(|replica| replica.has_until)
     }
 
     /// The primary has another history, in which the known offsets mean nothing.

@@ -32,7 +32,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
 
 use super::Keyspace;
@@ -42,6 +42,7 @@ use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Script, internal_keys};
 use crate::txn::shards::ground::{Ground, Standing};
+use crate::upstream::Confirmation;
 
 impl Keyspace {
     /// Carries out `request`, a FLUSHDB of database `db`, or a FLUSHALL if `db` is `None`. Returns the reply of each shard.
@@ -96,7 +97,7 @@ impl Keyspace {
             let replies = join_all(grounds.iter().map(|ground| self.flush_ground(ground, tid, request, patience))).await;
             let replies: Vec<Bytes> = replies.into_iter().collect::<Result<_, _>>()?;
             if replies.iter().all(|reply| reply != NOT_CLOSED) {
-                return Ok(replies);
+                return try_join_all(grounds.iter().map(|ground| self.confirm(ground))).await.map(|_| replies);
             }
             if !begun && replies.iter().any(|reply| reply != NOT_CLOSED) {
                 // Some shards have flushed and others have not: allow more time to finish.
@@ -117,6 +118,15 @@ impl Keyspace {
                 reply if reply == ":0\r\n" => self.shards.pause(1).await,
                 reply => return Ok(reply),
             }
+        }
+    }
+
+    /// Waits for the replicas of a shard that has flushed. A failover would otherwise bring back its part of every transaction.
+    async fn confirm(&self, ground: &Ground) -> Result<(), ExecError> {
+        let Some(target) = self.shards.target(ground.first(), None) else { return Ok(()) };
+        match self.shards.confirm(target.node(), ground.first()).await {
+            Confirmation::Enough | Confirmation::TooFew => Ok(()),
+            Confirmation::Lost => Err(ExecError::Unreachable),
         }
     }
 

@@ -273,10 +273,9 @@ impl Batch {
         self.commands.iter().all(|command| command.kind == Kind::Set)
     }
 
-    /// Whether each command only adds to a counter or a list. Applied late, such a command undoes no write that came in between.
+    /// Whether each command only adds to a counter or a list. Such a command replaces no value, and its reply tells the value before it.
     pub(in crate::txn) fn only_adds(&self) -> bool {
-        const NAMES: [&str; 11] =
-            ["INCR", "DECR", "INCRBY", "DECRBY", "INCRBYFLOAT", "HINCRBY", "HINCRBYFLOAT", "ZINCRBY", "LPUSH", "RPUSH", "PFADD"];
+        const NAMES: [&str; 7] = ["INCR", "DECR", "INCRBY", "DECRBY", "HINCRBY", "LPUSH", "RPUSH"];
         self.commands.iter().all(|command| NAMES.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(command.request.arg(0))))
     }
 

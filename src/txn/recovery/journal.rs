@@ -59,8 +59,8 @@ impl Entry {
         self.participants.iter().map(|(participant, _)| participant)
     }
 
-    /// The part of each participant. It has commands only if it may be applied again.
-    pub(super) fn batches(&self) -> Vec<Batch> {
+    /// The part of each participant, with its replies. It has commands only if it may be applied again.
+    pub(super) fn batches(&self) -> Vec<(Batch, Vec<i64>)> {
         self.parts.unpack(self.participants())
     }
 
@@ -78,10 +78,10 @@ enum Fate {
 }
 
 impl Recovery {
-    /// Enters `tid`, which has `begun` then. Each of `members` has answered commit.
-    pub(in crate::txn) fn committed(&self, tid: TxnId, begun: Instant, members: &[ParticipantDriver]) {
+    /// Enters `tid`, which has `begun` then. Each of `members` has answered commit, with these `replies` if all are integers.
+    pub(in crate::txn) fn committed(&self, tid: TxnId, begun: Instant, members: &[ParticipantDriver], replies: &[i64]) {
         let mut journal = self.journal.borrow_mut();
-        let parts = PackedParts::of(members, PARTS_BYTES_MAX.min(JOURNAL_BYTES_MAX.saturating_sub(journal.bytes)));
+        let parts = PackedParts::of(members, replies, PARTS_BYTES_MAX.min(JOURNAL_BYTES_MAX.saturating_sub(journal.bytes)));
         journal.bytes += parts.len();
         journal.recent.push_back(Entry {
             tid,

@@ -1,14 +1,14 @@
 //! Finds the parts of committed transactions that a shard has lost with its history. Applies them again, or notes them as torn.
 //!
-//! Others may have written the keys meanwhile. So a part is applied again only if it [adds](Batch::only_adds) to what is there, and the
-//! transaction has depended on no value that it read. Only the coordinator has the commands. The sweeper notes the losses of the others.
+//! Others may have written the keys meanwhile. So a part is applied again only if its [tallies](super::tally) are still as the transaction
+//! found them, and those of the other parts as it left them. Only the coordinator knows them. The sweeper notes the losses of the others.
 
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use super::Recovery;
 use super::journal::{Entry, FORGET_AFTER};
+use super::{Recovery, tally};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request};
 use crate::slot::Slot;
@@ -81,10 +81,13 @@ impl Recovery {
         let terms = Terms { participants: participants_text(entry.participants()).into(), ..foreign_terms(entry.tid, 0) };
         // A missing record proves a missing effect only if no sweeper can have deleted it, and no eviction.
         let is_proven = entry.ended.elapsed() < self.committed_age && entry.switches == map.moves().switches;
+        let Some(is_untouched) = self.is_untouched(&batches, lost).await else { return Checked::Later };
         let mut torn = Vec::new();
-        for (index, batch) in batches.iter().enumerate().filter(|(index, _)| lost.contains(index)) {
+        for (index, (batch, _)) in batches.iter().enumerate().filter(|(index, _)| lost.contains(index)) {
             let facts = self.primary_of(&batch.participant).and_then(|node| self.shards.topology.facts().get(node.address()).cloned());
-            let is_safe = is_proven && !batch.commands.is_empty() && facts.is_none_or(|facts| !facts.may_evict_records());
+            let is_safe = is_proven && is_untouched && facts.is_none_or(|facts| !facts.may_evict_records());
+            // A part that wrote nothing only gets its record back, so that no sweeper takes it for lost.
+            let is_safe = is_safe || !batch.keys.is_empty() && !batch.keys.iter().any(KeyLock::is_exclusive);
             entry.is_repaired |= is_safe;
             let is_agent = entry.has_last_agent && index + 1 == batches.len();
             match if is_safe { self.apply_again(&terms, batch, is_agent).await } else { Checked::Torn } {
@@ -101,6 +104,20 @@ impl Recovery {
         }
         self.note_torn(&terms, &torn).await;
         Checked::Torn
+    }
+
+    /// Whether the `lost` ones of `parts` have the values from before the transaction, and the others those from after it.
+    async fn is_untouched(&self, parts: &[(Batch, Vec<i64>)], lost: &[usize]) -> Option<bool> {
+        for (index, (batch, replies)) in parts.iter().enumerate() {
+            let Some(tallies) = tally::of(&batch.commands, replies).filter(|tallies| !tallies.is_empty()) else { return Some(false) };
+            let reads: Vec<Request> = tallies.iter().map(|tally| tally.read.clone()).collect();
+            let values = self.shards.target(&batch.participant, None)?.call(Proto::Resp2, &reads).await.ok()?;
+            let expected = tallies.iter().map(|tally| Some(if lost.contains(&index) { tally.before } else { tally.after }));
+            if !values.iter().map(tally::value).eq(expected) {
+                return Some(false);
+            }
+        }
+        Some(true)
     }
 
     async fn apply_again(&self, terms: &Terms, batch: &Batch, is_agent: bool) -> Checked {
@@ -169,7 +186,9 @@ impl Recovery {
     pub(super) async fn suspect(&self, tid: TxnId, record: &Record) -> Option<Suspect> {
         let (begun, participants) = (self.moment(tid.start_ms)?, record.staged.as_ref()?.participants.clone());
         let since = |at| self.shards.topology.replication().with(self.primary_of(at)?.address(), |server| server.since);
-        let changed = participants.iter().map(|at| since(at) > Some(begun)).collect();
+        let during = begun..=begun + FORGET_AFTER;
+        let may_lack = |since: Instant| self.shards.topology.replication().may_lack(since, &during);
+        let changed = participants.iter().map(|at| since(at).is_some_and(may_lack)).collect();
         let suspect = Suspect { tid, participants, changed };
         self.losses_of(&suspect).await.is_some_and(|lost| !lost.is_empty()).then_some(suspect)
     }

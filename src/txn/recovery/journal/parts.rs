@@ -6,17 +6,17 @@ use crate::resp::Request;
 use crate::txn::protocol::{Batch, Command, KeyLock, Kind, LockMode, Participant};
 use crate::txn::step::ParticipantDriver;
 
-/// For each participant its keys, and its commands if they may be applied again later.
+/// For each participant its keys. If all commands only add, also these with their replies.
 #[derive(Default)]
 pub(super) struct PackedParts(Box<[u8]>);
 
 impl PackedParts {
-    /// The parts of `members`; none if they take more than `room` bytes.
-    pub(super) fn of(members: &[ParticipantDriver], room: usize) -> Self {
-        let rests_on_reads = members.iter().any(ParticipantDriver::rests_on_reads);
+    /// The parts of `members`, which have answered `replies`; none if they take more than `room` bytes.
+    pub(super) fn of(members: &[ParticipantDriver], replies: &[i64], room: usize) -> Self {
+        let may_repeat = !replies.is_empty() && members.iter().all(|member| !member.rests_on_reads() && member.batch.only_adds());
+        let mut replies = replies.iter();
         let mut out = Vec::with_capacity(USUAL_BYTES);
         for member in members {
-            let may_repeat = !rests_on_reads && member.batch.only_adds();
             let commands = if may_repeat { &member.batch.commands[..] } else { &[] };
             let size = member.keys().map(|lock| lock.key.len()).chain(commands.iter().map(|command| command.request.bytes().len()));
             if out.len() + size.sum::<usize>() > room {
@@ -27,7 +27,11 @@ impl PackedParts {
                 put_words(&mut out, keys().count(), keys().map(|lock| &lock.key[..]));
             }
             out.put_u32_le(commands.len() as u32);
-            commands.iter().for_each(|command| put_words(&mut out, command.request.argc(), command.request.args_from(0)));
+            for Command { request, .. } in commands {
+                let Some(reply) = replies.next() else { return Self::default() };
+                put_words(&mut out, request.argc(), request.args_from(0));
+                out.put_i64_le(*reply);
+            }
         }
         Self(out.into())
     }
@@ -36,17 +40,21 @@ impl PackedParts {
         self.0.len()
     }
 
-    /// The batch of each of `participants`, in the order of the members.
-    pub(super) fn unpack<'a>(&self, participants: impl Iterator<Item = &'a Participant>) -> Vec<Batch> {
+    /// The batch of each of `participants` with its replies, in the order of the members.
+    pub(super) fn unpack<'a>(&self, participants: impl Iterator<Item = &'a Participant>) -> Vec<(Batch, Vec<i64>)> {
         let mut rest = &self.0[..];
         let batch = |participant: &Participant| {
             let mut keys = Vec::new();
             for mode in [LockMode::Exclusive, LockMode::Shared] {
                 keys.extend(take_words(&mut rest).into_iter().map(|key| KeyLock { key: Bytes::copy_from_slice(key), mode }));
             }
-            // No client reads the replies, so no command needs care for its reply.
-            let commands = (0..take_count(&mut rest)).map(|_| Command { request: Request::new(&take_words(&mut rest)), kind: Kind::Plain });
-            Batch { participant: participant.clone(), keys, commands: commands.collect() }
+            let (mut commands, mut replies) = (Vec::new(), Vec::new());
+            for _ in 0..take_count(&mut rest) {
+                // No client reads the replies again, so no command needs care for its reply.
+                commands.push(Command { request: Request::new(&take_words(&mut rest)), kind: Kind::Plain });
+                replies.extend(rest.try_get_i64_le());
+            }
+            (Batch { participant: participant.clone(), keys, commands }, replies)
         };
         participants.map(batch).collect()
     }
