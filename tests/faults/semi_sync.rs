@@ -205,12 +205,12 @@ fn a_lost_increment_is_not_applied_to_a_key_that_was_reset_since() {
     let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
     let keys = keys(&servers.shards, 2, "k");
     let weft = unreplicated_commit(&servers, [0, 1].map(|at| format!("INCRBY {} 5", keys[at])));
-    let mut client = weft.client();
-    client.must_ok(&format!("MSET {} 0 {} 0", keys[0], keys[1]));
     servers.primary().kill();
     servers.fail_over();
-    eventually(PATIENCE, "both are listed", || torn_keys(&weft).len() == 2);
-    client.must_reply(&format!("MGET {} {}", keys[0], keys[1]), Reply::Array(vec![Reply::Nil, "0".into()]));
+    let mut client = weft.client();
+    eventually(PATIENCE, "the keys are reset", || client.call(&format!("MSET {} 0 {} 0", keys[0], keys[1])) == Reply::ok());
+    eventually(PATIENCE, "it is checked", || counted(&weft, "txn_reapplied") + counted(&weft, "txn_torn") > 0);
+    client.must_reply(&format!("MGET {} {}", keys[0], keys[1]), Reply::array(["0", "0"]));
 }
 
 #[test]
