@@ -10,7 +10,7 @@ RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
 SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh fuzz/*.sh)
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-reshard bench-ways cost fuzz dist image test-dist lint clean
+.PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-reshard bench-replicas bench-ways cost fuzz dist image test-dist lint clean
 
 help: ## Print this list
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -104,6 +104,10 @@ scale: ## Time and memory of large commands, long pipelines and many waiting cli
 bench-reshard: ## Move ten million keys to a fourth shard at full load; needs 8 GB, and ARGS='--keys 4000000' a tenth
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench --bench compare -- reshard $(ARGS)
+
+bench-replicas: ## Measure what the wait for replicas costs 1 and 32 clients, at 0 and 1 ms to the replica
+	@deploy/need.sh cargo cc redis-server redis-cli
+	cargo bench --profile cost --bench compare -- replicas $(ARGS)
 
 bench-ways: ## Measure each optimization on and off, through 1 and 16 wefts; ARGS='--only groups' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli

@@ -34,6 +34,8 @@ pub(crate) enum Job {
     Scale(ScaleArgs),
     /// Adds a fourth shard at full load.
     Reshard(ReshardArgs),
+    /// What `wait_replicas: auto` costs.
+    Replicas(Window),
     /// What each optimization gains: weft with it and without it.
     Ways(WaysArgs),
     /// Counts weft's instructions for each operation and compares them with the recorded counts.

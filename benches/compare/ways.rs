@@ -8,7 +8,7 @@
 //! Each window has new wefts and emptied shards ([`site`]). weft deletes records five seconds after the reply, so a shorter window leaves
 //! that work out on both sides. A run that `--only` narrows replaces only its own rows of `ways.json`.
 
-mod relay;
+pub(crate) mod relay;
 mod site;
 mod work;
 

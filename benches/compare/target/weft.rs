@@ -37,6 +37,11 @@ pub(crate) fn with_admin(site: &Site<'_>, admin: SocketAddr) -> anyhow::Result<C
     command(program(), site, "strict", &format!("admin: \"{admin}\"\n"))
 }
 
+/// A strict weft with this value of `wait_replicas`.
+pub(crate) fn waiting_for(site: &Site<'_>, replicas: &str) -> anyhow::Result<Command> {
+    command(program(), site, "strict", &format!("transactions: {{wait_replicas: {replicas}}}\n"))
+}
+
 /// It ends with the topology, so that `quiet` can add to that.
 fn configuration(site: &Site<'_>, isolation: &str) -> String {
     let shard = |(index, address)| format!("      - {{name: shard-{index}, address: \"{address}\"}}\n");

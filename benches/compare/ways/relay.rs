@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::process::free_address;
 
 /// Starts a relay to `server`, and returns its address.
-pub(super) fn start(server: SocketAddr) -> io::Result<SocketAddr> {
+pub(crate) fn start(server: SocketAddr) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind(free_address())?;
     let address = listener.local_addr()?;
     // A connection that cannot be relayed is closed, which fails the window.
