@@ -6,6 +6,7 @@
 //! | what must hold | what checks it |
 //! |---|---|
 //! | some order on a plain server explains every reply and the final data | [`orders`] for short programs, [`histories`] for long ones |
+//! | a failover that loses writes takes a transaction whole or not at all | [`marks`] |
 //! | every request is answered within its time-outs | [`stage`] |
 //! | weft stays within its memory, and no assertion fires | [`rig`] |
 //! | no lock outlasts a round, and none of weft's keys outlasts the world | [`rig`] |
@@ -20,6 +21,7 @@ mod swarm {
     pub(crate) mod events;
     pub(crate) mod finding;
     pub(crate) mod histories;
+    pub(crate) mod marks;
     pub(crate) mod orders;
     pub(crate) mod rig;
     pub(crate) mod run;
@@ -33,11 +35,11 @@ mod swarm {
 
 use std::time::{Duration, Instant};
 
-use swarm::{events, finding, histories, orders, rig, run, shrink, soak, stage, tally, told, world};
+use swarm::{events, finding, histories, marks, orders, rig, run, shrink, soak, stage, tally, told, world};
 
 use finding::Kind;
 use run::Length;
-use tally::Tally;
+use tally::{Count, Tally};
 use world::World;
 
 #[test]
@@ -59,13 +61,28 @@ fn histories_over_a_cluster_hold_whatever_dies() {
     assert!(tally.has_each_operation(), "some kind of operation never succeeds\n{tally}");
 }
 
+#[test]
+fn transactions_over_static_shards_stay_whole_when_failovers_lose_writes() {
+    let tally = must_hold(&World::named(1, "SeveralWefts,Forced,WeftKilled,LossyFailover"), Length::Usual);
+    assert!(tally.of(Count::AcrossShards) >= 20, "hardly any transaction succeeds\n{tally}");
+}
+
+#[test]
+fn transactions_over_a_cluster_stay_whole_when_failovers_lose_writes() {
+    let tally = must_hold(&World::named(2, "Cluster,SeveralWefts,LossyFailover"), Length::Usual);
+    assert!(tally.of(Count::AcrossShards) >= 20, "hardly any transaction succeeds\n{tally}");
+}
+
+/// Checks the test itself: its failovers lose what weft does not wait for.
+#[test]
+fn a_weft_that_waits_for_no_replica_is_noticed() {
+    must_be_unexplained("NoWait,SeveralWefts,LossyFailover");
+}
+
 /// Checks the test itself: with weaker isolation, it finds replies that no order explains.
 #[test]
 fn relaxed_isolation_is_noticed() {
-    let world = World::named(1, "Relaxed,SeveralWefts,Histories,Delay");
-    let (_, findings) = run::run(&world, Length::UntilItFails { first: 0, time: 15 * support::PATIENCE });
-    assert!(!findings.is_empty(), "nothing is found");
-    findings.iter().for_each(|finding| assert_eq!(finding.kind, Kind::Unexplained, "{finding}"));
+    must_be_unexplained("Relaxed,SeveralWefts,Histories,Delay");
 }
 
 /// Repeats the world of `WEFT_SEED`, or only its `WEFT_FEATURES`, until it fails or `WEFT_MINUTES` are over.
@@ -98,6 +115,16 @@ fn must_hold(world: &World, length: Length) -> Tally {
         panic!("{}", shrink::report(world, finding));
     }
     tally
+}
+
+#[track_caller]
+fn must_be_unexplained(features: &str) {
+    let (_, findings) = run::run(&World::named(1, features), Length::UntilItFails { first: 0, time: 15 * support::PATIENCE });
+    assert!(!findings.is_empty(), "nothing is found");
+    for finding in findings {
+        println!("{finding}");
+        assert_eq!(finding.kind, Kind::Unexplained);
+    }
 }
 
 fn minutes() -> Duration {

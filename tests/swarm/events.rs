@@ -1,4 +1,4 @@
-//! What happens while clients work. Each event begins, lasts a while, and is repaired. None loses an acknowledged write.
+//! What happens while clients work. Each event begins, lasts a while, and is repaired. Only a lossy failover loses acknowledged writes.
 //!
 //! An event has several parts, and each may wait for a [cue](cue): a step of the protocol on a wire, or a client between WATCH and EXEC.
 //! That step or client stands still while the part happens. Between two parts, a whole other event may happen.
@@ -83,6 +83,7 @@ impl<'a, 'w> Conductor<'a, 'w> {
                 self.rig.servers.shards.server(shard).process().resume();
             }
             Failover => self.fail_over(shard)?,
+            LossyFailover => self.fail_over_with_loss(shard, door)?,
             MoveByKeys | MoveAtOnce => self.move_slot(event)?,
             Reshard => self.reshard()?,
             Flush => {
@@ -193,7 +194,7 @@ impl<'a, 'w> Conductor<'a, 'w> {
 fn may_contain(outer: Event, inner: Event) -> bool {
     let is_of_weft = |event| matches!(event, WeftKilled | WeftDies | WeftStopped | WeftPaused);
     match outer {
-        _ if outer == inner || inner == Reshard => false,
+        _ if outer == inner || matches!(inner, Reshard | LossyFailover) => false,
         _ if is_of_weft(outer) => !is_of_weft(inner) && inner != ScriptFlush,
         MoveByKeys | Reshard if is_of_weft(inner) => true,
         Reshard if matches!(inner, ShardRestarted | ShardPaused) => true,

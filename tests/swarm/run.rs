@@ -9,7 +9,7 @@ use crate::rig::Rig;
 use crate::stage::Stage;
 use crate::tally::{Count, Tally};
 use crate::world::{Event, Feature, World};
-use crate::{histories, orders};
+use crate::{histories, marks, orders};
 
 /// How long a world plays.
 #[derive(Clone, Copy)]
@@ -34,7 +34,8 @@ pub(crate) fn run(world: &World, length: Length) -> (Tally, Vec<Finding>) {
 
 fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>, Finding> {
     let mut rig = Rig::start(world)?;
-    let mut programs = if world.has(Feature::Histories) { None } else { Some(orders::Programs::start(world, &rig)?) };
+    let has_own_clients = world.has_any(&[Feature::Histories, Feature::With(Event::LossyFailover)]);
+    let mut programs = if has_own_clients { None } else { Some(orders::Programs::start(world, &rig)?) };
     let began = Instant::now();
     for turn in 0.. {
         let has_worked = tally.of(Count::Operations) >= OPERATIONS || began.elapsed() > 6 * PLAY;
@@ -64,6 +65,12 @@ fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::
         Some(programs) => {
             let (record, timeline) = perform(rig, &stage, tally, || programs.play(&stage));
             check(&stage, || programs.judge(record?, &stage, rig, tally).err());
+            timeline
+        }
+        None if stage.world.has(Feature::With(Event::LossyFailover)) => {
+            let tags = marks::tags(rig);
+            let (sent, timeline) = perform(rig, &stage, tally, || marks::play(&stage, &tags));
+            check(&stage, || marks::judge(&sent?, &stage, rig, tally).err());
             timeline
         }
         None => {

@@ -32,6 +32,8 @@ pub(crate) struct Stage<'a> {
     pub(crate) paused_until: Mutex<Duration>,
     /// The longest time that a request has taken, in milliseconds.
     pub(crate) longest_ms: AtomicU64,
+    /// How many transactions with marks have succeeded.
+    pub(crate) marked: AtomicU64,
     began: Instant,
     over: AtomicBool,
     findings: Mutex<Vec<Finding>>,
@@ -49,6 +51,7 @@ impl<'a> Stage<'a> {
             moved: Mutex::default(),
             paused_until: Mutex::default(),
             longest_ms: AtomicU64::new(0),
+            marked: AtomicU64::new(0),
             began: Instant::now(),
             over: AtomicBool::new(false),
             findings: Mutex::default(),

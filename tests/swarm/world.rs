@@ -33,7 +33,10 @@ pub(crate) enum Feature {
     Sentinel,
     /// The first shard has a DNS name.
     Name,
+    /// `wait_replicas: 1` in place of the default.
     WaitReplicas,
+    /// `wait_replicas: 0`, which no seed draws.
+    NoWait,
     /// The servers have a `maxmemory-policy` that evicts.
     Eviction,
     /// One shard or all of them forbid or lack a command.
@@ -105,6 +108,8 @@ pub(crate) enum Event {
     ShardRestarted,
     ShardPaused,
     Failover,
+    /// Each shard has a replica that lags, and a primary dies with writes that its replica lacks. The clients leave marks.
+    LossyFailover,
     MoveByKeys,
     MoveAtOnce,
     Reshard,
@@ -214,9 +219,13 @@ impl World {
         self.dice("denied", 0).choice(SPARE).filter(|_| self.has(MissingRight))
     }
 
+    pub(crate) fn has_replicas(&self) -> bool {
+        self.has_any(&[Replicas, With(LossyFailover)])
+    }
+
     /// Whether weft may lose a connection to a shard, or give up waiting for one.
     pub(crate) fn breaks_connections(&self) -> bool {
-        self.has_any(&[TinyTimeouts, With(Cut), With(ShardRestarted), With(Failover), With(Reshard)])
+        self.has_any(&[TinyTimeouts, With(Cut), With(ShardRestarted), With(Failover), With(LossyFailover), With(Reshard)])
     }
 
     /// Whether a weft may end.
@@ -265,13 +274,13 @@ const CHANCES: &[(Feature, u8)] = &[
     (Cluster, 55), (OneShard, 8), (Redis8, 30), (Valkey, 30), (Mixed, 15), (Replicas, 18), (Sentinel, 35), (Name, 50), (WaitReplicas, 30),
     (Eviction, 10), (MissingRight, 15),
     (SeveralWefts, 70), (Earlier, 15), (Forced, 55), (Eager, 10), (OneWorker, 40), (Roving, 15), (EagerMap, 45), (TinyLimits, 15), (TinyTimeouts, 12),
-    (EagerSweeper, 10), (Relaxed, 0),
+    (EagerSweeper, 10), (Relaxed, 0), (NoWait, 0),
     (Histories, 10), (Teams, 30), (Crowd, 30), (Resp3, 25), (SecondDatabase, 15), (Pipelines, 45), (Transactions, 70), (Watches, 60),
     (Scripts, 40), (Blocking, 40), (ShortLives, 25), (LargeValues, 12), (ManyKeys, 15), (OddBytes, 20), (SharedSlots, 30), (Keyspace, 30),
     (Congestion, 12), (Keyless, 15), (NewCommands, 25),
     (With(Delay), 25), (With(Cut), 12), (With(WeftKilled), 10), (With(WeftDies), 10), (With(WeftStopped), 6), (With(WeftPaused), 10),
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
-    (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10),
+    (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
 ];
 
 /// Some ways need several features at once, which chance seldom gives. So the first seeds of each period get those on the left, and none
@@ -279,19 +288,25 @@ const CHANCES: &[(Feature, u8)] = &[
 #[rustfmt::skip]
 const RECIPES: [(&[Feature], &[Feature]); 4] = [
     // Groups, last agents and tracked reads.
-    (&[Cluster, Forced, Eager, OneWorker, Teams, Crowd, Transactions], &[Histories, Earlier, Replicas, Eviction]),
+    (&[Cluster, Forced, Eager, OneWorker, Teams, Crowd, Transactions], &[Histories, Earlier, Replicas, Eviction, With(LossyFailover)]),
     // Adopted commits, parked watches and turns.
-    (&[Forced, Eager, Teams, Watches], &[Cluster, OneShard, Histories, Earlier, SecondDatabase, Eviction]),
+    (&[Forced, Eager, Teams, Watches], &[Cluster, OneShard, Histories, Earlier, SecondDatabase, Eviction, With(LossyFailover)]),
     // Anchors.
-    (&[Cluster, Forced, Eager, Teams, ManyKeys], &[Histories, Earlier, SharedSlots, Crowd, Eviction]),
+    (&[Cluster, Forced, Eager, Teams, ManyKeys], &[Histories, Earlier, SharedSlots, Crowd, Eviction, With(LossyFailover)]),
     // Reads that overtake.
-    (&[Forced, Eager, OneWorker, Teams, Congestion], &[Histories, Earlier, TinyLimits, SeveralWefts]),
+    (&[Forced, Eager, OneWorker, Teams, Congestion], &[Histories, Earlier, TinyLimits, SeveralWefts, With(LossyFailover)]),
 ];
 const RECIPES_PERIOD: u64 = 20;
 
 /// Each feature on the left rules out those on its right.
 #[rustfmt::skip]
 const EXCLUDES: &[(Feature, &[Feature])] = &[
+    // It has its own replicas and clients. Each transaction must span shards, and each weft must wait for a replica that lags.
+    (With(LossyFailover), &[
+        OneShard, Replicas, Eviction, MissingRight, Earlier, TinyLimits, TinyTimeouts, Histories, Teams, Crowd, Resp3, SecondDatabase,
+        Pipelines, Transactions, Watches, Scripts, Blocking, ShortLives, LargeValues, Congestion, ManyKeys, OddBytes, SharedSlots, Keyspace,
+        Keyless, NewCommands, Mixed, With(MoveByKeys), With(MoveAtOnce), With(Reshard), With(Flush), With(FullMemory),
+    ]),
     (Cluster, &[OneShard, Sentinel, Name, SecondDatabase, With(Reshard)]),
     (OneShard, &[Mixed, Histories]),
     (Valkey, &[Redis8]),
@@ -334,7 +349,7 @@ const NEEDS: &[(Feature, &[Feature])] = &[
 fn each_feature_is_drawn_and_most_are_off() {
     let worlds: Vec<World> = (0..500).map(World::of).collect();
     for feature in Feature::all() {
-        assert_eq!(worlds.iter().any(|world| world.has(feature)), feature != Relaxed, "{feature}");
+        assert_eq!(worlds.iter().any(|world| world.has(feature)), ![Relaxed, NoWait].contains(&feature), "{feature}");
     }
     assert!(worlds.iter().all(|world| 2 * world.features().count() < CHANCES.len()));
     assert!(worlds.iter().all(|world| World::named(world.seed, &world.to_string()) == *world));

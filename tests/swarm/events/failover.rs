@@ -1,13 +1,15 @@
-//! A replica takes the place of its primary, at a moment when it has every write.
+//! A replica takes the place of its primary: at a moment when it has every write, or while it lags.
 
+use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::Duration;
 
 use super::Conductor;
-use crate::finding::Finding;
+use crate::finding::{Finding, Kind, catching};
 use crate::rig::{ask, info, insist};
 use crate::support::{PATIENCE, Reply, Server, eventually};
-use crate::world::Feature::{Cluster, Name, Sentinel};
+use crate::world::Event::WeftKilled;
+use crate::world::Feature::{Cluster, Name, NoWait, Sentinel, With};
 
 impl Conductor<'_, '_> {
     /// Afterwards the former primary is the replica.
@@ -22,6 +24,78 @@ impl Conductor<'_, '_> {
         }
         let servers = &mut self.rig.servers;
         std::mem::swap(servers.shards.server(shard), &mut servers.replicas[shard]);
+        Ok(())
+    }
+
+    /// The primary is killed or frozen, and what is on the way to its replica never arrives. The weft at `door` may die with it.
+    pub(super) fn fail_over_with_loss(&mut self, shard: usize, door: usize) -> Result<(), Finding> {
+        let (world, lag) = (self.stage.world, Duration::from_millis(self.rng.u64(2..=50)));
+        self.hold = None;
+        self.rig.servers.lags.values().for_each(|relay| relay.set(lag));
+        self.await_protection(shard)?;
+        // The last failover may still hold the clients up, and an idle primary has nothing to lose.
+        let stage = self.stage;
+        let marked = || stage.marked.load(Ordering::Relaxed);
+        let enough = marked() + self.rng.u64(20..100);
+        catching(Kind::Late, || eventually(2 * PATIENCE, "transactions succeed again", || marked() >= enough || stage.is_spoilt()))?;
+        match self.rng.u8(..4) {
+            0 => {}
+            1 => self.cue(),
+            // On a busy machine a transaction takes longer than the lag. So the stream stops a moment before its primary does.
+            _ => {
+                self.rig.servers.lags[&self.rig.servers.primary(shard).address()].set(FOR_EVER);
+                let enough = marked() + 40;
+                super::cue::wait(|| marked() >= enough);
+            }
+        }
+        let (is_frozen, ends_weft) = (self.rng.bool(), world.has(With(WeftKilled)) && self.rng.bool());
+        let servers = &mut self.rig.servers;
+        let (old, new) = (servers.primary(shard).address(), servers.replicas[shard].address());
+        let process = servers.shards.server(shard).process();
+        if is_frozen {
+            process.pause()
+        } else {
+            process.kill()
+        }
+        servers.lags[&old].set(FOR_EVER);
+        if ends_weft {
+            self.rig.proxies.kill(door);
+        }
+        self.note(&format!("its primary is gone, {lag:?} ahead; frozen: {is_frozen}, with the weft: {ends_weft}"));
+        self.meanwhile()?;
+        if world.has(Cluster) {
+            insist(&self.rig.servers.replicas[shard], "CLUSTER FAILOVER TAKEOVER");
+        } else {
+            insist(&self.rig.servers.replicas[shard], "REPLICAOF NO ONE");
+            self.rig.servers.wires[shard].lead_to(new);
+        }
+        self.note("its replica is promoted");
+        self.linger();
+        let servers = &mut self.rig.servers;
+        let port = servers.lags[&new].address().port().to_string();
+        let follow = ["--replicaof", "127.0.0.1", &port];
+        servers.shards.server(shard).restart_with(if world.has(Cluster) { &[] } else { &follow });
+        std::mem::swap(servers.shards.server(shard), &mut servers.replicas[shard]);
+        if ends_weft {
+            servers.heal();
+            self.replace_weft(door, None)?;
+        }
+        Ok(())
+    }
+
+    /// Returns when all wefts wait for the replica, and it has what they wrote before. weft promises nothing for an unprotected shard.
+    fn await_protection(&mut self, shard: usize) -> Result<(), Finding> {
+        let (servers, proxies) = (&self.rig.servers, &mut self.rig.proxies);
+        let offset = |server: &Server, name| info(server.address(), "replication", name).parse::<u64>().ok();
+        let catch_up = || {
+            let written = offset(servers.primary(shard), "master_repl_offset");
+            eventually(PATIENCE, "the replica catches up", || offset(&servers.replicas[shard], "slave_repl_offset") >= written);
+        };
+        catch_up();
+        if !self.stage.world.has(NoWait) {
+            catching(Kind::Late, || eventually(PATIENCE, "each weft waits for the replicas again", || proxies.protect_all_shards()))?;
+        }
+        catch_up();
         Ok(())
     }
 
@@ -81,3 +155,5 @@ impl Conductor<'_, '_> {
 fn role(server: &Server) -> String {
     info(server.address(), "replication", "role")
 }
+
+const FOR_EVER: Duration = Duration::from_secs(3_600);

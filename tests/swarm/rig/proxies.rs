@@ -10,6 +10,7 @@ use weft::ways::Optimization;
 use super::Servers;
 use crate::finding::{Finding, Kind, catching};
 use crate::support::{PATIENCE, Process, Setup, Weft, free_port};
+use crate::world::Event::LossyFailover;
 use crate::world::Feature::*;
 use crate::world::World;
 
@@ -89,6 +90,12 @@ impl<'a> Proxies<'a> {
         self.running.iter_mut().map(has_lost).collect()
     }
 
+    /// Whether each weft says of each shard that it is not unprotected.
+    pub(crate) fn protect_all_shards(&mut self) -> bool {
+        let is_protected = |line: &&str| line.starts_with("weft_shard_unprotected{") && line.ends_with(" 0");
+        self.running.iter_mut().all(|proxy| proxy.metrics().lines().filter(is_protected).count() == self.world.shards())
+    }
+
     /// The end of each weft's log.
     pub(crate) fn logs(&mut self) -> String {
         let end = |(door, proxy): (usize, &mut Proxy)| {
@@ -117,12 +124,18 @@ impl<'a> Proxies<'a> {
             ("transactions.patience_ms", patience),
             ("upstream.reply_timeout_ms", reply),
             ("transactions.wait_timeout_ms", (reply / 2).min(1_500)),
-            ("transactions.wait_replicas", u64::from(world.has(WaitReplicas))),
             ("transactions.lease_ms", lease),
             ("sweep.interval_ms", if world.has(EagerSweeper) { 500 } else { 3_000 }),
             ("sweep.prepared_age_ms", if needs_sweeper { 3 * lease / 2 } else { 8_000 }),
             ("workers", if world.has(OneWorker) { 1 } else { 2 }),
         ];
+        // Otherwise each weft has its default: `auto`, and 0 for the release.
+        if world.has_any(&[WaitReplicas, NoWait]) {
+            settings.push(("transactions.wait_replicas", u64::from(world.has(WaitReplicas))));
+        } else if world.has(With(LossyFailover)) {
+            // A wire that holds the stream to a replica must not leave the shard unprotected just before its failover.
+            settings.push(("transactions.wait_lag_ms", reply / 2));
+        }
         let mut rng = world.dice("limits", door);
         settings.extend(TINY_LIMITS.into_iter().filter(|_| world.has(TinyLimits) && rng.u8(..3) == 0));
         if world.has(Forced) {
@@ -166,8 +179,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// Its counters of ways. There are none if it has ended, or is of an earlier release.
-    fn ways(&mut self) -> Vec<(String, u64)> {
+    /// Its metrics; empty if it has ended.
+    fn metrics(&mut self) -> String {
         let mut text = String::new();
         if self.weft.process().exit_status().is_none() {
             let _ = TcpStream::connect(self.admin).and_then(|mut stream| {
@@ -176,11 +189,16 @@ impl Proxy {
                 stream.read_to_string(&mut text)
             });
         }
+        text
+    }
+
+    /// Its counters of ways. There are none if it has ended, or is of an earlier release.
+    fn ways(&mut self) -> Vec<(String, u64)> {
         let way = |line: &str| {
             let (name, count) = line.strip_prefix("weft_ways_total{way=\"")?.split_once("\"} ")?;
             Some((name.to_owned(), count.parse().ok()?))
         };
-        text.lines().filter_map(way).collect()
+        self.metrics().lines().filter_map(way).collect()
     }
 }
 

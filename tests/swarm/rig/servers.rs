@@ -1,5 +1,6 @@
-//! The servers of a world, the wires before them, and how weft finds them. No server loses a write that it has acknowledged.
+//! The servers of a world, the wires before them, and how weft finds them. No restart loses a write that a server has acknowledged.
 
+use std::collections::HashMap;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,9 +12,9 @@ use tempfile::TempDir;
 use weft::slot::Slot;
 use weft::topology::layout::Layout;
 
-use crate::support::{Args, Client, FaultProxy, Flavor, Mode, PATIENCE, Process, Reply, Server, Setup, Shards, Weft};
+use crate::support::{Args, Client, FaultProxy, Flavor, Lag, Mode, PATIENCE, Process, Reply, Server, Setup, Shards, Weft};
 use crate::support::{encode, eventually, free_port};
-use crate::world::Event::FullMemory;
+use crate::world::Event::{FullMemory, LossyFailover};
 use crate::world::Feature::*;
 use crate::world::World;
 
@@ -26,6 +27,8 @@ pub(crate) struct Servers<'a> {
     pub(crate) replicas: Vec<Server>,
     /// A wire to each primary, and then to each replica of a cluster or behind a name. A world that needs none has none.
     pub(crate) wires: Arc<Vec<FaultProxy>>,
+    /// With lossy failovers, the relay through which each server feeds a replica, by the server's address.
+    pub(crate) lags: HashMap<SocketAddr, Lag>,
     /// The sentinel of the first shard, and its address.
     pub(crate) sentinel: Option<(Process, SocketAddr)>,
     /// Has the wefts' file of hosts, and the files of the sentinel and of `weft reshard`.
@@ -38,7 +41,7 @@ impl<'a> Servers<'a> {
         let wired = if world.events().is_empty() && !world.has(Congestion) {
             0
         } else {
-            count << usize::from(world.has(Cluster) && world.has(Replicas))
+            count << usize::from(world.has(Cluster) && world.has_replicas())
         };
         // A node announces its wire from its start, so the wire must be there first.
         let mut wires: Vec<FaultProxy> = (0..wired).map(|_| FaultProxy::start(([127, 0, 0, 1], free_port()).into())).collect();
@@ -46,27 +49,34 @@ impl<'a> Servers<'a> {
         let options: Vec<Vec<&str>> = options.iter().map(|own| own.iter().map(String::as_str).collect()).collect();
         let shards =
             Shards::mixed(world.mode(), &flavors.iter().zip(&options).map(|(flavor, own)| (*flavor, &own[..])).collect::<Vec<_>>());
-        wires.iter().zip(shards.servers()).for_each(|(wire, server)| wire.lead_to(server.address()));
+        let mut lags = HashMap::new();
+        let mut relayed = |server: &Server| match world.has(With(LossyFailover)) {
+            true => lags.entry(server.address()).or_insert_with(|| Lag::start(server.address())).address(),
+            false => server.address(),
+        };
+        let followed: Vec<SocketAddr> = shards.servers().iter().map(&mut relayed).collect();
+        wires.iter().zip(&followed).for_each(|(wire, address)| wire.lead_to(*address));
         let replica = |index: usize| match world.mode() {
             Mode::Cluster => shards.replica_with(index, flavors[index], &options[count + index]),
             Mode::Static => {
                 let replica = Server::start(flavors[index], &options[index]);
-                insist(&replica, &format!("REPLICAOF 127.0.0.1 {}", shards.servers()[index].address().port()));
+                insist(&replica, &format!("REPLICAOF 127.0.0.1 {}", followed[index].port()));
                 replica
             }
         };
         let replicas: Vec<Server> = std::thread::scope(|scope| {
-            let starting: Vec<_> = (0..count).filter(|_| world.has(Replicas)).map(|index| scope.spawn(move || replica(index))).collect();
+            let starting: Vec<_> = (0..count).filter(|_| world.has_replicas()).map(|index| scope.spawn(move || replica(index))).collect();
             starting.into_iter().map(|replica| replica.join().expect("a replica starts")).collect()
         });
-        wires.iter().skip(count).zip(&replicas).for_each(|(wire, replica)| wire.lead_to(replica.address()));
+        let relays: Vec<SocketAddr> = replicas.iter().map(relayed).collect();
+        wires.iter().skip(count).zip(relays).for_each(|(wire, address)| wire.lead_to(address));
         wires.iter().filter(|_| world.has(Congestion)).for_each(|wire| wire.slow_down(Duration::from_millis(30)));
         let folder = tempfile::tempdir().unwrap();
         if world.has(Name) {
             wires.push(FaultProxy::start_at(([127, 0, 0, 2], wires[0].address().port()).into(), replicas[0].address()));
             std::fs::write(folder.path().join("hosts"), "127.0.0.1 shard.test\n").unwrap();
         }
-        let mut this = Self { world, shards, replicas, wires: Arc::new(wires), sentinel: None, folder };
+        let mut this = Self { world, shards, replicas, wires: Arc::new(wires), lags, sentinel: None, folder };
         this.heal();
         this.sentinel = world.has(Sentinel).then(|| start_sentinel(this.primary(0), this.folder.path()));
         this
@@ -192,8 +202,8 @@ fn options(world: &World, index: usize, wire: Option<&FaultProxy>) -> Vec<String
     // The server writes each command to its file before it answers. With `no`, it never delays that write.
     let mut text = "--appendonly yes --appendfsync no --repl-diskless-sync-delay 0".to_owned();
     if world.has(Cluster) {
-        // An election would lose writes, so a slow machine must not cause one.
-        text += " --cluster-replica-no-failover yes";
+        // An election would lose writes, so a slow machine must not cause one. But `auto` waits only for a replica that may be elected.
+        text += if world.has(With(LossyFailover)) { " --cluster-node-timeout 30000" } else { " --cluster-replica-no-failover yes" };
         text.extend(wire.map(|wire| format!(" --cluster-announce-port {}", wire.address().port())));
     }
     if world.has(Eviction) {

@@ -1,0 +1,163 @@
+//! The clients of a world whose failovers lose writes. Only transactions over shards write, because weft protects only those.
+//!
+//! Each transaction leaves a mark of its own at each of its shards. So the final data shows whether it is whole, absent or torn.
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+use std::thread::sleep;
+
+use fastrand::Rng;
+
+use crate::finding::{Finding, Kind};
+use crate::histories::history::Outcome;
+use crate::rig::{Rig, info};
+use crate::stage::{Line, RETRY, Stage};
+use crate::support::Reply;
+use crate::tally::{Count, Tally};
+use crate::told;
+
+/// A transaction, and what its client was told.
+pub(crate) struct Transaction {
+    mark: String,
+    form: Form,
+    /// Each key with the index of its shard. No two have the same shard.
+    keys: Vec<(usize, String)>,
+    /// `None` if the connection broke.
+    reply: Option<Reply>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    /// RPUSH in MULTI, to lists that all clients share. The reply says where the mark is.
+    Push,
+    /// INCRBY in MULTI, of new keys.
+    Add,
+    /// MSET of new keys.
+    Set,
+}
+
+/// Some hash tags for each shard.
+pub(crate) fn tags(rig: &Rig<'_>) -> Vec<Vec<String>> {
+    let shards = &rig.servers.shards;
+    (0..shards.servers().len()).map(|shard| (0..TAGS).map(|tag| shards.key_on(shard, &format!("t{tag}-"))).collect()).collect()
+}
+
+/// Runs the clients of a round.
+pub(crate) fn play(stage: &Stage<'_>, tags: &[Vec<String>]) -> Vec<Transaction> {
+    let mut rng = stage.world.dice("marks", stage.round);
+    // A round may be played again.
+    let (round, count) = (fastrand::u32(..), rng.usize(8..=24));
+    std::thread::scope(|scope| {
+        let start = |number| {
+            let rng = rng.fork();
+            scope.spawn(move || client(stage, tags, round, number, rng))
+        };
+        let clients: Vec<_> = (0..count).map(start).collect();
+        clients.into_iter().flat_map(|client| client.join().expect("a client does not fail")).collect()
+    })
+}
+
+fn client(stage: &Stage<'_>, tags: &[Vec<String>], round: u32, number: usize, mut rng: Rng) -> Vec<Transaction> {
+    let (mut sent, form) = (Vec::new(), [Form::Push, Form::Add, Form::Set][number % 3]);
+    let goes_on = || !stage.is_over() && !stage.is_spoilt();
+    while goes_on() {
+        let Some(mut line) = stage.connect(rng.usize(..stage.world.wefts()), &[]) else { continue };
+        let mut is_open = true;
+        while is_open && goes_on() {
+            let mark = format!("{round}-{number}-{}", sent.len());
+            let name = if form == Form::Push { round.to_string() } else { mark.clone() };
+            let key = |(shard, tags): (usize, &Vec<String>)| (shard, format!("{{{}}}{name}", tags[rng.usize(..TAGS)]));
+            let mut keys: Vec<_> = tags.iter().enumerate().map(key).collect();
+            rng.shuffle(&mut keys);
+            keys.truncate(rng.usize(2..=keys.len()));
+            let mut transaction = Transaction { mark, form, keys, reply: None };
+            transaction.send(&mut line);
+            is_open = transaction.reply.is_some();
+            match transaction.reply {
+                None | Some(Reply::Error(_)) => sleep(RETRY),
+                Some(_) => drop(stage.marked.fetch_add(1, Ordering::Relaxed)),
+            }
+            sent.push(transaction);
+        }
+    }
+    sent
+}
+
+/// Reads the final data when weft has released its locks, and checks each transaction.
+pub(crate) fn judge(sent: &[Transaction], stage: &Stage<'_>, rig: &Rig<'_>, tally: &mut Tally) -> Result<(), Finding> {
+    rig.settle()?;
+    let mut shards: Vec<_> = rig.servers.shards.servers().iter().map(|server| server.client()).collect();
+    let (mut values, mut wrong) = (HashMap::new(), Vec::new());
+    for transaction in sent {
+        let Transaction { mark, form, keys, reply } = transaction;
+        let places = keys.iter().map(|(shard, key)| {
+            let read = if *form == Form::Push { format!("LRANGE {key} 0 -1") } else { format!("GET {key}") };
+            transaction.places_in(values.entry(key).or_insert_with(|| shards[*shard].call(&read)))
+        });
+        let places: Vec<Vec<i64>> = places.collect();
+        let outcome = transaction.outcome(stage);
+        tally.count(Count::Operations, 1);
+        tally.count(Count::Unknown, usize::from(outcome == Some(Outcome::Unknown)));
+        tally.count(Count::AcrossShards, usize::from(outcome == Some(Outcome::Committed)));
+        if !outcome.is_some_and(|outcome| transaction.fits(outcome, &places)) {
+            wrong.push(format!("  {form:?} {mark} at {keys:?} was answered {reply:?}, and its marks are at {places:?}"));
+        }
+    }
+    if !wrong.is_empty() {
+        let evidence = format!("{} of {} transactions:\n{}", wrong.len(), sent.len(), wrong[..wrong.len().min(10)].join("\n"));
+        return Err(Finding::new(Kind::Unexplained, "the marks of transactions", evidence));
+    }
+    let counts: Vec<String> = rig.proxies.doors().into_iter().map(|door| info(door, "weft", "txn_torn")).collect();
+    match counts.iter().all(|count| count == "0") {
+        true => Ok(()),
+        false => Err(Finding::new(Kind::Unexplained, "weft counts torn transactions", format!("txn_torn of the wefts: {counts:?}"))),
+    }
+}
+
+impl Transaction {
+    fn send(&mut self, line: &mut Line<'_>) {
+        let (keys, mark) = (self.keys.iter().map(|(_, key)| key.as_str()), self.mark.as_str());
+        let commands: Vec<Vec<&str>> = match self.form {
+            Form::Set => vec![["MSET"].into_iter().chain(keys.flat_map(|key| [key, mark])).collect()],
+            form => {
+                let writes = keys.map(|key| if form == Form::Push { vec!["RPUSH", key, mark] } else { vec!["INCRBY", key, "1"] });
+                [vec!["MULTI"]].into_iter().chain(writes).chain([vec!["EXEC"]]).collect()
+            }
+        };
+        self.reply = line.call(&commands).into_iter().nth(commands.len() - 1).map(|(reply, _)| reply);
+    }
+
+    /// `None` for an error that has no reason in this world.
+    fn outcome(&self, stage: &Stage<'_>) -> Option<Outcome> {
+        match &self.reply {
+            None => Some(Outcome::Unknown),
+            Some(Reply::Error(text)) => told::outcome(text).or(told::is_refusal(text, stage.world).then_some(Outcome::Failed)),
+            Some(_) => Some(Outcome::Committed),
+        }
+    }
+
+    /// Where the `value` of one of its keys has the mark, counted from 1. Any other value of a new key counts as two marks.
+    fn places_in(&self, value: &Reply) -> Vec<i64> {
+        let mark = Reply::from(if self.form == Form::Add { "1" } else { self.mark.as_str() });
+        match value {
+            Reply::Array(items) => (1..).zip(items).filter(|(_, item)| **item == mark).map(|(place, _)| place).collect(),
+            Reply::Nil => Vec::new(),
+            _ if *value == mark => vec![1],
+            _ => vec![1, 2],
+        }
+    }
+
+    /// Whether the `places` of its mark in each key go with the reply.
+    fn fits(&self, outcome: Outcome, places: &[Vec<i64>]) -> bool {
+        let (is_whole, is_absent) = (places.iter().all(|places| places.len() == 1), places.iter().all(Vec::is_empty));
+        match (outcome, &self.reply) {
+            (Outcome::Failed, _) => is_absent,
+            (Outcome::Unknown, _) => is_whole || is_absent,
+            (_, Some(Reply::Error(_))) => is_whole,
+            (_, reply) if self.form == Form::Set => is_whole && *reply == Some(Reply::ok()),
+            (_, reply) => is_whole && *reply == Some(Reply::Array(places.concat().into_iter().map(Reply::Integer).collect())),
+        }
+    }
+}
+
+const TAGS: usize = 4;
