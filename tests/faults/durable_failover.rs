@@ -120,6 +120,8 @@ fn what_replicas_have_not_got_when_the_primary_dies_is_applied_nowhere() {
     [0, 1].into_iter().for_each(|index| servers.replicas[index].process().resume());
     servers.replicas[1].client().must_ok("CLUSTER FAILOVER TAKEOVER");
     // A new attempt has to wait for a replica of the new primary, which has none. Or it does not find the new primary in time.
+    // Each of its waits may stand behind one for the first transaction, whose commit the failover may have taken back.
+    client.set_patience(2 * PATIENCE);
     let reply = client.receive();
     let nothing_applied = |text: &String| text.starts_with("NOREPLICAS ") || text.starts_with("UNAVAILABLE ");
     assert!(matches!(&reply, Reply::Error(text) if nothing_applied(text)), "{reply:?}");

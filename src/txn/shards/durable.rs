@@ -104,9 +104,12 @@ impl Shards {
         }
         let map = self.upstreams.map();
         let doubtful = places.filter_map(|place| {
+            // The slot may have another shard by now.
+            let participant = part::participant(&map, *place)?;
+            let place = part::place(&map, &participant)?;
             let node = self.upstreams.primary(place.shard)?;
             let known = self.confirming.borrow().contains(node.address());
-            (!known).then(|| part::participant(&map, *place).map(|participant| (*place, node, participant)))?
+            (!known).then_some((place, node, participant))
         });
         let asked = doubtful.map(async |(place, node, participant)| (place, self.confirm(&node, &participant).await));
         for (place, confirmation) in join_all(asked).await {
