@@ -84,7 +84,7 @@ impl<'a> Shards<'a> {
             primary.call(&["CONFIG", "RESETSTAT"])?;
         }
         let site = Site { listen: free_address(), shards: &self.primaries, is_cluster: false, workers: 2, directory: self.directory };
-        Server::start("weft", target::weft_waiting_for(&site, wait_replicas)?, site.listen, self.directory)
+        Server::start("weft", target::weft::waiting_for(&site, wait_replicas)?, site.listen, self.directory)
     }
 
     fn clients(&self) -> Result<Vec<Client>> {

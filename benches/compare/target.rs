@@ -4,13 +4,13 @@ mod envoy;
 mod predixy;
 mod redis_server;
 mod twemproxy;
-mod weft;
+pub(crate) mod weft;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-pub(crate) use self::weft::{quiet as quiet_weft, waiting_for as weft_waiting_for, with_admin as weft_with_admin};
+pub(crate) use self::weft::{quiet as quiet_weft, with_admin as weft_with_admin};
 
 /// A column of the comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
