@@ -168,3 +168,34 @@ const BREAKS_MAX: usize = 256;
 
 /// How far a replica counts as behind that has never been seen to catch up: as long as sweepers keep records by default.
 const UNKNOWN_LAG: Duration = Duration::from_secs(3600);
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+    use crate::topology::{Mode, Shard};
+
+    fn address(name: &str) -> NodeAddr {
+        format!("{name}:1").parse().unwrap()
+    }
+
+    /// The shard `name`, at offset 100, reports a replica at `offset`, and then another history. Returns since when it has that.
+    fn fail_over(replication: &Replication, name: &str, offset: u64) -> Instant {
+        let before =
+            format!("role:master\r\nmaster_replid:x\r\nslave0:ip=r,port=1,state=online,offset={offset},lag=0\r\nmaster_repl_offset:100");
+        let asked = Instant::now().checked_sub(Duration::from_secs(1)).unwrap();
+        replication.observe(&address(name), &Report::read(&before, asked).unwrap());
+        replication.observe(&address(name), &Report::read("role:master\r\nmaster_replid:y", Instant::now()).unwrap());
+        replication.with(&address(name), |server| server.since).unwrap()
+    }
+
+    #[test]
+    fn only_the_shard_whose_replica_was_behind_may_lack_an_older_write() {
+        let shard = |name: &str| (Shard { name: name.to_owned(), address: address(name), replicas: vec![] }, vec![]);
+        let replication = Replication::of(&SlotMap::new(Mode::Static, vec![shard("a"), shard("b")]));
+        let long_ago = Instant::now().checked_sub(Duration::from_secs(60)).unwrap();
+        // This process has never seen the first replica catch up, so it cannot tell how far behind that was.
+        let since = [fail_over(&replication, "a", 50), fail_over(&replication, "b", 100)];
+        assert_eq!(since.map(|since| replication.may_lack(since, &(long_ago..=long_ago))), [true, false]);
+    }
+}
