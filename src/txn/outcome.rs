@@ -29,7 +29,7 @@ pub enum ExecError {
     /// A shard has lost its part of a transaction for good. The other parts are applied.
     #[error("transaction torn")]
     TxnTorn {
-        /// False if a commit there went unanswered, so that the shard may have lost only the record.
+        /// False if the shard may have lost only the record.
         is_certain: bool,
     },
     /// A transaction is decided and will be applied everywhere, but its replies are not available.

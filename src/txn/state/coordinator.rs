@@ -339,7 +339,8 @@ impl Coordinator {
     /// Ends the attempt: every participant has committed, or has lost its part for good.
     fn finish(&mut self, actions: &mut Actions) {
         let torn = self.any(|stand| *stand == Stand::Torn);
-        let is_certain = self.members.iter().any(|member| member.stand == Stand::Torn && !member.unanswered);
+        let is_certain =
+            self.members.iter().any(|member| member.stand == Stand::Torn && !member.unanswered && member.role != Role::LastAgent);
         let replies = self.members.iter_mut().map(|member| match &mut member.stand {
             Stand::Committed(replies) => replies.take(),
             _ => None,
