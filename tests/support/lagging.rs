@@ -4,7 +4,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::{Client, Flavor, Lag, Mode, PATIENCE, Process, Reply, Server, Setup, Shards, Weft, eventually, free_port};
+use super::{Client, Flavor, Lag, Mode, PATIENCE, Process, Reply, Server, Setup, Shards, Weft, encode, eventually, free_port};
 
 /// Three shards. With static shards, a sentinel watches the first.
 pub(crate) struct Lagging {
@@ -69,8 +69,11 @@ impl Lagging {
     }
 }
 
+/// The server's `INFO replication`; empty if a sentinel closes the connection, as it does when it promotes the server.
 fn replication(server: &Server) -> String {
-    server.client().call("INFO replication").text().unwrap_or_default()
+    let mut client = server.client();
+    let reply = client.try_send_raw(encode("INFO replication")).and_then(|()| client.try_receive());
+    reply.ok().and_then(|reply| reply.text()).unwrap_or_default()
 }
 
 /// A sentinel that watches the primary on `watched`, and knows its replica.
