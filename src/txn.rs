@@ -12,9 +12,9 @@
 //! # Not guaranteed
 //!
 //! - Anything to clients that bypass the proxies.
-//! - Writes that Redis acknowledged and then lost (failover, eviction, restart without persistence). Two things narrow this. While the
-//!   coordinator lives, it repairs a loss at a participant between prepare and commit. A transaction can be made to wait until replicas and
-//!   files have what it rests on (`durable.rs`).
+//! - Writes that Redis acknowledged and then lost (failover, eviction, restart without persistence). Two things narrow this. A transaction
+//!   waits for the replicas that are in step (`durable.rs`). A recent part that is lost all the same is applied again or listed
+//!   (`repair.rs`).
 //! - Replies longer than a record keeps, when the answer to commit is lost.
 //!
 //! # How
@@ -56,15 +56,15 @@
 //! | a tombstone is found | abort the prepared ones, tell the client when all have answered: one may be committed |
 //! | commit is refused or lost | send it until it is answered; a committed record answers the kept replies |
 //! | the proxy dies | its locks outlive it; a proxy that meets one resolves: fence all, then commit all or abort all |
-//! | a participant lost its record after the decision | the coordinator applies its part again ([`reapply`]), with one exception (below) |
+//! | a participant lost its record after the decision | the coordinator applies its part again ([`reapply`]), with exceptions (below) |
 //! | all participants lost it | the client is told that it was aborted |
 //! | too few replicas confirm a vote in time, if configured | the vote counts, and the client is told `TXNUNCONFIRMED` (`durable.rs`) |
 //! | a lock is left without its record | a transaction that meets it after its lease deletes it ([`unlock`]); so does the sweeper |
 //! | a record has an unknown format | nothing is fenced or aborted; its locks stay for a version that knows the format |
 //! | the client's patience ends | `TXNPENDING` if decided, `TXNUNKNOWN` if not; the coordinator goes on |
 //!
-//! The exception: a commit there went unanswered, and no failover or restart explains the loss. Then the part might have been applied
-//! already, and is not applied again.
+//! A part is noted as torn instead if it rests on values that were read, and would replace a key. So is one whose commit went unanswered,
+//! when no failover or restart explains the loss: it might have been applied already.
 //!
 //! # Where is what
 //!
