@@ -119,7 +119,7 @@ async fn disown(config: &Config, register: &Arc<Register>, lost: &[String]) -> R
     Ok(())
 }
 
-/// The verdict, and the keys at the shards that are left.
+/// The verdict, and the keys that it writes at the shards that are left.
 fn report(stranded: &Stranded, is_committed: bool) -> String {
     let verdict = match (is_committed, stranded.is_prepared()) {
         (false, _) => "abort",
@@ -129,7 +129,8 @@ fn report(stranded: &Stranded, is_committed: bool) -> String {
     let mut text = format!("{verdict} {}", stranded.tid);
     for (at, record) in &stranded.records {
         let (Participant::Slot(_, db) | Participant::Shard { db, .. }) = at;
-        text.extend(record.staged.iter().flat_map(|staged| &staged.keys).map(|lock| format!("\n  {}", key_text(*db, &lock.key))));
+        let written = record.staged.iter().flat_map(|staged| &staged.keys).filter(|lock| lock.is_exclusive());
+        text.extend(written.map(|lock| format!("\n  {}", key_text(*db, &lock.key))));
     }
     text
 }

@@ -51,7 +51,7 @@ impl KeyLock {
     }
 
     /// Whether no other transaction may read the key.
-    pub(in crate::txn) fn is_exclusive(&self) -> bool {
+    pub fn is_exclusive(&self) -> bool {
         self.mode != LockMode::Shared
     }
 
