@@ -233,6 +233,7 @@ function judge(sample, transactions) {
   if (!sample.ready && down.length < sample.shards.length) bad.push(sample.readiness.split('\n')[0]);
   const inDoubt = countInDoubt(sample, transactions);
   if (inDoubt) warn.push(`${count(inDoubt, 'transaction is', 'transactions are')} in doubt, with keys locked`);
+  sample.shards.filter(shard => shard.up && shard.unprotected).forEach(shard => warn.push(`${plain(shard.name)} is unprotected: no replica is in step`));
   sample.shards.filter(shard => shard.up && shard.latency_us === null).forEach(shard => warn.push(`${plain(shard.name)} at ${shard.address} answers late`));
   sample.shards.filter(isFull).forEach(shard => warn.push(`${plain(shard.name)} has used ${Math.round(shard.used_memory / shard.maxmemory * 100)} % of its memory`));
   const { weft_client_connections: clients, weft_client_connections_max: most } = sample.metrics;
@@ -348,7 +349,9 @@ function showTransactions(sample, transactions) {
   const figures = `${count(countInDoubt(sample, transactions), 'transaction')} in doubt, ${number(underWay.length)} under way for more than a second.`;
   const oldest = sample.metrics.weft_txn_in_doubt_oldest_seconds;
   const age = oldest ? ` The oldest in doubt began ${duration(oldest * 1000)} ago.` : '';
-  write(byId('transactions-note'), looked ? `${figures}${age}${all}` : 'Looking through the shards …');
+  const tears = sample.metrics.weft_txn_torn_total;
+  const torn = tears ? ` This weft has found ${count(tears, 'torn transaction')}; WEFT TXN LIST TORN has the keys.` : '';
+  write(byId('transactions-note'), looked ? `${figures}${age}${all}${torn}` : 'Looking through the shards …');
   rows(table, [...inDoubt, ...underWay], transaction => transaction.tid, transaction => {
     const lease = transaction['lease-left-ms'];
     const state = isInDoubt(transaction) ? 'in doubt' : `under way, lease for ${duration(lease)}`;
