@@ -254,6 +254,12 @@ pub async fn is_promotable(upstream: &UpstreamConfig, address: &NodeAddr, mode: 
     !matches!(timeout(upstream.connect_timeout, declines).await, Ok(Some(true)))
 }
 
+/// The `INFO replication` of the server at `address`, if it answers within `limit`.
+pub async fn replication_info(upstream: &UpstreamConfig, address: &NodeAddr, limit: Duration) -> Option<String> {
+    let info = async { redis::cmd("INFO").arg("replication").query_async(&mut connect(upstream, address).await.ok()?).await.ok() };
+    timeout(limit, info).await.ok()?
+}
+
 async fn ask_view(upstream: &UpstreamConfig, connection: &mut MultiplexedConnection, node: &NodeAddr) -> Result<View, AskError> {
     let report = match redis::cmd("CLUSTER").arg("SHARDS").query_async::<Value>(connection).await {
         Ok(reply) => discovery::from_shards(&reply, node, upstream.tls.is_some())?,

@@ -60,6 +60,12 @@ impl Server {
         is_due
     }
 
+    /// Takes in the `report` of its former replica at `address`. There is none if that is silent, or still a replica.
+    pub fn hear_departed(&mut self, address: &NodeAddr, report: Option<&Report>) {
+        let is_promoted = report.is_some_and(|report| report.predecessor.is_some() && report.predecessor == self.history);
+        self.replicas.set_promoted(address, is_promoted);
+    }
+
     /// The time in which it has taken writes that a successor may lack, if it ends `now`.
     fn doubtful(&self, now: Instant) -> Option<RangeInclusive<Instant>> {
         let heard = self.heard?;

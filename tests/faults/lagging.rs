@@ -93,10 +93,21 @@ fn set(key: &str) -> String {
     format!("SET {key} 1")
 }
 
+/// What happens to the primary that is replaced.
+#[derive(Clone, Copy, PartialEq)]
+enum Primary {
+    Dies,
+    Freezes,
+    /// It freezes, and goes on when its replica has been promoted.
+    Wakes,
+    /// It serves throughout: an operator asks for the failover.
+    Lives,
+}
+
 /// Transfers during a failover of the first shard, whose replica is `lag_ms` behind. `judge` gets the wefts and a look at the damage.
 fn fail_over(
     mode: Mode,
-    (lag_ms, freezes): (u64, bool),
+    (lag_ms, primary): (u64, Primary),
     wait: &str,
     write: fn(&str) -> String,
     judge: fn(&[Weft; 2], &dyn Fn() -> Damage),
@@ -112,14 +123,19 @@ fn fail_over(
                 servers.lag.set(Duration::from_secs(600));
                 go_on();
             }
-            if freezes {
-                servers.primary().pause();
-                // What a frozen machine has not sent stays there.
-                servers.lag.set(Duration::from_secs(600));
-            } else {
-                servers.primary().kill();
+            match primary {
+                Primary::Lives => return servers.switch_over(),
+                Primary::Dies => servers.primary().kill(),
+                Primary::Freezes | Primary::Wakes => {
+                    servers.primary().pause();
+                    // What a frozen machine has not sent stays there.
+                    servers.lag.set(Duration::from_secs(600));
+                }
             }
             servers.fail_over();
+            if primary == Primary::Wakes {
+                servers.primary().resume();
+            }
         });
         judge(&wefts, &|| damage([&servers.replica, &servers.shards.servers()[1], &servers.shards.servers()[2]], &transfers));
     }
@@ -153,32 +169,42 @@ fn must_be_reported(wefts: &[Weft; 2], damage: &dyn Fn() -> Damage) {
 
 #[test]
 fn by_default_a_killed_node_tears_nothing() {
-    [50, 2].into_iter().for_each(|lag_ms| fail_over(Mode::Cluster, (lag_ms, false), "default", set, must_be_whole));
+    [50, 2].into_iter().for_each(|lag_ms| fail_over(Mode::Cluster, (lag_ms, Primary::Dies), "default", set, must_be_whole));
 }
 
 #[test]
 fn by_default_a_frozen_node_tears_nothing() {
-    fail_over(Mode::Cluster, (50, true), "default", increment, must_be_whole);
+    fail_over(Mode::Cluster, (50, Primary::Freezes), "default", increment, must_be_whole);
 }
 
 #[test]
 fn by_default_a_killed_primary_of_sentinels_tears_nothing() {
-    fail_over(Mode::Static, (50, false), "default", increment, must_be_whole);
+    fail_over(Mode::Static, (50, Primary::Dies), "default", increment, must_be_whole);
 }
 
 #[test]
 fn by_default_a_frozen_primary_of_sentinels_tears_nothing() {
-    fail_over(Mode::Static, (50, true), "default", set, must_be_whole);
+    fail_over(Mode::Static, (50, Primary::Freezes), "default", set, must_be_whole);
+}
+
+#[test]
+fn by_default_a_primary_that_wakes_after_its_failover_tears_nothing() {
+    Mode::ALL.into_iter().for_each(|mode| fail_over(mode, (2, Primary::Wakes), "default", set, must_be_whole));
+}
+
+#[test]
+fn by_default_a_primary_that_serves_during_its_failover_tears_nothing() {
+    fail_over(Mode::Static, (2, Primary::Lives), "default", set, must_be_whole);
 }
 
 #[test]
 fn without_waiting_lost_increments_are_applied_again() {
-    Mode::ALL.into_iter().for_each(|mode| fail_over(mode, (50, false), "0", increment, must_be_repaired));
+    Mode::ALL.into_iter().for_each(|mode| fail_over(mode, (50, Primary::Dies), "0", increment, must_be_repaired));
 }
 
 #[test]
 fn without_waiting_other_lost_parts_are_listed() {
-    Mode::ALL.into_iter().for_each(|mode| fail_over(mode, (50, false), "0", set, must_be_reported));
+    Mode::ALL.into_iter().for_each(|mode| fail_over(mode, (50, Primary::Dies), "0", set, must_be_reported));
 }
 
 /// The first shard restarts without the end of its append-only file.

@@ -144,6 +144,20 @@ fn a_replica_that_is_never_promoted_is_not_waited_for_and_stands_in_for_none() {
 }
 
 #[test]
+fn a_replica_that_is_only_detached_delays_a_transaction_and_fails_none() {
+    let shards = unreplicated();
+    let (_lag, replica) = replica(&shards, &[]);
+    let admin = Administered::with(Weft::setup(&shards));
+    let (keys, mut client) = (keys(&shards, 2, "k"), admin.weft.client());
+    transfer(&mut client, &keys);
+    replica.client().must_ok("REPLICAOF NO ONE");
+    send_transaction(&mut client, increments(&keys));
+    client.must_stay_silent(Duration::from_secs(1));
+    assert_eq!(client.receive(), integers([2, 2]));
+    assert!(is_unprotected(&admin));
+}
+
+#[test]
 fn a_server_without_wait_is_unprotected_and_serves() {
     let shards = unreplicated();
     let _replica = replica(&shards, &[]);

@@ -60,6 +60,15 @@ impl Lagging {
         self.shards.server(0).process()
     }
 
+    /// Has the sentinel promote the replica while its primary serves, and returns when it names the replica.
+    pub(crate) fn switch_over(&self) {
+        let (_, port, _) = self.sentinel.as_ref().expect("the shards are static");
+        let mut sentinel = Client::try_connect(([127, 0, 0, 1], *port).into()).unwrap();
+        sentinel.must_ok("SENTINEL FAILOVER shard");
+        let promoted = Reply::array(["127.0.0.1", &self.replica.address().port().to_string()]);
+        eventually(PATIENCE, "the sentinel names the replica", || sentinel.call("SENTINEL GET-MASTER-ADDR-BY-NAME shard") == promoted);
+    }
+
     /// Returns when the replica has replaced its primary, which must be dead or frozen. The sentinel finds that out by itself.
     pub(crate) fn fail_over(&self) {
         if self.sentinel.is_none() {

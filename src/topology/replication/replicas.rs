@@ -4,6 +4,9 @@
 //! online ──▶ in step ──too slow, or silent──▶ behind ──a probe is acknowledged in time──▶ in step
 //!               └────no longer online────▶ away ──online──▶ behind
 //! ```
+//!
+//! To its primary, a replica that was promoted looks like one that has died. So one that ceases to be in step counts as a possible
+//! *successor* until it has been asked.
 
 use std::time::{Duration, Instant};
 
@@ -16,6 +19,22 @@ pub struct Replicas {
     all: Vec<Replica>,
     /// The primary was a replica itself, so its shard is meant to have one.
     is_successor: bool,
+    departures: Vec<Departure>,
+}
+
+/// A replica that was waited for until just now, and may have taken its primary's place.
+#[derive(Debug)]
+struct Departure {
+    address: NodeAddr,
+    at: Instant,
+    /// It has said that it is a primary now. Otherwise it was not asked yet.
+    is_promoted: bool,
+}
+
+impl Departure {
+    fn is_recent(&self, now: Instant) -> bool {
+        now < self.at + SUCCESSION_MAX
+    }
 }
 
 /// Whether transactions wait for a replica.
@@ -87,6 +106,29 @@ impl Replicas {
         self.all.iter().filter(|replica| replica.is_awaited()).count()
     }
 
+    /// Whether a vote has to wait for a replica, or for the answer of a possible successor.
+    pub fn delay_votes(&self) -> bool {
+        self.awaited() > 0 || !self.departures.is_empty()
+    }
+
+    /// The possible successors that were not asked yet.
+    pub fn unasked(&self) -> Vec<NodeAddr> {
+        self.departures.iter().filter(|departure| !departure.is_promoted).map(|departure| departure.address.clone()).collect()
+    }
+
+    /// Notes the answer of the possible successor at `address`.
+    pub(super) fn set_promoted(&mut self, address: &NodeAddr, is_promoted: bool) {
+        self.departures.retain_mut(|departure| {
+            departure.is_promoted |= is_promoted && departure.address == *address;
+            departure.is_promoted || departure.address != *address
+        });
+    }
+
+    /// Whether a replica was promoted so recently that the news of a failover may still be on its way.
+    pub fn have_taken_over(&self, now: Instant) -> bool {
+        self.departures.iter().any(|departure| departure.is_promoted && departure.is_recent(now))
+    }
+
     /// How many replicas have this standing.
     pub fn count(&self, standing: Standing) -> usize {
         self.all.iter().filter(|replica| replica.standing == standing).count()
@@ -106,6 +148,7 @@ impl Replicas {
     pub fn give_up(&mut self, offset: u64, now: Instant) {
         let late = self.all.iter_mut().filter(|replica| replica.is_awaited() && replica.offset < offset);
         late.for_each(|replica| replica.step_out(Standing::Behind, now));
+        self.note_departures(now);
     }
 
     /// Waits again for the replicas that have everything up to `offset`.
@@ -152,6 +195,7 @@ impl Replicas {
 
     /// The primary has another history, in which the known offsets mean nothing.
     pub(super) fn lose_all(&mut self, now: Instant) {
+        self.departures.clear();
         for replica in &mut self.all {
             replica.step_out(Standing::Away, now);
             replica.goal = (replica.has_until.unwrap_or(replica.goal.0), 0);
@@ -159,7 +203,7 @@ impl Replicas {
     }
 
     pub(super) fn observe(&mut self, report: &Report, now: Instant) {
-        self.is_successor = report.is_successor;
+        self.is_successor = report.predecessor.is_some();
         // Behind a NAT, several replicas may announce one address. They are listed in a fixed order.
         let mut unmatched: Vec<&Listed> = report.online.iter().collect();
         for replica in &mut self.all {
@@ -175,7 +219,15 @@ impl Replicas {
             replica.advance(listed, report, now);
             self.all.push(replica);
         }
+        self.note_departures(now);
         self.forget_replaced();
+    }
+
+    fn note_departures(&mut self, now: Instant) {
+        self.departures.retain(|departure| departure.is_recent(now));
+        let departed = self.all.iter().filter(|replica| replica.is_promotable && replica.stepped_out == Some(now));
+        let addresses = departed.filter_map(|replica| replica.address.clone());
+        self.departures.extend(addresses.map(|address| Departure { address, at: now, is_promoted: false }));
     }
 
     /// A failover prefers a replica that is in step to any that is away.
@@ -188,6 +240,9 @@ impl Replicas {
 
 /// A replica acknowledges once a second, even if there is nothing new.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// Sentinels name a promoted replica within two seconds. After that, an operator has only detached it, and its primary stays.
+const SUCCESSION_MAX: Duration = Duration::from_secs(3);
 
 /// Replicas that keep coming back under new addresses must not grow the list.
 const REMEMBERED_MAX: usize = 128;
@@ -254,6 +309,20 @@ mod tests {
         assert_eq!([scene.need(2, 2), scene.need(4, 4)], [Need::Decision, Need::None]);
         scene.hear(1001, 60, &[(1, 30)]);
         assert_eq!([scene.need(2, 2), scene.need(4, 4)], [Need::None, Need::Evidence]);
+    }
+
+    #[test]
+    fn a_replica_that_leaves_delays_votes_until_it_is_known_to_be_no_successor() {
+        let (mut scene, [dead, promoted]) = (Scene::new(), ["h:1", "h:2"].map(|address| address.parse::<NodeAddr>().unwrap()));
+        scene.hear(1, 10, &[(1, 10), (2, 10)]);
+        scene.hear(2, 10, &[]);
+        assert_eq!(scene.0.unasked(), [dead.clone(), promoted.clone()]);
+        scene.0.set_promoted(&dead, false);
+        assert!(scene.0.delay_votes() && !scene.0.have_taken_over(scene.at(2)));
+        scene.0.set_promoted(&promoted, true);
+        assert_eq!((scene.0.unasked(), [4, 5].map(|second| scene.0.have_taken_over(scene.at(second)))), (vec![], [true, false]));
+        scene.hear(5, 10, &[]);
+        assert!(!scene.0.delay_votes());
     }
 
     #[test]

@@ -11,8 +11,8 @@ pub struct Report {
     pub asked: Instant,
     /// Its replication ID; empty if it tells none.
     pub(super) history: String,
-    /// Whether it has taken over the history of another run.
-    pub(super) is_successor: bool,
+    /// The replication ID of the run whose history it has taken over.
+    pub(super) predecessor: Option<String>,
     /// How many bytes it has written for replicas.
     pub offset: u64,
     /// The replicas that have got their first copy.
@@ -33,13 +33,13 @@ pub(super) struct Listed {
 impl Report {
     /// Reads the text of `INFO`; `None` unless it is a primary's.
     pub fn read(info: &str, asked: Instant) -> Option<Self> {
-        let mut report = Self { asked, history: String::new(), is_successor: false, offset: 0, online: Vec::new() };
+        let mut report = Self { asked, history: String::new(), predecessor: None, offset: 0, online: Vec::new() };
         let mut is_primary = false;
         for (name, value) in info.lines().filter_map(|line| line.split_once(':')) {
             match name {
                 "role" => is_primary = value != "slave",
                 "master_replid" => value.clone_into(&mut report.history),
-                "master_replid2" => report.is_successor = value.bytes().any(|digit| digit != b'0'),
+                "master_replid2" => report.predecessor = value.bytes().any(|digit| digit != b'0').then(|| value.to_owned()),
                 "master_repl_offset" => report.offset = value.parse().unwrap_or(0),
                 _ if name.starts_with("slave") => report.online.extend(listed(value)),
                 _ => {}

@@ -7,6 +7,9 @@
 //! | a probe | twice a second while a replica is behind | the same as a wait, for half the time, on a connection that no vote uses |
 //!
 //! WAIT counts replicas, and cannot name them. So unless all that are online have answered, their offsets tell which ones have.
+//!
+//! A primary that was replaced without knowing it reports its successor as away, and would go on unprotected. All that it takes then is
+//! lost. So a wait asks a replica that has just left whether it was promoted, and if so, no vote of that primary counts.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -22,9 +25,9 @@ use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Frame as _, Proto, Request, Value};
 use crate::slot::Slot;
-use crate::topology::{Mode, Replication, Report, ShardId, SlotMap, Standing, is_promotable};
+use crate::topology::{Mode, Replication, Report, ShardId, SlotMap, Standing, is_promotable, replication_info};
 use crate::txn::protocol::{Participant, part};
-use crate::upstream::{Confirmation, Leased, Node, SharedConn, UpstreamError, call, call_written};
+use crate::upstream::{Confirmation, Leased, Node, SharedConn, UpstreamError, Upstreams, call, call_written};
 
 /// One primary, as a wait or a probe sees it.
 pub(super) struct Primary {
@@ -32,6 +35,7 @@ pub(super) struct Primary {
     replication: Arc<Replication>,
     counts: Arc<WorkerMetrics>,
     map: Rc<SlotMap>,
+    upstreams: Rc<Upstreams>,
 }
 
 /// Why a primary has not counted its replicas.
@@ -48,16 +52,30 @@ impl Primary {
     /// Returns when the replicas that are in step have all that the primary has answered, or are behind after `lag`. `send` reaches it.
     pub(super) async fn wait(&self, send: &mut impl Sender, at: &Participant, lag: Duration) -> Result<Confirmation, UpstreamError> {
         let begun = Instant::now();
-        let offset = match self.wait_for_offset(send, at, begun, lag).await {
-            Ok(None) => return Ok(Confirmation::Enough),
-            Ok(Some(offset)) => offset,
-            Err(Uncounted::Unable) => u64::MAX,
+        let lacked = match self.wait_for_offset(send, at, begun, lag).await {
+            Ok(lacked) => lacked,
+            Err(Uncounted::Unable) => Some(u64::MAX),
             Err(Uncounted::Lost) => return Ok(Confirmation::Lost),
             Err(Uncounted::Failed(error)) => return Err(error),
         };
-        self.counts.count(Counter::WaitTimeouts);
-        self.replication.with(&self.address, |server| server.replicas.give_up(offset, Instant::now()));
-        Ok(Confirmation::Enough)
+        if let Some(offset) = lacked {
+            self.counts.count(Counter::WaitTimeouts);
+            self.replication.with(&self.address, |server| server.replicas.give_up(offset, Instant::now()));
+        }
+        Ok(if self.is_replaced(lag).await { Confirmation::Lost } else { Confirmation::Enough })
+    }
+
+    /// Whether another server has taken this one's place. A possible successor has so long a `limit` to say so.
+    async fn is_replaced(&self, limit: Duration) -> bool {
+        let unasked = self.replication.with(&self.address, |server| server.replicas.unasked()).unwrap_or_default();
+        join_all(unasked.iter().map(async |replica| {
+            let info = replication_info(self.upstreams.config(), replica, limit).await;
+            let report = info.and_then(|info| Report::read(&info, Instant::now()));
+            self.replication.with(&self.address, |server| server.hear_departed(replica, report.as_ref()));
+        }))
+        .await;
+        let is_replaced = self.replication.with(&self.address, |server| server.replicas.have_taken_over(Instant::now()));
+        is_replaced.unwrap_or_else(|| is_former(&self.map, &self.address))
     }
 
     /// Returns the offset that an awaited replica lacks after `lag`, if one does.
@@ -159,12 +177,13 @@ struct Due {
 impl Shards {
     pub(super) fn primary_at(&self, node: &Node) -> Primary {
         let (replication, counts) = (Arc::clone(self.topology.replication()), Arc::clone(&self.counts));
-        Primary { address: node.address().clone(), replication, counts, map: self.upstreams.map() }
+        Primary { address: node.address().clone(), replication, counts, map: self.upstreams.map(), upstreams: Rc::clone(&self.upstreams) }
     }
 
-    /// Whether a transaction over shards waits for a replica of `node` because that one is in step.
+    /// Whether a transaction over shards waits for a replica of `node` because that one is in step, or was until just now.
     pub(in crate::txn) fn awaits_replicas(&self, node: &Node) -> bool {
-        self.config.wait.is_auto() && self.topology.replication().with(node.address(), |server| server.replicas.awaited()) > Some(0)
+        let awaits = || self.topology.replication().with(node.address(), |server| server.replicas.delay_votes());
+        self.config.wait.is_auto() && awaits().unwrap_or_else(|| is_former(&self.upstreams.map(), node.address()))
     }
 
     /// Asks the primary of `participant` for its replicas, unless that was done just now. The answer comes before that of a later step.
@@ -233,14 +252,20 @@ impl Shards {
             return;
         }
         for replica in addresses.clone() {
-            let (primary, upstream) = (self.primary_at(node), self.upstreams.config().clone());
+            let primary = self.primary_at(node);
             self.spawn(async move {
-                let is_promotable = is_promotable(&upstream, &replica, primary.map.mode()).await;
+                let is_promotable = is_promotable(primary.upstreams.config(), &replica, primary.map.mode()).await;
                 primary.replication.with(&primary.address, |server| server.replicas.set_promotable(&replica, is_promotable));
             });
         }
         due.promotion = Some((Instant::now() + PROMOTION_PAUSE, addresses));
     }
+}
+
+/// Whether the server at `address`, which the process has as no shard's primary, was one. The `map` of a worker follows a moment later.
+/// Otherwise it is a new node that imports its first slot.
+fn is_former(map: &SlotMap, address: &NodeAddr) -> bool {
+    map.is_serving(address) || map.find(address).is_none()
 }
 
 fn info() -> Request {
