@@ -114,6 +114,10 @@ pub(super) async fn native(target: &Target, proto: Proto, batch: &Batch, wait: D
         // No lock concerns a command without keys, and it is atomic by itself. MULTI would even harm: without memory a server refuses every
         // script behind MULTI, but alone only scripts that write.
         return match leased.call(std::slice::from_ref(&only.request)).await {
+            // A cluster redirects no command without keys. A script may make up this error, so the node is asked.
+            Ok(replies) if replies.iter().any(|reply| reply.starts_with(b"-READONLY ")) && is_replica(&mut leased).await => {
+                Attempt::Redirected(Redirect::Refresh)
+            }
             Ok(replies) => Attempt::Done(replies),
             Err(error) => lost(error, true),
         };
@@ -137,6 +141,11 @@ pub(super) async fn native(target: &Target, proto: Proto, batch: &Batch, wait: D
         }
         Err(error) => lost(error, true),
     }
+}
+
+async fn is_replica(leased: &mut Leased) -> bool {
+    let replies = leased.call(&[Request::new(&["INFO", "replication"])]).await;
+    replies.iter().flatten().any(|info| memchr::memmem::find(info, b"\nrole:slave\r").is_some())
 }
 
 /// The result of a lock check.

@@ -11,7 +11,7 @@ use std::cell::RefCell;
 use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -169,9 +169,15 @@ impl Shards {
     /// # Errors
     /// [`ExecError::Unreachable`] when it does not answer; it may have carried it out.
     pub async fn one_shard(&self, shard: ShardId, request: &Request, db: u32, proto: Proto) -> Result<Bytes, ExecError> {
+        let (deadline, mut tries) = (Instant::now() + self.config.lock_wait_timeout, 0);
         loop {
             let node = self.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
             match crate::upstream::call(&node.shared(db, proto), std::slice::from_ref(request)).await {
+                // A node that has become a replica redirects no command without keys.
+                Ok(replies) if replies.iter().any(|reply| reply.starts_with(b"-READONLY ")) && Instant::now() < deadline => {
+                    self.follow(target::Redirect::Refresh, tries).await;
+                    tries += 1;
+                }
                 Ok(mut replies) => return replies.pop().ok_or(ExecError::Unreachable),
                 // The shard has another server.
                 Err(UpstreamError::NotSent) if node.is_closed() => {}

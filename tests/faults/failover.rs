@@ -100,3 +100,18 @@ fn a_dead_primary_makes_weft_ask_for_its_successor() {
     eventually(PATIENCE, "a plain write reaches the new primary", || client.call(&format!("SET {key} 1")) == Reply::ok());
     replica.client().must_bulk(&format!("GET {key}"), "1");
 }
+
+#[test]
+fn commands_without_keys_follow_a_failover() {
+    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let replica = shards.replica_of(0, Flavor::Redis);
+    let [scripting, loading] = [(); 2].map(|()| setup(&shards).believing_its_map().start());
+    replica.client().must_ok("CLUSTER FAILOVER");
+    let is_demoted = || shards.servers()[0].client().call("INFO replication").text().unwrap().contains("master_link_status:up");
+    eventually(PATIENCE, "the primary follows its replica", is_demoted);
+    scripting.client().must_int(&["EVAL", "#!lua\nreturn 7", "0"], 7);
+    let made_up = scripting.client().call(&["EVAL", "return {err = 'READONLY made up'}", "0"]);
+    assert_eq!(made_up, Reply::Error("READONLY made up".to_owned()));
+    loading.client().must_bulk(&["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() return 7 end)"], "lib");
+    replica.client().must_int("FCALL f 0", 7);
+}
