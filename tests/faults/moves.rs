@@ -306,6 +306,8 @@ fn single_writes_go_on_while_their_slot_moves() {
         moving.move_keys();
         client.must_int(&format!("INCR {key}"), 9_007_199_254_740_994);
         client.must_err(&format!("LPUSH {key} a"), "WRONGTYPE");
+        shards.servers()[1].client().must_ok("ACL SETUSER default -append");
+        client.must_err(&format!("APPEND {key} a"), "NOPERM");
         moving.finish();
         shards.servers()[1].client().must_reply(&format!("MGET {key} {{{key}}}new"), Reply::array(["9007199254740994", "a"]));
     }

@@ -179,7 +179,7 @@ impl Script {
             Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "usual_runs", "run", "denial", "runs"),
             Self::Vet => source!("#!lua flags=no-writes\n", "denial", "vet"),
             Self::Expiring => source!("#!lua flags=no-writes\n", "clock", "denial", "expiring"),
-            Self::Migrating => source!("#!lua\n", "run", "migrating"),
+            Self::Migrating => source!("#!lua\n", "run", "denial", "migrating"),
             Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
             Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),
             Self::Fence => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "fence"),
