@@ -127,7 +127,7 @@ pub use protocol::{
 pub use recovery::Recovery;
 pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, Scope, Stranded, TxnView};
 pub use shards::Shards;
-pub use shards::durable::trace;
+pub use shards::durable::{TRACE, trace};
 pub use shards::target::Redirect;
 pub use snapshot::KEYS_PER_CONNECTION;
 pub use snapshot::Snapshots;

@@ -29,7 +29,7 @@ use crate::session::{
     self, ActiveClients, Alarm, Barrier, Closing, Context, Databases, Hub, IdleBuffers, LocalSettings, MigratingClient, Question, Tracker,
 };
 use crate::transport::keep_alive;
-use crate::txn::{Engine, Script, TxnIds, gate};
+use crate::txn::{Engine, Script, TRACE, TxnIds, gate};
 use crate::upstream::{Handshake, Replicas, Upstreams, contained_task, reply_room, trust_scripts};
 
 /// Runs worker `index` until the process stops. If it gets `questions`, it answers them.
@@ -44,7 +44,7 @@ pub(super) fn run(index: usize, sockets: Sockets, shared: Shared, questions: Opt
 async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<mpsc::Receiver<Question>>) -> Result<()> {
     let listeners = Listeners::new(sockets)?;
     reply_room::set_for_others(Rc::new(CommonRoom(Arc::clone(&shared.budget))));
-    trust_scripts(Script::ALL.map(Script::sha1));
+    trust_scripts(Script::ALL.map(|script| script.head()[1]).into_iter().chain([TRACE]));
     let mut stop = shared.stop.clone();
     shared.topology.report_drained(index, 0);
     let context = context(index, &shared);

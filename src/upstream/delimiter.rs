@@ -132,8 +132,9 @@ impl Delimiter {
 }
 
 /// Names the scripts whose calls by this thread need no delimiter: weft's own. They return errors as values, which servers write as one line.
-pub fn trust_scripts(digests: impl IntoIterator<Item = &'static str>) {
-    TRUSTED.set(digests.into_iter().map(str::as_bytes).collect());
+/// Each is named as its calls do, by its digest or by its text.
+pub fn trust_scripts(scripts: impl IntoIterator<Item = &'static str>) {
+    TRUSTED.set(scripts.into_iter().map(str::as_bytes).collect());
 }
 
 /// Whether one of `requests` needs a delimiter.
@@ -163,8 +164,8 @@ fn needs_delimiter(request: &[u8]) -> bool {
     !is_own && needs_by_table(request)
 }
 
-fn is_trusted(digest: &[u8]) -> bool {
-    TRUSTED.with_borrow(|digests| digests.contains(digest))
+fn is_trusted(script: &[u8]) -> bool {
+    TRUSTED.with_borrow(|scripts| scripts.contains(script))
 }
 
 fn needs_by_table(request: &[u8]) -> bool {
@@ -172,7 +173,7 @@ fn needs_by_table(request: &[u8]) -> bool {
     let Some(spec) = args.next().and_then(command::named) else { return true };
     let first = || args.clone().next().unwrap_or_default();
     match spec.subcommands {
-        [] if spec.name == "evalsha" => !is_trusted(first()),
+        [] if matches!(spec.name, "eval" | "evalsha") => !is_trusted(first()),
         [] => spec.may_break_lines(args),
         known => {
             let subcommand = known.iter().find(|one| one.name.as_bytes()[spec.name.len() + 1..].eq_ignore_ascii_case(first()));

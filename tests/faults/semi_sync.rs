@@ -82,6 +82,24 @@ fn only_transactions_over_shards_wait() {
 }
 
 #[test]
+fn waits_and_watched_steps_need_no_delimiters() {
+    let shards = unreplicated();
+    let _replica = replica(&shards, &[]);
+    let weft = patient(Weft::setup(&shards)).start();
+    let (keys, mut client, mut monitor) = (keys(&shards, 2, "k"), weft.client(), shards.servers()[0].client());
+    monitor.must_ok("MONITOR");
+    client.must_ok(&format!("WATCH {}", keys[0]));
+    transfer(&mut client, &keys);
+    let mut lines = std::iter::repeat_with(|| monitor.receive().text().unwrap()).take_while(|line| !line.contains("\"WAIT\""));
+    assert_eq!(lines.find(|line| line.contains("\"PING\" \"__weft:")), None);
+    let errors = || shards.servers()[0].client().call("INFO errorstats").text().unwrap();
+    let count = |text: String| text.lines().find_map(|line| line.strip_prefix("errorstat_ERR:count=")?.parse().ok()).unwrap_or(0);
+    (0..200).for_each(|_| transfer(&mut client, &keys));
+    // A sweep has a few delimiters of its own.
+    assert!(count(errors()) < 100, "{}", errors());
+}
+
+#[test]
 fn a_replica_that_has_just_joined_is_waited_for() {
     let shards = unreplicated();
     let weft = patient(Weft::setup(&shards)).start();

@@ -147,8 +147,11 @@ fn requests(wait: WaitConfig, participant: &Participant) -> Vec<Request> {
 /// A write that leaves no trace at `participant`, so that a WAIT behind it covers everything before. It works although memory is full. It
 /// sends the whole script, so that no server can have forgotten it.
 pub fn trace(participant: &Participant) -> Request {
-    Request::new(&[&b"EVAL"[..], include_bytes!("../protocol/lua/trace.lua"), b"1", &internal_keys::replication_probe(participant)])
+    Request::new(&[&b"EVAL"[..], TRACE.as_bytes(), b"1", &internal_keys::replication_probe(participant)])
 }
+
+/// The script of [`trace`].
+pub const TRACE: &str = include_str!("../protocol/lua/trace.lua");
 
 /// Reads the replies to [`requests`].
 fn read(wait: WaitConfig, replies: &[Bytes]) -> Confirmation {
