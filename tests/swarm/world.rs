@@ -314,7 +314,7 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     // The release has faults of its own with these, which this program has mended.
     (Earlier, &[
         Mixed, MissingRight, Sentinel, Crowd, Watches, ShortLives, OddBytes, Keyless, NewCommands, Keyspace, With(MoveByKeys),
-        With(MoveAtOnce), With(Reshard), With(Flush), With(ScriptFlush),
+        With(MoveAtOnce), With(Reshard), With(Flush), With(FullMemory), With(ScriptFlush),
     ]),
     // Histories have commands of their own, and their checkers know no refusals.
     (Histories, &[
