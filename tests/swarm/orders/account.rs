@@ -86,7 +86,8 @@ fn asked(request: &Request) -> String {
 fn spelt(command: &Command) -> String {
     let word = |word: &Word| match word {
         Word::Text(text) => short(text),
-        Word::Key(index) => format!("k{index}"),
+        Word::Key(index) | Word::Name(index) => format!("k{index}"),
+        Word::Pattern(_) => "*".to_owned(),
         Word::Life(time) | Word::Wait(time, _) => format!("{time}ms"),
     };
     if command.inner.is_empty() {

@@ -25,6 +25,10 @@ pub(super) enum Word {
     Text(Vec<u8>),
     /// The program's key with this index.
     Key(usize),
+    /// The name of that key, as a value.
+    Name(usize),
+    /// A pattern that may lead to any of these keys.
+    Pattern(Keys),
     /// A time to live that ends during the program, in milliseconds.
     Life(u64),
     /// The time-out of a blocking command in milliseconds, and whether the command takes it in seconds.
@@ -67,6 +71,10 @@ impl Command {
     }
 
     pub(super) fn keys(&self) -> Keys {
+        self.words.iter().fold(self.named_keys(), |keys, word| if let Word::Pattern(more) = word { keys | more } else { keys })
+    }
+
+    fn named_keys(&self) -> Keys {
         self.key_list().fold(0, |keys, index| keys | 1 << index)
     }
 
@@ -78,7 +86,7 @@ impl Command {
             "EVAL" | "XGROUP" | "PFCOUNT" => true,
             name => weft::command::named(name.as_bytes()).is_some_and(|spec| spec.is_write()),
         };
-        if is_write { self.keys() } else { 0 }
+        if is_write { self.named_keys() } else { 0 }
     }
 
     /// It and the commands in it.
@@ -95,7 +103,8 @@ impl Command {
     pub(super) fn spelt(&self, keys: &[Vec<u8>], mut life: impl FnMut(u64) -> u64) -> Vec<Vec<u8>> {
         let word = |word: &Word| match word {
             Word::Text(text) => text.clone(),
-            Word::Key(index) => keys[*index].clone(),
+            Word::Key(index) | Word::Name(index) => keys[*index].clone(),
+            Word::Pattern(_) => b"*".to_vec(),
             Word::Life(time) => life(*time).to_string().into_bytes(),
             Word::Wait(time, true) => (*time as f64 / 1_000.0).to_string().into_bytes(),
             Word::Wait(time, false) => time.to_string().into_bytes(),
@@ -219,6 +228,8 @@ impl Filler<'_> {
                 "K*" => words.extend(left.drain(..).rev().take(keys).map(Word::Key)),
                 "#K*" => words.extend([number(keys as u64)].into_iter().chain(left.drain(..).rev().take(keys).map(Word::Key))),
                 "KV*" => words.extend(left.drain(..).rev().take(keys).flat_map(|key| [Word::Key(key), self.value(keys > 5)])),
+                "R" => words.push(Word::Name(self.rng.usize(..NAMED_KEYS))),
+                "%" => words.push(Word::Pattern((1 << NAMED_KEYS) - 1)),
                 "V" => words.push(self.value(false)),
                 "V*" => words.extend((0..values).map(|place| self.element(place))),
                 "NV*" => words.extend((0..values).flat_map(|place| [number(self.rng.u64(1..4)), self.element(place)])),
@@ -269,6 +280,9 @@ local function run(_, ARGV) local at, replies = 1, {} while at <= #ARGV do local
     replies[#replies + 1] = redis.call(unpack(ARGV, at + 1, past)) at = past + 1 end return replies end
 redis.register_function('run', run)
 redis.register_function{function_name = 'run_RO', callback = run, flags = {'no-writes'}}";
+
+/// Values name the first so many keys, which every program has.
+const NAMED_KEYS: usize = 3;
 
 /// Lua limits the arguments of a call.
 const LITERAL_WORDS_MAX: usize = 60;

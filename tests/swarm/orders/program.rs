@@ -227,7 +227,7 @@ impl<'a> Author<'a> {
                 Place::Alone => true,
                 Place::InTransaction => (command.keys() != 0 || command.name() == "ECHO") && (may_be_script || !command.is_script()),
                 Place::InScript => {
-                    let is_special = command.is_script() || command.wait().is_some() || template.contains(" * ");
+                    let is_special = command.is_script() || command.wait().is_some() || template.contains(" * ") || template.contains('%');
                     // The nodes of a cluster refuse that in a script.
                     let is_special = is_special || world.has(Cluster) && template.contains(" GET #");
                     command.keys() != 0 && !is_special && !self.menu.is_refusable(template)

@@ -7,6 +7,7 @@
 //! | `T`, `P` | thousands of seconds; the same in milliseconds | `S` | some milliseconds, for a key that expires in the program |
 //! | `I`, `J` | a stream id above most earlier ones; an earlier one | `W`, `M` | a time-out in seconds; in milliseconds |
 //! | `@0` | the text of a script | `D` | the DUMP of a string |
+//! | `R` | the name of a key, as a value | `%` | the pattern `*` of SORT, which leads from such a name to its key |
 //!
 //! A `+` before a template means that Redis 7.0 lacks the command. A `!` means that its options or its reply differ between versions.
 
@@ -21,8 +22,8 @@ impl Topic {
 }
 
 /// The topics that are a type of values, the common ones twice.
-pub(super) const TYPES: [Topic; 14] =
-    [STRINGS, STRINGS, PLAIN_WRITES, LISTS, LISTS, HASHES, SETS, SORTED_SETS, STREAMS, GROUPS, BITS, COUNTERS, SKETCHES, PLACES];
+pub(super) const TYPES: [Topic; 15] =
+    [STRINGS, STRINGS, PLAIN_WRITES, LISTS, LISTS, HASHES, SETS, SORTED_SETS, STREAMS, GROUPS, BITS, COUNTERS, SKETCHES, PLACES, INDEXES];
 
 /// The topics that have blocking commands.
 pub(super) const QUEUES: [Topic; 5] = [LISTS, LISTS, SORTED_SETS, STREAMS, GROUPS];
@@ -51,6 +52,11 @@ const LISTS: Topic = Topic(
     LPOS K V; LSET K 0 V; LREM K 0 V; LINSERT K BEFORE V V; LTRIM K 0 2; LMOVE K K LEFT RIGHT; RPOPLPUSH K K; LMPOP #K* LEFT;
     SORT K ALPHA STORE K; SORT_RO K ALPHA GET # LIMIT 0 2; BLPOP K W; BLPOP K* W; BRPOP K* W; BLMPOP W #K* LEFT COUNT N;
     BLMOVE K K RIGHT LEFT W; BRPOPLPUSH K K W",
+);
+
+const INDEXES: Topic = Topic(
+    "RPUSH K R R; RPUSH K R; LPOP K; SET K V; MSET K V K V; DEL K; SORT_RO K ALPHA GET %; SORT K ALPHA DESC GET # GET % LIMIT 0 2;
+    SORT K ALPHA GET % STORE K",
 );
 
 const HASHES: Topic = Topic(
