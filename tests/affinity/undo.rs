@@ -8,7 +8,7 @@ use crate::support::{Client, Flavor, Server, Shards, Weft};
 type Fill = (&'static str, usize, &'static str);
 
 /// Values, and writes to them. `|` separates the scripts, `;` the commands of one. `BIG` is the greatest integer.
-const ROWS: [(&[Fill], &str); 7] = [
+const ROWS: [(&[Fill], &str); 8] = [
     (
         &[
             ("SET K text", 1, "PEXPIREAT K 9999999999999"),
@@ -30,7 +30,16 @@ const ROWS: [(&[Fill], &str); 7] = [
          HDEL K f1 f2 f3 no|HDEL K f1;HSET K f1 1|HPERSIST K FIELDS 1 f1|HPEXPIREAT K 1 FIELDS 2 f1 f3|HSET K f3 w;HPEXPIREAT K 8888888888888 FIELDS 1 f3|\
          HGETDEL K FIELDS 1 f1|HGETEX K PERSIST FIELDS 1 f1|HSETEX K KEEPTTL FIELDS 1 f1 w|HSETEX K PXAT 8888888888888 FIELDS 1 new w;HDEL K f2",
     ),
-    (&[("SADD K m#", 600, "")], "SADD K m1 new new|SREM K m1 no m1|SREM K m1;SADD K m1"),
+    (
+        &[("APPEND K text#", 600, "PEXPIREAT K 9999999999999"), ("SET K 5", 1, "")],
+        "APPEND K w|APPEND K|SETRANGE K 0 www|SETRANGE K 4090 www|SETRANGE K 9000 w|SETRANGE K -1 w|SETRANGE K BIG w|SETRANGE K 1|SETBIT K 0 1|\
+         SETBIT K 15 0|SETBIT K 90000 0|SETBIT K 8 2|APPEND K w;SETRANGE K 4091 xyz;SETBIT K 8 1|SETBIT K 8 1;DEL K;APPEND K w",
+    ),
+    (
+        &[("SADD K m#", 600, "PEXPIREAT K 9999999999999")],
+        "SADD K m1 new new|SREM K m1 no m1|SREM K m1;SADD K m1|SMOVE K O m1|SMOVE K O no|SMOVE K K m1|SMOVE K O|SADD O m1 new;SMOVE O K new;\
+         SMOVE O K m1|SPOP K 0|SPOP K 9999|SPOP K -1|SPOP K;SPOP K 590;DEL K",
+    ),
     (
         &[("ZADD K # m#", 200, "PEXPIREAT K 9999999999999")],
         "ZADD K 5 m1 7 new|ZADD K NX CH 5 m1 7 new|ZADD K xx gt 5 m1 1 m9|ZADD K LT INCR -1 m3|ZADD K +inf m1 -inf m2|ZADD K LATER 5 m1|ZADD K NX|\
@@ -50,7 +59,10 @@ const ROWS: [(&[Fill], &str); 7] = [
          XADD K MAXLEN ~ many 999-1 f v|XADD K MAXLEN ~ 100 1-1 f v|XADD K MINID 9 999-1 f v|XADD K MINID ~ 200 999-1 f v|\
          XADD K KEEPREF MAXLEN 9 999-1 f v|XADD K DELREF MAXLEN 9 999-1 f v|XADD K ACKED MAXLEN 9 999-1 f v|XADD K MAXLEN 9 DELREF 999-1 f v|\
          XADD K MAXLEN ~ 100 ACKED 999-1 f v|XADD K ACKED MINID 9 999-1 f v|XADD K 998-1 f v;XADD K MAXLEN 1 999-1 f v|XADD K LATER 999-1 f v|\
-         XTRIM K MAXLEN 9 DELREF|XDELEX K DELREF IDS 1 3-1|XACKDEL K g IDS 1 3-1|XCFGSET K IDMP-MAXSIZE 5",
+         XTRIM K MAXLEN 9 DELREF|XDELEX K DELREF IDS 1 3-1|XACKDEL K g IDS 1 3-1|XCFGSET K IDMP-MAXSIZE 5|XTRIM K MAXLEN 249|XTRIM K MAXLEN 248|\
+         XTRIM K MAXLEN ~ 100|XTRIM K MAXLEN ~ BIG|XTRIM K LIMIT 999 MAXLEN ~ 9|XTRIM K MINID 1-1|XTRIM K MINID = 1-2|XTRIM K MINID 2|XTRIM K MINID|\
+         XTRIM O MAXLEN 5;XADD O 1-1 f v|XACK K g 3-1 4-1 3-1 1-1 200-1|XACK K g 3|XACK K g 03-01|XACK K g 3-1 wrong|XACK K no 3-1|XACK K|\
+         XACK K g 3-1;XDEL K 3-1|XACK K g 3-1;XADD K 999-1 f v",
     ),
     (&[("ARSET K # v", 5, "ARINSERT K w")], "ARSET K 1 w|ARDEL K 1|ARINSERT K x|ARSEEK K 9"),
 ];
@@ -163,5 +175,49 @@ fn a_long_stream_is_trimmed_roughly_without_a_dump() {
         let add = "local key = KEYS[1] return redis.call('XADD', key, 'MAXLEN', '~', 1000, '*', 'f', 'v') and redis.call('XLEN', key)";
         assert_eq!(eval(client, add, &KEYS, &[]), Reply::Integer(1051));
         assert!(!shard.call("INFO commandstats").text().unwrap().contains("cmdstat_dump"));
+    });
+}
+
+#[test]
+fn small_writes_to_large_values_are_undone_without_reading_them_whole() {
+    let read = "XGROUP CREATE K g 0;XREADGROUP GROUP g c COUNT 9 STREAMS K >";
+    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+        let shards = Shards::fixed(flavor, 2);
+        let (weft, server) = (Weft::start(&shards), &shards.servers()[shards.shard_of(KEYS[0])]);
+        let (client, shard) = (&mut weft.client(), &mut server.client());
+        for (each, then, writes) in [
+            ("APPEND K text#", "", "SETBIT K 8 1;SETRANGE K 70 www"),
+            ("SADD K m#;SADD O o#", "", "SMOVE K O m1;SPOP K;SPOP O 3"),
+            ("XADD K #-1 f v", read, "XACK K g 1-1 2-1;XTRIM K MAXLEN ~ 1000;XTRIM K MINID 1-1"),
+        ] {
+            eval(shard, &format!("redis.call('DEL', unpack(KEYS)) for number = 1, 600 do {} end {}", calls(each), calls(then)), &KEYS, &[]);
+            let before = eval(shard, STATE, &KEYS, &[]);
+            for resp in [2, 3] {
+                let mut monitor = server.client();
+                monitor.must_ok("MONITOR");
+                must_refuse(
+                    &eval(client, &format!("redis.setresp({resp}) {} redis.call('FLUSHALL')", calls(writes)), &KEYS, &[]),
+                    "CROSSSLOT",
+                );
+                shard.call("ECHO over");
+                let mut lines = std::iter::repeat_with(|| monitor.receive().text().unwrap()).take_while(|line| !line.ends_with("\"over\""));
+                assert_eq!(lines.find(|line| line.contains("lua] \"dUMP\"") || line.contains("lua] \"gET\"")), None);
+                assert_eq!(eval(shard, STATE, &KEYS, &[]), before, "{writes}");
+            }
+        }
+    }
+}
+
+#[test]
+fn writes_are_undone_where_their_inverse_cannot_run() {
+    before_two(Flavor::Redis, |client, shard, _| {
+        let fill = "SETRANGE O 5000 w;XADD K 1-1 f v;XADD K 2-1 f v;XGROUP CREATE K g 0;XREADGROUP GROUP g c STREAMS K >;XDEL K 1-1";
+        eval(shard, &calls(fill), &KEYS, &[]);
+        let before = eval(shard, STATE, &KEYS, &[]);
+        for (rights, writes) in [("+@all", "XACK K g 2-1 1-1"), ("-setrange -xclaim", "XACK K g 2-1;SETBIT O 8 1")] {
+            shard.must_ok(&format!("ACL SETUSER default {rights}"));
+            must_refuse(&eval(client, &format!("{} redis.call('FLUSHALL')", calls(writes)), &KEYS, &[]), "CROSSSLOT");
+            assert_eq!(eval(shard, STATE, &KEYS, &[]), before, "{writes}");
+        }
     });
 }

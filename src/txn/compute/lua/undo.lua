@@ -5,11 +5,12 @@
 local steps, kept, counted = {}, {}, {}
 -- For each command a letter for its way, the position of its first element and the distance to the next, and after a slash the most words
 -- that it is known to have.
-local ways = [[ set=g setex=g psetex=g setnx=g getset=g incr=g decr=g incrby=g decrby=g incrbyfloat=g append=g setrange=g getdel=g getex=g
+local ways = [[ set=g setex=g psetex=g setnx=g getset=g incr=g decr=g incrby=g decrby=g incrbyfloat=g getdel=g getex=g
   hset=f3,2 hmset=f3,2 hsetnx=f3,2/4 hincrby=f3,2/4 hincrbyfloat=f3,2/4 hdel=f3,1 sadd=m3,1 srem=m3,1 zadd=z zrem=z3,1 zincrby=z4,2/4
   zpopmin=p/3 zpopmax=p/3 zremrangebyrank=r/4 zremrangebyscore=r/4 lpush=l rpush=l lpushx=l rpushx=l lpop=l/3 rpop=l/3 lset=l/4 ltrim=l/4
-  lrem=l/4 rpoplpush=l/3 lmove=l/5 xadd=x expire=t pexpire=t persist=t/2 ts.add=s ts.incrby=s ts.decrby=s ]]
-local large = { f = 'hashtable', m = 'hashtable', z = 'skiplist', p = 'skiplist', r = 'skiplist', l = 'quicklist', x = 'stream' }
+  lrem=l/4 rpoplpush=l/3 lmove=l/5 xadd=x expire=t pexpire=t persist=t/2 ts.add=s ts.incrby=s ts.decrby=s
+  append=b/3 setrange=b/4 setbit=b/4 smove=m4,1/4 spop=o/3 xack=a xtrim=c ]]
+local large = { f = 'hashtable', m = 'hashtable', o = 'hashtable', z = 'skiplist', p = 'skiplist', r = 'skiplist', l = 'quicklist', x = 'stream' }
 local expiring_fields = (real.REDIS_VERSION_NUM or 0) >= 0x070400 or (real.VALKEY_VERSION_NUM or 0) >= 0x090000
 local function ask(...)
   local reply = real.pcall(...)
@@ -86,6 +87,27 @@ local function keep_sample(name, command, args)
   return function(time)
     if time ~= old[1] then return step('tS.DEL', name, time, time) end
     step('tS.ADD', name, time, old[2].ok or old[2], 'ON_DUPLICATE', 'LAST')
+  end
+end
+
+-- Notes the bytes that a command overwrites in a string, and its length. No command shortens a string in place, so that undo copies it.
+local function keep_bytes(name, command, args)
+  local length, offset = ask('sTRLEN', name), math.max(integer(args, 3, 0), 0)
+  local from = command == 'append' and length or command == 'setbit' and math.floor(offset / 8) or offset
+  local to = from + (command == 'setrange' and #tostring(word(args, 4)) or 0)
+  local bytes = ask('gETRANGE', name, from, to)
+  steps[#steps + 1] = function()
+    if ask('sTRLEN', name) > length then ask('sET', name, ask('gETRANGE', name, 0, length - 1), 'KEEPTTL') end
+    if ask('gETRANGE', name, from, to) ~= bytes then ask('sETRANGE', name, from, bytes) end
+  end
+end
+
+-- Returns a function that needs the reply to SPOP: a member, an array, or a set of RESP3.
+local function keep_members(name)
+  return function(reply)
+    if type(reply) ~= 'table' then reply = { reply or nil } end
+    for _, member in ipairs(reply) do step('sADD', name, member) end
+    for member in pairs(reply.set or {}) do step('sADD', name, member) end
   end
 end
 
@@ -236,9 +258,39 @@ local function keep_counters(name)
   return true
 end
 
+-- Notes the deliveries that XACK ends. XCLAIM brings one back only if it has a consumer, and its entry exists.
+local function keep_deliveries(name, args, n)
+  for index = 4, n do
+    local group, id = args[3], option(args, index)
+    local function delivery() return (ask('xPENDING', name, group, id, id, 1) or {})[1] end
+    local before = delivery()
+    if before and (before[1] ~= id or (before[2] or '') == '' or not ask('xREVRANGE', name, id, id)[1]) then return keep(name) end
+    steps[#steps + 1] = before and function()
+      if not delivery() then ask('xCLAIM', name, group, before[2], 0, id, 'IDLE', before[3], 'RETRYCOUNT', before[4], 'FORCE', 'JUSTID') end
+    end
+  end
+end
+
+-- Whether an XTRIM leaves all entries. No command puts one back before later ones, so any other needs the whole value.
+local function trims_nothing(name, args)
+  local strategy, at = option(args, 3), (args[4] == '~' or args[4] == '=') and 5 or 4
+  if strategy == 'maxlen' then return (ask('xLEN', name) or math.huge) <= integer(args, at, -1) end
+  local older = strategy == 'minid' and ask('xREVRANGE', name, '(' .. option(args, at), '-', 'COUNT', 1)
+  return older and not older[1]
+end
+
+-- Whether the server has and allows a command. Without its commands, a way gives place to the whole value.
+local function may(...)
+  local is_known, is_allowed = pcall(real.acl_check_cmd, ...)
+  return is_known and is_allowed
+end
+
 -- Whether what `command` does to `name` can be noted in its `way`.
 local function fits(way, name, command, args, n)
   if way == 't' then return command == 'persist' or integer(args, 3, 0) > 0 and behind(' nx xx gt lt ', args, 4) > n end
+  if way == 'b' then return may('sTRLEN', name) and (ask('sTRLEN', name) or 0) > 1024 and may('sETRANGE', name, 0, '') end
+  if way == 'a' then return may('xPENDING', name, '') and may('xCLAIM', name, '', '', 0, 0) end
+  if way == 'c' then return trims_nothing(name, args) end
   if way == 's' then
     local facts = facts_of('tS.INFO', name)
     return facts.sourceKey or facts.rules and facts.rules[1]
@@ -269,7 +321,13 @@ local function note(command, args, n, names)
         keep_expiry(name)
       end
       if not in_part then
-        keep(name, way == 'g')
+        keep(name, way == 'g' or way == 'b')
+      elseif way == 'b' then
+        keep_bytes(name, command, args)
+      elseif way == 'o' then
+        done = keep_members(name)
+      elseif way == 'a' then
+        keep_deliveries(name, args, n)
       elseif way == 'l' then
         keep_list(name, command, args)
       elseif way == 'x' then
@@ -281,7 +339,7 @@ local function note(command, args, n, names)
         keep_scores(name, command == 'zpopmin' and ask('zRANGE', name, 0, last, 'WITHSCORES') or ask('zRANGE', name, -last - 1, -1, 'WITHSCORES'))
       elseif way == 'r' then
         keep_scores(name, ask(command == 'zremrangebyrank' and 'zRANGE' or 'zRANGEBYSCORE', name, args[3], args[4], 'WITHSCORES'))
-      elseif way ~= 't' then
+      elseif way ~= 't' and way ~= 'c' then
         keep_elements(name, way, args, tonumber(first), n, tonumber(every))
       end
     end
