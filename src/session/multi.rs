@@ -383,10 +383,11 @@ impl Session {
         };
         if brought.as_ref().is_some_and(|brought| brought.may_roam) {
             let commands = queue.elements.iter().flat_map(Element::spread).collect();
+            let is_watching = watch.is_some();
             match Box::pin(context.compute(commands, &mut watch, self.client.proto(), self.caller())).await {
                 // Nothing was applied: the values are too large, or the shards refuse locks. Running the commands where the keys are may
-                // work.
-                Err(ExecError::Rejected(_)) => {}
+                // work, unless the computation has used the watch up, or has committed.
+                Err(ExecError::Rejected(text)) if watch.is_some() == is_watching && text != error_reply::COMPUTED_NOT_TAKEN => {}
                 executed => return executed,
             }
         }
