@@ -64,6 +64,7 @@ use crate::txn::shards::target::Redirect;
 use crate::txn::snapshot::Snapshots;
 use crate::txn::wait::Waits;
 use crate::txn::watch::Watch;
+use crate::txn::watch::outset::Outset;
 use crate::upstream::{UpstreamError, give_way, give_way_after, read_node, reply_room};
 
 /// A command whose keys may be on several participants.
@@ -267,6 +268,7 @@ impl Computations {
         tries: u32,
         proto: Proto,
     ) -> Result<Round<Executed>, ExecError> {
+        let outset = watch.as_ref().map(Outset::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
         let hold = Hold::of_keys(&self.waits, items.iter().map(|item| (item.place, item.key.clone(), item.write)).chain(watched)).await?;
         let (staged, replies) = match self.compute_under(&hold, steps, commands, &mut items, tries, proto).await {
@@ -279,7 +281,7 @@ impl Computations {
         };
         let mut watched = watch.take();
         match hold.exec(staged, watched.as_mut(), proto, None).await? {
-            None if watched.as_ref().is_some_and(Watch::is_empty) => Ok(Round::Done(self.shards.watch_lost())),
+            None if let Some(outset) = outset.filter(|_| watched.iter().all(Watch::is_empty)) => outset.lost(&self.shards).map(Round::Done),
             None => {
                 *watch = watched;
                 Ok(Round::Again)

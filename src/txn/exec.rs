@@ -19,6 +19,7 @@ use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::single;
 use crate::txn::wait::Waits;
 use crate::txn::watch::Watch;
+use crate::txn::watch::outset::Outset;
 
 /// Carries out `commands` on all their participants or on none, if no key of `watch` has changed.
 pub(super) async fn if_unchanged(
@@ -58,6 +59,7 @@ pub(super) async fn if_unchanged(
 async fn exec_at_one(waits: &Waits, parts: &Parts, mut watch: Watch, proto: Proto) -> Result<Executed, ExecError> {
     let shards = &waits.shards;
     shards.counts.count(Counter::ExecAtOne);
+    let outset = Outset::of(&watch);
     let only = parts.first_key_value().and_then(|(place, part)| Some((place, part, watch.take_apart(*place)?)));
     let Some((place, part, watching)) = only else { unreachable!("the only participant has the watched keys") };
     let batch = shards.batch_of_part(*place, part, proto)?;
@@ -65,7 +67,7 @@ async fn exec_at_one(waits: &Waits, parts: &Parts, mut watch: Watch, proto: Prot
     if node.is_some() {
         shards.refuse_unconfirmable(std::iter::once(place)).await?;
     }
-    let executed = watching.exec(waits, &batch, proto).await;
+    let executed = watching.exec(waits, &batch, proto, &outset).await;
     single::counted(waits, single::confirmed(waits, executed, node, &batch.participant).await)
 }
 
@@ -82,13 +84,13 @@ async fn exec_holding(
     let keys = keys.collect::<Result<Vec<_>, ExecError>>()?;
     let mut commands: Vec<_> = parts.into_values().flat_map(|part| part.commands).collect();
     commands.sort_unstable_by_key(|(position, _)| *position);
-    let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
+    let (deadline, outset) = (Instant::now() + waits.shards.config.lock_wait_timeout, Outset::of(&watch));
     loop {
         let hold = Hold::of_locks(waits, keys.clone(), deadline).await?;
         let commands = commands.iter().map(|(_, command)| command.clone()).collect();
         match hold.exec(commands, Some(&mut watch), proto, client).await? {
             Some(executed) => return Ok(executed),
-            None if watch.is_empty() => return Ok(waits.shards.watch_lost()),
+            None if watch.is_empty() => return outset.lost(&waits.shards),
             None if Instant::now() >= deadline => return Err(ExecError::Unreachable),
             None => {}
         }

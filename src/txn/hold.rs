@@ -292,8 +292,8 @@ impl Hold {
     }
 
     /// Carries out `commands` on all their participants or on none, if no key of `watch` has changed, and releases all keys. The commands
-    /// write only keys that are held exclusively. `None`: keys were taken away meanwhile, and nothing was applied. A `client` may be
-    /// answered early.
+    /// write only keys that are held exclusively. `None`: keys were taken away meanwhile or the watch was lost, and nothing was applied.
+    /// A `client` may be answered early.
     ///
     /// This ends the watch. Only after `None` it may still watch all of its keys, for another attempt; otherwise it is empty.
     ///
@@ -326,11 +326,8 @@ impl Hold {
         // A prepare vouches for the watch of its own participant only. All other watches are asked first.
         let fate = watch.ask(self.terms.tid, keeps_watch, |places| self.locks_of(places)).await;
         if fate != Fate::Unchanged {
-            if fate == Fate::Lost {
-                self.waits.shards.watch_lost();
-            }
             self.release().await;
-            return Ok(Some(Executed::WatchBroken));
+            return Ok((fate == Fate::Changed).then_some(Executed::WatchBroken));
         }
         // The transaction has its place in the order, so keys that it only read can be released.
         let (written, read): (Vec<_>, Vec<_>) = self.batches.iter().cloned().partition(|(place, _)| parts.contains_key(place));

@@ -24,6 +24,7 @@
 
 pub(super) mod expiry;
 pub(super) mod lot;
+pub(super) mod outset;
 pub(super) mod parking;
 pub(super) mod queue;
 mod scarcity;

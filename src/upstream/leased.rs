@@ -77,7 +77,7 @@ impl Leased {
         if !self.node.is_left() {
             self.seat.replace(Some(conn));
         }
-        answered.map(|(_, replies)| replies)
+        answered.map(|(_, replies)| replies).inspect_err(|_| self.node.note_failed_call())
     }
 
     /// The result of a call that began at a replica. Its `replies` to reads may be old. It has refused every write, unless it became a

@@ -49,6 +49,7 @@ pub struct Node {
     complaints: Rc<Seldom>,
     /// The shard has another server, or the topology no longer names this one.
     closed: Cell<bool>,
+    failed_calls: Cell<u64>,
     leases: Arc<Semaphore>,
     /// Permits for connections on which clients WATCH keys. They are unlimited, as at a server itself, and separate from `leases`, so that
     /// other leases do not wait for them.
@@ -92,6 +93,7 @@ impl Node {
             pulse: Rc::default(),
             complaints: Rc::default(),
             closed: Cell::new(false),
+            failed_calls: Cell::new(0),
             leases,
             watches: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
             dials: Semaphore::new(DIALS_MAX),
@@ -111,6 +113,15 @@ impl Node {
     /// Whether the shard has another server, or the topology no longer names this one.
     pub fn is_closed(&self) -> bool {
         self.closed.get()
+    }
+
+    /// How many calls have found their leased connection lost.
+    pub fn failed_calls(&self) -> u64 {
+        self.failed_calls.get()
+    }
+
+    pub(super) fn note_failed_call(&self) {
+        self.failed_calls.update(|count| count + 1);
     }
 
     /// Whether nothing may be sent to the server any more. A cluster's node redirects what is not for it, so there leased connections end by

@@ -294,3 +294,25 @@ fn the_proxy_stands_between() {
     client.must_be_closed();
     server.client().must_bulk("GET n", "1");
 }
+
+#[test]
+fn an_exec_that_outlasts_its_lease_reports_no_write() {
+    let wire = Wire::with(Mode::Static, |setup| setup.set("upstream.reply_timeout_ms", 20_000));
+    let (other, mut client, [a, b]) = (setup(&wire.shards).start(), wire.weft.client(), [&wire.keys[0], &wire.keys[1]]);
+    client.must_ok(&format!("MSET {a} 1 {b} 1"));
+    for (step, commands) in [(Script::PrepareWatched, increments(&wire.keys).collect()), (Script::PrepareFull, vec![format!("RENAME {a} {b}")])]
+    {
+        client.must_ok(&format!("WATCH {a} {b}"));
+        wire.proxy.set(Way::Requests, call_of(step), Fault::Hold);
+        send_transaction(&mut client, commands);
+        wire.proxy.must_spring();
+        let is_locked = || wire.shards.servers()[0].client().call(&["EXISTS", &wire.shards.lock_of(a)]) == Reply::Integer(1);
+        eventually(PATIENCE, "the first key is locked", is_locked);
+        // This read waits for the lease, and aborts the transaction.
+        other.client().must_bulk(&format!("GET {a}"), "1");
+        wire.proxy.release();
+        let reply = client.receive();
+        assert!(matches!(&reply, Reply::Error(text) if text.starts_with("LOCKWAIT ")), "{step:?}: {reply:?}");
+        client.must_reply(&format!("MGET {a} {b}"), Reply::array(["1", "1"]));
+    }
+}

@@ -24,6 +24,7 @@ use crate::txn::protocol::{Terms, TxnId};
 use crate::txn::step::{ParticipantDriver, Role};
 use crate::txn::wait::Waits;
 use crate::txn::watch::Watch;
+use crate::txn::watch::outset::Outset;
 use crate::txn::watching::Watching;
 use crate::txn::watching::protection::Protection;
 use crate::txn::watching::renewable::{Consumed, Renewable, Renewed};
@@ -42,7 +43,7 @@ pub(super) async fn exec(
     waits.shards.refuse_eviction(parts.keys())?;
     let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
     let turn = waits.turn(&waits.latches.wanted(parts), deadline).await?.into();
-    let terms = waits.shards.terms(proto);
+    let (terms, outset) = (waits.shards.terms(proto), Outset::of(watch));
     let (mut members, mut renewals) = (Vec::with_capacity(parts.len()), Vec::new());
     for (place, part) in parts {
         let batch = waits.shards.batch_of_part(*place, part, proto)?;
@@ -68,7 +69,7 @@ pub(super) async fn exec(
         }
     }
     // Rare: boxed, so that not every EXEC reserves room for it.
-    Box::pin(renew_all(waits, watch, &terms, renewals)).await
+    Box::pin(renew_all(waits, watch, &terms, renewals, &outset)).await
 }
 
 /// Returns the connections to `watch` when they watch their keys again; otherwise the result of EXEC.
@@ -77,6 +78,7 @@ async fn renew_all(
     watch: &mut Watch,
     terms: &Terms,
     renewals: Vec<oneshot::Receiver<Renewed>>,
+    outset: &Outset,
 ) -> Result<Option<Executed>, ExecError> {
     // The wait for latches must not shorten this one, or a busy key would lose its watches.
     let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
@@ -96,7 +98,7 @@ async fn renew_all(
     Ok(match () {
         () if failed.is_empty() => None,
         () if failed.contains(&Fate::Changed) => Some(Executed::WatchBroken),
-        () => Some(waits.shards.watch_lost()),
+        () => Some(outset.lost(&waits.shards)?),
     })
 }
 

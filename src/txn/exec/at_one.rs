@@ -17,12 +17,13 @@ use crate::txn::protocol::watch::{Conditional, Fate};
 use crate::txn::protocol::{Batch, Command, Refused};
 use crate::txn::shards::target::Attempt;
 use crate::txn::wait::Waits;
+use crate::txn::watch::outset::Outset;
 use crate::txn::watching::Watching;
 use crate::txn::watching::protection::Protection;
 
 impl Watching {
     /// Carries out `batch`, which has every watched key, if none of them has changed.
-    pub(in crate::txn) async fn exec(mut self, waits: &Waits, batch: &Batch, proto: Proto) -> Result<Executed, ExecError> {
+    pub(in crate::txn) async fn exec(mut self, waits: &Waits, batch: &Batch, proto: Proto, outset: &Outset) -> Result<Executed, ExecError> {
         assert!(self.is_apart() && !batch.is_native(), "one script at one participant vouches for all watched keys");
         let watched: Vec<Bytes> = self.keys.iter().flat_map(|(_, keys)| keys).cloned().collect();
         let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
@@ -46,7 +47,7 @@ impl Watching {
             match Box::pin(protection.renew(Renewal::Shared(owners), &mut self)).await {
                 Fate::Unchanged => {}
                 Fate::Changed => return Ok(Executed::WatchBroken),
-                Fate::Lost => return Ok(waits.shards.watch_lost()),
+                Fate::Lost => return outset.lost(&waits.shards),
             }
             // Each refusal leaves shared locks for some round trips. If clients sent their commands again whatever the state of the locks,
             // they would refuse each other long after the first lock was gone.

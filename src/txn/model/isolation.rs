@@ -21,7 +21,7 @@
 //! The other model ([`super`]) checks the commit protocol itself, with losses and crashes.
 //!
 //! EXEC may answer nil only if a watched key was written by a command that was not over when its client began to watch. With expiring
-//! leases (`Scenario::leases`) any lock without a record may be taken away at any time. nil may mean that too: such watches count as lost.
+//! leases (`Scenario::leases`) any lock without a record may be taken away at any time. Such watches count as lost, whatever their client is told.
 //!
 //! The model leaves out:
 //!
