@@ -263,7 +263,12 @@ impl Hold {
                 give_way().await;
                 requests.push(look.into_bytes());
             }
-            let mut replies = read_node(&node, db, Proto::Resp2, &requests).await.map_err(|_| ExecError::Unreachable)?;
+            let mut replies = match read_node(&node, db, Proto::Resp2, &requests).await {
+                Ok(replies) => replies,
+                // The shard has another server.
+                Err(_) if node.is_closed() => return Ok(None),
+                Err(_) => return Err(ExecError::Unreachable),
+            };
             if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
                 waits.shards.follow(redirect, 0).await;
                 return Ok(None);

@@ -352,7 +352,7 @@ impl Watches {
                     continue;
                 }
                 // The server may have closed the connection while it watched nothing.
-                Err(Obstacle::Lost) if current.keys.is_empty() && tries == 0 => continue,
+                Err(Obstacle::Lost) if current.keys.is_empty() && (tries == 0 || current.leased.node().is_closed()) => continue,
                 Err(Obstacle::Locked(_)) => Unwatched::Failed(ExecError::LockWait),
                 Err(Obstacle::Moved(redirect)) => Unwatched::Moved(redirect),
                 Err(Obstacle::Lost) => Unwatched::Failed(ExecError::Unreachable),
@@ -364,9 +364,15 @@ impl Watches {
     }
 
     async fn begin_watching(&self, shard: ShardId, db: u32, proto: Proto) -> Option<Watching> {
-        let node = self.shards.upstreams.primary(shard)?;
-        let leased = node.lease_to_watch(db, proto, self.shards.config.lock_wait_timeout).await.ok()?;
-        Some(Watching { shard, db, proto, leased, keys: Vec::new(), time_left: None })
+        loop {
+            let node = self.shards.upstreams.primary(shard)?;
+            match node.lease_to_watch(db, proto, self.shards.config.lock_wait_timeout).await {
+                Ok(leased) => return Some(Watching { shard, db, proto, leased, keys: Vec::new(), time_left: None }),
+                // The shard has another server.
+                Err(_) if node.is_closed() => {}
+                Err(_) => return None,
+            }
+        }
     }
 }
 

@@ -115,3 +115,18 @@ fn commands_without_keys_follow_a_failover() {
     loading.client().must_bulk(&["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() return 7 end)"], "lib");
     replica.client().must_int("FCALL f 0", 7);
 }
+
+#[test]
+fn a_watch_waits_for_the_next_primary() {
+    let (shards, (nowhere, _kept)) = (static_shards(2), crate::support::reserved_port());
+    let mut weft = setup(&shards).set("upstream.reply_timeout_ms", 20_000).start();
+    let (keys, mut client, mut shard) = (keys(&shards, 2, "k"), weft.client(), shards.servers()[1].client());
+    shard.must_ok(&format!("REPLICAOF 127.0.0.1 {nowhere}"));
+    eventually(PATIENCE, "weft has left the server", || weft.process().log().contains("clients wait for a primary"));
+    client.send(&format!("WATCH {}", keys[1]));
+    client.must_stay_silent(Duration::from_millis(200));
+    shard.must_ok("REPLICAOF NO ONE");
+    assert_eq!(client.receive(), Reply::ok());
+    send_transaction(&mut client, increments(&keys));
+    assert_eq!(client.receive(), integers([1, 1]));
+}

@@ -73,7 +73,12 @@ impl Computations {
         let node = self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
         within_bulk_limit(&node, values.iter().copied()).await?;
         requests.extend(series);
-        let replies = read_node(&node, db, Proto::Resp2, &requests).await.map_err(|_| ExecError::Unreachable)?;
+        let replies = match read_node(&node, db, Proto::Resp2, &requests).await {
+            Ok(replies) => replies,
+            // The shard has another server.
+            Err(_) if node.is_closed() => return Ok(Round::Again),
+            Err(_) => return Err(ExecError::Unreachable),
+        };
         if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
             self.shards.follow(redirect, 0).await;
             return Ok(Round::Again);
