@@ -176,6 +176,17 @@ fn a_replica_that_is_only_detached_delays_a_transaction_and_fails_none() {
 }
 
 #[test]
+fn a_replica_that_is_only_detached_fails_no_flush() {
+    let shards = unreplicated();
+    let (_lag, replica) = replica(&shards, &[]);
+    let weft = Weft::start(&shards);
+    transfer(&mut weft.client(), &keys(&shards, 2, "k"));
+    replica.client().must_ok("REPLICAOF NO ONE");
+    weft.client().must_ok("FLUSHALL");
+    assert_eq!(shards.client_keys(), []);
+}
+
+#[test]
 fn a_server_without_wait_is_unprotected_and_serves() {
     let shards = unreplicated();
     let _replica = replica(&shards, &[]);

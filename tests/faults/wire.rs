@@ -300,7 +300,8 @@ fn an_exec_that_outlasts_its_lease_reports_no_write() {
     let wire = Wire::with(Mode::Static, |setup| setup.set("upstream.reply_timeout_ms", 20_000));
     let (other, mut client, [a, b]) = (setup(&wire.shards).start(), wire.weft.client(), [&wire.keys[0], &wire.keys[1]]);
     client.must_ok(&format!("MSET {a} 1 {b} 1"));
-    for (step, commands) in [(Script::PrepareWatched, increments(&wire.keys).collect()), (Script::PrepareFull, vec![format!("RENAME {a} {b}")])]
+    for (step, commands) in
+        [(Script::PrepareWatched, increments(&wire.keys).collect()), (Script::PrepareFull, vec![format!("RENAME {a} {b}")])]
     {
         client.must_ok(&format!("WATCH {a} {b}"));
         wire.proxy.set(Way::Requests, call_of(step), Fault::Hold);

@@ -227,7 +227,9 @@ impl Replicas {
         self.departures.retain(|departure| departure.is_recent(now));
         let departed = self.all.iter().filter(|replica| replica.is_promotable && replica.stepped_out == Some(now));
         let addresses = departed.filter_map(|replica| replica.address.clone());
-        self.departures.extend(addresses.map(|address| Departure { address, at: now, is_promoted: false }));
+        // Replicas that are detached one after the other must not add up to more than a client waits for a lock.
+        let at = self.departures.iter().find(|departure| departure.is_promoted).map_or(now, |first| first.at);
+        self.departures.extend(addresses.map(|address| Departure { address, at, is_promoted: false }));
     }
 
     /// A failover prefers a replica that is in step to any that is away.
@@ -323,6 +325,17 @@ mod tests {
         assert_eq!((scene.0.unasked(), [4, 5].map(|second| scene.0.have_taken_over(scene.at(second)))), (vec![], [true, false]));
         scene.hear(5, 10, &[]);
         assert!(!scene.0.delay_votes());
+    }
+
+    #[test]
+    fn a_second_replica_that_is_detached_does_not_prolong_the_delay() {
+        let mut scene = Scene::new();
+        scene.hear(1, 10, &[(1, 10), (2, 10)]);
+        scene.hear(2, 10, &[(2, 10)]);
+        scene.0.set_promoted(&"h:1".parse().unwrap(), true);
+        scene.hear(4, 10, &[]);
+        scene.0.set_promoted(&"h:2".parse().unwrap(), true);
+        assert_eq!([4, 5].map(|second| scene.0.have_taken_over(scene.at(second))), [true, false]);
     }
 
     #[test]

@@ -9,7 +9,8 @@
 //! WAIT counts replicas, and cannot name them. So unless all that are online have answered, their offsets tell which ones have.
 //!
 //! A primary that was replaced without knowing it reports its successor as away, and would go on unprotected. All that it takes then is
-//! lost. So a wait asks a replica that has just left whether it was promoted, and if so, no vote of that primary counts.
+//! lost. So a wait asks a replica that has just left whether it was promoted. If so, it lasts until the failover is known, and
+//! the vote is void. Without one, the replica was only detached.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -25,14 +26,14 @@ use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Frame as _, Proto, Request, Value};
 use crate::slot::Slot;
-use crate::topology::{Mode, Replication, Report, ShardId, SlotMap, Standing, is_promotable, replication_info};
+use crate::topology::{Mode, Report, Server, ShardId, SlotMap, Standing, Topology, is_promotable, replication_info};
 use crate::txn::protocol::{Participant, part};
 use crate::upstream::{Confirmation, Leased, Node, SharedConn, UpstreamError, Upstreams, call, call_written};
 
 /// One primary, as a wait or a probe sees it.
 pub(super) struct Primary {
     address: NodeAddr,
-    replication: Arc<Replication>,
+    topology: Topology,
     counts: Arc<WorkerMetrics>,
     map: Rc<SlotMap>,
     upstreams: Rc<Upstreams>,
@@ -60,22 +61,31 @@ impl Primary {
         };
         if let Some(offset) = lacked {
             self.counts.count(Counter::WaitTimeouts);
-            self.replication.with(&self.address, |server| server.replicas.give_up(offset, Instant::now()));
+            self.with(|server| server.replicas.give_up(offset, Instant::now()));
         }
-        Ok(if self.is_replaced(lag).await { Confirmation::Lost } else { Confirmation::Enough })
+        Ok(if self.is_replaced(send, begun, lag).await { Confirmation::Lost } else { Confirmation::Enough })
     }
 
-    /// Whether another server has taken this one's place. A possible successor has so long a `limit` to say so.
-    async fn is_replaced(&self, limit: Duration) -> bool {
-        let unasked = self.replication.with(&self.address, |server| server.replicas.unasked()).unwrap_or_default();
+    /// Whether another server has taken this one's place since the wait has `begun`. A possible successor has so long a `limit` to answer.
+    async fn is_replaced(&self, send: &mut impl Sender, begun: Instant, limit: Duration) -> bool {
+        let unasked = self.with(|server| server.replicas.unasked()).unwrap_or_default();
         join_all(unasked.iter().map(async |replica| {
             let info = replication_info(self.upstreams.config(), replica, limit).await;
             let report = info.and_then(|info| Report::read(&info, Instant::now()));
-            self.replication.with(&self.address, |server| server.hear_departed(replica, report.as_ref()));
+            self.with(|server| server.hear_departed(replica, report.as_ref()));
         }))
         .await;
-        let is_replaced = self.replication.with(&self.address, |server| server.replicas.have_taken_over(Instant::now()));
-        is_replaced.unwrap_or_else(|| is_former(&self.map, &self.address))
+        loop {
+            match self.with(|server| (server.since > begun, server.replicas.have_taken_over(Instant::now()))) {
+                None => return is_former(&self.map, &self.address),
+                Some((has_other_history, false)) => return has_other_history,
+                Some((_, true)) => self.topology.request_refresh(),
+            }
+            tokio::time::sleep(LOOK_AGE).await;
+            if self.look(send).await.is_err() {
+                return true;
+            }
+        }
     }
 
     /// Returns the offset that an awaited replica lacks after `lag`, if one does.
@@ -86,16 +96,16 @@ impl Primary {
         begun: Instant,
         lag: Duration,
     ) -> Result<Option<u64>, Uncounted> {
-        let mut wanted = self.replication.with(&self.address, |server| server.replicas.awaited()).unwrap_or(0);
+        let mut wanted = self.with(|server| server.replicas.awaited()).unwrap_or(0);
         let mut needed = None;
         while wanted > 0 {
             let (report, count) = self.count(send, at, wanted, lag.saturating_sub(begun.elapsed())).await?;
             if count >= report.online() {
-                self.replication.with(&self.address, |server| server.replicas.all_have(begun));
+                self.with(|server| server.replicas.all_have(begun));
                 break;
             }
             let (offset, report) = (*needed.get_or_insert(report.offset), self.look(send).await?);
-            if self.replication.with(&self.address, |server| server.replicas.lack(offset)) != Some(true) {
+            if self.with(|server| server.replicas.lack(offset)) != Some(true) {
                 break;
             }
             if count < wanted || begun.elapsed() >= lag {
@@ -111,7 +121,7 @@ impl Primary {
         let online = self.look(send).await?.online();
         let (report, count) = self.count(send, at, online, limit).await?;
         self.look(send).await?;
-        self.replication.with(&self.address, |server| server.replicas.admit(if count >= online { 0 } else { report.offset }));
+        self.with(|server| server.replicas.admit(if count >= online { 0 } else { report.offset }));
         Ok(())
     }
 
@@ -143,9 +153,13 @@ impl Primary {
         replies.first().and_then(|reply| self.observe(reply, asked)).ok_or(Uncounted::Lost)
     }
 
+    fn with<T>(&self, visit: impl FnOnce(&mut Server) -> T) -> Option<T> {
+        self.topology.replication().with(&self.address, visit)
+    }
+
     fn observe(&self, reply: &Bytes, asked: Instant) -> Option<Report> {
         let report = Report::read(&String::from_utf8_lossy(Value::parse(reply).ok()?.text()?), asked)?;
-        self.replication.observe(&self.address, &report);
+        self.topology.replication().observe(&self.address, &report);
         Some(report)
     }
 }
@@ -176,8 +190,8 @@ struct Due {
 
 impl Shards {
     pub(super) fn primary_at(&self, node: &Node) -> Primary {
-        let (replication, counts) = (Arc::clone(self.topology.replication()), Arc::clone(&self.counts));
-        Primary { address: node.address().clone(), replication, counts, map: self.upstreams.map(), upstreams: Rc::clone(&self.upstreams) }
+        let (topology, counts) = (self.topology.clone(), Arc::clone(&self.counts));
+        Primary { address: node.address().clone(), topology, counts, map: self.upstreams.map(), upstreams: Rc::clone(&self.upstreams) }
     }
 
     /// Whether a transaction over shards waits for a replica of `node` because that one is in step, or was until just now.
@@ -255,7 +269,7 @@ impl Shards {
             let primary = self.primary_at(node);
             self.spawn(async move {
                 let is_promotable = is_promotable(primary.upstreams.config(), &replica, primary.map.mode()).await;
-                primary.replication.with(&primary.address, |server| server.replicas.set_promotable(&replica, is_promotable));
+                primary.with(|server| server.replicas.set_promotable(&replica, is_promotable));
             });
         }
         due.promotion = Some((Instant::now() + PROMOTION_PAUSE, addresses));
