@@ -33,5 +33,6 @@ pub use published::Facts;
 pub use refresh::{Topology, UnfitShards};
 pub use register::{Disagreement, Register};
 pub use replication::{Need, Replication, Report, Server, Standing};
+pub use sentinels::monitored;
 pub use slot_map::{Hold, IdCheck, Mode, Moves, Shard, ShardId, SlotMap};
 pub use tenure::{Pass, Tenure};

@@ -21,6 +21,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use tokio::net::lookup_host;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -105,11 +106,16 @@ impl Primary {
     /// # Errors
     /// There is no primary that weft can use.
     pub(super) async fn look(&mut self, is_hinted: bool) -> Result<(), (NodeAddr, AskError)> {
+        let news = OptionFuture::from(self.sentinels.as_ref().filter(|_| self.tenure.server().is_some()).map(Sentinels::news));
         self.ask_sentinels(is_hinted).await.map_err(|error| (self.address.clone(), error))?;
         if self.is_being_replaced() {
             return Ok(());
         }
-        let Search { servers, found } = self.search().await;
+        let Search { servers, found } = tokio::select! {
+            search = self.search() => search,
+            // A frozen server would keep the search for its whole time-out, while the sentinels replace it.
+            Some(()) = news => return Ok(()),
+        };
         let next = match &found {
             Ok((server, facts)) => Some(Successor { server: *server, run: Some(facts.run_id.clone()) }),
             // It may come back. Until then clients hear at once that it is away.

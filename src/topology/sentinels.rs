@@ -49,7 +49,7 @@ pub(super) struct Sentinels {
     /// What the stale sentinels name, by their places in the configuration.
     stale: HashMap<usize, NodeAddr>,
     is_silent: bool,
-    /// The listeners note here which primary a sentinel is about to replace.
+    /// The listeners note here which primary a sentinel is about to replace. Every other event marks it as changed.
     replaced: watch::Receiver<Replaced>,
     /// A task for each sentinel, which hears of failovers.
     _listeners: JoinSet<()>,
@@ -120,6 +120,13 @@ impl Sentinels {
     /// Whether a failover of the primary at `address` has just begun. That ends after [`PROMOTION_MAX`], because the failover may fail.
     pub(super) fn is_replacing(&self, address: &NodeAddr) -> bool {
         self.replaced.borrow().as_ref().is_some_and(|(replaced, since)| replaced == address && since.elapsed() < PROMOTION_MAX)
+    }
+
+    /// Ends at the first event that a sentinel tells after this call.
+    pub(super) fn news(&self) -> impl Future<Output = ()> + use<> {
+        let mut events = self.replaced.clone();
+        events.mark_unchanged();
+        async move { drop(events.changed().await) }
     }
 
     /// The primary according to `votes`; `None` if they name no server that may replace the known one.
@@ -208,6 +215,21 @@ impl Sentinels {
     }
 }
 
+/// Every server that one of the sentinels of `config` knows for their shard: its primary, and its replicas.
+pub async fn monitored(config: &SentinelConfig, servers: &UpstreamConfig) -> BTreeSet<NodeAddr> {
+    let upstream = UpstreamConfig { credentials: config.credentials.clone(), ..servers.clone() };
+    let ask = async |sentinel| {
+        let mut connection = connect(&upstream, sentinel).await.ok()?;
+        let question = |name: &str| redis::cmd("SENTINEL").arg(name).arg(&config.master).clone();
+        let mut known: Vec<HashMap<String, String>> = question("REPLICAS").query_async(&mut connection).await.unwrap_or_default();
+        known.extend(question("MASTER").query_async(&mut connection).await.ok());
+        Some(known)
+    };
+    let answers = join_all(config.sentinels.iter().map(|sentinel| timeout(upstream.connect_timeout, ask(sentinel)))).await;
+    let known = answers.into_iter().filter_map(|answer| answer.ok()?).flatten();
+    known.filter_map(|server| NodeAddr::new(server.get("ip")?, server.get("port")?.parse().ok()?)).collect()
+}
+
 /// Notifies `wake` when `sentinel` reports a failover of `master`, and when it can be heard again.
 async fn listen(sentinel: NodeAddr, master: String, upstream: UpstreamConfig, wake: Arc<Notify>, replaced: watch::Sender<Replaced>) {
     loop {
@@ -232,6 +254,7 @@ async fn listen(sentinel: NodeAddr, master: String, upstream: UpstreamConfig, wa
                 }
                 // Each event has the master's name among its words.
                 if words.contains(&master.as_str()) {
+                    replaced.send_modify(|_| {});
                     wake.notify_one();
                 }
             }

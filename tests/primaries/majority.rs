@@ -165,3 +165,21 @@ fn a_planned_failover_is_followed_before_all_replicas_have_and_loses_no_write() 
     });
     assert!(is_primary(old), "the failover has not ended");
 }
+
+#[test]
+fn a_frozen_primary_does_not_keep_weft_from_hearing_the_sentinels() {
+    let (shards, new) = (Shards::start(Mode::Static, Flavor::Redis, 1), Server::start(Flavor::Redis, &[]));
+    let wire = FaultProxy::start(shards.servers()[0].address());
+    let mut sentinel = Sentinel::start(wire.address().port(), 1);
+    let named = format!("sentinel: {{master: m, sentinels: [\"127.0.0.1:{}\"]}}", sentinel.port);
+    let weft = Weft::setup(&shards)
+        .naming(&shards.servers()[0], &named)
+        .set("upstream.connect_timeout_ms", 60_000)
+        .set("upstream.reply_timeout_ms", 60_000)
+        .start();
+    // Only weft's search for the primary asks for this section of INFO.
+    wire.set(Way::Requests, "\r\ncluster\r\n", Fault::Hold);
+    wire.must_spring();
+    sentinel.must_be_asked(port(&new));
+    eventually(PATIENCE, "weft follows the sentinel", || writes_at(&weft, &new));
+}
