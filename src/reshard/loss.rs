@@ -3,6 +3,7 @@
 //! It keeps no state, so it can be killed and run again. For static shards it first gives the lost member another id in the layout. No
 //! proxy uses the former server after that, whose records would contradict the verdicts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::{fleet, say};
 use crate::config::{Config, StaticConfig, TopologyConfig};
 use crate::resp::{Proto, Request, Value};
 use crate::topology::layout::{Layout, key_text};
-use crate::topology::{Register, SlotMap, Topology, connect_shard};
+use crate::topology::{Register, SlotMap, Topology, connect_shard, monitored};
 use crate::transport::dial;
 use crate::txn::{Engine, Participant, Stranded, part};
 
@@ -68,11 +69,17 @@ fn shard_name(map: &SlotMap, named: &str) -> Result<String> {
 }
 
 /// Checks for some seconds that nothing accepts connections for the shards. A server that is frozen or loading does, and has its data.
+/// So has a replica that sentinels know.
 async fn ensure_gone(config: &Config, topology: &Topology, lost: &[String]) -> Result<()> {
     for _ in 0..3 {
         for shard in topology.current().shards().iter().filter(|shard| lost.contains(&shard.name)) {
-            let (name, address) = (&shard.name, &shard.address);
-            ensure!(dial(address, &config.upstream).await.is_err(), "`{name}` is not lost: {address} accepts connections");
+            let (name, mut servers) = (&shard.name, BTreeSet::from([shard.address.clone()]));
+            if let Some(sentinels) = topology.register().and_then(|register| register.shard(register.layout().member(name)?).sentinel) {
+                servers.extend(monitored(&sentinels, &config.upstream).await);
+            }
+            for address in &servers {
+                ensure!(dial(address, &config.upstream).await.is_err(), "`{name}` is not lost: {address} accepts connections");
+            }
         }
         sleep(Duration::from_secs(1)).await;
     }

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::operators::leave;
-use crate::support::{Flavor, Mode, PATIENCE, Process, Reply, Shards, Weft, binary, eventually, in_tests};
+use crate::support::{Flavor, Lagging, Mode, PATIENCE, Process, Reply, Shards, Weft, binary, eventually, in_tests};
 
 /// Runs command number `step` of the page for `shard`. Returns whether it has succeeded, and its output.
 fn run(weft: &Weft, step: usize, shard: &str, failpoint: &str) -> (bool, String) {
@@ -70,4 +70,21 @@ fn a_lost_server_that_comes_back_is_used_only_without_its_layout() {
     assert!(matches!(weft.client().call(&format!("GET {key}")), Reply::Error(_)));
     shards.servers()[1].client().must_int("DEL __weft:m", 1);
     eventually(PATIENCE, "it serves", || weft.client().call(&format!("GET {key}")) == Reply::from("old"));
+}
+
+#[test]
+fn a_shard_of_sentinels_is_lost_only_with_its_replica() {
+    let mut servers = Lagging::start(Mode::Static, Flavor::Redis);
+    let weft = servers.setup().start();
+    // It cannot be promoted now, but has the data.
+    servers.replica.process().pause();
+    servers.primary().kill();
+    let refusal = format!("is not lost: {} accepts", servers.replica.address());
+    let Lagging { lag, mut replica, .. } = servers;
+    drop(lag);
+    let (is_done, text) = run(&weft, 2, "s0", "");
+    assert!(!is_done && text.contains(&refusal), "{text}");
+    replica.process().kill();
+    let (is_done, text) = run(&weft, 2, "s0", "");
+    assert!(is_done && text.contains("keys are free"), "{text}");
 }
