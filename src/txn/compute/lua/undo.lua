@@ -321,7 +321,8 @@ local function note(command, args, n, names)
         keep_expiry(name)
       end
       if not in_part then
-        keep(name, way == 'g' or way == 'b')
+        -- SETBIT may change nothing but the encoding, which GET does not show.
+        keep(name, way == 'g' or way == 'b' and command ~= 'setbit')
       elseif way == 'b' then
         keep_bytes(name, command, args)
       elseif way == 'o' then
