@@ -12,7 +12,7 @@ use crate::histories::history::Outcome;
 use crate::support::Reply;
 use crate::told;
 use crate::world::Event::{Failover, Flush, FullMemory, ShardRestarted};
-use crate::world::Feature::{Eviction, Forced, Mixed, TinyLimits, TinyTimeouts, With};
+use crate::world::Feature::{Cluster, Eviction, Forced, Mixed, TinyLimits, TinyTimeouts, With};
 use crate::world::World;
 
 /// What the checks must know about a round.
@@ -136,6 +136,11 @@ impl Circumstances<'_> {
     /// "What can lose data": a full server evicts keys that have a time to live.
     pub(super) fn evicts(&self) -> bool {
         self.world.has(Eviction) && self.world.has(With(FullMemory))
+    }
+
+    /// "Order and clocks", and section 7 of `docs/protocol.md`: a pipeline keeps its order among keys with the same number here.
+    pub(super) fn participant_of(&self, key: &[u8]) -> usize {
+        if self.world.has(Cluster) { Slot::of(key).index() } else { self.shard_of(key) }
     }
 
     /// Keys with the same number here are on one shard throughout the world.

@@ -105,8 +105,9 @@ impl<'a> Case<'a> {
         if command.keys() == 0 && command.name() != "ECHO" {
             return;
         }
-        let (own, shards) = (&requests[step.request], |keys: Keys| each(keys).map(|key| self.known.shard_of(&self.program.keys[key])));
-        // Commands of one write count as concurrent if they are on different shards.
+        let (own, shards) =
+            (&requests[step.request], |keys: Keys| each(keys).map(|key| self.known.participant_of(&self.program.keys[key])));
+        // Commands of one write count as concurrent if they have different participants.
         let is_before = |other: &Step| {
             let is_same_write = (requests[other.request].client, requests[other.request].invoked) == (own.client, own.invoked);
             is_same_write && !other.is_optional && shards(other.keys).any(|shard| shards(command.keys()).any(|own| own == shard))
