@@ -105,6 +105,8 @@ fn a_replica_that_has_just_joined_is_waited_for() {
     let weft = patient(Weft::setup(&shards)).start();
     let (keys, mut client) = (keys(&shards, 2, "k"), weft.client());
     let (first, _first) = replica(&shards, &[]);
+    // The manual's bound for the first replica. A server may start and get its copy in less time.
+    std::thread::sleep(Duration::from_millis(100));
     must_wait_for(&first, &mut client, &keys);
     let (second, _second) = replica(&shards, &[]);
     [&second, &first].into_iter().for_each(|lag| must_wait_for(lag, &mut client, &keys));
