@@ -32,5 +32,7 @@ pub use sort::{Arranged, Known, Lookup, Pattern, Sort, Source};
 pub use spec::{
     BeginSearch, Categories, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, MultiKeyClass, Output, RequestPolicy, ResponsePolicy, Tips,
 };
-pub use special::{RESTORE_THOUGH_FULL, differs_in_null_only, is_mset, is_plain_set, may_wait, sort_patterns, waits_for_servers};
+pub use special::{
+    RESTORE_THOUGH_FULL, differs_in_null_only, is_mset, is_plain_set, may_wait, sort_patterns, waits_for_servers, with_least_wait,
+};
 pub use touch::{Effect, effect};

@@ -219,3 +219,23 @@ fn a_command_that_a_full_shard_lacks_aborts_a_transaction_over_shards() {
     client.must_err("EXEC", "EXECABORT");
     client.must_bulk(&["GET", &a], "1");
 }
+
+#[test]
+fn blocking_commands_in_a_transaction_neither_wait_nor_fail() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::start(&shards);
+    let (mut client, [stream, here, there]) =
+        (weft.client(), [(0, "s"), (0, "a"), (1, "b")].map(|(shard, name)| shards.key_on(shard, name)));
+    client.must_ok(&format!("XGROUP CREATE {stream} block 0 MKSTREAM"));
+    limit(&shards, 1);
+    let reads = [format!("XREAD COUNT 1 BLOCK 0 STREAMS {stream} 0"), format!("XREADGROUP GROUP block 5 BLOCK 0 STREAMS {stream} >")];
+    let pops = [format!("BLPOP {here} {there} 0"), format!("BZMPOP 0 2 {here} {there} MIN")];
+    // At one shard, over two, and computed on copies.
+    for other in [format!("DEL {here}"), format!("DEL {there}"), format!("SMOVE {here} {there} m")] {
+        for command in reads.iter().chain(&pops) {
+            client.must_ok("MULTI");
+            [command, &other].into_iter().for_each(|command| client.must_queue(command));
+            client.must_reply("EXEC", Reply::Array(vec![Reply::NilArray, 0.into()]));
+        }
+    }
+}

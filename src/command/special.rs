@@ -16,7 +16,24 @@ pub static RESTORE_THOUGH_FULL: CommandSpec =
 /// Whether `request` may wait for something that has not happened yet. Its command has the flag BLOCKING and, for XREAD and XREADGROUP, the
 /// request has the option BLOCK. In a transaction no command waits.
 pub fn may_wait(spec: &CommandSpec, request: &Request) -> bool {
-    spec.flags.contains(Flags::BLOCKING) && (spec.key_rule != KeyRule::Streams || stream_options(request).0)
+    spec.flags.contains(Flags::BLOCKING) && (spec.key_rule != KeyRule::Streams || stream_options(request).0.is_some())
+}
+
+/// `request`, which [`may_wait`], with a time-out of 2 ms; Redis 7.0 may round 0.001 s down to 0, which is for ever. A time-out
+/// that is no number stays, for the server to refuse.
+pub fn with_least_wait(spec: &CommandSpec, request: &Request) -> Request {
+    let mut args: Vec<&[u8]> = request.args_from(0).collect();
+    let (at, least): (_, &[u8]) = match spec.name {
+        "xread" | "xreadgroup" => (stream_options(request).0, b"2"),
+        "blmpop" | "bzmpop" => (Some(1), b"0.002"),
+        _ => (Some(request.argc() - 1), b"0.002"),
+    };
+    if let Some(time) = at.and_then(|at| args.get_mut(at))
+        && String::from_utf8_lossy(time).parse::<f64>().is_ok_and(|time| time >= 0.0)
+    {
+        *time = least;
+    }
+    Request::new(&args)
 }
 
 /// Whether `request` is a SET without options, which does what MSET does with each of its pairs.
@@ -144,15 +161,15 @@ pub(super) fn streams(spec: &CommandSpec, request: &Request, keys: &mut Keys) ->
     Ok(())
 }
 
-/// Whether BLOCK is among the options of XREAD or XREADGROUP, and where the keys begin.
-fn stream_options(request: &Request) -> (bool, Option<usize>) {
-    let (mut block, mut index) = (false, 1);
+/// Where the time-out of BLOCK is among the options of XREAD or XREADGROUP, and where the keys begin.
+fn stream_options(request: &Request) -> (Option<usize>, Option<usize>) {
+    let (mut block, mut index) = (None, 1);
     while index < request.argc() {
         if is(request, index, "STREAMS") {
             return (block, Some(index + 1));
         } else if is(request, index, "BLOCK") {
-            block = true;
             index += 1;
+            block = Some(index);
         } else if is(request, index, "COUNT") {
             index += 1;
         } else if is(request, index, "GROUP") {

@@ -26,7 +26,7 @@ use memchr::memmem;
 use super::notes::Notes;
 use super::shim::{self, Setting, Token};
 use super::{CrossShardCommand, integer, payload, trial};
-use crate::command::{Flags, Handling};
+use crate::command::{Flags, Handling, may_wait, with_least_wait};
 use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use crate::route::Place;
 use crate::txn::outcome::ExecError;
@@ -138,8 +138,8 @@ enum Role {
     Copy(usize),
     /// How many copies were deleted. It must be at least this number, because the commands only read these.
     Deleted(usize),
-    /// The reply to a command.
-    Command,
+    /// The reply to the command with this index.
+    Command(usize),
     /// The notes of the script before it.
     Notes,
     /// The DUMP of an item after the commands; its expiry time follows.
@@ -165,11 +165,11 @@ impl<'a> Script<'a> {
             script.select(item.place.db);
             script.push(Role::Copy(index), restore);
         }
-        for command in commands {
+        for (index, command) in commands.iter().enumerate() {
             give_way().await;
             let request = script.on_copies(command);
             script.select(command.db);
-            script.push(Role::Command, request);
+            script.push(Role::Command(index), request);
             if command.is_script() {
                 script.push(Role::Notes, Notes::request(&script.setting(command)));
             }
@@ -250,7 +250,7 @@ impl<'a> Script<'a> {
                 Role::Scaffold | Role::Deleted(_) if reply.first() == Some(&b'-') => return Err(ExecError::Refused(reply.clone())),
                 Role::Copy(_) if reply.first() == Some(&b'-') => return Err(trial::refusal(reply)),
                 Role::Scaffold | Role::Copy(_) | Role::Deleted(_) | Role::Expiry => {}
-                Role::Command => worked.replies.push(self.unnamed(&self.commands[worked.replies.len()], reply)),
+                Role::Command(index) => worked.replies.push(self.unnamed(&self.commands[*index], reply)),
                 Role::Notes => worked.notes.push((worked.replies.len() - 1, Notes::read(reply)?)),
                 Role::After(index) => worked.after[*index] = Some(Image::of(reply, &inner[at + 1])?),
             }
@@ -260,8 +260,16 @@ impl<'a> Script<'a> {
 
     /// `request`, which has this role, for a server whose memory is full. RESTORE is allowed there because its copy is deleted soon.
     fn though_full(&self, request: &Bytes, role: Role) -> Bytes {
-        let by_script = if let Role::Copy(index) = role { self.restore(&[b"EVAL", RESTORE, b"1"], &self.items[index]) } else { None };
-        by_script.map_or_else(|| request.clone(), Request::into_bytes)
+        let other = match role {
+            Role::Copy(index) => self.restore(&[b"EVAL", RESTORE, b"1"], &self.items[index]),
+            // Without MULTI it would wait, for a copy that nothing fills.
+            Role::Command(index) => {
+                let command = &self.commands[index];
+                may_wait(command.spec, &command.request).then(|| with_least_wait(command.spec, &self.on_copies(command)))
+            }
+            _ => None,
+        };
+        other.map_or_else(|| request.clone(), Request::into_bytes)
     }
 
     /// `call` with the arguments of the RESTORE that makes the copy of `item`; `None` if its key does not exist.

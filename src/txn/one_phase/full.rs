@@ -6,7 +6,7 @@
 //! again. Then it uses a twin of the script that has the flag. While memory is not full that costs nothing.
 //!
 //! Commands that normally run natively use the script, too. `txn/protocol/lua/run.lua` restores most of what Lua changes in their replies.
-//! One difference remains: in RESP3 the entries of a map may have another order.
+//! In RESP3, the entries of a map may still have another order, and the coordinates of GEOPOS other last digits.
 //!
 //! A script cannot call a user's script. That one runs by itself, after a check of the locks ([`Guard`]), and the server decides about it.
 

@@ -33,6 +33,20 @@ local function run_native(args, first, last, proto)
   end
   local name = string.lower(args[first])
   if last - first >= 7900 then return delete_many(name) end
+  -- In a transaction BLOCK does nothing, and Redis 7.0 refuses it in a script.
+  if name == 'xread' or name == 'xreadgroup' then
+    local at, values = 2, { count = 1, group = 2 }
+    args = { unpack(args, first, last) }
+    while at < #args and string.lower(args[at]) ~= 'streams' do
+      if string.lower(args[at]) == 'block' and string.find(args[at + 1], '^%d+$') then
+        table.remove(args, at)
+        table.remove(args, at)
+      else
+        at = at + 1 + (values[string.lower(args[at])] or 0)
+      end
+    end
+    first, last = 1, #args
+  end
   if proto == '3' and string.find(with_nulls, ' ' .. name .. ' ', 1, true) then return run_in_resp2(name) end
   return redis.pcall(unpack(args, first, last))
 end
