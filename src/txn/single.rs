@@ -11,7 +11,7 @@ use crate::route::Routed;
 use crate::txn::one_phase;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path};
-use crate::txn::protocol::{LockKeys, Participant, part};
+use crate::txn::protocol::{LockKeys, Participant, denial, part};
 use crate::txn::shards::target::{Attempt, Redirect};
 use crate::txn::wait::Waits;
 use crate::upstream::{Confirmation, Node};
@@ -94,7 +94,12 @@ pub(super) async fn scatter(waits: &Waits, commands: Vec<Routed>, proto: Proto) 
 pub(super) async fn exec(waits: &Waits, commands: &[Routed], proto: Proto) -> Result<Executed, ExecError> {
     let writes = commands.iter().any(Routed::writes);
     let Some(place) = commands.first().map(|command| command.place).filter(|_| writes) else {
-        return batch(waits, commands, proto).await.map(Executed::Replies);
+        // A full server takes no MULTI, so these reads may have run without one.
+        let replies = batch(waits, commands, proto).await?;
+        return match replies.iter().zip(commands).find(|(reply, command)| denial::test_for(command)(reply)) {
+            Some((denial, _)) => Err(ExecError::Refused(denial.clone())),
+            None => Ok(Executed::Replies(replies)),
+        };
     };
     waits.shards.refuse_unconfirmable(std::iter::once(&place)).await?;
     let participant = part::participant(&waits.shards.upstreams.map(), place).ok_or(ExecError::Unreachable)?;

@@ -159,3 +159,11 @@ fn a_commit_that_a_missing_right_stops_runs_its_commands_once() {
     shard.must_ok("ACL SETUSER default +set");
     client.must_reply(&["MGET", &keys[0], &keys[1]], Reply::array(["1", "1"]));
 }
+
+#[test]
+fn among_reads_at_a_full_shard() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let weft = Weft::start(&shards);
+    ["ACL SETUSER default -strlen", "CONFIG SET maxmemory 1"].into_iter().for_each(|command| shards.servers()[0].client().must_ok(command));
+    must_abort(&mut weft.client(), &["GET k".to_owned(), "STRLEN k".to_owned()], "NOPERM");
+}
