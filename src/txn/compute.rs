@@ -40,7 +40,7 @@ mod steps;
 mod trial;
 mod written;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -217,7 +217,7 @@ impl Computations {
             room::begin_round(steps.weight()).await?;
             let commands = steps.commands(self)?;
             give_way_after(commands.iter().map(|command| command.keys.len()).sum()).await;
-            let items = items(&commands);
+            let items = items(&commands, watch.as_ref());
             give_way_after(items.len()).await;
             // Without keys there is nothing to hold.
             let round = match writes && !(items.is_empty() && watch.is_none()) {
@@ -333,6 +333,10 @@ impl Computations {
             return Ok(Round::Done(worked));
         }
         let worked = done!(self.work(commands, items, tries, proto).await);
+        if worked.has_missed_watched {
+            // The next round finds the key expired, or computes at another home.
+            return Ok(Round::Again);
+        }
         search.judge(commands, items, worked).map(Round::Done)
     }
 
@@ -398,7 +402,7 @@ impl Computations {
 }
 
 /// Every key of `commands` once, with whether one of them may write it.
-fn items(commands: &[CrossShardCommand]) -> Vec<Item> {
+fn items(commands: &[CrossShardCommand], watch: Option<&Watch>) -> Vec<Item> {
     let mut written: BTreeMap<(Place, Bytes), bool> = BTreeMap::new();
     for command in commands {
         for (key, place) in &command.keys {
@@ -406,7 +410,11 @@ fn items(commands: &[CrossShardCommand]) -> Vec<Item> {
             *written.entry((*place, command.request.arg_bytes(key.index as usize))).or_default() |= write;
         }
     }
-    written.into_iter().map(|((place, key), write)| Item { place, key, write, copy: None }).collect()
+    let watched: BTreeSet<_> = watch.iter().flat_map(|watch| watch.keys()).map(|(place, key)| (*place, key)).collect();
+    written
+        .into_iter()
+        .map(|((place, key), write)| Item { is_watched: watched.contains(&(place, &key[..])), place, key, write, copy: None })
+        .collect()
 }
 
 /// The commands that read `items`; [`fill`] takes the replies.

@@ -156,3 +156,17 @@ fn proxies_and_shards_a_minute_apart_lose_and_double_nothing_while_proxies_are_k
     assert!((least..=most).contains(&values[0]), "{least} {values:?} {most}");
     must_have_no_locks(&shards);
 }
+
+#[test]
+fn a_watched_key_does_not_expire_by_the_clock_of_the_shard_that_computes() {
+    let shards = Shards::with_clocks(Mode::Static, [120, 0].map(Clock::ahead_by));
+    let weft = Weft::start(&shards);
+    let (mut client, [large, watched]) = (weft.client(), [0, 1].map(|shard| shards.key_on(shard, "k")));
+    client.must_int(&format!("SADD {large} a b c d"), 4);
+    client.must_int(&format!("SADD {watched} a"), 1);
+    client.must_int(&format!("EXPIRE {watched} 100"), 1);
+    client.must_ok(&format!("WATCH {watched}"));
+    send_transaction(&mut client, [format!("SINTERSTORE {large} {large} {watched}")]);
+    assert_eq!(client.receive(), integers([1]));
+    client.must_reply(&format!("SMEMBERS {large}"), Reply::array(["a"]));
+}

@@ -6,6 +6,7 @@
 //! the commands                     with these names in place of the keys'
 //! DUMP, PEXPIRETIME                of each copy that they may have written
 //! UNLINK                           of all copies
+//! TIME                             if a watched key has a time to live
 //! EXEC
 //! ```
 //!
@@ -40,8 +41,17 @@ pub(super) struct Item {
     pub(super) key: Bytes,
     /// The commands may write it.
     pub(super) write: bool,
+    /// The client watches it.
+    pub(super) is_watched: bool,
     /// `None`: the key does not exist.
     pub(super) copy: Option<Image>,
+}
+
+impl Item {
+    /// When it expires, if it is watched.
+    fn watched_until(&self) -> Option<i64> {
+        self.copy.as_ref().map(|copy| copy.expires_ms).filter(|expires_ms| self.is_watched && *expires_ms > 0)
+    }
 }
 
 /// A value as DUMP returns it, and when it expires.
@@ -97,6 +107,9 @@ pub(super) struct Worked {
     pub(super) notes: Vec<(usize, Notes)>,
     /// The error of a script after which nothing may be applied.
     pub(super) final_error: Option<ExecError>,
+    /// The copy of a watched key has expired at the home. The key itself may live on, and its watch hold: its shard has another clock, and
+    /// RESTORE drops a value one millisecond early.
+    pub(super) has_missed_watched: bool,
 }
 
 impl Worked {
@@ -145,6 +158,8 @@ enum Role {
     /// The DUMP of an item after the commands; its expiry time follows.
     After(usize),
     Expiry,
+    /// The home's clock, and when the first watched key expires.
+    Time(i64),
 }
 
 impl<'a> Script<'a> {
@@ -186,6 +201,9 @@ impl<'a> Script<'a> {
             let (db, must_exist) = kind(&alike[0]);
             let words = Vec::from_iter([Bytes::from_static(b"UNLINK")].into_iter().chain(alike.iter().map(|item| script.name(&item.key))));
             script.add(db, Role::Deleted(if must_exist { alike.len() } else { 0 }), &words);
+        }
+        if let Some(expires_ms) = items.iter().filter_map(Item::watched_until).min() {
+            script.push(Role::Time(expires_ms), Request::new(&["TIME"]));
         }
         script.select(db);
         if commands.iter().any(|command| command.spec.name == "hello") {
@@ -244,13 +262,20 @@ impl<'a> Script<'a> {
     /// Reads the replies between those to MULTI and EXEC.
     fn worked(&self, inner: &[Bytes]) -> Result<Worked, ExecError> {
         let after = vec![None; self.items.len()];
-        let mut worked = Worked { replies: Vec::with_capacity(self.commands.len()), after, notes: Vec::new(), final_error: None };
+        let mut worked = Worked {
+            replies: Vec::with_capacity(self.commands.len()),
+            after,
+            notes: Vec::new(),
+            final_error: None,
+            has_missed_watched: false,
+        };
         for (at, (role, reply)) in self.roles.iter().zip(inner).enumerate() {
             match role {
                 Role::Scaffold | Role::Deleted(_) if reply.first() == Some(&b'-') => return Err(ExecError::Refused(reply.clone())),
                 Role::Copy(_) if reply.first() == Some(&b'-') => return Err(trial::refusal(reply)),
                 Role::Scaffold | Role::Copy(_) | Role::Deleted(_) | Role::Expiry => {}
                 Role::Command(index) => worked.replies.push(self.unnamed(&self.commands[*index], reply)),
+                Role::Time(expires_ms) => worked.has_missed_watched = unix_ms(reply) >= Some(*expires_ms),
                 Role::Notes => worked.notes.push((worked.replies.len() - 1, Notes::read(reply)?)),
                 Role::After(index) => worked.after[*index] = Some(Image::of(reply, &inner[at + 1])?),
             }
@@ -353,6 +378,13 @@ impl<'a> Script<'a> {
     }
 }
 
+/// The milliseconds in a `reply` to TIME.
+fn unix_ms(reply: &Bytes) -> Option<i64> {
+    let time = Value::parse(reply).ok()?;
+    let part = |at: usize| std::str::from_utf8(time.items()?.get(at)?.text()?).ok()?.parse::<i64>().ok();
+    part(0)?.checked_mul(1000)?.checked_add(part(1)? / 1000)
+}
+
 /// How many copies one command deletes.
 const UNLINKED_MAX: usize = 128;
 
@@ -399,7 +431,13 @@ mod tests {
         let keys = keys.iter().zip(["a", "b"]).map(|(key, name)| (*key, place(name))).collect();
         let commands = [CrossShardCommand::new(spec, request, 0, keys)];
         let copy = Image { payload: Bytes::from_static(b"value"), expires_ms: 0 };
-        let item = |name: &'static str, copy| Item { place: place(name), key: Bytes::from_static(name.as_bytes()), write: true, copy };
+        let item = |name: &'static str, copy| Item {
+            place: place(name),
+            key: Bytes::from_static(name.as_bytes()),
+            write: true,
+            is_watched: false,
+            copy,
+        };
         let items = [item("a", Some(copy)), item("b", None)];
         let participant = Participant::Slot(Slot::of(b"a"), 0);
         let script = Script::new(&participant, 0, Proto::Resp2, &commands, &items).await;
