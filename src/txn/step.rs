@@ -19,7 +19,7 @@ use crate::txn::plan::{Commit, Facts, Footing, Plan, Prepare};
 use crate::txn::policy::Policy;
 use crate::txn::protocol::LockMode;
 use crate::txn::protocol::commit::Left;
-use crate::txn::protocol::watch::{Conditional, Fate};
+use crate::txn::protocol::watch::Conditional;
 use crate::txn::protocol::{
     Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare,
     reapply, record, scriptless, unlock,
@@ -391,7 +391,6 @@ impl ParticipantDriver {
                 Err(refusal) if refusal.kind.is_passing() => return None,
                 Err(_) => Conditional::Ran(reply),
             },
-            Conditional::Changed if watching.broken().await == Fate::Lost => Conditional::Lost,
             result => result,
         };
         Some(Err(self.without_vote(shards, at, result)))

@@ -45,7 +45,8 @@ impl Watching {
             Err(UpstreamError::MaybeApplied) => Conditional::Unknown,
         };
         self.leased.set_watching(result == Conditional::Unwatched);
-        result
+        // Rare: boxed, so that not every step reserves room for it.
+        if result == Conditional::Changed && Box::pin(self.broken()).await == Fate::Lost { Conditional::Lost } else { result }
     }
 
     pub(super) async fn ask(mut self) -> Fate {
@@ -66,8 +67,8 @@ impl Watching {
     }
 
     /// What has broken the watch, after EXEC answered nil. A node deletes each key that it hands over with a slot, and that breaks watches as
-    /// a write does. EXEC is redirected only if its own commands have keys in the slot.
-    pub(super) async fn broken(&mut self) -> Fate {
+    /// a write does. EXEC is redirected only if its own commands have keys in the slot, and Valkey 9 drops these once a watch is broken.
+    async fn broken(&mut self) -> Fate {
         let in_slots = self.keys.iter().filter(|(place, _)| place.slot.is_some()).flat_map(|(_, names)| names);
         let looks: Vec<Request> = in_slots.map(|key| named(b"EXISTS", std::iter::once(key))).collect();
         if looks.is_empty() {

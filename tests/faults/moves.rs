@@ -273,6 +273,21 @@ fn a_watch_that_is_broken_by_a_move_counts_as_lost() {
 }
 
 #[test]
+fn a_watch_whose_key_has_moved_ahead_of_its_slot_counts_as_lost() {
+    let shards = Shards::cluster(Flavor::Valkey, 2);
+    let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
+    weft.client().must_ok(&format!("SET {} 1", keys[0]));
+    let mut clients = [weft.client(), weft.client()];
+    clients.iter_mut().for_each(|client| client.must_ok(&format!("WATCH {}", keys[0])));
+    Move::begin(&shards, &keys[0], 0, 1).move_keys();
+    for (client, participants) in clients.iter_mut().zip(1..) {
+        send_transaction(client, increments(&keys[..participants]));
+        assert_eq!(client.receive(), Reply::NilArray);
+        assert_eq!(super::semi_sync::counted(&weft, "watches_lost"), participants as u64);
+    }
+}
+
+#[test]
 fn a_transaction_that_is_prepared_moves_with_its_slot_when_that_moves_in_one_piece() {
     let shards = Shards::start(Mode::Cluster, Flavor::Valkey, 3);
     let keys = keys(&shards, 2, "k");
