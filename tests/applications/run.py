@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs applications of Redis, unchanged, through two wefts that have `affinity: []` and otherwise the default settings.
 
-    run.py --weft PROGRAM [--packages FOLDER] [--server PROGRAM] [--static] [--cluster] [--only APPLICATION]...
+    run.py --weft PROGRAM [--packages FOLDER] [--server PROGRAM] [--static] [--cluster] [--only APPLICATION]... [--jobs NUMBER]
 
 FOLDER is what `setup.sh` filled. A *target* is what an application talks to: `direct`, one plain server; `static`, two wefts before three
 single servers; `cluster`, two wefts before a Redis Cluster of three nodes. The direct run is the control: what fails there too is no fault
@@ -10,29 +10,25 @@ of weft.
 Each application has a *driver*, which gets two ports as its last arguments, checks results and states, and exits with 0 if they are right.
 Each run has servers and wefts of its own, and a folder under FOLDER/log with the logs of all. Any failure makes this exit with 1.
 
+Then `aged.py` compares the cost of a job in fresh and aged queues. `--only aged` selects all of those, `--only aged-bullmq` one.
+
 Debian, PyPI and npm have neither message_bus nor Redisson. They run if RUBYLIB and CLASSPATH lead to them, and count as skipped otherwise.
 """
 
 import argparse
 import contextlib
-import json
 import os
 import shutil
 import signal
-import socket
-import subprocess
 import sys
 import time
 from collections import Counter, namedtuple
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parent.parent / "support"))
-from servers import free_port, process, serving, until
+import aged
+from targets import TARGETS, drive, emptied, output_of, start
 
 HERE = Path(__file__).resolve().parent
-TARGETS = ("direct", "static", "cluster")
-SHARDS = 3
-SLOTS = 16384
 
 # Each driver takes some seconds, and far longer with a debug build on a busy machine.
 HUNG_AFTER_S = 600
@@ -58,6 +54,7 @@ def applications(packages):
     return {
         "bullmq": Application([HERE / "with_bullmq.sh", packages / "bullmq"], of_node("bullmq", "bullmq")),
         "bull": Application([*node, HERE / "with_bull.js"], of_node("bull")),
+        "bee-queue": Application([*node, HERE / "with_bee_queue.js"], of_node("bee-queue")),
         "socket.io": Application([*node, HERE / "with_socket_io.js"], of_node("socket.io")),
         "django-cacheops": Application([python, HERE / "with_cacheops.py"], of_python("django-cacheops")),
         "channels_redis": Application([python, HERE.parent / "channels_redis/drive.py"], of_python("channels_redis")),
@@ -76,7 +73,8 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     outcomes, failures = Counter(), []
     print(" ".join(output_of([options.server, "--version"]).split()[:3]))
-    print(line("application", "version", options.targets), flush=True)
+    if options.applications:
+        print(line("application", "version", options.targets), flush=True)
     for name, application in options.applications.items():
         version = output_of(application.version)
         # Where the user has said where it is, or has asked for it by name, its absence is a failure.
@@ -91,9 +89,15 @@ def main():
             outcomes["failed" if problem else "passed"] += 1
             cells.append(f"{'FAILED' if problem else 'passed'} {seconds:5.1f} s")
             if problem:
-                last = (folder / "driver.log").read_text(errors="replace").splitlines()[-20:]
-                failures.append("\n    ".join([f"fails: {name}, {target}: {problem}; the logs are in {folder}", *last]))
+                failures.append(described(problem, folder))
         print(line(name, version or "?", cells), flush=True)
+    if options.aged:
+        aged.print_head()
+    for name in options.aged:
+        for problem, folder in aged.measure(options, name):
+            outcomes["failed" if problem else "passed"] += 1
+            if problem:
+                failures.append(described(problem, folder))
     for failure in failures:
         print(failure)
     print(f"{outcomes['passed']} passed, {outcomes['failed']} failed" + (f", {outcomes['skipped']} skipped" if outcomes["skipped"] else ""))
@@ -108,7 +112,8 @@ def arguments():
     parser.add_argument("--packages", type=Path, default=target_dir / "applications", metavar="FOLDER")
     for target in TARGETS[1:]:
         parser.add_argument(f"--{target}", dest="targets", action="append_const", const=target)
-    parser.add_argument("--only", action="append", default=[], choices=applications(Path()))
+    parser.add_argument("--only", action="append", default=[], choices=[*applications(Path()), "aged", *aged.QUEUES])
+    parser.add_argument("--jobs", type=int, default=10, metavar="NUMBER", help=f"in each of the {aged.ROUNDS} rounds of an aged queue")
     parser.add_argument("--timeout", type=int, default=HUNG_AFTER_S, metavar="SECONDS", help="after which a driver is given up")
     options = parser.parse_args()
     options.targets = [target for target in TARGETS if target in ("direct", *(options.targets or TARGETS))]
@@ -116,6 +121,9 @@ def arguments():
     if not (options.packages / "venv").exists():
         parser.error(f"the applications are not installed: {HERE}/setup.sh {options.packages}")
     options.applications = {name: it for name, it in applications(options.packages).items() if name in options.only or not options.only}
+    options.aged = [name for name in aged.QUEUES if name in options.only or "aged" in options.only or not options.only]
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
     return options
 
 
@@ -127,85 +135,22 @@ def program(name):
     return os.path.abspath(path)
 
 
-def output_of(command):
-    """What a command prints; nothing if it fails."""
-    try:
-        return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=True).stdout.strip()
-    except (OSError, subprocess.CalledProcessError):
-        return ""
-
-
 def line(name, version, cells):
     return (f"{name:17}{version:24}" + "".join(f"{cell:17}" for cell in cells)).rstrip()
 
 
 def run(options, application, target, folder):
     """Runs the driver in `folder`. Answers what went wrong, if anything, and how many seconds the driver took."""
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(parents=True)
     with contextlib.ExitStack() as running:
-        ports = start(options, target, folder, running)
-        log = running.enter_context((folder / "driver.log").open("wb"))
+        ports = start(options, target, emptied(folder), running).ports
         began = time.monotonic()
-        try:
-            driver = running.enter_context(process([*application.driver, *map(str, ports)], cwd=folder, stdout=log, stderr=log))
-            problem = f"exit code {driver.returncode}" if driver.wait(options.timeout) else None
-        except subprocess.TimeoutExpired:
-            problem = f"no end within {options.timeout} s"
-        except OSError as error:
-            problem = str(error)
-        return problem, time.monotonic() - began
+        return drive(options, [*application.driver, *map(str, ports)], folder), time.monotonic() - began
 
 
-def start(options, target, folder, running):
-    """Starts the processes of `target`, which end with `running`. Answers the two ports for the driver."""
-    if target == "direct":
-        return [start_server(options, folder / "server", running).port] * 2
-    shards = [start_server(options, folder / f"shard-{number}", running, target == "cluster") for number in range(SHARDS)]
-    addresses = [f"127.0.0.1:{shard.port}" for shard in shards]
-    if target == "cluster":
-        form_cluster(shards)
-        topology = {"seeds": addresses}
-    else:
-        topology = {"shards": [{"name": f"shard-{number}", "address": address} for number, address in enumerate(addresses)]}
-    return [start_weft(options, {target: topology}, folder / f"weft-{number}", running) for number in range(2)]
-
-
-Server = namedtuple("Server", "port bus process log")
-
-
-def start_server(options, folder, running, clustered=False):
-    folder.mkdir()
-    # The first port is held while the second is chosen, so that they differ.
-    with socket.create_server(("127.0.0.1", 0)) as held:
-        port, bus = held.getsockname()[1], free_port()
-    command = [options.server, "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no", "--dir", folder]
-    if clustered:
-        command += ["--cluster-enabled", "yes", "--cluster-port", str(bus)]
-    log = folder / "log"
-    return Server(port, bus, running.enter_context(serving(command, port, log)), log)
-
-
-def form_cluster(nodes):
-    def cluster(node, *words):
-        return output_of(["redis-cli", "-p", str(node.port), "cluster", *map(str, words)])
-
-    for number, node in enumerate(nodes):
-        cluster(node, "set-config-epoch", number + 1)
-        cluster(node, "addslotsrange", SLOTS * number // len(nodes), SLOTS * (number + 1) // len(nodes) - 1)
-    for number, node in enumerate(nodes):
-        for other in nodes[:number]:
-            cluster(node, "meet", "127.0.0.1", other.port, other.bus)
-    for node in nodes:
-        until(lambda node=node: "cluster_state:ok" in cluster(node, "info"), node.process, node.log)
-
-
-def start_weft(options, topology, stem, running):
-    port = free_port()
-    config = stem.with_suffix(".yaml")
-    config.write_text(json.dumps({"listen": f"127.0.0.1:{port}", "topology": topology, "affinity": []}))
-    running.enter_context(serving([options.weft, "--config", config], port, stem.with_suffix(".log")))
-    return port
+def described(problem: str, folder: Path) -> str:
+    """A failure, with the end of its driver's log."""
+    last = (folder / "driver.log").read_text(errors="replace").splitlines()[-20:]
+    return "\n    ".join([f"fails: {folder.parent.name}, {folder.name}: {problem}; the logs are in {folder}", *last])
 
 
 main()
