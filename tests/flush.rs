@@ -190,3 +190,22 @@ fn a_coordinator_whose_commit_comes_after_a_flush_repairs_nothing() {
         client.must_int("DBSIZE", 0);
     }
 }
+
+#[test]
+fn a_flush_that_is_late_by_several_leases_keeps_transactions_out() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let (wire, [here, there]) = (FaultProxy::start(shards.servers()[1].address()), [0, 1].map(|shard| shards.key_on(shard, "k")));
+    let setup = Weft::setup(&shards).set("transactions.lease_ms", 100);
+    let late = setup.clone().through(&wire, &shards.servers()[1]).start();
+    let other = setup.set("transactions.lock_wait_timeout_ms", 500).start();
+    let (mut flushing, mut client) = (late.client(), other.client());
+    client.must_ok(&["MSET", &here, "1", &there, "1"]);
+    wire.set(Way::Requests, weft::txn::Script::Flush.sha1(), Fault::Hold);
+    flushing.send("FLUSHDB");
+    wire.must_spring();
+    let reply = client.call(&["DEL", &here, &there]);
+    assert!(matches!(&reply, Reply::Error(text) if text.starts_with("LOCKWAIT")), "{reply:?}");
+    wire.release();
+    assert_eq!(flushing.receive(), Reply::ok());
+    client.must_int(&["DEL", &here, &there], 0);
+}

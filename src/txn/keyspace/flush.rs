@@ -19,7 +19,6 @@
 //! | another flush has closed a door | this one waits: every flush closes the first shard first, so no two wait for each other |
 //! | one flush follows another | between them the doors stay open long enough for waiting transactions to prepare |
 //! | draining takes long | the doors get a new lease |
-//! | closing takes half of the lease, as some thousand slots do on a busy node | the flush closes the doors again, with a longer lease |
 //! | a coordinator stalls, and its transaction is resolved | the flush keeps those records, so that the coordinator repairs nothing |
 //! | this proxy dies | the doors do not count when their lease is over; the next prepare deletes them |
 //! | a shard is unreachable, or refuses | the flush opens the doors of the others, and the client is told |
@@ -72,7 +71,7 @@ impl Keyspace {
     async fn flush_closed(&self, db: Option<u32>, tid: &[u8], request: &Request) -> Result<Vec<Bytes>, ExecError> {
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
         let (mut begun, mut with_holds) = (false, true);
-        let (mut lease, lease_max) = (self.shards.config.lease, self.shards.config.lease.max(self.shards.config.lock_wait_timeout));
+        let (config, lease) = (&self.shards.config, self.shards.config.lease.max(DOOR_LEASE_MIN));
         while Instant::now() < deadline {
             // Slots may have moved since the last attempt.
             let (closing, grounds) = (Instant::now(), &self.grounds(db)[..]);
@@ -81,12 +80,7 @@ impl Keyspace {
                 self.wait_for_flush(grounds, deadline.min(Instant::now() + CLOSING_INTERVAL)).await?;
                 continue;
             };
-            let renewal = closing + lease / 2;
-            if Instant::now() > renewal && lease < lease_max {
-                // The lease would end at some shards before they flush, when others have flushed already.
-                lease = (CLOSINGS_PER_LEASE * closing.elapsed()).min(lease_max);
-                continue;
-            }
+            let renewal = Instant::now() + config.lease / 2;
             let patience = if std::mem::take(&mut with_holds) { renewal } else { closing };
             failpoint::hit(Moment::After(Deed::Close));
             match self.outlast(standing, renewal.min(deadline)).await {
@@ -165,8 +159,9 @@ impl Keyspace {
     }
 }
 
-/// A longer lease covers this many times the duration of the last closing.
-const CLOSINGS_PER_LEASE: u32 = 4;
+/// A short `lease_ms` does transactions no harm, because another proxy finishes them. Nobody finishes a flush: a door that lapses shows it half
+/// done. So doors last longer, though not as long as the transactions before them wait by default.
+const DOOR_LEASE_MIN: Duration = Duration::from_secs(4);
 
 /// A waiting flush tries to close this often, because the first shard's door may never open. It may be a dead proxy's door. It may also be
 /// this flush's own, if the other flush was still at a later shard.
