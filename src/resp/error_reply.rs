@@ -341,7 +341,11 @@ pub fn several_shards(name: &str) -> String {
     format!("CROSSSLOT '{name}' over keys of several shards is not supported by weft yet")
 }
 
-/// A learnt command whose keys are on several shards.
+/// EXEC after a parked watch, whose keys a flush or a write in another database may or may not have changed.
+pub const WATCH_IN_DOUBT: &str =
+    "UNAVAILABLE connections ran short, and weft cannot tell whether a watched key was written; nothing was applied, try again from WATCH";
+
+/// A learnt command whose keys are on several shards, and that no copies serve.
 pub fn learnt_over_shards(name: &str) -> String {
     format!("CROSSSLOT '{name}' needs its keys on one shard; keep them together by a hash tag in their names")
 }

@@ -324,7 +324,7 @@ impl Session {
             watch.as_ref().map(|watch| context.engine.watches.contention_hint(watch, queue.elements.iter().flat_map(Element::written)));
         let own_scripts = context.learn_own_scripts(&queue).await;
         let executed = if let Some(broken) = broken {
-            Ok(broken)
+            broken
         } else if queue.is_computed() {
             let commands = queue.elements.iter().flat_map(Element::spread).collect();
             Box::pin(context.compute(commands, &mut watch, self.client.proto(), self.caller())).await

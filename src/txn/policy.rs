@@ -1,7 +1,7 @@
 //! All that load decides. Counts go in, and a choice comes out.
 //!
 //! No choice here changes a reply, so [`WEFT_WAYS`](crate::ways) may overrule each. The exception is `parks`: it chooses between
-//! a watch that a flush may lose and a WATCH that fails.
+//! an EXEC that may fail after a flush and a WATCH that fails.
 
 use foldhash::{HashMap, HashSet};
 use smallvec::SmallVec;
@@ -103,8 +103,8 @@ impl Policy {
         Optimization::Parking.is_taken(watches > OWN_WATCHES_MAX)
     }
 
-    /// Whether an idle watch gives up its connection, by those of its `server` and the descriptors of this `process`. A flush may lose a
-    /// parked watch. So a busy worker is no reason, only that WATCH would soon fail.
+    /// Whether an idle watch gives up its connection, by those of its `server` and the descriptors of this `process`. A flush may leave a
+    /// parked watch in doubt. So a busy worker is no reason, only that WATCH would soon fail.
     pub(super) fn parks(server: Connections, process: Connections) -> bool {
         Optimization::Parking.is_taken([server, process].iter().any(|connections| connections.open >= connections.max / 2))
     }

@@ -62,6 +62,8 @@ pub struct Watch {
     /// Connections that may be parked, and what is known of those that did not come back.
     away: Option<Rc<Away>>,
     fate: Fate,
+    /// It was lost while it was parked, by a flush or a write in another database.
+    is_in_doubt: bool,
     /// The [placement](crate::topology::Moves::placement) by which the keys were routed.
     placement: u64,
     /// How many keys the client has watched.

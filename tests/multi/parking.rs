@@ -118,6 +118,21 @@ fn a_flush_of_another_database_breaks_no_watch_while_connections_are_left() {
 }
 
 #[test]
+fn a_flush_of_another_database_causes_no_nil_of_a_parked_watch() {
+    let mut scene = Scene::parked(Shards::fixed(Flavor::Redis, 2));
+    let mut other = scene.weft.client();
+    other.must_ok(&format!("SET {} 1", scene.watchers[60].1));
+    other.must_ok("SELECT 1");
+    other.must_ok("FLUSHDB");
+    let [written, unchanged] = [60, 61].map(|number| {
+        scene.watchers[number].0.must_ok("MULTI");
+        scene.watchers[number].0.call("EXEC")
+    });
+    assert_eq!(written, Reply::NilArray);
+    assert!(matches!(&unchanged, Reply::Error(text) if text.starts_with("UNAVAILABLE connections ran short")), "{unchanged:?}");
+}
+
+#[test]
 fn a_flush_breaks_all_watches() {
     let mut scene = Scene::parked(Shards::fixed(Flavor::Redis, 2));
     scene.weft.client().must_ok("FLUSHDB");

@@ -8,7 +8,7 @@
 //! | CLIENT TRACKING | the names of changed keys | their database; after a flush, anything |
 //!
 //! A lot uses both. A watch is unchanged if either says so. Otherwise it has changed, unless a flush or another database may be the cause:
-//! then it is lost. To keep that rare, no watch is parked at a server that has keys in another database.
+//! then it is in doubt, and EXEC fails. To keep that rare, no watch is parked at a server that has keys in another database.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -42,6 +42,8 @@ pub(super) struct Parked {
     lot: Rc<Lot>,
     /// How many invalidations the lot had heard before this watch came.
     since: u64,
+    /// The replies to EXISTS of its keys then.
+    existed: Vec<Bytes>,
 }
 
 struct Lot {
@@ -67,6 +69,9 @@ impl Lots {
         if count > KEYS_MAX / 2 || !is_fit(&mut watching).await {
             return Ok(Parking::Refused(watching));
         }
+        let looks = Vec::from_iter(each(b"EXISTS", &watching.keys));
+        let Ok(existed) = watching.call(&looks).await else { return Ok(Parking::Refused(watching)) };
+        let existed = Vec::from_iter(existed.iter().map(|reply| Bytes::copy_from_slice(reply)));
         let (shard, db, proto, keys) = (watching.shard, watching.db, watching.proto, watching.keys.clone());
         let (lot, since, fate) = match self.with_room(watching.leased.node(), db, count) {
             Some(lot) => {
@@ -83,7 +88,7 @@ impl Lots {
                 (lot, 0, fate.unwrap_or(Fate::Lost))
             }
         };
-        if fate == Fate::Unchanged { Ok(Parking::Done(Parked { shard, db, proto, keys, lot, since })) } else { Err(fate) }
+        if fate == Fate::Unchanged { Ok(Parking::Done(Parked { shard, db, proto, keys, lot, since, existed })) } else { Err(fate) }
     }
 
     /// A lot for database `db` of `node`, in which this has reserved room for `count` keys.
@@ -98,18 +103,20 @@ impl Lots {
 }
 
 impl Parked {
-    /// What has happened to the keys until now. `node` is where they are watched from now on.
-    pub(super) async fn fate(&self, node: &Rc<Node>) -> Fate {
+    /// What has happened to the keys until now; `None` if that is in doubt. `node` is where they are watched from now on.
+    pub(super) async fn fate(&self, node: &Rc<Node>) -> Option<Fate> {
         let mut conn = self.lot.conn.lock().await;
         // EXISTS deletes keys that have expired, and is redirected if their slot has moved.
         let replies = conn.call(each(b"EXISTS", &self.keys).chain([client_info(), keyspace()])).await;
-        let Some([.., client, keyspace]) = replies.as_deref().filter(|_| Rc::ptr_eq(node, &self.lot.node)) else { return Fate::Lost };
+        let Some([exist @ .., client, keyspace]) = replies.as_deref().filter(|_| Rc::ptr_eq(node, &self.lot.node)) else {
+            return Some(Fate::Lost);
+        };
         let is_named = self.keys.iter().flat_map(|(_, names)| names).any(|key| conn.changed.get(key).is_some_and(|at| *at > self.since));
         match () {
-            () if is_dirty(client) == Some(false) => Fate::Unchanged,
-            () if is_named && has_only(self.db, keyspace) => Fate::Changed,
-            () if is_named || conn.flushed > self.since => Fate::Lost,
-            () => Fate::Unchanged,
+            () if is_dirty(client) == Some(false) => Some(Fate::Unchanged),
+            () if is_named && has_only(self.db, keyspace) || exist != self.existed => Some(Fate::Changed),
+            () if is_named || conn.flushed > self.since => None,
+            () => Some(Fate::Unchanged),
         }
     }
 }

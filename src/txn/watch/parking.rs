@@ -18,9 +18,9 @@ use tokio::time::timeout;
 use super::lot::{Parked, Parking};
 use super::{Fate, Watch, Watches, Watching, each};
 use crate::metrics::Counter;
-use crate::resp::Request;
+use crate::resp::{Request, error_reply};
 use crate::topology::Mode;
-use crate::txn::outcome::Executed;
+use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::policy::Policy;
 
 /// The connections of a watch that may be parked. Dropping this ends them and their tasks.
@@ -30,9 +30,12 @@ pub(super) struct Away {
     tasks: Cell<Vec<Task>>,
 }
 
+/// The watch on a connection of its own again, or its fate. `None` if that is in doubt.
+type Recalled = Result<Watching, Option<Fate>>;
+
 struct Task {
     recall: oneshot::Sender<()>,
-    result: JoinHandle<Result<Watching, Fate>>,
+    result: JoinHandle<Recalled>,
 }
 
 /// The watches of a worker that may be parked, and since when. Most end before that, so they get neither a timer nor a task.
@@ -63,18 +66,20 @@ impl Watches {
     }
 
     /// Gives `watch` a connection to each of its shards again. Returns the result of EXEC if the watch is known to be broken.
-    pub async fn recall(&self, watch: &mut Watch) -> Option<Executed> {
+    pub async fn recall(&self, watch: &mut Watch) -> Option<Result<Executed, ExecError>> {
         watch.recall().await;
         watch.follow(&self.shards.upstreams);
         match watch.fate {
             Fate::Unchanged => None,
-            Fate::Changed => Some(Executed::WatchBroken),
-            Fate::Lost => Some(self.shards.watch_lost()),
+            Fate::Changed => Some(Ok(Executed::WatchBroken)),
+            // A nil would report a write for no other reason than load.
+            Fate::Lost if watch.is_in_doubt => Some(Err(ExecError::Rejected(error_reply::WATCH_IN_DOUBT.to_owned()))),
+            Fate::Lost => Some(Ok(self.shards.watch_lost())),
         }
     }
 
     /// Parks `watching` as soon as connections run out, until it is `recalled`.
-    async fn park(self: Rc<Self>, mut watching: Watching, mut recalled: oneshot::Receiver<()>) -> Result<Watching, Fate> {
+    async fn park(self: Rc<Self>, mut watching: Watching, mut recalled: oneshot::Receiver<()>) -> Recalled {
         // Only a single static shard takes SWAPDB, which changes keys without an invalidation.
         let map = self.shards.upstreams.map();
         if map.mode() == Mode::Static && map.ids().count() == 1 {
@@ -95,13 +100,13 @@ impl Watches {
         }
     }
 
-    async fn unpark(&self, parked: Parked) -> Result<Watching, Fate> {
+    async fn unpark(&self, parked: Parked) -> Recalled {
         let mut watching = self.begin_watching(parked.shard, parked.db, parked.proto).await.ok_or(Fate::Lost)?;
         let requests: Vec<Request> = each(b"WATCH", &parked.keys).collect();
         watching.leased.set_watching(true);
         watching.call(&requests).await.map_err(|_| Fate::Lost)?;
         match parked.fate(watching.leased.node()).await {
-            Fate::Unchanged => Ok(Watching { keys: parked.keys, ..watching }),
+            Some(Fate::Unchanged) => Ok(Watching { keys: parked.keys, ..watching }),
             fate => Err(fate),
         }
     }
@@ -115,9 +120,11 @@ impl Watch {
         // A task that has ended already has its result.
         let tasks: Vec<_> = away.tasks.take().into_iter().map(|Task { recall, result }| (recall.send(()), result)).collect();
         for (_, task) in tasks {
-            match task.await.unwrap_or(Err(Fate::Lost)) {
+            match task.await.unwrap_or(Err(Some(Fate::Lost))) {
                 Ok(watching) => self.connections.push(watching),
-                Err(fate) => self.fate = self.fate.max(fate),
+                Err(fate) => {
+                    (self.fate, self.is_in_doubt) = (self.fate.max(fate.unwrap_or(Fate::Lost)), self.is_in_doubt || fate.is_none())
+                }
             }
         }
     }
