@@ -65,7 +65,7 @@ pub use local::info::ServerIdentity;
 pub use local::weft::Inquiry;
 pub use local::{Databases, LocalSettings};
 pub use monitor::Monitors;
-pub use operator::console::{Operator, OperatorRefusal, Question, ShardReport, answer_questions, clients};
+pub use operator::console::{Operator, OperatorRefusal, Question, ShardReport, Sight, answer_questions, clients};
 pub use placement::{ActiveClients, MigratingClient, Placement};
 pub use pubsub::hub::Hub;
 pub use pubsub::subscriber_counts::SubscriberCounts;

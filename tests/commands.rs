@@ -5,6 +5,7 @@
 
 mod compute;
 mod connection;
+mod excerpts;
 mod groups;
 mod pipeline;
 mod protocol;

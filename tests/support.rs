@@ -20,10 +20,12 @@ mod reply;
 mod server;
 mod shards;
 mod spares;
+mod state;
 mod weft;
 
 use std::time::{Duration, Instant};
 
+pub(crate) use self::state::STATE;
 pub(crate) use certificates::Authority;
 pub(crate) use client::{Args, Client, encode};
 pub(crate) use clock::Clock;

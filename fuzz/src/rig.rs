@@ -222,6 +222,8 @@ fn step(request: &Request) -> String {
         Some(Script::Enlist) => ":0\r\n",
         Some(Script::Vet) => "$-1\r\n",
         Some(Script::Expiring) => "*1\r\n$-1\r\n",
+        Some(Script::Fetch) => "*5\r\n:0\r\n:0\r\n*1\r\n$1\r\nv\r\n*0\r\n*0\r\n",
+        Some(Script::Respell) => "$-1\r\n",
         None => "-NOSCRIPT No matching script.\r\n",
     }
     .to_owned()

@@ -9,6 +9,7 @@
 //! clients have loaded through other proxies in a store that all proxies share (`session::all_shards::texts`).
 
 pub(crate) mod running;
+pub(crate) mod usage;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -16,6 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use bytes::Bytes;
 
 use self::running::Running;
+use self::usage::Usages;
 use crate::affinity::Affinity;
 use crate::command;
 use crate::resp::Request;
@@ -35,6 +37,7 @@ pub struct Scripts {
     alone: Sandbox,
     /// The scripts that are running now.
     pub(crate) running: Running,
+    pub(crate) usages: Usages,
 }
 
 #[derive(Debug, Default)]
@@ -66,7 +69,13 @@ pub(crate) enum Called {
 impl Scripts {
     /// For the shards of `map`.
     pub fn new(map: &SlotMap) -> Self {
-        let this = Self { inner: Mutex::default(), holder: RwLock::default(), alone: Sandbox::alone(), running: Running::default() };
+        let this = Self {
+            inner: Mutex::default(),
+            holder: RwLock::default(),
+            alone: Sandbox::alone(),
+            running: Running::default(),
+            usages: Usages::default(),
+        };
         this.follow(map);
         this
     }
@@ -144,7 +153,7 @@ impl Scripts {
             held.note(match hidden.iter().all(|group| group.is_some_and(|group| declared.contains(&group))) && command.views.is_empty() {
                 true if copied_bytes > CHEAP_COPIES_BYTES => Conduct::KeptToLargeKeys,
                 true => Conduct::Kept,
-                false => Conduct::Strayed,
+                false => Conduct::Roamed,
             });
         }
     }

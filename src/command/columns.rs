@@ -54,6 +54,22 @@ pub enum SplitKind {
     PairsIfAbsent,
     /// DEL, UNLINK, EXISTS, TOUCH: keys; the sum of the counts.
     Count,
+    /// JSON.MGET: keys, and a path for all of them; values in the order of the keys.
+    ValuesAtPath,
+    /// TS.MADD: a key, a time and a value each; a reply for each in that order.
+    Samples,
+}
+
+impl SplitKind {
+    /// How many words each key has with its own arguments, and how many follow the last key's.
+    pub fn words(self) -> (usize, usize) {
+        match self {
+            Self::Values | Self::Count => (1, 0),
+            Self::Pairs | Self::PairsIfAbsent => (2, 0),
+            Self::ValuesAtPath => (1, 1),
+            Self::Samples => (3, 0),
+        }
+    }
 }
 
 /// What a command asks about all keys.
@@ -239,7 +255,7 @@ pub(super) const HANDLING: &[(Handling, &[&str])] = &[
     (Handling::AnyShard, &["acl", "acl|help", "module", "module|help", "module|list"]),
     (Handling::Local, &["config|get", "config|set", "role", "acl|whoami", "acl|users", "acl|list"]),
     (Handling::Local, &["client|caching", "client|getredir", "client|tracking", "client|trackinginfo"]),
-    (Handling::Local, &["monitor", "weft", "weft|help", "weft|reload", "weft|txn"]),
+    (Handling::Local, &["monitor", "weft", "weft|help", "weft|reload", "weft|scripts", "weft|txn"]),
     (DIAGNOSIS, &["script|debug", "script|show", "latency|doctor", "latency|graph", "latency|histogram", "latency|history"]),
     (DIAGNOSIS, &["latency|latest", "memory|doctor", "memory|malloc-stats", "memory|stats"]),
     (CONFIGURATION, &["config|rewrite"]),

@@ -9,7 +9,7 @@
 use std::collections::HashMap;
 use std::sync::{LazyLock, PoisonError, RwLock};
 
-use super::columns::{Handling, Repeats, Scope, ScriptReply};
+use super::columns::{Handling, Repeats, Scope, ScriptReply, SplitKind};
 use super::keys::{self, KeyRule};
 use super::lookup::{LookupError, named};
 use super::row::{counted, one, range};
@@ -51,6 +51,24 @@ pub fn learn(answer: &Value) {
 }
 
 impl CommandSpec {
+    /// How it is split if its keys are on several participants. Without a way, it is computed on copies. So is JSON.MSET, which writes no
+    /// key if one of its paths is wrong.
+    pub fn split(&self) -> Option<SplitKind> {
+        match (self.handling, self.name) {
+            (Handling::Split(kind), _) => Some(kind),
+            (_, "json.mget") => Some(SplitKind::ValuesAtPath),
+            (_, "ts.madd") => Some(SplitKind::Samples),
+            _ => None,
+        }
+    }
+
+    /// Whether no copies serve this learnt command: it waits, runs in no transaction, or ties its keys together for good.
+    pub fn needs_one_shard(&self) -> bool {
+        let is_bound =
+            || self.flags.intersects(Flags::BLOCKING | Flags::NO_MULTI) || matches!(self.name, "ts.createrule" | "ts.deleterule");
+        matches!(self.handling, Handling::Learnt(_)) && is_bound()
+    }
+
     /// All commands and subcommands that were learnt so far, sorted by name.
     pub fn learnt() -> Vec<&'static Self> {
         let rows = ROWS.read().unwrap_or_else(PoisonError::into_inner);

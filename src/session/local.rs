@@ -193,6 +193,7 @@ pub fn answer(name: &str, call: Call<'_>) -> LocalOutcome {
         "info" => LocalOutcome::Info(Sections::named(call.args_from(1))),
         "weft|help" => weft::help(call),
         "weft|reload" => LocalOutcome::Inquiry(weft::Inquiry::Reload),
+        "weft|scripts" => LocalOutcome::Inquiry(weft::Inquiry::Scripts),
         "weft|txn" => weft::transactions(call),
         _ => LocalOutcome::NotLocal,
     }

@@ -249,28 +249,27 @@ impl Session {
     fn routed_element(&self, pending: Pending, db: u32) -> Result<Element, String> {
         let Pending { spec, request } = &pending;
         let map = self.context.upstreams.map();
-        match (route::locate(&map, db, spec, request), spec.handling) {
-            (Ok(Located::One(place, keys)), _) => Ok(Element::Single(Routed::new(spec, pending.request, place, keys))),
-            (Ok(Located::Several(keys)), Handling::Split(kind)) if kind != SplitKind::PairsIfAbsent => {
+        match route::locate(&map, db, spec, request) {
+            Ok(Located::One(place, keys)) => Ok(Element::Single(Routed::new(spec, pending.request, place, keys))),
+            Ok(Located::Several(keys)) if let Some(kind) = spec.split().filter(|kind| *kind != SplitKind::PairsIfAbsent) => {
                 let plan = split::divide(kind, spec, request, &keys);
                 Ok(plan.map_or_else(|| Element::Wrong(error_reply::wrong_arity(spec.name)), Element::Split))
             }
-            (Ok(Located::Several(_)), Handling::Learnt(_)) => Err(error_reply::learnt_over_shards(spec.name)),
-            (Ok(Located::Several(keys)), _) => self.context.spread(spec, request, db, &keys).map(Element::spread_over),
-            (Err(RouteError::Keys(KeyError::OtherDatabase)), _) => match self.context.spread_over_databases(spec, request, db) {
+            Ok(Located::Several(keys)) => self.context.spread(spec, request, db, &keys).map(Element::spread_over),
+            Err(RouteError::Keys(KeyError::OtherDatabase)) => match self.context.spread_over_databases(spec, request, db) {
                 Ok(spread) => Ok(Element::spread_over(spread)),
                 // A server reports wrong arguments when it runs the command.
                 Err(text) => Ok(Element::Wrong(text)),
             },
-            (Err(RouteError::Keys(KeyError::Pattern | KeyError::Get)), _) => match Sort::parse(spec, request) {
+            Err(RouteError::Keys(KeyError::Pattern | KeyError::Get)) => match Sort::parse(spec, request) {
                 Ok(_) => self.context.spread_sort(spec, request, db).map(Element::spread_over),
                 Err(text) => Ok(Element::Wrong(text.to_owned())),
             },
-            (Err(RouteError::Keys(error)), _) if rescue::is_the_shards_to_tell(error) => {
+            Err(RouteError::Keys(error)) if rescue::is_the_shards_to_tell(error) => {
                 let routed = route::anywhere(&map, spec, request.clone());
                 routed.map(Element::Single).ok_or_else(|| error_reply::CLUSTERDOWN_SLOT.to_owned())
             }
-            (Err(error), _) => Err(rescue::route(&error, spec)),
+            Err(error) => Err(rescue::route(&error, spec)),
         }
     }
 
@@ -396,12 +395,14 @@ impl Session {
             Some(watch) => engine.exec_watching(commands, watch, proto, unsettled.as_ref()).await,
             None => engine.exec(commands, proto, unsettled.as_ref()).await,
         };
+        let begun = brought.is_some().then(Instant::now);
         let mut executed = context.writing(&mut &*queue, exec).await;
         if let (Ok(Executed::Replies(replies)), Some(brought)) = (&mut executed, &brought) {
             Box::pin(context.pass_on(brought.read(replies), self.caller().as_deref())).await;
         }
         if matches!(executed, Ok(Executed::Replies(_)) | Err(ExecError::Unconfirmed)) {
             for command in queued().filter(|command| command.is_script()) {
+                context.scripts.usages.note(&command.request, 1, 1, begun.map(|begun| begun.elapsed()).unwrap_or_default());
                 Box::pin(context.note_script(command.spec.name, &command.request)).await;
             }
         }

@@ -1,4 +1,4 @@
-//! The replies to WEFT RELOAD and WEFT TXN, for people and scripts. They are maps like those of CLUSTER SHARDS.
+//! The replies to WEFT RELOAD, WEFT SCRIPTS and WEFT TXN, for people and scripts. They are maps like those of CLUSTER SHARDS.
 //!
 //! They show names of settings, commands and keys, but never values.
 
@@ -10,8 +10,10 @@ use std::sync::Arc;
 
 use super::Session;
 use super::local::weft::Inquiry;
+use crate::acl::User;
+use crate::command;
 use crate::config::Reloaded;
-use crate::resp::{ReplyWriter, error_reply};
+use crate::resp::{ReplyWriter, Request, error_reply};
 use crate::txn::{Decision, Engine, LockMode, Overview, ParticipantView, Resolution, State, TxnView};
 
 impl Session {
@@ -27,6 +29,10 @@ impl Session {
                     Ok(Err(error)) => reply.error(&error_reply::not_reloaded(&error.to_string())),
                     Err(_) => reply.error(&error_reply::not_reloaded("it ended early")),
                 });
+            }
+            Inquiry::Scripts => {
+                let shows_keys = self.client.is_free || self.client.account().is_some_and(|account| sees_keys_of_scripts(account));
+                self.reply(|reply| self.context.scripts.usages.write(reply, self.context.upstreams.map().mode(), shows_keys));
             }
             Inquiry::LoadUsers | Inquiry::SaveUsers => self.file_users(inquiry).await,
             Inquiry::List { .. } | Inquiry::Show(_) | Inquiry::Resolve(_) => {
@@ -55,6 +61,12 @@ impl Session {
     }
 }
 
+/// Whether WEFT SCRIPTS shows names of keys to `user`. Any client may have called a script, so that takes the right to read all keys.
+fn sees_keys_of_scripts(user: &User) -> bool {
+    let request = Request::new(&["WEFT", "SCRIPTS"]);
+    command::lookup(&request).is_ok_and(|spec| user.may_read_all_keys_by(spec, &request))
+}
+
 /// Writes the reply to a WEFT TXN.
 pub(super) async fn transactions(engine: &Engine, inquiry: Inquiry, reply: &mut ReplyWriter<'_>) {
     match inquiry {
@@ -65,7 +77,7 @@ pub(super) async fn transactions(engine: &Engine, inquiry: Inquiry, reply: &mut 
         },
         Inquiry::Resolve(tid) => reply.simple(outcome(engine.recovery.resolve_on_request(tid).await)),
         // These are not about transactions.
-        Inquiry::Reload | Inquiry::LoadUsers | Inquiry::SaveUsers => reply.null(),
+        Inquiry::Reload | Inquiry::Scripts | Inquiry::LoadUsers | Inquiry::SaveUsers => reply.null(),
     }
 }
 

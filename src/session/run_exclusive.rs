@@ -170,7 +170,7 @@ impl Session {
         let routed = match (route::route(&map, self.client.profile.db, spec, &request), spec.handling) {
             (Ok(Route::One(routed)), Handling::Script) => return Box::pin(self.script_alone(routed)).await,
             (Ok(Route::One(routed)), _) => Some(routed),
-            (Ok(Route::Several(keys)), Handling::Split(kind)) => {
+            (Ok(Route::Several(keys)), _) if let Some(kind) = spec.split() => {
                 give_way_after(keys.len()).await;
                 return match split::divide(kind, spec, &request, &keys) {
                     Some(plan) => self.split(plan, kind, PlacedRequest { spec, request: &request, keys: &keys }).await,
@@ -188,9 +188,6 @@ impl Session {
             }
             (Ok(Route::Several(keys)), _) if matches!(spec.name, "xread" | "xreadgroup") => {
                 return self.deliver(Box::pin(context.read_streams(spec, &request, &keys, proto)).await);
-            }
-            (Ok(Route::Several(_)), Handling::Learnt(_)) => {
-                return self.reply(|reply| reply.error(&error_reply::learnt_over_shards(spec.name)));
             }
             (Ok(Route::Several(keys)), _) => {
                 return Box::pin(self.compute_alone(context.spread(spec, &request, self.client.profile.db, &keys))).await;

@@ -21,6 +21,7 @@ pub(super) mod views;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -49,7 +50,15 @@ enum Ended {
 impl Session {
     /// Runs a script.
     pub(super) async fn script_alone(&mut self, mut routed: Routed) {
-        match self.context.writing(&mut routed, async |routed| self.script_at_one(routed).await).await {
+        let (begun, declared) = (Instant::now(), routed.keys.len());
+        let ended = self.context.writing(&mut routed, async |routed| self.script_at_one(routed).await).await;
+        if !matches!(&ended, Ok(Ended::Answered(reply)) if reply.starts_with(b"-NOSCRIPT") || reply.starts_with(b"-ERR Function not found"))
+        {
+            // Each further key has cost a run.
+            let (calls, runs) = (u64::from(!matches!(ended, Ok(Ended::NeedsCopies(_)))), 1 + routed.keys.len() - declared);
+            self.context.scripts.usages.note(&routed.request, calls, runs as u64, begun.elapsed());
+        }
+        match ended {
             Ok(Ended::Answered(reply)) => self.deliver(Ok(reply)),
             Ok(Ended::NeedsCopies(command)) => self.compute_alone(Ok(*command)).await,
             Err(error) => self.deliver(Err(error)),
@@ -145,7 +154,7 @@ impl Session {
         let (engine, proto, strict) = (&self.context.engine, self.client.proto(), self.context.is_strict());
         let function = is_function(routed.spec).then_some(&routed.request);
         let _running = self.context.scripts.running.begin(routed.place.shard, !routed.keys.is_empty(), function);
-        let setting = self.context.setting(routed, token, hidden)?.of(self.caller());
+        let setting = Setting { may_start_again: true, ..self.context.setting(routed, token, hidden)?.of(self.caller()) };
         // A script without keys needs no transaction, which a server with a full memory would refuse.
         if routed.keys.is_empty() && !held.notes_denials() {
             return Ok((engine.single(as_held(routed, held, true, &setting)?, proto, strict).await?, Vec::new()));

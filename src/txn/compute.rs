@@ -3,11 +3,13 @@
 //!
 //! No server has all the keys, so one of them gets copies of the others. Existing mechanisms make that atomic and isolated:
 //!
-//! - **A read-only computation** takes its copies as one snapshot ([`Snapshots::read`]) and computes on them.
+//! - **A read-only computation** takes its copies as one snapshot ([`Snapshots::try_read`]) and computes on them.
 //! - **A computation that writes** first [holds](crate::txn::hold) all its keys. Then it fetches the copies and computes. It applies the result
-//!   (a RESTORE or an UNLINK of each key that was written) as a transaction under these locks. So the copies are the keys' values at the
-//!   transaction's place in the order. A WATCH of the keys would not do: XREADGROUP, XACK, XCLAIM, XAUTOCLAIM, XGROUP and XSETID change a
-//!   stream, and no watch notices it.
+//!   as a transaction under these locks. So the copies are the keys' values at the transaction's place in the order. A WATCH of the keys
+//!   would not do: XREADGROUP, XACK, XCLAIM, XAUTOCLAIM, XGROUP and XSETID change a stream, and no watch notices it.
+//!
+//! A small value is copied whole, and goes back whole. The copy of a large one is an `excerpt`, and what goes back is commands. `fetch` reads
+//! both kinds, and `runs` repeats the computation until the excerpts suffice.
 //!
 //! The computation itself is one MULTI at one participant, the *home*. It RESTOREs each copy under an internal name and runs the commands
 //! on these names. Then it DUMPs the copies that the commands may have written, and UNLINKs all copies. Inside one MULTI no client ever
@@ -25,13 +27,30 @@
 //!
 //! # What it costs
 //!
-//! Each value travels to the proxy and to the home, and written values travel twice more; `compute_bytes_max` bounds that. A computation
-//! that writes takes six round trips, a read-only one three. The home is the participant that has most of the bytes.
+//! Each copy travels to the proxy and to the home, and a written one travels back; `compute_bytes_max` bounds that. A computation that
+//! writes takes five round trips, a read-only one three. An excerpt that lacks something adds a fetch, and perhaps a run.
 
+/// `$round?` for rounds: yields the value of `Done`, and returns the other variants.
+macro_rules! done {
+    ($round:expr) => {
+        match $round? {
+            Round::Done(value) => value,
+            Round::Again => return Ok(Round::Again),
+            Round::More => return Ok(Round::More),
+            Round::UnderLocks => return Ok(Round::UnderLocks),
+            Round::NoRoom => return Ok(Round::NoRoom),
+        }
+    };
+}
+
+mod excerpt;
+mod fetch;
 mod home;
+mod image;
 pub mod notes;
 mod payload;
 pub mod room;
+mod runs;
 mod search;
 pub mod shim;
 mod sort;
@@ -47,25 +66,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use self::home::{Image, Item, Worked};
+use self::image::{Image, Item};
+use self::runs::Job;
 pub use self::search::Search;
 use self::shim::Caller;
 use self::source::Source;
 use self::steps::Steps;
+use self::written::Staged;
 use crate::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{Place, Reach, Routed};
 use crate::txn::hold::Hold;
 use crate::txn::outcome::{ExecError, Executed};
-use crate::txn::protocol::part;
 use crate::txn::shards::Shards;
-use crate::txn::shards::target::Redirect;
 use crate::txn::snapshot::Snapshots;
 use crate::txn::wait::Waits;
 use crate::txn::watch::Watch;
 use crate::txn::watch::outset::Outset;
-use crate::upstream::{UpstreamError, give_way, give_way_after, read_node, reply_room};
+use crate::upstream::{give_way_after, reply_room};
 
 /// A command whose keys may be on several participants.
 #[derive(Clone, Debug)]
@@ -82,6 +101,8 @@ pub struct CrossShardCommand {
     pub source: Option<Source>,
     /// How many of its keys, the last ones, the script has not declared.
     pub hidden: usize,
+    /// Which of its first 64 keys earlier calls of the script have used, as bits. The others are only locked. `None` at its first call.
+    pub used: Option<u64>,
     /// How many more undeclared keys the script may find in one run.
     pub guesses_max: usize,
     /// How many of these may get the value of a key that was found before, instead of counting as absent.
@@ -108,6 +129,7 @@ impl CrossShardCommand {
             keys,
             source: None,
             hidden: 0,
+            used: None,
             guesses_max: 0,
             stand_ins: 0,
             seed: shim::seed(),
@@ -131,6 +153,13 @@ impl CrossShardCommand {
     /// Whether it is a user's script.
     pub fn is_script(&self) -> bool {
         self.spec.handling == Handling::Script
+    }
+
+    /// Whether it is likely to use its key number `position`. A script that lists keys sees all of them.
+    fn may_use(&self, position: usize) -> bool {
+        position >= (self.keys.len() - self.hidden).min(64)
+            || !self.views.is_empty()
+            || self.used.is_none_or(|used| used >> position & 1 == 1)
     }
 
     /// The keys that it may write, each with its place.
@@ -159,6 +188,8 @@ enum Round<T> {
     Again,
     /// The try has shown that more has to be read: nothing was applied.
     More,
+    /// No snapshot serves: the next try holds the keys.
+    UnderLocks,
     /// There is no memory for the copies now: nothing was applied.
     NoRoom,
 }
@@ -169,21 +200,10 @@ impl<T> Round<T> {
             Self::Done(value) => Round::Done(change(value)),
             Self::Again => Round::Again,
             Self::More => Round::More,
+            Self::UnderLocks => Round::UnderLocks,
             Self::NoRoom => Round::NoRoom,
         }
     }
-}
-
-/// `$round?` for rounds: yields the value of `Done`, and returns the other variants.
-macro_rules! done {
-    ($round:expr) => {
-        match $round? {
-            Round::Done(value) => value,
-            Round::Again => return Ok(Round::Again),
-            Round::More => return Ok(Round::More),
-            Round::NoRoom => return Ok(Round::NoRoom),
-        }
-    };
 }
 
 /// A worker's computations over several participants.
@@ -212,21 +232,23 @@ impl Computations {
     ) -> Result<(Executed, Vec<[Bytes; 3]>), ExecError> {
         let start = Instant::now();
         let mut steps = Steps::of(commands, search)?;
-        let (writes, mut tries, mut rounds) = (watch.is_some() || steps.write(), 0, 0);
+        let (mut holds, mut tries, mut rounds) = (watch.is_some() || steps.write(), 0, 0);
         loop {
             room::begin_round(steps.weight()).await?;
             let commands = steps.commands(self)?;
             give_way_after(commands.iter().map(|command| command.keys.len()).sum()).await;
-            let items = items(&commands, watch.as_ref());
+            let (items, job) =
+                (items(&commands, watch.as_ref(), steps.search.reads_all), Job { commands: &commands, proto, tries: tries as usize });
             give_way_after(items.len()).await;
             // Without keys there is nothing to hold.
-            let round = match writes && !(items.is_empty() && watch.is_none()) {
-                true => self.compute_holding(&mut steps, &commands, items, watch, tries, proto).await,
-                false => self.compute_reading(&mut steps, &commands, items, tries, proto).await,
+            let round = match holds && (watch.is_some() || commands.iter().any(|command| !command.keys.is_empty())) {
+                true => self.compute_holding(&mut steps, job, items, watch).await,
+                false => self.compute_reading(&mut steps, job, items).await,
             };
             match round.map_err(|error| steps.own_error(error))? {
                 Round::Done(executed) => return Ok((executed, steps.messages)),
                 Round::More => {}
+                Round::UnderLocks => holds = true,
                 // No lock was in the way, so this is no reason for LOCKWAIT.
                 Round::NoRoom => continue,
                 Round::Again => {
@@ -243,35 +265,24 @@ impl Computations {
         }
     }
 
-    async fn compute_reading(
-        &self,
-        steps: &mut Steps<'_>,
-        commands: &[CrossShardCommand],
-        mut items: Vec<Item>,
-        tries: u32,
-        proto: Proto,
-    ) -> Result<Round<Executed>, ExecError> {
-        let replies = self.snapshots.read(reads(&items).await?, Proto::Resp2).await?;
-        fill(&mut items, &replies).await?;
-        done!(self.make_room(steps, items.iter().filter_map(|item| item.copy.as_ref())));
-        let worked = done!(self.run(steps.search, commands, &items, tries, proto).await);
+    async fn compute_reading(&self, steps: &mut Steps<'_>, job: Job<'_>, mut items: Vec<Item>) -> Result<Round<Executed>, ExecError> {
+        let (worked, _) = done!(self.run(None, steps, job, &mut items).await);
         steps.messages = worked.messages();
-        Ok(steps.replies(self, &worked.replies, proto)?.map_or(Round::More, |replies| Round::Done(Executed::Replies(replies))))
+        Ok(steps.replies(self, &worked.replies, job.proto)?.map_or(Round::More, |replies| Round::Done(Executed::Replies(replies))))
     }
 
     async fn compute_holding(
         &self,
         steps: &mut Steps<'_>,
-        commands: &[CrossShardCommand],
+        job: Job<'_>,
         mut items: Vec<Item>,
         watch: &mut Option<Watch>,
-        tries: u32,
-        proto: Proto,
     ) -> Result<Round<Executed>, ExecError> {
         let outset = watch.as_ref().map(Outset::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
-        let hold = Hold::of_keys(&self.waits, items.iter().map(|item| (item.place, item.key.clone(), item.write)).chain(watched)).await?;
-        let (staged, replies) = match self.compute_under(&hold, steps, commands, &mut items, tries, proto).await {
+        let keys = keys(job.commands).map(|(place, key, write, _)| (place, key, write));
+        let hold = Hold::of_keys(&self.waits, keys.chain(watched)).await?;
+        let (staged, replies) = match self.compute_under(&hold, steps, job, &mut items).await {
             Ok(Round::Done(computed)) => computed,
             other => {
                 // The next round would meet these locks.
@@ -280,117 +291,47 @@ impl Computations {
             }
         };
         let mut watched = watch.take();
-        match hold.exec(staged, watched.as_mut(), proto, None).await? {
+        match hold.exec(staged.commands, watched.as_mut(), job.proto, None).await? {
             None if let Some(outset) = outset.filter(|_| watched.iter().all(Watch::is_empty)) => outset.lost(&self.shards).map(Round::Done),
             None => {
                 *watch = watched;
                 Ok(Round::Again)
             }
             Some(Executed::WatchBroken) => Ok(Round::Done(Executed::WatchBroken)),
-            Some(Executed::Replies(applied)) => match applied.into_iter().find(|reply| reply.first() == Some(&b'-')) {
-                None => Ok(Round::Done(Executed::Replies(replies))),
-                Some(error) => {
-                    tracing::error!(error = %String::from_utf8_lossy(&error), "a shard did not take over a computed value");
-                    Err(ExecError::Rejected(error_reply::COMPUTED_NOT_TAKEN.to_owned()))
+            Some(Executed::Replies(applied)) => {
+                match applied.into_iter().zip(staged.may_fail).find(|(reply, may_fail)| reply.starts_with(b"-") && !may_fail) {
+                    None => Ok(Round::Done(Executed::Replies(replies))),
+                    Some((error, _)) => {
+                        tracing::error!(error = %String::from_utf8_lossy(&error), "a shard did not take over a computed value");
+                        Err(ExecError::Rejected(error_reply::COMPUTED_NOT_TAKEN.to_owned()))
+                    }
                 }
-            },
+            }
         }
     }
 
-    /// Returns the commands that apply the result to the keys that `hold` holds, and the replies to `commands`.
+    /// Returns the commands that apply the result to the keys that `hold` holds, and the replies to those of `job`.
     async fn compute_under(
         &self,
         hold: &Hold,
         steps: &mut Steps<'_>,
-        commands: &[CrossShardCommand],
+        job: Job<'_>,
         items: &mut [Item],
-        tries: u32,
-        proto: Proto,
-    ) -> Result<Round<(Vec<Routed>, Vec<Bytes>)>, ExecError> {
-        let Some(replies) = hold.read(&reads(items).await?).await? else { return Ok(Round::Again) };
-        fill(items, &replies).await?;
-        done!(self.make_room(steps, items.iter().filter_map(|item| item.copy.as_ref())));
-        let worked = done!(self.run(steps.search, commands, items, tries, proto).await);
+    ) -> Result<Round<(Staged, Vec<Bytes>)>, ExecError> {
+        let (worked, review) = done!(self.run(Some(hold), steps, job, items).await);
         steps.messages = worked.messages();
-        let Some(replies) = steps.replies(self, &worked.replies, proto)? else { return Ok(Round::More) };
+        let Some(replies) = steps.replies(self, &worked.replies, job.proto)? else { return Ok(Round::More) };
         give_way_after(items.len()).await;
-        done!(self.make_room(steps, worked.after.iter().flatten().flatten()));
-        let changes = written::changes(commands, items, &worked).await?;
-        done!(self.try_out(&changes).await);
-        Ok(Round::Done((written::stage(commands, &changes).await?, replies)))
+        done!(self.make_room(steps, worked.after.iter().flatten().flatten().map(Image::bytes)));
+        let mut changes = written::changes(job.commands, items, &worked, review).await?;
+        done!(self.try_out(&mut changes, &worked).await);
+        done!(self.make_room(steps, changes.iter().flat_map(|change| &change.after).map(Image::bytes)));
+        Ok(Round::Done((written::stage(job.commands, changes).await?, replies)))
     }
 
-    /// The result of `commands` on `items`: that of the last run of `search` if it still holds, or else that of a new one.
-    async fn run(
-        &self,
-        search: &mut Search,
-        commands: &[CrossShardCommand],
-        items: &[Item],
-        tries: u32,
-        proto: Proto,
-    ) -> Result<Round<Worked>, ExecError> {
-        if let Some(worked) = search.confirm(items) {
-            return Ok(Round::Done(worked));
-        }
-        let worked = done!(self.work(commands, items, tries, proto).await);
-        if worked.has_missed_watched {
-            // The next round finds the key expired, or computes at another home.
-            return Ok(Round::Again);
-        }
-        search.judge(commands, items, worked).map(Round::Done)
-    }
-
-    /// Computes at the home. Any participant can be the home, so a retry picks another one: the slot of the first may be moving.
-    async fn work(&self, commands: &[CrossShardCommand], items: &[Item], tries: u32, proto: Proto) -> Result<Round<Worked>, ExecError> {
-        let map = self.shards.upstreams.map();
-        // The commands may consist of a script without keys.
-        let places = home::places(items);
-        let place = places.get(tries as usize % places.len().max(1)).copied();
-        let place = place.or_else(|| Place::of(&map, 0, b"")).ok_or(ExecError::Unreachable)?;
-        let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
-        let node = self.shards.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
-        if let Err(error) = trial::within_bulk_limit(&node, items.iter().filter_map(|item| item.copy.as_ref())).await {
-            return if (tries as usize) + 1 < places.len() { Ok(Round::Again) } else { Err(error) };
-        }
-        let script = home::Script::new(&participant, place.db, proto, commands, items).await;
-        give_way_after(items.len()).await;
-        let replies = match commands.iter().any(CrossShardCommand::is_script) {
-            false => read_node(&node, place.db, proto, script.requests()).await,
-            // A script may run for long and reply anything, so it gets a connection of its own. A lost call is not retried: a script that
-            // did not end once would not end again.
-            true => match node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await {
-                Ok(mut leased) => leased.call(script.requests()).await.map_err(|_| UpstreamError::NotSent),
-                Err(error) => Err(error),
-            },
-        };
-        let replies = match replies {
-            Ok(replies) => replies,
-            Err(UpstreamError::NotSent) if !node.is_closed() => return Err(ExecError::Unreachable),
-            // Whatever was applied was applied to copies.
-            Err(_) => return Ok(Round::Again),
-        };
-        if let Some(requests) = script.apart(&replies) {
-            let leased = node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await;
-            let replies = leased.map_err(|_| ExecError::Unreachable)?.call(&requests).await;
-            let Ok(replies) = replies else { return Ok(Round::Again) };
-            return match script.read_apart(&replies) {
-                Err(ExecError::Refused(error)) if Redirect::parse(&error).is_some() => Ok(Round::Again),
-                worked => Ok(worked?.map_or(Round::Again, Round::Done)),
-            };
-        }
-        if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
-            self.shards.follow(redirect, 0).await;
-            return Ok(Round::Again);
-        }
-        give_way_after(replies.len()).await;
-        let worked = script.read(&replies);
-        give_way_after(replies.len()).await;
-        worked.map(Round::Done)
-    }
-
-    /// Takes the memory for computing `steps` on `copies`. If there is none now, the next round waits for it.
-    fn make_room<'a>(&self, steps: &Steps<'_>, copies: impl Iterator<Item = &'a Image>) -> Result<Round<()>, ExecError> {
-        let bytes = copies.map(|copy| copy.payload.len()).sum();
+    /// Takes the memory for computing `steps` on copies of these `sizes`. If there is none now, the next round waits for it.
+    fn make_room(&self, steps: &Steps<'_>, sizes: impl Iterator<Item = usize>) -> Result<Round<()>, ExecError> {
+        let bytes = sizes.sum();
         self.within_bytes(std::iter::once(bytes))?;
         Ok(if reply_room::can_afford(steps.weight() + room::COPIES * bytes) { Round::Done(()) } else { Round::NoRoom })
     }
@@ -401,46 +342,37 @@ impl Computations {
     }
 }
 
-/// Every key of `commands` once, with whether one of them may write it.
-fn items(commands: &[CrossShardCommand], watch: Option<&Watch>) -> Vec<Item> {
-    let mut written: BTreeMap<(Place, Bytes), bool> = BTreeMap::new();
-    for command in commands {
-        for (key, place) in &command.keys {
-            let write = key.access == Access::Write && command.writes();
-            *written.entry((*place, command.request.arg_bytes(key.index as usize))).or_default() |= write;
-        }
+/// Each key of each of `commands` with its place, whether that command may write it, and whether it is likely to use it.
+fn keys(commands: &[CrossShardCommand]) -> impl Iterator<Item = (Place, Bytes, bool, bool)> {
+    commands.iter().flat_map(|command| {
+        command.keys.iter().enumerate().map(|(position, (key, place))| {
+            (
+                *place,
+                command.request.arg_bytes(key.index as usize),
+                key.access == Access::Write && command.writes(),
+                command.may_use(position),
+            )
+        })
+    })
+}
+
+/// The keys of `commands` to fetch, each once and in the order of their places: those that they are likely to use, or `all`.
+fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, all: bool) -> Vec<Item> {
+    let mut uses: BTreeMap<(Place, Bytes), (bool, bool)> = BTreeMap::new();
+    for (place, key, write, is_used) in keys(commands) {
+        let known = uses.entry((place, key)).or_default();
+        *known = (known.0 || write, known.1 || is_used);
     }
     let watched: BTreeSet<_> = watch.iter().flat_map(|watch| watch.keys()).map(|(place, key)| (*place, key)).collect();
-    written
-        .into_iter()
-        .map(|((place, key), write)| Item { is_watched: watched.contains(&(place, &key[..])), place, key, write, copy: None })
-        .collect()
+    let used = uses.into_iter().filter(|(_, (_, is_used))| all || *is_used);
+    used.map(|((place, key), (write, _))| Item::new(place, key.clone(), write, watched.contains(&(place, &key[..])))).collect()
 }
 
-/// The commands that read `items`; [`fill`] takes the replies.
-async fn reads(items: &[Item]) -> Result<Vec<Routed>, ExecError> {
-    let mut reads = Vec::with_capacity(items.len() * 2);
-    for item in items {
-        give_way().await;
-        reads.extend([on_key(item, &[b"DUMP", &item.key])?, on_key(item, &[b"PEXPIRETIME", &item.key])?]);
-    }
-    Ok(reads)
-}
-
-async fn fill(items: &mut [Item], replies: &[Bytes]) -> Result<(), ExecError> {
-    for (item, pair) in items.iter_mut().zip(replies.chunks_exact(2)) {
-        give_way().await;
-        item.copy = Image::of(&pair[0], &pair[1])?;
-    }
-    Ok(())
-}
-
-/// A command on the one key of `item`.
-fn on_key(item: &Item, args: &[&[u8]]) -> Result<Routed, ExecError> {
-    let request = Request::new(args);
-    let Ok(spec) = command::lookup(&request) else { return Err(ExecError::Unreachable) };
-    let access = if spec.is_write() { Access::Write } else { Access::Read };
-    Ok(Routed { spec, request, place: item.place, keys: Keys::from_slice(&[KeyRef { index: 1, access }]), reach: Reach::Keys })
+/// `request`, whose one key is that of `item`.
+fn on_key(item: &Item, request: Request) -> Result<Routed, ExecError> {
+    let (spec, mut keys) = (command::lookup(&request).map_err(|_| ExecError::Unreachable)?, Keys::new());
+    command::keys(spec, &request, &mut keys).map_err(|_| ExecError::Unreachable)?;
+    Ok(Routed { spec, request, place: item.place, keys, reach: Reach::Keys })
 }
 
 /// The number in an integer reply.

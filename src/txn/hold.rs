@@ -246,6 +246,11 @@ impl Hold {
     /// # Errors
     /// [`ExecError::Unreachable`] when a shard does not answer.
     pub async fn read(&self, commands: &[Routed]) -> Result<Option<Vec<Bytes>>, ExecError> {
+        self.read_as(commands, Proto::Resp2).await
+    }
+
+    /// Like [`read`](Self::read), with the replies in `proto`.
+    pub(super) async fn read_as(&self, commands: &[Routed], proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
         let map = self.waits.shards.upstreams.map();
         let mut shards: BTreeMap<Site, Vec<(usize, Bytes)>> = BTreeMap::new();
         for (position, Routed { place, request, .. }) in commands.iter().enumerate() {
@@ -263,7 +268,7 @@ impl Hold {
                 give_way().await;
                 requests.push(look.into_bytes());
             }
-            let mut replies = match read_node(&node, db, Proto::Resp2, &requests).await {
+            let mut replies = match read_node(&node, db, proto, &requests).await {
                 Ok(replies) => replies,
                 // The shard has another server.
                 Err(_) if node.is_closed() => return Ok(None),

@@ -50,6 +50,18 @@ impl Snapshots {
     /// # Errors
     /// See [`ExecError`].
     pub async fn read(&self, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+        self.read_or_lock(commands, proto, true).await?.ok_or(ExecError::LockWait)
+    }
+
+    /// Like [`read`](Self::read), but `None` where that would take locks.
+    ///
+    /// # Errors
+    /// See [`ExecError`].
+    pub async fn try_read(&self, commands: Vec<Routed>, proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
+        self.read_or_lock(commands, proto, false).await
+    }
+
+    async fn read_or_lock(&self, commands: Vec<Routed>, proto: Proto, may_lock: bool) -> Result<Option<Vec<Bytes>>, ExecError> {
         let count = commands.len();
         let (is_blind, dumps) = (commands.iter().any(tells_of_consumers), positions(&commands, "dump"));
         let deadline = Instant::now() + self.shards.config.lock_wait_timeout;
@@ -82,7 +94,7 @@ impl Snapshots {
             let replies = in_order(count, positions.zip(open.into_iter().flat_map(|read| read.values)));
             give_way_after(count).await;
             match found.into_iter().zip(&shares).find(|(found, _)| *found != Found::Unchanged) {
-                None if dumps.iter().all(|dump| is_watchable(&replies[*dump])) => return Ok(replies),
+                None if dumps.iter().all(|dump| is_watchable_reply(&replies[*dump])) => return Ok(Some(replies)),
                 None => break,
                 Some((Found::Locked(at), share)) if latched.is_some() => {
                     self.waits.wait_for_lock(&self.batch_to_read(&share[at], proto)?, None, tries).await;
@@ -91,13 +103,16 @@ impl Snapshots {
                 Some(_) => {}
             }
         }
+        if !may_lock {
+            return Ok(None);
+        }
         self.shards.refuse_eviction(parts.keys())?;
         let latched = match latched {
             Some(latched) => latched,
             None => latch().await?,
         };
         match coordinator::exec_alone(&self.waits, &parts, proto, latched.into(), deadline, None).await? {
-            Executed::Replies(replies) => Ok(replies),
+            Executed::Replies(replies) => Ok(Some(replies)),
             Executed::WatchBroken => Err(ExecError::LockWait),
         }
     }
@@ -206,13 +221,14 @@ fn positions(commands: &[Routed], name: &str) -> Vec<usize> {
     commands.iter().enumerate().filter(|(_, command)| command.spec.name == name).map(|(position, _)| position).collect()
 }
 
-/// Whether a watch notices every change of the value in `dump`, a reply to DUMP. The payload's first byte tells the type. Strings, lists,
+/// Whether a watch notices every change of the value in the `payload` of a DUMP. Its first byte tells the type. Strings, lists,
 /// sets, sorted sets and hashes qualify, in each form that servers write. Streams, values of modules, and types of future servers do not.
-fn is_watchable(dump: &Bytes) -> bool {
-    match Value::parse(dump) {
-        Ok(Value::Bulk(payload)) => payload.first().is_some_and(|kind| matches!(kind, 0..=5 | 9..=14 | 16..=18 | 20 | 22..=25)),
-        _ => true,
-    }
+pub(super) fn is_watchable(payload: &[u8]) -> bool {
+    payload.first().is_some_and(|kind| matches!(kind, 0..=5 | 9..=14 | 16..=18 | 20 | 22..=25))
+}
+
+fn is_watchable_reply(dump: &Bytes) -> bool {
+    !dump.starts_with(b"$") || Value::parse(dump).ok().as_ref().and_then(Value::text).is_none_or(|payload| is_watchable(payload))
 }
 
 /// How often a snapshot is tried before it takes locks.

@@ -177,3 +177,32 @@ fn it_shows_the_replicas_of_a_static_shard() {
     let administered = Administered::start(&shards);
     eventually(PATIENCE, "it is shown", || administered.overview("")["shards"][0]["replicas"][0] == replica.address().to_string());
 }
+
+#[test]
+fn scripts_are_counted_everywhere_and_their_keys_shown_to_who_may_read_all() {
+    const SCRIPT: &str = "return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])";
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let (administered, [a, b]) = (Administered::start(&shards), [0, 1].map(|shard| shards.key_on(shard, "cart:7:<b")));
+        let mut client = administered.weft.client();
+        let digest = client.call(&["SCRIPT", "LOAD", SCRIPT]).text().unwrap();
+        client.must_int(&["EVAL", SCRIPT, "2", &a, &b], 2);
+        client.must_int(&["EVALSHA", &digest.to_uppercase(), "2", &a, &a], 5);
+        let shown = administered.overview("")["scripts"][0].clone();
+        let expected = serde_json::json!({
+            "script": digest, "calls": 2, "spanning-calls": 1, "runs": 2, "time-us": shown["time-us"].as_u64().filter(|time| *time > 0),
+            "keys": [a, b], "hash-tag": "{cart:7}", "affinity": (mode == Mode::Static).then_some("cart:7:*"),
+        });
+        assert_eq!(shown, expected);
+        assert_eq!(administered.metric(&format!("weft_script_spanning_calls_total{{script=\"{digest}\"}}")) as u64, 1);
+        let mut tag_after = |rules: &str| {
+            client.must_ok(&format!("ACL SETUSER default {rules}"));
+            let reply = client.call("WEFT SCRIPTS");
+            (reply.items().unwrap()[0].items().unwrap()[13].text(), administered.overview("")["scripts"].to_string().contains("cart"))
+        };
+        assert_eq!(tag_after("-get"), (Some("{cart:7}".to_owned()), true));
+        assert_eq!(tag_after("resetkeys ~other:*"), (None, false));
+        client.must_ok("ACL SETUSER default -weft|scripts");
+        assert_eq!(administered.overview("")["scripts"], Value::Null);
+    }
+}

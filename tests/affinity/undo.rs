@@ -2,7 +2,7 @@
 //! that runs again has the effect of one run on a plain server.
 
 use super::{Reply, eval, must_refuse};
-use crate::support::{Client, Flavor, Server, Shards, Weft};
+use crate::support::{Client, Flavor, STATE, Server, Shards, Weft};
 
 /// How to fill the key K: a command that is called so many times, with the number of the call for `#`, and further commands.
 type Fill = (&'static str, usize, &'static str);
@@ -53,7 +53,7 @@ const ROWS: [(&[Fill], &str); 8] = [
          RPOPLPUSH K O|LMOVE K O left RIGHT|LMOVE K O UP DOWN|RPUSH O a;LMOVE O K RIGHT right|LINSERT K AFTER e w",
     ),
     (
-        &[("XADD K #-1 f v", 250, "XDEL K 5-1;XGROUP CREATE K g 0;XREADGROUP GROUP g c COUNT 120 STREAMS K >;XACK K g 1-1 2-1")],
+        &[("XADD K #-1 f v", 250, "XDEL K 240-1;XGROUP CREATE K g 0;XREADGROUP GROUP g c COUNT 120 STREAMS K >;XACK K g 1-1 2-1")],
         "XADD K 999-1 f v|XADD K 999-* f v|XADD K 1-1 f v|XADD K NOMKSTREAM KEEPREF 999-1 f v|XADD K MAXLEN 1000 999-1 f v|XADD K MAXLEN 9 999-1 f v|\
          XADD K MAXLEN = 9 999-1 f v|XADD K MAXLEN ~ 100 999-1 f v|XADD K MAXLEN ~ 100 LIMIT 200 999-1 f v|XADD K LIMIT 200 MAXLEN ~ 100 999-1 f v|\
          XADD K MAXLEN ~ many 999-1 f v|XADD K MAXLEN ~ 100 1-1 f v|XADD K MINID 9 999-1 f v|XADD K MINID ~ 200 999-1 f v|\
@@ -66,29 +66,6 @@ const ROWS: [(&[Fill], &str); 8] = [
     ),
     (&[("ARSET K # v", 5, "ARINSERT K w")], "ARSET K 1 w|ARDEL K 1|ARINSERT K x|ARSEEK K 9"),
 ];
-
-/// Returns all that clients can see of KEYS, except the times that depend on the clock.
-const STATE: &str = "
-    local function timeless(value)
-        if type(value) ~= 'table' then return (type(value) ~= 'number' or value < 1e12) and value end
-        for at, item in ipairs(value) do value[at] = not string.find(tostring(value[at - 1]), '^radix') and timeless(item) end
-        return value
-    end
-    local state = {}
-    for _, key in ipairs(KEYS) do
-        local kind, value = redis.call('TYPE', key).ok, nil
-        if kind == 'hash' or kind == 'set' then
-            value = redis.call(kind == 'set' and 'SMEMBERS' or 'HKEYS', key)
-            table.sort(value)
-            for at, field in ipairs(kind == 'hash' and value or {}) do
-                value[at] = { field, redis.call('HGET', key, field), redis.pcall('HPEXPIRETIME', key, 'FIELDS', 1, field)[1] }
-            end
-        end
-        value = value or kind == 'zset' and redis.call('ZRANGE', key, 0, -1, 'WITHSCORES') or kind == 'list' and redis.call('LRANGE', key, 0, -1)
-            or kind == 'stream' and timeless(redis.call('XINFO', 'STREAM', key, 'FULL', 'COUNT', 0)) or redis.call('DUMP', key)
-        state[#state + 1] = { kind, value, redis.call('PEXPIRETIME', key) }
-    end
-    return state";
 
 const KEYS: [&str; 2] = ["{k}", "{k}other"];
 
@@ -189,6 +166,12 @@ fn small_writes_to_large_values_are_undone_without_reading_them_whole() {
             ("APPEND K text#", "", "SETBIT K 8 1;SETRANGE K 70 www"),
             ("SADD K m#;SADD O o#", "", "SMOVE K O m1;SPOP K;SPOP O 3"),
             ("XADD K #-1 f v", read, "XACK K g 1-1 2-1;XTRIM K MAXLEN ~ 1000;XTRIM K MINID 1-1"),
+            ("XADD K #-1 f v;XADD K #-2 f v", read, "XTRIM K MAXLEN 1190;XTRIM K MAXLEN ~ 1050;XTRIM K MINID 60"),
+            (
+                "XADD K #-0 f v;XADD K #-2 f v",
+                &format!("{read};XDEL K 9"),
+                "XDEL K 2-2 600-2 300 7-7;XACK K g 3-0;XADD K MAXLEN 1100 700-1 f v;XDEL K 700-1",
+            ),
         ] {
             eval(shard, &format!("redis.call('DEL', unpack(KEYS)) for number = 1, 600 do {} end {}", calls(each), calls(then)), &KEYS, &[]);
             let before = eval(shard, STATE, &KEYS, &[]);

@@ -1,5 +1,6 @@
 /* A server module that stands in for RedisTimeSeries, which no package registry has. It has what matters to weft: the name of the type,
- * the shapes of some replies, and a DUMP without the compaction rules. A series has at most one rule, and computes nothing. */
+ * the shapes of some replies, and a DUMP without the compaction rules. A series has at most one rule, and computes nothing.
+ * JSON.MGET and JSON.MSET have the arguments and the key positions of RedisJSON. Their documents are series, and their paths are times. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -43,6 +44,32 @@ static int add(void *context, void **arguments, int count) {
     OPEN(series, arguments[1], 1);
     series->values[time_of(arguments[2])] = atoi(text(arguments[3]));
     return ReplyWithLongLong(context, time_of(arguments[2]));
+}
+
+static int add_many(void *context, void **arguments, int count) {
+    ReplyWithArray(context, count / 3);
+    for (int at = 0; at + 3 < count; at += 3) add(context, arguments + at, 4);
+    return 0;
+}
+
+static int set_many(void *context, void **arguments, int count) {
+    for (int at = 1; at + 2 < count; at += 3)
+        if (!time_of(arguments[at + 1])) return ReplyWithError(context, "ERR wrong static path");
+    for (int at = 1; at + 2 < count; at += 3) {
+        OPEN(series, arguments[at], 1);
+        series->values[time_of(arguments[at + 1])] = atoi(text(arguments[at + 2]));
+    }
+    return ReplyWithSimpleString(context, "OK");
+}
+
+static int get_many(void *context, void **arguments, int count) {
+    AutoMemory(context);
+    ReplyWithArray(context, count - 2);
+    for (int at = 1; at < count - 1; at++) {
+        Series *series = ModuleTypeGetValue(OpenKey(context, arguments[at], 1));
+        if (series) ReplyWithLongLong(context, series->values[time_of(arguments[count - 1])]); else ReplyWithNull(context);
+    }
+    return 0;
 }
 
 static int del(void *context, void **arguments, int count) {
@@ -116,5 +143,8 @@ int RedisModule_OnLoad(void *context) {
     type = CreateDataType(context, "TSDB-TYPE", 1, &methods);
     return CreateCommand(context, "ts.add", add, "write deny-oom", 1, 1, 1) || CreateCommand(context, "ts.del", del, "write", 1, 1, 1) ||
            CreateCommand(context, "ts.createrule", create_rule, "write", 1, 1, 1) || CreateCommand(context, "ts.get", get, "readonly", 1, 1, 1) ||
+           CreateCommand(context, "ts.madd", add_many, "write deny-oom", 1, -1, 3) ||
+           CreateCommand(context, "json.mset", set_many, "write deny-oom", 1, -1, 3) ||
+           CreateCommand(context, "json.mget", get_many, "readonly", 1, 1, 1) ||
            CreateCommand(context, "ts.range", range, "readonly", 1, 1, 1) || CreateCommand(context, "ts.info", info, "readonly", 1, 1, 1);
 }

@@ -51,10 +51,24 @@ const MOVES: [(&str, &str, &str); 9] = [
     ("SET X 1", "MULTI;INCR X;RENAME X Y;EXEC", "STRLEN Y"),
 ];
 
+/// How to fill X, and commands that show all of it in the same way on each server.
+const VALUES: [(&str, &str); 6] = [
+    ("RPUSH X b a b 1", "LRANGE X 0 -1"),
+    ("SADD X b a 1", "SORT X ALPHA"),
+    ("HSET X b 1 a x", "HGETALL X"),
+    ("ZADD X 0.5 a -inf b 0.1 c", "ZRANGE X 0 -1;ZCOUNT X 0.1 0.1"),
+    ("XGROUP CREATE X g $ MKSTREAM", "XLEN X;XPENDING X g"),
+    (
+        "XADD X 1-1 f v;XADD X 9-1 f v g w;XADD X 10-1 f v;XADD X 11-1 f v;XADD X 12-1 f v;XGROUP CREATE X g 0;XGROUP CREATECONSUMER X g idle;\
+         XREADGROUP GROUP g c COUNT 3 STREAMS X >;XDEL X 1-1 10-1 12-1",
+        "XRANGE X - +;XPENDING X g;XGROUP CREATECONSUMER X g idle;XADD X 12-1 f v;XINFO GROUPS X",
+    ),
+];
+
 const LIBRARY: &str = "#!lua name=moves\nredis.register_function('move', function(keys) return redis.call('RENAME', keys[1], keys[2]) end)";
 
 #[test]
-fn between_servers_of_different_versions_a_value_arrives_or_nothing_is_applied() {
+fn between_servers_of_different_versions_values_arrive_in_both_directions() {
     // Redis and Valkey form no cluster together.
     for (mode, flavors) in [
         (Mode::Static, &[Flavor::Redis, Flavor::Redis8, Flavor::Valkey][..]),
@@ -69,11 +83,19 @@ fn between_servers_of_different_versions_a_value_arrives_or_nothing_is_applied()
             let keys = [shards.key_on(from, "from"), shards.key_on(to, "to")];
             for (fill, commands, arrived) in MOVES {
                 run(&mut client, &format!("DEL X Y;{fill}"), &keys);
-                // Both later servers read the DUMP of Redis 7.0, and no other server reads theirs.
-                if flavors[from] == Flavor::Redis {
-                    assert_eq!(run(&mut client, &format!("{commands};{arrived}"), &keys), Reply::Integer(1), "{commands}");
+                assert_eq!(run(&mut client, &format!("{commands};{arrived}"), &keys), Reply::Integer(1), "{commands}");
+            }
+            for (fill, look) in VALUES {
+                let before = run(&mut client, &format!("DEL X Y;{fill};PEXPIREAT X 9999999999999;MULTI;{look};PEXPIRETIME X;EXEC"), &keys);
+                assert_eq!(run(&mut client, "RENAME X Y", &keys), Reply::ok(), "{fill}");
+                assert_eq!(run(&mut client, &format!("MULTI;{look};PEXPIRETIME X;EXEC"), &keys[1..]), before, "{fill}");
+            }
+            if flavors[from] != Flavor::Redis {
+                run(&mut client, "DEL X Y;HSET X a 1 b 2;HPEXPIREAT X 9999999999999 FIELDS 1 b", &keys);
+                if flavors[to] == Flavor::Redis {
+                    must_apply_nothing(&mut client, "RENAME X Y", &keys, "another version");
                 } else {
-                    must_apply_nothing(&mut client, commands, &keys, "another version");
+                    assert_eq!(run(&mut client, "RENAME X Y;HPEXPIRETIME Y FIELDS 2 a b", &keys), Reply::array([-1, 9_999_999_999_999]));
                 }
             }
         }
@@ -89,9 +111,7 @@ fn a_script_reads_a_key_of_an_older_server_and_writes_one_of_a_newer() {
     run(&mut client, "SADD X a;RPUSH Y most of the bytes", &keys);
     assert_eq!(run(&mut client, &as_script("SCARD X;SREM X nobody;SET X 1 XX NX;RPOP Y"), &keys), Reply::Nil);
     assert_eq!(run(&mut client, "LLEN Y", &keys), Reply::Integer(3));
-    // Here the server that computes is the one that cannot read a value.
-    run(&mut client, &format!("SADD X {}", Vec::from_iter((0..50).map(|number| number.to_string())).join(" ")), &keys);
-    must_apply_nothing(&mut client, &as_script("SADD X b;RPOP Y"), &keys, "another version");
+    assert_eq!(run(&mut client, &format!("{};SCARD X", as_script("SADD X b;RPOP Y")), &keys), Reply::Integer(2));
 }
 
 #[test]
@@ -143,6 +163,30 @@ fn a_value_does_not_leave_for_a_server_without_its_module() {
     let keys = [0, 1].map(|shard| shards.key_on(shard, "k"));
     shards.servers()[0].client().must_int(&["TS.ADD", &keys[0], "1", "5"], 1);
     must_apply_nothing(&mut weft.client(), "RENAME X Y", &keys, "other modules");
+}
+
+#[test]
+fn commands_of_modules_take_keys_of_several_shards() {
+    let alone = Server::start(Flavor::Redis, &["--loadmodule", &SERIES]);
+    for mode in Mode::ALL {
+        let shards = Shards::start_with(mode, Flavor::Redis, 3, &["--loadmodule", &SERIES]);
+        let (weft, keys) = (Weft::start(&shards), [0, 1, 2].map(|shard| shards.key_on(shard, "k")));
+        let mut clients = [weft.client(), alone.client()];
+        for commands in [
+            "DEL X Y Z;JSON.MSET X 1 5 Y 1 6",
+            "JSON.MSET X 1 7 Z wrong 8",
+            "JSON.MGET Y Z X Y 1",
+            &format!("TS.CREATERULE X {{{}}}:compacted AGGREGATION avg 10;TS.MADD X 2 1 Z 3 2 X 4 3", keys[0]),
+            "MULTI;TS.MADD Y 4 9 Z 4 8;JSON.MGET X Y Z 4;EXEC",
+            "MULTI;JSON.MSET Y 2 4 Z 2 5;JSON.MGET X Y Z 2;EXEC",
+        ] {
+            let [ours, theirs] = clients.each_mut().map(|client| run(client, commands, &keys));
+            assert_eq!(ours, theirs, "{commands}");
+        }
+        assert_eq!(run(&mut clients[0], "JSON.MGET X Y Z 2", &keys), Reply::array([1, 4, 5]));
+        let rule = run(&mut clients[0], "TS.CREATERULE Y Z AGGREGATION avg 10", &keys);
+        assert!(matches!(&rule, Reply::Error(text) if text.starts_with("CROSSSLOT")), "{rule:?}");
+    }
 }
 
 #[test]

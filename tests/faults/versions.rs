@@ -195,3 +195,24 @@ fn the_second_release_follows_a_reshard_and_leads_one() {
     }
     assert!(shards.client_keys().iter().all(|(shard, _)| *shard == 0));
 }
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn the_earlier_version_commits_a_script_over_large_values() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let ([[ours, theirs], _], keys) = (either_first(&shards), keys(&shards, 2, "k"));
+        let (mut doomed, earlier) = (ours.env("WEFT_FAILPOINT", "before-commit").start(), theirs.start());
+        for (at, add) in ["'SADD', KEYS[1]", "'XADD', KEYS[1], '*', 'f'"].iter().enumerate() {
+            shards.servers()[at].client().must_nil(&["EVAL", &format!("for n = 1, 5000 do redis.call({add}, n) end"), "1", &keys[at]]);
+        }
+        let script = "return redis.call('XADD', KEYS[2], 'MAXLEN', 4990, '*', 'f', redis.call('SPOP', KEYS[1]))";
+        doomed.client().send(&["EVAL", script, "2", &keys[0], &keys[1]]);
+        doomed.process().must_exit();
+        let mut client = earlier.client();
+        client.must_int(&["SCARD", &keys[0]], 4999);
+        client.must_int(&["XLEN", &keys[1]], 4990);
+        let last = client.call(&["EVAL", "return redis.call('XREVRANGE', KEYS[1], '+', '-', 'COUNT', 1)[1][2][2]", "1", &keys[1]]);
+        client.must_int(&["SISMEMBER", &keys[0], &last.text().unwrap()], 0);
+    }
+}

@@ -70,7 +70,8 @@ fn a_transaction_that_a_replica_refuses_to_prepare_waits_for_the_next_primary() 
 
 #[test]
 fn a_script_over_shards_is_answered_if_a_replica_refuses_to_try_its_values() {
-    let (shards, next) = (Shards::start(Mode::Static, Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+    // Only a server of another version tries them.
+    let (shards, next) = (Shards::mixed(Mode::Static, &[(Flavor::Redis8, &[]), (Flavor::Redis, &[])]), Server::start(Flavor::Redis, &[]));
     let (address, first) = (FaultProxy::start(shards.servers()[1].address()), shards.key_on(0, "k"));
     let [second, third] = ["a", "b"].map(|name| shards.key_on(1, name));
     let weft = Weft::setup(&shards).through(&address, &shards.servers()[1]).start();

@@ -2,7 +2,7 @@
 
 use crate::histories::history::Outcome;
 use crate::world::Event::FullMemory;
-use crate::world::Feature::{Eviction, Mixed, TinyLimits, With};
+use crate::world::Feature::{Eviction, Mixed, NewCommands, TinyLimits, With};
 use crate::world::World;
 
 /// The outcome of an operation whose error `text` comes from a fault or a time-out. `None` for any other error.
@@ -15,7 +15,8 @@ pub(crate) fn is_refusal(text: &str, world: &World) -> bool {
     match code(text) {
         "OOM" => world.has_any(&[With(FullMemory), TinyLimits]),
         "TXNREFUSED" => world.has(Eviction),
-        _ if text.ends_with("has another version or other modules; nothing was applied") => world.has(Mixed),
+        // Redis 7.0 cannot hold a hash whose fields expire.
+        _ if text.ends_with("has another version or other modules; nothing was applied") => world.has(Mixed) && world.has(NewCommands),
         // A shard has refused one of the commands, which is one of the cases here or in `TOLD`.
         "EXECABORT" => !world.is_calm(),
         "ERR" if text.contains("_max") || text.contains("patience_ms") => !world.is_calm(),

@@ -78,6 +78,8 @@ pub(crate) enum Feature {
     /// Keys expire while their program runs.
     ShortLives,
     LargeValues,
+    /// Keys begin with many elements, and the wefts take every value for a large one.
+    Excerpts,
     /// One more client reads large values all the time, and the wires pass them slowly.
     Congestion,
     /// Some programs have about a hundred keys.
@@ -277,7 +279,7 @@ const CHANCES: &[(Feature, u8)] = &[
     (EagerSweeper, 10), (Relaxed, 0), (NoWait, 0),
     (Histories, 10), (Teams, 30), (Crowd, 30), (Resp3, 25), (SecondDatabase, 15), (Pipelines, 45), (Transactions, 70), (Watches, 60),
     (Scripts, 40), (Blocking, 40), (ShortLives, 25), (LargeValues, 12), (ManyKeys, 15), (OddBytes, 20), (SharedSlots, 30), (Keyspace, 30),
-    (Congestion, 12), (Keyless, 15), (NewCommands, 25),
+    (Congestion, 12), (Keyless, 15), (NewCommands, 25), (Excerpts, 30),
     (With(Delay), 25), (With(Cut), 12), (With(WeftKilled), 10), (With(WeftDies), 10), (With(WeftStopped), 6), (With(WeftPaused), 10),
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
     (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
@@ -286,7 +288,7 @@ const CHANCES: &[(Feature, u8)] = &[
 /// Some ways need several features at once, which chance seldom gives. So the first seeds of each period get those on the left, and none
 /// of those on the right.
 #[rustfmt::skip]
-const RECIPES: [(&[Feature], &[Feature]); 4] = [
+const RECIPES: [(&[Feature], &[Feature]); 5] = [
     // Groups, last agents and tracked reads.
     (&[Cluster, Forced, Eager, OneWorker, Teams, Crowd, Transactions], &[Histories, Earlier, Replicas, Eviction, With(LossyFailover)]),
     // Adopted commits, parked watches and turns.
@@ -295,6 +297,8 @@ const RECIPES: [(&[Feature], &[Feature]); 4] = [
     (&[Cluster, Forced, Eager, Teams, ManyKeys], &[Histories, Earlier, SharedSlots, Crowd, Eviction, With(LossyFailover)]),
     // Reads that overtake.
     (&[Forced, Eager, OneWorker, Teams, Congestion], &[Histories, Earlier, TinyLimits, SeveralWefts, With(LossyFailover)]),
+    // Excerpts, and values that travel as commands.
+    (&[Scripts, Transactions, Excerpts, Mixed], &[OneShard, Histories, Earlier, Eviction, With(LossyFailover)]),
 ];
 const RECIPES_PERIOD: u64 = 20;
 

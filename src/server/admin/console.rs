@@ -6,7 +6,7 @@
 //! | `/console.json` | what the page shows |
 //! | `/transactions/<tid>` | GET: the reply to WEFT TXN SHOW; POST: that to WEFT TXN RESOLVE |
 //!
-//! All figures are those of INFO, `/metrics`, CLIENT LIST and WEFT TXN, under the same names. The page computes rates from two answers.
+//! All figures are those of INFO, `/metrics`, CLIENT LIST and WEFT, under the same names. The page computes rates from two answers.
 //! `guard` decides who gets the data.
 //!
 //! The list has only the transactions that still hold locks. It asks all of their participants. So all pages share one list, and one moment
@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use super::guard::{Caller, Refusal};
 use super::{exposition, readiness};
 use crate::metrics::{Counter, Timed};
-use crate::resp::Value;
+use crate::resp::{Proto, ReplyWriter, Value};
 use crate::server::Shared;
 use crate::session::{self, Inquiry, OperatorRefusal, Question, ShardReport};
 use crate::topology::{Mode, ShardId};
@@ -115,6 +115,7 @@ impl Console {
             "latencies": latencies.collect::<Map<_, _>>(),
             "shards": shards,
             "transactions": transactions,
+            "scripts": scripts(shared, caller),
             "clients": session::clients(&shared.registry, CLIENTS_SHOWN).into_iter().map(|fields| {
                 fields.into_iter().map(|(name, value)| (name, value.into())).collect::<Map<_, _>>()
             }).collect::<Vec<_>>(),
@@ -153,6 +154,13 @@ async fn ask(shared: &Shared, inquiry: Inquiry) -> Option<Json> {
     shared.questions.try_send(Question::Transactions(inquiry, answer)).ok()?;
     let reply = timeout(ANSWER_TIME_MAX, answered).await.ok()?.ok()?;
     Value::parse(&reply).ok().map(|reply| of_reply(&reply))
+}
+
+/// The reply to WEFT SCRIPTS. `None` if `caller` may not run that.
+fn scripts(shared: &Shared, caller: Caller<'_>) -> Option<Json> {
+    let (sight, mut out) = (caller.has_rights(shared, &[&["WEFT", "SCRIPTS"]], false).ok()?, Vec::new());
+    shared.scripts.usages.write(&mut ReplyWriter::new(&mut out, Proto::Resp3), shared.topology.current().mode(), sight.keys_of_scripts);
+    Value::parse(&out.into()).ok().map(|reply| of_reply(&reply))
 }
 
 /// All shards: what weft knows of each, and what it says itself.

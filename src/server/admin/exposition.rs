@@ -6,6 +6,7 @@ use std::fmt::{Display, Write as _};
 use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::clients::scripts::usage::Usage;
 use crate::config::Config;
 use crate::metrics::{Counter, FAILED_ASSERTIONS, ProcessUsage, Snapshot, Timed};
 use crate::server::Shared;
@@ -42,6 +43,7 @@ pub(super) fn text(shared: &Shared) -> String {
         sample(&mut out, "weft_shard_unprotected", &label(shard), u8::from(shared.topology.replication().is_unprotected(&shard.address)));
     }
     certificates(&mut out, shared.config);
+    scripts(&mut out, shared);
     for (name, help, value) in process_gauges(shared, &snapshot) {
         head(&mut out, name, "gauge", help);
         sample(&mut out, name, "", value);
@@ -100,6 +102,21 @@ fn latencies(out: &mut String, shared: &Shared, timed: Timed) {
         sample(out, &format!("{name}_bucket"), &format!("{label},le=\"+Inf\""), latency.count());
         sample(out, &format!("{name}_sum"), &label, latency.sum().as_secs_f64());
         sample(out, &format!("{name}_count"), &label, latency.count());
+    }
+}
+
+/// What WEFT SCRIPTS counts. Anybody may read this page, so it has no names of keys.
+fn scripts(out: &mut String, shared: &Shared) {
+    let scripts = shared.scripts.usages.costliest();
+    let mut counter = |name: &str, help: &str, value: fn(&Usage) -> f64| {
+        head(out, name, "counter", help);
+        scripts.iter().for_each(|(script, usage)| sample(out, name, &format!("script=\"{}\"", escaped(script)), value(usage)));
+    };
+    if !scripts.is_empty() {
+        counter("weft_script_calls_total", "Calls of a script or function.", |usage| usage.calls as f64);
+        counter("weft_script_spanning_calls_total", "Those with keys on several shards or slots.", |usage| usage.spanning as f64);
+        counter("weft_script_runs_total", "How often a shard has run it.", |usage| usage.runs as f64);
+        counter("weft_script_seconds_total", "How long its calls have taken.", |usage| usage.time.as_secs_f64());
     }
 }
 

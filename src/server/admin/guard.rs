@@ -19,7 +19,7 @@ use hyper::{HeaderMap, StatusCode, Uri};
 
 use crate::clients::PeerAddr;
 use crate::server::Shared;
-use crate::session::{Operator, OperatorRefusal};
+use crate::session::{Operator, OperatorRefusal, Sight};
 
 /// A refusal: the status, and the reason in words.
 pub(super) type Refusal = (StatusCode, String);
@@ -35,7 +35,7 @@ impl<'a> Caller<'a> {
     /// Whether the caller may see what `commands` tell a client.
     pub(super) fn may_see(self, shared: &Shared, commands: &[&[&str]]) -> Result<(), Refusal> {
         self.comes_from_here()?;
-        self.has_rights(shared, commands, false).map_err(told)
+        self.has_rights(shared, commands, false).map(drop).map_err(told)
     }
 
     /// Whether the caller may change what `command` changes.
@@ -44,11 +44,11 @@ impl<'a> Caller<'a> {
         if !self.headers.contains_key(CHANGE_HEADER) {
             return Err((StatusCode::FORBIDDEN, format!("A request that changes something needs the header {CHANGE_HEADER}.")));
         }
-        self.has_rights(shared, &[command], true).map_err(told)
+        self.has_rights(shared, &[command], true).map(drop).map_err(told)
     }
 
     /// Whether the caller's user has the rights to `commands`, and a password if they change something.
-    pub(super) fn has_rights(self, shared: &Shared, commands: &[&[&str]], changes: bool) -> Result<(), OperatorRefusal> {
+    pub(super) fn has_rights(self, shared: &Shared, commands: &[&[&str]], changes: bool) -> Result<Sight, OperatorRefusal> {
         let login = self.login();
         let operator = Operator {
             login: login.as_ref().map(|(user, password)| (&user[..], &password[..])),

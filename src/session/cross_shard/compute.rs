@@ -71,6 +71,13 @@ impl Context {
         let mut commands = commands;
         for command in &mut commands {
             command.source = self.source(command).await?;
+            if let Some(source) = &command.source {
+                command.used = self.scripts.usages.used(&command.request);
+                if command.used.is_none() {
+                    // A read of a module's value goes to its shard only if weft knows the command.
+                    self.learn_all(command::questions(source.text())).await;
+                }
+            }
             command.is_monitored = self.monitors.is_any();
             command.caller = caller.clone().filter(|_| command.is_script());
         }
@@ -104,6 +111,9 @@ impl Context {
                 computed => break computed,
             }
         };
+        for command in commands.iter().filter(|command| command.source.is_some()) {
+            self.scripts.usages.note_computed(command, &search, begun.elapsed());
+        }
         let executed = match computed {
             Ok((Executed::Replies(replies), messages)) => {
                 self.pass_on(messages, caller).await;
@@ -195,6 +205,9 @@ impl Context {
         db: u32,
         keys: &[(KeyRef, Place)],
     ) -> Result<CrossShardCommand, String> {
+        if spec.needs_one_shard() {
+            return Err(error_reply::learnt_over_shards(spec.name));
+        }
         if self.multi_key(spec) == MultiKey::Reject {
             return Err(error_reply::CROSSSLOT.to_owned());
         }

@@ -21,8 +21,9 @@ impl Plan {
     pub(in crate::session) fn whole(&self) -> Request {
         let mut parts: Vec<_> = self.commands.iter().map(|command| command.request.args_from(1)).collect();
         let mut words: Vec<&[u8]> = self.commands.iter().take(1).map(|command| command.spec.name.as_bytes()).collect();
-        let width = if matches!(self.kind, SplitKind::Pairs | SplitKind::PairsIfAbsent) { 2 } else { 1 };
+        let (width, _) = self.kind.words();
         self.origin.iter().for_each(|part| words.extend(parts[*part].by_ref().take(width)));
+        words.extend(parts.into_iter().take(1).flatten());
         Request::new(&words)
     }
 
@@ -37,8 +38,8 @@ impl Plan {
 /// Many keys at one place become several commands, so that none keeps a shard for long. MSETNX becomes MSETs, and the caller checks the
 /// condition.
 pub(in crate::session) fn divide(kind: SplitKind, spec: &'static CommandSpec, request: &Request, keys: &[(KeyRef, Place)]) -> Option<Plan> {
-    let pairs = matches!(kind, SplitKind::Pairs | SplitKind::PairsIfAbsent);
-    if pairs && request.argc().is_multiple_of(2) {
+    let (width, shared) = kind.words();
+    if request.argc() != 1 + width * keys.len() + shared {
         return None;
     }
     let name: &[u8] = if kind == SplitKind::PairsIfAbsent { b"MSET" } else { request.arg(0) };
@@ -56,9 +57,10 @@ pub(in crate::session) fn divide(kind: SplitKind, spec: &'static CommandSpec, re
         for &at in share {
             let (key, _) = keys[at];
             refs.push(KeyRef { index: args.len() as u32, ..key });
-            args.extend(request.args_from(key.index as usize).take(if pairs { 2 } else { 1 }));
+            args.extend(request.args_from(key.index as usize).take(width));
             origin[at] = commands.len();
         }
+        args.extend(request.args_from(request.argc() - shared));
         commands.push(Routed { spec, request: Request::new(&args), place: keys[share[0]].1, keys: refs, reach: Reach::Keys });
     }
     Some(Plan { kind, commands, origin })
@@ -76,7 +78,7 @@ pub(in crate::session) fn merge(plan: &Plan, replies: &[Bytes], proto: Proto) ->
         SplitKind::Pairs => writer.simple("OK"),
         SplitKind::PairsIfAbsent => writer.integer(1),
         SplitKind::Count => writer.integer(replies.iter().filter_map(integer).sum()),
-        SplitKind::Values => {
+        SplitKind::Values | SplitKind::ValuesAtPath | SplitKind::Samples => {
             writer.array(plan.origin.len());
             let mut values: Vec<_> = replies.iter().map(|reply| elements(reply).ok().flatten().unwrap_or_default().into_iter()).collect();
             found = plan.origin.iter().map(|part| values[*part].next().unwrap_or_else(|| null(proto))).collect();

@@ -13,6 +13,8 @@ use crate::txn::{Scope, TxnId};
 pub enum Inquiry {
     /// `WEFT RELOAD`
     Reload,
+    /// `WEFT SCRIPTS`
+    Scripts,
     /// `ACL LOAD`
     LoadUsers,
     /// `ACL SAVE`
@@ -112,6 +114,9 @@ const HELP: &[&str] = &[
     "RELOAD",
     "    Read the configuration file again. Return the settings that are `changed`, and those",
     "    that are `kept` as they were until weft starts again.",
+    "SCRIPTS",
+    "    Return the scripts and functions that have taken most time here: their calls, those",
+    "    that spanned shards, their runs, and what would keep their keys together.",
     "TXN <subcommand> [<arg> ...]",
     "    Look into transactions over several shards; see WEFT TXN HELP.",
     "HELP",

@@ -112,6 +112,13 @@ pub struct Operator<'a> {
     pub address: &'a str,
 }
 
+/// What an operator may see beyond the replies to commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sight {
+    /// The names of keys in WEFT SCRIPTS.
+    pub keys_of_scripts: bool,
+}
+
 impl Users {
     /// Whether `operator` may see or do at the admin port what `commands` tell or do.
     ///
@@ -119,7 +126,7 @@ impl Users {
     ///
     /// # Errors
     /// Why not.
-    pub fn check_operator(&self, operator: Operator<'_>, commands: &[&[&str]], changes: bool) -> Result<(), OperatorRefusal> {
+    pub fn check_operator(&self, operator: Operator<'_>, commands: &[&[&str]], changes: bool) -> Result<Sight, OperatorRefusal> {
         let account = match operator.login {
             Some((name, password)) => self.authenticate(name, password).ok_or_else(|| {
                 self.log_wrong_login(name, operator.address);
@@ -138,7 +145,7 @@ impl Users {
             let Ok(spec) = command::lookup(&request) else { continue };
             account.check(spec, &request).map_err(|_| OperatorRefusal::Denied(spec.name))?;
         }
-        Ok(())
+        Ok(Sight { keys_of_scripts: operator::sees_keys_of_scripts(&account) })
     }
 
     fn log_wrong_login(&self, name: &[u8], address: &str) {

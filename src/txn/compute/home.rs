@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! MULTI
-//! RESTORE __weft:c:<run>:<key> …   for each key that exists, in its database
+//! RESTORE __weft:c:<run>:<key> …   for each key that exists, in its database; or the commands that build its copy
 //! the commands                     with these names in place of the keys'
 //! DUMP, PEXPIRETIME                of each copy that they may have written
 //! UNLINK                           of all copies
-//! TIME                             if a watched key has a time to live
+//! TIME                             if an expiry matters
 //! EXEC
 //! ```
 //!
@@ -24,116 +24,96 @@ use std::ops::Range;
 use bytes::Bytes;
 use memchr::memmem;
 
+use super::excerpt::{Hint, Hints, digits};
+use super::image::{Image, Item, Name, Version, Words, texts};
 use super::notes::Notes;
+use super::runs::Job;
 use super::shim::{self, Setting, Token};
-use super::{CrossShardCommand, integer, payload, trial};
-use crate::command::{Flags, Handling, may_wait, with_least_wait};
+use super::source::Source;
+use super::{CrossShardCommand, integer, room, trial};
+use crate::command::{Flags, Handling, KeyRef, may_wait, with_least_wait};
 use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use crate::route::Place;
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Participant, denial, memory};
 use crate::upstream::give_way;
 
-/// A key, and its value.
-#[derive(Clone, Debug)]
-pub(super) struct Item {
-    pub(super) place: Place,
-    pub(super) key: Bytes,
-    /// The commands may write it.
-    pub(super) write: bool,
-    /// The client watches it.
-    pub(super) is_watched: bool,
-    /// `None`: the key does not exist.
-    pub(super) copy: Option<Image>,
+/// What a run gets beside the copies.
+#[derive(Clone, Copy)]
+pub(super) struct Given<'a> {
+    pub(super) hints: &'a Hints,
+    /// The run before it, whose random choices its scripts repeat.
+    pub(super) last: Option<&'a Worked>,
+    /// They also get the same replies to TIME, since the keys were locked already then.
+    pub(super) keeps_time: bool,
+    /// How many calls a script may make from its first one on an excerpt.
+    pub(super) calls_max: usize,
+    /// Also the keys were fetched that no earlier call has used.
+    pub(super) reads_all: bool,
 }
 
-impl Item {
-    /// When it expires, if it is watched.
-    fn watched_until(&self) -> Option<i64> {
-        self.copy.as_ref().map(|copy| copy.expires_ms).filter(|expires_ms| self.is_watched && *expires_ms > 0)
-    }
-}
-
-/// A value as DUMP returns it, and when it expires.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Image {
-    pub(super) payload: Bytes,
-    /// Milliseconds since 1970; 0 is never.
-    pub(super) expires_ms: i64,
-}
-
-impl Image {
-    /// `None` for a hash without fields, which no server restores. Valkey's COPY makes one of a hash whose fields have all expired.
-    pub(super) fn new(payload: Bytes, expires_ms: i64) -> Option<Self> {
-        (!payload::is_empty_hash(&payload)).then_some(Self { payload, expires_ms })
-    }
-
-    /// Reads the replies to DUMP and PEXPIRETIME.
-    pub(super) fn of(dump: &Bytes, expires: &Bytes) -> Result<Option<Self>, ExecError> {
-        let error = [dump, expires].into_iter().find(|reply| reply.first() == Some(&b'-'));
-        if let Some(error) = error {
-            return Err(ExecError::Refused(error.clone()));
-        }
-        let payload = match Value::parse(dump) {
-            Ok(Value::Bulk(payload)) => payload,
-            Ok(Value::Null) => return Ok(None),
-            _ => return Err(ExecError::Unreachable),
-        };
-        match integer(expires) {
-            Some(-1) => Ok(Self::new(payload, 0)),
-            // The key expired between the two commands.
-            Some(-2) => Ok(None),
-            Some(expires_ms) => Ok(Self::new(payload, expires_ms)),
-            None => Err(ExecError::Unreachable),
-        }
-    }
-}
-
-/// Whether the commands have left a key as it was.
-pub(super) fn is_same(one: Option<&Image>, other: Option<&Image>) -> bool {
-    match (one, other) {
-        (Some(one), Some(other)) => one.expires_ms == other.expires_ms && payload::is_same(&one.payload, &other.payload),
-        (one, other) => one.is_none() && other.is_none(),
-    }
-}
-
-/// The result of the computation.
+/// The result of a run.
 pub(super) struct Worked {
+    /// Where it ran, and the version of that server if one of the keys tells it.
+    pub(super) home: (Place, Option<Version>),
+    pub(super) hints: Hints,
     /// The reply to each command.
     pub(super) replies: Vec<Bytes>,
+    /// The replies to the looks of hints, by the index of their command.
+    pub(super) looks: BTreeMap<usize, Bytes>,
+    /// The DUMP before the commands of each whole value that came as commands, for a comparison with the one after them.
+    pub(super) before: BTreeMap<Name, Option<Image>>,
     /// For each item, its new value if the commands may have written it.
     pub(super) after: Vec<Option<Option<Image>>>,
-    /// The notes of each script, with its index among the commands.
-    pub(super) notes: Vec<(usize, Notes)>,
+    /// The notes of each script, by its index among the commands.
+    pub(super) notes: BTreeMap<usize, Notes>,
+    /// The items whose copies the home could not make, each with its error. Then nothing else counts.
+    pub(super) refused: Vec<(usize, Bytes)>,
     /// The error of a script after which nothing may be applied.
     pub(super) final_error: Option<ExecError>,
-    /// The copy of a watched key has expired at the home. The key itself may live on, and its watch hold: its shard has another clock, and
-    /// RESTORE drops a value one millisecond early.
-    pub(super) has_missed_watched: bool,
+    /// The home's clock at the end, if there is an excerpt, or a watched key with a time to live.
+    pub(super) now_ms: Option<i64>,
 }
 
 impl Worked {
     /// The messages that the scripts have published.
     pub(super) fn messages(&self) -> Vec<[Bytes; 3]> {
-        self.notes.iter().flat_map(|(_, notes)| notes.messages.iter().cloned()).collect()
+        self.notes.values().flat_map(|notes| notes.messages.iter().cloned()).collect()
+    }
+
+    /// Whether a script has reached [`Given::calls_max`], or a call whose reply it [must not guess](Source::may_spin).
+    pub(super) fn was_stopped(&self) -> bool {
+        self.notes.values().any(|notes| notes.was_stopped)
+    }
+
+    /// The memory for reviewing the calls of its scripts.
+    pub(super) fn noted_bytes(&self) -> usize {
+        self.notes.values().flat_map(|notes| &notes.calls).flatten().map(|text| room::ELEMENT_BYTES + text.len()).sum()
+    }
+
+    /// Whether the copy of a watched key has expired at the home. The key itself may live on, and its watch hold: its shard has another
+    /// clock, and RESTORE drops a value one millisecond early.
+    pub(super) fn has_missed_watched(&self, items: &[Item]) -> bool {
+        items.iter().filter(|item| item.is_watched).filter_map(Item::expires_ms).any(|expires_ms| self.now_ms >= Some(expires_ms))
     }
 }
 
-/// Where to compute: at the participant with most of the bytes, and at the next one after each failure.
+/// Where to compute, and where next after each failure. The latest server comes first, since it has most commands and reads most DUMPs. Then
+/// comes the participant with most of the bytes.
 pub(super) fn places(items: &[Item]) -> Vec<Place> {
-    let size = |item: &Item| item.copy.as_ref().map_or(0, |copy| copy.payload.len());
-    let mut places: BTreeMap<Place, usize> = BTreeMap::new();
-    items.iter().for_each(|item| *places.entry(item.place).or_default() += size(item));
-    let mut places = Vec::from_iter(places);
-    places.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+    let weigh = |alike: &[Item]| (alike[0].place, (alike[0].version, alike.iter().map(Item::bytes).sum::<usize>()));
+    let mut places = Vec::from_iter(items.chunk_by(|one, next| one.place == next.place).map(weigh));
+    places.sort_by_key(|(_, weight)| std::cmp::Reverse(*weight));
     places.into_iter().map(|(place, _)| place).collect()
 }
 
 /// The requests, and the role of each reply.
 pub(super) struct Script<'a> {
     participant: &'a Participant,
+    place: Place,
     commands: &'a [CrossShardCommand],
     items: &'a [Item],
+    given: Given<'a>,
     requests: Vec<Bytes>,
     roles: Vec<Role>,
     db: u32,
@@ -147,44 +127,47 @@ pub(super) struct Script<'a> {
 enum Role {
     /// Must not be an error.
     Scaffold,
-    /// The RESTORE of an item. It must not be an error either.
+    /// A command that makes the copy of an item.
     Copy(usize),
     /// How many copies were deleted. It must be at least this number, because the commands only read these.
     Deleted(usize),
+    /// The look before the command with this index.
+    Look(usize),
     /// The reply to the command with this index.
     Command(usize),
     /// The notes of the script before it.
     Notes,
-    /// The DUMP of an item after the commands; its expiry time follows.
+    /// The DUMP of an item before the commands, or after them; its expiry time follows.
+    Before(usize),
     After(usize),
     Expiry,
-    /// The home's clock, and when the first watched key expires.
-    Time(i64),
+    /// The home's clock.
+    Time,
 }
 
 impl<'a> Script<'a> {
-    /// `commands` on copies of `items`, at `participant`, whose connection has database `db` selected and speaks `proto`.
-    pub(super) async fn new(
-        participant: &'a Participant,
-        db: u32,
-        proto: Proto,
-        commands: &'a [CrossShardCommand],
-        items: &'a [Item],
-    ) -> Self {
-        let (requests, token) = (vec![MULTI.clone()], Token::random());
+    /// The commands of `job` on copies of `items`, at `participant`, which is at `place`.
+    pub(super) async fn new(participant: &'a Participant, place: Place, job: Job<'a>, items: &'a [Item], given: Given<'a>) -> Self {
+        let (Job { commands, proto, .. }, db, requests, token) = (job, place.db, vec![MULTI.clone()], Token::random());
         let copies = Setting::new(token, 0, 0, participant).copies();
-        let mut script = Self { participant, commands, items, requests, roles: Vec::new(), db, token, copies };
+        let mut script = Self { participant, place, commands, items, given, requests, roles: Vec::new(), db, token, copies };
         for (index, item) in items.iter().enumerate() {
             give_way().await;
-            let Some(restore) = script.restore(&[b"RESTORE"], item) else { continue };
+            let (Some(copy), name) = (&item.copy, script.name(&item.key)) else { continue };
             script.select(item.place.db);
-            script.push(Role::Copy(index), restore);
+            copy.requests(&name).into_iter().for_each(|request| script.push(Role::Copy(index), request));
+            if item.write && item.excerpt.is_none() && copy.dump().is_none() {
+                script.add(item.place.db, Role::Before(index), &[b"DUMP", &name[..]]);
+                script.add(item.place.db, Role::Expiry, &[b"PEXPIRETIME", &name[..]]);
+            }
         }
         for (index, command) in commands.iter().enumerate() {
             give_way().await;
-            let request = script.on_copies(command);
             script.select(command.db);
-            script.push(Role::Command(index), request);
+            if let Some(look) = script.hint(index).look(&script.copies) {
+                script.push(Role::Look(index), look);
+            }
+            script.push(Role::Command(index), script.on_copies(index));
             if command.is_script() {
                 script.push(Role::Notes, Notes::request(&script.setting(command)));
             }
@@ -202,8 +185,8 @@ impl<'a> Script<'a> {
             let words = Vec::from_iter([Bytes::from_static(b"UNLINK")].into_iter().chain(alike.iter().map(|item| script.name(&item.key))));
             script.add(db, Role::Deleted(if must_exist { alike.len() } else { 0 }), &words);
         }
-        if let Some(expires_ms) = items.iter().filter_map(Item::watched_until).min() {
-            script.push(Role::Time(expires_ms), Request::new(&["TIME"]));
+        if items.iter().any(|item| item.excerpt.is_some() || item.is_watched && item.expires_ms().is_some()) {
+            script.push(Role::Time, Request::new(&["TIME"]));
         }
         script.select(db);
         if commands.iter().any(|command| command.spec.name == "hello") {
@@ -237,10 +220,7 @@ impl<'a> Script<'a> {
     /// As [`read`](Self::read).
     pub(super) fn read_apart(&self, replies: &[Bytes]) -> Result<Option<Worked>, ExecError> {
         let lacks = |(role, reply): (&Role, &Bytes)| matches!(*role, Role::Deleted(least @ 1..) if integer(reply) != Some(least as i64));
-        if self.roles.iter().zip(replies).any(lacks) {
-            return Ok(None);
-        }
-        self.worked(replies).map(Some)
+        Ok(Some(self.worked(replies)?).filter(|worked| !worked.refused.is_empty() || !self.roles.iter().zip(replies).any(lacks)))
     }
 
     /// Reads the replies to the requests, none of which is a redirect.
@@ -249,9 +229,14 @@ impl<'a> Script<'a> {
     /// When the server has refused the computation itself.
     pub(super) fn read(&self, replies: &[Bytes]) -> Result<Worked, ExecError> {
         let [_, queued @ .., executed] = replies else { return Err(ExecError::Unreachable) };
-        match queued.iter().find(|reply| reply.first() == Some(&b'-')) {
+        match queued.iter().zip(&self.roles).find(|(reply, _)| reply.starts_with(b"-")) {
+            Some((error, Role::Copy(index))) if trial::is_unreadable(error) => {
+                Ok(Worked { refused: vec![(*index, error.clone())], ..self.worked(&[])? })
+            }
             // Nothing ran. Outside a transaction, this error becomes the reply to the one command.
-            Some(error) => Err(ExecError::Refused(self.commands.first().map_or_else(|| error.clone(), |first| self.unnamed(first, error)))),
+            Some((error, _)) => {
+                Err(ExecError::Refused(self.commands.first().map_or_else(|| error.clone(), |first| self.unnamed(first, error))))
+            }
             None => match elements(executed) {
                 Ok(Some(inner)) if inner.len() == self.roles.len() => self.worked(&inner),
                 _ => Err(ExecError::Refused(executed.clone())),
@@ -261,47 +246,94 @@ impl<'a> Script<'a> {
 
     /// Reads the replies between those to MULTI and EXEC.
     fn worked(&self, inner: &[Bytes]) -> Result<Worked, ExecError> {
-        let after = vec![None; self.items.len()];
         let mut worked = Worked {
+            home: (self.place, self.items.iter().find(|item| item.place == self.place).map(|item| item.version)),
+            hints: self.given.hints.clone(),
             replies: Vec::with_capacity(self.commands.len()),
-            after,
-            notes: Vec::new(),
+            looks: BTreeMap::new(),
+            before: BTreeMap::new(),
+            after: vec![None; self.items.len()],
+            notes: BTreeMap::new(),
+            refused: Vec::new(),
             final_error: None,
-            has_missed_watched: false,
+            now_ms: None,
         };
+        let image = |at: usize| Image::of(&Value::parse(&inner[at]).map_err(|_| ExecError::Unreachable)?, &inner[at + 1]);
         for (at, (role, reply)) in self.roles.iter().zip(inner).enumerate() {
             match role {
-                Role::Scaffold | Role::Deleted(_) if reply.first() == Some(&b'-') => return Err(ExecError::Refused(reply.clone())),
-                Role::Copy(_) if reply.first() == Some(&b'-') => return Err(trial::refusal(reply)),
+                Role::Copy(index) if trial::is_unreadable(reply) => worked.refused.push((*index, reply.clone())),
+                Role::Scaffold | Role::Copy(_) | Role::Deleted(_) if reply.starts_with(b"-") => {
+                    return Err(ExecError::Refused(reply.clone()));
+                }
                 Role::Scaffold | Role::Copy(_) | Role::Deleted(_) | Role::Expiry => {}
-                Role::Command(index) => worked.replies.push(self.unnamed(&self.commands[*index], reply)),
-                Role::Time(expires_ms) => worked.has_missed_watched = unix_ms(reply) >= Some(*expires_ms),
-                Role::Notes => worked.notes.push((worked.replies.len() - 1, Notes::read(reply)?)),
-                Role::After(index) => worked.after[*index] = Some(Image::of(reply, &inner[at + 1])?),
+                Role::Look(index) => _ = worked.looks.insert(*index, reply.clone()),
+                Role::Command(index) => {
+                    let command = &self.commands[*index];
+                    let omitted = command.keys.first().and_then(|key| self.item(command, key)?.omitted());
+                    worked.replies.push(self.hint(*index).reply(command.spec.name, omitted, self.unnamed(command, reply)));
+                }
+                Role::Time => worked.now_ms = Some(unix_ms(reply).ok_or_else(|| ExecError::Refused(reply.clone()))?),
+                Role::Notes => _ = worked.notes.insert(worked.replies.len() - 1, Notes::read(reply)?),
+                Role::Before(index) => _ = worked.before.insert(self.items[*index].name(), image(at)?),
+                Role::After(index) => worked.after[*index] = Some(image(at)?),
             }
         }
         Ok(Worked { final_error: shim::final_error(self.commands, &worked.replies, self.token), ..worked })
     }
 
-    /// `request`, which has this role, for a server whose memory is full. RESTORE is allowed there because its copy is deleted soon.
+    /// `request`, which has this role, for a server whose memory is full. A copy is allowed there because it is deleted soon.
     fn though_full(&self, request: &Bytes, role: Role) -> Bytes {
         let other = match role {
-            Role::Copy(index) => self.restore(&[b"EVAL", RESTORE, b"1"], &self.items[index]),
+            Role::Copy(index) => {
+                Value::parse(request).ok().and_then(|words| texts(&words)).map(|words| forced(&self.name(&self.items[index].key), &words))
+            }
             // Without MULTI it would wait, for a copy that nothing fills.
             Role::Command(index) => {
                 let command = &self.commands[index];
-                may_wait(command.spec, &command.request).then(|| with_least_wait(command.spec, &self.on_copies(command)))
+                may_wait(command.spec, &command.request).then(|| with_least_wait(command.spec, &self.on_copies(index)))
             }
             _ => None,
         };
         other.map_or_else(|| request.clone(), Request::into_bytes)
     }
 
-    /// `call` with the arguments of the RESTORE that makes the copy of `item`; `None` if its key does not exist.
-    fn restore(&self, call: &[&[u8]], item: &Item) -> Option<Request> {
-        let Image { payload, expires_ms } = item.copy.as_ref()?;
-        let (name, expires) = (self.name(&item.key), expires_ms.to_string());
-        Some(Request::new(&[call, &[&name[..], expires.as_bytes(), payload, b"REPLACE", b"ABSTTL"]].concat()))
+    /// The item of a `key` of `command`; `None` if it was not fetched.
+    fn item(&self, command: &CrossShardCommand, (key, place): &(KeyRef, Place)) -> Option<&Item> {
+        let wanted = (*place, command.request.arg(key.index as usize));
+        self.items.binary_search_by(|item| (item.place, &item.key[..]).cmp(&wanted)).ok().map(|at| &self.items[at])
+    }
+
+    /// The hint for the command with this index.
+    fn hint(&self, index: usize) -> Hint {
+        self.given.hints.get(&(index, Bytes::new())).cloned().unwrap_or_default()
+    }
+
+    /// What `copies.lua` gets for the script with this index, as lists with names.
+    fn lists(&self, index: usize) -> [(&'static str, Words); 5] {
+        let (command, Given { hints, last, keeps_time, calls_max, reads_all }) = (&self.commands[index], self.given);
+        let marks = command.keys.iter().filter_map(|key| {
+            let mark = self.item(command, key).map_or(Some("unread".into()), |item| item.omitted().map(digits))?;
+            Some([command.request.arg_bytes(key.0.index as usize), mark])
+        });
+        let hints = hints.range((index, Bytes::new())..(index + 1, Bytes::new()));
+        let notes = last.and_then(|last| last.notes.get(&index));
+        let is_careful = marks.clone().next().is_some() && command.source.as_ref().is_some_and(Source::may_spin);
+        // The excerpts have what the calls of the last run want. A call with a look knows that only after it has run with its hint.
+        let is_reviewed = |[id, _]: &&[Bytes; 2]| {
+            let look = |hints: &'a Hints| hints.get(&(index, id.clone()))?.look.as_ref();
+            look(self.given.hints) == last.and_then(|last| look(&last.hints))
+        };
+        let reviewed = is_careful.then(|| digits(notes.map_or(0, |notes| notes.calls.iter().take_while(is_reviewed).count())));
+        [
+            ("terms", vec![digits(calls_max), digits(reads_all || command.used.is_none()), reviewed.unwrap_or_default()]),
+            ("marks", marks.flatten().collect()),
+            ("hints", hints.flat_map(|((_, id), hint)| [id.clone(), hint.encoded(&self.copies)]).collect()),
+            (
+                "picks",
+                notes.map(|notes| &notes.picks[..]).filter(|picks| picks.len() >= command.picks.len()).unwrap_or(&command.picks).to_vec(),
+            ),
+            ("times", notes.filter(|_| keeps_time).map(|notes| notes.times.clone()).unwrap_or_default()),
+        ]
     }
 
     fn name(&self, key: &[u8]) -> Bytes {
@@ -328,19 +360,20 @@ impl<'a> Script<'a> {
         self.roles.push(role);
     }
 
-    /// `command` with the copies' names in place of the keys'.
-    fn on_copies(&self, command: &CrossShardCommand) -> Request {
+    /// The command with this index, with the copies' names in place of the keys'.
+    fn on_copies(&self, index: usize) -> Request {
+        let command = &self.commands[index];
         match (command.spec.handling, &command.source) {
             (Handling::Script, Some(source)) => {
                 let existed = self.items.iter().filter(|item| item.place.db == command.db && item.copy.is_some()).count();
-                shim::request(command, source, &self.setting(command), existed)
+                shim::request(command, source, &self.setting(command), existed, &self.lists(index))
             }
             (Handling::Script, None) => shim::unknown(command, |key| self.name(key)),
             _ => {
                 let mut args: Vec<Bytes> = (0..command.request.argc()).map(|index| command.request.arg_bytes(index)).collect();
                 // MOVE names one argument twice.
                 command.keys.iter().for_each(|(key, _)| args[key.index as usize] = self.name(command.request.arg(key.index as usize)));
-                Request::new(&args)
+                self.hint(index).request(Request::new(&args))
             }
         }
     }
@@ -388,8 +421,11 @@ fn unix_ms(reply: &Bytes) -> Option<i64> {
 /// How many copies one command deletes.
 const UNLINKED_MAX: usize = 128;
 
-/// A RESTORE that a full memory does not refuse.
-pub(super) const RESTORE: &[u8] = b"#!lua flags=allow-oom\nreturn redis.pcall('RESTORE', KEYS[1], unpack(ARGV))";
+/// The command of these `words`, whose one key is `key`, in a form that a full memory does not refuse.
+pub(super) fn forced(key: &[u8], words: &[impl AsRef<[u8]>]) -> Request {
+    const TEXT: &[u8] = b"#!lua flags=allow-oom\nreturn redis.pcall(unpack(ARGV))";
+    Request::new(&Vec::from_iter([b"EVAL", TEXT, b"1", key].into_iter().chain(words.iter().map(AsRef::as_ref))))
+}
 
 /// The range in `reply` of the bulk string whose text begins at `text`, with its head and end; `None` if no bulk string begins there.
 fn string_at(reply: &[u8], text: usize) -> Option<Range<usize>> {
@@ -411,6 +447,7 @@ mod tests {
     use crate::command::{self, Keys};
     use crate::resp::{Limits, RequestDecoder};
     use crate::slot::Slot;
+    use crate::txn::compute::image::Content;
     use crate::txn::protocol::internal_keys;
 
     fn decoded(request: &Bytes) -> Request {
@@ -430,17 +467,12 @@ mod tests {
         let place = |key: &str| Place { slot: Some(Slot::of(key.as_bytes())), shard: crate::topology::ShardId::new(0), db: 0 };
         let keys = keys.iter().zip(["a", "b"]).map(|(key, name)| (*key, place(name))).collect();
         let commands = [CrossShardCommand::new(spec, request, 0, keys)];
-        let copy = Image { payload: Bytes::from_static(b"value"), expires_ms: 0 };
-        let item = |name: &'static str, copy| Item {
-            place: place(name),
-            key: Bytes::from_static(name.as_bytes()),
-            write: true,
-            is_watched: false,
-            copy,
-        };
+        let copy = Image { content: Content::Dump("value".into()), expires_ms: 0 };
+        let item = |name: &'static str, copy| Item { copy, ..Item::new(place(name), name.into(), true, false) };
         let items = [item("a", Some(copy)), item("b", None)];
         let participant = Participant::Slot(Slot::of(b"a"), 0);
-        let script = Script::new(&participant, 0, Proto::Resp2, &commands, &items).await;
+        let given = Given { hints: &Hints::new(), last: None, keeps_time: false, calls_max: 0, reads_all: false };
+        let script = Script::new(&participant, place("a"), Job { commands: &commands, proto: Proto::Resp2, tries: 0 }, &items, given).await;
         assert_eq!(names(script.requests()), "MULTI RESTORE RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK EXEC");
         let renamed = decoded(&script.requests()[2]);
         assert!(renamed.args_from(1).all(|name| internal_keys::is_internal(name) && Slot::of(name) == Slot::of(b"a")));
@@ -453,7 +485,7 @@ mod tests {
         let worked = script.read(&[queued, vec![executed]].concat()).unwrap();
         assert_eq!(worked.replies, ["+OK\r\n"]);
         assert_eq!(worked.after[0], Some(None));
-        assert_eq!(worked.after[1].clone().unwrap().unwrap().payload, "value");
+        assert_eq!(worked.after[1].clone().unwrap().unwrap().dump().unwrap(), "value");
         let name = String::from_utf8(renamed.arg(1).to_vec()).unwrap();
         let reply = Bytes::from(format!("*2\r\n${}\r\n{name}\r\n$1\r\nx\r\n", name.len()));
         assert_eq!(script.unnamed(&commands[0], &reply), "*2\r\n$1\r\na\r\n$1\r\nx\r\n");

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::home::Image;
+use super::image::{Content, Image};
 use super::shim::{Setting, seed};
 use crate::resp::{Request, Value};
 use crate::txn::outcome::ExecError;
@@ -21,6 +21,16 @@ pub struct Notes {
     pub(super) overdrew: bool,
     /// Its random choices, for the next run to repeat: for each the command and the packed elements.
     pub picks: Vec<Bytes>,
+    /// Its first replies to TIME, for the same purpose.
+    pub(super) times: Vec<Bytes>,
+    /// Its calls on excerpts, in order: the name of each, and what `excerpts.lua` notes of it.
+    pub(super) calls: Vec<[Bytes; 2]>,
+    /// It has made as many calls as this run allows.
+    pub(super) was_stopped: bool,
+    /// The declared keys that it has used, if weft has asked for them.
+    pub(super) used: Vec<Bytes>,
+    /// It has ended at a declared key that was not fetched.
+    pub(super) met_unread: bool,
     /// The script's questions about all keys, as the shim names them.
     pub views: Vec<Bytes>,
     /// Writes on copies. Of each, two arrays: the keys that it may have written, and its words, cut. Then a reply of the same kind as its own.
@@ -44,7 +54,7 @@ impl Guess {
     fn read(text: &Bytes) -> Self {
         let image = || {
             let (expires, payload) = text.split_at(memchr::memchr(b' ', text)?);
-            Some(Image::new(text.slice_ref(&payload[1..]), std::str::from_utf8(expires).ok()?.parse().ok()?))
+            Some(Image::new(Content::Dump(text.slice_ref(&payload[1..])), std::str::from_utf8(expires).ok()?.parse().ok()?))
         };
         if text.is_empty() { Self::Absent(None) } else { image().map_or(Self::StandIn, Self::Absent) }
     }
@@ -69,6 +79,11 @@ impl Notes {
                 }
                 b"full" => notes.overdrew = true,
                 b"pick" => notes.picks.extend([name, text]),
+                b"time" => notes.times.push(name),
+                b"on" => notes.calls.push([name, text]),
+                b"stop" => notes.was_stopped = true,
+                b"used" => notes.used.push(name),
+                b"unread" => notes.met_unread = true,
                 b"view" => notes.views.push(name),
                 b"write" => notes.writes.push([text, name]),
                 _ => notes.messages.push([kind, name, text]),

@@ -14,6 +14,11 @@ pub(super) fn is_empty_hash(payload: &[u8]) -> bool {
     matches!(body(payload), Some([HASH | VALKEY_EXPIRING_HASH, 0]))
 }
 
+/// Whether any server of the same version reads `payload`. That is not so for a module's value, or a hash whose fields have expired.
+pub(super) fn is_plain(payload: &[u8]) -> bool {
+    !matches!(payload.first(), Some(&(MODULE | VALKEY_EXPIRING_HASH..=25)))
+}
+
 /// Whether `payload` holds a series of the module RedisTimeSeries.
 pub(super) fn is_time_series(payload: &[u8]) -> bool {
     // A module's type has a name of nine letters with six bits each. Its version fills the last ten bits.

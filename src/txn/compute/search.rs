@@ -5,12 +5,14 @@
 //! its result counts. That saves a run. For a script that names keys after the time or a new stream ID, it is the only way to end: each
 //! further run would name other keys.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 
 use super::CrossShardCommand;
-use super::home::{self, Image, Item, Worked};
+use super::excerpt::Wants;
+use super::home::Worked;
+use super::image::{self, Image, Item};
 use super::notes::{Guess, Notes};
 use crate::txn::outcome::ExecError;
 
@@ -18,6 +20,16 @@ use crate::txn::outcome::ExecError;
 #[derive(Default)]
 pub struct Search {
     guessed: Option<Guessed>,
+    pub(super) wants: Wants,
+    /// How often the commands have run.
+    pub runs: u64,
+    /// How many of these runs were repeated for the sake of an excerpt, and how many of those for their number of calls.
+    pub(super) misses: i64,
+    pub(super) stops: u32,
+    /// A script has used a declared key that no earlier call had used, so all keys are fetched.
+    pub(super) reads_all: bool,
+    /// The declared keys that scripts have used then, or at their first call.
+    pub used: HashSet<Bytes>,
     /// The size of the copies in the last run.
     pub copied_bytes: usize,
     /// After [`ExecError::Undeclared`]: the index of each script that lacked something, and its notes.
@@ -31,16 +43,17 @@ struct Guessed {
     worked: Worked,
 }
 
-type Change = (Option<Image>, Option<Option<Image>>);
+/// The copy, how many elements that has omitted, and the copy afterwards.
+type Change = (Option<Image>, Option<i64>, Option<Option<Image>>);
 
 impl Search {
     /// The result of the last run, if it has seen just what `items` hold.
     pub(super) fn confirm(&mut self, items: &[Item]) -> Option<Worked> {
-        self.copied_bytes = items.iter().filter_map(|item| Some(item.copy.as_ref()?.payload.len())).sum();
         let Guessed { mut values, worked } = self.guessed.take()?;
         let after = items.iter().map(|item| {
-            let (before, after) = values.remove(&(item.place.db, item.key.clone()))?;
-            (home::is_same(before.as_ref(), item.copy.as_ref()) && after.is_some() == item.write).then_some(after)
+            let (before, omitted, after) = values.remove(&item.name())?;
+            (image::is_same(before.as_ref(), item.copy.as_ref()) && omitted == item.omitted() && after.is_some() == item.write)
+                .then_some(after)
         });
         let after = after.collect::<Option<_>>()?;
         values.is_empty().then_some(Worked { after, ..worked })
@@ -51,7 +64,8 @@ impl Search {
     /// # Errors
     /// What its scripts lacked, or else the error with which one of them has ended the transaction.
     pub(super) fn judge(&mut self, commands: &[CrossShardCommand], items: &[Item], mut worked: Worked) -> Result<Worked, ExecError> {
-        let lacking: Vec<(usize, Notes)> = worked.notes.iter().filter(|(_, notes)| notes.lacks_any()).cloned().collect();
+        self.copied_bytes = items.iter().map(Item::bytes).sum();
+        let lacking = Vec::from_iter(worked.notes.iter().filter(|(_, notes)| notes.lacks_any()).map(|(at, notes)| (*at, notes.clone())));
         match worked.final_error.take() {
             error if lacking.is_empty() => return error.map_or(Ok(worked), Err),
             Some(_) => {}
@@ -70,14 +84,13 @@ impl Search {
 /// What `worked` has made of each key. `None` if it cannot count: it lacked a view, used stand-ins, wrote beyond `maxmemory`, or two
 /// commands saw different copies of a key.
 fn changes(commands: &[CrossShardCommand], items: &[Item], worked: &Worked) -> Option<HashMap<(u32, Bytes), Change>> {
-    let known =
-        items.iter().zip(&worked.after).map(|(item, after)| ((item.place.db, item.key.clone()), (item.copy.clone(), after.clone())));
+    let known = items.iter().zip(&worked.after).map(|(item, after)| (item.name(), (item.copy.clone(), item.omitted(), after.clone())));
     let mut values: HashMap<_, _> = known.collect();
     for (at, notes) in &worked.notes {
         let command = commands.get(*at).filter(|_| notes.views.is_empty() && !notes.overdrew)?;
         for (key, guess) in notes.keys.iter().zip(&notes.guesses) {
             let Guess::Absent(after) = guess else { return None };
-            if values.insert((command.db, key.clone()), (None, command.writes().then(|| after.clone()))).is_some() {
+            if values.insert((command.db, key.clone()), (None, None, command.writes().then(|| after.clone()))).is_some() {
                 return None;
             }
         }

@@ -41,6 +41,7 @@ use memchr::memmem;
 
 pub use self::token::{Refusal, Remedy, Token};
 use super::CrossShardCommand;
+use super::excerpt::{COUNTING, PLACED};
 use super::source::Source;
 use crate::affinity::Affinity;
 use crate::command::{self, Flags};
@@ -118,6 +119,8 @@ pub enum Conduct {
     KeptToLargeKeys,
     /// It needed more.
     Strayed,
+    /// It needed more, and has got it on copies.
+    Roamed,
 }
 
 impl SandboxedScript {
@@ -167,7 +170,8 @@ impl SandboxedScript {
         };
         let name = if by_text { &self.text[..] } else { self.digest.as_bytes() };
         let publishes = if self.leaves_notes(call) && keys > 0 { "p" } else { "" };
-        let for_shim = setting.argument(&["w", publishes, if self.is_checked { "l" } else { "" }].concat(), 0);
+        let roams = if setting.may_start_again && self.conduct.load(Ordering::Relaxed) == Conduct::Roamed as u8 { "r" } else { "" };
+        let for_shim = setting.argument(&["w", publishes, roams, if self.is_checked { "l" } else { "" }].concat(), 0);
         let mut words: Vec<&[u8]> = vec![verb, name, call.arg(2)];
         words.extend((ARGUMENTS..ARGUMENTS + keys).map(|index| call.arg(index)));
         // A caller that may do everything by now has no rights to check, and a script that asks for them denies everything.
@@ -203,12 +207,14 @@ pub struct Setting {
     pub own: Bytes,
     /// Its caller, if that may not do everything.
     pub caller: Option<Arc<Caller>>,
+    /// It is no part of a transaction, so it can run again on copies.
+    pub may_start_again: bool,
 }
 
 impl Setting {
     /// The parameters of a script that runs at `participant`, in database `db`.
     pub fn new(token: Token, hidden: usize, db: u32, participant: &Participant) -> Self {
-        Self { token, hidden, db, own: internal_keys::beginning(participant), caller: None }
+        Self { token, hidden, db, own: internal_keys::beginning(participant), caller: None, may_start_again: false }
     }
 
     /// The same for a script of `caller`.
@@ -218,7 +224,7 @@ impl Setting {
 
     /// The argument that the script does not see, with its `rights` and how many undeclared keys it may find.
     fn argument(&self, rights: &str, keys_max: usize) -> Vec<u8> {
-        let Self { token, hidden, db, own, caller: _ } = self;
+        let Self { token, hidden, db, own, .. } = self;
         // weft hides script calls that name an internal key from MONITOR, so the argument leaves out the common prefix.
         let own = own.strip_prefix(internal_keys::PREFIX).unwrap_or_default();
         [format!("{hidden} {:016x} {db} {rights} {keys_max} ", token.0).as_bytes(), own].concat()
@@ -247,7 +253,13 @@ pub fn with_hidden(call: &Request, keys: usize, more: &[Bytes]) -> Request {
 
 /// A request that runs the script of `command`, whose text is `source`, on copies. Its database had `existed` of the keys before the first
 /// command. The script always writes notes, so it is the shim that keeps a read-only script from other writes.
-pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Setting, existed: usize) -> Request {
+pub(super) fn request(
+    command: &CrossShardCommand,
+    source: &Source,
+    setting: &Setting,
+    existed: usize,
+    lists: &[(&'static str, Vec<Bytes>)],
+) -> Request {
     let flags = flags(source.text());
     let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
     // A server refuses EVAL_RO for a script that has flags without `no-writes`.
@@ -262,8 +274,10 @@ pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Se
     words.extend(command.caller.as_ref().map(|caller| caller.rights.clone()));
     words.push(setting.argument(&rights, most).into());
     words.extend(clients.iter().cloned());
-    words.extend([number(command.seed as usize), number(command.stand_ins), number(1 + command.views.len())]);
-    words.extend([Bytes::from_static(b"picks"), number(command.picks.len())].into_iter().chain(command.picks.iter().cloned()));
+    words.extend([number(command.seed as usize), number(command.stand_ins), number(lists.len() + command.views.len())]);
+    for (name, list) in lists {
+        words.extend([Bytes::from(*name), number(list.len())].into_iter().chain(list.iter().cloned()));
+    }
     for (name, view) in &command.views {
         let existed = name.starts_with(b"dbsize ").then(|| number(existed));
         words.extend([name.clone(), number(view.len() + existed.iter().len())]);
@@ -327,6 +341,7 @@ pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], tok
 /// The shims for a script that runs on copies, without and with a check of its caller's rights.
 static COPIES: LazyLock<[String; 2]> = LazyLock::new(|| {
     let head = include_str!("lua/copies.lua").replace("@picks@", include_str!("lua/picks.lua"));
+    let head = head.replace("@excerpts@", include_str!("lua/excerpts.lua")).replace("@placed@", PLACED).replace("@counting@", COUNTING);
     [false, true].map(|is_checked| line(&head, error_reply::SCRIPT_COMMAND, is_checked))
 });
 

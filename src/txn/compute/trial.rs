@@ -6,6 +6,9 @@
 //! stores, replicates and announces nothing. No answer is remembered, so an upgrade or a failover between two computations changes nothing.
 //! The keys are held meanwhile, and prepare is refused at a server that does not have these locks.
 //!
+//! If the server refuses a value of one of Redis's own types, the home spells it as commands. A server of the home's version needs no trial
+//! for the types that all servers have.
+//!
 //! Two faults do not show in that way:
 //!
 //! | fault | how weft finds it |
@@ -20,59 +23,65 @@ use bytes::Bytes;
 use futures::future::join_all;
 use memchr::memmem;
 
-use super::home::{Image, RESTORE};
+use super::home::{Worked, forced};
+use super::image::{Content, Image};
 use super::shim::{Setting, Token};
 use super::written::Change;
 use super::{Computations, Round, payload};
+use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, error_reply};
-use crate::route::Site;
+use crate::route::{Place, Site};
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::part;
+use crate::txn::protocol::{Participant, Script, part};
 use crate::txn::shards::target::Redirect;
 use crate::upstream::{Node, give_way, read_node};
 
-/// The questions for one database of one server.
-#[derive(Default)]
-struct Trial<'a> {
-    values: Vec<&'a Image>,
-    /// One for each of `values`.
-    restores: Vec<Request>,
-    series: Vec<Request>,
-}
-
 impl Computations {
-    /// Asks the servers of `changes` whether they can make them. Changes nothing.
+    /// Asks the servers of `changes` whether they can make them, and spells the values that they cannot read. Changes nothing there.
     ///
     /// # Errors
     /// [`ExecError::Rejected`] if a server cannot.
-    pub(super) async fn try_out(&self, changes: &[Change<'_>]) -> Result<Round<()>, ExecError> {
-        let (map, token) = (self.shards.upstreams.map(), Token::random());
-        let is_series = |image: Option<&Image>| image.is_some_and(|image| payload::is_time_series(&image.payload));
+    pub(super) async fn try_out(&self, changes: &mut [Change<'_>], worked: &Worked) -> Result<Round<()>, ExecError> {
         // A series that is only deleted loses its rules on a single server, too.
-        let writes_series = changes.iter().any(|change| is_series(change.after));
-        let mut trials: BTreeMap<Site, Trial<'_>> = BTreeMap::new();
-        for Change { item, after } in changes {
-            give_way().await;
-            let place = item.place.followed(&map);
-            if let Some(after) = after {
-                let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
-                let (name, trial) = (Setting::new(token, 0, place.db, &participant).copies(), trials.entry(place.site()).or_default());
-                trial.restores.push(Request::new(&[&b"EVAL"[..], RESTORE, b"1", &name, b"1", &after.payload, b"REPLACE", b"ABSTTL"]));
-                trial.values.push(after);
-            }
-            if writes_series && is_series(item.copy.as_ref()) {
-                trials.entry(place.site()).or_default().series.push(Request::new(&[&b"TS.INFO"[..], &item.key]));
-            }
-        }
-        let mut rounds = join_all(trials.into_iter().map(|(site, trial)| self.try_at(site, trial))).await.into_iter();
-        rounds.find(|round| !matches!(round, Ok(Round::Done(())))).unwrap_or(Ok(Round::Done(())))
+        let (map, writes_series) = (self.shards.upstreams.map(), changes.iter().any(|change| is_series(change.after.as_ref())));
+        let mut sites: BTreeMap<Site, Vec<&mut Change<'_>>> = BTreeMap::new();
+        changes.iter_mut().for_each(|change| sites.entry(change.item.place.followed(&map).site()).or_default().push(change));
+        let rounds = join_all(sites.into_iter().map(|(site, changes)| self.try_at(site, changes, worked, writes_series))).await;
+        rounds.into_iter().find(|round| !matches!(round, Ok(Round::Done(())))).unwrap_or(Ok(Round::Done(())))
     }
 
-    async fn try_at(&self, (shard, db): Site, trial: Trial<'_>) -> Result<Round<()>, ExecError> {
-        let Trial { values, restores: mut requests, series } = trial;
-        let node = self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
-        within_bulk_limit(&node, values.iter().copied()).await?;
+    async fn try_at(
+        &self,
+        (shard, db): Site,
+        changes: Vec<&mut Change<'_>>,
+        worked: &Worked,
+        writes_series: bool,
+    ) -> Result<Round<()>, ExecError> {
+        let (node, (home, version)) = (self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?, worked.home);
+        // The limit also holds for the length of a string that grows in place.
+        let size = |change: &&mut Change<'_>| {
+            change.after.as_ref().map_or(0, Image::bytes).max(change.effects.as_ref().map_or(0, |effects| effects.reach))
+        };
+        within_bulk_limit(&node, changes.iter().map(size)).await?;
+        let (mut requests, mut tried, mut series) = (Vec::new(), Vec::new(), Vec::new());
+        for Change { item, after, effects } in changes {
+            give_way().await;
+            if writes_series && is_series(item.copy.as_ref()) {
+                series.push(Request::new(&[&b"TS.INFO"[..], &item.key]));
+            }
+            let Some((payload, after)) = after.as_mut().and_then(|after| Some((after.dump()?.clone(), after))) else { continue };
+            if effects.as_ref().is_some_and(|effects| effects.has_expiring_fields) {
+                after.content = done!(self.respell(home, &payload).await).ok_or(ExecError::Unreachable)?;
+            } else if effects.is_none() && (Some(item.version) != version || !payload::is_plain(&payload)) {
+                let name = self.unused_name(item.place)?.1;
+                requests.push(forced(&name, &[&b"RESTORE"[..], &name, b"1", &payload, b"REPLACE", b"ABSTTL"]));
+                tried.push((payload, after));
+            }
+        }
         requests.extend(series);
+        if requests.is_empty() {
+            return Ok(Round::Done(()));
+        }
         let replies = match read_node(&node, db, Proto::Resp2, &requests).await {
             Ok(replies) => replies,
             // The shard has another server.
@@ -83,30 +92,70 @@ impl Computations {
             self.shards.follow(redirect, 0).await;
             return Ok(Round::Again);
         }
-        if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-")) {
-            return Err(refusal(error));
+        if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-") && !is_unreadable(reply)) {
+            return Err(ExecError::Refused(error.clone()));
         }
-        match replies.iter().skip(values.len()).all(is_without_rules) {
-            true => Ok(Round::Done(())),
-            false => Err(ExecError::Rejected(error_reply::SERIES_WITH_RULES.to_owned())),
+        if !replies.iter().skip(tried.len()).all(is_without_rules) {
+            return Err(ExecError::Rejected(error_reply::SERIES_WITH_RULES.to_owned()));
         }
+        for ((payload, after), error) in tried.into_iter().zip(&replies).filter(|(_, reply)| is_unreadable(reply)) {
+            after.content = done!(self.respell(home, &payload).await).ok_or_else(|| refusal(error))?;
+            // These are the only commands among them that a server may lack.
+            let expiry = after.arguments("HPEXPIREAT").next().map(|_| Request::new(&["HPEXPIREAT", "key", "1", "FIELDS", "1", "field"]));
+            match expiry {
+                Some(expiry) if matches!(self.shards.vet(shard, &[&expiry]).await, Err(ExecError::Refused(_))) => {
+                    return Err(refusal(error));
+                }
+                _ => self.shards.counts.count(Counter::CopiedByCommands),
+            }
+        }
+        Ok(Round::Done(()))
+    }
+
+    /// The commands that build the value of `payload`, a DUMP of the `home`. `None` if there are none.
+    async fn respell(&self, home: Place, payload: &Bytes) -> Result<Round<Option<Content>>, ExecError> {
+        let (participant, name) = self.unused_name(home)?;
+        let Some(target) = self.shards.target(&participant, None) else { return Ok(Round::Again) };
+        match target.eval(Proto::Resp2, Script::Respell, &Script::Respell.call(&[name], &[payload])).await {
+            Ok(reply) if Redirect::parse(&reply).is_none() => match Value::parse(&reply) {
+                Ok(Value::Error(_)) if !is_unreadable(&reply) => Err(ExecError::Refused(reply)),
+                value => Ok(Round::Done(value.ok().as_ref().and_then(Content::of))),
+            },
+            Ok(_) | Err(_) => Ok(Round::Again),
+        }
+    }
+
+    /// The participant at `place`, and an internal name there that no key has.
+    fn unused_name(&self, place: Place) -> Result<(Participant, Bytes), ExecError> {
+        let participant = part::participant(&self.shards.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
+        let name = Setting::new(Token::random(), 0, place.db, &participant).copies();
+        Ok((participant, name))
     }
 }
 
-/// The client's error if a server has answered `error` to the RESTORE of a value.
+fn is_series(image: Option<&Image>) -> bool {
+    image.and_then(Image::dump).is_some_and(|payload| payload::is_time_series(payload))
+}
+
+/// Whether `reply` says that a server cannot read a DUMP, or has no fields that expire.
+pub(super) fn is_unreadable(reply: &Bytes) -> bool {
+    let texts = ["DUMP payload version", "Bad data format", "unknown command 'HPEXPIREAT'"];
+    reply.starts_with(b"-") && texts.iter().any(|text| memmem::find(reply, text.as_bytes()).is_some())
+}
+
+/// The client's error if a server has answered such an `error`, and nothing helps.
 pub(super) fn refusal(error: &Bytes) -> ExecError {
-    match [&b"DUMP payload version"[..], b"Bad data format"].iter().any(|text| memmem::find(error, text).is_some()) {
-        true => ExecError::Rejected(error_reply::value_not_taken(String::from_utf8_lossy(&error[1..]).trim_end())),
-        false => ExecError::Refused(error.clone()),
-    }
+    let text = String::from_utf8_lossy(&error[1..]);
+    // The arguments would show the name of a copy.
+    ExecError::Rejected(error_reply::value_not_taken(text.split(", with args").next().unwrap_or_default().trim_end()))
 }
 
-/// Checks that the server of `node` takes each of `values` as an argument. A server that does not tell its limit passes.
+/// Checks that the server of `node` takes arguments of these `sizes`. A server that does not tell its limit passes.
 ///
 /// # Errors
 /// [`ExecError::Rejected`] if one is too long.
-pub(super) async fn within_bulk_limit<'a>(node: &Rc<Node>, values: impl Iterator<Item = &'a Image>) -> Result<(), ExecError> {
-    let longest = values.map(|value| value.payload.len()).max().unwrap_or(0);
+pub(super) async fn within_bulk_limit(node: &Rc<Node>, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {
+    let longest = sizes.max().unwrap_or(0);
     if longest <= BULK_LIMIT_MIN {
         return Ok(());
     }

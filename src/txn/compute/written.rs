@@ -2,12 +2,16 @@
 //!
 //! A comparison of all DUMPs would not do. The same value may have other bytes after a RESTORE, and a DUMP may leave out a part of the key.
 //! So the commands and their replies decide ([`command::effect`]). weft compares values only where a reply leaves it open.
+//!
+//! A key whose copy is an [excerpt](super::excerpt) gets the effects of the calls instead.
 
 use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
 
-use super::home::{self, Image, Item, Worked};
+use super::excerpt::{Effects, Review};
+use super::home::Worked;
+use super::image::{self, Image, Item, with_key};
 use super::{CrossShardCommand, on_key};
 use crate::command::{self, Effect, Flags};
 use crate::resp::{Limits, Request, RequestDecoder};
@@ -18,52 +22,101 @@ use crate::upstream::give_way;
 /// A key that was written.
 pub(super) struct Change<'a> {
     pub(super) item: &'a Item,
-    /// `None`: the key is gone.
-    pub(super) after: Option<&'a Image>,
+    /// Its copy afterwards. `None`: the key is gone.
+    pub(super) after: Option<Image>,
+    /// What goes back in place of that copy, if it is an excerpt.
+    pub(super) effects: Option<Effects>,
+}
+
+/// The commands for commit.
+#[derive(Default)]
+pub(super) struct Staged {
+    pub(super) commands: Vec<Routed>,
+    /// For each, whether it is an effect on a key that may have expired by then. Its error is then no fault.
+    pub(super) may_fail: Vec<bool>,
 }
 
 /// The keys among `items` that `commands` and their scripts have written.
 pub(super) async fn changes<'a>(
     commands: &[CrossShardCommand],
     items: &'a [Item],
-    worked: &'a Worked,
+    worked: &Worked,
+    mut review: Review,
 ) -> Result<Vec<Change<'a>>, ExecError> {
-    let (effects, mut changes) = (effects(commands, worked).await?, Vec::new());
-    for (item, after) in items.iter().zip(&worked.after) {
+    let (written, mut changes) = (effects(commands, worked).await?, Vec::new());
+    for (index, (item, after)) in items.iter().zip(&worked.after).enumerate() {
         give_way().await;
-        let Some(after) = after.as_ref().map(Option::as_ref) else { continue };
-        let is_written = match effects.get(&(item.place.db, item.key.clone())) {
-            None | Some(Effect::Nothing) => false,
-            Some(Effect::Perhaps) => !home::is_same(after, item.copy.as_ref()),
-            Some(Effect::Written) => true,
+        let (Some(after), effects) = (after, review.effects.remove(&index)) else { continue };
+        let is_written = match (&effects, written.get(&item.name())) {
+            (Some(effects), _) => effects.sets_expiry || !effects.commands.is_empty(),
+            (None, None | Some(Effect::Nothing)) => false,
+            (None, Some(Effect::Perhaps)) => {
+                !image::is_same(after.as_ref(), worked.before.get(&item.name()).unwrap_or(&item.copy).as_ref())
+            }
+            (None, Some(Effect::Written)) => true,
         };
-        changes.extend(is_written.then_some(Change { item, after }));
+        assert!(!is_written || effects.is_none() || after.is_some(), "an excerpt outlives the calls that do not replace it");
+        changes.extend(is_written.then(|| Change { item, after: after.clone(), effects }));
     }
     Ok(changes)
 }
 
 /// The commands that make `changes`, the result of `commands`.
-pub(super) async fn stage(commands: &[CrossShardCommand], changes: &[Change<'_>]) -> Result<Vec<Routed>, ExecError> {
+pub(super) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_>>) -> Result<Staged, ExecError> {
     // The home's server has judged the commands by its own memory. A script may need memory at another server.
     let needs_memory = commands.iter().any(|command| command.is_script() || command.spec.flags.contains(Flags::DENYOOM));
-    let mut staged = Vec::with_capacity(changes.len());
-    for Change { item, after } in changes {
-        give_way().await;
-        let Some(Image { payload, expires_ms }) = after else {
-            // The key existed only in between. Its watches break all the same.
-            if item.copy.is_none() {
-                staged.push(on_key(item, &[b"SET", &item.key, b""])?);
-            }
-            staged.push(on_key(item, &[b"UNLINK", &item.key])?);
-            continue;
+    let mut staged = Staged::default();
+    for Change { item, after, effects } in changes {
+        let (key, may_fail) = (&item.key[..], effects.is_some() && item.expires_ms().is_some());
+        let grows = match &effects {
+            // A full server judges a script by its first write.
+            Some(effects) => effects.commands.iter().take(1).flat_map(command::lookup).any(|spec| spec.flags.contains(Flags::DENYOOM)),
+            None => item.copy.as_ref().map(Image::bytes) < after.as_ref().map(Image::bytes),
         };
-        let expires = expires_ms.to_string();
-        let restore = on_key(item, &[b"RESTORE", &item.key, expires.as_bytes(), payload, b"REPLACE", b"ABSTTL"])?;
-        let grows = item.copy.as_ref().is_none_or(|before| before.payload.len() < payload.len());
-        staged.push(if needs_memory && grows { restore } else { Routed { spec: &command::RESTORE_THOUGH_FULL, ..restore } });
+        let requests = match (after, effects) {
+            (Some(after), Some(effects)) => replay(key, &after, effects),
+            (Some(after), None) => after.requests(key),
+            // The key existed only in between. Its watches break all the same.
+            (None, _) if item.copy.is_none() => vec![with_key(&["SET", ""], key), with_key(&["UNLINK"], key)],
+            (None, _) => vec![with_key(&["UNLINK"], key)],
+        };
+        for request in requests {
+            give_way().await;
+            let command = on_key(item, request)?;
+            let is_deniable = needs_memory && grows && command.spec.flags.contains(Flags::DENYOOM);
+            staged.commands.push(if is_deniable { command } else { Routed { spec: &command::RESTORE_THOUGH_FULL, ..command } });
+            staged.may_fail.push(may_fail);
+        }
     }
     Ok(staged)
 }
+
+/// The commands that give `key` the `effects` that have left its excerpt as `after`.
+fn replay(key: &[u8], after: &Image, effects: Effects) -> Vec<Request> {
+    let Effects { mut commands, sets_expiry, mut fields, has_expiring_fields, .. } = effects;
+    if has_expiring_fields {
+        let expiries =
+            Vec::from_iter(after.arguments("HPEXPIREAT").filter(|words| words.last().is_some_and(|field| fields.contains(field))));
+        let values = after.arguments("HSET").flat_map(|words| words.chunks_exact(2)).filter(|pair| fields.remove(&pair[0]));
+        commands = values.map(|pair| Request::new(&[b"HSET", key, &pair[0], &pair[1]])).collect();
+        commands.extend(expiries.into_iter().map(|words| with_key(&[&["HPEXPIREAT".into()], words].concat(), key)));
+        // A field that existed only in between breaks the key's watches all the same.
+        commands.extend(fields.iter().flat_map(|field| [Request::new(&[b"HSET", key, field, b""]), Request::new(&[b"HDEL", key, field])]));
+    }
+    let expires = after.expires_ms.to_string();
+    match (sets_expiry, after.expires_ms) {
+        (false, 0) => {}
+        // If the key has expired before commit, this deletes what the commands have made of it. Otherwise it does nothing.
+        (false, _) => commands.push(with_key(&["PEXPIREAT", &expires, "NX"], key)),
+        // PERSIST alone would break no watch of a key that had a time to live only in between.
+        (true, 0) => commands.extend([with_key(&["PEXPIREAT", FAR_MS], key), with_key(&["PERSIST"], key)]),
+        (true, _) => commands.push(with_key(&["PEXPIREAT", &expires], key)),
+    }
+    commands
+}
+
+/// A time in the year 5138.
+const FAR_MS: &str = "99999999999999";
 
 /// What `commands` and their scripts have done to each key, by its database and name.
 async fn effects(commands: &[CrossShardCommand], worked: &Worked) -> Result<HashMap<(u32, Bytes), Effect>, ExecError> {

@@ -91,11 +91,15 @@ pub enum Script {
     Expiring,
     /// Notes that a part is lost for good.
     Tear,
+    /// Reads values and excerpts for a computation.
+    Fetch,
+    /// Turns a DUMP into commands.
+    Respell,
 }
 
 impl Script {
     /// Every script. They are loaded at each node when a connection to it is made.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 39] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -133,6 +137,8 @@ impl Script {
         Self::Vet,
         Self::Expiring,
         Self::Tear,
+        Self::Fetch,
+        Self::Respell,
     ];
 
     /// The whole text.
@@ -179,6 +185,8 @@ impl Script {
             Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "usual_runs", "run", "denial", "runs"),
             Self::Vet => source!("#!lua flags=no-writes\n", "denial", "vet"),
             Self::Expiring => source!("#!lua flags=no-writes\n", "clock", "denial", "expiring"),
+            Self::Fetch => source!("#!lua flags=no-writes\n", "clock", "spell", "fetch"),
+            Self::Respell => source!("#!lua flags=allow-oom\n", "clock", "spell", "respell"),
             Self::Migrating => source!("#!lua\n", "run", "denial", "migrating"),
             Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
             Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),

@@ -7,7 +7,7 @@ use fastrand::Rng;
 use weft::slot::{SLOT_COUNT, Slot};
 
 use super::commands::{Command, Filler, Keys, Menu, each};
-use super::templates::{COPIES, KEYLESS, KEYS, PLAIN_WRITES, QUEUES, SCRIPTS, SKETCHES, TYPES};
+use super::templates::{COPIES, GROWTH, KEYLESS, KEYS, PLAIN_WRITES, QUEUES, SCRIPTS, SKETCHES, TYPES};
 use crate::world::Feature::*;
 use crate::world::{Feature, World};
 
@@ -129,9 +129,12 @@ impl<'a> Author<'a> {
     /// Gives no key a value, or some, or all. Some of these get a time to live.
     fn furniture(&mut self) -> Vec<Command> {
         let (mut commands, quarters) = (Vec::new(), self.filler.rng.choice([0, 0, 2, 4]).unwrap());
+        let is_rich = self.filler.world.has(Excerpts) && self.filler.keys < 10;
         for key in 0..self.filler.keys {
-            if self.filler.rng.u8(..4) < quarters {
+            if self.filler.rng.u8(..4) < if is_rich { 3 } else { quarters } {
                 commands.push(self.filler.fill(self.topics[0][0], 1 << key));
+                let growth = GROWTH.iter().filter(|(first, _)| is_rich && self.topics[0][0].starts_with(first));
+                commands.extend(growth.flat_map(|(_, more)| more.split(';')).map(|template| self.filler.fill(template, 1 << key)));
                 let expiry = if self.sometimes(ShortLives, 70) { "PEXPIRE K S" } else { "EXPIRE K T" };
                 commands.extend((expiry.ends_with('S') || self.filler.rng.u8(..4) == 0).then(|| self.filler.fill(expiry, 1 << key)));
             }

@@ -28,6 +28,17 @@ pub(super) const TYPES: [Topic; 15] =
 /// The topics that have blocking commands.
 pub(super) const QUEUES: [Topic; 5] = [LISTS, LISTS, SORTED_SETS, STREAMS, GROUPS];
 
+/// How the first template of a topic begins, and templates that make its key longer than an excerpt.
+pub(super) const GROWTH: [(&str, &str); 7] = [
+    ("RPUSH K V", "RPUSH K V h i j k l m n o p q r s t u V V"),
+    ("SADD", "SADD K h i j k V"),
+    ("HSET", "HSET K h 1 i 2 j 3"),
+    ("ZADD", "ZADD K 0 h 0 i 0 j 0 k 0 l N V N m 5 n 6 o 7 p 8 q 9 r 9 s"),
+    ("SETBIT", "SETBIT K 2000 1"),
+    ("XADD", "XADD K I f V;XADD K I f V;XADD K I f V"),
+    ("XGROUP", "XADD K I f V;XADD K I f V;XADD K I f V;XREADGROUP GROUP g me COUNT 2 STREAMS K >"),
+];
+
 const STRINGS: Topic = Topic(
     "SET K V; SET K N; GET K; GET K; APPEND K V; INCR K; INCRBY K N; SETNX K V; GETSET K V; SET K V XX GET; SET K V NX; SET K V KEEPTTL;
     GETDEL K; STRLEN K; SETRANGE K 2 V; GETRANGE K 0 1; SUBSTR K 1 2; SETEX K T V; PSETEX K P V; GETEX K PERSIST; GETEX K EX T; MSET KV*;

@@ -151,6 +151,9 @@ impl<'a> Proxies<'a> {
         if world.has(Relaxed) {
             setup = setup.set("isolation", "relaxed");
         }
+        if world.has(Excerpts) {
+            setup = setup.env("WEFT_SMALL_BYTES", "0");
+        }
         if world.has(Roving) {
             setup = setup.env("WEFT_ROVING", "1");
         }

@@ -208,6 +208,7 @@ function show(sample) {
   showTransactions(sample, transactions);
   showCommands(sample);
   showKeys(sample);
+  showScripts(sample);
   showClients(sample);
 }
 
@@ -453,6 +454,19 @@ function showKeys(sample) {
   rows(byId('keys'), keys, key => key.key, ({ key, count }) => [
     { text: plain(key), name: true },
     { text: `${+(count / noted * 100).toPrecision(2)} %`, parts: [[0, count / noted]] },
+  ]);
+}
+
+function showScripts(sample) {
+  const scripts = (sample.scripts ?? []).filter(script => script.calls).slice(0, 10);
+  const advice = ({ 'hash-tag': tag, affinity }) => [tag && `hash tag ${tag}`, affinity && `affinity rule ${affinity}`].filter(Boolean).join(', or ');
+  byId('scripts-section').hidden = !scripts.length;
+  rows(byId('scripts'), scripts, script => script.script, script => [
+    { text: script.script.replace(/^([0-9a-f]{10})[0-9a-f]{30}$/, '$1…'), name: true, small: count(script.calls, 'call') },
+    { text: `${number(script['spanning-calls'] / script.calls * 100)} %`, parts: [[0, script['spanning-calls'] / script.calls]] },
+    (script.runs / script.calls).toFixed(1),
+    duration(script['time-us'] / script.calls / 1000),
+    { text: plain(advice(script)) || '–', name: true, small: script.keys.map(plain).join(' · ') },
   ]);
 }
 

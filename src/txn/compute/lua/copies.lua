@@ -17,7 +17,16 @@ for _ = 1, ARGV[shift] do
   views[ARGV[shift + 1]] = view
   shift = shift + 2 + length
 end
+-- `omitted`: how many elements each excerpt lacks. `touched`: the excerpts that the present call uses. `unread`: declared keys that weft
+-- has not fetched, since no earlier call has used them. `unused`: declared keys whose first use weft wants to hear of.
+local omitted, touched, unread, unused, calls_left = {}, {}, {}, {}, nil
+for at = 1, #views.marks, 2 do
+  local name, mark = views.marks[at], views.marks[at + 1]
+  omitted[name], unread[name] = tonumber(mark), mark == 'unread'
+end
+for index = 1, views.terms[2] == 'true' and math.min(count - hidden, 64) or 0 do unused[KEYS[index]] = true end
 @picks@
+@excerpts@
 -- A script that computes with a value ends at the first key that counts as absent, and would find one key in each run. So some runs give
 -- an unknown key the value of a key that was found before and has a similar name. Such a run only serves to find more keys.
 local models, room, patience = {}, 8388608, 10000
@@ -41,6 +50,15 @@ local function known_as(name)
   -- Stop a loop that waits for a key to appear: it would never end.
   if guesses > 0 then calls = calls + 1 end
   if calls > patience + 10 * guesses then return end
+  if unread[name] then return tell('unread', '', '') end
+  if omitted[name] then touched[#touched + 1], calls_left = name, calls_left or tonumber(views.terms[1]) end
+  calls_left = calls_left and calls_left - 1
+  if calls_left == 0 then return tell('stop', '', '') end
+  if unused[name] then
+    -- A full server may refuse this note. Without it, a later call only takes one more run.
+    real.pcall('RPUSH', notes, 'used', name, '')
+    unused[name] = nil
+  end
   if copies[name] then return copies[name] end
   if guesses >= limit or is_internal(name) then return end
   guesses = guesses + 1

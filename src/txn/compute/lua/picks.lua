@@ -13,7 +13,7 @@ local function has_all(test, key, chosen, every)
   return true
 end
 
-local function perform(args, n)
+local function pick(args, n)
   local name = type(args[1]) == 'string' and lower(args[1])
   local is_plain = tests[name] and resp == 2 and n > 1 and (name ~= 'spop' or n == 2 or n == 3 and find(option(args, 3), '^%d+$'))
   if not is_plain then return real.pcall(unpack(args, 1, n)) end

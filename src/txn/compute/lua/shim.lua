@@ -4,7 +4,8 @@
 -- that the client has not declared; the script does not see them there. The first of ARGV is weft's, and the script does not see it either.
 -- It holds, in this order: the number of hidden keys; the token that tells weft's own errors from errors that the script makes up; the
 -- database; whether the script may write (`w`) and publish (`p`), whether a client monitors it (`m`), and whether weft reads what it was
--- denied (`l`); how many undeclared keys it may find; and the prefix of weft's internal keys here, without the part that all of them share.
+-- denied (`l`), or expects it to need copies (`r`);
+-- how many undeclared keys it may find; and the prefix of weft's internal keys here, without the part that all of them share.
 -- `notes` is a list that weft reads after the script has run. If the caller may not do everything, its rights come before that argument,
 -- and `rights.lua` checks each call.
 local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatable = (function()
@@ -177,7 +178,7 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
   end
 
   -- Returns an answer if the command in `args` must not go to the server. Otherwise it returns the number of words now, whether the reply
-  -- may name keys, and a function that needs the reply.
+  -- may name keys, a function that needs the reply, and whether the command writes.
   local function prepare(args, n)
     if type(args[1]) ~= 'string' then return nil, n end
     local name = lower(args[1])
@@ -212,7 +213,8 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
     if foreign then return refuse(refusal(sub(foreign, 1, 128)), foreign) end
     local done
     if writes then n, done = note(name, args, n, written) end
-    return nil, n, not stays and find(rule, '*', 1, true), done
+    if not n then return refuse(format([[@command@]], name), nil, true) end
+    return nil, n, not stays and find(rule, '*', 1, true), done, writes
   end
 
   local function named(value)
@@ -225,10 +227,10 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
   local function attempt(...)
     if refused then return { err = refused } end
     local args, n = { ... }, select('#', ...)
-    local answer, names, done
-    answer, n, names, done = prepare(args, n)
+    local answer, names, done, writes
+    answer, n, names, done, writes = prepare(args, n)
     if answer ~= nil then return answer end
-    local reply = perform(args, n)
+    local reply = perform(args, n, writes)
     if type(reply) == 'table' and reply.err then
       local at, to = find(reply.err, prefix, 1, true)
       if at then reply.err = sub(reply.err, 1, at - 1) .. sub(reply.err, to + 1) end

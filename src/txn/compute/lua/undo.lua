@@ -9,7 +9,7 @@ local ways = [[ set=g setex=g psetex=g setnx=g getset=g incr=g decr=g incrby=g d
   hset=f3,2 hmset=f3,2 hsetnx=f3,2/4 hincrby=f3,2/4 hincrbyfloat=f3,2/4 hdel=f3,1 sadd=m3,1 srem=m3,1 zadd=z zrem=z3,1 zincrby=z4,2/4
   zpopmin=p/3 zpopmax=p/3 zremrangebyrank=r/4 zremrangebyscore=r/4 lpush=l rpush=l lpushx=l rpushx=l lpop=l/3 rpop=l/3 lset=l/4 ltrim=l/4
   lrem=l/4 rpoplpush=l/3 lmove=l/5 xadd=x expire=t pexpire=t persist=t/2 ts.add=s ts.incrby=s ts.decrby=s
-  append=b/3 setrange=b/4 setbit=b/4 smove=m4,1/4 spop=o/3 xack=a xtrim=c ]]
+  append=b/3 setrange=b/4 setbit=b/4 smove=m4,1/4 spop=o/3 xack=a xtrim=c xdel=c ]]
 local large = { f = 'hashtable', m = 'hashtable', o = 'hashtable', z = 'skiplist', p = 'skiplist', r = 'skiplist', l = 'quicklist', x = 'stream' }
 local expiring_fields = (real.REDIS_VERSION_NUM or 0) >= 0x070400 or (real.VALKEY_VERSION_NUM or 0) >= 0x090000
 local function ask(...)
@@ -17,6 +17,12 @@ local function ask(...)
   if type(reply) ~= 'table' or not reply.err then return reply end
 end
 local function step(...) steps[#steps + 1] = { ... } end
+
+-- Whether the server has and allows a command. Without its commands, a way gives place to the whole value.
+local function may(...)
+  local is_known, is_allowed = pcall(real.acl_check_cmd, ...)
+  return is_known and is_allowed
+end
 
 -- The argument at `index` as an integer, or `default`. A greater count would not come back from Lua in digits, and no value is that long.
 local function integer(args, index, default)
@@ -211,28 +217,104 @@ local function keep_list(name, command, args)
   end
 end
 
--- Returns the number of arguments now, and a function that needs the ID. XDEL undoes only an XADD that adds one entry and does nothing else.
+local function is_before(entry, other)
+  local time, sequence = match(entry[1], '(%d+)-(%d+)')
+  local other_time, other_sequence = match(other[1], '(%d+)-(%d+)')
+  if time == other_time then time, other_time = sequence, other_sequence end
+  return #time < #other_time or #time == #other_time and time < other_time
+end
+
+-- Puts those of `entries`, a table by ID, back that a stream has lost since it had the facts `before`. No command adds an entry before
+-- later ones, so this adds all of them anew. The groups stay as they are.
+local function put_back(name, entries, before)
+  local facts, lost, all = facts_of('xINFO', 'STREAM', name), {}, {}
+  for id, entry in pairs(entries) do
+    if not is_before({ before['last-generated-id'] }, entry) and not ask('xRANGE', name, id, id)[1] then lost[#lost + 1] = entry end
+  end
+  if not lost[1] then return end
+  table.sort(lost, function(entry, other) return is_before(other, entry) end)
+  for _, entry in ipairs(ask('xRANGE', name, '-', '+')) do
+    -- Lua could not pass on such an entry, and the stream would stay half built.
+    if #entry[2] > 7900 then return end
+    while lost[1] and is_before(lost[#lost], entry) do all[#all + 1] = table.remove(lost) end
+    all[#all + 1] = entry
+  end
+  while lost[1] do all[#all + 1] = table.remove(lost) end
+  local last, deleted = facts['last-generated-id'], before['max-deleted-entry-id']
+  ask('xTRIM', name, 'MAXLEN', 0)
+  if facts['max-deleted-entry-id'] ~= '0-0' then ask('xSETID', name, last, 'MAXDELETEDID', '0-1') end
+  ask('xSETID', name, '0-1')
+  for _, entry in ipairs(all) do ask('xADD', name, entry[1], unpack(entry[2])) end
+  ask('xSETID', name, last, 'ENTRIESADDED', facts['entries-added'], 'MAXDELETEDID', deleted)
+end
+
+-- Notes the entries that a command may remove from a stream. Returns false if only the whole value serves. A script that is likely to be
+-- undone leaves for its run on copies at once, because this undo is slow.
+local must_leave, taken, redelivered = false, {}, {}
+local function keep_entries(name, entries)
+  if not entries or not entries[1] then return entries end
+  if not taken[name] then
+    local facts = facts_of('xINFO', 'STREAM', name)
+    if (facts.length or 0) <= 1000 or facts['first-entry'][1] == '0-1' or (facts['pids-tracked'] or 0) > 0 then return false end
+    if not may('xADD', name, '*', '', '') or not may('xRANGE', name, '-', '+') then return false end
+    must_leave, taken[name], redelivered[name] = find(rights, 'r', 1, true), {}, {}
+    steps[#steps + 1] = function()
+      put_back(name, taken[name], facts)
+      for _, redeliver in ipairs(redelivered[name]) do redeliver() end
+    end
+  end
+  for _, entry in ipairs(entries) do
+    if #entry[2] > 7900 then return false end
+    taken[name][entry[1]] = entry
+  end
+  return true
+end
+
+-- The position of the last word of the trim that begins at `first` of `args`, and that of its threshold. Nothing if there is no trim.
+local function trim_at(args, first)
+  if option(args, first) ~= 'maxlen' and option(args, first) ~= 'minid' then return end
+  local at = first + ((args[first + 1] == '~' or args[first + 1] == '=') and 2 or 1)
+  return option(args, at + 1) == 'limit' and at + 2 or at, at
+end
+
+-- The entries that this trim may remove, after so many are `added`. False if a DUMP is cheaper.
+local function trimmed(name, args, first, added)
+  local length, last, at = ask('xLEN', name), trim_at(args, first)
+  local is_by_id, limit, most = option(args, first) == 'minid', last > at and integer(args, last, 0) or 0, 500 + math.floor(length / 16)
+  local count = math.min(is_by_id and length or length + added - integer(args, at, 0), limit > 0 and limit or length, most + 1)
+  local entries = count <= 0 and {}
+    or may('xRANGE', name, '-', '+') and ask('xRANGE', name, '-', is_by_id and '(' .. option(args, at) or '+', 'COUNT', count)
+  return entries and #entries <= most and entries
+end
+
+-- The entries that an XDEL or XTRIM may remove.
+local function removed(name, command, args, n)
+  if command == 'xtrim' then return trim_at(args, 3) == n and trimmed(name, args, 3, 0) end
+  local entries = {}
+  for index = 3, n do
+    local id = gsub(option(args, index), '^[^-]+$', '%0-0')
+    entries[#entries + 1] = (ask('xREVRANGE', name, id, id) or {})[1]
+  end
+  return entries
+end
+
+-- Returns the number of arguments now, and a function that needs the ID. XDEL takes the new entry back.
 --
 -- With an approximate MAXLEN the server decides when it trims. It could have trimmed just before the script. So for a long stream this
 -- trims now, which needs no undo, and removes the option from the XADD. The stream may end up one entry longer.
 local function keep_stream(name, args, n)
   local harmless = ' nomkstream keepref '
   local first = behind(harmless, args, 3)
-  local id, last, most, is_rough = first, nil, nil, args[first + 1] == '~'
-  if option(args, first) == 'maxlen' then
-    local at = first + ((is_rough or args[first + 1] == '=') and 2 or 1)
-    most, last = integer(args, at, 0), option(args, at + 1) == 'limit' and at + 2 or at
-    id = behind(harmless, args, last + 1)
-  end
-  local length = most and ask('xLEN', name)
+  local last, at = trim_at(args, first)
+  local id = last and behind(harmless, args, last + 1) or first
   local is_plain = args[id] == '*' or find(option(args, id), '^%d')
-  if is_plain and most and length >= most then
-    is_plain = is_rough and length > 1000 and length - most < 200 and args[id] == '*' and n > id and (n - id) % 2 == 0
-      and ask('xTRIM', name, unpack(args, first, last))
-    for _ = first, is_plain and last or 0 do
-      table.remove(args, first)
-      n = n - 1
-    end
+  local length = last and option(args, first) == 'maxlen' and args[first + 1] == '~' and ask('xLEN', name) or 0
+  local excess = length > 1000 and args[id] == '*' and n > id and (n - id) % 2 == 0 and length - integer(args, at, 0)
+  if excess and excess >= 0 and excess < 200 and ask('xTRIM', name, unpack(args, first, last)) then
+    for _ = first, last do table.remove(args, first) end
+    n = n - (last + 1 - first)
+  elseif is_plain and last then
+    is_plain = keep_entries(name, trimmed(name, args, first, 1))
   end
   if not is_plain then
     keep(name)
@@ -260,29 +342,17 @@ end
 
 -- Notes the deliveries that XACK ends. XCLAIM brings one back only if it has a consumer, and its entry exists.
 local function keep_deliveries(name, args, n)
+  -- A later command may remove the entry, so this undo must follow the one that puts all entries back.
+  local undo = redelivered[name] or steps
   for index = 4, n do
     local group, id = args[3], option(args, index)
     local function delivery() return (ask('xPENDING', name, group, id, id, 1) or {})[1] end
     local before = delivery()
     if before and (before[1] ~= id or (before[2] or '') == '' or not ask('xREVRANGE', name, id, id)[1]) then return keep(name) end
-    steps[#steps + 1] = before and function()
+    undo[#undo + 1] = before and function()
       if not delivery() then ask('xCLAIM', name, group, before[2], 0, id, 'IDLE', before[3], 'RETRYCOUNT', before[4], 'FORCE', 'JUSTID') end
     end
   end
-end
-
--- Whether an XTRIM leaves all entries. No command puts one back before later ones, so any other needs the whole value.
-local function trims_nothing(name, args)
-  local strategy, at = option(args, 3), (args[4] == '~' or args[4] == '=') and 5 or 4
-  if strategy == 'maxlen' then return (ask('xLEN', name) or math.huge) <= integer(args, at, -1) end
-  local older = strategy == 'minid' and ask('xREVRANGE', name, '(' .. option(args, at), '-', 'COUNT', 1)
-  return older and not older[1]
-end
-
--- Whether the server has and allows a command. Without its commands, a way gives place to the whole value.
-local function may(...)
-  local is_known, is_allowed = pcall(real.acl_check_cmd, ...)
-  return is_known and is_allowed
 end
 
 -- Whether what `command` does to `name` can be noted in its `way`.
@@ -290,7 +360,7 @@ local function fits(way, name, command, args, n)
   if way == 't' then return command == 'persist' or integer(args, 3, 0) > 0 and behind(' nx xx gt lt ', args, 4) > n end
   if way == 'b' then return may('sTRLEN', name) and (ask('sTRLEN', name) or 0) > 1024 and may('sETRANGE', name, 0, '') end
   if way == 'a' then return may('xPENDING', name, '') and may('xCLAIM', name, '', '', 0, 0) end
-  if way == 'c' then return trims_nothing(name, args) end
+  if way == 'c' then return ask('xLEN', name) end
   if way == 's' then
     local facts = facts_of('tS.INFO', name)
     return facts.sourceKey or facts.rules and facts.rules[1]
@@ -302,7 +372,7 @@ local function fits(way, name, command, args, n)
 end
 
 -- Called before `command` writes the keys `names`. Returns the number of words in `args` now, and a function that needs the reply if the
--- command succeeds.
+-- command succeeds. Returns false if the script is to run on copies instead.
 local function note(command, args, n, names)
   local done
   local _, at = find(ways, ' ' .. command .. '=', 1, true)
@@ -329,6 +399,8 @@ local function note(command, args, n, names)
         done = keep_members(name)
       elseif way == 'a' then
         keep_deliveries(name, args, n)
+      elseif way == 'c' then
+        if not keep_entries(name, removed(name, command, args, n)) then keep(name) end
       elseif way == 'l' then
         keep_list(name, command, args)
       elseif way == 'x' then
@@ -340,13 +412,13 @@ local function note(command, args, n, names)
         keep_scores(name, command == 'zpopmin' and ask('zRANGE', name, 0, last, 'WITHSCORES') or ask('zRANGE', name, -last - 1, -1, 'WITHSCORES'))
       elseif way == 'r' then
         keep_scores(name, ask(command == 'zremrangebyrank' and 'zRANGE' or 'zRANGEBYSCORE', name, args[3], args[4], 'WITHSCORES'))
-      elseif way ~= 't' and way ~= 'c' then
+      elseif way ~= 't' then
         keep_elements(name, way, args, tonumber(first), n, tonumber(every))
       end
     end
   end
   if resp == 3 then real.setresp(3) end
-  return n, done
+  return not must_leave and n, done
 end
 
 local function take_back()

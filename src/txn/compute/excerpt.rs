@@ -1,0 +1,195 @@
+//! Excerpts: copies of large values that have only the elements that the commands touch.
+//!
+//! The home runs each command on the excerpt, so replies and errors are a server's own. Nothing writes the key itself before commit. After a
+//! run, [`review`] follows its calls in order, and finds three things for each:
+//!
+//! | | | example |
+//! |---|---|---|
+//! | what is [`Wanted`] | the elements without which the call may act otherwise than on the whole value | the field of an HGET |
+//! | a [`Hint`] | what makes up for the elements that are omitted | an index moves by their number |
+//! | effects | commands on this one key that do the same at any later time | SREM for SPOP, XADD with its ID |
+//!
+//! **A run counts only if it had all that its calls want, and just these hints.** Then its first call has acted as on the whole value. So
+//! its second call is the right one, and so on. Otherwise weft fetches the rest. If that changes no copy and no hint, the run counts after
+//! all: so it is with a new field. If not, the commands run again.
+//!
+//! A read of a key that no earlier call has written needs no rule: it becomes a [`Question`] to the key's shard. Any other call without a
+//! rule wants the whole value. So a missing rule costs time, and never gives a wrong result.
+
+mod call;
+mod hash;
+mod key;
+mod list;
+mod set;
+mod sorted_set;
+mod stream;
+mod string;
+mod trace;
+mod wanted;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use self::call::Call;
+pub(super) use self::call::{COUNTING, Hint, Hints, PLACED};
+use self::trace::Trace;
+pub(super) use self::wanted::{Question, Wanted, Wants};
+use super::CrossShardCommand;
+use super::fetch::SMALL_BYTES_DEFAULT;
+use super::home::Worked;
+use super::image::{Item, Name};
+use crate::resp::{Proto, Request};
+use crate::txn::outcome::ExecError;
+use crate::upstream::give_way;
+
+/// What is known of a value beside its excerpt.
+#[derive(Clone, Debug)]
+pub(super) struct Excerpt {
+    pub(super) kind: Kind,
+    /// The value's elements, or the bytes of a string.
+    pub(super) length: i64,
+    /// How much shorter the excerpt is. No call changes that, since it touches only what the excerpt has.
+    pub(super) omitted: i64,
+    /// The value's size in its server's memory.
+    pub(super) bytes: i64,
+    /// In how many nodes its server keeps a stream.
+    pub(super) nodes: i64,
+    pub(super) answers: BTreeMap<Question, Bytes>,
+}
+
+/// The type of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    String,
+    List,
+    Hash,
+    Set,
+    SortedSet,
+    Stream,
+    /// Of a module or a later server. Its excerpt is a placeholder.
+    Other,
+}
+
+impl Kind {
+    /// By the reply to TYPE.
+    pub(super) fn named(name: &[u8]) -> Self {
+        match name {
+            b"string" => Self::String,
+            b"list" => Self::List,
+            b"hash" => Self::Hash,
+            b"set" => Self::Set,
+            b"zset" => Self::SortedSet,
+            b"stream" => Self::Stream,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// What the calls of a run need and do.
+#[derive(Default)]
+pub(super) struct Review {
+    pub(super) hints: Hints,
+    /// What each key gets at commit, by its index among the items. A key that a call has replaced is missing: its copy is whole.
+    pub(super) effects: BTreeMap<usize, Effects>,
+}
+
+/// What a run has done to a key of which it had an excerpt.
+#[derive(Default)]
+pub(super) struct Effects {
+    pub(super) commands: Vec<Request>,
+    /// A call has set or removed its time to live.
+    pub(super) sets_expiry: bool,
+    /// How long the commands make a string, at most.
+    pub(super) reach: usize,
+    /// The fields of a hash that the commands write.
+    pub(super) fields: BTreeSet<Bytes>,
+    /// Some of them may expire before commit. So they get their last state, in place of the commands.
+    pub(super) has_expiring_fields: bool,
+}
+
+/// The run to review.
+#[derive(Clone, Copy)]
+pub(super) struct Run<'a> {
+    pub(super) commands: &'a [CrossShardCommand],
+    pub(super) proto: Proto,
+    /// `None` before the first one. Then only the commands outside scripts are known.
+    pub(super) worked: Option<&'a Worked>,
+    /// The copies are still those that it had.
+    pub(super) is_current: bool,
+    /// How many runs of this call have not counted for the sake of an excerpt.
+    pub(super) misses: i64,
+    /// Within so many milliseconds, a key may expire before commit.
+    pub(super) soon_ms: i64,
+}
+
+/// Follows the calls of `run` on the excerpts among `items`, and adds what they lack to `wants`.
+pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> Result<Review, ExecError> {
+    let traces = items.iter().enumerate().filter_map(|(index, item)| Some((item.name(), Trace::new(index, item, wants)?)));
+    let (mut traces, mut review): (BTreeMap<Name, Trace<'_>>, _) = (traces.collect(), Review::default());
+    if traces.is_empty() {
+        return Ok(review);
+    }
+    let (sizes, mut is_sound) = (BTreeMap::from_iter(items.iter().map(|item| (item.name(), item.bytes()))), run.is_current);
+    for mut call in call::all(run, |name| traces.contains_key(name)).await? {
+        give_way().await;
+        call.may_ask &= *wants.proto.get_or_insert(call.proto) == call.proto;
+        call.driver = driver(&call, &traces, &sizes);
+        // After a wrong reply a script may make calls that it otherwise would not. Those must not cost a whole value.
+        let (mut hint, is_real) = (Hint::default(), is_sound || !run.commands[call.id.0].is_script());
+        for name in &call.touched {
+            let Some(trace) = traces.get_mut(name) else { continue };
+            let own = trace.follow(&call).filter(|_| !is_cheaper_whole(trace, run.misses));
+            if own.is_none() && is_real {
+                trace.wanted.whole();
+            }
+            is_sound &= own.is_some() && trace.is_fetched();
+            hint = own.filter(|own| *own != Hint::default()).unwrap_or(hint);
+        }
+        if call.is_among(PLACED) {
+            hint.more.get_or_insert(0);
+        }
+        let hint = Some(hint).filter(|hint| *hint != Hint::default());
+        is_sound &= hint.as_ref() == run.worked.and_then(|worked| worked.hints.get(&call.id));
+        review.hints.extend(hint.map(|hint| (call.id, hint)));
+    }
+    for mut trace in traces.into_values() {
+        if is_cheaper_whole(&trace, run.misses) || run.worked.is_some_and(|worked| is_sound && trace.is_short_lived(worked, run.soon_ms)) {
+            trace.wanted.whole();
+        }
+        review.effects.extend((!trace.is_replaced).then_some((trace.index, trace.effects)));
+        *wants.of_mut(trace.item) = trace.wanted;
+    }
+    Ok(review)
+}
+
+/// For an intersection or a difference, the source that has every member of the result: the smallest, or the first.
+fn driver(call: &Call, traces: &BTreeMap<Name, Trace<'_>>, sizes: &BTreeMap<Name, usize>) -> Option<Bytes> {
+    let mut sources = call.keys.iter().filter(|at| Some(**at) != call.destination()).map(|at| (call.db, call.request.arg_bytes(*at)));
+    let size = |name: &Name| (traces.get(name).filter(|trace| !trace.is_replaced).map(|trace| trace.excerpt.length), sizes.get(name));
+    match call.name {
+        "sdiff" | "sdiffstore" | "zdiff" | "zdiffstore" => sources.next(),
+        "sinter" | "sintercard" | "sinterstore" | "zinter" | "zintercard" | "zinterstore" => sources.min_by_key(size),
+        _ => None,
+    }
+    .map(|(_, key)| key)
+}
+
+/// Whether the runs or the calls so far have cost more than the whole value would. So a script that follows a chain of elements ends.
+fn is_cheaper_whole(trace: &Trace<'_>, misses: i64) -> bool {
+    let bytes = trace.excerpt.bytes.max(SMALL_BYTES_DEFAULT);
+    trace.calls > 0 && misses > MISSES_FREE && misses * misses * SMALL_BYTES_DEFAULT > bytes || trace.calls * CALL_BYTES > bytes
+}
+
+/// `number` as an argument.
+pub(super) fn digits(number: impl ToString) -> Bytes {
+    number.to_string().into()
+}
+
+/// A field or member that `spell.lua` adds to the excerpt of a hash or set. It keeps the excerpt from becoming empty, like those omitted.
+const SPARE: &[u8] = b"__weft:";
+
+const MISSES_FREE: i64 = 6;
+
+/// Noting and following a call costs at least as much as copying so many bytes.
+const CALL_BYTES: i64 = 128;

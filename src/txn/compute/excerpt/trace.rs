@@ -1,0 +1,242 @@
+//! One key on its way through the calls of a run, and what the rules for all types share.
+//!
+//! A *rule* takes a call, adds what it wants, records its effects, and returns its hint. `None` means that no excerpt serves the call. A rule
+//! accepts only the options of Redis 7.0, because the key's shard may be older than the home.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+
+use super::call::{COUNTING, Call, HUGE, Hint};
+use super::wanted::{End, Question, Wanted, Wants};
+use super::{Effects, Excerpt, Kind, SPARE, digits, hash, key, list, set, sorted_set, stream, string};
+use crate::command::{self, Effect};
+use crate::resp::{Request, Value};
+use crate::txn::compute::home::Worked;
+use crate::txn::compute::image::{Item, Words, with_key};
+
+/// A key with an excerpt, after some of the calls.
+pub(super) struct Trace<'a> {
+    pub(super) index: usize,
+    pub(super) item: &'a Item,
+    pub(super) excerpt: &'a Excerpt,
+    pub(super) wanted: Wanted,
+    pub(super) effects: Effects,
+    pub(super) calls: i64,
+    /// A call has deleted or overwritten the key. From then on its copy is its whole value.
+    pub(super) is_replaced: bool,
+    /// At most so many elements were added, and removed. A new score counts as both. For lists and streams the numbers are exact.
+    pub(super) added: i64,
+    pub(super) removed: i64,
+    /// The members that were removed from a set, and how many of the drawn ones are used up.
+    pub(super) gone: HashSet<Bytes>,
+    pub(super) draws: usize,
+    /// How many entries of a stream were delivered or acknowledged, at most.
+    pub(super) handled: i64,
+    /// A call has set where a group stands, which the key's shard does not know.
+    pub(super) has_moved_group: bool,
+    /// The earliest time at which the copy was to expire.
+    pub(super) expires_ms: Option<i64>,
+}
+
+impl<'a> Trace<'a> {
+    /// `None` unless `item` has an excerpt.
+    pub(super) fn new(index: usize, item: &'a Item, wants: &Wants) -> Option<Self> {
+        Some(Self {
+            index,
+            item,
+            excerpt: item.excerpt.as_ref()?,
+            wanted: wants.of(item).clone(),
+            effects: Effects::default(),
+            calls: 0,
+            is_replaced: false,
+            added: 0,
+            removed: 0,
+            gone: HashSet::new(),
+            draws: 0,
+            handled: 0,
+            has_moved_group: false,
+            expires_ms: item.expires_ms(),
+        })
+    }
+
+    /// The rule for any `call`.
+    pub(super) fn follow(&mut self, call: &Call) -> Option<Hint> {
+        self.calls += 1;
+        if self.is_replaced {
+            return Some(Hint { more: call.is_among(COUNTING).then_some(0), ..Hint::default() });
+        }
+        if self.wanted.is_whole || call.name.is_empty() {
+            return None;
+        }
+        let rule = match self.excerpt.kind {
+            Kind::String => string::rule,
+            Kind::List => list::rule,
+            Kind::Hash => hash::rule,
+            Kind::Set => set::rule,
+            Kind::SortedSet => sorted_set::rule,
+            Kind::Stream => stream::rule,
+            Kind::Other => |_: &mut Trace<'_>, _: &Call| None,
+        };
+        let hint = key::rule(self, call).or_else(|| rule(self, call)).or_else(|| self.ask(call));
+        self.is_replaced |= key::is_overwritten(self, call);
+        if matches!(self.excerpt.kind, Kind::List | Kind::SortedSet) {
+            // A server deletes an excerpt that has lost all its elements.
+            self.want_end(End::First, 1);
+        }
+        hint
+    }
+
+    /// Whether the excerpt has all that the calls so far want.
+    pub(super) fn is_fetched(&self) -> bool {
+        self.item.revision == Some(self.wanted.revision)
+    }
+
+    /// Whether only the whole value is safe from an expiry. The excerpt may have expired during the run. Or the calls prolong the life of a
+    /// key that may expire before commit: their effects would not bring back the omitted elements.
+    pub(super) fn is_short_lived(&self, worked: &Worked, soon_ms: i64) -> bool {
+        let (Some(now), true) = (worked.now_ms, self.calls > 0) else { return false };
+        let is_prolonged = |before: i64, after: i64| before < now + soon_ms && (after == 0 || after > before);
+        self.expires_ms.is_some_and(|expires_ms| expires_ms <= now)
+            || match worked.after.get(self.index).filter(|_| !self.is_replaced) {
+                Some(Some(Some(after))) => self.item.expires_ms().is_some_and(|before| is_prolonged(before, after.expires_ms)),
+                Some(Some(None)) => true,
+                Some(None) | None => false,
+            }
+    }
+
+    /// Whether the word at position `at` of `call` names this key.
+    pub(super) fn is_at(&self, call: &Call, at: usize) -> bool {
+        self.item.key == call.arg(at)
+    }
+
+    /// The length of a list or stream now.
+    pub(super) fn length(&self) -> i64 {
+        (self.excerpt.length + self.added - self.removed).max(0)
+    }
+
+    pub(super) fn remove(&mut self, count: i64) {
+        self.removed = (self.removed + count).min(HUGE);
+    }
+
+    /// Whether the key's shard can answer `call`.
+    pub(super) fn may_ask(&self, call: &Call) -> bool {
+        call.may_ask && self.effects.commands.is_empty()
+    }
+
+    /// The rule for a read that the key's shard answers. A page or a random pick stays right after deletions of other elements.
+    fn ask(&mut self, call: &Call) -> Option<Hint> {
+        let deletes = |effect: &Request| [&b"hdel"[..], b"srem", b"zrem"].iter().any(|name| effect.arg(0).eq_ignore_ascii_case(name));
+        let is_random = call.is_among("hrandfield srandmember vrandmember zrandmember");
+        let is_sample = call.may_ask && (is_random || call.is_among("hscan sscan zscan"));
+        if !(self.may_ask(call) || is_sample && self.effects.commands.iter().all(deletes)) {
+            return None;
+        }
+        let answer = self
+            .answer(Question { words: call.args(0).map(Bytes::copy_from_slice).collect(), number: if is_random { self.calls } else { 0 } });
+        let deleted = HashSet::from_iter(self.effects.commands.iter().flat_map(|effect| effect.args_from(2)));
+        let is_stale = |answer: &Bytes| !deleted.is_empty() && Value::parse(answer).is_ok_and(|answer| has_any(&answer, &deleted));
+        (!answer.as_ref().is_some_and(is_stale)).then(|| Hint { answer, more: Some(0), ..Hint::default() })
+    }
+
+    /// The reply of the value before all calls to the read `words`. Null until it is fetched.
+    pub(super) fn original(&mut self, words: &[&[u8]]) -> Value {
+        let words = with_key(words, &self.item.key).args_from(0).map(Bytes::copy_from_slice).collect();
+        self.answer(Question { words, number: 0 }).and_then(|answer| Value::parse(&answer).ok()).unwrap_or(Value::Null)
+    }
+
+    fn answer(&mut self, question: Question) -> Option<Bytes> {
+        let answer = self.excerpt.answers.get(&question).cloned();
+        self.wanted.question(question);
+        answer
+    }
+
+    /// Wants the elements of these `names`. Returns their number.
+    pub(super) fn want<'n>(&mut self, names: impl IntoIterator<Item = &'n [u8]>) -> Option<i64> {
+        names.into_iter().map(|name| (name != SPARE).then(|| self.wanted.name(name)).map(|()| 1)).sum()
+    }
+
+    /// Wants the `count` elements that are at this `end` now.
+    pub(super) fn want_end(&mut self, end: End, count: i64) {
+        self.wanted.end(end, self.removed + count);
+    }
+
+    /// Records `call` itself as its effect.
+    pub(super) fn repeat(&mut self, call: &Call) {
+        if self.has_effect(call) {
+            self.effects.commands.push(call.request.clone());
+        }
+    }
+
+    /// Records the command `words` on this key as the effect of `call`.
+    pub(super) fn record(&mut self, call: &Call, words: &[impl AsRef<[u8]>]) {
+        if self.has_effect(call) {
+            self.effects.commands.push(with_key(words, &self.item.key));
+        }
+    }
+
+    fn has_effect(&self, call: &Call) -> bool {
+        command::effect(&call.request, &call.frame, &self.item.key) != Effect::Nothing
+    }
+
+    /// The rule for a `call` with so many `indexes` after its key, which count from the end `from`.
+    /// `fits` gets the end near which each index lies, and tells whether the call can do without the elements between the two ends.
+    pub(super) fn by_index(&mut self, call: &Call, indexes: usize, from: End, fits: impl Fn(&[End]) -> bool) -> Option<Hint> {
+        let (mut head, mut ends, mut depths) = (Words::from([call.request.arg_bytes(0)]), Vec::new(), Vec::new());
+        for at in 2..2 + indexes {
+            let index = call.integer(at)?;
+            let (own, distance) = (from.flipped(index < 0), if index < 0 { -index - 1 } else { index });
+            // No omitted element may lie between the index and its own end, or else all of them must.
+            let (near, far) = (distance + self.removed + 1, self.excerpt.length + self.added - distance);
+            let is_moved = (1..near).contains(&far);
+            head.push(if is_moved { digits(index - index.signum() * self.excerpt.omitted) } else { call.request.arg_bytes(at) });
+            ends.push(own.flipped(far < near));
+            depths.push(near.min(far));
+        }
+        if !fits(&ends) || self.may_ask(call) && depths.iter().any(|depth| *depth > ASKED_DEPTH_MIN) {
+            return None;
+        }
+        ends.into_iter().zip(depths).for_each(|(end, depth)| self.wanted.end(end, depth));
+        let is_moved = head[1..].iter().zip(call.args(2)).any(|(moved, given)| moved != given);
+        Some(Hint { head: is_moved.then_some((head, 2 + indexes)), ..Hint::default() })
+    }
+
+    /// The rule for the commands that pop. `names` are those that pop one key at its first end, and at its last.
+    pub(super) fn pop(&mut self, call: &Call, names: [&str; 2]) -> Option<Hint> {
+        let options = call.keys.last()? + 1;
+        let (is_last, count) = match call.name {
+            "lmpop" | "blmpop" | "zmpop" | "bzmpop" => (call.is(options, "right max"), call.count(options + 2)?),
+            "blpop" | "brpop" | "bzpopmin" | "bzpopmax" => (call.is_among("brpop bzpopmax"), 1),
+            _ => (call.is_among("rpop zpopmax"), call.count(options)?),
+        };
+        let names_key = !call.is_among("lpop rpop zpopmin zpopmax");
+        // No excerpt is empty, so a pop of several keys picks the same one as among the whole values.
+        if !names_key || call.reply.items().and_then(|reply| reply.first()?.text()) == Some(&self.item.key) {
+            self.want_end(End::First.flipped(is_last), count);
+            self.remove(if call.reply.error().is_some() { 0 } else { count });
+            self.record(call, &[names[usize::from(is_last)].as_bytes(), &digits(count)]);
+        }
+        plain()
+    }
+
+    /// The rule for an intersection or a difference: of all sources but one, it needs only the members of that one.
+    pub(super) fn combine(&mut self, call: &Call) -> Option<Hint> {
+        let driver = call.driver.clone().filter(|driver| *driver != self.item.key)?;
+        self.want(call.look.items().unwrap_or_default().iter().filter_map(|member| Some(&member.text()?[..])))?;
+        // It lists a set as well as a sorted set.
+        let look = (driver, ["SORT_RO", "ALPHA"].map(Bytes::from).into());
+        call.look.error().is_none().then(|| Hint { look: Some(look), ..Hint::default() })
+    }
+}
+
+fn has_any(reply: &Value, texts: &HashSet<&[u8]>) -> bool {
+    reply.text().is_some_and(|text| texts.contains(&text[..])) || reply.items().unwrap_or_default().iter().any(|item| has_any(item, texts))
+}
+
+/// The result of a rule whose call needs no hint.
+pub(super) fn plain() -> Option<Hint> {
+    Some(Hint::default())
+}
+
+/// A read that lies further from both ends goes to the key's shard, if it can.
+const ASKED_DEPTH_MIN: i64 = 16;

@@ -1,0 +1,166 @@
+//! What a computation needs of each of its keys. That only grows, so its rounds end.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use bytes::Bytes;
+
+use super::digits;
+use crate::resp::Proto;
+use crate::txn::compute::image::{Item, Name, Words};
+
+/// What is wanted of all keys.
+#[derive(Default)]
+pub(in crate::txn::compute) struct Wants {
+    keys: HashMap<Name, Wanted>,
+    /// The protocol version of the answers to all questions.
+    pub proto: Option<Proto>,
+}
+
+impl Wants {
+    pub(in crate::txn::compute) fn of(&self, item: &Item) -> &Wanted {
+        self.keys.get(&item.name()).unwrap_or(&LEAST)
+    }
+
+    pub(in crate::txn::compute) fn of_mut(&mut self, item: &Item) -> &mut Wanted {
+        self.keys.entry(item.name()).or_insert_with(|| LEAST.clone())
+    }
+
+    /// Whether `item` lacks something that is wanted.
+    pub(in crate::txn::compute) fn is_stale(&self, item: &Item) -> bool {
+        item.revision != Some(self.of(item).revision)
+    }
+}
+
+/// What is wanted of one key, if it is large.
+#[derive(Clone, Debug)]
+pub(in crate::txn::compute) struct Wanted {
+    /// How often this has grown.
+    pub revision: u32,
+    pub is_whole: bool,
+    /// A whole value travels as commands, because the home has refused its DUMP.
+    pub as_commands: bool,
+    /// Fields, members, or IDs of entries.
+    pub names: BTreeSet<Bytes>,
+    /// The numbers of a string's pages, in order.
+    pub pages: Vec<i64>,
+    /// How many elements at each [`End`] of a list or sorted set.
+    pub ends: [i64; 2],
+    /// Reads that name further elements, each after the position of its count.
+    pub ranges: BTreeSet<Words>,
+    /// A stream's groups, with the deliveries of the wanted entries.
+    pub has_groups: bool,
+    /// How many random members of a set.
+    pub draws: i64,
+    /// Those that were drawn. Later fetches keep them while they are members, so each run pops the same.
+    pub drawn: Words,
+    pub questions: BTreeSet<Question>,
+}
+
+/// A read that the key's own shard answers.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::txn::compute) struct Question {
+    /// With the key.
+    pub words: Vec<Bytes>,
+    /// Tells equal reads apart that pick at random.
+    pub number: i64,
+}
+
+/// An end of a list or sorted set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    First,
+    Last,
+}
+
+impl End {
+    /// The other end if `is_flipped`.
+    pub(super) fn flipped(self, is_flipped: bool) -> Self {
+        if (self == Self::First) == is_flipped { Self::Last } else { Self::First }
+    }
+}
+
+impl Wanted {
+    pub(in crate::txn::compute) fn whole(&mut self) {
+        *self = Self { revision: self.revision + 1, is_whole: true, as_commands: self.as_commands, ..LEAST.clone() };
+    }
+
+    /// Returns whether that is new.
+    pub(in crate::txn::compute) fn commands(&mut self) -> bool {
+        let is_new = !std::mem::replace(&mut self.as_commands, true);
+        self.revision += u32::from(is_new);
+        is_new
+    }
+
+    pub(super) fn name(&mut self, name: &[u8]) {
+        self.revision += u32::from(self.names.insert(Bytes::copy_from_slice(name)));
+    }
+
+    /// Returns how many wanted pages come before it.
+    pub(super) fn page(&mut self, page: i64) -> usize {
+        self.pages.binary_search(&page).unwrap_or_else(|at| {
+            self.pages.insert(at, page);
+            self.revision += 1;
+            at
+        })
+    }
+
+    pub(super) fn end(&mut self, end: End, count: i64) {
+        self.revision += u32::from(raise(&mut self.ends[end as usize], count));
+    }
+
+    pub(super) fn draw(&mut self, count: i64) {
+        self.revision += u32::from(raise(&mut self.draws, count));
+    }
+
+    /// Wants the first `count` elements that a read finds. Its words stand `before` and `after` its own count.
+    pub(super) fn range(&mut self, before: &[&[u8]], count: i64, after: &[&[u8]]) {
+        let [position, count] = [digits(before.len() + 2), digits(generous(count))];
+        let words = [&[&position[..]], before, &[&count[..]], after].concat();
+        self.revision += u32::from(self.ranges.insert(words.into_iter().map(Bytes::copy_from_slice).collect()));
+    }
+
+    pub(super) fn groups(&mut self) {
+        self.revision += u32::from(!std::mem::replace(&mut self.has_groups, true));
+    }
+
+    pub(super) fn question(&mut self, question: Question) {
+        self.revision += u32::from(self.questions.insert(question));
+    }
+
+    /// Takes what the shard has `drawn`. A server may list new members in the order of its hash table, so weft shuffles them.
+    pub(in crate::txn::compute) fn note_drawn(&mut self, mut drawn: Words) {
+        let earlier = HashSet::<&Bytes>::from_iter(&self.drawn);
+        let kept = drawn.iter().take_while(|member| earlier.contains(member)).count();
+        fastrand::shuffle(&mut drawn[kept..]);
+        self.drawn = drawn;
+    }
+}
+
+/// Returns whether `wanted` was below `count`.
+fn raise(wanted: &mut i64, count: i64) -> bool {
+    let is_below = *wanted < count;
+    if is_below {
+        *wanted = generous(count);
+    }
+    is_below
+}
+
+/// `count` or more. A loop that takes one element after the other then needs runs in the logarithm of their number.
+pub(super) fn generous(count: i64) -> i64 {
+    (count.clamp(1, 1 << 61) as u64).next_power_of_two() as i64
+}
+
+/// Most calls on a queue take one element, and one more must stay.
+static LEAST: Wanted = Wanted {
+    revision: 0,
+    is_whole: false,
+    as_commands: false,
+    names: BTreeSet::new(),
+    pages: Vec::new(),
+    ends: [2, 2],
+    ranges: BTreeSet::new(),
+    has_groups: false,
+    draws: 0,
+    drawn: Vec::new(),
+    questions: BTreeSet::new(),
+};

@@ -1,0 +1,173 @@
+//! The keys of a computation, and their values on the way between servers.
+
+use bytes::Bytes;
+
+use super::excerpt::Excerpt;
+use super::{integer, payload};
+use crate::resp::{Request, Value};
+use crate::route::Place;
+use crate::txn::outcome::ExecError;
+
+/// A key, and its value.
+#[derive(Clone, Debug)]
+pub(super) struct Item {
+    pub(super) place: Place,
+    pub(super) key: Bytes,
+    /// The commands may write it.
+    pub(super) write: bool,
+    /// The client watches it.
+    pub(super) is_watched: bool,
+    /// `None`: the key does not exist.
+    pub(super) copy: Option<Image>,
+    /// What the copy lacks, if it is not the whole value.
+    pub(super) excerpt: Option<Box<Excerpt>>,
+    /// The [revision](super::excerpt::Wanted::revision) for which it was fetched.
+    pub(super) revision: Option<u32>,
+    /// The version of its server.
+    pub(super) version: Version,
+}
+
+/// What a server tells scripts as its version of Redis, and of Valkey.
+pub(super) type Version = [i64; 2];
+
+/// A database, and a key's name in it.
+pub(super) type Name = (u32, Bytes);
+
+/// The words of a command without its key.
+pub(super) type Words = Vec<Bytes>;
+
+impl Item {
+    /// A key that was not fetched yet.
+    pub(super) fn new(place: Place, key: Bytes, write: bool, is_watched: bool) -> Self {
+        Self { place, key, write, is_watched, copy: None, excerpt: None, revision: None, version: Version::default() }
+    }
+
+    pub(super) fn name(&self) -> Name {
+        (self.place.db, self.key.clone())
+    }
+
+    /// When it expires, if it does.
+    pub(super) fn expires_ms(&self) -> Option<i64> {
+        self.copy.as_ref().map(|copy| copy.expires_ms).filter(|expires_ms| *expires_ms > 0)
+    }
+
+    /// How much longer the value is than its copy, if that is an excerpt.
+    pub(super) fn omitted(&self) -> Option<i64> {
+        self.excerpt.as_ref().map(|excerpt| excerpt.omitted)
+    }
+
+    /// The bytes that were fetched of it.
+    pub(super) fn bytes(&self) -> usize {
+        let answers = self.excerpt.iter().flat_map(|excerpt| excerpt.answers.values());
+        self.copy.as_ref().map_or(0, Image::bytes) + answers.map(Bytes::len).sum::<usize>()
+    }
+}
+
+/// A value, and when it expires.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Image {
+    pub(super) content: Content,
+    /// Milliseconds since 1970; 0 is never.
+    pub(super) expires_ms: i64,
+}
+
+/// How a value travels.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Content {
+    /// As DUMP returns it. Older servers refuse that.
+    Dump(Bytes),
+    /// As commands that build it (`spell.lua`).
+    Commands(Vec<Words>),
+}
+
+impl Content {
+    /// Reads the reply to DUMP, or what `spell.lua` returns.
+    pub(super) fn of(value: &Value) -> Option<Self> {
+        match value.items() {
+            Some(commands) => {
+                let command = |command| texts(command).filter(|words: &Words| words.len() > 1);
+                commands.iter().map(command).collect::<Option<_>>().map(Self::Commands)
+            }
+            None => value.text().cloned().map(Self::Dump),
+        }
+    }
+}
+
+impl Image {
+    /// `None` for a hash without fields, which no server restores. Valkey's COPY makes one of a hash whose fields have all expired.
+    pub(super) fn new(content: Content, expires_ms: i64) -> Option<Self> {
+        let is_empty = match &content {
+            Content::Dump(payload) => payload::is_empty_hash(payload),
+            Content::Commands(commands) => commands.is_empty(),
+        };
+        (!is_empty).then_some(Self { content, expires_ms })
+    }
+
+    /// Reads a `value` as [`Content::of`] does, and the reply to a PEXPIRETIME after it.
+    pub(super) fn of(value: &Value, expires: &Bytes) -> Result<Option<Self>, ExecError> {
+        let content = match value {
+            Value::Error(text) => return Err(ExecError::Refused([b"-", &text[..], b"\r\n"].concat().into())),
+            _ if expires.starts_with(b"-") => return Err(ExecError::Refused(expires.clone())),
+            Value::Null => return Ok(None),
+            _ => Content::of(value).ok_or(ExecError::Unreachable)?,
+        };
+        match integer(expires).ok_or(ExecError::Unreachable)? {
+            // The key expired between the two commands.
+            -2 => Ok(None),
+            expires_ms => Ok(Self::new(content, expires_ms.max(0))),
+        }
+    }
+
+    pub(super) fn dump(&self) -> Option<&Bytes> {
+        if let Content::Dump(payload) = &self.content { Some(payload) } else { None }
+    }
+
+    /// The arguments of its commands that are called `name`.
+    pub(super) fn arguments<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a [Bytes]> {
+        let commands = if let Content::Commands(commands) = &self.content { &commands[..] } else { &[] };
+        commands.iter().filter(move |words| words[0] == name).map(|words| &words[1..])
+    }
+
+    /// Its size in memory.
+    pub(super) fn bytes(&self) -> usize {
+        match &self.content {
+            Content::Dump(payload) => payload.len(),
+            Content::Commands(commands) => commands.iter().flatten().map(|word| size_of::<Bytes>() + word.len()).sum(),
+        }
+    }
+
+    /// The requests that give it to `key`, whatever that has held.
+    pub(super) fn requests(&self, key: &[u8]) -> Vec<Request> {
+        let expires = self.expires_ms.to_string();
+        match &self.content {
+            Content::Dump(payload) => vec![Request::new(&[b"RESTORE", key, expires.as_bytes(), payload, b"REPLACE", b"ABSTTL"])],
+            Content::Commands(commands) => {
+                let expiry = (self.expires_ms > 0).then(|| Request::new(&[b"PEXPIREAT", key, expires.as_bytes()]));
+                let building = commands.iter().map(|words| with_key(words, key));
+                [Request::new(&[b"UNLINK", key])].into_iter().chain(building).chain(expiry).collect()
+            }
+        }
+    }
+}
+
+/// The request of `words` for `key`.
+pub(super) fn with_key(words: &[impl AsRef<[u8]>], key: &[u8]) -> Request {
+    let mut words = Vec::from_iter(words.iter().map(AsRef::as_ref));
+    words.insert(if words[0] == b"XGROUP" { 2 } else { 1 }, key);
+    Request::new(&words)
+}
+
+/// The elements of `array`, if all are strings.
+pub(super) fn texts(array: &Value) -> Option<Words> {
+    array.items()?.iter().map(|word| word.text().cloned()).collect()
+}
+
+/// Whether two images certainly hold the same value.
+pub(super) fn is_same(one: Option<&Image>, other: Option<&Image>) -> bool {
+    match (one, other) {
+        (Some(one), Some(other)) if let Some((own, others)) = one.dump().zip(other.dump()) => {
+            one.expires_ms == other.expires_ms && payload::is_same(own, others)
+        }
+        _ => one == other,
+    }
+}

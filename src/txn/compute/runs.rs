@@ -1,0 +1,152 @@
+//! Fetches values and runs the commands at the home, until a run has had all that it needs of its keys.
+
+use tokio::time::Instant;
+
+use super::excerpt::{self, Review, Run};
+use super::home::{self, Given, Worked};
+use super::image::Item;
+use super::steps::Steps;
+use super::{Computations, CrossShardCommand, Round, trial};
+use crate::metrics::Counter;
+use crate::resp::Proto;
+use crate::route::Place;
+use crate::txn::hold::Hold;
+use crate::txn::outcome::ExecError;
+use crate::txn::protocol::part;
+use crate::txn::shards::target::Redirect;
+use crate::upstream::{UpstreamError, give_way_after, read_node};
+
+/// What all runs of a round share.
+#[derive(Clone, Copy)]
+pub(super) struct Job<'a> {
+    pub(super) commands: &'a [CrossShardCommand],
+    pub(super) proto: Proto,
+    /// How many rounds have failed. Any participant can be the home, so each retry picks another: the slot of the first may be moving.
+    pub(super) tries: usize,
+}
+
+impl Computations {
+    /// The run of `job` that counts, and its review. The values come from under the `hold`, or else from snapshots.
+    pub(super) async fn run(
+        &self,
+        hold: Option<&Hold>,
+        steps: &mut Steps<'_>,
+        job: Job<'_>,
+        items: &mut [Item],
+    ) -> Result<Round<(Worked, Review)>, ExecError> {
+        let (config, start) = (&self.shards.config, Instant::now());
+        let soon_ms = (config.lock_wait_timeout + config.patience).as_millis() as i64;
+        done!(self.fetch(hold, items, &mut steps.search.wants).await);
+        let mut last = steps.search.confirm(items);
+        let (mut is_current, mut runs) = (last.is_some(), 0);
+        loop {
+            done!(self.make_room(steps, items.iter().map(Item::bytes).chain(last.as_ref().map(Worked::noted_bytes))));
+            let search = &mut *steps.search;
+            let run = Run { commands: job.commands, proto: job.proto, worked: last.as_ref(), is_current, misses: search.misses, soon_ms };
+            let review = excerpt::review(run, items, &mut search.wants).await?;
+            let is_stale = items.iter().any(|item| search.wants.is_stale(item));
+            if let Some(worked) = last.take_if(|last| !is_stale && is_current && last.hints == review.hints && !last.was_stopped()) {
+                if !review.effects.is_empty() {
+                    self.shards.counts.count(Counter::ComputedOnExcerpts);
+                }
+                // Without a new run, it is the one that the search has confirmed.
+                return Ok(Round::Done((if runs == 0 { worked } else { search.judge(job.commands, items, worked)? }, review)));
+            }
+            if runs >= SNAPSHOT_RUNS_MAX && start.elapsed() > config.patience {
+                return Ok(Round::Again);
+            }
+            if is_stale {
+                // Values that change between two snapshots may lead each run to other elements.
+                if hold.is_none() && runs >= SNAPSHOT_RUNS_MAX && self.shards.refuse_eviction(items.iter().map(|item| &item.place)).is_ok()
+                {
+                    return Ok(Round::UnderLocks);
+                }
+                is_current &= !done!(self.fetch(hold, items, &mut search.wants).await);
+                continue;
+            }
+            (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
+            search.stops += u32::from(last.as_ref().is_some_and(Worked::was_stopped));
+            let given = Given {
+                hints: &review.hints,
+                last: last.as_ref(),
+                keeps_time: hold.is_some() && runs > 1,
+                calls_max: CALLS_MIN.saturating_mul(4_usize.saturating_pow(search.stops)),
+                reads_all: search.reads_all,
+            };
+            let worked = done!(self.work(job, items, given).await);
+            if let Some((_, error)) = worked.refused.first() {
+                // The home cannot read these values. They may come as commands, or another participant may be the home.
+                let spelt = worked.refused.iter().filter(|(index, _)| search.wants.of_mut(&items[*index]).commands());
+                if spelt.count() == 0 {
+                    return if job.tries + 1 < home::places(items).len() { Ok(Round::Again) } else { Err(trial::refusal(error)) };
+                }
+                self.shards.counts.count(Counter::CopiedByCommands);
+                continue;
+            }
+            if worked.has_missed_watched(items) {
+                // The next round finds the key expired, or computes at another home.
+                return Ok(Round::Again);
+            }
+            if worked.notes.values().any(|notes| notes.met_unread) {
+                search.reads_all = true;
+                return Ok(Round::More);
+            }
+            search.used.extend(worked.notes.values().flat_map(|notes| notes.used.iter().cloned()));
+            (last, is_current) = (Some(worked), true);
+        }
+    }
+
+    /// Computes at the home.
+    async fn work(&self, job: Job<'_>, items: &[Item], given: Given<'_>) -> Result<Round<Worked>, ExecError> {
+        let (Job { commands, proto, tries }, map) = (job, self.shards.upstreams.map());
+        // The commands may consist of a script that uses no key.
+        let (places, declared) = (home::places(items), commands.iter().find_map(|command| Some(command.keys.first()?.1)));
+        let place = places.get(tries % places.len().max(1)).copied().or(declared);
+        let place = place.or_else(|| Place::of(&map, 0, b"")).ok_or(ExecError::Unreachable)?;
+        let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
+        let node = self.shards.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
+        if let Err(error) = trial::within_bulk_limit(&node, items.iter().map(Item::bytes)).await {
+            return if tries + 1 < places.len() { Ok(Round::Again) } else { Err(error) };
+        }
+        let script = home::Script::new(&participant, place, job, items, given).await;
+        give_way_after(items.len()).await;
+        let replies = match commands.iter().any(CrossShardCommand::is_script) {
+            false => read_node(&node, place.db, proto, script.requests()).await,
+            // A script may run for long and reply anything, so it gets a connection of its own. A lost call is not retried: a script that
+            // did not end once would not end again.
+            true => match node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await {
+                Ok(mut leased) => leased.call(script.requests()).await.map_err(|_| UpstreamError::NotSent),
+                Err(error) => Err(error),
+            },
+        };
+        let replies = match replies {
+            Ok(replies) => replies,
+            Err(UpstreamError::NotSent) if !node.is_closed() => return Err(ExecError::Unreachable),
+            // Whatever was applied was applied to copies.
+            Err(_) => return Ok(Round::Again),
+        };
+        if let Some(requests) = script.apart(&replies) {
+            let leased = node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await;
+            let replies = leased.map_err(|_| ExecError::Unreachable)?.call(&requests).await;
+            let Ok(replies) = replies else { return Ok(Round::Again) };
+            return match script.read_apart(&replies) {
+                Err(ExecError::Refused(error)) if Redirect::parse(&error).is_some() => Ok(Round::Again),
+                worked => Ok(worked?.map_or(Round::Again, Round::Done)),
+            };
+        }
+        if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
+            self.shards.follow(redirect, 0).await;
+            return Ok(Round::Again);
+        }
+        give_way_after(replies.len()).await;
+        let worked = script.read(&replies);
+        give_way_after(replies.len()).await;
+        worked.map(Round::Done)
+    }
+}
+
+/// A computation that only reads takes locks after so many runs.
+const SNAPSHOT_RUNS_MAX: u32 = 3;
+
+/// A script may loop for ever on an excerpt that lacks elements. So its first run ends after so many calls, and each further one later.
+const CALLS_MIN: usize = 1_000;
