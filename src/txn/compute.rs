@@ -47,6 +47,7 @@ mod excerpt;
 mod fetch;
 mod home;
 mod image;
+mod meter;
 pub mod notes;
 mod payload;
 pub mod room;

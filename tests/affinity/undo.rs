@@ -33,7 +33,8 @@ const ROWS: [(&[Fill], &str); 8] = [
     (
         &[("APPEND K text#", 600, "PEXPIREAT K 9999999999999"), ("SET K 5", 1, "")],
         "APPEND K w|APPEND K|SETRANGE K 0 www|SETRANGE K 4090 www|SETRANGE K 9000 w|SETRANGE K -1 w|SETRANGE K BIG w|SETRANGE K 1|SETBIT K 0 1|\
-         SETBIT K 15 0|SETBIT K 90000 0|SETBIT K 8 2|APPEND K w;SETRANGE K 4091 xyz;SETBIT K 8 1|SETBIT K 8 1;DEL K;APPEND K w",
+         SETBIT K 15 0|SETBIT K 90000 0|SETBIT K 8 2|APPEND K w;SETRANGE K 4091 xyz;SETBIT K 8 1|SETBIT K 8 1;DEL K;APPEND K w|\
+         BITFIELD K SET i64 77 -1 INCRBY u8 90000 1|BITFIELD K GET u8 0|BITFIELD K SET u8 BIG 1|PEXPIREAT K 8888888888888|EXPIREAT K 1",
     ),
     (
         &[("SADD K m#", 600, "PEXPIREAT K 9999999999999")],
@@ -44,13 +45,14 @@ const ROWS: [(&[Fill], &str); 8] = [
         &[("ZADD K # m#", 200, "PEXPIREAT K 9999999999999")],
         "ZADD K 5 m1 7 new|ZADD K NX CH 5 m1 7 new|ZADD K xx gt 5 m1 1 m9|ZADD K LT INCR -1 m3|ZADD K +inf m1 -inf m2|ZADD K LATER 5 m1|ZADD K NX|\
          ZINCRBY K 0.1 m3|ZREM K m1 no|ZPOPMIN K|ZPOPMIN K 0|ZPOPMAX K 3|ZPOPMIN K BIG|ZPOPMAX K BIG|ZPOPMIN K nan|ZREMRANGEBYRANK K 5 BIG|\
-         ZREMRANGEBYSCORE K (5 +inf|ZREMRANGEBYSCORE K -inf +inf",
+         ZREMRANGEBYSCORE K (5 +inf|ZREMRANGEBYSCORE K -inf +inf|ZMPOP 2 O K MAX COUNT 3|ZMPOP 2 K K min|GEOADD K CH 1 2 m1 3 4 new",
     ),
     (
         &[("RPUSH K a-long-element-so-that-the-list-has-several-nodes-# e", 300, "PEXPIREAT K 9999999999999")],
         "LPUSH K a b|RPUSH K a b|LPUSHX K a|RPUSHX K a|LPOP K|RPOP K 3|LPOP K 0|LPOP K BIG|RPOP K BIG|LPOP K 1.5|LSET K -2 w|LSET K BIG w|\
          LTRIM K 5 -7|LTRIM K 5 BIG|LTRIM K -BIG 5|LTRIM K 1 1.5|LTRIM K 5 3|LREM K 0 e|LREM K -2 e|LREM K BIG e|LREM K -BIG e|RPOPLPUSH K K|\
-         RPOPLPUSH K O|LMOVE K O left RIGHT|LMOVE K O UP DOWN|RPUSH O a;LMOVE O K RIGHT right|LINSERT K AFTER e w",
+         RPOPLPUSH K O|LMOVE K O left RIGHT|LMOVE K O UP DOWN|RPUSH O a;LMOVE O K RIGHT right|LINSERT K AFTER e w|LINSERT K BEFORE e e|\
+         LINSERT K AFTER no w|LMPOP 2 O K RIGHT COUNT 3|LMPOP 2 K K left",
     ),
     (
         &[("XADD K #-1 f v", 250, "XDEL K 240-1;XGROUP CREATE K g 0;XREADGROUP GROUP g c COUNT 120 STREAMS K >;XACK K g 1-1 2-1")],
@@ -163,7 +165,13 @@ fn small_writes_to_large_values_are_undone_without_reading_them_whole() {
         let (weft, server) = (Weft::start(&shards), &shards.servers()[shards.shard_of(KEYS[0])]);
         let (client, shard) = (&mut weft.client(), &mut server.client());
         for (each, then, writes) in [
-            ("APPEND K text#", "", "SETBIT K 8 1;SETRANGE K 70 www"),
+            ("APPEND K text#", "", "SETBIT K 8 1;SETRANGE K 70 www;BITFIELD K SET u8 999 1;EXPIREAT K 9999999999"),
+            (
+                "ZADD K 0 m#;RPUSH O a-rather-long-element-#",
+                "RPUSH O e",
+                "ZREMRANGEBYLEX K [m2 (m21;ZMPOP 1 K MIN;LMPOP 1 O LEFT;LINSERT O AFTER e w",
+            ),
+            ("XADD K #-1 f v;XADD K #-2 f v", &format!("{read};XDEL K 9-1"), "XADD K MAXLEN ~ 1150 * f v;XADD K MAXLEN ~ 1050 * f v"),
             ("SADD K m#;SADD O o#", "", "SMOVE K O m1;SPOP K;SPOP O 3"),
             ("XADD K #-1 f v", read, "XACK K g 1-1 2-1;XTRIM K MAXLEN ~ 1000;XTRIM K MINID 1-1"),
             ("XADD K #-1 f v;XADD K #-2 f v", read, "XTRIM K MAXLEN 1190;XTRIM K MAXLEN ~ 1050;XTRIM K MINID 60"),

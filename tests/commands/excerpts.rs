@@ -244,8 +244,16 @@ fn loops_end_although_an_excerpt_lacks_their_elements() {
     bench.fill(TYPES[0], LARGE);
     let sum = "local sum = 0 for n = 1, 100 do sum = sum + (redis.call('HGET', KEYS[1], 'e' .. n) or 0) end return sum";
     assert_eq!(bench.eval_cheaply(sum), 5050.into());
-    let spin = "local step, n = redis.call('HGET', KEYS[1], 'e7') or 0, 0 while n < 100 do n = n + step end return n";
-    assert_eq!(bench.eval_cheaply(spin), 105.into());
+    for spin in [
+        "while n < 100 do n = n + step end",
+        "repeat n = n + step pcall(redis.call, 'PING') until n >= 100",
+        "for _ = 100, 1, -step do n = n + 7 end",
+        "local function add() n = n + step if n < 100 then return add() end end xpcall(add, function() end)",
+    ] {
+        assert_eq!(bench.eval_cheaply(&format!("local step, n = redis.call('HGET', KEYS[1], 'e7') or 0, 0 {spin} return n")), 105.into());
+    }
+    let fails = "local n = redis.call('HLEN', KEYS[1])\nfor _ = 1, 1e6 do n = n + 1 end\nreturn redis.call('LPUSH', KEYS[1], n)";
+    assert_eq!(bench.eval_cheaply(fails), bench.alone.client().call(&["EVAL", fails, "1", &bench.keys[0]]));
     let pages = "local page = redis.call('HSCAN', KEYS[2], 0) redis.call('HDEL', KEYS[2], page[2][1]) \
         return redis.call('HDEL', KEYS[2], redis.call('HSCAN', KEYS[2], page[1])[2][1]) + redis.call('HLEN', KEYS[2])";
     assert_eq!(bench.eval_cheaply(pages), (LARGE as i64 - 1).into());

@@ -29,7 +29,6 @@ use super::image::{Image, Item, Name, Version, Words, texts};
 use super::notes::Notes;
 use super::runs::Job;
 use super::shim::{self, Setting, Token};
-use super::source::Source;
 use super::{CrossShardCommand, integer, room, trial};
 use crate::command::{Flags, Handling, KeyRef, may_wait, with_least_wait};
 use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
@@ -46,8 +45,8 @@ pub(super) struct Given<'a> {
     pub(super) last: Option<&'a Worked>,
     /// They also get the same replies to TIME, since the keys were locked already then.
     pub(super) keeps_time: bool,
-    /// How many calls a script may make from its first one on an excerpt.
-    pub(super) calls_max: usize,
+    /// How many [steps](super::meter) a script may take, if there is an excerpt.
+    pub(super) steps_max: usize,
     /// Also the keys were fetched that no earlier call has used.
     pub(super) reads_all: bool,
 }
@@ -81,7 +80,7 @@ impl Worked {
         self.notes.values().flat_map(|notes| notes.messages.iter().cloned()).collect()
     }
 
-    /// Whether a script has reached [`Given::calls_max`], or a call whose reply it [must not guess](Source::may_spin).
+    /// Whether a script has reached [`Given::steps_max`].
     pub(super) fn was_stopped(&self) -> bool {
         self.notes.values().any(|notes| notes.was_stopped)
     }
@@ -114,6 +113,7 @@ pub(super) struct Script<'a> {
     commands: &'a [CrossShardCommand],
     items: &'a [Item],
     given: Given<'a>,
+    has_excerpts: bool,
     requests: Vec<Bytes>,
     roles: Vec<Role>,
     db: u32,
@@ -150,7 +150,8 @@ impl<'a> Script<'a> {
     pub(super) async fn new(participant: &'a Participant, place: Place, job: Job<'a>, items: &'a [Item], given: Given<'a>) -> Self {
         let (Job { commands, proto, .. }, db, requests, token) = (job, place.db, vec![MULTI.clone()], Token::random());
         let copies = Setting::new(token, 0, 0, participant).copies();
-        let mut script = Self { participant, place, commands, items, given, requests, roles: Vec::new(), db, token, copies };
+        let has_excerpts = items.iter().any(|item| item.excerpt.is_some());
+        let mut script = Self { has_excerpts, participant, place, commands, items, given, requests, roles: Vec::new(), db, token, copies };
         for (index, item) in items.iter().enumerate() {
             give_way().await;
             let (Some(copy), name) = (&item.copy, script.name(&item.key)) else { continue };
@@ -185,7 +186,7 @@ impl<'a> Script<'a> {
             let words = Vec::from_iter([Bytes::from_static(b"UNLINK")].into_iter().chain(alike.iter().map(|item| script.name(&item.key))));
             script.add(db, Role::Deleted(if must_exist { alike.len() } else { 0 }), &words);
         }
-        if items.iter().any(|item| item.excerpt.is_some() || item.is_watched && item.expires_ms().is_some()) {
+        if has_excerpts || items.iter().any(|item| item.is_watched && item.expires_ms().is_some()) {
             script.push(Role::Time, Request::new(&["TIME"]));
         }
         script.select(db);
@@ -310,22 +311,15 @@ impl<'a> Script<'a> {
 
     /// What `copies.lua` gets for the script with this index, as lists with names.
     fn lists(&self, index: usize) -> [(&'static str, Words); 5] {
-        let (command, Given { hints, last, keeps_time, calls_max, reads_all }) = (&self.commands[index], self.given);
+        let (command, Given { hints, last, keeps_time, steps_max, reads_all }) = (&self.commands[index], self.given);
         let marks = command.keys.iter().filter_map(|key| {
             let mark = self.item(command, key).map_or(Some("unread".into()), |item| item.omitted().map(digits))?;
             Some([command.request.arg_bytes(key.0.index as usize), mark])
         });
         let hints = hints.range((index, Bytes::new())..(index + 1, Bytes::new()));
         let notes = last.and_then(|last| last.notes.get(&index));
-        let is_careful = marks.clone().next().is_some() && command.source.as_ref().is_some_and(Source::may_spin);
-        // The excerpts have what the calls of the last run want. A call with a look knows that only after it has run with its hint.
-        let is_reviewed = |[id, _]: &&[Bytes; 2]| {
-            let look = |hints: &'a Hints| hints.get(&(index, id.clone()))?.look.as_ref();
-            look(self.given.hints) == last.and_then(|last| look(&last.hints))
-        };
-        let reviewed = is_careful.then(|| digits(notes.map_or(0, |notes| notes.calls.iter().take_while(is_reviewed).count())));
         [
-            ("terms", vec![digits(calls_max), digits(reads_all || command.used.is_none()), reviewed.unwrap_or_default()]),
+            ("terms", vec![digits(steps_max), digits(reads_all || command.used.is_none())]),
             ("marks", marks.flatten().collect()),
             ("hints", hints.flat_map(|((_, id), hint)| [id.clone(), hint.encoded(&self.copies)]).collect()),
             (
@@ -366,7 +360,7 @@ impl<'a> Script<'a> {
         match (command.spec.handling, &command.source) {
             (Handling::Script, Some(source)) => {
                 let existed = self.items.iter().filter(|item| item.place.db == command.db && item.copy.is_some()).count();
-                shim::request(command, source, &self.setting(command), existed, &self.lists(index))
+                shim::request(command, source, &self.setting(command), existed, &self.lists(index), self.has_excerpts)
             }
             (Handling::Script, None) => shim::unknown(command, |key| self.name(key)),
             _ => {
@@ -405,7 +399,7 @@ impl<'a> Script<'a> {
         }
         let reply = if rest == 0 { reply.clone() } else { [&out, &reply[rest..]].concat().into() };
         match &command.source {
-            Some(source) if is_error => shim::in_its_words(&reply, source, command.caller.is_some()),
+            Some(source) if is_error => shim::in_its_words(&reply, source, command.caller.is_some(), self.has_excerpts),
             _ => reply,
         }
     }
@@ -471,7 +465,7 @@ mod tests {
         let item = |name: &'static str, copy| Item { copy, ..Item::new(place(name), name.into(), true, false) };
         let items = [item("a", Some(copy)), item("b", None)];
         let participant = Participant::Slot(Slot::of(b"a"), 0);
-        let given = Given { hints: &Hints::new(), last: None, keeps_time: false, calls_max: 0, reads_all: false };
+        let given = Given { hints: &Hints::new(), last: None, keeps_time: false, steps_max: 0, reads_all: false };
         let script = Script::new(&participant, place("a"), Job { commands: &commands, proto: Proto::Resp2, tries: 0 }, &items, given).await;
         assert_eq!(names(script.requests()), "MULTI RESTORE RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK EXEC");
         let renamed = decoded(&script.requests()[2]);

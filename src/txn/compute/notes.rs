@@ -25,7 +25,7 @@ pub struct Notes {
     pub(super) times: Vec<Bytes>,
     /// Its calls on excerpts, in order: the name of each, and what `excerpts.lua` notes of it.
     pub(super) calls: Vec<[Bytes; 2]>,
-    /// It has made as many calls as this run allows.
+    /// It has taken as many steps as this run allows.
     pub(super) was_stopped: bool,
     /// The declared keys that it has used, if weft has asked for them.
     pub(super) used: Vec<Bytes>,

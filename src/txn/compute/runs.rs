@@ -70,7 +70,7 @@ impl Computations {
                 hints: &review.hints,
                 last: last.as_ref(),
                 keeps_time: hold.is_some() && runs > 1,
-                calls_max: CALLS_MIN.saturating_mul(4_usize.saturating_pow(search.stops)),
+                steps_max: STEPS_MIN.saturating_mul(4_usize.saturating_pow(search.stops)),
                 reads_all: search.reads_all,
             };
             let worked = done!(self.work(job, items, given).await);
@@ -148,5 +148,5 @@ impl Computations {
 /// A computation that only reads takes locks after so many runs.
 const SNAPSHOT_RUNS_MAX: u32 = 3;
 
-/// A script may loop for ever on an excerpt that lacks elements. So its first run ends after so many calls, and each further one later.
-const CALLS_MIN: usize = 1_000;
+/// A script may loop for ever on an excerpt that lacks elements. So its first run ends after so many steps, and each further one later.
+const STEPS_MIN: usize = 100_000;

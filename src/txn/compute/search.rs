@@ -23,7 +23,7 @@ pub struct Search {
     pub(super) wants: Wants,
     /// How often the commands have run.
     pub runs: u64,
-    /// How many of these runs were repeated for the sake of an excerpt, and how many of those for their number of calls.
+    /// How many of these runs were repeated for the sake of an excerpt, and how many of those for their number of steps.
     pub(super) misses: i64,
     pub(super) stops: u32,
     /// A script has used a declared key that no earlier call had used, so all keys are fetched.

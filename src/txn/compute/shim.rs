@@ -40,9 +40,9 @@ use bytes::Bytes;
 use memchr::memmem;
 
 pub use self::token::{Refusal, Remedy, Token};
-use super::CrossShardCommand;
 use super::excerpt::{COUNTING, PLACED};
 use super::source::Source;
+use super::{CrossShardCommand, meter};
 use crate::affinity::Affinity;
 use crate::command::{self, Flags};
 use crate::resp::{Request, error_reply};
@@ -259,6 +259,7 @@ pub(super) fn request(
     setting: &Setting,
     existed: usize,
     lists: &[(&'static str, Vec<Bytes>)],
+    is_metered: bool,
 ) -> Request {
     let flags = flags(source.text());
     let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
@@ -267,7 +268,7 @@ pub(super) fn request(
     let most = command.guesses_max.min(GUESSES_MIN.max(4 * command.keys.len()));
     let clients: Vec<Bytes> = command.keys.iter().map(|(key, _)| command.request.arg_bytes(key.index as usize)).collect();
     let (copies, number) = (setting.copies(), |number: usize| Bytes::from(number.to_string()));
-    let text = on_copies(source.text(), command.caller.is_some());
+    let text = on_copies(source.text(), command.caller.is_some(), is_metered);
     let mut words = vec![Bytes::from_static(verb), text, number(command.keys.len())];
     words.extend(clients.iter().map(|key| Bytes::from([&copies[..], key].concat())));
     let rights = [if is_called_so || says_so { "" } else { "wp" }, if command.is_monitored { "m" } else { "" }, "l"].concat();
@@ -293,12 +294,10 @@ pub(super) fn seed() -> u32 {
 }
 
 /// The text of a script for a run on copies. It writes notes there, so the text must allow writes.
-fn on_copies(source: &[u8], is_checked: bool) -> Bytes {
+fn on_copies(source: &[u8], is_checked: bool, is_metered: bool) -> Bytes {
     let (flags, code) = source.split_at(flags(source).len());
-    wrapped(
-        &[&replace(&Bytes::copy_from_slice(flags), NO_WRITES, b"allow-oom")[..], code].concat(),
-        COPIES[usize::from(is_checked)].as_bytes(),
-    )
+    let (flags, metered) = (replace(&Bytes::copy_from_slice(flags), NO_WRITES, b"allow-oom"), is_metered.then(|| meter::metered(code)));
+    wrapped(&[&flags[..], metered.as_deref().unwrap_or(code)].concat(), COPIES[usize::from(is_checked)].as_bytes())
 }
 
 /// The first line of a script if it begins with `#!`.
@@ -321,8 +320,8 @@ pub(super) fn unknown(command: &CrossShardCommand, name: impl Fn(&[u8]) -> Bytes
 }
 
 /// An error of `source` on copies, with the digest or name that the client knows. `is_checked` says whether its caller's rights were checked.
-pub(super) fn in_its_words(error: &Bytes, source: &Source, is_checked: bool) -> Bytes {
-    source.in_its_words(error, &digest(&on_copies(source.text(), is_checked)))
+pub(super) fn in_its_words(error: &Bytes, source: &Source, is_checked: bool, is_metered: bool) -> Bytes {
+    source.in_its_words(error, &digest(&on_copies(source.text(), is_checked, is_metered)))
 }
 
 /// The error that ends the whole transaction, with nothing of `commands` applied. There is one if a reply is a refusal with `token`, or
@@ -342,7 +341,7 @@ pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], tok
 static COPIES: LazyLock<[String; 2]> = LazyLock::new(|| {
     let head = include_str!("lua/copies.lua").replace("@picks@", include_str!("lua/picks.lua"));
     let head = head.replace("@excerpts@", include_str!("lua/excerpts.lua")).replace("@placed@", PLACED).replace("@counting@", COUNTING);
-    [false, true].map(|is_checked| line(&head, error_reply::SCRIPT_COMMAND, is_checked))
+    [false, true].map(|is_checked| format!("local {} {}", meter::STEP, line(&head, error_reply::SCRIPT_COMMAND, is_checked)))
 });
 
 /// The shim as one line, with `head` for the part that differs. If `is_checked`, it checks the rights of the script's caller.

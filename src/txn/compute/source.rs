@@ -40,20 +40,6 @@ impl Source {
         self.function.is_some()
     }
 
-    /// Whether it has a `while` or `repeat` that may go round without a call. Nothing could end such a loop after a wrong reply.
-    pub(super) fn may_spin(&self) -> bool {
-        let code = self.text.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii_start().starts_with(b"--"));
-        let mut words = code.flat_map(|line| line.split(|byte| !byte.is_ascii_alphanumeric() && !b"_.".contains(byte)));
-        let is_call = |word: &[u8]| matches!(word, b"redis.call" | b"redis.pcall" | b"server.call" | b"server.pcall" | b"rcall");
-        while words.any(|word| matches!(word, b"while" | b"repeat")) {
-            let branches = |word: &[u8]| matches!(word, b"end" | b"until" | b"then" | b"for" | b"while" | b"repeat" | b"function");
-            if !words.find(|word| is_call(word) || branches(word)).is_some_and(is_call) {
-                return true;
-            }
-        }
-        false
-    }
-
     /// Restores the client's name in `reply` to an EVAL of the text.
     pub fn as_called(&self, reply: &Bytes) -> Bytes {
         if reply.first() == Some(&b'-') { self.in_its_words(reply, &digest(&self.text)) } else { reply.clone() }

@@ -19,7 +19,7 @@ for _ = 1, ARGV[shift] do
 end
 -- `omitted`: how many elements each excerpt lacks. `touched`: the excerpts that the present call uses. `unread`: declared keys that weft
 -- has not fetched, since no earlier call has used them. `unused`: declared keys whose first use weft wants to hear of.
-local omitted, touched, unread, unused, calls_left = {}, {}, {}, {}, nil
+local omitted, touched, unread, unused = {}, {}, {}, {}
 for at = 1, #views.marks, 2 do
   local name, mark = views.marks[at], views.marks[at + 1]
   omitted[name], unread[name] = tonumber(mark), mark == 'unread'
@@ -51,9 +51,7 @@ local function known_as(name)
   if guesses > 0 then calls = calls + 1 end
   if calls > patience + 10 * guesses then return end
   if unread[name] then return tell('unread', '', '') end
-  if omitted[name] then touched[#touched + 1], calls_left = name, calls_left or tonumber(views.terms[1]) end
-  calls_left = calls_left and calls_left - 1
-  if calls_left == 0 then return tell('stop', '', '') end
+  if omitted[name] then touched[#touched + 1] = name end
   if unused[name] then
     -- A full server may refuse this note. Without it, a later call only takes one more run.
     real.pcall('RPUSH', notes, 'used', name, '')

@@ -1,7 +1,16 @@
 -- Carries out the calls on excerpts of large values, and notes each for weft to review (`txn/compute/excerpt.rs`). A call's name among the
 -- notes and hints is its command, its first such key, and how many calls had both before.
-local hints, numbers, times, reviewed = {}, {}, 0, tonumber(views.terms[3])
+local hints, numbers, times, steps = {}, {}, 0, tonumber(views.terms[1])
 for at = 1, #views.hints, 2 do hints[views.hints[at]] = views.hints[at + 1] end
+
+-- Each loop and function of the script begins with this (`txn/compute/meter.rs`). It ends the run like a refusal.
+function _weft_step()
+  steps = steps - 1
+  if steps > 0 then return end
+  if not refused then tell('stop', '', '') end
+  refused = refused or '@mark@' .. token .. ' - '
+  error({ err = refused })
+end
 
 -- The reply in RESP that begins at position `at` of `text`, as the server hands it to a script, and the position after it.
 local function decoded(text, at)
@@ -59,6 +68,7 @@ end
 
 local function perform(args, n, writes)
   local name, keys, words = type(args[1]) == 'string' and lower(args[1]), touched, {}
+  steps = steps - (keys[1] and 100 or 20)
   if name == 'time' and n == 1 and next(omitted) and times < 8 then
     -- With a later time, each run would ask for other elements.
     times = times + 1
@@ -84,10 +94,5 @@ local function perform(args, n, writes)
   local more = hint and hint[5] or find(' @counting@ ', ' ' .. name .. ' ', 1, true) and omitted[keys[1]]
   if more and type(reply) == 'number' and reply >= 0 then reply = reply + more end
   tell('on', id, encoded({ tonumber(resp), words, keys, writes and reply or false, look or false }))
-  reviewed = reviewed and reviewed - 1
-  if reviewed ~= -1 then return reply end
-  -- The reply may be wrong, and this script may spin on it.
-  tell('stop', '', '')
-  refused = '@mark@' .. token .. ' - '
-  return { err = refused }
+  return reply
 end

@@ -9,7 +9,8 @@ local ways = [[ set=g setex=g psetex=g setnx=g getset=g incr=g decr=g incrby=g d
   hset=f3,2 hmset=f3,2 hsetnx=f3,2/4 hincrby=f3,2/4 hincrbyfloat=f3,2/4 hdel=f3,1 sadd=m3,1 srem=m3,1 zadd=z zrem=z3,1 zincrby=z4,2/4
   zpopmin=p/3 zpopmax=p/3 zremrangebyrank=r/4 zremrangebyscore=r/4 lpush=l rpush=l lpushx=l rpushx=l lpop=l/3 rpop=l/3 lset=l/4 ltrim=l/4
   lrem=l/4 rpoplpush=l/3 lmove=l/5 xadd=x expire=t pexpire=t persist=t/2 ts.add=s ts.incrby=s ts.decrby=s
-  append=b/3 setrange=b/4 setbit=b/4 smove=m4,1/4 spop=o/3 xack=a xtrim=c xdel=c ]]
+  append=b/3 setrange=b/4 setbit=b/4 smove=m4,1/4 spop=o/3 xack=a xtrim=c xdel=c
+  bitfield=b lmpop=l linsert=l/5 zmpop=p zremrangebylex=r/4 geoadd=z expireat=t pexpireat=t ]]
 local large = { f = 'hashtable', m = 'hashtable', o = 'hashtable', z = 'skiplist', p = 'skiplist', r = 'skiplist', l = 'quicklist', x = 'stream' }
 local expiring_fields = (real.REDIS_VERSION_NUM or 0) >= 0x070400 or (real.VALKEY_VERSION_NUM or 0) >= 0x090000
 local function ask(...)
@@ -97,7 +98,13 @@ local function keep_sample(name, command, args)
 end
 
 -- Notes the bytes that a command overwrites in a string, and its length. No command shortens a string in place, so that undo copies it.
-local function keep_bytes(name, command, args)
+local function keep_bytes(name, command, args, n)
+  for at = 3, command == 'bitfield' and n or 0 do
+    local width, index = match(option(args, at), '^[iu](%d+)$'), match(option(args, at + 1), '^#(%d+)$')
+    local bit = width and (index and index * width or integer(args, at + 1))
+    -- A field lies within nine bytes.
+    if bit then keep_bytes(name, 'setrange', { [3] = bit / 8, [4] = '123456789' }) end
+  end
   local length, offset = ask('sTRLEN', name), math.max(integer(args, 3, 0), 0)
   local from = command == 'append' and length or command == 'setbit' and math.floor(offset / 8) or offset
   local to = from + (command == 'setrange' and #tostring(word(args, 4)) or 0)
@@ -178,6 +185,15 @@ local function keep_list(name, command, args)
     if args[2] == args[3] or not from or not to then return keep(name) end
     if name == args[2] then return keep_popped(name, length, from, 1) end
     keep_pushed(name, length, to)
+  elseif command == 'lmpop' then
+    local at = 3 + integer(args, 2, 0)
+    keep_popped(name, length, option(args, at) == 'left' and 'L' or 'R', math.max(integer(args, at + 2, 1), 1))
+  elseif command == 'linsert' then
+    local place = may('lREM', name, 1, '') and (ask('lPOS', name, args[4]) or 0) + (option(args, 3) == 'after' and 1 or 0)
+    if not place then return keep(name) end
+    steps[#steps + 1] = function()
+      if ask('lLEN', name) > length and ask('lSET', name, place, token) then ask('lREM', name, 1, token) end
+    end
   elseif find(command, 'push', 1, true) then
     keep_pushed(name, length, side)
   elseif find(command, 'pop', 1, true) then
@@ -278,10 +294,17 @@ local function trim_at(args, first)
 end
 
 -- The entries that this trim may remove, after so many are `added`. False if a DUMP is cheaper.
+--
+-- With `~` a server trims whole nodes, and mostly nothing, which no read tells. So in a long stream, this raises the MAXLEN in `args` until
+-- an average node is due. Otherwise each call would read half a node.
 local function trimmed(name, args, first, added)
   local length, last, at = ask('xLEN', name), trim_at(args, first)
   local is_by_id, limit, most = option(args, first) == 'minid', last > at and integer(args, last, 0) or 0, 500 + math.floor(length / 16)
   local count = math.min(is_by_id and length or length + added - integer(args, at, 0), limit > 0 and limit or length, most + 1)
+  if not is_by_id and args[first + 1] == '~' and length > 1000 and count > 0 and last == at and find(option(args, at), '^[1-9]%d*$')
+    and count < math.floor(length / (facts_of('xINFO', 'STREAM', name)['radix-tree-keys'] or length)) then
+    args[at], count = length + added, 0
+  end
   local entries = count <= 0 and {}
     or may('xRANGE', name, '-', '+') and ask('xRANGE', name, '-', is_by_id and '(' .. option(args, at) or '+', 'COUNT', count)
   return entries and #entries <= most and entries
@@ -298,29 +321,14 @@ local function removed(name, command, args, n)
   return entries
 end
 
--- Returns the number of arguments now, and a function that needs the ID. XDEL takes the new entry back.
---
--- With an approximate MAXLEN the server decides when it trims. It could have trimmed just before the script. So for a long stream this
--- trims now, which needs no undo, and removes the option from the XADD. The stream may end up one entry longer.
-local function keep_stream(name, args, n)
+-- Notes what an XADD trims. Returns a function that needs the ID.
+local function keep_stream(name, args)
   local harmless = ' nomkstream keepref '
   local first = behind(harmless, args, 3)
-  local last, at = trim_at(args, first)
-  local id = last and behind(harmless, args, last + 1) or first
-  local is_plain = args[id] == '*' or find(option(args, id), '^%d')
-  local length = last and option(args, first) == 'maxlen' and args[first + 1] == '~' and ask('xLEN', name) or 0
-  local excess = length > 1000 and args[id] == '*' and n > id and (n - id) % 2 == 0 and length - integer(args, at, 0)
-  if excess and excess >= 0 and excess < 200 and ask('xTRIM', name, unpack(args, first, last)) then
-    for _ = first, last do table.remove(args, first) end
-    n = n - (last + 1 - first)
-  elseif is_plain and last then
-    is_plain = keep_entries(name, trimmed(name, args, first, 1))
-  end
-  if not is_plain then
-    keep(name)
-    return n
-  end
-  return n, function(added)
+  local last = trim_at(args, first)
+  local id = option(args, last and behind(harmless, args, last + 1) or first)
+  if id ~= '*' and not find(id, '^%d') or last and not keep_entries(name, trimmed(name, args, first, 1)) then return keep(name) end
+  return function(added)
     if added then step('xDEL', name, added) end
   end
 end
@@ -357,7 +365,11 @@ end
 
 -- Whether what `command` does to `name` can be noted in its `way`.
 local function fits(way, name, command, args, n)
-  if way == 't' then return command == 'persist' or integer(args, 3, 0) > 0 and behind(' nx xx gt lt ', args, 4) > n end
+  if way == 't' then
+    -- An earlier time deletes the key.
+    local earliest = find(command, 'at$') and ((ask('tIME') or { math.huge })[1] + 2) * (command == 'expireat' and 1 or 1000) or 0
+    return command == 'persist' or integer(args, 3, 0) > earliest and behind(' nx xx gt lt ', args, 4) > n
+  end
   if way == 'b' then return may('sTRLEN', name) and (ask('sTRLEN', name) or 0) > 1024 and may('sETRANGE', name, 0, '') end
   if way == 'a' then return may('xPENDING', name, '') and may('xCLAIM', name, '', '', 0, 0) end
   if way == 'c' then return ask('xLEN', name) end
@@ -378,9 +390,10 @@ local function note(command, args, n, names)
   local _, at = find(ways, ' ' .. command .. '=', 1, true)
   local way, first, every, most = match(ways, '^(%l)(%d*),?(%d*)/?(%d*)', at and at + 1 or #ways)
   if n > (tonumber(most) or n) then way = nil end
-  if command == 'zadd' then
-    first, every = behind(' nx xx gt lt ch incr ', args, 3) + 1, 2
-    if not tonumber(args[first - 1]) then way = nil end
+  if command == 'zadd' or command == 'geoadd' then
+    every = command == 'zadd' and 2 or 3
+    first = behind(' nx xx gt lt ch incr ', args, 3) + every - 1
+    if not tonumber(args[first + 1 - every]) then way = nil end
   end
   if resp == 3 then real.setresp(2) end
   for _, name in ipairs(names) do
@@ -391,10 +404,10 @@ local function note(command, args, n, names)
         keep_expiry(name)
       end
       if not in_part then
-        -- SETBIT may change nothing but the encoding, which GET does not show.
-        keep(name, way == 'g' or way == 'b' and command ~= 'setbit')
+        -- SETBIT and BITFIELD may change nothing but the encoding, which GET does not show.
+        keep(name, way == 'g' or way == 'b' and not find(command, 'bit', 1, true))
       elseif way == 'b' then
-        keep_bytes(name, command, args)
+        keep_bytes(name, command, args, n)
       elseif way == 'o' then
         done = keep_members(name)
       elseif way == 'a' then
@@ -404,12 +417,18 @@ local function note(command, args, n, names)
       elseif way == 'l' then
         keep_list(name, command, args)
       elseif way == 'x' then
-        n, done = keep_stream(name, args, n)
+        done = keep_stream(name, args)
       elseif way == 's' then
         done = keep_sample(name, command, args)
       elseif way == 'p' then
-        local last = math.max(integer(args, 3, 1), 1) - 1
-        keep_scores(name, command == 'zpopmin' and ask('zRANGE', name, 0, last, 'WITHSCORES') or ask('zRANGE', name, -last - 1, -1, 'WITHSCORES'))
+        local side = command == 'zmpop' and 3 + integer(args, 2, 0) or 1
+        local last, is_min = math.max(integer(args, side + 2, 1), 1) - 1, find(option(args, side), 'min', 1, true)
+        keep_scores(name, is_min and ask('zRANGE', name, 0, last, 'WITHSCORES') or ask('zRANGE', name, -last - 1, -1, 'WITHSCORES'))
+      elseif command == 'zremrangebylex' then
+        -- Among members of different scores, ZRANGE may find others than the command removes.
+        local low, high = ask('zRANGE', name, 0, 0, 'WITHSCORES'), ask('zRANGE', name, -1, -1, 'WITHSCORES')
+        local members = low[2] == high[2] and ask('zRANGE', name, args[3], args[4], 'BYLEX')
+        if members then keep_elements(name, 'z', members, 1, #members, 1) else keep(name) end
       elseif way == 'r' then
         keep_scores(name, ask(command == 'zremrangebyrank' and 'zRANGE' or 'zRANGEBYSCORE', name, args[3], args[4], 'WITHSCORES'))
       elseif way ~= 't' then
