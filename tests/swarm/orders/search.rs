@@ -259,11 +259,13 @@ impl Search<'_> {
         })
     }
 
-    /// Whether `step` is a transaction over shards, and would come between two parts of a flush.
+    /// Whether `step` is a transaction over shards, and would come after one part of a flush but before that for a key of its own.
     fn is_inside_flush(&self, state: &State, step: &Step) -> bool {
         let parts = || self.case.steps.iter().zip(&state.placed).rev().take_while(|(part, _)| part.role == Role::Flush);
         let is_begun = |(part, is_placed): (&Step, &bool)| {
-            *is_placed && !part.is_optional && parts().any(|(other, is_placed)| other.request == part.request && !is_placed)
+            *is_placed
+                && !part.is_optional
+                && parts().any(|(other, is_placed)| other.request == part.request && !is_placed && other.keys & step.keys != 0)
         };
         let mut shards = each(step.writes).map(|key| super::program::shard_of(&self.case.program.keys[key], self.case.known.world));
         step.role != Role::Flush

@@ -60,6 +60,16 @@ fn exec_answers_nil_exactly_after_a_write_or_an_expiry() {
 }
 
 #[test]
+fn during_a_flush_a_transaction_may_use_only_shards_that_are_done() {
+    let beside = |requests: &[Request]| {
+        let flush = Request { what: What::Flush, ..one((10, 90), "FLUSHALL", Reply::ok()) };
+        is_explained(&[&[one((0, 5), "MSET _0 1 _2 1", Reply::ok())], requests, &[flush]].concat())
+    };
+    assert!(beside(&[one((20, 30), "DEL _0 _1", 0.into()), one((40, 50), "GET _2", "1".into())]));
+    assert!(!beside(&[one((20, 30), "DEL _0 _2", 1.into())]));
+}
+
+#[test]
 fn forty_equal_clients_are_judged() {
     let increments =
         |last: i64| (1..40).chain([last]).map(|count| one((0, 100 - count as u64), "INCR _0", count.into())).collect::<Vec<_>>();
@@ -87,7 +97,7 @@ fn watched(reply: Reply) -> Request {
 
 #[track_caller]
 fn is_explained(requests: &[Request]) -> bool {
-    let program = Program { keys: vec![b"a".to_vec(), b"b".to_vec()], ..Program::default() };
+    let program = Program { keys: vec![b"a".to_vec(), b"b".to_vec(), b"c".to_vec()], ..Program::default() };
     let (world, mut plain) = (World::named(0, "none"), Plain::start(Flavor::Redis));
     let known = Circumstances { world: &world, refusable: &BTreeSet::new(), has_lost_watches: vec![false], moved: Vec::new() };
     plain.begin(false);
