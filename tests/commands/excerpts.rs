@@ -356,3 +356,17 @@ fn a_full_shard_takes_a_script_whose_first_write_frees_memory() {
     assert!(matches!(&refused, Reply::Error(text) if text.starts_with("OOM")), "{refused:?}");
     bench.weft.client().must_int(&["LLEN", &bench.keys[0]], 5000);
 }
+
+#[test]
+fn an_endless_script_that_only_reads_can_be_killed() {
+    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    bench.shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET busy-reply-threshold 50"));
+    for length in [3, 2000] {
+        bench.fill(TYPES[0], length);
+        let (mut client, script) = (bench.weft.client(), format!("redis.call('HGET', KEYS[1], 'e{length}') while true do end"));
+        client.send(&["EVAL", &script, "2", &bench.keys[0], &bench.keys[1]]);
+        let kills = |server: &Server| server.client().call("SCRIPT KILL") == Reply::ok();
+        eventually(PATIENCE, "a shard kills the script", || bench.shards.servers().iter().any(kills));
+        assert!(matches!(client.receive(), Reply::Error(text) if text.contains("killed")));
+    }
+}

@@ -115,6 +115,14 @@ fn a_script_reads_a_key_of_an_older_server_and_writes_one_of_a_newer() {
 }
 
 #[test]
+fn a_script_restores_its_dump_of_a_large_value_from_another_version() {
+    let shards = Shards::mixed(Mode::Static, &[(Flavor::Valkey, &[]), (Flavor::Redis8, &[])]);
+    let (weft, keys) = (Weft::start(&shards), [0, 1].map(|shard| shards.key_on(shard, "k")));
+    let commands = "SETRANGE X 99999 v;EVAL redis.call('RESTORE',KEYS[2],0,redis.call('DUMP',KEYS[1])) 2 X Y;STRLEN Y";
+    assert_eq!(run(&mut weft.client(), commands, &keys), Reply::Integer(100_000));
+}
+
+#[test]
 fn a_value_above_the_bulk_limit_of_a_server_is_refused_until_the_limit_is_raised() {
     let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis, &[]), (Flavor::Redis, &["--proto-max-bulk-len", "1mb"])]);
     let weft = Weft::start(&shards);

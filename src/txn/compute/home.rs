@@ -45,10 +45,10 @@ pub(super) struct Given<'a> {
     pub(super) last: Option<&'a Worked>,
     /// They also get the same replies to TIME, since the keys were locked already then.
     pub(super) keeps_time: bool,
-    /// How many [steps](super::meter) a script may take, if there is an excerpt.
+    /// How many [steps](super::meter) a script may take, if it is metered.
     pub(super) steps_max: usize,
-    /// Also the keys were fetched that no earlier call has used.
-    pub(super) reads_all: bool,
+    /// Scripts note which of their declared keys they use.
+    pub(super) notes_use: bool,
 }
 
 /// The result of a run.
@@ -113,7 +113,8 @@ pub(super) struct Script<'a> {
     commands: &'a [CrossShardCommand],
     items: &'a [Item],
     given: Given<'a>,
-    has_excerpts: bool,
+    /// Its scripts leave notes even if they only read, and then no server would kill them.
+    is_metered: bool,
     requests: Vec<Bytes>,
     roles: Vec<Role>,
     db: u32,
@@ -151,7 +152,19 @@ impl<'a> Script<'a> {
         let (Job { commands, proto, .. }, db, requests, token) = (job, place.db, vec![MULTI.clone()], Token::random());
         let copies = Setting::new(token, 0, 0, participant).copies();
         let has_excerpts = items.iter().any(|item| item.excerpt.is_some());
-        let mut script = Self { has_excerpts, participant, place, commands, items, given, requests, roles: Vec::new(), db, token, copies };
+        let mut script = Self {
+            is_metered: has_excerpts || given.notes_use,
+            participant,
+            place,
+            commands,
+            items,
+            given,
+            requests,
+            roles: Vec::new(),
+            db,
+            token,
+            copies,
+        };
         for (index, item) in items.iter().enumerate() {
             give_way().await;
             let (Some(copy), name) = (&item.copy, script.name(&item.key)) else { continue };
@@ -311,7 +324,7 @@ impl<'a> Script<'a> {
 
     /// What `copies.lua` gets for the script with this index, as lists with names.
     fn lists(&self, index: usize) -> [(&'static str, Words); 5] {
-        let (command, Given { hints, last, keeps_time, steps_max, reads_all }) = (&self.commands[index], self.given);
+        let (command, Given { hints, last, keeps_time, steps_max, notes_use }) = (&self.commands[index], self.given);
         let marks = command.keys.iter().filter_map(|key| {
             let mark = self.item(command, key).map_or(Some("unread".into()), |item| item.omitted().map(digits))?;
             Some([command.request.arg_bytes(key.0.index as usize), mark])
@@ -319,7 +332,7 @@ impl<'a> Script<'a> {
         let hints = hints.range((index, Bytes::new())..(index + 1, Bytes::new()));
         let notes = last.and_then(|last| last.notes.get(&index));
         [
-            ("terms", vec![digits(steps_max), digits(reads_all || command.used.is_none())]),
+            ("terms", vec![digits(steps_max), digits(notes_use)]),
             ("marks", marks.flatten().collect()),
             ("hints", hints.flat_map(|((_, id), hint)| [id.clone(), hint.encoded(&self.copies)]).collect()),
             (
@@ -360,7 +373,7 @@ impl<'a> Script<'a> {
         match (command.spec.handling, &command.source) {
             (Handling::Script, Some(source)) => {
                 let existed = self.items.iter().filter(|item| item.place.db == command.db && item.copy.is_some()).count();
-                shim::request(command, source, &self.setting(command), existed, &self.lists(index), self.has_excerpts)
+                shim::request(command, source, &self.setting(command), existed, &self.lists(index), self.is_metered)
             }
             (Handling::Script, None) => shim::unknown(command, |key| self.name(key)),
             _ => {
@@ -399,7 +412,7 @@ impl<'a> Script<'a> {
         }
         let reply = if rest == 0 { reply.clone() } else { [&out, &reply[rest..]].concat().into() };
         match &command.source {
-            Some(source) if is_error => shim::in_its_words(&reply, source, command.caller.is_some(), self.has_excerpts),
+            Some(source) if is_error => shim::in_its_words(&reply, source, command.caller.is_some(), self.is_metered),
             _ => reply,
         }
     }
@@ -465,7 +478,7 @@ mod tests {
         let item = |name: &'static str, copy| Item { copy, ..Item::new(place(name), name.into(), true, false) };
         let items = [item("a", Some(copy)), item("b", None)];
         let participant = Participant::Slot(Slot::of(b"a"), 0);
-        let given = Given { hints: &Hints::new(), last: None, keeps_time: false, steps_max: 0, reads_all: false };
+        let given = Given { hints: &Hints::new(), last: None, keeps_time: false, steps_max: 0, notes_use: false };
         let script = Script::new(&participant, place("a"), Job { commands: &commands, proto: Proto::Resp2, tries: 0 }, &items, given).await;
         assert_eq!(names(script.requests()), "MULTI RESTORE RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK EXEC");
         let renamed = decoded(&script.requests()[2]);

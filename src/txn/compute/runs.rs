@@ -65,13 +65,13 @@ impl Computations {
                 continue;
             }
             (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
-            search.stops += u32::from(last.as_ref().is_some_and(Worked::was_stopped));
             let given = Given {
                 hints: &review.hints,
                 last: last.as_ref(),
                 keeps_time: hold.is_some() && runs > 1,
                 steps_max: STEPS_MIN.saturating_mul(4_usize.saturating_pow(search.stops)),
-                reads_all: search.reads_all,
+                notes_use: search.stops == 0
+                    && (search.reads_all || job.commands.iter().any(|command| command.is_script() && command.used.is_none())),
             };
             let worked = done!(self.work(job, items, given).await);
             if let Some((_, error)) = worked.refused.first() {
@@ -90,6 +90,10 @@ impl Computations {
             if worked.notes.values().any(|notes| notes.met_unread) {
                 search.reads_all = true;
                 return Ok(Round::More);
+            }
+            search.stops += u32::from(worked.was_stopped());
+            if search.stops >= STOPS_MAX {
+                items.iter().filter(|item| item.excerpt.is_some()).for_each(|item| search.wants.of_mut(item).whole());
             }
             search.used.extend(worked.notes.values().flat_map(|notes| notes.used.iter().cloned()));
             (last, is_current) = (Some(worked), true);
@@ -150,3 +154,6 @@ const SNAPSHOT_RUNS_MAX: u32 = 3;
 
 /// A script may loop for ever on an excerpt that lacks elements. So its first run ends after so many steps, and each further one later.
 const STEPS_MIN: usize = 100_000;
+
+/// After so many such ends it gets the whole values. If it only reads, SCRIPT KILL can end it there.
+const STOPS_MAX: u32 = 4;

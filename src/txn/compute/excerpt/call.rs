@@ -131,9 +131,10 @@ impl Call {
     fn new(id: CallId, request: Request, db: u32, proto: Proto, touched: BTreeSet<Name>, replies: [Option<&Bytes>; 2]) -> Self {
         let mut keys = Keys::new();
         let spec = command::lookup(&request).ok().filter(|spec| command::keys(spec, &request, &mut keys).is_ok());
-        // PFCOUNT stores its result in the value.
-        let only_reads =
-            spec.is_some_and(|spec| spec.flags.contains(Flags::READONLY) && !command::may_wait(spec, &request) && spec.name != "pfcount");
+        // PFCOUNT stores its result in the value. The home must be able to restore what DUMP answers.
+        let only_reads = spec.is_some_and(|spec| {
+            spec.flags.contains(Flags::READONLY) && !command::may_wait(spec, &request) && !is_among(spec.name, "dump pfcount")
+        });
         let (name, may_ask) = (spec.map_or("", |spec| spec.name), only_reads && keys.len() == 1);
         let [reply, look] = replies.map(|frame| frame.and_then(|frame| Value::parse(frame).ok()).unwrap_or(Value::Null));
         let (keys, frame) = (keys.iter().map(|key| key.index as usize).collect(), replies[0].cloned().unwrap_or_default());

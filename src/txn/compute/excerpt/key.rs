@@ -17,7 +17,7 @@ pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
         "persist" | "expire" | "pexpire" | "expireat" | "pexpireat" if call.counted() == 0 => {}
         "persist" => trace.effects.sets_expiry = true,
         "expire" | "pexpire" | "expireat" | "pexpireat" => return expire(trace, call),
-        _ if call.keys.iter().all(|at| Some(*at) == call.destination() || !trace.is_at(call, *at)) => {}
+        _ if call.destination().is_some() && call.keys.iter().all(|at| Some(*at) == call.destination() || !trace.is_at(call, *at)) => {}
         // The excerpt has the type of the value.
         _ if call.keys.len() == 1 && call.frame.starts_with(b"-WRONGTYPE") && !matches!(kind, Kind::String | Kind::Other) => {}
         _ => return None,
