@@ -370,3 +370,12 @@ fn an_endless_script_that_only_reads_can_be_killed() {
         assert!(matches!(client.receive(), Reply::Error(text) if text.contains("killed")));
     }
 }
+
+#[test]
+fn an_intersection_with_a_small_set_runs_once() {
+    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    bench.fill(TYPES[1], 2000);
+    bench.weft.client().must_int(&["SINTERCARD", "2", &bench.keys[0], &bench.keys[2]], 3);
+    let stats = String::from_iter(bench.shards.servers().iter().map(|server| server.client().call("INFO commandstats").text().unwrap()));
+    assert_eq!([stats.matches("sintercard:").count(), stats.matches("sintercard:calls=1,").count()], [1, 1], "{stats}");
+}

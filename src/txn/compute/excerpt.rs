@@ -115,6 +115,8 @@ pub(super) struct Run<'a> {
     pub(super) proto: Proto,
     /// `None` before the first one. Then only the commands outside scripts are known.
     pub(super) worked: Option<&'a Worked>,
+    /// The replies to the looks of commands outside scripts. Before the first run they are guesses.
+    pub(super) looks: &'a BTreeMap<usize, Bytes>,
     /// The copies are still those that it had.
     pub(super) is_current: bool,
     /// How many runs of this call have not counted for the sake of an excerpt.

@@ -1,8 +1,12 @@
 //! Fetches values and runs the commands at the home, until a run has had all that it needs of its keys.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::excerpt::{self, Review, Run};
+use super::excerpt::{self, Hints, Review, Run};
 use super::home::{self, Given, Worked};
 use super::image::Item;
 use super::steps::Steps;
@@ -38,11 +42,13 @@ impl Computations {
         let soon_ms = (config.lock_wait_timeout + config.patience).as_millis() as i64;
         done!(self.fetch(hold, items, &mut steps.search.wants).await);
         let mut last = steps.search.confirm(items);
-        let (mut is_current, mut runs) = (last.is_some(), 0);
+        let (mut is_current, mut runs, mut foreseen) = (last.is_some(), 0, BTreeMap::new());
         loop {
             done!(self.make_room(steps, items.iter().map(Item::bytes).chain(last.as_ref().map(Worked::noted_bytes))));
             let search = &mut *steps.search;
-            let run = Run { commands: job.commands, proto: job.proto, worked: last.as_ref(), is_current, misses: search.misses, soon_ms };
+            let looks = last.as_ref().map_or(&foreseen, |last| &last.looks);
+            let run =
+                Run { commands: job.commands, proto: job.proto, worked: last.as_ref(), looks, is_current, misses: search.misses, soon_ms };
             let review = excerpt::review(run, items, &mut search.wants).await?;
             let is_stale = items.iter().any(|item| search.wants.is_stale(item));
             if let Some(worked) = last.take_if(|last| !is_stale && is_current && last.hints == review.hints && !last.was_stopped()) {
@@ -63,6 +69,12 @@ impl Computations {
                 }
                 is_current &= !done!(self.fetch(hold, items, &mut search.wants).await);
                 continue;
+            }
+            if last.is_none() && foreseen.is_empty() {
+                foreseen = self.foresee(&review.hints, items).await;
+                if !foreseen.is_empty() {
+                    continue;
+                }
             }
             (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
             let given = Given {
@@ -98,6 +110,18 @@ impl Computations {
             search.used.extend(worked.notes.values().flat_map(|notes| notes.used.iter().cloned()));
             (last, is_current) = (Some(worked), true);
         }
+    }
+
+    /// What the looks of `hints` at whole values will probably find, by their command. That saves an intersection its first run. These
+    /// reads need no lock, because the run that counts looks again.
+    async fn foresee(&self, hints: &Hints, items: &[Item]) -> BTreeMap<usize, Bytes> {
+        let looks = hints.iter().map(async |((index, _), hint)| {
+            let (key, _) = hint.look.as_ref()?;
+            let Item { place, .. } = items.iter().find(|item| item.key == key && item.excerpt.is_none())?;
+            let reply = self.shards.one_shard(place.shard, &hint.look(b"")?, place.db, Proto::Resp2).await.ok()?;
+            reply.starts_with(b"*").then_some((*index, reply))
+        });
+        join_all(looks).await.into_iter().flatten().collect()
     }
 
     /// Computes at the home.

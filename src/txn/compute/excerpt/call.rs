@@ -120,7 +120,7 @@ pub(super) async fn all(run: Run<'_>, is_excerpt: impl Fn(&Name) -> bool) -> Res
         let touched = BTreeSet::from_iter(names.filter(&is_excerpt));
         if !touched.is_empty() {
             let reply = run.worked.filter(|_| command.writes()).and_then(|worked| worked.replies.get(index));
-            let replies = [reply, run.worked.and_then(|worked| worked.looks.get(&index))];
+            let replies = [reply, run.looks.get(&index)];
             calls.push(Call::new((index, Bytes::new()), request.clone(), command.db, proto, touched, replies));
         }
     }
