@@ -14,7 +14,7 @@ use crate::resp::{Proto, Request, elements};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::snapshot::{Found, Snapshot};
 use crate::txn::protocol::watch::ran_without_multi;
-use crate::txn::protocol::{Batch, LockKeys, Refused, Script, guarded, memory, migration_guard};
+use crate::txn::protocol::{Batch, LockKeys, Participant, Refused, Script, guarded, memory, migration_guard};
 use crate::txn::shards::target::{Attempt, Redirect, Target};
 use crate::upstream::{Leased, UpstreamError, call_armed};
 
@@ -129,14 +129,15 @@ pub(super) async fn native(target: &Target, proto: Proto, batch: &Batch, wait: D
         Ok(Look::Other(reply)) => return refused(reply),
         Err(_) => return Attempt::Redirected(Redirect::TryAgain),
     }
-    match leased.call(&native_transaction(target.is_asking(), batch)).await {
+    let reminded = migration_guard::reminded(&batch.participant, batch.commands.iter().map(|command| &command.request));
+    match leased.call(&native_transaction(target.is_asking(), &batch.participant, reminded.iter().map(|(request, _)| request))).await {
         Ok(replies) => {
             leased.set_watching(false);
             let skipped = usize::from(target.is_asking());
             let replies = &replies[skipped..];
             match replies.iter().find(|reply| memory::is_refusal(reply)) {
                 Some(refusal) => full::unqueued(target, leased, proto, batch, refusal).await,
-                None => native_replies(replies, batch.commands.len()),
+                None => native_replies(replies, reminded.len()).map(|all| migration_guard::of_commands(&reminded, all).collect()),
             }
         }
         Err(error) => lost(error, true),
@@ -181,28 +182,20 @@ pub(super) async fn look(leased: &mut Leased, asking: bool, locks: &LockKeys) ->
     Ok(Look::of(&leased.call(&requests).await?))
 }
 
-/// `MULTI, commands, EXEC`.
-pub(super) fn transaction(asking: bool, batch: &Batch) -> Vec<Request> {
-    let mut requests: Vec<Request> = asking.then(|| Request::new(&["ASKING"])).into_iter().collect();
-    requests.push(Request::new(&["MULTI"]));
-    requests.extend(batch.commands.iter().map(|command| command.request.clone()));
-    requests.push(Request::new(&["EXEC"]));
-    requests
+/// `MULTI, check, commands, EXEC`.
+fn transaction<'a>(asking: bool, check: Option<Request>, commands: impl Iterator<Item = &'a Request>) -> Vec<Request> {
+    let opening = asking.then(|| Request::new(&["ASKING"])).into_iter().chain([Request::new(&["MULTI"])]);
+    opening.chain(check).chain(commands.cloned()).chain([Request::new(&["EXEC"])]).collect()
 }
 
 /// The same on a connection that watches the locks.
-pub(super) fn native_transaction(asking: bool, batch: &Batch) -> Vec<Request> {
-    let mut requests = transaction(asking, batch);
-    let first = requests.len() - 1 - batch.commands.len();
-    requests.splice(first..first, migration_guard::look(&batch.participant, batch.commands.iter().map(|command| &command.request)));
-    requests
+pub(super) fn native_transaction<'a>(asking: bool, at: &Participant, commands: impl Iterator<Item = &'a Request> + Clone) -> Vec<Request> {
+    transaction(asking, migration_guard::look(at, commands.clone()), commands)
 }
 
 /// `MULTI, EXISTS locks, commands, EXEC`.
 pub(super) fn checked_transaction(locks: &LockKeys, batch: &Batch) -> Vec<Request> {
-    let mut requests = transaction(false, batch);
-    requests.insert(1, locks.exists());
-    requests
+    transaction(false, Some(locks.exists()), batch.commands.iter().map(|command| &command.request))
 }
 
 /// Reads the replies to [`checked_transaction`]. [`Attempt::Locked`] also means that a key that the connection watches has changed.

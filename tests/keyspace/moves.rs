@@ -24,8 +24,11 @@ fn move_slot(flavor: Flavor, slot: Slot, source: &mut Client, target: &mut Clien
     } else {
         assert!(target.call(&format!("CLUSTER MIGRATION IMPORT {slot} {slot}")).text().is_some());
     }
-    let has_it = |node: &mut Client| node.call(&format!("EXISTS {{{}}}", slot.tag())) == 0.into();
-    eventually(PATIENCE, "the slot has moved", || has_it(target) && !has_it(source));
+    eventually(PATIENCE, "the slot has moved", || has_slot(target, slot) && !has_slot(source, slot));
+}
+
+fn has_slot(node: &mut Client, slot: Slot) -> bool {
+    node.call(&format!("EXISTS {{{}}}", slot.tag())) == 0.into()
 }
 
 #[track_caller]
@@ -119,4 +122,37 @@ fn keys_count_at_a_node_that_had_no_slot_before() {
     wefts[0].client().must_int("DBSIZE", 52);
     assert_eq!(set(names(&wefts[1].client().call("KEYS *"))), keys);
     assert_eq!(set(scan(&mut wefts[2].client(), "")), keys);
+}
+
+#[test]
+fn writes_behind_a_script_move_with_their_slot() {
+    let shards = Shards::cluster(Flavor::Valkey, 2);
+    let weft = Weft::start(&shards);
+    let (mut client, [mut source, mut target]) = (weft.client(), [0, 1].map(|index| shards.servers()[index].client()));
+    let ((_, slot), other) = (fill(&shards, &mut client), shards.key_on(1, "stays"));
+    let [one, two, watched, long] = ["one", "two", "watched", "long"].map(|name| format!("{{{}}}{name}", slot.tag()));
+    client.must_ok(&["SET", &long, "the longest value makes its slot the home"]);
+    source.must_ok("CONFIG SET rdb-key-save-delay 100000");
+    let id = target.call("CLUSTER MYID").text().unwrap();
+    source.must_ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"));
+    let mut is_in_snapshot = || source.call("INFO stats").text().unwrap().contains("total_forks:1") && !has_slot(&mut target, slot);
+    eventually(PATIENCE, "the snapshot has begun", &mut is_in_snapshot);
+
+    let script = "return redis.call('EXISTS', KEYS[1])";
+    for (key, second) in [(&one, &one), (&two, &other), (&watched, &watched)] {
+        if *key == watched {
+            client.must_ok(&["WATCH", key]);
+        }
+        client.must_ok("MULTI");
+        client.must_queue(&["EVAL", script, "1", key]);
+        client.must_queue(&["INCR", key]);
+        client.must_queue(&["APPEND", second, ""]);
+        client.must_reply("EXEC", Reply::array([0, 1, 1]));
+    }
+    client.must_int(&["EVAL", script, "2", &long, &other], 1);
+    assert!(is_in_snapshot(), "the writes have come too late to prove anything");
+
+    eventually(PATIENCE, "the slot has moved", || has_slot(&mut target, slot));
+    client.must_reply(&["MGET", &one, &two, &watched], Reply::array(["1", "1", "1"]));
+    client.must_int("DBSIZE", 56);
 }

@@ -34,7 +34,7 @@ use crate::command::{Flags, Handling, KeyRef, may_wait, with_least_wait};
 use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use crate::route::Place;
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::{Participant, denial, memory};
+use crate::txn::protocol::{Participant, denial, memory, migration_guard};
 use crate::upstream::give_way;
 
 /// What a run gets beside the copies.
@@ -184,6 +184,7 @@ impl<'a> Script<'a> {
             script.push(Role::Command(index), script.on_copies(index));
             if command.is_script() {
                 script.push(Role::Notes, Notes::request(&script.setting(command)));
+                migration_guard::reminder(participant).into_iter().for_each(|reminder| script.push(Role::Scaffold, reminder));
             }
         }
         for (index, item) in items.iter().enumerate().filter(|(_, item)| item.write) {

@@ -36,7 +36,9 @@ impl ParticipantDriver {
             closing.extend(migration_guard::look(&self.batch.participant, commands.iter()));
             let mut requests = vec![Request::new(&["MULTI"])];
             requests.extend(closing.iter().cloned());
-            requests.extend(commands.iter().zip(&errors).filter(|(_, error)| error.is_none()).map(|(command, _)| command.clone()));
+            let accepted = commands.iter().zip(&errors).filter(|(_, error)| error.is_none()).map(|(command, _)| command);
+            let reminded = migration_guard::reminded(&self.batch.participant, accepted);
+            requests.extend(reminded.iter().map(|(request, _)| request.clone()));
             requests.extend([Request::new(&["EXEC"]), commit::listing(terms.tid, &self.batch.participant)]);
             let replies = leased.call(&requests).await.map_err(|_| Event::Lost(at, Step::Commit))?;
             leased.set_watching(false);
@@ -51,7 +53,9 @@ impl ParticipantDriver {
                 return Err(self.refused(shards, at, Step::Commit, refusal));
             }
             let wanted = errors.iter_mut().filter(|error| error.is_none());
-            let refused = wanted.zip(&queued[closing.len().min(queued.len())..]).filter(|(_, reply)| error_in(reply).is_some());
+            let refused = wanted
+                .zip(migration_guard::of_commands(&reminded, queued.iter().skip(closing.len())))
+                .filter(|(_, reply)| error_in(reply).is_some());
             if refused.map(|(error, reply)| *error = Some(reply.clone())).count() > 0 {
                 continue;
             }
@@ -61,7 +65,7 @@ impl ParticipantDriver {
             // Nil: the record has changed meanwhile. The step is sent again.
             let inner = elements(executed).ok().flatten().ok_or_else(not_sent)?;
             shards.counts.count(Counter::CommitNative);
-            let mut ran = inner.into_iter().skip(closing.len());
+            let mut ran = migration_guard::of_commands(&reminded, inner.into_iter().skip(closing.len()));
             let replies = errors.into_iter().filter_map(|error| error.or_else(|| ran.next())).collect();
             return Ok(Event::Commit(at, State::Committed(Some(replies))));
         }

@@ -51,7 +51,23 @@ pub(super) fn check(record: &Record, known: &Circumstances<'_>, stage: &Stage<'_
     }
     let counted = Actor::insist(stage, &[vec!["DBSIZE"]])?;
     let there = rig.servers.keys("*").iter().filter(|(_, name)| !name.starts_with(b"__weft:")).count();
-    if counted == [Reply::Integer(there as i64)] { Ok(()) } else { wrong("DBSIZE is wrong", format!("{counted:?} for {there} keys")) }
+    if counted == [Reply::Integer(there as i64)] {
+        return Ok(());
+    }
+    let (unlisted, again) = (unlisted(rig), Actor::insist(stage, &[vec!["DBSIZE"]])?);
+    wrong("DBSIZE is wrong", format!("{counted:?} and then {again:?} for {there} keys; no ledger names {unlisted:?}"))
+}
+
+/// weft's keys, without the ledgers and the records that these name.
+fn unlisted(rig: &Rig<'_>) -> Vec<(usize, String)> {
+    let mut clients = Vec::from_iter(rig.servers.shards.servers().iter().map(|server| server.client()));
+    let keys = rig.servers.keys("__weft:*").into_iter().map(|(shard, name)| (shard, name.escape_ascii().to_string()));
+    let is_unlisted = |(shard, name): &(usize, String)| {
+        let (prefix, rest) = name.split_at(name.find('}').filter(|_| name.starts_with("__weft:{")).map_or("__weft:".len(), |end| end + 1));
+        let is_listed = |tid| clients[*shard].call(&["SISMEMBER", &format!("{prefix}r"), tid]) == Reply::Integer(1);
+        rest != "r" && !rest.strip_prefix("t:").is_some_and(is_listed)
+    };
+    keys.filter(is_unlisted).collect()
 }
 
 const BYSTANDERS: usize = 40;

@@ -320,7 +320,12 @@ impl World {
                 return Course::Done(Vec::new());
             }
         } else if let Look::Free = Look::of(&replies) {
-            self.send(server, client, LEASED, &native_transaction(false, &batch));
+            self.send(
+                server,
+                client,
+                LEASED,
+                &native_transaction(false, &batch.participant, batch.commands.iter().map(|command| &command.request)),
+            );
             return Course::Goes;
         }
         self.clients[client].second = false;
