@@ -9,6 +9,8 @@ metadata:
 data:
   proxy.yaml: |
     listen: 127.0.0.1:6380
+    # By default weft starts a worker for each core of the host, each with connections of its own.
+    workers: 1
     log: {format: json}
     topology:
       cluster:

@@ -76,15 +76,24 @@ impl Control {
 
     /// Goes on until the task is aborted.
     pub(super) async fn run(mut self, wake: Arc<Notify>) {
+        let mut pause = REFRESH_PAUSE;
         loop {
-            sleep(REFRESH_PAUSE).await;
-            let interval = self.config.refresh_interval;
+            sleep(pause).await;
+            // Random, so that proxies do not ask in step.
+            let interval = self.config.refresh_interval.mul_f64(1.0 - fastrand::f64() / 10.0);
             tokio::select! {
                 () = wake.notified() => {}
                 () = sleep(if self.lost.is_some() { interval.min(SEARCH_INTERVAL) } else { interval }) => {}
             }
             self.round().await;
+            // While a node is down, every command for it asks for a round, through every proxy. The other nodes must not pay for that.
+            pause = if self.has_silent_primary() { pause.mul_f64(1.2).min(OUTAGE_PAUSE) } else { REFRESH_PAUSE };
         }
+    }
+
+    fn has_silent_primary(&self) -> bool {
+        let (map, silent) = (self.published.map.borrow(), self.published.silent.borrow());
+        silent.iter().any(|node| map.is_serving(node))
     }
 
     /// Asks the nodes and publishes what has changed. Returns how many were asked, and the failures.
@@ -182,6 +191,9 @@ impl Control {
 
 /// The shortest time between two rounds.
 const REFRESH_PAUSE: Duration = Duration::from_millis(100);
+
+/// It grows to this while a node is down.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The longest time between two rounds while the cluster is lost.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);

@@ -23,15 +23,22 @@ pub struct ServerFacts {
     pub primary: bool,
     /// Its replication, if the control plane has asked a primary.
     pub(super) replication: Option<super::Report>,
+    /// How many connections it has accepted, if it tells. Workers do not get this, because it changes all the time.
+    pub(super) connections: Option<u64>,
 }
 
 impl ServerFacts {
-    /// The sections of `INFO` that contain the facts. Each server is asked every second, and the other sections are long.
-    pub(super) const SECTIONS: [&str; 4] = ["server", "memory", "replication", "cluster"];
+    /// The sections of `INFO` that contain the facts. Each server is asked often, and the other sections are long.
+    pub(super) fn sections(mode: Mode) -> &'static [&'static str] {
+        match mode {
+            Mode::Static => &["server", "memory", "replication", "cluster", "stats"],
+            Mode::Cluster => &["server", "memory", "replication", "cluster"],
+        }
+    }
 
     /// Reads the text of `INFO`; `None` if it has no version.
     pub fn from_info(info: &str) -> Option<Self> {
-        let [mut version, mut valkey_version, mut run_id, mut policy, mut cluster_enabled, mut role] = [""; 6];
+        let [mut version, mut valkey_version, mut run_id, mut policy, mut cluster_enabled, mut role, mut connections] = [""; 7];
         for (name, value) in info.lines().filter_map(|line| line.split_once(':')) {
             let field = match name {
                 "redis_version" => &mut version,
@@ -40,6 +47,7 @@ impl ServerFacts {
                 "maxmemory_policy" => &mut policy,
                 "cluster_enabled" => &mut cluster_enabled,
                 "role" => &mut role,
+                "total_connections_received" => &mut connections,
                 _ => continue,
             };
             *field = value.trim_end();
@@ -52,6 +60,7 @@ impl ServerFacts {
             cluster_enabled: cluster_enabled == "1",
             primary: role != "slave",
             replication: None,
+            connections: connections.parse().ok(),
         })
     }
 

@@ -6,9 +6,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::{OptionFuture, join};
 use futures::stream::FuturesUnordered;
 use redis::aio::{MultiplexedConnection, PubSub};
-use redis::{AsyncConnectionConfig, ErrorKind, RedisConnectionInfo, RedisError, Value};
+use redis::{AsyncConnectionConfig, ErrorKind, FromRedisValue, RedisConnectionInfo, RedisError, Value};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::discovery::{self, DiscoveryError, Report};
@@ -217,11 +218,10 @@ async fn ask_node(
         Some(line) => line,
         None => (connect(upstream, node).await?, None),
     };
-    let facts = ask_facts(&mut connection, Mode::Cluster).await?;
-    let view = match question {
-        Question::Facts => None,
-        Question::View => Some(ask_view(upstream, &mut connection, node).await?),
-    };
+    // The questions leave together, because waking up costs an idle node more than answering.
+    let view = OptionFuture::from((question == Question::View).then(|| ask_view(upstream, connection.clone(), node)));
+    let (facts, view) = join(ask_facts(&mut connection, Mode::Cluster), view).await;
+    let (facts, view) = (facts?, view.transpose()?);
     let is_listed = |id: &String| view.as_ref().is_none_or(|view| view.report.nodes.contains_key(id));
     // `CLUSTER RESET HARD` gives a node another ID and keeps its connections.
     if is_new || id.as_ref().is_some_and(|id| !is_listed(id)) {
@@ -234,9 +234,10 @@ async fn ask_node(
     Ok((connection, Answer { facts, id, view }))
 }
 
-async fn ask_facts(connection: &mut MultiplexedConnection, mode: Mode) -> Result<ServerFacts, AskError> {
+/// Asks the server of `connection` about itself.
+pub(super) async fn ask_facts(connection: &mut MultiplexedConnection, mode: Mode) -> Result<ServerFacts, AskError> {
     let asked = std::time::Instant::now();
-    let info: String = redis::cmd("INFO").arg(&ServerFacts::SECTIONS).query_async(connection).await?;
+    let info: String = redis::cmd("INFO").arg(ServerFacts::sections(mode)).query_async(connection).await?;
     let facts = ServerFacts::from_info(&info).ok_or(AskError::NotRedis)?;
     facts.check(mode)?;
     Ok(ServerFacts { replication: super::Report::read(&info, asked), ..facts })
@@ -260,15 +261,19 @@ pub async fn replication_info(upstream: &UpstreamConfig, address: &NodeAddr, lim
     timeout(limit, info).await.ok()?
 }
 
-async fn ask_view(upstream: &UpstreamConfig, connection: &mut MultiplexedConnection, node: &NodeAddr) -> Result<View, AskError> {
-    let report = match redis::cmd("CLUSTER").arg("SHARDS").query_async::<Value>(connection).await {
+async fn ask_view(upstream: &UpstreamConfig, connection: MultiplexedConnection, node: &NodeAddr) -> Result<View, AskError> {
+    let (shards, info) = join(ask_cluster::<Value>(&connection, "SHARDS"), ask_cluster::<String>(&connection, "INFO")).await;
+    let report = match shards {
         Ok(reply) => discovery::from_shards(&reply, node, upstream.tls.is_some())?,
-        // The command is denied or renamed, as in some managed services.
         Err(error) if error.is_io_error() => return Err(error.into()),
-        Err(_) => discovery::from_slots(&redis::cmd("CLUSTER").arg("SLOTS").query_async(connection).await?, node)?,
+        // The command is denied or renamed, as in some managed services.
+        Err(_) => discovery::from_slots(&ask_cluster(&connection, "SLOTS").await?, node)?,
     };
-    let cluster_epoch = redis::cmd("CLUSTER").arg("INFO").query_async(connection).await.map_or(0, |info: String| epoch_of(&info));
-    Ok(View { cluster_epoch, report })
+    Ok(View { cluster_epoch: info.map_or(0, |info| epoch_of(&info)), report })
+}
+
+async fn ask_cluster<T: FromRedisValue>(connection: &MultiplexedConnection, subject: &str) -> Result<T, RedisError> {
+    redis::cmd("CLUSTER").arg(subject).query_async(&mut connection.clone()).await
 }
 
 /// A connection to `node`.

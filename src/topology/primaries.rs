@@ -1,8 +1,7 @@
 //! Finds the primary of each static shard, and sees to it that all connections lead to the same server.
 //!
-//! Each shard has a task of its own. It asks the shard's server about itself every second, and at once after a hint: a server that refuses a
-//! write, a connection that meets another server, a failed attempt to connect. It always connects anew, because an old connection would not
-//! notice that another server has taken over behind the address.
+//! Each shard has a task of its own. It asks the shard's server every second, mostly on the [connection that it has](contact). After a hint
+//! it asks at once, on a new one: a server refuses a write, a connection meets another server, or an attempt to connect fails.
 //!
 //! | what it finds | the shard's connections |
 //! |---|---|
@@ -17,6 +16,8 @@
 //! The next server is connected to only after the last connection to the old one has ended, in every worker ([`Tenure`]). So this process
 //! never uses two servers for one key. Several processes notice a change one after the other.
 
+mod contact;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,8 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::facts::{ServerFacts, Unfit};
+use self::contact::Contact;
+use super::facts::Unfit;
 use super::inquiry::{AskError, ask_server};
 use super::published::Published;
 use super::register::Register;
@@ -50,6 +52,8 @@ pub(super) struct Primary {
     tenure: Tenure,
     /// The tenure before, as long as it may have connections.
     left: Option<Tenure>,
+    /// The connection on which the last search has found the primary.
+    contact: Option<Contact>,
 }
 
 /// The server that a shard should have.
@@ -63,7 +67,7 @@ struct Search {
     /// Where the shard's name leads, the present server first if it is among them.
     servers: Vec<SocketAddr>,
     /// The first server that is a primary.
-    found: Result<(SocketAddr, ServerFacts), AskError>,
+    found: Result<Contact, AskError>,
 }
 
 impl Primary {
@@ -80,6 +84,7 @@ impl Primary {
             sentinels: shard.sentinel.as_ref().map(|config| Sentinels::new(config, upstream, wake)),
             tenure: Tenure::new(None, None, Arc::clone(wake)),
             left: None,
+            contact: None,
         }
     }
 
@@ -111,11 +116,13 @@ impl Primary {
         if self.is_being_replaced() {
             return Ok(());
         }
+        let contact = self.contact.take().filter(|_| !is_hinted);
         let Search { servers, found } = tokio::select! {
-            search = self.search() => search,
+            search = self.search(contact) => search,
             // A frozen server would keep the search for its whole time-out, while the sentinels replace it.
             Some(()) = news => return Ok(()),
         };
+        let found = found.map(|contact| (contact.server, self.contact.insert(contact).take_facts()));
         let next = match &found {
             Ok((server, facts)) => Some(Successor { server: *server, run: Some(facts.run_id.clone()) }),
             // It may come back. Until then clients hear at once that it is away.
@@ -220,7 +227,7 @@ impl Primary {
     }
 
     /// Looks for a primary where the shard's address leads.
-    async fn search(&self) -> Search {
+    async fn search(&self, contact: Option<Contact>) -> Search {
         let (present, limit) = (self.tenure.server(), self.upstream.connect_timeout);
         let resolved = timeout(limit, lookup_host((self.address.host(), self.address.port()))).await;
         let (mut servers, mut failure) = match resolved.unwrap_or_else(|late| Err(late.into())) {
@@ -234,13 +241,19 @@ impl Primary {
                 None => servers.push(present),
             }
         }
+        if let Some(contact) = contact.filter(|contact| present == Some(contact.server) && servers.first() == Some(&contact.server))
+            && let Ok(Some(contact)) = timeout(CONTACT_WAIT, contact.confirmed(&self.register, &self.name, self.tenure.take_use())).await
+        {
+            return Search { servers, found: Ok(contact) };
+        }
         for (at, server) in servers.iter().enumerate() {
             let asked = async {
                 let (mut connection, facts) = ask_server(&self.upstream, &self.address, *server).await?;
-                timeout(limit, self.register.compare(&self.name, &facts.run_id, &mut connection)).await.unwrap_or(Ok(())).map(|()| facts)
+                timeout(limit, self.register.compare(&self.name, &facts.run_id, &mut connection)).await.unwrap_or(Ok(()))?;
+                Ok(Contact::new(*server, connection, facts))
             };
             match asked.await {
-                Ok(facts) => return Search { found: Ok((*server, facts)), servers },
+                Ok(contact) => return Search { found: Ok(contact), servers },
                 // What the present server says about itself counts most.
                 Err(error) if at == 0 || present == Some(*server) => failure = error,
                 Err(_) => {}
@@ -250,8 +263,11 @@ impl Primary {
     }
 }
 
-/// How often a shard's server is asked about itself.
+/// How often a shard's server is asked.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// A connection that takes longer may have been dropped on the way.
+const CONTACT_WAIT: Duration = Duration::from_millis(500);
 
 /// The shortest time between two searches, doubled up to the second value while they find no primary.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));

@@ -6,6 +6,7 @@
 //! the one before has ended, in every worker.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::{Notify, watch};
@@ -21,6 +22,8 @@ struct Inner {
     run: OnceLock<String>,
     /// Whether the tenure has ended. Every connection has a receiver as long as it exists.
     ended: watch::Sender<bool>,
+    /// Whether a worker has used the server since the control plane last asked.
+    is_used: AtomicBool,
     /// Wakes the control plane.
     wake: Arc<Notify>,
 }
@@ -33,7 +36,7 @@ impl Tenure {
     /// The tenure of `server`, which `run` names if it is known. Without a server, nothing can be connected. `wake` wakes the control plane.
     pub fn new(server: Option<SocketAddr>, run: Option<String>, wake: Arc<Notify>) -> Self {
         let run = run.filter(|run| !run.is_empty()).map(OnceLock::from).unwrap_or_default();
-        Self(Arc::new(Inner { server, run, ended: watch::Sender::new(false), wake }))
+        Self(Arc::new(Inner { server, run, ended: watch::Sender::new(false), is_used: AtomicBool::new(false), wake }))
     }
 
     /// The server; `None` while the shard has no primary.
@@ -58,6 +61,16 @@ impl Tenure {
     /// Reports a hint that the server is no longer the shard's primary. Cheap, callable from any thread and for every hint.
     pub fn doubt(&self) {
         self.0.wake.notify_one();
+    }
+
+    /// Reports that a worker uses the server.
+    pub fn note_use(&self) {
+        self.0.is_used.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether one has since the last call.
+    pub(super) fn take_use(&self) -> bool {
+        self.0.is_used.swap(false, Ordering::Relaxed)
     }
 
     /// Ends the tenure: no connection can be made any more, and those that exist have to end.
