@@ -5,8 +5,8 @@
 //!
 //! - If the keys are at one participant, weft leaves the choice to the one command that makes it atomically (LMPOP, ZMPOP). It tries the
 //!   leading keys that way before it looks at any other.
-//! - If the keys are at several participants, a snapshot tells which key is the first that has something. The pop is then a transaction, on
-//!   condition that the keys before it still do not exist. If one does, the look is repeated.
+//! - If the keys are at several participants, a look tells which key is the first that has something. The pop is then a transaction, on
+//!   condition that the keys before it still do not exist. If it finds otherwise, the look is repeated, as a snapshot.
 //!
 //! A client leaves what it finds to the clients that came to the key before it, and then tries no later key. When its time-out is over, it
 //! lets them try first, and then looks once more itself.
@@ -71,17 +71,17 @@ impl Context {
     /// Tries once. If the client's time-out is over, the try ends at `last`.
     async fn take(&self, blocked: &Blocked, last: Option<Instant>, db: u32, proto: Proto) -> Result<Taken, ExecError> {
         let (start, keys) = (Instant::now(), &blocked.form.keys[..]);
-        let mut count = keys.len();
+        let (mut count, mut guess) = (keys.len(), None);
         // A last try begins with a look, so that a shard that hangs costs the client nothing.
         if last.is_none() {
             if blocked.tries > 0 {
-                count = self.promising(blocked, db).await;
+                (count, guess) = self.promising(blocked, db).await;
             }
             if let Some(taken) = self.take_leading(blocked, count, db, proto).await? {
                 return Ok(taken);
             }
             if blocked.tries == 0 {
-                count = self.promising(blocked, db).await;
+                (count, guess) = self.promising(blocked, db).await;
             }
             if count == 0 {
                 return Ok(Taken::Nothing);
@@ -89,9 +89,11 @@ impl Context {
         }
         loop {
             let look = self.look(blocked, count, db);
-            let held = match last {
-                Some(last) => timeout_at(last, look).await.unwrap_or(Err(ExecError::LockWait)),
-                None => look.await,
+            let held = match (guess.take().filter(|at| blocked.place.is_next_at(*at)), last) {
+                // The pop checks this itself.
+                (Some(at), _) => Ok(Held::Something((0..at).collect(), at)),
+                (None, Some(last)) => timeout_at(last, look).await.unwrap_or(Err(ExecError::LockWait)),
+                (None, None) => look.await,
             };
             let (absent, at) = match held? {
                 Held::Something(absent, at) => (absent, at),
@@ -136,19 +138,20 @@ impl Context {
         })
     }
 
-    /// How many of the client's keys, counted from the first, are worth a try. There is no lock check, so this is only a hint.
-    async fn promising(&self, blocked: &Blocked, db: u32) -> usize {
+    /// How many of the client's keys, counted from the first, are worth a try. Also the key that has something behind keys that do not
+    /// exist, if there is one. There is no lock check, so both are only hints.
+    async fn promising(&self, blocked: &Blocked, db: u32) -> (usize, Option<usize>) {
         let (keys, wanted) = (&blocked.form.keys, kind_of(blocked.form.family));
         // If a key's type is unknown, no key after it can be served.
         let kinds = look_at_each(keys, async |key| self.kind(key, db).await).await;
-        if blocked.tries > 0 {
-            return kinds.iter().position(|kind| kind == wanted).map_or(0, |at| at + 1);
-        }
-        match kinds.iter().position(|kind| kind != ABSENT) {
+        let existing = kinds.iter().position(|kind| kind != ABSENT);
+        let count = match existing {
+            _ if blocked.tries > 0 => kinds.iter().position(|kind| kind == wanted).map_or(0, |at| at + 1),
             None if kinds.len() == keys.len() => 0,
             Some(at) if kinds[at] == wanted && !blocked.place.is_next_at(at) => 0,
             _ => keys.len(),
-        }
+        };
+        (count, existing.filter(|at| *at > 0 && kinds[*at] == wanted))
     }
 
     /// How many of the keys of these `numbers`, counted from the first, a server can choose among by itself. It must have them all, and no
