@@ -38,7 +38,7 @@ each_participant(function(prefix, db)
     end
   end
   return is_held
-end, true)
+end, false, '[hmkr]')
 if is_held then return 0 end
 local reply = redis.pcall(unpack(ARGV, 5))
 for _, write in ipairs(kept) do
