@@ -38,6 +38,8 @@ pub(crate) enum Job {
     Replicas(Window),
     /// What each optimization gains: weft with it and without it.
     Ways(WaysArgs),
+    /// What many wefts without clients cost the shards, and how they start and return together.
+    Idle(IdleArgs),
     /// Counts weft's instructions for each operation and compares them with the recorded counts.
     Cost(CostArgs),
 }
@@ -147,6 +149,34 @@ pub(crate) struct WaysArgs {
     pub(crate) out: PathBuf,
 }
 
+/// Options of `idle`.
+#[derive(clap::Args, Debug, Serialize)]
+pub(crate) struct IdleArgs {
+    /// How many wefts each setup has.
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) wefts: u32,
+    /// How many keys each shard has.
+    #[arg(long, default_value_t = 2_000_000)]
+    pub(crate) keys: u32,
+    /// The pause after the burst, in which weft closes spare connections.
+    #[arg(long, default_value_t = 40)]
+    pub(crate) settle_seconds: u64,
+    /// Length of the measured window.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) seconds: u64,
+    /// How long the killed shard stays down.
+    #[arg(long, default_value_t = 8)]
+    pub(crate) down_seconds: u64,
+    /// Setups to measure [default: all].
+    #[arg(long, value_delimiter = ',', value_parser = crate::idle::SETUPS.map(|setup| setup.name))]
+    #[serde(skip)]
+    pub(crate) only: Vec<String>,
+    /// Where the figures go [default: benches/results, for a complete run only].
+    #[arg(long)]
+    #[serde(skip)]
+    pub(crate) out: Option<PathBuf>,
+}
+
 /// Options of `scale`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct ScaleArgs {
@@ -197,12 +227,17 @@ impl CompareArgs {
 
     /// The directory for the results; `None` if they are not written.
     pub(crate) fn output_directory(&self) -> Option<PathBuf> {
-        self.out.clone().or_else(|| self.only.is_empty().then(results_directory))
+        output_directory(self.out.as_deref(), &self.only)
     }
 
     fn wants(&self, name: &str) -> bool {
         self.only.iter().any(|wanted| wanted == name)
     }
+}
+
+/// Where a run writes its figures. One that `only` narrows writes them to `out` or nowhere.
+pub(crate) fn output_directory(out: Option<&Path>, only: &[String]) -> Option<PathBuf> {
+    out.map(Path::to_owned).or_else(|| only.is_empty().then(results_directory))
 }
 
 /// The directory of the figures and plots that the documentation shows.

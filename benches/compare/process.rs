@@ -27,11 +27,20 @@ const END_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Server {
     child: Child,
     address: SocketAddr,
+    log: PathBuf,
 }
 
 impl Server {
     /// Starts `command`, which must listen on `address`, and waits until it answers. Its output goes to `<name>.log` in `directory`.
     pub(crate) fn start(name: &str, command: Command, address: SocketAddr, directory: &Path) -> anyhow::Result<Self> {
+        let mut server = Self::spawn(name, command, address, directory)?;
+        // PING does not do here: some proxies answer it themselves before they have reached a shard.
+        server.wait_for(&["GET", "ready"]).with_context(|| format!("{name} does not start"))?;
+        Ok(server)
+    }
+
+    /// The same without the wait. The calling thread must outlive the server.
+    pub(crate) fn spawn(name: &str, command: Command, address: SocketAddr, directory: &Path) -> anyhow::Result<Self> {
         let path = directory.join(format!("{name}.log"));
         let log = File::create(&path)?;
         let mut command = match find_program("setpriv") {
@@ -44,9 +53,7 @@ impl Server {
             .stderr(log)
             .spawn()
             .with_context(|| format!("starting {}", command.get_program().display()))?;
-        let mut server = Self { child, address };
-        server.wait_until_ready(&path).with_context(|| format!("{name} does not start"))?;
-        Ok(server)
+        Ok(Self { child, address, log: path })
     }
 
     /// The address that it listens on.
@@ -73,21 +80,21 @@ impl Server {
         Ok(())
     }
 
-    fn wait_until_ready(&mut self, log: &Path) -> anyhow::Result<()> {
+    /// Waits until it answers `request` without an error.
+    pub(crate) fn wait_for(&mut self, request: &[&str]) -> anyhow::Result<()> {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
-            // PING does not do here: some proxies answer it themselves before they have reached a shard.
-            let answer = Client::connect(self.address).and_then(|mut client| client.call(&["GET", "ready"]));
+            let answer = Client::connect(self.address).and_then(|mut client| client.call(request));
             let Err(error) = answer else { return Ok(()) };
             // A new node of a cluster has no slots yet.
             if format!("{error:#}").contains("Hash slot not served") {
                 return Ok(());
             }
             if let Some(status) = self.child.try_wait()? {
-                bail!("{status}: {}", last_line(log));
+                bail!("{status}: {}", last_line(&self.log));
             }
             if Instant::now() > deadline {
-                bail!("{error:#}: {}", last_line(log));
+                bail!("{error:#}: {}", last_line(&self.log));
             }
             thread::sleep(READY_POLL);
         }

@@ -28,6 +28,13 @@ pub(crate) fn peak_memory(process: u32) -> io::Result<u64> {
     parse_peak(&status).ok_or_else(|| io::Error::other("the kernel does not tell the peak"))
 }
 
+/// The memory of `process` in bytes: RSS, and PSS, which divides each shared page among its processes.
+pub(crate) fn memory(process: u32) -> io::Result<[u64; 2]> {
+    let sums = fs::read_to_string(format!("/proc/{process}/smaps_rollup"))?;
+    let size = |name| parse_size(&sums, name).ok_or_else(|| io::Error::other("the kernel does not tell the memory"));
+    Ok([size("Rss:")?, size("Pss:")?])
+}
+
 /// Resets the peak of `process` to its current memory.
 pub(crate) fn forget_peak(process: u32) -> io::Result<()> {
     fs::write(format!("/proc/{process}/clear_refs"), "5")
@@ -76,7 +83,11 @@ fn parse_stolen(stat: &str) -> Option<Duration> {
 
 /// The peak from `status`, which gives it in kilobytes.
 fn parse_peak(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+    parse_size(status, "VmHWM:")
+}
+
+fn parse_size(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     Some(line.split_ascii_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 

@@ -208,6 +208,18 @@ impl From<&CompareArgs> for Settings {
     }
 }
 
+/// Writes the record of a job to `path`, one row to a line.
+pub(crate) fn write_rows(
+    path: &std::path::Path,
+    machine: &Machine,
+    settings: &impl Serialize,
+    rows: &[impl Serialize],
+) -> anyhow::Result<()> {
+    let lines = rows.iter().map(serde_json::to_string).collect::<Result<Vec<_>, _>>()?.join(",\n");
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    Ok(std::fs::write(path, format!("{{\"machine\":{},\n\"settings\":{},\n\"rows\":[\n{lines}\n]}}\n", json!(machine), json!(settings)))?)
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;

@@ -8,6 +8,8 @@ mod cluster;
 mod cost;
 mod cpus;
 mod fleet;
+mod idle;
+mod info;
 mod keyspace;
 mod load;
 mod machine;
