@@ -97,18 +97,18 @@ impl Site {
 
     /// Makes each weft open connections: clients subscribe, watch, read and write at the same time, and then leave.
     pub(super) fn burst(&self) -> Result<()> {
-        for weft in &self.wefts {
+        let burst = |weft: &Server| {
             let mut subscriber = Client::connect(weft.address())?;
             subscriber.call(&["SUBSCRIBE", "news"])?;
             side_by_side(0..BURST_CLIENTS, |number| {
                 let mut client = Client::connect(weft.address())?;
-                let [a, b, c] = &[0, 1, 2].map(|shard| format!("{{{}}}burst:{number}", self.keys[shard]));
+                let [a, b, c] = &[0, 1, 2].map(|shard| format!("{{{}}}burst:{}:{number}", self.keys[shard], weft.id()));
                 let reads: [&[&str]; 3] = [&["SET", c, "1"], &["WATCH", a, b, c], &["MGET", a, b, c]];
                 let writes: [&[&str]; 4] = [&["MULTI"], &["INCR", a], &["INCR", b], &["EXEC"]];
                 reads.into_iter().chain(writes).try_for_each(|request| client.call(request).map(drop))
-            })?;
-        }
-        Ok(())
+            })
+        };
+        self.wefts.chunks(BURST_WEFTS).try_for_each(|wefts| side_by_side(wefts, burst).map(drop))
     }
 
     /// Kills the last shard, and starts it again after `down`, empty.
@@ -201,7 +201,13 @@ fn ask_until_served(mut client: Client, key: &str, deadline: Instant) -> Result<
 }
 
 const TLS_FILES: [(&str, &str); 3] = [("tls_cert_file", "site.crt"), ("tls_key_file", "site.key"), ("tls_ca_cert_file", "ca.crt")];
-const BURST_CLIENTS: usize = 8;
+
+/// Each opens up to two connections to each shard. With more, the handshakes of TLS would take most of a run.
+const BURST_CLIENTS: usize = 2;
+
+/// So many wefts get their burst at the same time.
+const BURST_WEFTS: usize = 2;
+
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 const PING_PAUSE: Duration = Duration::from_millis(20);
 const FILLING: Duration = Duration::from_secs(600);
