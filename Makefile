@@ -88,10 +88,11 @@ soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is
 	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
 	cargo test --test swarm -- --exact soak --ignored --nocapture
 
-bench: ## Compare weft with direct Redis, twemproxy and Envoy, then before a cluster; ARGS='--cluster --only get-p1' narrows it
+bench: ## Compare weft with direct Redis, twemproxy and Envoy, then before a cluster, then as 16 sidecars; ARGS='--only get-p1' or ARGS=sidecars narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
 	cargo bench --bench compare -- $(ARGS)
 	$(if $(ARGS),,cargo bench --bench compare -- --cluster)
+	$(if $(ARGS),,cargo bench --bench compare -- sidecars)
 
 sweep: ## The same from 1 to 1,000 clients, and so on for pipelines, values, shards, commands; ARGS='--only clients' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv

@@ -38,6 +38,8 @@ pub(crate) enum Job {
     Replicas(Window),
     /// What each optimization gains: weft with it and without it.
     Ways(WaysArgs),
+    /// The same clients through 1 and 16 wefts, beside a plain server and as many peers.
+    Sidecars(SidecarsArgs),
     /// What many wefts without clients cost the shards, and how they start and return together.
     Idle(IdleArgs),
     /// Counts weft's instructions for each operation and compares them with the recorded counts.
@@ -147,6 +149,20 @@ pub(crate) struct WaysArgs {
     /// Where the figures go.
     #[arg(long, default_value_os_t = results_directory())]
     pub(crate) out: PathBuf,
+}
+
+/// Options of `sidecars`.
+#[derive(clap::Args, Debug)]
+#[command(mut_arg("seconds", |seconds| seconds.default_value("1")))]
+pub(crate) struct SidecarsArgs {
+    #[command(flatten)]
+    pub(crate) window: Window,
+    /// Kinds of work to measure [default: all].
+    #[arg(long, value_delimiter = ',', value_parser = crate::sidecars::all_names())]
+    pub(crate) only: Vec<String>,
+    /// Where the figures go [default: benches/results, for a complete run only].
+    #[arg(long)]
+    pub(crate) out: Option<PathBuf>,
 }
 
 /// Options of `idle`.

@@ -104,6 +104,14 @@ impl Deployment {
     }
 }
 
+/// Starts a server at each of `addresses`, on the CPUs of the measured processes. Nodes still need [`cluster::form`].
+pub(crate) fn start_servers(addresses: &[SocketAddr], is_cluster: bool, directory: &Path) -> anyhow::Result<Vec<Server>> {
+    let command = if is_cluster { cluster::node } else { target::shard };
+    let start =
+        |&address: &SocketAddr| Server::start(&address.to_string(), Side::Measured.bind(command(address, directory)?), address, directory);
+    addresses.iter().map(start).collect()
+}
+
 struct Builder<'a> {
     stage: &'a Stage,
     common: &'a Server,

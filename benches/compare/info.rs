@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use crate::client::Client;
 
 /// The counts of one server.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Info {
     /// Since its start, with those inside scripts.
     pub(crate) commands: f64,
@@ -14,6 +14,13 @@ pub(crate) struct Info {
 }
 
 impl Info {
+    /// The sums over `servers`.
+    pub(crate) fn sum(servers: &mut [Client]) -> Result<Self> {
+        servers.iter_mut().try_fold(Self::default(), |sum, server| {
+            Self::ask(server).map(|one| Self { commands: sum.commands + one.commands, connections: sum.connections + one.connections })
+        })
+    }
+
     /// Asks `server`, which counts as one command.
     pub(crate) fn ask(server: &mut Client) -> Result<Self> {
         let text: String = server.call_as(&["INFO", "stats", "clients"])?;

@@ -13,6 +13,9 @@ pub(crate) const KEY_BYTES: usize = PREFIX.len() + DIGITS;
 const PREFIX: &[u8] = b"key:";
 const DIGITS: usize = 12;
 
+/// Values of this length are numbers, so that GET, SET and INCRBY can share their keys.
+pub(crate) const NUMBER_BYTES: usize = 18;
+
 /// How many keys [`Draw::FewKeys`] uses.
 const FEW_KEYS: usize = 200;
 
@@ -120,9 +123,14 @@ impl Placement {
     }
 }
 
+/// The byte that values of this length consist of.
+pub(crate) fn filler(value_bytes: usize) -> u8 {
+    if value_bytes == NUMBER_BYTES { b'1' } else { b'x' }
+}
+
 /// Sets every key to a value of `value_bytes` bytes.
 pub(crate) fn fill(client: &mut Client, keys: u32, value_bytes: usize) -> anyhow::Result<()> {
-    let value = vec![b'x'; value_bytes];
+    let value = vec![filler(value_bytes); value_bytes];
     let ids: Vec<u32> = (0..keys).collect();
     for chunk in ids.chunks(FILL_CHUNK) {
         let mut requests = Vec::with_capacity(chunk.len() * (value_bytes + 64));

@@ -31,6 +31,8 @@ pub(crate) struct Order {
     /// The generator assigns connections to these addresses in turn.
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) operation: Operation,
+    /// Operations that take the place of `operation` at random, each with its part in percent.
+    pub(crate) mixed: Vec<(usize, Operation)>,
     pub(crate) clients: usize,
     pub(crate) value_bytes: usize,
     /// The kernel chooses the generator's CPU.
@@ -42,14 +44,18 @@ pub(crate) struct Order {
     pub(crate) proxy_processes: Vec<u32>,
     /// The processes that count as "the shards" for CPU time.
     pub(crate) shard_processes: Vec<u32>,
+    /// The servers whose commands and connections are counted.
+    pub(crate) counted_shards: Vec<SocketAddr>,
     /// Seeds the drawing of keys.
     pub(crate) seed: u64,
 }
 
 /// The result of one window. Times are in microseconds.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Sample {
     pub(crate) operations: u64,
+    /// The same with those before and after the window.
+    pub(crate) operations_in_all: u64,
     /// EXECs that answered nil; the generator then repeated the operation.
     pub(crate) retries: u64,
     pub(crate) seconds: f64,
@@ -62,6 +68,10 @@ pub(crate) struct Sample {
     pub(crate) proxy_cpu_us: f64,
     pub(crate) shard_cpu_us: f64,
     pub(crate) generator_cpu_us: f64,
+    /// Commands per operation at all counted shards.
+    pub(crate) shard_commands: f64,
+    /// The mean of their connections at the window's end.
+    pub(crate) shard_connections: f64,
     /// The share of the machine's CPU time that the host gave to other guests.
     pub(crate) stolen_share: f64,
 }

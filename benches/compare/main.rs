@@ -28,7 +28,8 @@
 //!
 //! This program does more jobs. [`sweep`] shows how each target does as one thing grows. [`scale`] measures single commands that are
 //! a hundred times as large as usual. [`cost`] counts instructions instead of time. [`ways`] measures what each
-//! optimization gains, and [`replicas`] what the wait for replicas costs. [`idle`] measures many wefts without clients.
+//! optimization gains, and [`replicas`] what the wait for replicas costs. [`idle`] measures many wefts without clients,
+//! and [`sidecars`] 16 wefts with a few clients each.
 //!
 //! The bench tests whether a target supports a workload instead of assuming it ([`probe`]). A complete run writes the figures that the
 //! documentation shows (`latest.json`) and a plot for each group to `benches/results/`. A run narrowed by `--only` writes only to the
@@ -61,6 +62,7 @@ mod reshard;
 mod results;
 mod run;
 mod scale;
+mod sidecars;
 mod stats;
 mod svg;
 mod sweep;
@@ -92,6 +94,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Some(Job::Reshard(args)) => reshard::run(args).map(|()| ExitCode::SUCCESS),
         Some(Job::Replicas(window)) => replicas::run(window).map(|()| ExitCode::SUCCESS),
         Some(Job::Ways(args)) => ways::run(args).map(|()| ExitCode::SUCCESS),
+        Some(Job::Sidecars(args)) => sidecars::run(args),
         Some(Job::Idle(args)) => idle::run(args),
         Some(Job::Cost(args)) => cost::run(args),
         None => compare(&args.compare).map(|()| ExitCode::SUCCESS),

@@ -20,6 +20,12 @@ pub(crate) enum Step {
     /// The two halves of a transfer, inside MULTI. Their keys must be absent or hold numbers.
     DecrBy(usize),
     IncrBy(usize),
+    /// Commands of several keys. Their number says how many.
+    MGet(usize),
+    MSet(usize),
+    Del(usize),
+    /// A script that checks a balance, and transfers from the first key to the second. Both must hold numbers.
+    Eval,
     /// WATCH of the first two keys.
     WatchBoth,
     Multi,
@@ -30,6 +36,12 @@ pub(crate) enum Step {
 pub(crate) const A: usize = 0;
 /// The second.
 pub(crate) const B: usize = 1;
+
+/// The hops of a transfer by DECRBY and INCRBY.
+pub(crate) const TRANSFER: &[&[Step]] = &[&[Step::Multi, Step::DecrBy(A), Step::IncrBy(B), Step::Exec]];
+/// The hops of a transfer that reads both keys first.
+pub(crate) const WATCH_LOOP: &[&[Step]] =
+    &[&[Step::WatchBoth], &[Step::Get(A)], &[Step::Get(B)], &[Step::Multi, Step::Set(A), Step::Set(B), Step::Exec]];
 
 /// How an operation's keys are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,16 +67,19 @@ impl Operation {
     pub(crate) fn key_count(&self) -> usize {
         let keys = self.hops.iter().flatten().map(|step| match step {
             Step::Get(key) | Step::Set(key) | Step::DecrBy(key) | Step::IncrBy(key) => key + 1,
-            Step::WatchBoth | Step::Multi | Step::Exec => 0,
+            Step::MGet(count) | Step::MSet(count) | Step::Del(count) => *count,
+            Step::Eval | Step::WatchBoth | Step::Multi | Step::Exec => 0,
         });
         keys.max().unwrap_or(0).max(2)
     }
 
     /// The indexes of the keys that it sets.
     pub(crate) fn written(&self) -> impl Iterator<Item = usize> {
-        self.hops.iter().flatten().filter_map(|step| match step {
-            Step::Set(key) => Some(*key),
-            Step::Get(_) | Step::DecrBy(_) | Step::IncrBy(_) | Step::WatchBoth | Step::Multi | Step::Exec => None,
+        self.hops.iter().flatten().flat_map(|step| match step {
+            Step::Set(key) => *key..key + 1,
+            Step::MSet(count) => 0..*count,
+            Step::MGet(_) | Step::Del(_) | Step::Eval => 0..0,
+            Step::Get(_) | Step::DecrBy(_) | Step::IncrBy(_) | Step::WatchBoth | Step::Multi | Step::Exec => 0..0,
         })
     }
 

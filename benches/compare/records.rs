@@ -11,14 +11,16 @@ use crate::client::Client;
 const RECORDS_END: Duration = Duration::from_secs(60);
 const RECORDS_POLL: Duration = Duration::from_millis(50);
 
+/// How many records `shards` have.
+pub(crate) fn count(shards: &mut [Client]) -> anyhow::Result<usize> {
+    shards.iter_mut().map(|shard| Ok(shard.call_as::<Vec<String>>(&["KEYS", "__weft:*t:*"])?.len())).sum()
+}
+
 /// Returns when `shards` have no record left.
 pub(crate) fn wait_until_deleted(shards: &mut [Client]) -> anyhow::Result<()> {
     let deadline = Instant::now() + RECORDS_END;
     loop {
-        let mut records = 0;
-        for shard in &mut *shards {
-            records += shard.call_as::<Vec<String>>(&["KEYS", "__weft:*t:*"])?.len();
-        }
+        let records = count(shards)?;
         if records == 0 {
             return Ok(());
         }

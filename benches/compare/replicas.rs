@@ -111,6 +111,8 @@ impl<'a> Shards<'a> {
             placement: placement.clone(),
             proxy_processes: Vec::new(),
             shard_processes: Vec::new(),
+            counted_shards: Vec::new(),
+            mixed: Vec::new(),
             seed: 0,
         };
         let sample = load::once(&order)?.map_err(|why| anyhow!(why))?;

@@ -62,6 +62,8 @@ fn order(address: SocketAddr, keys: u32) -> Result<Order> {
         placement: Placement::on_one_server(keys.min(WRITTEN_KEYS)),
         proxy_processes: Vec::new(),
         shard_processes: Vec::new(),
+        counted_shards: Vec::new(),
+        mixed: Vec::new(),
         seed: 0,
     })
 }

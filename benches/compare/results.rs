@@ -256,7 +256,7 @@ pub(crate) mod tests {
             proxy_cpu_us,
             shard_cpu_us: 4.0,
             generator_cpu_us: 8.0,
-            stolen_share: 0.0,
+            ..Sample::default()
         }
     }
 

@@ -51,6 +51,8 @@ fn measure(args: &CompareArgs, fleet: &mut Fleet, cell: &Cell, round: usize) -> 
         placement: deployment.placement.clone(),
         proxy_processes: deployment.proxy_processes(),
         shard_processes: deployment.shard_processes(),
+        counted_shards: Vec::new(),
+        mixed: Vec::new(),
         seed: round as u64,
     })
 }

@@ -180,6 +180,8 @@ fn measure(args: &SweepArgs, fleet: &mut Fleet, point: &Point, line: &Line) -> a
         placement: deployment.placement.clone(),
         proxy_processes: deployment.proxy_processes(),
         shard_processes: deployment.shard_processes(),
+        counted_shards: Vec::new(),
+        mixed: Vec::new(),
         seed: 1,
     })
 }

@@ -22,6 +22,7 @@ mod records;
 mod results;
 mod run;
 mod scale;
+mod sidecars;
 mod stats;
 mod svg;
 mod sweep;

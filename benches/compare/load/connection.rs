@@ -6,6 +6,7 @@ use std::time::Instant;
 use anyhow::{Context, anyhow, bail};
 use mio::net::TcpStream;
 
+use crate::keyspace;
 use crate::load::Order;
 use crate::load::generator::{Drawer, Tally};
 use crate::load::scan::{Kind, scan};
@@ -19,11 +20,10 @@ pub(crate) struct Connection {
     pub(crate) stream: TcpStream,
     /// The connection's number.
     client: usize,
-    script: Script,
-    /// Operations in flight.
-    pipeline: usize,
-    /// The operation watches keys, so EXEC may answer nil.
-    watches: bool,
+    /// One for each mixed operation, and last that of the main one.
+    scripts: Vec<Script>,
+    /// The index of the script that runs.
+    chosen: usize,
     /// The keys of the current operations.
     ids: Vec<u32>,
     /// When the current operations began; a retry does not reset it.
@@ -46,14 +46,13 @@ impl Connection {
         let stream = std::net::TcpStream::connect(order.addresses[client % order.addresses.len()]).context("connecting")?;
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
-        let script = Script::new(&order.operation, order.value_bytes, b'x');
+        let operations = order.mixed.iter().map(|(_, operation)| operation).chain([&order.operation]);
         Ok(Self {
             stream: TcpStream::from_std(stream),
             client,
-            pipeline: order.operation.pipeline,
-            watches: order.operation.watches(),
-            ids: vec![0; script.key_count()],
-            script,
+            scripts: operations.map(|operation| Script::new(operation, order.value_bytes, keyspace::filler(order.value_bytes))).collect(),
+            chosen: 0,
+            ids: Vec::new(),
             started: Instant::now(),
             hop: 0,
             written: 0,
@@ -72,8 +71,11 @@ impl Connection {
 
     /// Draws keys and sends the first hop of the next operations.
     pub(crate) fn begin(&mut self, drawer: &mut Drawer) -> anyhow::Result<()> {
-        drawer.draw(self.client, &mut self.ids);
-        self.script.aim(&self.ids);
+        self.chosen = drawer.choose();
+        let script = &mut self.scripts[self.chosen];
+        self.ids.resize(script.key_count(), 0);
+        drawer.draw(script.draw, self.client, &mut self.ids);
+        script.aim(&self.ids);
         self.idle = false;
         self.started = Instant::now();
         self.send(0)
@@ -129,7 +131,7 @@ impl Connection {
             self.broken = false;
             tally.retries += 1;
             self.send(0)
-        } else if self.hop + 1 < self.script.hops.len() {
+        } else if self.hop + 1 < self.scripts[self.chosen].hops.len() {
             self.send(self.hop + 1)
         } else if drawer.closed {
             self.idle = true;
@@ -141,15 +143,16 @@ impl Connection {
 
     /// Checks every complete reply. Returns how many operations these replies finished.
     fn check_replies(&mut self) -> anyhow::Result<u64> {
-        let hop = &self.script.hops[self.hop];
-        let replies_per_operation = hop.expected.len() / self.pipeline;
-        let is_last_hop = self.hop + 1 == self.script.hops.len();
+        let script = &self.scripts[self.chosen];
+        let hop = &script.hops[self.hop];
+        let replies_per_operation = hop.expected.len() / script.pipeline;
+        let is_last_hop = self.hop + 1 == script.hops.len();
         let mut finished = 0;
         while let Some(&expected) = hop.expected.get(self.answered) {
             let bytes = &self.inbox[self.unread.clone()];
             let Some(reply) = scan(bytes).map_err(|_| anyhow!("answers what is not RESP: {}", excerpt(bytes)))? else { break };
             let met = expected.is_met_by(reply.kind);
-            self.broken |= expected == Expected::Executed && reply.kind == Kind::Nil && self.watches;
+            self.broken |= expected == Expected::Executed && reply.kind == Kind::Nil && script.watches;
             if !met && !self.broken {
                 bail!(excerpt(&bytes[..reply.len]));
             }
@@ -166,8 +169,8 @@ impl Connection {
     }
 
     fn flush(&mut self) -> anyhow::Result<()> {
-        while !self.idle && self.written < self.script.hops[self.hop].bytes.len() {
-            match self.stream.write(&self.script.hops[self.hop].bytes[self.written..]) {
+        while !self.idle && self.written < self.scripts[self.chosen].hops[self.hop].bytes.len() {
+            match self.stream.write(&self.scripts[self.chosen].hops[self.hop].bytes[self.written..]) {
                 Ok(count) => self.written += count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -178,7 +181,7 @@ impl Connection {
     }
 
     fn current(&self) -> &Hop {
-        &self.script.hops[self.hop]
+        &self.scripts[self.chosen].hops[self.hop]
     }
 }
 

@@ -7,6 +7,8 @@ use anyhow::{Context, bail};
 use hdrhistogram::Histogram;
 use mio::{Events, Interest, Poll, Token};
 
+use crate::client::Client;
+use crate::info::Info;
 use crate::keyspace::Placement;
 use crate::load::connection::Connection;
 use crate::load::random::Random;
@@ -24,7 +26,8 @@ const LATENCY_MAX: Duration = Duration::from_secs(60);
 /// Draws keys until it is closed.
 pub(crate) struct Drawer {
     placement: Placement,
-    draw: Draw,
+    /// The part of each mixed operation, in percent.
+    parts: Vec<usize>,
     clients: usize,
     random: Random,
     /// No further operation begins.
@@ -41,15 +44,17 @@ pub(crate) struct Tally {
 
 /// Runs `order` and returns its sample.
 pub(crate) fn run(order: &Order) -> anyhow::Result<Sample> {
+    let mut shards = order.counted_shards.iter().map(|shard| Client::connect(*shard)).collect::<anyhow::Result<Vec<_>>>()?;
     let mut generator = Generator::connect(order)?;
     generator.spend(Duration::from_secs_f64(order.warmup_seconds))?;
+    let warmup_operations = generator.tally.latencies.len();
     generator.tally.clear();
-    let before = Mark::set(order)?;
+    let before = Mark::set(order, &mut shards)?;
     generator.spend(Duration::from_secs_f64(order.seconds))?;
-    let after = Mark::set(order)?;
+    let after = Mark::set(order, &mut shards)?;
     let sample = sample(&generator.tally, &before, &after);
     generator.drain();
-    sample
+    Ok(Sample { operations_in_all: warmup_operations + generator.tally.latencies.len(), ..sample? })
 }
 
 struct Generator {
@@ -71,7 +76,7 @@ impl Generator {
         }
         let mut drawer = Drawer {
             placement: order.placement.clone(),
-            draw: order.operation.draw,
+            parts: order.mixed.iter().map(|(part, _)| *part).collect(),
             clients: order.clients,
             random: Random::new(order.seed),
             closed: false,
@@ -90,7 +95,7 @@ impl Generator {
     }
 
     /// Lets the operations in flight end, so that they do not run into the next measurement.
-    fn drain(mut self) {
+    fn drain(&mut self) {
         self.drawer.closed = true;
         let end = Instant::now() + DRAIN;
         while self.connections.iter().any(|connection| !connection.is_idle()) && Instant::now() < end {
@@ -114,9 +119,15 @@ impl Generator {
 }
 
 impl Drawer {
+    /// The index of the next operation among the mixed ones. The index after them is the order's main operation.
+    pub(crate) fn choose(&mut self) -> usize {
+        let lot = if self.parts.is_empty() { 0 } else { self.random.below(100) };
+        self.parts.iter().scan(lot, |rest, part| rest.checked_sub(*part).map(|less| *rest = less)).count()
+    }
+
     /// Fills `ids` with keys for the connection `client`.
-    pub(crate) fn draw(&mut self, client: usize, ids: &mut [u32]) {
-        self.placement.draw(self.draw, (client, self.clients), &mut self.random, ids);
+    pub(crate) fn draw(&mut self, draw: Draw, client: usize, ids: &mut [u32]) {
+        self.placement.draw(draw, (client, self.clients), &mut self.random, ids);
     }
 }
 
@@ -145,11 +156,16 @@ struct Mark {
     shards: Duration,
     generator: Duration,
     stolen: Duration,
+    commands: f64,
+    connections: f64,
 }
 
 impl Mark {
-    fn set(order: &Order) -> anyhow::Result<Self> {
+    fn set(order: &Order, shards: &mut [Client]) -> anyhow::Result<Self> {
+        let Info { commands, connections } = Info::sum(shards)?;
         Ok(Self {
+            commands,
+            connections: connections / shards.len().max(1) as f64,
             at: Instant::now(),
             proxy: procfs::cpu_time(&order.proxy_processes).context("the proxy is gone")?,
             shards: procfs::cpu_time(&order.shard_processes).context("a shard is gone")?,
@@ -171,6 +187,7 @@ fn sample(tally: &Tally, before: &Mark, after: &Mark) -> anyhow::Result<Sample> 
     let latency_us = |quantile| tally.latencies.value_at_quantile(quantile) as f64 / 1e3;
     Ok(Sample {
         operations,
+        operations_in_all: operations,
         retries: tally.retries,
         seconds,
         p50_us: latency_us(0.5),
@@ -180,6 +197,8 @@ fn sample(tally: &Tally, before: &Mark, after: &Mark) -> anyhow::Result<Sample> 
         proxy_cpu_us: cpu_us(before.proxy, after.proxy),
         shard_cpu_us: cpu_us(before.shards, after.shards),
         generator_cpu_us: cpu_us(before.generator, after.generator),
+        shard_commands: (after.commands - before.commands) / operations as f64,
+        shard_connections: after.connections,
         stolen_share: after.stolen.saturating_sub(before.stolen).as_secs_f64() / (seconds * cpus),
     })
 }
@@ -191,7 +210,6 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::client::Client;
     use crate::keyspace;
     use crate::process::{Server, free_address};
     use crate::target;
@@ -213,6 +231,8 @@ mod tests {
             placement: Placement::on_one_server(keys),
             proxy_processes: vec![process::id()],
             shard_processes: vec![server.id()],
+            counted_shards: Vec::new(),
+            mixed: Vec::new(),
             seed: 1,
         };
         Ok((directory, server, order))
@@ -228,6 +248,23 @@ mod tests {
         // not count.
         let done = calls.parse::<u64>()? - 100;
         assert!((done - 5 * 16..=done).contains(&sample.operations), "{} of {done}", sample.operations);
+        Ok(())
+    }
+
+    #[test]
+    fn a_mixture_has_its_parts_and_the_server_counts_their_commands() -> anyhow::Result<()> {
+        let (_directory, _server, order) = must_start("get-p1", 100)?;
+        let multi = Workload::named("multi-1").context("no such workload")?.operation();
+        let order = Order { mixed: vec![(5, multi.clone()), (20, multi)], counted_shards: order.addresses.clone(), ..order };
+        let mut generator = Generator::connect(&order)?;
+        let mut shards = [Client::connect(order.addresses[0])?];
+        let before = Mark::set(&order, &mut shards)?;
+        while generator.tally.latencies.len() < 5000 {
+            generator.turn()?;
+        }
+        let sample = sample(&generator.tally, &before, &Mark::set(&order, &mut shards)?)?;
+        // A quarter of the operations has four commands.
+        assert!((1.65..1.85).contains(&sample.shard_commands) && sample.shard_connections == 5.0, "{sample:?}");
         Ok(())
     }
 

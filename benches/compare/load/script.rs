@@ -2,12 +2,17 @@
 
 use crate::keyspace::{self, KEY_BYTES};
 use crate::load::scan::Kind;
-use crate::operation::{A, B, Operation, Step};
+use crate::operation::{A, B, Draw, Operation, Step};
 
 /// The requests that a connection repeats.
 #[derive(Clone, Debug)]
 pub(crate) struct Script {
     pub(crate) hops: Vec<Hop>,
+    pub(crate) draw: Draw,
+    /// Operations in flight.
+    pub(crate) pipeline: usize,
+    /// The operation watches keys, so EXEC may answer nil.
+    pub(crate) watches: bool,
     key_count: usize,
 }
 
@@ -29,6 +34,9 @@ pub(crate) enum Expected {
     Status,
     /// A value: every key exists.
     Value,
+    /// The array that MGET returns.
+    Values,
+    Number,
     /// The array that EXEC returns, without an error in it.
     Executed,
 }
@@ -44,7 +52,13 @@ impl Script {
             }
             hop
         });
-        Self { hops: hops.collect(), key_count: operation.pipeline * keys }
+        Self {
+            hops: hops.collect(),
+            draw: operation.draw,
+            pipeline: operation.pipeline,
+            watches: operation.watches(),
+            key_count: operation.pipeline * keys,
+        }
     }
 
     /// How many keys [`Script::aim`] needs.
@@ -65,11 +79,19 @@ impl Script {
 impl Hop {
     fn push(&mut self, step: Step, first_key: usize, value: &[u8]) {
         let key = |index| Argument::Key(first_key + index);
+        let several = |name: &'static [u8], count, has_values: bool| -> Vec<Argument<'_>> {
+            let keys = (0..count).flat_map(|index| [key(index)].into_iter().chain(has_values.then_some(Argument::Bytes(value))));
+            [Argument::Bytes(name)].into_iter().chain(keys).collect()
+        };
         let (arguments, expected): (&[Argument<'_>], _) = match step {
             Step::Get(index) => (&[Argument::Bytes(b"GET"), key(index)], Expected::Value),
             Step::Set(index) => (&[Argument::Bytes(b"SET"), key(index), Argument::Bytes(value)], Expected::Status),
             Step::DecrBy(index) => (&[Argument::Bytes(b"DECRBY"), key(index), Argument::Bytes(b"1")], Expected::Status),
             Step::IncrBy(index) => (&[Argument::Bytes(b"INCRBY"), key(index), Argument::Bytes(b"1")], Expected::Status),
+            Step::MGet(count) => (&several(b"MGET", count, false), Expected::Values),
+            Step::MSet(count) => (&several(b"MSET", count, true), Expected::Status),
+            Step::Del(count) => (&several(b"DEL", count, false), Expected::Number),
+            Step::Eval => (&[Argument::Bytes(b"EVAL"), Argument::Bytes(TRANSFER), Argument::Bytes(b"2"), key(A), key(B)], Expected::Number),
             Step::WatchBoth => (&[Argument::Bytes(b"WATCH"), key(A), key(B)], Expected::Status),
             Step::Multi => (&[Argument::Bytes(b"MULTI")], Expected::Status),
             Step::Exec => (&[Argument::Bytes(b"EXEC")], Expected::Executed),
@@ -104,9 +126,18 @@ enum Argument<'a> {
 impl Expected {
     /// Whether a reply of this kind is a success.
     pub(crate) fn is_met_by(self, kind: Kind) -> bool {
-        matches!((self, kind), (Self::Status, Kind::Simple) | (Self::Value, Kind::Bulk) | (Self::Executed, Kind::Array))
+        matches!(
+            (self, kind),
+            (Self::Status, Kind::Simple)
+                | (Self::Value, Kind::Bulk)
+                | (Self::Number, Kind::Integer)
+                | (Self::Values | Self::Executed, Kind::Array)
+        )
     }
 }
+
+const TRANSFER: &[u8] = b"if tonumber(redis.call('GET', KEYS[1])) < 1 then return 0 end \
+    redis.call('DECRBY', KEYS[1], 1) redis.call('INCRBY', KEYS[2], 1) return 1";
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

@@ -163,7 +163,7 @@ mod tests {
             proxy_cpu_us: 0.0,
             shard_cpu_us: 1.0,
             generator_cpu_us: 1.0,
-            stolen_share: 0.0,
+            ..Sample::default()
         }
     }
 

@@ -18,6 +18,7 @@ use crate::args::Window;
 use crate::client::Client;
 use crate::cluster;
 use crate::cpus::Side;
+use crate::fleet;
 use crate::keyspace::{self, Placement};
 use crate::load::{self, Order, Sample};
 use crate::operation::Step;
@@ -53,10 +54,7 @@ impl Shards {
     pub(super) fn start(is_cluster: bool) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("weft-bench").tempdir()?;
         let addresses: Vec<SocketAddr> = (0..2 + usize::from(is_cluster)).map(|_| free_address()).collect();
-        let (command, path) = (if is_cluster { cluster::node } else { target::shard }, directory.path());
-        let start =
-            |address: &SocketAddr| Server::start(&address.to_string(), Side::Measured.bind(command(*address, path)?), *address, path);
-        let servers = addresses.iter().map(start).collect::<Result<_>>()?;
+        let servers = fleet::start_servers(&addresses, is_cluster, directory.path())?;
         if is_cluster {
             cluster::form(&addresses, &addresses)?;
         }
@@ -90,6 +88,8 @@ impl Shards {
             placement: self.placement.clone(),
             proxy_processes: Vec::new(),
             shard_processes: Vec::new(),
+            counted_shards: Vec::new(),
+            mixed: Vec::new(),
             seed: 0,
         };
         let before = ways(&wefts)?;

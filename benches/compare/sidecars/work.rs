@@ -1,0 +1,46 @@
+//! What the clients of sidecars do: data only.
+
+use crate::operation::Step::{Del, Eval, Get, MGet, MSet, Multi, Set};
+use crate::operation::{A, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
+
+/// A row of the tables.
+pub(super) struct Work {
+    pub(super) name: &'static str,
+    pub(super) title: &'static str,
+    pub(super) operation: Operation,
+    /// Other operations, each with its part in percent.
+    pub(super) mixed: Vec<(usize, Operation)>,
+    /// The value of `transactions.multi_key`.
+    pub(super) multi_key: &'static str,
+}
+
+impl Work {
+    /// The peers have no transaction and no script over shards.
+    pub(super) fn suits_peers(&self) -> bool {
+        let operations = self.mixed.iter().map(|(_, operation)| operation).chain([&self.operation]);
+        !operations.flat_map(|operation| operation.hops.iter().flatten()).any(|step| matches!(step, Multi | Eval))
+    }
+}
+
+/// All works. DEL soon finds its keys absent, through every target.
+pub(super) fn all() -> Vec<Work> {
+    let any = |hops: &[&[Step]]| Operation { hops: hops.iter().map(|hop| hop.to_vec()).collect(), pipeline: 1, draw: Draw::TwoShards };
+    let ten = |step: fn(usize) -> Step| Operation { draw: Draw::Apart(3), ..any(&[&[step(10)]]) };
+    let (get, set) = (|| any(&[&[Get(A)]]), || any(&[&[Set(A)]]));
+    let work = |name, title, operation| Work { name, title, operation, mixed: Vec::new(), multi_key: "atomic" };
+    let split = |name, title, operation| Work { multi_key: "split", ..work(name, title, operation) };
+    vec![
+        work("get", "GET", get()),
+        work("set", "SET", set()),
+        work("mget", "MGET", ten(MGet)),
+        work("mset", "MSET", ten(MSet)),
+        split("mget-split", "MGET, split", ten(MGet)),
+        split("mset-split", "MSET, split", ten(MSet)),
+        split("del-split", "DEL, split", ten(Del)),
+        work("transfer", "transfer in MULTI", any(TRANSFER)),
+        work("watch", "transfer by a WATCH loop", any(WATCH_LOOP)),
+        work("script", "transfer by a script", any(&[&[Eval]])),
+        Work { mixed: vec![(20, set())], ..work("mix-0", "four GETs to one SET", get()) },
+        Work { mixed: vec![(19, set()), (5, any(TRANSFER))], ..work("mix-5", "the same with 5 % transfers", get()) },
+    ]
+}
