@@ -5,6 +5,7 @@
 //! whichever page has these.
 
 mod runs;
+mod sidecars;
 mod tutorial;
 
 use std::collections::BTreeSet;
@@ -25,7 +26,6 @@ fn its_table_of_commands_is_the_command_table() {
 fn its_figures_are_those_of_the_last_measurement() {
     must_show("bench", &figures("latest", ""));
     must_show("cluster", &figures("cluster", "--cluster "));
-    must_show("headline", &headline());
 }
 
 #[test]
@@ -270,29 +270,6 @@ fn figures(record: &str, option: &str) -> String {
         together("weft-relaxed"),
     ));
     table
-}
-
-/// One row of these results for the first page: the most common operations, through weft and without it.
-fn headline() -> String {
-    let results: Value = serde_json::from_str(&read("benches/results/latest.json")).unwrap();
-    let cells = results["cells"].as_array().unwrap();
-    let rate = |workload: &str, target: &str| {
-        let cell = cells.iter().find(|cell| cell["workload"] == workload && cell["target"] == target).unwrap();
-        cell["figures"]["operations_per_s"]["median"].as_f64().map_or("—".to_owned(), |rate| format!("{:.0}", rate / 1000.0))
-    };
-    let shown = [
-        ("get-p1", "GET"),
-        ("get-p16", "GET in pipelines of 16"),
-        ("multi-1", "MULTI of two SETs, one shard"),
-        ("multi-2", "MULTI of two SETs, two shards"),
-    ];
-    let [titles, figures] = [
-        shown.map(|(_, title)| title.to_owned()).join(" | "),
-        shown.map(|(workload, _)| format!("{} ({})", rate(workload, "weft-strict"), rate(workload, "direct"))).join(" | "),
-    ];
-    format!(
-        "Thousands of operations in a second on two cores, by `make bench`, and in brackets the same without weft:\n\n| {titles} |\n|---|---|---|---|\n| {figures} |\n"
-    )
 }
 
 fn figure(figures: &Value) -> String {
