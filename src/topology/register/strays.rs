@@ -57,9 +57,11 @@ impl Register {
         server: &mut MultiplexedConnection,
     ) -> Result<bool, Disagreement> {
         let subject = (run.to_owned(), layout.origin, layout.epoch);
+        // The remedy changes when another shard tells its layout.
+        let refuse = |finding| if self.is_confirmed() { Disagreement::of_newcomer } else { Disagreement::of_first_layout }(shard, finding);
         let was_refused = match self.verdicts().get(shard).filter(|verdict| verdict.subject == subject).map(|verdict| &verdict.refusal) {
             Some(None) => return Ok(true),
-            Some(Some((when, refusal))) if when.elapsed() < REFUSAL_LASTS => return Err(refusal.clone()),
+            Some(Some((when, refusal))) if when.elapsed() < REFUSAL_LASTS => return Err(refuse(refusal.problem.clone())),
             verdict => verdict.is_some(),
         };
         // The only shard has all keys, and the copies of a reshard look like strays.
@@ -73,7 +75,7 @@ impl Register {
             Err(error) if matches!(error.code(), None | Some("LOADING" | "BUSY")) => return Ok(false),
             Err(error) => warn!(shard, %error, "cannot sample whether the shard's keys lie where weft looks for them"),
             Ok((Some(finding), true)) if !self.file.accepts_strays => {
-                let refusal = if self.is_confirmed() { Disagreement::of_newcomer } else { Disagreement::of_first_layout }(shard, finding);
+                let refusal = refuse(finding);
                 // At the start, the process ends with this message.
                 if !was_refused && self.spreads.load(Ordering::Relaxed) {
                     warn!(shard, "{refusal}");
