@@ -194,3 +194,22 @@ fn a_stop_ends_connections_as_tls_wants_it() {
     assert_eq!(secured.weft.process().must_exit().code(), Some(0));
     drop(silent);
 }
+
+#[test]
+fn a_node_that_answers_late_need_not_greet_another_connection() {
+    let (mut shards, mut secured) = only_tls(Mode::Cluster);
+    let (mut observer, key) = (secured.weft.client(), shards.key_on(2, "k"));
+    let mut accepted = || {
+        let stats = observer.call(&["EVAL", "return redis.call('INFO', 'stats')", "1", &key]).text().unwrap();
+        stats.lines().find(|line| line.starts_with("total_connections_received:")).unwrap().to_owned()
+    };
+    // After that, the worker's chores need no new connection.
+    secured.weft.client().must_int("DBSIZE", 0);
+    let before = accepted();
+    (0..3).for_each(|index| shards.server(index).process().pause());
+    let mut logged = |text| secured.weft.process().log().matches(text).count();
+    eventually(PATIENCE, "the nodes count as silent", || logged("gives no usable answer") > 0);
+    (0..3).for_each(|index| shards.server(index).process().resume());
+    eventually(PATIENCE, "they answer again", || logged("answers again") > 0);
+    assert_eq!(accepted(), before);
+}

@@ -10,6 +10,7 @@ use futures::future::{OptionFuture, join};
 use futures::stream::FuturesUnordered;
 use redis::aio::{MultiplexedConnection, PubSub};
 use redis::{AsyncConnectionConfig, ErrorKind, FromRedisValue, RedisConnectionInfo, RedisError, Value};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::discovery::{self, DiscoveryError, Report};
@@ -110,7 +111,40 @@ pub(super) enum Question {
 /// Connections to the nodes of a cluster that were asked before.
 pub(super) struct Inquiry {
     upstream: UpstreamConfig,
-    connections: HashMap<NodeAddr, Line>,
+    connections: HashMap<NodeAddr, Asking>,
+}
+
+/// The connection to one node. A question that outlasts its round goes on, so that a node which is slow need not greet another connection.
+#[derive(Default)]
+struct Asking {
+    line: Option<Line>,
+    /// The task that has the line meanwhile.
+    question: JoinSet<Result<(MultiplexedConnection, Answer), AskError>>,
+}
+
+impl Asking {
+    async fn ask(&mut self, upstream: &UpstreamConfig, node: &NodeAddr, question: Question) -> Result<Answer, AskError> {
+        // The answer of an earlier round is too old.
+        drop(self.answer().await);
+        let (upstream, line, node, limit) = (upstream.clone(), self.line.take(), node.clone(), patience(upstream));
+        self.question.spawn(async move {
+            timeout(limit, ask_node(&upstream, line, &node, question)).await.unwrap_or(Err(AskError::TimedOut(limit)))
+        });
+        self.answer().await.unwrap_or(Err(AskError::TimedOut(limit)))
+    }
+
+    async fn answer(&mut self) -> Option<Result<Answer, AskError>> {
+        Some(self.question.join_next().await?.ok()?.map(|(connection, answer)| {
+            self.line = Some((connection, answer.id.clone()));
+            answer
+        }))
+    }
+}
+
+/// How long the control plane waits before it gives a connection up. A handshake with TLS takes a server milliseconds. If hundreds of
+/// proxies gave theirs up early and began again, it would finish none.
+pub(super) fn patience(upstream: &UpstreamConfig) -> Duration {
+    if upstream.tls.is_some() { upstream.connect_timeout.max(2 * upstream.reply_timeout) } else { upstream.connect_timeout }
 }
 
 /// A connection to a cluster's node, and the ID that the node has told on it.
@@ -129,30 +163,19 @@ impl Inquiry {
     /// Asks all nodes at once. After the first answer the others get `grace` more, so that a dead node does not delay the answers of the
     /// others. The result lacks nodes that did not answer by then.
     pub(super) async fn ask(&mut self, nodes: Vec<(NodeAddr, Question)>, grace: Duration) -> Vec<(NodeAddr, Result<Answer, AskError>)> {
-        let mut pending: FuturesUnordered<_> = nodes
-            .into_iter()
-            .map(|(node, question)| {
-                let connection = self.connections.remove(&node);
-                let upstream = &self.upstream;
-                async move {
-                    let asked = timeout(upstream.connect_timeout, ask_node(upstream, connection, &node, question)).await;
-                    (node, asked.unwrap_or(Err(AskError::TimedOut(upstream.connect_timeout))))
-                }
-            })
-            .collect();
-        let mut deadline = Instant::now() + self.upstream.connect_timeout * 2;
-        let mut answers = Vec::new();
-        let mut connections = Vec::new();
-        while let Ok(Some((node, asked))) = timeout_at(deadline, pending.next()).await {
-            let answer = asked.map(|(connection, answer)| {
+        let (upstream, limit, nodes) = (&self.upstream, self.upstream.connect_timeout, HashMap::<_, _>::from_iter(nodes));
+        nodes.keys().for_each(|node| _ = self.connections.entry(node.clone()).or_default());
+        let asked = self.connections.iter_mut().filter_map(|(node, asking)| {
+            let answer = timeout(limit, asking.ask(upstream, node, *nodes.get(node)?));
+            Some(async move { (node.clone(), answer.await.unwrap_or(Err(AskError::TimedOut(limit)))) })
+        });
+        let (mut pending, mut deadline, mut answers) = (FuturesUnordered::from_iter(asked), Instant::now() + limit * 2, Vec::new());
+        while let Ok(Some((node, answer))) = timeout_at(deadline, pending.next()).await {
+            if answer.is_ok() {
                 deadline = deadline.min(Instant::now() + grace);
-                connections.push((node.clone(), (connection, answer.id.clone())));
-                answer
-            });
+            }
             answers.push((node, answer));
         }
-        drop(pending);
-        self.connections.extend(connections);
         answers
     }
 }
@@ -170,7 +193,7 @@ pub(super) async fn ask_server(
         let mut connection = begin(upstream, dial_server(server, address, upstream).await).await?;
         ask_facts(&mut connection, Mode::Static).await.map(|facts| (connection, facts))
     };
-    timeout(upstream.connect_timeout, asked).await.map_err(|_| AskError::TimedOut(upstream.connect_timeout))?
+    timeout(patience(upstream), asked).await.map_err(|_| AskError::TimedOut(patience(upstream)))?
 }
 
 /// Asks the independent server at `address` about itself, on a new connection.

@@ -18,10 +18,12 @@
 
 mod contact;
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use tokio::net::lookup_host;
 use tokio::sync::Notify;
@@ -30,7 +32,7 @@ use tracing::{info, warn};
 
 use self::contact::Contact;
 use super::facts::Unfit;
-use super::inquiry::{AskError, ask_server};
+use super::inquiry::{AskError, ask_server, patience};
 use super::published::Published;
 use super::register::Register;
 use super::sentinels::Sentinels;
@@ -102,6 +104,7 @@ impl Primary {
             let is_hinted = !is_settled || timeout(INTERVAL, self.wake.notified()).await.is_ok();
             // A failure is logged already.
             let has_answered = self.look(is_hinted).await.is_ok();
+            self.tenure.set_disputed(false);
             pause = if has_answered && self.tenure.server().is_some() { PAUSE.0 } else { (pause * 2).min(PAUSE.1) };
         }
     }
@@ -217,6 +220,10 @@ impl Primary {
             self.left = None;
         }
         if let (None, Some(next)) = (self.tenure.server(), next) {
+            if self.sentinels.is_none() && next.run.is_some() {
+                // The workers' hints were about the server before.
+                self.wake.notified().now_or_never();
+            }
             self.tenure = Tenure::new(Some(next.server), next.run, Arc::clone(&self.wake));
             self.publish();
         }
@@ -226,12 +233,27 @@ impl Primary {
         self.published.change_map(|map| self.enter(map.clone()));
     }
 
+    /// Where the shard's name leads.
+    async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
+        let servers = timeout(self.upstream.connect_timeout, lookup_host((self.address.host(), self.address.port()))).await??;
+        Ok(servers.take(SERVERS_MAX).collect())
+    }
+
+    /// Goes beside a search among `servers`, which may be [patient](patience). Reports the silence, and ends if the name moves meanwhile.
+    async fn outwait(&self, servers: &[SocketAddr]) {
+        let limit = 2 * self.upstream.connect_timeout;
+        sleep(limit).await;
+        self.published.fails(&self.address, &AskError::TimedOut(limit));
+        while !self.resolve().await.is_ok_and(|now| now.iter().any(|server| !servers.contains(server))) {
+            sleep(INTERVAL).await;
+        }
+    }
+
     /// Looks for a primary where the shard's address leads.
     async fn search(&self, contact: Option<Contact>) -> Search {
-        let (present, limit) = (self.tenure.server(), self.upstream.connect_timeout);
-        let resolved = timeout(limit, lookup_host((self.address.host(), self.address.port()))).await;
-        let (mut servers, mut failure) = match resolved.unwrap_or_else(|late| Err(late.into())) {
-            Ok(servers) => (servers.take(SERVERS_MAX).collect::<Vec<_>>(), AskError::Nameless),
+        let present = self.tenure.server();
+        let (mut servers, failure) = match self.resolve().await {
+            Ok(servers) => (servers, AskError::Nameless),
             Err(error) => (Vec::new(), AskError::Unresolved(error)),
         };
         // The present server stays as long as the name leads to it. When the name has moved, it stays until the next one is a primary.
@@ -241,10 +263,20 @@ impl Primary {
                 None => servers.push(present),
             }
         }
+        let found = tokio::select! {
+            found = self.first_primary(&servers, contact, failure) => found,
+            () = self.outwait(&servers) => Err(AskError::TimedOut(self.upstream.connect_timeout)),
+        };
+        Search { servers, found }
+    }
+
+    /// The first of `servers` that is a primary. The error is `failure` if there are none.
+    async fn first_primary(&self, servers: &[SocketAddr], contact: Option<Contact>, mut failure: AskError) -> Result<Contact, AskError> {
+        let (present, limit) = (self.tenure.server(), patience(&self.upstream));
         if let Some(contact) = contact.filter(|contact| present == Some(contact.server) && servers.first() == Some(&contact.server))
-            && let Ok(Some(contact)) = timeout(CONTACT_WAIT, contact.confirmed(&self.register, &self.name, self.tenure.take_use())).await
+            && let Ok(Some(contact)) = timeout(limit / 2, contact.confirmed(&self.register, &self.name, self.tenure.take_use())).await
         {
-            return Search { servers, found: Ok(contact) };
+            return Ok(contact);
         }
         for (at, server) in servers.iter().enumerate() {
             let asked = async {
@@ -253,21 +285,18 @@ impl Primary {
                 Ok(Contact::new(*server, connection, facts))
             };
             match asked.await {
-                Ok(contact) => return Search { found: Ok(contact), servers },
+                Ok(contact) => return Ok(contact),
                 // What the present server says about itself counts most.
                 Err(error) if at == 0 || present == Some(*server) => failure = error,
                 Err(_) => {}
             }
         }
-        Search { servers, found: Err(failure) }
+        Err(failure)
     }
 }
 
 /// How often a shard's server is asked.
 const INTERVAL: Duration = Duration::from_secs(1);
-
-/// A connection that takes longer may have been dropped on the way.
-const CONTACT_WAIT: Duration = Duration::from_millis(500);
 
 /// The shortest time between two searches, doubled up to the second value while they find no primary.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));

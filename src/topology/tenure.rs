@@ -24,6 +24,7 @@ struct Inner {
     ended: watch::Sender<bool>,
     /// Whether a worker has used the server since the control plane last asked.
     is_used: AtomicBool,
+    is_disputed: AtomicBool,
     /// Wakes the control plane.
     wake: Arc<Notify>,
 }
@@ -36,7 +37,14 @@ impl Tenure {
     /// The tenure of `server`, which `run` names if it is known. Without a server, nothing can be connected. `wake` wakes the control plane.
     pub fn new(server: Option<SocketAddr>, run: Option<String>, wake: Arc<Notify>) -> Self {
         let run = run.filter(|run| !run.is_empty()).map(OnceLock::from).unwrap_or_default();
-        Self(Arc::new(Inner { server, run, ended: watch::Sender::new(false), is_used: AtomicBool::new(false), wake }))
+        Self(Arc::new(Inner {
+            server,
+            run,
+            ended: watch::Sender::new(false),
+            is_used: AtomicBool::new(false),
+            is_disputed: AtomicBool::new(false),
+            wake,
+        }))
     }
 
     /// The server; `None` while the shard has no primary.
@@ -46,7 +54,7 @@ impl Tenure {
 
     /// The server to connect to, with a pass for the connection. `None` if there is none, or not any more.
     pub fn enter(&self) -> Option<(SocketAddr, Pass)> {
-        let server = self.0.server?;
+        let server = self.0.server.filter(|_| !self.0.is_disputed.load(Ordering::Relaxed))?;
         let pass = Pass(self.0.ended.subscribe());
         // The end is announced before the passes are counted. So a connection that still sees no end is waited for.
         let has_ended = *pass.0.borrow();
@@ -61,6 +69,12 @@ impl Tenure {
     /// Reports a hint that the server is no longer the shard's primary. Cheap, callable from any thread and for every hint.
     pub fn doubt(&self) {
         self.0.wake.notify_one();
+    }
+
+    /// Notes that a connection has met another server, or that the control plane has looked since. In between no connection is made,
+    /// because each would cost that server a handshake for nothing.
+    pub fn set_disputed(&self, is_disputed: bool) {
+        self.0.is_disputed.store(is_disputed, Ordering::Relaxed);
     }
 
     /// Reports that a worker uses the server.
