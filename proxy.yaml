@@ -86,6 +86,8 @@ upstream:
   # Until a reply; then the connection is given up, unless the server is busy: a script is waited for as long as it runs, a server that
   # says nothing on any connection three times as long. Blocking commands never wait at a shard.
   reply_timeout_ms: 5000
+  # A connection that goes unused for so long is closed. An idle weft keeps two to each shard.
+  idle_timeout_ms: 30000
   # Connections that native batches and users' scripts hold for themselves, for each worker and shard. Clients that WATCH have others, one for
   # each shard whose keys they watch, as they would without weft.
   leased_connections_max: 64
@@ -134,7 +136,7 @@ transactions:
   # same, the client is told so by an error, and new transactions are refused until the replicas are back.
   wait_timeout_ms: 1500
 
-# The sweeper: it looks through the shards' keys, in small steps, for transactions whose proxy died where no lock leads anyone.
+# The sweeper: it looks for transactions whose proxy died where no lock leads anyone. All wefts take turns at it.
 sweep:
   # The mean pause between two rounds.
   interval_ms: 60000

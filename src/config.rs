@@ -230,6 +230,8 @@ pub struct UpstreamConfig {
     pub connect_timeout: Duration,
     /// How long a reply may take before the connection is given up. Blocking commands never wait at a shard, so none is exempt.
     pub reply_timeout: Duration,
+    /// How long a connection may go unused before it is closed.
+    pub idle_timeout: Duration,
     /// Leased connections (native batches, users' scripts) of one worker to one shard. Those of clients that watch keys do not count.
     pub leased_connections_max: usize,
     /// With so many requests in flight to a cluster's node, a worker has the node report locks instead of checking them. 0: never.
@@ -247,6 +249,8 @@ impl Default for UpstreamConfig {
             connect_timeout: Duration::from_secs(1),
             // Redis's own busy-reply-threshold. A server on which a script runs longer answers BUSY.
             reply_timeout: Duration::from_secs(5),
+            // Long enough that clients which pause seldom pay for a handshake.
+            idle_timeout: Duration::from_secs(30),
             // Far above what transactions hold at once, far below a server's maxclients of 10000 with many workers.
             leased_connections_max: 64,
             track_locks_from: 64,

@@ -48,14 +48,14 @@ mod step_batcher;
 mod subscriber;
 mod write_batcher;
 
-pub use call::{call, call_armed, call_dedicated, call_noting, call_written, needs_own_conn, read_node};
+pub use call::{SentCall, call, call_armed, call_by, call_dedicated, call_noting, call_written, needs_own_conn, read_node};
 pub use catalogue::learn_catalogue;
 pub use contain::contained_task;
 pub use delimiter::trust_scripts;
 pub use error::UpstreamError;
 pub use free_slots::FreeSlots;
 pub use give_way::{give_way, give_way_after};
-pub use handshake::Handshake;
+pub use handshake::{Handshake, ScriptSet};
 pub use invalidation_conn::{InvalidationConn, InvalidationSink};
 pub use key_tracking_conn::{KeySink, KeyTrackingConn};
 pub use leased::{Leased, LeasedConn};

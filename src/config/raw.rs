@@ -118,6 +118,7 @@ pub(super) struct RawUpstream {
     pub(super) tls_server_name: Option<Text>,
     pub(super) connect_timeout_ms: Option<Loose<u64>>,
     pub(super) reply_timeout_ms: Option<Loose<u64>>,
+    pub(super) idle_timeout_ms: Option<Loose<u64>>,
     pub(super) leased_connections_max: Option<Loose<u64>>,
     pub(super) track_locks_from: Option<Loose<u64>>,
     pub(super) pending_bytes_max: Option<Loose<u64>>,

@@ -111,6 +111,7 @@ impl Reader<'_> {
             credentials: password.map(|password| Login { username: raw.username.map(|Text(name)| name), password }).into(),
             connect_timeout: self.millis("upstream.connect_timeout_ms", raw.connect_timeout_ms, 10..=60_000, default.connect_timeout)?,
             reply_timeout: self.millis("upstream.reply_timeout_ms", raw.reply_timeout_ms, 10..=600_000, default.reply_timeout)?,
+            idle_timeout: self.millis("upstream.idle_timeout_ms", raw.idle_timeout_ms, 100..=86_400_000, default.idle_timeout)?,
             track_locks_from: self.size("upstream.track_locks_from", raw.track_locks_from, 0..=1_000_000, default.track_locks_from)?,
             leased_connections_max: self.size(
                 "upstream.leased_connections_max",

@@ -101,6 +101,7 @@ impl Display for UpstreamConfig {
         write!(f, "{}", ClientLines(self))?;
         writeln!(f, "  connect_timeout_ms: {}", self.connect_timeout.as_millis())?;
         writeln!(f, "  reply_timeout_ms: {}", self.reply_timeout.as_millis())?;
+        writeln!(f, "  idle_timeout_ms: {}", self.idle_timeout.as_millis())?;
         writeln!(f, "  leased_connections_max: {}", self.leased_connections_max)?;
         writeln!(f, "  track_locks_from: {}", self.track_locks_from)?;
         writeln!(f, "  pending_bytes_max: {}", self.pending_bytes_max)

@@ -30,7 +30,7 @@ use crate::session::{
 };
 use crate::transport::keep_alive;
 use crate::txn::{Engine, Script, TRACE, TxnIds, gate};
-use crate::upstream::{Handshake, Replicas, Upstreams, contained_task, reply_room, trust_scripts};
+use crate::upstream::{Handshake, Replicas, ScriptSet, Upstreams, contained_task, reply_room, trust_scripts};
 
 /// Runs worker `index` until the process stops. If it gets `questions`, it answers them.
 ///
@@ -92,7 +92,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
     let may_be_stale = shared.config.isolation == Isolation::Relaxed || matches!(shared.config.topology, TopologyConfig::Cluster(_));
     let handshake = Handshake {
         credentials: upstream.credentials.clone(),
-        preload: Script::ALL.map(Script::load).into(),
+        scripts: Some(Rc::new(ScriptSet::new(&Script::ALL.map(Script::text)))),
         role_check: (!may_be_stale).then(|| gate::look().clone()),
         register: shared.topology.register().cloned(),
         ..Handshake::default()
@@ -317,6 +317,8 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
         }
         context.budget.check_timeouts(now);
         context.upstreams.check_timeouts(now);
+        // The first worker's chores would connect again and again.
+        context.upstreams.close_idle(now, index == 0);
         context.replicas.check_timeouts(now);
         if context.upstreams.take_doubt() {
             context.topology.request_refresh();

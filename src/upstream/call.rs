@@ -41,11 +41,35 @@ pub fn call_noting<'a>(
 
 /// Sends what `write` appends at once, so that several calls keep their order. The future gives the `frames` replies, if all of them come.
 pub fn call_written(conn: &Rc<SharedConn>, frames: u32, write: impl FnOnce(&mut Vec<u8>)) -> LocalBoxFuture<'static, Option<Vec<Bytes>>> {
-    let call = Call::on(conn, frames as usize, true);
-    if conn.send(Rc::<Call>::clone(&call), 0, frames, write) && frames > 0 {
-        conn.delimit_last();
+    let sent = call_by(conn, frames, true, |sink| {
+        if conn.send(sink, 0, frames, write) && frames > 0 {
+            conn.delimit_last();
+        }
+    });
+    Box::pin(async move { sent.replies().await.ok()? })
+}
+
+/// Lets `send` put requests on `conn` at once, in any of its ways. So many `frames` will answer them.
+pub fn call_by<F: FnOnce(Rc<dyn ReplySink>)>(conn: &Rc<SharedConn>, frames: u32, only_read: bool, send: F) -> SentCall {
+    let call = Call::on(conn, frames as usize, only_read);
+    send(Rc::<Call>::clone(&call));
+    SentCall { call, frames }
+}
+
+/// Requests that [`call_by`] has sent.
+pub struct SentCall {
+    call: Rc<Call>,
+    frames: u32,
+}
+
+impl SentCall {
+    /// Their replies, or `None` if they have to be sent again: they did not run, or they only read and there was no room for the replies.
+    ///
+    /// # Errors
+    /// As [`call`].
+    pub async fn replies(self) -> Result<Option<Vec<Bytes>>, UpstreamError> {
+        Ok(self.call.answered(self.frames as usize).await?.filter(|_| self.call.state.borrow().dropped == 0))
     }
-    Box::pin(async move { call.answered(frames as usize).await.ok()?.filter(|_| call.state.borrow().dropped == 0) })
 }
 
 /// If the requests `only_read`, they are repeated when there is room for their replies, whatever else the running task does.

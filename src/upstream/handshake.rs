@@ -1,4 +1,4 @@
-//! The first requests on every new connection: authentication, protocol version, database, and loading the scripts that it will call. The
+//! The first requests on every new connection: authentication, protocol version, database, and a question for weft's scripts. The
 //! last request asks which run of the server this is, and whether it is a primary.
 
 use std::rc::Rc;
@@ -16,8 +16,10 @@ use crate::topology::{IdCheck, Register};
 pub struct Handshake {
     /// What to authenticate with. Without a password, no AUTH is sent.
     pub credentials: Credentials,
-    /// Requests whose success callers rely on later, such as SCRIPT LOAD.
+    /// Requests whose success callers rely on later, such as READONLY.
     pub preload: Rc<[Request]>,
+    /// The scripts to load if the server lacks them.
+    pub scripts: Option<Rc<ScriptSet>>,
     /// A request that only a primary does not refuse with `READONLY`, and that changes nothing. It goes before what could otherwise be
     /// answered by a replica. Without it, a server that becomes a replica answers reads until that is noticed.
     pub role_check: Option<Request>,
@@ -27,6 +29,25 @@ pub struct Handshake {
     pub shard: Rc<str>,
     /// In a cluster, that name is the ID of the node. This says how the connection makes sure of it.
     pub id_check: IdCheck,
+}
+
+/// Scripts that are loaded together. A server computes the digest of each text that it gets, so a connection asks before it sends them.
+#[derive(Debug)]
+pub struct ScriptSet {
+    /// The last one loads an empty script with the digest of the others, which stands for all.
+    loads: Vec<Request>,
+    /// Asks for that one.
+    exists: Request,
+}
+
+impl ScriptSet {
+    /// The scripts with these `texts`.
+    pub fn new(texts: &[&str]) -> Self {
+        let digest = |text: &str| sha1_smol::Sha1::from(text).digest().to_string();
+        let marker = format!("-- weft scripts {}\n", digest(&texts.concat()));
+        let loads = texts.iter().chain([&marker.as_str()]).map(|text| Request::new(&["SCRIPT", "LOAD", text])).collect();
+        Self { loads, exists: Request::new(&["SCRIPT", "EXISTS", &digest(&marker)]) }
+    }
 }
 
 impl Handshake {
@@ -52,8 +73,15 @@ impl Handshake {
             requests.push(Request::new(&["SELECT", &db.to_string()]));
         }
         requests.extend(self.preload.iter().cloned());
+        requests.extend(self.scripts.iter().map(|scripts| scripts.exists.clone()));
         requests.push(Request::new(&["INFO", "server", "replication"]));
         requests
+    }
+
+    /// The loads of the scripts that the server lacks, by its `replies` to the [`requests`](Self::requests).
+    pub(super) fn loads(&self, replies: &[Bytes]) -> Option<&[Request]> {
+        let has_scripts = matches!(replies, [.., exists, _] if exists == "*1\r\n:1\r\n");
+        self.scripts.as_ref().filter(|_| !has_scripts).map(|scripts| &scripts.loads[..])
     }
 
     /// Why the connection must not be used, if `request` of the handshake has got `reply`.

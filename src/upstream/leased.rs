@@ -202,6 +202,11 @@ impl LeasedConn {
         self.used.elapsed() >= IDLE
     }
 
+    /// For how long it has not been used at `now`.
+    pub(super) fn idle_for(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.used)
+    }
+
     /// This connection, or a new one if that can be made before this one answers.
     pub(super) async fn or_another(mut self) -> io::Result<Self> {
         let (link, limit) = (self.link.clone(), self.link.config.reply_timeout);

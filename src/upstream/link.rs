@@ -137,8 +137,12 @@ pub(super) async fn greet(wire: &mut FramedStream, link: &Link) -> io::Result<Op
     if let Some(tenure) = &link.tenure
         && (server_run::is_replica(info) || run.as_ref().is_some_and(|run| !tenure.is_of(run.id())))
     {
+        tenure.set_disputed(true);
         tenure.doubt();
         return Err(io::Error::other(NoPrimary));
+    }
+    if let Some(loads) = link.handshake.loads(&replies) {
+        wire.exchange(loads).await?;
     }
     Ok(run)
 }

@@ -179,10 +179,8 @@ impl Node {
     #[cold]
     fn open(&self, db: u32, proto: Proto, role: Role) -> Rc<SharedConn> {
         let mut link = self.link(db, proto);
-        match role {
-            Role::Bypass => link.handshake.preload = Rc::new([]),
-            Role::Tracked => link.handshake.preload = Rc::new([SharedConn::tracking_on()]),
-            Role::Common | Role::Writes(..) | Role::Steps(_) | Role::Rounds(_) => {}
+        if matches!(role, Role::Tracked) {
+            link.handshake.preload = Rc::new([SharedConn::tracking_on()]);
         }
         let conn = SharedConn::open(link, FlushPolicy::Coalesce);
         if self.is_left() {
@@ -370,6 +368,26 @@ impl Node {
         self.subscriber.borrow().iter().for_each(|subscriber| subscriber.check_timeouts(now, is_lost));
     }
 
+    /// Closes the connections that have gone unused for the configured time. If it `keeps_one`, the first shared one stays. Tells the
+    /// tenure if any is in use. Must be called after each [`check_timeouts`](Self::check_timeouts).
+    pub fn close_idle(&self, now: Instant, keeps_one: bool) {
+        let mut is_used = false;
+        let mut is_spare = |idle: Duration| {
+            is_used |= idle < USED_WITHIN;
+            idle >= self.config.idle_timeout
+        };
+        let kept = self.shared.find(0, Proto::Resp2, |entry| (keeps_one && matches!(entry.role, Role::Common)).then_some(&entry.conn));
+        for conn in self.shared.all() {
+            if is_spare(conn.idle_for(now)) && !kept.as_ref().is_some_and(|kept| Rc::ptr_eq(kept, &conn)) {
+                conn.hang_up();
+            }
+        }
+        self.idle.borrow_mut().retain(|conn| !is_spare(conn.idle_for(now)));
+        let unheard = self.subscriber.borrow_mut().take_if(|subscriber| is_spare(subscriber.idle_for(now)));
+        unheard.iter().for_each(|subscriber| subscriber.close());
+        self.tenure.iter().filter(|_| is_used).for_each(Tenure::note_use);
+    }
+
     /// Whether this is a cluster's node that could not be connected to since the last call. A static shard tells its tenure instead.
     pub(super) fn take_failure(&self) -> bool {
         self.pulse.has_failed.take() && self.tenure.is_none()
@@ -411,6 +429,9 @@ impl Node {
         }
     }
 }
+
+/// A connection counts as in use for a little longer than the time between two checks.
+const USED_WITHIN: Duration = Duration::from_millis(150);
 
 /// How many connections to lease are made at the same time.
 const DIALS_MAX: usize = 16;

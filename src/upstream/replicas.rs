@@ -113,7 +113,10 @@ impl Replicas {
     pub fn check_timeouts(&self, now: Instant) {
         for group in self.groups.borrow().values() {
             let is_lost = |since| now.duration_since(since) >= SILENCE_MAX;
-            group.replicas.borrow().iter().for_each(|replica| replica.conn.check_timeouts(now, is_lost));
+            for replica in group.replicas.borrow().iter() {
+                replica.conn.check_timeouts(now, is_lost);
+                replica.node.close_idle(now, false);
+            }
         }
     }
 }

@@ -91,7 +91,7 @@ impl Upstreams {
     /// A node for the replica at `address`. The caller closes it, and checks its time-outs.
     pub(super) fn replica(&self, address: NodeAddr) -> Rc<Node> {
         let preload = (self.map.borrow().mode() == Mode::Cluster).then(|| Request::new(&["READONLY"]));
-        let handshake = Handshake { preload: preload.into_iter().collect(), role_check: None, ..self.handshake.clone() };
+        let handshake = Handshake { preload: preload.into_iter().collect(), scripts: None, role_check: None, ..self.handshake.clone() };
         Node::new(address, None, handshake, self.config.clone(), Arc::clone(&self.counts))
     }
 
@@ -158,6 +158,11 @@ impl Upstreams {
     /// Gives up connections that do not answer. Must be called a few times a second.
     pub fn check_timeouts(&self, now: Instant) {
         self.primaries.borrow().iter().for_each(|node| node.check_timeouts(now));
+    }
+
+    /// Closes the connections that have gone unused; see [`Node::close_idle`].
+    pub fn close_idle(&self, now: Instant, keeps_one: bool) {
+        self.primaries.borrow().iter().for_each(|node| node.close_idle(now, keeps_one));
     }
 
     /// Whether the slot map may be out of date, because connecting to a node has failed since the last call. A dead node redirects nothing.

@@ -415,11 +415,8 @@ impl SharedConn {
             return Poll::Ready(());
         }
         let state = self.state.borrow();
-        if state.stalled || state.trust == Trust::Doubted || (state.closed && state.is_answered()) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
+        let is_over = state.trust == Trust::Doubted || state.trust == Trust::Spare && state.is_unused();
+        if state.stalled || is_over || (state.closed && state.is_answered()) { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Whether to yield before sending. The task then runs again after the worker has polled its sockets.

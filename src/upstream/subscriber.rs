@@ -57,6 +57,8 @@ struct State {
     retry: Option<Instant>,
     /// How many UNSUBSCRIBEs of topics without clients were refused since the last retry.
     stuck: usize,
+    /// Since when it has no topic, to the precision of the time-out checks.
+    idle: Option<Instant>,
 }
 
 /// The numbers of subscriptions for one topic.
@@ -105,6 +107,7 @@ impl Subscriber {
     pub fn listen(&self, topic: &Topic, clients: u32) {
         let wanted = if topic.kind == TopicKind::Pattern { clients.min(1) } else { clients };
         let mut state = self.state.borrow_mut();
+        state.idle = None;
         let wish = state.topics.entry(topic.clone()).or_default();
         let before = std::mem::replace(&mut wish.wanted, wanted);
         // A new client gets a new answer. While refused clients leave one by one, the refusal stays for the rest of them.
@@ -143,6 +146,12 @@ impl Subscriber {
     /// Whether the server can be expected to answer soon.
     pub fn is_answered(&self) -> bool {
         self.wire.is_answered()
+    }
+
+    /// For how long it has had no topic. Must be called regularly.
+    pub(super) fn idle_for(&self, now: Instant) -> Duration {
+        let mut state = self.state.borrow_mut();
+        if state.topics.is_empty() { now.saturating_duration_since(*state.idle.get_or_insert(now)) } else { Duration::ZERO }
     }
 
     /// Ends the connection for good.

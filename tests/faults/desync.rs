@@ -82,6 +82,8 @@ fn a_reply_too_many_is_never_taken_for_that_to_the_next_request() {
 fn a_shard_that_says_more_than_it_is_asked_in_the_handshake_is_not_believed() {
     let wire = Wire::start(Mode::Static);
     let mut client = wire.weft.client();
+    client.must_nil(&format!("GET {}", wire.keys[1]));
+    wire.shards.servers()[1].client().must_ok("SCRIPT FLUSH");
     wire.proxy.set(Way::Replies, Script::Forget.sha1(), Fault::Append(b"$7\r\nforeign\r\n"));
     wire.proxy.cut_all();
     eventually(PATIENCE, "it is connected again", || {

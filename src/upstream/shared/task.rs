@@ -4,7 +4,8 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::{SharedConn, trust};
+use super::SharedConn;
+use super::trust::{self, Trust};
 use crate::metrics::Counter;
 use crate::upstream::link::{Connected, Link, connect, is_passing};
 
@@ -25,7 +26,7 @@ pub(super) async fn run(conn: Rc<SharedConn>, link: Link) {
                 (pause, waiting) = (BACKOFF.0, None);
                 conn.begins(run);
                 trust::serve(&conn, &link, stream, pass).await;
-                link.counts.count(Counter::UpstreamLost);
+                link.counts.add(Counter::UpstreamLost, u64::from(conn.state.borrow().trust != Trust::Spare));
                 conn.fail_all();
             }
             Err(error) => {

@@ -28,6 +28,8 @@ pub(super) enum Trust {
     Fresh,
     /// No reply was expected for a while.
     Stale,
+    /// The same, and the connection ends unless a request comes first.
+    Spare,
     /// A PING was sent at this time.
     Asked(Instant),
     /// The answer to the PING takes too long.
@@ -41,8 +43,8 @@ impl State {
     pub(super) fn may_write(&mut self, stream: &mut ShardStream, cx: &mut Context<'_>) -> bool {
         match self.trust {
             Trust::Fresh => return true,
-            Trust::Stale if self.out.is_empty() => return true,
-            Trust::Stale => {}
+            Trust::Stale | Trust::Spare if self.out.is_empty() => return true,
+            Trust::Stale | Trust::Spare => {}
             Trust::Asked(_) | Trust::Doubted | Trust::Waiting => return false,
         }
         match Pin::new(stream).poll_write(cx, PING) {
@@ -54,6 +56,11 @@ impl State {
             _ => self.stalled = true,
         }
         false
+    }
+
+    /// Whether no request is in flight or buffered, here or by a batcher.
+    pub(super) fn is_unused(&self) -> bool {
+        self.pending.is_empty() && self.gathered == 0 && self.behind == 0
     }
 
     /// The server has answered the PING.
@@ -85,6 +92,21 @@ impl State {
 }
 
 impl SharedConn {
+    /// For how long no reply has come or was expected, by the time-out check at `now`.
+    pub(in crate::upstream) fn idle_for(&self, now: Instant) -> Duration {
+        let state = self.state.borrow();
+        state.idle.filter(|_| state.pending.is_empty()).map_or(Duration::ZERO, |idle| now.saturating_duration_since(idle))
+    }
+
+    /// Ends the connection if it is idle. The next request connects again.
+    pub(in crate::upstream) fn hang_up(&self) {
+        let mut state = self.state.borrow_mut();
+        if matches!(state.trust, Trust::Fresh | Trust::Stale) && state.is_unused() {
+            state.trust = Trust::Spare;
+            state.waker.take().into_iter().for_each(Waker::wake);
+        }
+    }
+
     /// Like [`poll_serve`](Self::poll_serve). After a panic the connection has ended.
     fn poll_contained(&self, stream: &mut ShardStream, input: &mut Input, cx: &mut Context<'_>) -> Poll<()> {
         contained(CONNECTION, || self.poll_serve(stream, input, cx)).unwrap_or_else(|| {

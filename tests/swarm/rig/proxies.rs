@@ -159,6 +159,9 @@ impl<'a> Proxies<'a> {
         }
         if let Some(program) = std::env::var_os("WEFT_EARLIER").filter(|_| world.has(Earlier) && door == 0) {
             setup = setup.of(program.into());
+        } else if world.has_any(&[TinyTimeouts, TinyLimits]) && std::env::var_os("WEFT_PROGRAM").is_none() {
+            // A release would refuse this key.
+            settings.push(("upstream.idle_timeout_ms", 100));
         }
         settings.into_iter().fold(setup, |setup, (key, value)| setup.set(key, value))
     }
