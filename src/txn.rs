@@ -117,7 +117,6 @@ pub mod watch;
 pub use coordinator::early_ack::PendingAcks;
 pub use engine::Engine;
 pub use keyspace::Keyspace;
-pub use keyspace::settle::sizes;
 pub use outcome::{ExecError, Executed};
 pub use protocol::{
     Batch, Command, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms, TxnId, TxnIds,
@@ -128,6 +127,7 @@ pub use recovery::Recovery;
 pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, Scope, Stranded, TxnView};
 pub use shards::Shards;
 pub use shards::durable::{TRACE, trace};
+pub use shards::ground::sizes;
 pub use shards::target::Redirect;
 pub use snapshot::KEYS_PER_CONNECTION;
 pub use snapshot::Snapshots;

@@ -65,6 +65,8 @@ async fn go_on(fleet: &Fleet, layout: &Layout) -> Result<()> {
     fleet.decide(layout, &next).await?;
     for (name, mut server) in removed {
         fleet.register.store(name, layout.epoch, &next, &mut server).await?;
+        // No sweeper comes here any more, and a server can only be added again if it is empty.
+        redis::pipe().del("__weft:u").srem("__weft:r", "u").exec_async(&mut server).await?;
     }
     fleet.spread(&next).await
 }

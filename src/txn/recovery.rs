@@ -7,6 +7,7 @@
 //! | [`repair`] | a shard has another history |
 //! | [`sweeper`] | periodically, for the records that no lock leads to |
 //! | [`doubt`] | periodically, for the gauges of the transactions that hold locks after their lease |
+//! | [`turn`](mod@turn) | before these two, so that one proxy does them for all |
 //! | [`loss`] | an operator declares a shard lost |
 //! | [`overview`] | an operator asks which transactions are in doubt |
 //! | [`scan`] | the sweeper and the overview look through the keys of a shard |
@@ -21,6 +22,7 @@ mod resolve;
 mod scan;
 mod sweeper;
 mod tally;
+mod turn;
 
 use std::cell::RefCell;
 use std::collections::HashSet;

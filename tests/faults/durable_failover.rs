@@ -250,5 +250,5 @@ fn a_failover_under_load_loses_nothing_that_was_told_and_tears_nothing() {
     assert!(Client::connect(new_primary).call("DBSIZE") != Reply::Integer(0));
     let internal: Vec<_> =
         nodes(&servers).into_iter().flat_map(|node| Client::connect(node).call("KEYS __weft:*").items().unwrap().to_vec()).collect();
-    assert!(internal.iter().filter_map(Reply::text).all(|name| ['t', 'r'].contains(&kind(&name))), "{internal:?}");
+    assert!(internal.iter().filter_map(Reply::text).all(|name| ['t', 'r', 'u'].contains(&kind(&name))), "{internal:?}");
 }

@@ -39,9 +39,7 @@ impl Congested {
     }
 
     fn calls(&self, command: &str) -> usize {
-        let info = self.shards.servers()[0].client().call("INFO commandstats").text().unwrap();
-        let prefix = format!("cmdstat_{command}:calls=");
-        info.lines().find_map(|line| line.strip_prefix(&prefix)?.split(',').next()?.parse().ok()).unwrap_or(0)
+        self.shards.servers()[0].calls(command)
     }
 
     fn release(&mut self) {

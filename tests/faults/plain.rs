@@ -21,9 +21,7 @@ fn settled(wire: &Wire) -> Vec<Reply> {
 
 /// How often the shard behind the fault proxy has run `command`.
 fn calls(wire: &Wire, command: &str) -> usize {
-    let stats = wire.shards.servers()[1].client().call("INFO commandstats").text().unwrap();
-    let calls = stats.lines().find_map(|line| line.strip_prefix(&format!("cmdstat_{command}:calls="))?.split(',').next()?.parse().ok());
-    calls.unwrap_or(0)
+    wire.shards.servers()[1].calls(command)
 }
 
 /// Two static shards, and a client whose transactions no longer need scripts.

@@ -1,7 +1,8 @@
 //! The sweeper: after a while, no shard holds internal keys of weft.
 
 use super::*;
-use crate::support::{Fault, FaultProxy, PATIENCE, Way, eventually};
+use crate::admin::Administered;
+use crate::support::{Fault, FaultProxy, PATIENCE, Server, Way, eventually};
 
 /// A weft that sweeps often, and treats everything older than `age_ms` as old.
 fn sweeping(shards: &Shards, age_ms: u32) -> Setup {
@@ -60,10 +61,7 @@ fn what_is_young_is_left_alone() {
     scans.must_ok("SET __weft:c:0:k 1");
     let before = shards.internal_keys();
     let _sweeper = sweeping(&shards, 60_000).start();
-    eventually(PATIENCE, "three rounds have passed", || {
-        let stats = scans.call("INFO commandstats").text().unwrap();
-        stats.lines().find_map(|line| line.strip_prefix("cmdstat_scan:calls=")?.split(',').next()?.parse().ok()).unwrap_or(0) >= 3
-    });
+    eventually(PATIENCE, "three rounds have passed", || shards.servers()[0].calls("scan") >= 3);
     assert_eq!(shards.internal_keys(), before);
 }
 
@@ -82,14 +80,120 @@ fn a_record_that_is_forgotten_while_the_sweeper_looks_at_it_does_not_change_dbsi
     wire.must_spring();
     // As the coordinator's forget does.
     server.client().must_int(&["DEL", &record, "__weft:r"], 2);
-    let calls = |name: &str| {
-        let (stats, start) = (server.client().call("INFO commandstats").text().unwrap(), format!("cmdstat_{name}:calls="));
-        stats.lines().find_map(|line| line.strip_prefix(&start)?.split(',').next()?.parse::<u32>().ok())
-    };
+    let calls = |name| server.calls(name);
     let (scans, entries) = (calls("scan"), calls("sadd"));
     wire.release();
     eventually(PATIENCE, "the sweeper's round is over", || calls("scan") > scans);
     // DBSIZE alone would not tell, since the next round repairs the ledger.
     assert_eq!(calls("sadd"), entries, "the ledger has named a record that is gone");
     counter.client().must_int("DBSIZE", 2);
+}
+
+/// Gives each shard so many keys that proxies take turns there.
+pub(super) fn populate(shards: &Shards, count: usize) {
+    // The layout comes first, because a first weft would find these keys on the wrong shards.
+    drop(setup(shards).start());
+    for (index, server) in shards.servers().iter().enumerate() {
+        server.client().must_ok(&format!("DEBUG POPULATE {count} {{{}}}", shards.key_on(index, "many")));
+    }
+}
+
+/// The name of the key with the turns at `server`.
+pub(super) fn turns(server: &Server) -> Option<String> {
+    let Reply::Array(names) = server.client().call("KEYS __weft:*u") else { panic!("KEYS answers an array") };
+    names.first()?.text()
+}
+
+#[test]
+fn what_a_dead_proxy_left_among_many_keys_is_found_without_a_scan() {
+    for mode in Mode::ALL {
+        let shards = Shards::start_with(mode, Flavor::Redis, 2, &["--rename-command", "SCAN", ""]);
+        populate(&shards, 1_000);
+        let deaths = ["before-commit", "after-commit:2"];
+        for failpoint in deaths {
+            let mut doomed = setup(&shards).env("WEFT_FAILPOINT", failpoint).start();
+            send_transaction(&mut doomed.client(), increments(&keys(&shards, 2, failpoint)));
+            doomed.process().must_exit();
+        }
+        let sweepers = [(); 3].map(|()| sweeping(&shards, 300).start());
+        eventually(PATIENCE, "the shards are clean", || shards.internal_keys().is_empty());
+        let mut client = sweepers[0].client();
+        deaths.into_iter().flat_map(|failpoint| keys(&shards, 2, failpoint)).for_each(|key| client.must_bulk(&["GET", &key], "1"));
+        assert!(shards.servers().iter().all(|server| turns(server).is_some()));
+        client.must_int("DBSIZE", 2_004);
+        client.must_reply("KEYS _*", Reply::Array(Vec::new()));
+    }
+}
+
+#[test]
+fn one_proxy_scans_and_another_goes_on_where_it_has_died() {
+    let shards = static_shards(1);
+    populate(&shards, 45_000);
+    let (server, sweeper) = (&shards.servers()[0], setup(&shards).set("sweep.interval_ms", 3_000));
+    let mut monitor = server.client();
+    monitor.must_ok("MONITOR");
+    // The connection and the cursor of each step.
+    let mut scans = std::iter::repeat_with(|| monitor.receive().text().unwrap()).filter_map(|line| {
+        let (from, words) = line.split_once('[')?.1.split_once("] \"SCAN\" ")?;
+        Some((from.to_owned(), words.split(' ').next()?.to_owned()))
+    });
+    let mut first = sweeper.clone().start();
+    let (holder, beginning) = scans.next().unwrap();
+    let _others = [(); 3].map(|()| sweeper.clone().start());
+    // Each of the others asks for the turn within these steps.
+    assert!(scans.by_ref().take(50).all(|(from, _)| from == holder));
+    first.process().kill();
+    let (next, cursor) = scans.find(|(from, _)| *from != holder).unwrap();
+    assert_ne!(cursor, beginning);
+    assert!(scans.take(10).all(|(from, _)| from == next));
+}
+
+#[test]
+fn the_turns_go_when_a_shard_has_few_keys_again() {
+    let shards = static_shards(1);
+    populate(&shards, 200);
+    let (server, weft) = (&shards.servers()[0], sweeping(&shards, 300).start());
+    eventually(PATIENCE, "a turn is taken", || turns(server).is_some());
+    server.client().must_int(&["EVAL", "return redis.call('DEL', unpack(redis.call('KEYS', '{*')))", "0"], 200);
+    eventually(PATIENCE, "only the layout is left", || server.client().call("KEYS *") == Reply::array(["__weft:m"]));
+    weft.client().must_int("DBSIZE", 0);
+}
+
+#[test]
+fn all_proxies_count_what_one_has_found_in_doubt() {
+    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 2);
+    populate(&shards, 200);
+    let (keys, mut doomed) = (keys(&shards, 2, "k"), setup(&shards).env("WEFT_FAILPOINT", "before-commit").start());
+    send_transaction(&mut doomed.client(), increments(&keys));
+    doomed.process().must_exit();
+    let wefts = [(); 4].map(|()| Administered::with(setup(&shards).set("sweep.interval_ms", 2_000)));
+    let all_count = |count| wefts.iter().all(|weft| weft.metric("weft_txn_in_doubt") == count);
+    eventually(PATIENCE, "each counts it", || all_count(1.0));
+    wefts[0].weft.client().must_bulk(&["GET", &keys[0]], "1");
+    eventually(PATIENCE, "none counts it", || all_count(0.0));
+}
+
+#[test]
+fn turns_that_were_evicted_change_no_count() {
+    let shards = static_shards(1);
+    let (mut server, counter) = (shards.servers()[0].client(), setup(&shards).start());
+    counter.client().must_ok("SET k v");
+    for rest in ["SADD __weft:r u", "HSET __weft:u sweep 1"] {
+        server.must_int(rest, 1);
+        counter.client().must_int("DBSIZE", 1);
+        let _sweeper = sweeping(&shards, 300).start();
+        eventually(PATIENCE, "only the layout is left", || server.call("KEYS _*") == Reply::array(["__weft:m"]));
+    }
+}
+
+#[test]
+fn reads_go_on_while_a_turn_waits_for_a_node_that_pauses_writes() {
+    let shards = Shards::start(Mode::Cluster, Flavor::Redis8, 2);
+    populate(&shards, 200);
+    let mut node = shards.servers()[0].client();
+    node.must_ok("CLIENT PAUSE 60000 WRITE");
+    let weft = sweeping(&shards, 300).set("workers", 1).set("upstream.reply_timeout_ms", 60_000).start();
+    eventually(PATIENCE, "the turn waits", || node.call("CLIENT LIST").text().unwrap().contains(" flags=b "));
+    weft.client().must_nil(&["GET", &shards.key_on(0, "k")]);
+    node.must_ok("CLIENT UNPAUSE");
 }

@@ -216,3 +216,23 @@ fn the_earlier_version_commits_a_script_over_large_values() {
         client.must_int(&["SISMEMBER", &keys[0], &last.text().unwrap()], 0);
     }
 }
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn the_second_release_neither_counts_nor_deletes_the_turns_of_sweepers() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        sweep::populate(&shards, 200);
+        let eager = setup(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100);
+        let (ours, have_turns) = (eager.clone().start(), || shards.servers().iter().all(|server| sweep::turns(server).is_some()));
+        eventually(PATIENCE, "turns are taken", have_turns);
+        drop(ours);
+        let (scans, theirs) = (shards.servers()[0].calls("scan"), eager.of(earlier()).start());
+        eventually(PATIENCE, "the release has swept", || shards.servers()[0].calls("scan") > scans + 3);
+        assert!(have_turns());
+        let mut client = theirs.client();
+        client.must_int("DBSIZE", 400);
+        client.must_ok("FLUSHALL");
+        client.must_int("DBSIZE", 0);
+    }
+}

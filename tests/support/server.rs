@@ -92,6 +92,12 @@ impl Server {
         Client::connect(self.address())
     }
 
+    /// How often it has run `command`, also inside scripts.
+    pub(crate) fn calls(&self, command: &str) -> usize {
+        let (stats, start) = (self.client().call("INFO commandstats").text().unwrap(), format!("cmdstat_{command}:calls="));
+        stats.lines().find_map(|line| line.strip_prefix(&start)?.split(',').next()?.parse().ok()).unwrap_or(0)
+    }
+
     /// The clock that it uses, if that is not the machine's.
     pub(crate) fn clock(&self) -> Option<&Clock> {
         self.clock.as_ref()

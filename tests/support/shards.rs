@@ -263,7 +263,8 @@ impl Shards {
     /// of scripts are left out, and so are ledgers, which exist wherever a closed record does.
     pub(crate) fn internal_keys(&self) -> Vec<(usize, String)> {
         let stays = |name: &str| {
-            ["l:loaded", "l:run", "}r", "}k"].iter().any(|end| name.ends_with(end)) || ["__weft:r", "__weft:k", "__weft:m"].contains(&name)
+            ["l:loaded", "l:run", "}r", "}k", "}u"].iter().any(|end| name.ends_with(end))
+                || ["__weft:r", "__weft:k", "__weft:m", "__weft:u"].contains(&name)
         };
         let mut keys: Vec<_> = self.keys_like("__weft:*").into_iter().filter(|(_, name)| !stays(name)).collect();
         // The order of KEYS changes while a server rehashes.

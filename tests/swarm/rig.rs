@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::finding::{Finding, Kind};
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, Reply};
 use crate::world::World;
 pub(crate) use proxies::{Proxies, time_outs};
 pub(crate) use servers::{Servers, ask, covers, info, insist};
@@ -34,7 +34,13 @@ impl<'a> Rig<'a> {
     /// Records must outlast every delay of a live coordinator. So one weft with short ages does this when the others have ended.
     pub(crate) fn sweep(&mut self) -> Result<(), Finding> {
         self.proxies.replace_by_sweeper()?;
-        self.until_gone("weft's own keys", "__weft:*", |name| !["l:loaded", "l:run", "__weft:m"].iter().any(|end| name.ends_with(end)))
+        // The sweepers' turns stay at a shard with many keys, and so does the ledger that names nothing else.
+        let names_turns = |ledger: &str| {
+            self.servers.shards.servers().iter().any(|server| server.client().call(&["SMEMBERS", ledger]) == Reply::array(["u"]))
+        };
+        let stays = |name: &str| ["l:loaded", "l:run", "__weft:m", "__weft:u", "}u"].iter().any(|end| name.ends_with(end));
+        self.until_gone("weft's own keys", "__weft:*", |name| !stays(name) && !name.ends_with('r'))?;
+        self.until_gone("weft's own keys", "__weft:*r", |name| !names_turns(name))
     }
 
     /// Waits until no shard has a key that matches `pattern` and `counts`. It waits as long as they become fewer.

@@ -25,7 +25,7 @@ use crate::topology::ShardId;
 use crate::txn::one_phase;
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Batch, Participant, Script, State, TxnId, gate, internal_keys};
-use crate::txn::shards::ground::{Ground, Standing};
+use crate::txn::shards::ground::{Ground, Standing, sizes};
 use crate::txn::shards::target::Attempt;
 
 impl Keyspace {
@@ -157,12 +157,6 @@ impl Keyspace {
             })
             .await
     }
-}
-
-/// The databases in INFO's `keyspace` section, each with the number of its keys.
-pub fn sizes(keyspace: &str) -> impl Iterator<Item = (u32, i64)> {
-    let lines = keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
-    lines.filter_map(|(db, rest)| Some((db.parse().ok()?, rest.split(',').next()?.parse().ok()?)))
 }
 
 /// Listing more keys would block a server for too long.

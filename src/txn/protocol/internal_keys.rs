@@ -98,6 +98,11 @@ pub fn resolved(participant: &Participant) -> Bytes {
     internal(participant, b"k", b"")
 }
 
+/// The turns: a hash that says which proxy does each chore at the shard. The shard's first participant has it.
+pub fn turns(participant: &Participant) -> Bytes {
+    internal(participant, b"u", b"")
+}
+
 /// The door: while it exists, no transaction prepares here; see `flush`. It is the x-lock of a key that no client can name.
 pub fn door(participant: &Participant) -> Bytes {
     exclusive_lock(participant, &internal(participant, b"", b""))

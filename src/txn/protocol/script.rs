@@ -95,11 +95,17 @@ pub enum Script {
     Fetch,
     /// Turns a DUMP into commands.
     Respell,
+    /// Gives a chore at a shard to one proxy.
+    Turn,
+    /// Asks whether another proxy has it.
+    Peek,
+    /// Names the gates and ledgers of a whole shard.
+    Lists,
 }
 
 impl Script {
-    /// Every script. They are loaded at each node when a connection to it is made.
-    pub const ALL: [Self; 39] = [
+    /// Every script. A new connection loads them if its server lacks them.
+    pub const ALL: [Self; 42] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -139,6 +145,9 @@ impl Script {
         Self::Tear,
         Self::Fetch,
         Self::Respell,
+        Self::Turn,
+        Self::Peek,
+        Self::Lists,
     ];
 
     /// The whole text.
@@ -187,6 +196,9 @@ impl Script {
             Self::Expiring => source!("#!lua flags=no-writes\n", "clock", "denial", "expiring"),
             Self::Fetch => source!("#!lua flags=no-writes\n", "clock", "spell", "fetch"),
             Self::Respell => source!("#!lua flags=allow-oom\n", "clock", "spell", "respell"),
+            Self::Turn => source!("#!lua flags=allow-oom\n", "clock", "turns", "turn"),
+            Self::Peek => source!("#!lua flags=no-writes\n", "clock", "turns", "peek"),
+            Self::Lists => source!("#!lua flags=no-writes,allow-cross-slot-keys\n", "participants", "lists"),
             Self::Migrating => source!("#!lua\n", "run", "denial", "migrating"),
             Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
             Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),

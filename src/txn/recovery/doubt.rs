@@ -4,15 +4,16 @@
 //! have released. That is a state of the shards, so every proxy finds the same, whichever has begun the transaction and whichever ends it.
 //! A transaction stays in doubt until each such participant has answered that it is no longer prepared. Silence ends no doubt.
 //!
-//! The gates name the prepared transactions, so a look takes one script at each shard.
+//! The gates name the prepared transactions, so a look takes one script at each shard. That visits thousands of gates in a cluster. So
+//! proxies [take turns](super::turn) at it, and the others read what the last one has found.
 //!
 //! | when | looks |
 //! |---|---|
 //! | a transaction is in doubt, a shard is silent, or this proxy has met trouble | every second |
 //! | otherwise | once in `sweep.interval_ms` |
 //!
-//! The look of each interval also resolves what is older than `sweep.prepared_age_ms`. On a large shard, the sweeper would take hours to
-//! get there, and an operator would be woken for nothing.
+//! The look of each interval also resolves what is older than `sweep.prepared_age_ms`. So that does not wait for the proxy whose
+//! turn it is to sweep.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
@@ -22,8 +23,10 @@ use futures::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
 use super::Recovery;
+use super::turn::{Chore, Turn};
 use crate::config::SweepConfig;
 use crate::metrics::{Counter, Doubts, Metrics, Snapshot};
+use crate::topology::ShardId;
 use crate::txn::protocol::{Participant, State, TxnId, part};
 use crate::txn::shards::ground::Standing;
 
@@ -39,11 +42,14 @@ impl Recovery {
             let (snapshot, begun) = (metrics.snapshot(), Instant::now());
             let has_met_trouble = std::mem::replace(&mut seen, troubles(&snapshot)) != seen || snapshot.resolving() > 0;
             let is_shard_silent = self.shards.upstreams.map().ids().any(|shard| self.is_silent(shard));
-            if begun < round && doubts.is_empty() && !has_met_trouble && !is_shard_silent {
+            let is_calm = doubts.is_empty() && !has_met_trouble && !is_shard_silent;
+            if begun < round && is_calm {
                 pause = PAUSE_MIN;
                 continue;
             }
-            doubts = self.in_doubt(doubts).await;
+            // What is due to be resolved was prepared long before so recent a look.
+            let recent = if is_calm { config.interval.min(config.prepared_age) / 4 } else { PAUSE_MIN };
+            doubts = self.in_doubt(doubts, recent).await;
             metrics.set_doubts(summary(&doubts));
             pause = (begun.elapsed() * LOOK_SHARE).clamp(PAUSE_MIN, PAUSE_MAX);
             if begun >= round {
@@ -56,16 +62,32 @@ impl Recovery {
     }
 
     /// The transactions that are in doubt now, with their participants. Those that were `known` before need no second proof.
-    async fn in_doubt(&self, known: BTreeSet<Standing>) -> BTreeSet<Standing> {
+    async fn in_doubt(&self, known: BTreeSet<Standing>, recent: Duration) -> BTreeSet<Standing> {
         let answering = self.shards.upstreams.map().ids().filter(|shard| !self.is_silent(*shard));
-        let found = join_all(answering.map(|shard| self.prepared(shard))).await.into_iter().flatten().flatten();
-        // Younger transactions are many, and end by themselves.
-        let found: BTreeSet<Standing> = found.filter(|(_, tid)| self.is_older(*tid, PAUSE_MIN)).collect();
-        let checks = found.union(&known).map(async |standing| {
+        let found = BTreeSet::from_iter(join_all(answering.map(|shard| self.look(shard, recent))).await.into_iter().flatten().flatten());
+        let checks = found.symmetric_difference(&known).map(async |standing| {
             let is_in_doubt = self.is_in_doubt(standing.1, &standing.0).await.unwrap_or_else(|| known.contains(standing));
             is_in_doubt.then(|| standing.clone())
         });
-        stream::iter(checks).buffer_unordered(INSPECTED_AT_ONCE).filter_map(std::future::ready).collect().await
+        let proven = stream::iter(checks).buffer_unordered(INSPECTED_AT_ONCE).filter_map(std::future::ready);
+        proven.chain(stream::iter(&found & &known)).collect().await
+    }
+
+    /// The transactions that have been prepared at `shard` for a while, by a look of any proxy that is so `recent`.
+    async fn look(&self, shard: ShardId, recent: Duration) -> Option<Vec<Standing>> {
+        let turn = self.turn(shard, Chore::Look, recent).await?;
+        if let Turn::Other(note) = &turn {
+            let standing = |(tid, at): (&str, &str)| Some((at.parse().ok()?, tid.parse().ok()?));
+            return Some(std::str::from_utf8(note).ok()?.lines().filter_map(|line| standing(line.split_once(' ')?)).collect());
+        }
+        let mut found = self.prepared(shard).await?;
+        // Younger transactions are many, and end by themselves.
+        found.retain(|(_, tid)| self.is_older(*tid, PAUSE_MIN));
+        if let Turn::Own(claim, _) = &turn {
+            let note = String::from_iter(found.iter().map(|(at, tid)| format!("{tid} {at}\n")));
+            self.unless_silent(shard, async { Some(self.keep_turn(claim, &note).await) }).await;
+        }
+        Some(found)
     }
 
     /// Whether `tid` is prepared at `at`, with a lease that is over; `None` if `at` does not tell.

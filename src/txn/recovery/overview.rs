@@ -8,7 +8,7 @@
 //!
 //! Two bounds limit the list: a count, which keeps the oldest transactions, and [`LOOK_TIME_MAX`]. The list says whether it is complete.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
 
 use super::Recovery;
-use super::scan::{FoundKey, RECORDS, Walk};
+use super::scan::{FoundKey, Walk};
 use crate::resp::{Proto, Value, elements};
 use crate::topology::ShardId;
 use crate::txn::protocol::fence::{self, Record};
@@ -161,7 +161,7 @@ impl Recovery {
                     listed.into_iter().flatten().for_each(|(at, tid)| note(at, tid));
                     Walk::On
                 };
-                self.walk(shard, RECORDS, Duration::ZERO, visit).await
+                self.walk_records(shard, visit).await
             }
         };
         let looks = join_all(self.shards.upstreams.map().ids().map(look));
@@ -212,7 +212,7 @@ impl Recovery {
                     found.borrow_mut().extend(met.into_iter().filter(|met| internal_keys::tid_of(&met.key) == Some(tid)).map(|met| met.at));
                     Walk::On
                 };
-                self.walk(shard, pattern, Duration::ZERO, visit).await
+                self.walk(shard, pattern, Duration::ZERO, &Cell::default(), visit).await
             }
         };
         let mut looks: FuturesUnordered<_> = self.shards.upstreams.map().ids().map(look).collect();

@@ -2,6 +2,7 @@
 //!
 //! No search waits long for a shard that the control plane has found silent. A frozen shard would delay what the others have to tell.
 
+use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,11 +11,12 @@ use bytes::Bytes;
 
 use super::Recovery;
 use crate::resp::{Proto, Request, Value};
+use crate::route::Place;
 use crate::slot::Slot;
-use crate::topology::{Mode, ShardId};
+use crate::topology::{Mode, ShardId, SlotMap};
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::{Participant, Script, internal_keys};
-use crate::txn::shards::ground::Standing;
+use crate::txn::protocol::{Participant, Script, internal_keys, part};
+use crate::txn::shards::ground::{Standing, sizes};
 use crate::upstream::{self, Node};
 
 /// An internal key, and the participant that it belongs to.
@@ -25,41 +27,88 @@ pub(super) struct FoundKey {
     pub(in crate::txn) at: Participant,
 }
 
+impl FoundKey {
+    fn at(map: &SlotMap, shard: ShardId, db: u32, key: &Value) -> Option<Self> {
+        let key = key.text()?.clone();
+        let slot = (map.mode() == Mode::Cluster).then(|| Slot::of(&key));
+        Some(Self { key, at: part::participant(map, Place { slot, shard, db })? })
+    }
+}
+
+/// Where a scan goes on: a database, and the server's cursor in it. The default is the beginning.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Position {
+    db: u32,
+    cursor: u64,
+}
+
+impl Position {
+    /// Reads what [`note`](Self::note) has written.
+    pub(super) fn of(note: &[u8]) -> Option<Self> {
+        let (db, cursor) = std::str::from_utf8(note).ok()?.split_once(' ')?;
+        Some(Self { db: db.parse().ok()?, cursor: cursor.parse().ok()? })
+    }
+
+    /// The position as a text for the next proxy.
+    pub(super) fn note(self) -> String {
+        format!("{} {}", self.db, self.cursor)
+    }
+}
+
 impl Recovery {
-    /// Calls `visit` with the internal keys on the primary of `shard` that match `pattern`, page by page with `pause` between two, until it
-    /// returns [`Walk::Enough`]. `None` if the shard does not answer.
+    /// Calls `visit` with the records on the primary of `shard`, page by page, until it returns [`Walk::Enough`]. `None` if the shard does
+    /// not answer.
+    pub(super) async fn walk_records(&self, shard: ShardId, visit: impl AsyncFnMut(Vec<FoundKey>) -> Walk) -> Option<()> {
+        self.walk(shard, RECORDS, Duration::ZERO, &Cell::default(), visit).await
+    }
+
+    /// The same for the internal keys that match `pattern`, with `pause` between two pages. It moves `position` on, and from the end to
+    /// the beginning.
     pub(super) async fn walk(
         &self,
         shard: ShardId,
         pattern: &str,
         pause: Duration,
+        position: &Cell<Position>,
         mut visit: impl AsyncFnMut(Vec<FoundKey>) -> Walk,
     ) -> Option<()> {
-        let node = self.shards.upstreams.primary(shard)?;
-        let map = self.shards.upstreams.map();
-        for db in databases(&self.unless_silent(shard, ask(&node, 0, &Request::new(&["INFO", "keyspace"]))).await?) {
-            let participant = |key: &[u8]| match map.mode() {
-                Mode::Cluster => Some(Participant::Slot(Slot::of(key), db)),
-                Mode::Static => Some(Participant::Shard { name: map.shard(shard)?.name.as_str().into(), db }),
-            };
-            let mut cursor = Bytes::from_static(b"0");
+        let (node, map, from) = (self.shards.upstreams.primary(shard)?, self.shards.upstreams.map(), position.get());
+        for (db, _) in self.databases(shard).await?.into_iter().filter(|(db, _)| *db >= from.db) {
+            let mut cursor = if db == from.db { from.cursor } else { 0 };
             loop {
-                let scan = Request::new(&[&b"SCAN"[..], &cursor, b"MATCH", pattern.as_bytes(), b"COUNT", PAGE_KEYS]);
+                let scan = Request::new(&["SCAN", &cursor.to_string(), "MATCH", pattern, "COUNT", PAGE_KEYS]);
                 let page = self.unless_silent(shard, ask(&node, db, &scan)).await?;
                 let [next, keys] = page.items()? else { return None };
-                let keys = keys.items()?.iter().filter_map(Value::text);
-                let met = keys.filter_map(|key| Some(FoundKey { key: key.clone(), at: participant(key)? })).collect();
-                if visit(met).await == Walk::Enough {
-                    return Some(());
+                let walk = visit(keys.items()?.iter().filter_map(|key| FoundKey::at(&map, shard, db, key)).collect()).await;
+                cursor = std::str::from_utf8(next.text()?).ok()?.parse().ok()?;
+                position.set(Position { db: db.saturating_add((cursor == 0).into()), cursor });
+                match (walk, cursor) {
+                    (Walk::Enough, _) => return Some(()),
+                    (Walk::On, 0) => break,
+                    (Walk::On, _) => tokio::time::sleep(pause).await,
                 }
-                cursor = next.text()?.clone();
-                if cursor.as_ref() == b"0" {
-                    break;
-                }
-                tokio::time::sleep(pause).await;
             }
         }
+        position.take();
         Some(())
+    }
+
+    /// The databases of `shard` that have keys, each with their number; `None` if it does not answer.
+    pub(super) async fn databases(&self, shard: ShardId) -> Option<Vec<(u32, i64)>> {
+        let node = self.shards.upstreams.primary(shard)?;
+        let info = self.unless_silent(shard, ask(&node, 0, &Request::new(&["INFO", "keyspace"]))).await?;
+        Some(info.text().map(|text| sizes(&String::from_utf8_lossy(text)).collect()).unwrap_or_default())
+    }
+
+    /// The gates, ledgers and other keys of `shard` that list transactions, however many keys it has; `None` if it does not tell.
+    pub(super) async fn lists(&self, shard: ShardId) -> Option<Vec<FoundKey>> {
+        let (ground, map) = (self.shards.ground(shard, None)?, self.shards.upstreams.map());
+        let reply = self.unless_silent(shard, async { self.shards.call_ground(&ground, Script::Lists, &[]).await.ok() }).await?;
+        let list = |found: &Value| match found.items()? {
+            [db, key] => FoundKey::at(&map, shard, db.integer()?.try_into().ok()?, key),
+            _ => None,
+        };
+        Some(Value::parse(&reply).ok()?.items()?.iter().filter_map(list).collect())
     }
 
     /// The transactions that are prepared at `shard`, however many keys it has; `None` if it does not answer. Some may have ended since.
@@ -81,7 +130,7 @@ impl Recovery {
             records.extend(met.into_iter().filter_map(|FoundKey { key, at }| Some((at, internal_keys::tid_of(&key)?))));
             Walk::On
         };
-        self.walk(shard, RECORDS, Duration::ZERO, visit).await?;
+        self.walk_records(shard, visit).await?;
         Some(records)
     }
 
@@ -116,33 +165,15 @@ pub(super) enum Walk {
 pub(super) const ANY: &str = "__weft:*";
 
 /// The pattern for the names of records; some names of locks match it, too.
-pub(super) const RECORDS: &str = "__weft:*t:*";
+const RECORDS: &str = "__weft:*t:*";
 
 async fn ask(node: &Rc<Node>, db: u32, request: &Request) -> Option<Value> {
     let reply = upstream::call(&node.shared(db, Proto::Resp2), std::slice::from_ref(request)).await.ok()?.pop()?;
     Value::parse(&reply).ok()
 }
 
-/// The databases that have keys, from the text of `INFO keyspace`.
-fn databases(info: &Value) -> Vec<u32> {
-    let text = info.text().map(|text| String::from_utf8_lossy(text).into_owned()).unwrap_or_default();
-    text.lines().filter_map(|line| line.strip_prefix("db")?.split(':').next()?.parse().ok()).collect()
-}
-
 /// How many keys a shard checks in one step: this takes it a fraction of a millisecond.
-const PAGE_KEYS: &[u8] = b"500";
+const PAGE_KEYS: &str = "500";
 
 /// A shard that has just come back answers within this time.
 const SILENT_WAIT: Duration = Duration::from_millis(250);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_databases_with_keys_are_looked_through() {
-        let info = "# Keyspace\r\ndb0:keys=3,expires=0,avg_ttl=0\r\ndb12:keys=1,expires=1,avg_ttl=5\r\n";
-        assert_eq!(databases(&Value::Bulk(Bytes::from_static(info.as_bytes()))), [0, 12]);
-        assert!(databases(&Value::Null).is_empty());
-    }
-}

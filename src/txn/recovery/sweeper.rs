@@ -1,7 +1,8 @@
 //! The sweeper (protocol §4): resolves the records that no lock leads to, and deletes those that are no longer needed.
 //!
-//! Every proxy has one, because any proxy may be the last one alive. A round scans the keys of every primary in small steps with pauses
-//! between them. So a shard spends a few thousandths of its time on it, however many keys it has. The sweeper handles:
+//! Every proxy has one, because any proxy may be the last one alive. They [take turns](super::turn) at each shard. A round visits what the
+//! gates and ledgers name. What these lack is rare, and only a scan finds it. So each round scans a stretch of the keys, in small steps, from
+//! where the last one has ended. The sweeper handles:
 //!
 //! | what | at the age of | becomes |
 //! |---|---|---|
@@ -18,6 +19,8 @@
 //! prepared one. The sweeper checks that and does not assume it. Sweepers of several proxies may handle the same record; each step
 //! tolerates it.
 
+use std::cell::Cell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -26,7 +29,8 @@ use futures::future::join_all;
 
 use super::Recovery;
 use super::repair::Suspect;
-use super::scan::{self, FoundKey, Walk};
+use super::scan::{self, FoundKey, Position, Walk};
+use super::turn::{Chore, Turn};
 use crate::config::SweepConfig;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value};
@@ -39,41 +43,75 @@ use crate::upstream::{Confirmation, Node};
 impl Recovery {
     /// Sweeps round after round, for ever.
     pub async fn sweep(&self, config: &SweepConfig) {
+        let mut last_break = None;
         loop {
-            // Random, so that proxies do not sweep in step.
-            let pause = config.interval.mul_f64(0.5 + fastrand::f64());
+            // Random, so that proxies do not sweep in step. A turn is over before its holder comes again.
+            let (pause, mut lasts) = (config.interval.mul_f64(0.5 + fastrand::f64()), config.interval / 2);
             if tokio::time::timeout(pause, self.shards.topology.replication().broken()).await.is_ok() {
                 tokio::time::sleep(REPAIR_TIME).await;
+                (last_break, lasts) = (Some(Instant::now()), lasts.min(REPAIR_TIME / 2));
             }
+            let chore =
+                if last_break.is_some_and(|at| at.elapsed() < config.committed_age) { Chore::SweepAfterBreak } else { Chore::Sweep };
             let shards: Vec<ShardId> = self.shards.upstreams.map().ids().collect();
-            join_all(shards.into_iter().map(|shard| self.sweep_shard(config, shard))).await;
+            join_all(shards.into_iter().map(|shard| self.sweep_in_turn(config, shard, chore, lasts))).await;
         }
     }
 
-    /// Scans one primary. If something cannot be read now, the next round tries again.
-    async fn sweep_shard(&self, config: &SweepConfig, shard: ShardId) {
-        let visit = async |met: Vec<FoundKey>| {
-            let mut suspects = Vec::new();
-            for FoundKey { key, at } in met {
-                if let Some(tid) = internal_keys::tid_of(&key) {
-                    suspects.extend(self.examine(tid, &at).await);
-                    self.tend(config, tid, &at).await;
-                } else if let Some(lock) = internal_keys::locked_by(&key) {
-                    self.tend_lock(config, &key, lock, &at).await;
-                } else if internal_keys::is_copy(&key) {
-                    self.tend_copy(config, &key, &at).await;
-                } else if key == internal_keys::gate(&at) {
-                    self.tend_holders(config, [b"SMEMBERS", &key], &at).await;
-                } else if key == internal_keys::holds(&at) {
-                    self.tend_holders(config, [b"HKEYS", &key], &at).await;
-                } else if key == internal_keys::ledger(&at) || key == internal_keys::resolved(&at) {
-                    self.tend_ledger(config, &key, &at).await;
-                }
-            }
-            self.note_suspects(suspects).await;
-            Walk::On
+    /// One round at one primary, unless another proxy has the turn. If something cannot be read now, the next round tries again.
+    async fn sweep_in_turn(&self, config: &SweepConfig, shard: ShardId, chore: Chore, lasts: Duration) -> Option<()> {
+        let (claim, position) = match self.turn(shard, chore, lasts).await? {
+            Turn::Own(claim, note) => (claim, Cell::new(Position::of(&note).unwrap_or_default())),
+            Turn::Other(_) => return Some(()),
+            Turn::Common => return self.scan(config, shard, &Cell::default(), usize::MAX).await,
         };
-        let _ = self.walk(shard, scan::ANY, PAGE_PAUSE, visit).await;
+        let mut round = pin!(self.sweep_shard(config, shard, &position));
+        loop {
+            let is_over = tokio::time::timeout(lasts / 3, &mut round).await.is_ok();
+            if !self.keep_turn(&claim, &position.get().note()).await || is_over {
+                return Some(());
+            }
+        }
+    }
+
+    async fn sweep_shard(&self, config: &SweepConfig, shard: ShardId, position: &Cell<Position>) -> Option<()> {
+        let lists = self.lists(shard).await;
+        // Some services run no script without keys. There the scan has to find everything.
+        let pages = if lists.is_some() { ROUND_PAGES } else { usize::MAX };
+        self.visit(config, shard, lists.unwrap_or_default()).await;
+        self.scan(config, shard, position, pages).await
+    }
+
+    async fn scan(&self, config: &SweepConfig, shard: ShardId, position: &Cell<Position>, mut pages: usize) -> Option<()> {
+        let visit = async |met| {
+            self.visit(config, shard, met).await;
+            pages -= 1;
+            if pages == 0 { Walk::Enough } else { Walk::On }
+        };
+        self.walk(shard, scan::ANY, PAGE_PAUSE, position, visit).await
+    }
+
+    async fn visit(&self, config: &SweepConfig, shard: ShardId, met: Vec<FoundKey>) {
+        let mut suspects = Vec::new();
+        for FoundKey { key, at } in met {
+            if let Some(tid) = internal_keys::tid_of(&key) {
+                suspects.extend(self.examine(tid, &at).await);
+                self.tend(config, tid, &at).await;
+            } else if let Some(lock) = internal_keys::locked_by(&key) {
+                self.tend_lock(config, &key, lock, &at).await;
+            } else if internal_keys::is_copy(&key) {
+                self.tend_copy(config, &key, &at).await;
+            } else if key == internal_keys::gate(&at) {
+                self.tend_holders(config, [b"SMEMBERS", &key], &at).await;
+            } else if key == internal_keys::holds(&at) {
+                self.tend_holders(config, [b"HKEYS", &key], &at).await;
+            } else if key == internal_keys::ledger(&at) || key == internal_keys::resolved(&at) {
+                self.tend_ledger(config, shard, &key, &at, &mut suspects).await;
+            } else if key == internal_keys::turns(&at) {
+                self.tend_turns(shard, &at).await;
+            }
+        }
+        self.note_suspects(suspects).await;
     }
 
     /// The transaction `tid`, if it is committed at `at`, and another shard has lost its part since. Its coordinator has had time for that.
@@ -108,53 +146,72 @@ impl Recovery {
 
     /// Deletes the copy of a proxy that has died.
     async fn tend_copy(&self, config: &SweepConfig, copy: &Bytes, at: &Participant) -> Option<()> {
-        let target = self.shards.target(at, None)?;
-        let reply = target.call(Proto::Resp2, &[Request::new(&[&b"OBJECT"[..], b"IDLETIME", copy])]).await.ok()?.pop()?;
         // A server that evicts by frequency of use does not know the idle time.
-        let idle = Value::parse(&reply).ok()?.integer()?;
+        let idle = self.ask(at, &[&b"OBJECT"[..], b"IDLETIME", copy]).await?.integer()?;
         if u64::try_from(idle).ok()? >= config.prepared_age.as_secs() {
-            target.call(Proto::Resp2, &[Request::new(&[&b"UNLINK"[..], copy])]).await.ok()?;
+            self.ask(at, &[&b"UNLINK"[..], copy]).await?;
         }
         Some(())
     }
 
-    /// Unlocks the old transactions that the command `list` names. A proxy may have died between a refused prepare and the next step.
+    /// Resolves or unlocks the old transactions that the command `list` names. A proxy may have died after a refused prepare, or in a hold.
     async fn tend_holders(&self, config: &SweepConfig, list: [&[u8]; 2], at: &Participant) -> Option<()> {
-        let target = self.shards.target(at, None)?;
-        let reply = target.call(Proto::Resp2, &[Request::new(&list)]).await.ok()?.pop()?;
-        for member in Value::parse(&reply).ok()?.items()?.iter().filter_map(Value::text) {
-            let tid: Option<TxnId> = std::str::from_utf8(member).ok().and_then(|text| text.parse().ok());
-            if let Some(tid) = tid.filter(|tid| self.is_older(*tid, config.prepared_age)) {
-                // A prepared transaction stays: the scan also finds its record.
-                target.eval(Proto::Resp2, Script::Unlock, &unlock::request(tid, at, &[])).await.ok()?;
-            }
+        for tid in tids(&self.ask(at, &list).await?).filter(|tid| self.is_older(*tid, config.prepared_age)) {
+            self.tend(config, tid, at).await;
+            self.shards.target(at, None)?.eval(Proto::Resp2, Script::Unlock, &unlock::request(tid, at, &[])).await.ok()?;
         }
         Some(())
     }
 
-    /// Removes transactions whose records are gone from the set of resolved ones, or from the ledger: an older weft has deleted them.
-    async fn tend_ledger(&self, config: &SweepConfig, ledger: &Bytes, at: &Participant) -> Option<()> {
+    /// Visits the records that the ledger names, or the set of resolved transactions.
+    async fn tend_ledger(
+        &self,
+        config: &SweepConfig,
+        shard: ShardId,
+        ledger: &Bytes,
+        at: &Participant,
+        suspects: &mut Vec<Suspect>,
+    ) -> Option<()> {
         let mut cursor = Bytes::from_static(b"0");
         loop {
-            let scan = Request::new(&[&b"SSCAN"[..], ledger, &cursor, b"COUNT", b"500"]);
-            let page = self.shards.target(at, None)?.call(Proto::Resp2, &[scan]).await.ok()?.pop()?;
-            let page = Value::parse(&page).ok()?;
+            let page = self.ask(at, &[&b"SSCAN"[..], ledger, &cursor, b"COUNT", b"500"]).await?;
             let [next, members] = page.items()? else { return None };
-            for member in members.items()?.iter().filter_map(Value::text) {
-                let tid: Option<TxnId> = std::str::from_utf8(member).ok().and_then(|text| text.parse().ok());
-                if let Some(tid) = tid.filter(|tid| self.is_older(*tid, config.prepared_age))
-                    && self.inspect(tid, at).await?.state == State::Gone
-                {
-                    let remove = Request::new(&[&b"SREM"[..], ledger, member]);
-                    self.shards.target(at, None)?.call(Proto::Resp2, &[remove]).await.ok()?;
+            // A cache may have evicted the turns themselves.
+            if members.items()?.iter().filter_map(Value::text).any(|member| member == "u") {
+                self.tend_turns(shard, at).await;
+            }
+            for tid in tids(members) {
+                suspects.extend(self.examine(tid, at).await);
+                if self.is_older(tid, config.committed_age.min(config.aborted_age)) {
+                    self.tend(config, tid, at).await;
                 }
             }
+            self.strike_gone(ledger, at, tids(members).filter(|tid| self.is_older(*tid, config.prepared_age)).collect()).await?;
             cursor = next.text()?.clone();
             if cursor.as_ref() == b"0" {
                 return Some(());
             }
             tokio::time::sleep(PAGE_PAUSE).await;
         }
+    }
+
+    /// Removes those of `tids` from `ledger` whose records are gone: an older weft has deleted them.
+    async fn strike_gone(&self, ledger: &Bytes, at: &Participant, tids: Vec<TxnId>) -> Option<()> {
+        let exists =
+            Vec::from_iter([Bytes::from_static(b"EXISTS")].into_iter().chain(tids.iter().map(|tid| internal_keys::record(at, *tid))));
+        if tids.is_empty() || self.ask(at, &exists).await?.integer() == Some(tids.len() as i64) {
+            return Some(());
+        }
+        for tid in tids {
+            if self.inspect(tid, at).await?.state == State::Gone {
+                self.ask(at, &[&b"SREM"[..], ledger, tid.name().as_bytes()]).await?;
+            }
+        }
+        Some(())
+    }
+
+    async fn ask(&self, at: &Participant, words: &[impl AsRef<[u8]>]) -> Option<Value> {
+        Value::parse(&self.shards.target(at, None)?.call(Proto::Resp2, &[Request::new(words)]).await.ok()?.pop()?).ok()
     }
 
     /// Whether `tid` may have been prepared `age` ago.
@@ -234,6 +291,14 @@ impl Recovery {
         self.shards.counts.add(counter, reply.ok().and_then(|reply| forget::answer(&reply).ok()).unwrap_or(0));
     }
 }
+
+/// The transactions among the `members` of a list.
+fn tids(members: &Value) -> impl Iterator<Item = TxnId> {
+    members.items().unwrap_or_default().iter().filter_map(|member| std::str::from_utf8(member.text()?).ok()?.parse().ok())
+}
+
+/// How many steps of the scan a round takes.
+const ROUND_PAGES: usize = 100;
 
 /// The pause between two steps.
 const PAGE_PAUSE: Duration = Duration::from_millis(100);

@@ -11,7 +11,7 @@ use crate::route::Place;
 use crate::slot::Slot;
 use crate::topology::{Mode, ShardId};
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::{Participant, Script, TxnId, internal_keys};
+use crate::txn::protocol::{Participant, Script, TxnId, internal_keys, part};
 
 /// A transaction that is prepared at a participant.
 pub(in crate::txn) type Standing = (Participant, TxnId);
@@ -29,6 +29,13 @@ pub(in crate::txn) struct Ground {
 }
 
 impl Shards {
+    /// The first participant of `shard`, in database 0; `None` if it has none.
+    pub(in crate::txn) fn first_participant(&self, shard: ShardId) -> Option<Participant> {
+        let map = self.upstreams.map();
+        let slot = if map.mode() == Mode::Cluster { Some(map.first_slot(shard)?) } else { None };
+        part::participant(&map, Place { slot, shard, db: 0 })
+    }
+
     /// The participants of `shard` in database `db`, or in all; `None` if it has none.
     pub(in crate::txn) fn ground(&self, shard: ShardId, db: Option<u32>) -> Option<Ground> {
         let map = self.upstreams.map();
@@ -89,6 +96,12 @@ impl Ground {
             Participant::Shard { name, .. } => Participant::Shard { name: Arc::clone(name), db },
         }
     }
+}
+
+/// The databases in INFO's `keyspace` section, each with the number of its keys.
+pub fn sizes(keyspace: &str) -> impl Iterator<Item = (u32, i64)> {
+    let lines = keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
+    lines.filter_map(|(db, rest)| Some((db.parse().ok()?, rest.split(',').next()?.parse().ok()?)))
 }
 
 const NO_KEYS: [&[u8]; 0] = [];

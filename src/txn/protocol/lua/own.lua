@@ -6,11 +6,12 @@
 -- third is true if the list lacks it: its record may be lost, and the number lacks its locks.
 local function own(found, prefix, db)
   local gate, ledger = prefix .. 'g', prefix .. 'r'
-  local count = redis.pcall('EXISTS', gate, ledger, prefix .. 'h', prefix .. 'k', prefix .. 'm', prefix .. 'o',
+  local count = redis.pcall('EXISTS', gate, ledger, prefix .. 'h', prefix .. 'k', prefix .. 'm', prefix .. 'o', prefix .. 'u',
     prefix .. 'x:' .. prefix, prefix .. 'l:loaded', prefix .. 'l:run')
   if type(count) == 'table' then found[#found + 1] = string.format('%d %s', db, prefix) end
   if count == 0 or type(count) == 'table' then return 0 end
-  count = count + redis.call('SCARD', ledger)
+  -- The turns are counted above. A cache may have evicted either them or the ledger.
+  count = count + redis.call('SCARD', ledger) - redis.call('SISMEMBER', ledger, 'u')
   local counted, is_held, is_unknown = {}, false, false
   for _, tid in ipairs(redis.call('SMEMBERS', gate)) do
     local record = prefix .. 't:' .. tid

@@ -1,0 +1,12 @@
+-- weft lists 2
+-- Names the keys of this server that list transactions, each after its database: gates, lists of holds, ledgers, and sets of the resolved.
+-- ARGV: as in `participants.lua`.
+local found = {}
+each_participant(function(prefix, db)
+  local lists = { prefix .. 'g', prefix .. 'h', prefix .. 'r', prefix .. 'k' }
+  if redis.pcall('EXISTS', unpack(lists)) == 0 then return end
+  for _, list in ipairs(lists) do
+    if redis.pcall('EXISTS', list) == 1 then found[#found + 1] = { db, list } end
+  end
+end)
+return found
