@@ -121,21 +121,7 @@ impl Session {
     #[inline(always)]
     pub(super) fn transmit(&mut self, conn: &Rc<SharedConn>, path: Path, routed: Routed, class: RequestClass, map: &SlotMap) {
         let (ticket, is_quick) = (self.window.next(), self.context.slow_log.is_quick([&routed]));
-        let sink = Rc::<Window>::clone(&self.window);
-        let is_open = match path {
-            Path::Gated => conn.send_gated(sink, ticket, gate::look().bytes(), |out| Path::Gated.write(out, map.affinity(), &routed)),
-            Path::Tracked if let Some(slot) = routed.place.slot => {
-                conn.send_tracked(sink, ticket, slot, self.client.proto(), routed.request.bytes())
-            }
-            Path::TrackedChecked => conn.send_checked(sink, ticket, self.client.proto(), |out| path.write(out, map.affinity(), &routed)),
-            Path::Plain if routed.place.slot.is_none() && command::is_plain_set(routed.spec, &routed.request) => {
-                conn.send_set(sink, ticket, routed.request.behind_name())
-            }
-            _ => conn.send(sink, ticket, path.frames(), |out| path.write(out, map.affinity(), &routed)),
-        };
-        if is_open && routed.spec.may_break_lines_of(&routed.request) {
-            conn.delimit_last();
-        }
+        let is_open = path.send(conn, Rc::<Window>::clone(&self.window), ticket, map.affinity(), &routed, self.client.proto());
         // The window keeps the request itself, which costs less than a copy. No frame can come before that.
         self.window.push(Shape::Command(path), routed.place, class, routed.request);
         if !is_quick {

@@ -1,10 +1,12 @@
 //! Commands and transactions of one participant: chooses their path, and repeats them after locks and redirects.
 
+mod scatter;
+
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 
+pub(super) use self::scatter::scatter;
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Routed;
@@ -80,14 +82,6 @@ async fn batch_at(waits: &Waits, commands: &[Routed], proto: Proto, confirms: bo
             done(attempt)
         })
         .await
-}
-
-/// Sends each command to its participant, all at once, without atomicity between them.
-///
-/// # Errors
-/// See [`ExecError`]; what other participants did stays done.
-pub(super) async fn scatter(waits: &Waits, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
-    try_join_all(commands.into_iter().map(|one| command(waits, one, proto, true))).await
 }
 
 /// Carries out EXEC where one participant has all keys and nothing is watched.

@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 use super::internal_keys::{EXCLUSIVE, GATE, SHARED, write_name};
 use super::{Kind, Script, batch, part};
 use crate::affinity::Affinity;
-use crate::command::{Access, is_plain_set};
+use crate::command::{Access, is_mset};
 use crate::resp::{Proto, write_head};
 use crate::route::Routed;
 use crate::upstream::{Coding, RunScript};
@@ -29,7 +29,7 @@ pub fn script(proto: Proto) -> &'static RunScript {
 /// How the script may write the reply of `command`.
 pub fn coding(command: &Routed, proto: Proto) -> Coding {
     match () {
-        () if is_plain_set(command.spec, &command.request) => Coding::OneForOk,
+        () if is_one_set(command) => Coding::OneForOk,
         () if matches!(part::kind(command, proto), Kind::WideInteger(_)) => Coding::StringForInteger,
         () => Coding::AsItIs,
     }
@@ -38,11 +38,7 @@ pub fn coding(command: &Routed, proto: Proto) -> Coding {
 /// Appends the arguments for the run of `commands`, and returns their number.
 pub fn write(out: &mut Vec<u8>, affinity: &Affinity, commands: &[Routed], proto: Proto) -> usize {
     let Some(first) = commands.first() else { return 0 };
-    if commands.len() == 1
-        && first.place.slot.is_some()
-        && is_plain_set(first.spec, &first.request)
-        && affinity.group(first.request.arg(1)).is_none()
-    {
+    if commands.len() == 1 && first.place.slot.is_some() && is_one_set(first) && affinity.group(first.request.arg(1)).is_none() {
         write_name(out, first.place.slot, GATE, b"");
         out.extend_from_slice(first.request.behind_name());
         return 3;
@@ -63,6 +59,12 @@ pub fn write(out: &mut Vec<u8>, affinity: &Affinity, commands: &[Routed], proto:
         out.extend_from_slice(command.request.behind_count());
     }
     2 + count + commands.iter().map(|command| 2 + command.request.argc()).sum::<usize>()
+}
+
+/// Whether `command` is a SET without options, or the same as an MSET. Most parts of a split MSET are, in a cluster.
+#[inline]
+fn is_one_set(command: &Routed) -> bool {
+    command.request.argc() == 3 && is_mset(command.spec, &command.request)
 }
 
 /// Calls `lock` with the kind and the key of each lock that blocks `commands`.
