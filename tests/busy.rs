@@ -52,7 +52,8 @@ fn one_over_several_shards_stops_the_one_that_it_runs_on_and_can_be_killed() {
     let shards = Shards::fixed(Flavor::Redis, 2);
     let weft = Weft::start(&shards);
     let (mut stuck, mut client) = (weft.client(), weft.client());
-    client.must_ok("CONFIG SET busy-reply-threshold 10");
+    // Longer than the first run, which counts its steps and ends by itself.
+    client.must_ok("CONFIG SET busy-reply-threshold 1000");
     let keys = [0, 1].map(|shard| shards.key_on(shard, "k"));
     stuck.send(&[ENDLESS[0], ENDLESS[1], "2", &keys[0], &keys[1]]);
     eventually(PATIENCE, "PING tells", || matches!(client.call("PING"), Reply::Error(error) if error.starts_with("BUSY")));
