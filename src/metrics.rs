@@ -155,6 +155,11 @@ impl WorkerMetrics {
         cell.store(cell.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
     }
 
+    /// The value of `counter`.
+    pub fn get(&self, counter: Counter) -> u64 {
+        self.cells[counter as usize].load(Ordering::Relaxed)
+    }
+
     /// Counts a call of the command `name`. Only for the few commands that no shard counts.
     pub fn count_call(&self, name: &'static str) {
         lock(&self.calls).made.add(name);
@@ -370,6 +375,8 @@ counters! {
     WayOvertaking = "weft_ways_total" r#"way="overtaking""#;
     /// The first replies to a pipeline waited for the others.
     WayCorking = "weft_ways_total" r#"way="corking""#;
+    /// The reads of several clients were one snapshot.
+    WaySharedSnapshot = "weft_ways_total" r#"way="shared_snapshot""#;
     /// Several transactions ran as one.
     WayGroup = "weft_ways_total" r#"way="group""#;
     /// A group began with an ordered attempt.

@@ -38,6 +38,8 @@ optimizations! {
     Overtaking = "overtaking";
     /// The replies to one pipeline are written together.
     Corking = "corking";
+    /// Reads over shards that begin together are one snapshot.
+    SharedSnapshots = "shared_snapshots";
     /// Transactions that wait for the same keys or shards commit as one.
     Groups = "groups";
     /// After a conflict with another proxy, groups begin with an ordered attempt.

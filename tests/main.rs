@@ -47,6 +47,7 @@ mod script_reply;
 mod scripts;
 mod server_commands;
 mod settings;
+mod sidecars;
 mod silence;
 mod slow_log;
 mod starting;

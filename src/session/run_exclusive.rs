@@ -232,7 +232,7 @@ impl Session {
         match self.context.multi_key(spec) {
             MultiKey::Reject => Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
             MultiKey::Split if kind != SplitKind::PairsIfAbsent => engine.scatter(commands, proto).await.map(Some),
-            MultiKey::Split | MultiKey::Atomic if !spec.is_write() => engine.snapshots.read(commands, proto).await.map(Some),
+            MultiKey::Split | MultiKey::Atomic if !spec.is_write() => engine.snapshots.read_with_others(commands, proto).await.map(Some),
             MultiKey::Split | MultiKey::Atomic if kind == SplitKind::PairsIfAbsent => {
                 let keys = commands.iter().flat_map(Routed::written).map(|(place, key)| (*place, Bytes::copy_from_slice(key))).collect();
                 engine.exec_if_absent(commands, keys, proto).await

@@ -110,6 +110,42 @@ impl Policy {
     }
 }
 
+/// How many reads share a snapshot. One change of any key fails it for all, so the number halves then, and grows again slowly.
+#[derive(Clone, Copy)]
+pub(super) struct Sharing {
+    /// [`READS_PER_READER`] for each reader.
+    credit: usize,
+}
+
+impl Sharing {
+    pub(super) const FULL: Self = Self { credit: READERS_MAX * READS_PER_READER };
+
+    pub(super) fn readers(self) -> usize {
+        let readers = self.credit / READS_PER_READER;
+        if Optimization::SharedSnapshots.is_taken(readers > 1) { readers.max(2) } else { 1 }
+    }
+
+    /// After a read whose replies had so many `bytes`.
+    pub(super) fn after_read(self, bytes: usize) -> Self {
+        let fitting = (SHARED_BYTES / bytes.max(1)).clamp(1, READERS_MAX);
+        Self { credit: (self.credit + 1).min(fitting * READS_PER_READER) }
+    }
+
+    /// After a snapshot of so many `readers` has failed.
+    pub(super) fn after_failure(self, readers: usize) -> Self {
+        Self { credit: self.credit.min(readers * READS_PER_READER / 2) }
+    }
+}
+
+/// A server compares each key of a WATCH with all before it, which soon costs more than the saved round trips.
+const READERS_MAX: usize = 16;
+
+/// After so many reads, one more reader may join.
+const READS_PER_READER: usize = 32;
+
+/// With more bytes in a snapshot, its round trips matter little.
+const SHARED_BYTES: usize = 256 * 1024;
+
 /// Plain commands.
 impl Policy {
     /// Whether a node with so many requests `in_flight` is asked to report its locks. `from` is `upstream.track_locks_from`.

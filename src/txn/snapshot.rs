@@ -9,6 +9,8 @@
 //! A server compares each key of a WATCH with all that the connection watches already. So that many keys do not block it for other clients,
 //! they are divided among several connections. If they are too many for that, the snapshot reads under locks at once.
 
+mod sharing;
+
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -36,13 +38,28 @@ pub struct Snapshots {
     /// Permits for the connections that large snapshots may hold at one shard, and their total number.
     connections: Semaphore,
     connections_max: usize,
+    readers: sharing::Readers,
+}
+
+/// How far a snapshot goes when keys change under it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effort {
+    OneTry,
+    WithoutLocks,
+    WithLocks,
 }
 
 impl Snapshots {
     /// Large snapshots take half of a shard's `leased_max` connections at most. The other half stays for all other commands.
     pub(super) fn new(waits: Rc<Waits>, leased_max: usize) -> Self {
         let connections_max = leased_max.div_ceil(2);
-        Self { shards: Rc::clone(&waits.shards), waits, connections: Semaphore::new(connections_max), connections_max }
+        Self {
+            shards: Rc::clone(&waits.shards),
+            waits,
+            connections: Semaphore::new(connections_max),
+            connections_max,
+            readers: Default::default(),
+        }
     }
 
     /// Carries out `commands`, none of which writes, at one moment on all their participants.
@@ -50,7 +67,7 @@ impl Snapshots {
     /// # Errors
     /// See [`ExecError`].
     pub async fn read(&self, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
-        self.read_or_lock(commands, proto, true).await?.ok_or(ExecError::LockWait)
+        self.read_or_lock(commands, proto, Effort::WithLocks).await?.ok_or(ExecError::LockWait)
     }
 
     /// Like [`read`](Self::read), but `None` where that would take locks.
@@ -58,10 +75,10 @@ impl Snapshots {
     /// # Errors
     /// See [`ExecError`].
     pub async fn try_read(&self, commands: Vec<Routed>, proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
-        self.read_or_lock(commands, proto, false).await
+        self.read_or_lock(commands, proto, Effort::WithoutLocks).await
     }
 
-    async fn read_or_lock(&self, commands: Vec<Routed>, proto: Proto, may_lock: bool) -> Result<Option<Vec<Bytes>>, ExecError> {
+    async fn read_or_lock(&self, commands: Vec<Routed>, proto: Proto, effort: Effort) -> Result<Option<Vec<Bytes>>, ExecError> {
         let count = commands.len();
         let (is_blind, dumps) = (commands.iter().any(tells_of_consumers), positions(&commands, "dump"));
         let deadline = Instant::now() + self.shards.config.lock_wait_timeout;
@@ -70,7 +87,11 @@ impl Snapshots {
         let parts = divide(commands);
         give_way_after(count).await;
         let fits = by_shard(&parts).into_values().all(|keys| keys <= self.connections_max * KEYS_PER_CONNECTION_MAX);
-        let tries_without_locks = if is_blind || !fits { 0 } else { OPTIMISTIC_TRIES };
+        let tries_without_locks = match effort {
+            _ if is_blind || !fits => 0,
+            Effort::OneTry => 1,
+            Effort::WithoutLocks | Effort::WithLocks => OPTIMISTIC_TRIES,
+        };
         let shares = by_connection(&parts, self.connections_max);
         let most = shares.values().map(Vec::len).max().unwrap_or(0);
         let _turn = if fits && most > 1 { Some(self.reserve(most).await?) } else { None };
@@ -103,7 +124,7 @@ impl Snapshots {
                 Some(_) => {}
             }
         }
-        if !may_lock {
+        if effort != Effort::WithLocks {
             return Ok(None);
         }
         self.shards.refuse_eviction(parts.keys())?;

@@ -74,7 +74,7 @@ impl Shards {
         let shards = if work.kind == Kind::Distant { self.distant.clone() } else { self.servers.iter().map(Server::address).collect() };
         let wefts = (0..wefts).map(|_| self.start_weft(&shards, off)).collect::<Result<Vec<_>>>()?;
         let addresses: Vec<SocketAddr> = wefts.iter().map(|weft| weft.server.address()).collect();
-        if work.operation.hops.iter().flatten().any(|step| matches!(step, Step::Get(_))) {
+        if work.operation.hops.iter().flatten().any(|step| matches!(step, Step::Get(_) | Step::MGet(_))) {
             keyspace::fill(&mut Client::connect(addresses[0])?, KEYS, VALUE_BYTES)?;
         }
         let order = Order {

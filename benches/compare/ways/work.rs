@@ -1,7 +1,7 @@
 //! The work that suits each optimization best, chosen by its trigger: data only.
 
-use crate::operation::Step::{DecrBy, Exec, Get, IncrBy, Multi, Set, WatchBoth};
-use crate::operation::{A, B, Draw, Operation, Step};
+use crate::operation::Step::{Exec, Get, MGet, Multi, Set};
+use crate::operation::{A, B, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
 
 /// What the clients do, and where.
 pub(super) struct Work {
@@ -60,6 +60,10 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         "tracked_reads" => vec![gets().in_cluster()],
         "overtaking" => vec![Work { kind: Kind::BesideLargeReplies, ..work("GET beside large replies", &[&[Get(A)]], Draw::TwoShards) }],
         "corking" => vec![gets(), gets().in_cluster()],
+        "shared_snapshots" => {
+            let reads = |shards| work("MGET of ten keys", &[&[MGet(10)]], Draw::Apart(shards));
+            vec![reads(2), reads(3).in_cluster()]
+        }
         "groups" => vec![hot_pair()],
         "ordered_first" => {
             [hot_pair(), work("transfer from the same key", TRANSFER, Draw::HotKey)].map(|work| work.first(2, CLIENTS)).into()
@@ -92,6 +96,7 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "tracked_reads" => &["tracked_read"],
         "overtaking" => &["overtaking"],
         "corking" => &["corking"],
+        "shared_snapshots" => &["shared_snapshot"],
         "groups" => &["group"],
         "ordered_first" => &["ordered_first"],
         "early_replies" => &["early_reply"],
@@ -127,8 +132,6 @@ impl Work {
 }
 
 const TWO_SETS: &[&[Step]] = &[&[Multi, Set(A), Set(B), Exec]];
-const TRANSFER: &[&[Step]] = &[&[Multi, DecrBy(A), IncrBy(B), Exec]];
-const WATCH_LOOP: &[&[Step]] = &[&[WatchBoth], &[Get(A)], &[Get(B)], &[Multi, Set(A), Set(B), Exec]];
 
 /// A fleet of sidecars, with three clients each.
 const FLEET: usize = 16;

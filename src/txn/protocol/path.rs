@@ -39,7 +39,7 @@ pub enum Path {
     Plain,
     /// The same to a replica. A session takes this path before it asks for another.
     Replica,
-    /// The command, after one check of the [gate](super::gate) for all reads that leave together.
+    /// The command, after one check of the [gate] for all reads that leave together.
     Gated,
     /// The command, on a connection that knows the [free slots](crate::upstream::FreeSlots) of a node.
     Tracked,

@@ -1,0 +1,78 @@
+//! What one weft among many asks of the shards: its connections, its scripts, and the reads of its clients. `make bench-idle` has the times.
+
+mod reads;
+
+use crate::admin::Administered;
+use crate::support::{Client, FaultProxy, Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, eventually};
+
+/// The connections of others to the server of `observer`.
+fn connections(observer: &mut Client) -> usize {
+    observer.call("CLIENT LIST").text().unwrap().lines().count() - 1
+}
+
+#[test]
+fn the_connections_of_a_burst_are_given_back_and_made_again() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let administered = Administered::with(Weft::setup(&shards).set("upstream.idle_timeout_ms", 300).set("workers", 2));
+        let (weft, mut observer) = (&administered.weft, shards.servers()[0].client());
+        let [a, b, watched] = [(0, "a"), (1, "b"), (0, "w")].map(|(shard, name)| shards.key_on(shard, name));
+        let mut clients = Vec::from_iter((0..8).map(|number| if number % 2 == 0 { weft.client() } else { weft.client_resp3() }));
+        for value in ["first", "second"] {
+            for client in &mut clients {
+                client.must_ok(&["MSET", &a, value, &b, "old"]);
+                client.must_ok(&["SET", &b, value]);
+                client.must_reply(&["MGET", &a, &b], Reply::array([value, value]));
+                client.must_ok(&["WATCH", &watched]);
+            }
+            let mut subscriber = weft.client();
+            subscriber.call("SUBSCRIBE news");
+            assert!(connections(&mut observer) > 8);
+            clients[1..].iter_mut().for_each(|client| client.must_ok("UNWATCH"));
+            eventually(PATIENCE, "only the watch and the subscription keep theirs", || connections(&mut observer) <= 4);
+
+            clients[1].must_int("PUBLISH news late", 1);
+            assert_eq!(subscriber.receive(), Reply::array(["message", "news", "late"]));
+            clients[0].must_ok("MULTI");
+            clients[0].must_queue(&["GET", &a]);
+            clients[0].must_reply("EXEC", Reply::array([value]));
+            drop(subscriber);
+            eventually(PATIENCE, "two are left", || connections(&mut observer) <= 2);
+        }
+        assert_eq!(administered.metric("weft_upstream_connections_total{event=\"lost\"}"), 0.0);
+    }
+}
+
+#[test]
+fn scripts_are_sent_only_to_a_server_that_lacks_them() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let server = &shards.servers()[0];
+    let loads = || {
+        let before = server.calls("script|load");
+        Weft::setup(&shards).set("workers", 1).start().client().must_nil("GET k");
+        server.calls("script|load") - before
+    };
+    let all = weft::txn::Script::ALL.len() + 1;
+    assert_eq!([loads(), loads()], [all, 0]);
+    server.client().must_ok("SCRIPT FLUSH");
+    assert_eq!(loads(), all);
+}
+
+#[test]
+fn a_weft_keeps_its_connection_while_others_reach_the_server_and_follows_the_address_when_they_cease() {
+    let (shards, next) = (Shards::fixed(Flavor::Redis, 1), Server::start(Flavor::Redis, &[]));
+    let (old, address) = (&shards.servers()[0], FaultProxy::start(shards.servers()[0].address()));
+    let weft = Weft::setup(&shards).through(&address, old).start();
+    let (mut client, mut observer) = (weft.client(), old.client());
+    client.must_ok("SET k old");
+    next.client().must_ok("SET k new");
+    // Each question for the count is a new connection, as another weft would make.
+    eventually(PATIENCE, "the control plane has used one connection for three seconds", || {
+        client.must_bulk("GET k", "old");
+        let list = observer.call("CLIENT LIST").text().unwrap();
+        let age = |line: &str| line.split(' ').find_map(|field| field.strip_prefix("age=")?.parse::<u32>().ok());
+        old.calls("getrange") > 0 && list.lines().any(|line| line.contains(" cmd=getrange ") && age(line) >= Some(3))
+    });
+    address.lead_to(next.address());
+    eventually(PATIENCE, "the client reaches the next server", || client.call("GET k") == "new".into());
+}
