@@ -110,7 +110,7 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
         admit(fleet, shard, &mut runs).await.with_context(|| format!("cannot add `{}` at {}", shard.name, shard.address))?;
     }
     fleet.decide(&layout, &Pace { hold_ms: pace.hold_ms.or(Some(HOLD_MS)), ..pace }.of(planned.for_mover(mover))).await?;
-    // Each proxy reads the layout once a second, and only one that has connections can be waited for.
+    // A proxy with clients reads the layout once a second, and only one that has connections can be waited for.
     sleep(Duration::from_millis(1200)).await;
     Ok(())
 }

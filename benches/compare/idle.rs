@@ -8,8 +8,7 @@
 //! 4. One shard is killed while a client of each weft keeps asking. The *return* lasts from the new server's first PONG until each weft has
 //!    served its key. That includes the two seconds in which a restarted node of a cluster refuses commands.
 //!
-//! Steps 2 and 4 load the machine, so the setups take them in turn. They take the others side by side: CPU time is counted for each process,
-//! and wefts that meet the limits leave the cores free. Wefts far above the limits compete for cores; measure those with `--only`.
+//! The setups run one after the other, because the timers of hundreds of wefts already take a part of a small machine.
 
 mod site;
 
@@ -41,7 +40,8 @@ pub(crate) struct Setup {
 /// Measures, and writes the figures. The exit code says whether all are within their limits.
 pub(crate) fn run(args: &IdleArgs) -> Result<ExitCode> {
     let machine = Machine::look(&[Target::Direct, Target::WeftStrict]);
-    let rows = measure(args)?;
+    let setups = SETUPS.into_iter().filter(|setup| args.only.is_empty() || args.only.iter().any(|only| only == setup.name));
+    let rows = setups.map(|setup| measure(setup, args).context(setup.name)).collect::<Result<Vec<_>>>()?;
     print(&rows);
     if let Some(directory) = crate::args::output_directory(args.out.as_deref(), &args.only) {
         results::write_rows(&directory.join("idle.json"), &machine, args, &rows)?;
@@ -71,42 +71,27 @@ struct Usage {
     connections: f64,
 }
 
-fn measure(args: &IdleArgs) -> Result<Vec<Row>> {
-    let setups = SETUPS.into_iter().filter(|setup| args.only.is_empty() || args.only.iter().any(|only| only == setup.name));
-    eprintln!("filling the shards");
-    let mut sites = setups.map(|setup| Site::new(setup, args.keys).context(setup.name)).collect::<Result<Vec<_>>>()?;
-    let alone = observe_all(&sites, args.seconds.min(ALONE_SECONDS))?;
-    let mut rows = Vec::new();
-    for site in &mut sites {
-        let setup = site.setup.name;
-        eprintln!("{setup}: starting {} wefts", args.wefts);
-        rows.push(Row { setup, start: site.start_wefts(args.wefts).context(setup)?, ..Row::default() });
-        site.burst().with_context(|| format!("{setup}: the burst"))?;
-    }
+fn measure(setup: Setup, args: &IdleArgs) -> Result<Row> {
+    eprintln!("{}: filling the shards", setup.name);
+    let mut site = Site::new(setup, args.keys)?;
+    let alone = side_by_side(&site.shards, |shard| observe(shard, args.seconds.min(ALONE_SECONDS)))?;
+    eprintln!("starting {} wefts", args.wefts);
+    let mut row = Row { setup: setup.name, start: site.start_wefts(args.wefts)?, ..Row::default() };
+    site.burst().context("the burst")?;
     eprintln!("waiting {} s, then measuring {} s", args.settle_seconds, args.seconds);
     thread::sleep(Duration::from_secs(args.settle_seconds));
-    let (idle, wefts) = (observe_all(&sites, args.seconds)?, f64::from(args.wefts));
-    for ((row, site), (idle, alone)) in rows.iter_mut().zip(&sites).zip(idle.iter().zip(&alone)) {
-        let most = |of: fn(&Usage) -> f64| idle.iter().zip(alone).map(|(idle, alone)| of(idle) - of(alone)).fold(0.0, f64::max);
-        row.shard_cpu_percent = most(|usage| usage.cpu_percent);
-        row.connections_per_weft = most(|usage| usage.connections) / wefts;
-        row.commands_per_weft_and_s = most(|usage| usage.commands_per_s) / wefts;
-        for weft in &site.wefts {
-            let [rss, pss] = procfs::memory(weft.id()).context("a weft is gone")?.map(|bytes| bytes as f64 / 1e6 / wefts);
-            row.rss_mb += rss;
-            row.pss_mb += pss;
-        }
+    let (idle, wefts) = (side_by_side(&site.shards, |shard| observe(shard, args.seconds))?, f64::from(args.wefts));
+    let most = |of: fn(&Usage) -> f64| idle.iter().zip(&alone).map(|(idle, alone)| of(idle) - of(alone)).fold(0.0, f64::max);
+    row.shard_cpu_percent = most(|usage| usage.cpu_percent);
+    row.connections_per_weft = most(|usage| usage.connections) / wefts;
+    row.commands_per_weft_and_s = most(|usage| usage.commands_per_s) / wefts;
+    for weft in &site.wefts {
+        let [rss, pss] = procfs::memory(weft.id()).context("a weft is gone")?.map(|bytes| bytes as f64 / 1e6 / wefts);
+        row.rss_mb += rss;
+        row.pss_mb += pss;
     }
-    for (row, site) in rows.iter_mut().zip(sites) {
-        eprintln!("{}: killing a shard", row.setup);
-        row.outage = site.outage(Duration::from_secs(args.down_seconds)).context(row.setup)?;
-    }
-    Ok(rows)
-}
-
-/// Observes all shards of all `sites` in the same window.
-fn observe_all(sites: &[Site], seconds: u64) -> Result<Vec<Vec<Usage>>> {
-    side_by_side(sites, |site| side_by_side(&site.shards, |shard| observe(shard, seconds)))
+    eprintln!("killing a shard");
+    Ok(Row { outage: site.outage(Duration::from_secs(args.down_seconds))?, ..row })
 }
 
 fn observe(shard: &Server, seconds: u64) -> Result<Usage> {

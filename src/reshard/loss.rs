@@ -121,8 +121,8 @@ async fn disown(config: &Config, register: &Arc<Register>, lost: &[String]) -> R
             connect_shard(&config.upstream, &register.shard(member)).await.with_context(|| format!("shard `{}`", member.name))?;
         ensure!(register.store(&member.name, base.epoch, &next, &mut server).await?, "the layout has changed meanwhile; run this again");
     }
-    // Each proxy reads the layout once a second.
-    sleep(Duration::from_millis(1200)).await;
+    // An idle proxy reads the layout every three seconds.
+    sleep(Duration::from_millis(3300)).await;
     Ok(())
 }
 

@@ -21,7 +21,7 @@ mod contact;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
@@ -56,6 +56,8 @@ pub(super) struct Primary {
     left: Option<Tenure>,
     /// The connection on which the last search has found the primary.
     contact: Option<Contact>,
+    /// When a client has last used the shard.
+    used: Instant,
 }
 
 /// The server that a shard should have.
@@ -87,6 +89,7 @@ impl Primary {
             tenure: Tenure::new(None, None, Arc::clone(wake)),
             left: None,
             contact: None,
+            used: Instant::now(),
         }
     }
 
@@ -118,6 +121,9 @@ impl Primary {
         self.ask_sentinels(is_hinted).await.map_err(|error| (self.address.clone(), error))?;
         if self.is_being_replaced() {
             return Ok(());
+        }
+        if self.tenure.take_use() {
+            self.used = Instant::now();
         }
         let contact = self.contact.take().filter(|_| !is_hinted);
         let Search { servers, found } = tokio::select! {
@@ -274,7 +280,8 @@ impl Primary {
     async fn first_primary(&self, servers: &[SocketAddr], contact: Option<Contact>, mut failure: AskError) -> Result<Contact, AskError> {
         let (present, limit) = (self.tenure.server(), patience(&self.upstream));
         if let Some(contact) = contact.filter(|contact| present == Some(contact.server) && servers.first() == Some(&contact.server))
-            && let Ok(Some(contact)) = timeout(limit / 2, contact.confirmed(&self.register, &self.name, self.tenure.take_use())).await
+            && let Ok(Some(contact)) =
+                timeout(limit / 2, contact.confirmed(&self.register, &self.name, self.used.elapsed() < IDLE_AFTER)).await
         {
             return Ok(contact);
         }
@@ -297,6 +304,9 @@ impl Primary {
 
 /// How often a shard's server is asked.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// After so long without a client's command, it is asked less often.
+const IDLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The shortest time between two searches, doubled up to the second value while they find no primary.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));

@@ -22,7 +22,7 @@ struct Inner {
     run: OnceLock<String>,
     /// Whether the tenure has ended. Every connection has a receiver as long as it exists.
     ended: watch::Sender<bool>,
-    /// Whether a worker has used the server since the control plane last asked.
+    /// Whether a client has used the server since the control plane last asked.
     is_used: AtomicBool,
     is_disputed: AtomicBool,
     /// Wakes the control plane.
@@ -77,7 +77,7 @@ impl Tenure {
         self.0.is_disputed.store(is_disputed, Ordering::Relaxed);
     }
 
-    /// Reports that a worker uses the server.
+    /// Reports that a client uses the server.
     pub fn note_use(&self) {
         self.0.is_used.store(true, Ordering::Relaxed);
     }

@@ -368,9 +368,9 @@ impl Node {
         self.subscriber.borrow().iter().for_each(|subscriber| subscriber.check_timeouts(now, is_lost));
     }
 
-    /// Closes the connections that have gone unused for the configured time. If it `keeps_one`, the first shared one stays. Tells the
-    /// tenure if any is in use. Must be called after each [`check_timeouts`](Self::check_timeouts).
-    pub fn close_idle(&self, now: Instant, keeps_one: bool) {
+    /// Closes the connections that have gone unused for the configured time. If it `keeps_one`, the first shared one stays. Returns
+    /// whether any is in use. Must be called after each [`check_timeouts`](Self::check_timeouts).
+    pub fn close_idle(&self, now: Instant, keeps_one: bool) -> bool {
         let mut is_used = false;
         let mut is_spare = |idle: Duration| {
             is_used |= idle < USED_WITHIN;
@@ -385,7 +385,7 @@ impl Node {
         self.idle.borrow_mut().retain(|conn| !is_spare(conn.idle_for(now)));
         let unheard = self.subscriber.borrow_mut().take_if(|subscriber| is_spare(subscriber.idle_for(now)));
         unheard.iter().for_each(|subscriber| subscriber.close());
-        self.tenure.iter().filter(|_| is_used).for_each(Tenure::note_use);
+        is_used
     }
 
     /// Whether this is a cluster's node that could not be connected to since the last call. A static shard tells its tenure instead.

@@ -8,10 +8,10 @@ use std::time::Instant;
 use super::handshake::Handshake;
 use super::node::Node;
 use crate::config::UpstreamConfig;
-use crate::metrics::WorkerMetrics;
+use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::Request;
-use crate::topology::{Mode, ShardId, SlotMap};
+use crate::topology::{Mode, ShardId, SlotMap, Tenure};
 
 /// The worker's nodes and the slot map that names them. Both change together, between two polls of the event loop.
 pub struct Upstreams {
@@ -29,6 +29,8 @@ pub struct Upstreams {
     since: RefCell<Vec<u64>>,
     /// Grows with every change, for callers that cache something derived from the map.
     version: Cell<u64>,
+    /// The count of clients' commands at the last look for idle connections.
+    commands: Cell<u64>,
 }
 
 impl Upstreams {
@@ -43,6 +45,7 @@ impl Upstreams {
             by_id: RefCell::default(),
             since: RefCell::default(),
             version: Cell::new(0),
+            commands: Cell::new(0),
         };
         this.apply(map);
         Rc::new(this)
@@ -160,9 +163,15 @@ impl Upstreams {
         self.primaries.borrow().iter().for_each(|node| node.check_timeouts(now));
     }
 
-    /// Closes the connections that have gone unused; see [`Node::close_idle`].
+    /// Closes the connections that have gone unused; see [`Node::close_idle`]. Tells the control plane which servers clients use.
     pub fn close_idle(&self, now: Instant, keeps_one: bool) {
-        self.primaries.borrow().iter().for_each(|node| node.close_idle(now, keeps_one));
+        // Without a client's command, it was a chore that used a connection.
+        let has_served = self.commands.replace(self.counts.get(Counter::Commands)) != self.commands.get();
+        for node in self.primaries.borrow().iter() {
+            if node.close_idle(now, keeps_one) && has_served {
+                node.tenure().into_iter().for_each(Tenure::note_use);
+            }
+        }
     }
 
     /// Whether the slot map may be out of date, because connecting to a node has failed since the last call. A dead node redirects nothing.

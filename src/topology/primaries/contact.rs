@@ -18,9 +18,11 @@ use crate::topology::slot_map::Mode;
 pub(super) struct Contact {
     pub(super) server: SocketAddr,
     connection: MultiplexedConnection,
-    /// What it told last, and when it is asked again even if no worker uses it.
+    /// What it told last, and when it is asked again even if no client uses it.
     facts: ServerFacts,
     due: Instant,
+    /// When the layouts were compared last.
+    compared: Instant,
     /// After so many more questions the connection is replaced anyway, because the new ones may reach the server by another address.
     questions_left: u32,
 }
@@ -29,7 +31,7 @@ impl Contact {
     pub(super) fn new(server: SocketAddr, connection: MultiplexedConnection, facts: ServerFacts) -> Self {
         // Random, so that proxies which have started together do not stay in step.
         let due = Instant::now() + IDLE_INTERVAL.mul_f64(0.5 + fastrand::f64() / 2.0);
-        Self { server, connection, facts, due, questions_left: fastrand::u32(QUESTIONS_MAX / 2..QUESTIONS_MAX) }
+        Self { server, connection, facts, due, compared: Instant::now(), questions_left: fastrand::u32(QUESTIONS_MAX / 2..QUESTIONS_MAX) }
     }
 
     /// The server's facts. Only those that are new have its replication.
@@ -37,7 +39,8 @@ impl Contact {
         ServerFacts { replication: self.facts.replication.take(), connections: None, ..self.facts.clone() }
     }
 
-    /// Compares layouts with the server of `shard`, and renews its facts if it `is_used`. `None` if a new connection has to tell.
+    /// Renews the facts and compares layouts with the server of `shard`; seldom, unless it `is_used`.
+    /// `None` if a new connection has to tell.
     pub(super) async fn confirmed(mut self, register: &Register, shard: &str, is_used: bool) -> Option<Self> {
         if is_used || Instant::now() >= self.due {
             self.questions_left = self.questions_left.checked_sub(1)?;
@@ -46,7 +49,10 @@ impl Contact {
             (accepted >= ACCEPTED_MIN).then_some(())?;
             (self.facts, self.due) = (facts, Instant::now() + IDLE_INTERVAL);
         }
-        register.compare(shard, &self.facts.run_id, &mut self.connection).await.ok()?;
+        if is_used || self.compared.elapsed() >= IDLE_LAYOUT_AGE {
+            register.compare(shard, &self.facts.run_id, &mut self.connection).await.ok()?;
+            self.compared = Instant::now();
+        }
         Some(self)
     }
 }
@@ -56,5 +62,8 @@ const ACCEPTED_MIN: u64 = 4;
 
 const QUESTIONS_MAX: u32 = 60;
 
-/// How often a server is asked about itself while no worker uses it.
-const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a server is asked about itself while no client uses it.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Then each third search reads the layout. `weft reshard` waits four seconds for a proxy before it cuts that off.
+const IDLE_LAYOUT_AGE: Duration = Duration::from_millis(2500);
