@@ -316,6 +316,15 @@ fn a_commit_after_the_expiry_of_a_large_key_leaves_it_whole_or_gone() {
 }
 
 #[test]
+fn a_refused_read_has_the_error_that_a_script_gets() {
+    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    bench.fill(TYPES[3], 3000);
+    let templates = ["ZRANK K E WITHSCORE", "ZRANK L E WITHSCORE", "ZLEXCOUNT K x y", "HGETALL K", "HTTL K FIELDS 1 E"];
+    let calls = templates.map(|template| bench.draw(template, (3000, 8), 0, &mut Rng::with_seed(0)));
+    assert_eq!(bench.run(&mut bench.weft.client(), &calls, Some("2")), bench.run(&mut bench.alone.client(), &calls, Some("2")));
+}
+
+#[test]
 fn without_the_rights_for_an_excerpt_the_whole_value_serves() {
     let bench = Bench::start(Mode::Static, Flavor::Redis, "");
     bench.fill(TYPES[4], 3000);

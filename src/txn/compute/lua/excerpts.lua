@@ -61,8 +61,10 @@ local function follow(hint, args, n)
     for index = cut + 1, n do head[#head + 1] = args[index] end
     args, n = head, #head
   end
-  local reply = (head or not answer) and real.pcall(unpack(args, 1, n))
-  if answer and not (type(reply) == 'table' and reply.err) then reply = decoded(answer, 1) end
+  -- A server refuses a script's call in other words than weft's question. But a placeholder lacks the type of its value.
+  local reply = (head or not answer or sub(answer, 1, 1) == '-') and real.pcall(unpack(args, 1, n))
+  local is_refused = type(reply) == 'table' and reply.err and (head or not find(reply.err, '^WRONGTYPE'))
+  if answer and not is_refused then reply = decoded(answer, 1) end
   return reply, look
 end
 
