@@ -103,7 +103,8 @@ fn must_kill_functions(mode: Mode) {
     let shards = Shards::start(mode, Flavor::Redis, 2);
     let weft = Weft::start(&shards);
     let (mut stuck, mut client) = (weft.client(), weft.client());
-    client.must_ok("CONFIG SET busy-reply-threshold 10");
+    // Longer than the first run over shards, which counts its steps and ends by itself.
+    client.must_ok("CONFIG SET busy-reply-threshold 1000");
     load(&mut client, "#!lua name=keys\nredis.register_function('endless', function() while true do end end)");
     for keys in [vec![0], vec![0, 1]] {
         let keys: Vec<String> = keys.iter().map(|shard| shards.key_on(*shard, "k")).collect();
