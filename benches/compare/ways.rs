@@ -143,7 +143,7 @@ impl Row {
 impl std::fmt::Display for Row {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let shards = if self.is_cluster { "cluster" } else { "static" };
-        write!(out, "{:<14}{:<48}{shards:<8}{:>2} wefts {:>3} clients", self.optimization, self.work, self.wefts, self.clients)?;
+        write!(out, "{:<18}{:<48}{shards:<8}{:>2} wefts {:>3} clients", self.optimization, self.work, self.wefts, self.clients)?;
         if let (Some(Spread { median, min, max }), [Some(on), Some(off)]) = (self.gain, self.figures) {
             write!(out, "  {median:.2} ({min:.2} to {max:.2}, {} rounds)  {on:.0} on, {off:.0} off, {}", self.rounds, self.unit)?;
         }
