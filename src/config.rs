@@ -293,6 +293,13 @@ pub struct TransactionConfig {
     pub wait: WaitConfig,
 }
 
+impl TransactionConfig {
+    /// How late a commit can come while its client still waits. A key with less time to live may expire under the transaction's lock.
+    pub fn latest_commit(&self) -> Duration {
+        self.lock_wait_timeout + self.patience
+    }
+}
+
 impl Default for TransactionConfig {
     fn default() -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! A watched key expires between prepare and commit. The commands find it as the watch has vouched for it.
+//! A key expires between prepare and commit. The commands find it as a watch or a check has vouched for it.
 
 use super::wire::Wire;
 use super::*;
@@ -66,7 +66,29 @@ fn commands_find_a_watched_key_that_has_expired_since_prepare() {
 }
 
 #[test]
-fn that_needs_no_right_to_pttl() {
+fn a_read_for_a_group_takes_from_a_stream_that_has_expired_since_its_check() {
+    for mode in Mode::ALL {
+        let mut scene = Scene::start(mode, |setup| setup);
+        let (wire, client) = (&scene.wire, &mut scene.client);
+        for key in &wire.keys {
+            client.must_ok(&format!("XGROUP CREATE {key} g 0 MKSTREAM"));
+            client.must_bulk(&format!("XADD {key} 1-0 f v"), "1-0");
+        }
+        let (all, entries) = (wire.keys.join(" "), client.call(&format!("XREAD STREAMS {} 0 0", wire.keys.join(" "))));
+        client.must_int(&["EXPIRE", &wire.keys[0], "10"], 1);
+        wire.proxy.set(Way::Requests, "~held~", Fault::Hold);
+        client.send(&format!("XREADGROUP GROUP g ~held~ STREAMS {all} > >"));
+        wire.proxy.must_spring();
+        scene.clock.set(20);
+        wire.proxy.release();
+        assert_eq!(client.receive(), entries, "{mode:?}");
+        client.must_int(&["XACK", &wire.keys[1], "g", "1-0"], 1);
+        assert_eq!(scene.time_to_live(), (-2).into());
+    }
+}
+
+#[test]
+fn a_watch_needs_no_right_to_pttl() {
     let mut scene = Scene::start(Mode::Static, |setup| setup);
     scene.wire.shards.servers()[0].client().must_ok("ACL SETUSER default -pttl");
     assert_eq!(scene.exec(&[], &["INCR X"]), [1001.into()]);

@@ -5,6 +5,8 @@
 //!
 //! A server delivers entries of no stream if one of the streams lacks the group. So weft locks all streams, checks the groups, and delivers
 //! only if all exist. Otherwise it sends the command for the first such stream alone, and the server's error is the reply.
+//!
+//! No lock stops an expiry between that check and commit. So if a stream expires soon, the reply comes from a computation on copies.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,9 +15,10 @@ use tokio::time::Instant;
 
 use crate::command::{self, Access, CommandSpec, KeyRef, Keys};
 use crate::config::MultiKey;
-use crate::resp::{Proto, ReplyWriter, Request, elements, error_reply};
+use crate::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
 use crate::route::{Place, Reach, Routed};
 use crate::session::Context;
+use crate::txn::compute::CrossShardCommand;
 use crate::txn::{ExecError, Executed, KEYS_PER_CONNECTION};
 
 impl Context {
@@ -32,15 +35,12 @@ impl Context {
             MultiKey::Reject => return Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
             MultiKey::Split => self.engine.scatter(commands, proto).await?,
             MultiKey::Atomic if !spec.is_write() => self.engine.snapshots.read(commands, proto).await?,
-            MultiKey::Atomic => match self.deliver_streams(spec, request, keys, commands, proto).await? {
-                Ok(replies) => replies,
-                Err(refusal) => return Ok(refusal),
-            },
+            MultiKey::Atomic => return self.deliver_streams(spec, request, keys, commands, proto).await,
         };
         Ok(merge(request, keys, &replies, proto))
     }
 
-    /// The replies to `commands`, the parts of an XREADGROUP. Or the server's error about one of its streams.
+    /// The reply to an XREADGROUP whose parts are `commands`.
     async fn deliver_streams(
         &self,
         spec: &'static CommandSpec,
@@ -48,24 +48,35 @@ impl Context {
         keys: &[(KeyRef, Place)],
         commands: Vec<Routed>,
         proto: Proto,
-    ) -> Result<Result<Vec<Bytes>, Bytes>, ExecError> {
-        let start = Instant::now();
+    ) -> Result<Bytes, ExecError> {
+        let (start, soon) = (Instant::now(), 0..self.config.transactions.latest_commit().as_millis() as i64);
+        let group = request.args_from(1).skip_while(|word| !word.eq_ignore_ascii_case(b"GROUP")).nth(1).ok_or(ExecError::Unreachable)?;
+        let streams = || keys.iter().map(|(key, place)| (request.arg(key.index as usize), *place));
+        // XPENDING fails if the group is missing.
+        let looks = streams().map(|(key, place)| look(&[b"XPENDING", key, group], place));
+        let looks: Vec<Routed> = looks.chain(streams().map(|(key, place)| look(&[b"PTTL", key], place))).collect::<Result<_, _>>()?;
         while start.elapsed() < self.config.transactions.lock_wait_timeout {
             let hold = self.engine.hold_keys(keys.iter().map(|(key, place)| (*place, request.arg_bytes(key.index as usize), true))).await?;
-            let looks: Vec<Routed> = keys.iter().map(|(key, place)| group_of(request, *key, *place)).collect::<Result<_, _>>()?;
-            let Some(groups) = hold.read(&looks).await? else { continue };
+            let Some(found) = hold.read(&looks).await? else { continue };
+            let (groups, lives) = found.split_at_checked(keys.len()).ok_or(ExecError::Unreachable)?;
             let refused = |((key, _), group): (&(KeyRef, Place), &Bytes)| {
                 let id = request.arg(key.index as usize + keys.len());
                 group.first() == Some(&b'-') || !is_id(id)
             };
-            if let Some(at) = keys.iter().zip(&groups).position(refused) {
+            if let Some(at) = keys.iter().zip(groups).position(refused) {
                 let alone = divide(spec, &only(request, keys, at), &[(KeyRef { index: first_of(keys), ..keys[at].0 }, keys[at].1)]);
                 let refusal = hold.read(&alone.unwrap_or_default()).await?;
                 hold.release().await;
-                return refusal.and_then(|mut replies| replies.pop()).map(Err).ok_or(ExecError::Unreachable);
+                return refusal.and_then(|mut replies| replies.pop()).ok_or(ExecError::Unreachable);
+            }
+            // PTTL answers -2 for a stream that has expired since its XPENDING.
+            if lives.iter().any(|left| matches!(Value::parse(left), Ok(Value::Integer(left)) if left == -2 || soon.contains(&left))) {
+                hold.release().await;
+                let whole = CrossShardCommand::new(spec, request.clone(), keys[0].1.db, keys.to_vec());
+                return Box::pin(self.compute_one(whole, proto, None)).await;
             }
             match hold.exec(commands.clone(), None, proto, None).await? {
-                Some(Executed::Replies(replies)) => return Ok(Ok(replies)),
+                Some(Executed::Replies(replies)) => return Ok(merge(request, keys, &replies, proto)),
                 Some(Executed::WatchBroken) | None => {}
             }
         }
@@ -73,10 +84,9 @@ impl Context {
     }
 }
 
-/// A command that fails if the group of `request` is missing from its stream `key`.
-fn group_of(request: &Request, key: KeyRef, place: Place) -> Result<Routed, ExecError> {
-    let at = request.args_from(1).position(|word| word.eq_ignore_ascii_case(b"GROUP")).ok_or(ExecError::Unreachable)?;
-    let look = Request::new(&[b"XPENDING", request.arg(key.index as usize), request.arg(at + 2)]);
+/// A read of one key at `place`.
+fn look(words: &[&[u8]], place: Place) -> Result<Routed, ExecError> {
+    let look = Request::new(words);
     let spec = command::lookup(&look).map_err(|_| ExecError::Unreachable)?;
     let keys = Keys::from_slice(&[KeyRef { index: 1, access: Access::Read }]);
     Ok(Routed { spec, request: look, place, keys, reach: Reach::Keys })

@@ -39,7 +39,7 @@ impl Computations {
         items: &mut [Item],
     ) -> Result<Round<(Worked, Review)>, ExecError> {
         let (config, start) = (&self.shards.config, Instant::now());
-        let soon_ms = (config.lock_wait_timeout + config.patience).as_millis() as i64;
+        let soon_ms = config.latest_commit().as_millis() as i64;
         done!(self.fetch(hold, items, &mut steps.search.wants).await);
         let mut last = steps.search.confirm(items);
         let (mut is_current, mut runs, mut foreseen) = (last.is_some(), 0, BTreeMap::new());

@@ -61,7 +61,7 @@ impl Watches {
     }
 
     fn soon(&self) -> Duration {
-        self.shards.config.lock_wait_timeout + self.shards.config.patience
+        self.shards.config.latest_commit()
     }
 
     /// The revivals that `commands` need for the keys of `watch`. `None`: a slot moves, and the watch is lost.
