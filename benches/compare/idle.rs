@@ -5,7 +5,7 @@
 //! 2. All wefts start at once, and each gets a burst of clients. The *start* lasts until each has served a key of each shard.
 //! 3. After a pause, the shards are observed again. *CPU* and *commands* are the difference from step 1. *Connections* are counted each
 //!    second; the figure is their median, divided by the wefts. All three are of the shard that has most.
-//! 4. One shard is killed while a client of each weft keeps asking. The *return* lasts from the new server's first PONG until each weft has
+//! 4. One shard is killed while a client of each weft keeps asking. The *return* lasts from the new server's start until each weft has
 //!    served its key. That includes the two seconds in which a restarted node of a cluster refuses commands.
 //!
 //! The setups run one after the other, because the timers of hundreds of wefts already take a part of a small machine.

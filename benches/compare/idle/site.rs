@@ -127,7 +127,7 @@ impl Site {
                 thread::sleep(down);
                 let most = cpu()?.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before)).max().unwrap_or_default();
                 let shard_cpu_percent = 100.0 * most.div_duration_f64(start.elapsed());
-                let (_shard, back) = (self.start_shard(index, address)?, Instant::now());
+                let (back, _shard) = (Instant::now(), self.start_shard(index, address)?);
                 let served = asking.join().ok().context("a client has died")?;
                 let last = served.inspect_err(|error| eprintln!("a weft does not serve again: {error:#}")).into_iter().flatten().max();
                 Ok(Outage { shard_cpu_percent, return_seconds: last.map(|last| (last - back).as_secs_f64()), ..Outage::default() })
