@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{ClientConfig, WebPkiServerVerifier};
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{CertificateError, DEFAULT_VERSIONS, DigitallySignedStruct, Error, SignatureScheme};
+use tokio_rustls::rustls::{CertificateError, DEFAULT_VERSIONS, DigitallySignedStruct, Error, NamedGroup, SignatureScheme};
 
 use super::files::{Flaw, Identity, Part, authorities};
 use super::{Loaded, Settings, Tls, provider};
@@ -68,7 +69,7 @@ impl Settings for ClientSettings {
         };
         let verifier =
             WebPkiServerVerifier::builder_with_provider(roots, provider(Part::Authorities)?).build().map_err(|error| fail(&error))?;
-        let builder = ClientConfig::builder_with_provider(provider(Part::Authorities)?)
+        let builder = ClientConfig::builder_with_provider(cheap_for_shards(provider(Part::Authorities)?))
             .with_protocol_versions(DEFAULT_VERSIONS)
             .map_err(|error| fail(&error))?;
         let builder = match self.server_name {
@@ -84,6 +85,13 @@ impl Settings for ClientSettings {
         };
         Ok(Loaded { config: Arc::new(config), validity })
     }
+}
+
+/// `provider` with P-384 as its last choice for the key exchange. OpenSSL 3.0 takes 25 times as long for it as for X25519, in the shard's
+/// one thread, and after a restart all proxies come at once.
+fn cheap_for_shards(mut provider: Arc<CryptoProvider>) -> Arc<CryptoProvider> {
+    Arc::make_mut(&mut provider).kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
+    provider
 }
 
 /// Where Debian and Alpine, Red Hat, and SUSE keep them.
