@@ -76,3 +76,19 @@ fn a_weft_keeps_its_connection_while_others_reach_the_server_and_follows_the_add
     address.lead_to(next.address());
     eventually(PATIENCE, "the client reaches the next server", || client.call("GET k") == "new".into());
 }
+
+#[test]
+fn an_idle_weft_asks_one_node_at_a_time_and_still_follows_the_slots() {
+    let shards = Shards::cluster(Flavor::Redis, 3);
+    let topology = format!("{{cluster: {{seeds: ['{}'], refresh_interval_ms: 100}}}}", shards.servers()[0].address());
+    let administered = Administered::with(Weft::setup(&shards).before(&topology));
+    // A whole round asks all nodes, so it leaves the difference between two of them as it is.
+    let asked = |shard: usize| shards.servers()[shard].calls("cluster|shards") as i64;
+    let mut differences = std::collections::BTreeMap::<i64, usize>::new();
+    eventually(3 * PATIENCE, "each of two differences lasts", || {
+        *differences.entry(asked(0) - asked(1)).or_default() += 1;
+        differences.values().filter(|seen| **seen >= 30).count() >= 2
+    });
+    shards.servers().iter().for_each(|server| server.client().must_ok("CLUSTER DELSLOTS 0"));
+    eventually(PATIENCE, "weft has the new map", || administered.metric("weft_slots_covered") == 16383.0);
+}

@@ -318,7 +318,9 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
         context.budget.check_timeouts(now);
         context.upstreams.check_timeouts(now);
         // The first worker's chores would connect again and again.
-        context.upstreams.close_idle(now, index == 0);
+        if context.upstreams.close_idle(now, index == 0) {
+            context.topology.note_use(now);
+        }
         context.replicas.check_timeouts(now);
         if context.upstreams.take_doubt() {
             context.topology.request_refresh();

@@ -4,7 +4,8 @@
 //! operation. Requests that come during a round count as one. [`REFRESH_PAUSE`] separates two rounds, so that many redirects do not cause as
 //! many queries.
 //!
-//! Each round asks several nodes, because any one may be cut off from the others and not know it. The [`Census`] judges their answers.
+//! Each round asks several nodes, because any one may be cut off from the others and not know it. The [`Census`] judges their answers. While
+//! no client uses the shards, the word of one node that nothing has changed replaces most rounds.
 //!
 //! When no node of the known cluster answers, the next rounds ask all of its nodes, and give each its full time. If that lasts, the cluster
 //! at the seeds replaces the known one, as after a restart of weft. That finds a cluster that was built anew. If the known one was only
@@ -20,6 +21,7 @@ use tracing::{info, warn};
 
 use super::census::{Census, Round};
 use super::inquiry::{AskError, Inquiry, Question};
+use super::primaries::IDLE_AFTER;
 use super::published::{Facts, Published};
 use crate::config::{ClusterConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
@@ -77,18 +79,34 @@ impl Control {
     /// Goes on until the task is aborted.
     pub(super) async fn run(mut self, wake: Arc<Notify>) {
         let mut pause = REFRESH_PAUSE;
-        loop {
+        for turn in usize::from(fastrand::u16(..)).. {
             sleep(pause).await;
             // Random, so that proxies do not ask in step.
             let interval = self.config.refresh_interval.mul_f64(1.0 - fastrand::f64() / 10.0);
+            let is_needless = async {
+                sleep(if self.lost.is_some() { interval.min(SEARCH_INTERVAL) } else { interval }).await;
+                !turn.is_multiple_of(IDLE_TURNS) && self.is_idle() && self.is_confirmed(turn - turn / IDLE_TURNS).await
+            };
             tokio::select! {
                 () = wake.notified() => {}
-                () = sleep(if self.lost.is_some() { interval.min(SEARCH_INTERVAL) } else { interval }) => {}
+                is_needless = is_needless => if is_needless { continue },
             }
             self.round().await;
             // While a node is down, every command for it asks for a round, through every proxy. The other nodes must not pay for that.
             pause = if self.has_silent_primary() { pause.mul_f64(1.2).min(OUTAGE_PAUSE) } else { REFRESH_PAUSE };
         }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.published.used.borrow().elapsed() >= IDLE_AFTER && self.lost.is_none() && !self.has_silent_primary()
+    }
+
+    /// Whether the primary whose `turn` it is sees the cluster as this proxy does.
+    async fn is_confirmed(&mut self, turn: usize) -> bool {
+        let map = Arc::clone(&self.published.map.borrow());
+        let Some(shard) = turn.checked_rem(map.shards().len()).map(|at| &map.shards()[at]) else { return false };
+        let answers = self.inquiry.ask(vec![(shard.address.clone(), Question::View)], GRACE).await;
+        matches!(&answers[..], [(_, Ok(answer))] if self.census.is_confirmed_by(&shard.name, answer))
     }
 
     fn has_silent_primary(&self) -> bool {
@@ -194,6 +212,9 @@ const REFRESH_PAUSE: Duration = Duration::from_millis(100);
 
 /// It grows to this while a node is down.
 const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
+
+/// An idle proxy makes a whole round once in so many intervals, for the nodes' facts.
+const IDLE_TURNS: usize = 6;
 
 /// The longest time between two rounds while the cluster is lost.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);

@@ -30,7 +30,7 @@ pub struct DiscoveryError {
 }
 
 /// What one node says about its cluster.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Report {
     /// Every node by its ID, whatever its health, and where it is said to be.
     pub(super) nodes: BTreeMap<String, Option<NodeAddr>>,

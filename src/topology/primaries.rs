@@ -306,7 +306,7 @@ impl Primary {
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// After so long without a client's command, it is asked less often.
-const IDLE_AFTER: Duration = Duration::from_secs(10);
+pub(super) const IDLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The shortest time between two searches, doubled up to the second value while they find no primary.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -23,6 +24,8 @@ pub(super) struct Published {
     pub(super) silent: watch::Sender<HashSet<NodeAddr>>,
     /// For each worker, the epoch of the last map under whose hold it has drained.
     pub(super) drained: watch::Sender<BTreeMap<usize, u64>>,
+    /// When a client has last used a shard.
+    pub(super) used: watch::Sender<Instant>,
     pub(super) replication: Arc<Replication>,
 }
 
@@ -35,6 +38,7 @@ impl Published {
             facts: watch::Sender::default(),
             drained: watch::Sender::default(),
             silent: watch::Sender::default(),
+            used: watch::Sender::new(Instant::now()),
         })
     }
 

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -28,6 +29,7 @@ pub struct Topology {
     facts: watch::Receiver<Arc<Facts>>,
     silent: watch::Receiver<HashSet<NodeAddr>>,
     drained: watch::Sender<BTreeMap<usize, u64>>,
+    used: watch::Sender<Instant>,
     register: Option<Arc<Register>>,
     replication: Arc<Replication>,
     /// The task of a cluster waits on it between rounds.
@@ -99,12 +101,13 @@ impl Topology {
     }
 
     fn of(published: &Published, wake: Arc<Notify>, tasks: JoinSet<()>) -> Self {
-        let Published { map, facts, silent, drained, replication } = published;
+        let Published { map, facts, silent, drained, used, replication } = published;
         Self {
             map: map.subscribe(),
             facts: facts.subscribe(),
             silent: silent.subscribe(),
             drained: drained.clone(),
+            used: used.clone(),
             register: None,
             replication: Arc::clone(replication),
             wake,
@@ -136,6 +139,11 @@ impl Topology {
         self.wake.notify_one();
         let map = self.map.borrow();
         map.ids().filter_map(|id| map.tenure(id)).for_each(Tenure::doubt);
+    }
+
+    /// Reports that a client uses a shard `now`.
+    pub fn note_use(&self, now: Instant) {
+        self.used.send_replace(now);
     }
 
     /// What this process knows of the layout of static shards.

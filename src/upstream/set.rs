@@ -163,15 +163,19 @@ impl Upstreams {
         self.primaries.borrow().iter().for_each(|node| node.check_timeouts(now));
     }
 
-    /// Closes the connections that have gone unused; see [`Node::close_idle`]. Tells the control plane which servers clients use.
-    pub fn close_idle(&self, now: Instant, keeps_one: bool) {
+    /// Closes the connections that have gone unused; see [`Node::close_idle`]. Tells the control plane which static shards clients
+    /// use, and returns whether they use any server.
+    pub fn close_idle(&self, now: Instant, keeps_one: bool) -> bool {
         // Without a client's command, it was a chore that used a connection.
         let has_served = self.commands.replace(self.counts.get(Counter::Commands)) != self.commands.get();
+        let mut is_used = false;
         for node in self.primaries.borrow().iter() {
             if node.close_idle(now, keeps_one) && has_served {
                 node.tenure().into_iter().for_each(Tenure::note_use);
+                is_used = true;
             }
         }
+        is_used
     }
 
     /// Whether the slot map may be out of date, because connecting to a node has failed since the last call. A dead node redirects nothing.
