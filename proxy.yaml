@@ -4,6 +4,8 @@
 # Where clients connect: an address and a port, a unix socket (unix:/run/weft.sock), or a list of them. `tls:` before an address means that
 # clients speak TLS there, `proxy:` that a load balancer names them by the PROXY protocol. Without a password only this machine may reach it.
 listen: 127.0.0.1:6380
+# With `cluster:` before an address, weft is a cluster of one node there. Its clients are told this address, or else the one that they used.
+# cluster_announce: weft.internal:6381
 # What clients present with AUTH. Or name a file that holds it; a relative path is meant from this file's folder. A value that is ${NAME} and
 # nothing else, here or elsewhere, means the environment variable NAME.
 # password: "a long one"

@@ -115,6 +115,8 @@ impl Config {
 pub struct ListenConfig {
     /// Where clients connect, at least one. Only this machine reaches them unless there is a password.
     pub endpoints: Vec<Endpoint>,
+    /// The address that clients of `cluster:` endpoints are told. Without it, the one that each has connected to.
+    pub cluster_announce: Option<NodeAddr>,
     /// The certificate for endpoints that speak TLS. `None` only if none does.
     pub tls: Option<ServerTls>,
     /// What clients send with `AUTH`. Without a password, no client has to authenticate, unless `acl_file` says so.
@@ -160,6 +162,7 @@ impl Default for ListenConfig {
         let endpoint = Endpoint::Ip((Ipv4Addr::LOCALHOST, 6380).into());
         Self {
             endpoints: vec![endpoint],
+            cluster_announce: None,
             tls: None,
             credentials: Credentials::default(),
             acl_file: None,

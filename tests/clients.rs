@@ -5,6 +5,7 @@
 //! it has made, and ends with an error if a result is wrong. `redis-rs` is a module there, with a test for each check. `make test` installs
 //! what the clients need. No client is skipped: a missing client or check is a failure.
 
+mod cluster;
 mod redis_rs;
 
 use std::collections::BTreeSet;

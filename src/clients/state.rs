@@ -21,6 +21,7 @@ use crate::acl;
 use crate::clients::invalidation_queue::InvalidationQueue;
 use crate::clients::tracking_options::TrackingOptions;
 use crate::clients::users::Account;
+use crate::config::Endpoint;
 use crate::resp::Proto;
 use crate::upstream::TopicKind;
 
@@ -52,6 +53,8 @@ pub struct ClientState {
     labels: Labels,
     /// The client's user. `None` until its session has looked for the first time.
     account: Option<Arc<Account>>,
+    /// Where the client has connected, if weft is a cluster there.
+    pub cluster: Option<&'static Endpoint>,
 }
 
 impl ClientState {
@@ -78,6 +81,7 @@ impl ClientState {
             is_free: false,
             reads_replicas: None,
             account: None,
+            cluster: None,
             reply_mode: ReplyMode::On,
             labels: Labels::default(),
             tracked_prefixes: Vec::new(),

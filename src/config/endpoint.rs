@@ -21,6 +21,8 @@ pub enum Endpoint {
     /// `proxy:0.0.0.0:6380`, `proxy:tls:0.0.0.0:6380`: any of the others, where a load balancer first says by the PROXY protocol which client a
     /// connection is from.
     Proxied(Box<Self>),
+    /// `cluster:0.0.0.0:6380`, `cluster:proxy:tls:0.0.0.0:6380`: any of the others that has a port, where weft is a cluster of one node.
+    Cluster(Box<Self>),
 }
 
 impl Endpoint {
@@ -30,7 +32,7 @@ impl Endpoint {
             Self::Ip(address) => address.ip().is_loopback(),
             Self::Name(name) => name.host().eq_ignore_ascii_case("localhost"),
             Self::Unix(_) => true,
-            Self::Tls(place) | Self::Proxied(place) => place.is_local(),
+            Self::Tls(place) | Self::Proxied(place) | Self::Cluster(place) => place.is_local(),
         }
     }
 
@@ -38,20 +40,28 @@ impl Endpoint {
     pub fn is_tls(&self) -> bool {
         match self {
             Self::Tls(_) => true,
-            Self::Proxied(place) => place.is_tls(),
+            Self::Proxied(place) | Self::Cluster(place) => place.is_tls(),
             _ => false,
         }
     }
 
     /// Whether each connection begins with a header of the PROXY protocol.
     pub fn is_proxied(&self) -> bool {
-        matches!(self, Self::Proxied(_))
+        match self {
+            Self::Cluster(place) => place.is_proxied(),
+            _ => matches!(self, Self::Proxied(_)),
+        }
     }
 
-    /// The same place without TLS and load balancer. Only one of them can be listened on.
+    /// Whether its clients expect a cluster.
+    pub fn is_cluster(&self) -> bool {
+        matches!(self, Self::Cluster(_))
+    }
+
+    /// The same place without its prefixes. Only one of them can be listened on.
     pub fn place(&self) -> &Self {
         match self {
-            Self::Tls(place) | Self::Proxied(place) => place.place(),
+            Self::Tls(place) | Self::Proxied(place) | Self::Cluster(place) => place.place(),
             _ => self,
         }
     }
@@ -62,7 +72,7 @@ impl Endpoint {
             Self::Ip(address) => Some(address.port()),
             Self::Name(name) => Some(name.port()),
             Self::Unix(_) => None,
-            Self::Tls(place) | Self::Proxied(place) => place.port(),
+            Self::Tls(place) | Self::Proxied(place) | Self::Cluster(place) => place.port(),
         }
     }
 
@@ -72,7 +82,7 @@ impl Endpoint {
             Self::Ip(address) => Some(address.ip().to_string()),
             Self::Name(name) => Some(name.host().to_owned()),
             Self::Unix(_) => None,
-            Self::Tls(place) | Self::Proxied(place) => place.host(),
+            Self::Tls(place) | Self::Proxied(place) | Self::Cluster(place) => place.host(),
         }
     }
 }
@@ -81,13 +91,18 @@ impl FromStr for Endpoint {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
+        // `cluster:6380` is a host of that name.
+        if let Some(place) = text.strip_prefix("cluster:").filter(|place| place.parse::<u16>().is_err()) {
+            let place: Self = place.strip_prefix("//").unwrap_or(place).parse()?;
+            return if place.is_cluster() || place.port().is_none() { Err(()) } else { Ok(Self::Cluster(Box::new(place))) };
+        }
         if let Some(place) = text.strip_prefix("proxy:") {
             let place: Self = place.strip_prefix("//").unwrap_or(place).parse()?;
-            return if place.is_proxied() { Err(()) } else { Ok(Self::Proxied(Box::new(place))) };
+            return if place.is_proxied() || place.is_cluster() { Err(()) } else { Ok(Self::Proxied(Box::new(place))) };
         }
         if let Some(place) = text.strip_prefix("tls:") {
             let place: Self = place.strip_prefix("//").unwrap_or(place).parse()?;
-            return if place.is_tls() || place.is_proxied() { Err(()) } else { Ok(Self::Tls(Box::new(place))) };
+            return if *place.place() != place { Err(()) } else { Ok(Self::Tls(Box::new(place))) };
         }
         let path = text.strip_prefix("unix:").map(|path| path.strip_prefix("//").unwrap_or(path)).unwrap_or(text);
         if path.starts_with('/') {
@@ -112,6 +127,7 @@ impl Display for Endpoint {
             Self::Unix(path) => write!(f, "unix:{path}"),
             Self::Tls(place) => write!(f, "tls:{place}"),
             Self::Proxied(place) => write!(f, "proxy:{place}"),
+            Self::Cluster(place) => write!(f, "cluster:{place}"),
         }
     }
 }
@@ -140,7 +156,9 @@ mod tests {
             let endpoint: Endpoint = text.parse().unwrap();
             assert_eq!((endpoint.is_tls(), endpoint.place().is_tls(), &*endpoint.to_string()), (true, false, shown));
         }
-        for (text, is_tls) in [("proxy:0.0.0.0:1", false), ("proxy:tls:[::1]:1", true), ("proxy:unix:/a", false)] {
+        for (text, is_tls) in
+            [("proxy:0.0.0.0:1", false), ("proxy:tls:[::1]:1", true), ("proxy:unix:/a", false), ("cluster:proxy:tls:h:1", true)]
+        {
             let endpoint: Endpoint = text.parse().unwrap();
             assert_eq!((endpoint.is_tls(), endpoint.is_proxied(), endpoint.place().is_proxied()), (is_tls, true, false));
             assert_eq!(endpoint.to_string(), text);
@@ -160,6 +178,8 @@ mod tests {
             "tls:tls:h:1",
             "tls:proxy:h:1",
             "proxy:proxy:h:1",
+            "tls:cluster:h:1",
+            "cluster:unix:/a",
             &long,
         ] {
             assert_eq!(text.parse::<Endpoint>(), Err(()), "{text:?}");

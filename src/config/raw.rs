@@ -20,6 +20,7 @@ use crate::ring::{Distribution, Hash};
 #[serde(deny_unknown_fields)]
 pub(super) struct RawConfig {
     pub(super) listen: Option<RawListen>,
+    pub(super) cluster_announce: Option<Text>,
     pub(super) password: Option<Secret>,
     pub(super) password_file: Option<Text>,
     pub(super) acl_file: Option<Text>,

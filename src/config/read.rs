@@ -78,7 +78,12 @@ impl Reader<'_> {
             path => path.map(|path| self.beside(path)),
         };
         let tls = self.server_tls(raw, endpoints.iter().any(Endpoint::is_tls))?;
-        Ok(ListenConfig { endpoints, tls, credentials, acl_file, workers, spread: given(raw.spread, default.spread) })
+        let cluster_announce = raw.cluster_announce.as_ref().map(|text| self.address("cluster_announce", text)).transpose()?;
+        if cluster_announce.is_some() && !endpoints.iter().any(Endpoint::is_cluster) {
+            let remedy = "write `cluster:` before an address in `listen`, or remove the line".into();
+            return Err(self.fail("cluster_announce", "weft listens for no clients that expect a cluster".into(), remedy));
+        }
+        Ok(ListenConfig { endpoints, cluster_announce, tls, credentials, acl_file, workers, spread: given(raw.spread, default.spread) })
     }
 
     fn admin(&self, raw: &RawConfig) -> Result<Option<SocketAddr>, ConfigError> {

@@ -15,6 +15,10 @@ impl Display for Config {
                 writeln!(f, "listen: [{}]", names.join(", "))?;
             }
         }
+        match &self.listen.cluster_announce {
+            Some(address) => writeln!(f, "cluster_announce: \"{address}\"")?,
+            None => writeln!(f, "cluster_announce: # none")?,
+        }
         writeln!(f, "{}", password(&self.listen.credentials))?;
         match &self.listen.acl_file {
             Some(path) => writeln!(f, "acl_file: {:?}", path.display().to_string())?,

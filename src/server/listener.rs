@@ -84,7 +84,7 @@ fn resolve(endpoint: &Endpoint) -> io::Result<Vec<SocketAddr>> {
     let mut addresses: Vec<SocketAddr> = match endpoint {
         Endpoint::Ip(address) => vec![*address],
         Endpoint::Name(name) => (name.host(), name.port()).to_socket_addrs()?.collect(),
-        Endpoint::Unix(_) | Endpoint::Tls(_) | Endpoint::Proxied(_) => Vec::new(),
+        Endpoint::Unix(_) | Endpoint::Tls(_) | Endpoint::Proxied(_) | Endpoint::Cluster(_) => Vec::new(),
     };
     addresses.sort_unstable();
     addresses.dedup();

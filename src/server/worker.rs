@@ -133,7 +133,10 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         waiting: Arc::clone(&shared.waiting),
         monitors: Arc::clone(&shared.monitors),
         topology: shared.topology.clone(),
-        settings: LocalSettings { databases: databases(&shared.config.topology) },
+        settings: LocalSettings {
+            databases: databases(&shared.config.topology),
+            cluster_announce: shared.config.listen.cluster_announce.clone(),
+        },
         refused: Seldom::default(),
         misdirected: Seldom::default(),
         slow_log: Arc::clone(&shared.slow_log),
@@ -235,7 +238,8 @@ fn admit(index: usize, accepted: Accepted, handshakes: &Rc<Handshakes>, context:
     let authenticated = context.users.admits_anyone();
     let home = context.placement.home(index);
     match context.registry.admit(peer, authenticated, context.engine.now(), context.placement.mailbox(home)) {
-        Some((client, registration)) => {
+        Some((mut client, registration)) => {
+            client.cluster = endpoint.is_cluster().then_some(endpoint);
             context.counts.count(Counter::ConnectionsAccepted);
             if endpoint.is_tls() || endpoint.is_proxied() {
                 sessions.spawn_local(greet(index, stream, endpoint, client, registration, Rc::clone(handshakes), Rc::clone(context)));

@@ -122,6 +122,7 @@ impl Session {
         let facts = Facts {
             server: &context.identity,
             shards: &context.shards(),
+            is_cluster: self.client.cluster.is_some(),
             connected_clients: context.registry.connected(),
             clients_max: context.registry.clients_max(),
             blocked_clients: context.waiting.blocked() + context.registry.pause().waiting(),

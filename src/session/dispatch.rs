@@ -1,5 +1,6 @@
 //! Hot path: chooses the path of a command by its row.
 
+use super::local::cluster;
 use super::{Mode, Pending, Session};
 use crate::clients::state::ReplyMode;
 use crate::command::{Handling, Scope};
@@ -53,6 +54,7 @@ impl Session {
             Handling::Local if changes_the_connection(pending.spec.name) && !self.window.is_settled() => Step::Stalled(pending),
             Handling::Local => self.local(pending),
             Handling::Later(_) => self.refuse(&error_reply::not_supported(pending.spec.name)),
+            Handling::Disabled(_) if cluster::answers(&self.client, pending.spec.name) => self.local(pending),
             Handling::Disabled(text) => self.set_read_mode(pending.spec.name).unwrap_or_else(|| self.refuse(text)),
             Handling::Refused(reason) => self.refuse(&error_reply::refused(pending.spec.name, reason)),
         }

@@ -9,6 +9,7 @@
 mod acl;
 mod auth;
 mod client;
+pub mod cluster;
 mod connection;
 pub mod info;
 mod server;
@@ -28,6 +29,7 @@ use crate::clients::state::ClientState;
 use crate::clients::tracking_options::TrackingRequest;
 use crate::clients::users::Users;
 use crate::command::{CommandSpec, Flags};
+use crate::node_addr::NodeAddr;
 use crate::resp::{Proto, ReplyWriter, Request};
 
 /// One command to answer, with all that it may read and change.
@@ -69,6 +71,8 @@ pub struct LocalContext<'a> {
 pub struct LocalSettings {
     /// The databases that `SELECT` offers.
     pub databases: Databases,
+    /// The address of weft for clients that expect a cluster.
+    pub cluster_announce: Option<NodeAddr>,
 }
 
 /// The databases that `SELECT` offers.
@@ -195,6 +199,7 @@ pub fn answer(name: &str, call: Call<'_>) -> LocalOutcome {
         "weft|reload" => LocalOutcome::Inquiry(weft::Inquiry::Reload),
         "weft|scripts" => LocalOutcome::Inquiry(weft::Inquiry::Scripts),
         "weft|txn" => weft::transactions(call),
+        _ if cluster::answers(call.client, name) => cluster::answer(name, call),
         _ => LocalOutcome::NotLocal,
     }
 }

@@ -231,6 +231,7 @@ impl Session {
             Handling::Learnt(Scope::Index | Scope::Shard) => return Ok(Element::Local(pending)),
             Handling::Learnt(Scope::Keys) if spec.flags.contains(Flags::NOSCRIPT) => return Err(error_reply::learnt_in_multi(spec.name)),
             Handling::Transaction => return Ok(Element::Unwatch),
+            Handling::Disabled(_) if local::cluster::answers(&self.client, spec.name) => return Ok(Element::Local(pending)),
             Handling::Disabled(text) => return Err(text.to_owned()),
             Handling::Refused(reason) => return Err(error_reply::refused(spec.name, reason)),
             Handling::Later(_) => return Err(error_reply::not_supported(spec.name)),

@@ -13,6 +13,7 @@ use super::blocking::Blocked;
 use super::blocking::wake::PlacedRequest;
 use super::cross_shard::split;
 use super::dispatch::Step;
+use super::local::cluster;
 use super::tracking::TrackedCall;
 use super::window::Sent;
 use super::{Mode, Pending, Session, dispatch, pubsub, rescue};
@@ -116,6 +117,7 @@ impl Session {
             Handling::Local | Handling::PubSub | Handling::AnyShard => Box::pin(self.alone_local(pending)).await,
             Handling::Everywhere | Handling::Keyspace(_) => Box::pin(self.everywhere(pending)).await,
             Handling::Learnt(Scope::Index | Scope::Shard) => Box::pin(self.learnt_alone(pending)).await,
+            Handling::Disabled(_) if cluster::answers(&self.client, pending.spec.name) => Box::pin(self.alone_local(pending)).await,
             Handling::Disabled(text) => self.reply(|reply| reply.error(text)),
             Handling::Refused(reason) => self.reply(|reply| reply.error(&error_reply::refused(pending.spec.name, reason))),
             _ => Box::pin(self.keyed_alone(pending)).await,

@@ -40,7 +40,7 @@ impl Session {
     /// `CONFIG GET pattern …`
     pub(crate) async fn config_get(&mut self, request: &Request) {
         let context = Rc::clone(&self.context);
-        let (own, changes) = (Own::all(&context), context.slow_log.changes());
+        let (own, changes) = (Own::all(&context, self.client.cluster.is_some()), context.slow_log.changes());
         let reply = context.engine.shards.any_shard(request, Proto::Resp2).await.unwrap_or_default();
         let told = parameters(&reply).unwrap_or_default();
         context.slow_log.follow(changes, told.iter().map(|(name, value)| (&name[..], &value[..])));
@@ -73,7 +73,7 @@ impl Session {
         if request.argc() % 2 == 1 {
             return Err(error_reply::SYNTAX.to_owned());
         }
-        let own = Own::all(&self.context);
+        let own = Own::all(&self.context, self.client.cluster.is_some());
         let mut settings = Settings::default();
         let mut of_weft = Vec::new();
         let mut seen = Vec::new();

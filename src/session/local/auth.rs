@@ -73,7 +73,7 @@ pub(super) fn greeted(request: &Request, users: &Users) -> Option<Proto> {
 fn greet(mut call: Call<'_>) -> LocalOutcome {
     let version = call.context.redis_version;
     let proto = i64::from(call.client.profile.resp());
-    let id = call.client.id();
+    let (id, mode) = (call.client.id(), super::cluster::mode(call.client.cluster.is_some()));
     let mut reply = call.reply();
     reply.map(7);
     reply.bulk(b"server");
@@ -85,7 +85,7 @@ fn greet(mut call: Call<'_>) -> LocalOutcome {
     reply.bulk(b"id");
     reply.integer(id as i64);
     reply.bulk(b"mode");
-    reply.bulk(b"standalone");
+    reply.bulk(mode.as_bytes());
     reply.bulk(b"role");
     reply.bulk(b"master");
     reply.bulk(b"modules");

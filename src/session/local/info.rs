@@ -33,6 +33,8 @@ pub struct Facts<'a> {
     pub server: &'a ServerIdentity,
     /// What the shards report about themselves.
     pub shards: &'a ShardsFacts,
+    /// Whether weft is a cluster for the client that asks.
+    pub is_cluster: bool,
     /// Clients connected to all workers.
     pub connected_clients: usize,
     /// How many clients may connect.

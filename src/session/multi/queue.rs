@@ -94,7 +94,7 @@ impl Queue {
         let local = self.elements.iter().filter_map(|element| if let Element::Local(pending) = element { Some(pending) } else { None });
         local.filter(|Pending { spec, .. }| match spec.handling {
             Handling::PubSub => matches!(spec.name, "publish" | "spublish"),
-            handling => handling != Handling::Local,
+            handling => !matches!(handling, Handling::Local | Handling::Disabled(_)),
         })
     }
 

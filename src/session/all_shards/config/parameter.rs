@@ -42,8 +42,8 @@ enum Kind {
 }
 
 impl Own {
-    /// All of weft's own parameters.
-    pub(super) fn all(context: &Context) -> Vec<Self> {
+    /// All of weft's own parameters, for a client to which it `is_cluster` or not.
+    pub(super) fn all(context: &Context, is_cluster: bool) -> Vec<Self> {
         let own = |name, value, kind, reason| Self { name, value, kind, change: Change::Refused(reason) };
         let set = |name, value, kind, set| Self { name, value: Some(value), kind, change: Change::Made(|_, _| Ok(()), set) };
         let Config { listen, limits, .. } = &*context.config;
@@ -59,7 +59,7 @@ impl Own {
             }),
             own("bind", Some(listen.hosts()), Kind::Text, "Failed to bind to specified addresses: that is listen"),
             own("client-query-buffer-limit", None, Kind::Bytes, "it is limits.bulk_bytes_max that bounds what a client sends"),
-            own("cluster-enabled", Some("no".to_owned()), Kind::Immutable, IMMUTABLE),
+            own("cluster-enabled", Some(if is_cluster { "yes" } else { "no" }.to_owned()), Kind::Immutable, IMMUTABLE),
             own("databases", Some(databases.to_string()), Kind::Immutable, IMMUTABLE),
             set("loglevel", level.to_owned(), Kind::Word(LEVELS), |context, wanted| {
                 LEVELS.iter().filter(|(name, _)| *name == wanted).for_each(|(_, level)| context.running.set_log_level(*level));

@@ -7,6 +7,7 @@ use bitflags::bitflags;
 use super::Facts;
 use crate::config::Isolation;
 use crate::metrics::Counter;
+use crate::session::local::cluster;
 
 bitflags! {
     /// Which sections an INFO asks for.
@@ -93,7 +94,7 @@ const SECTIONS: &[Section] = &[
     Section { flag: Sections::MODULES, title: "Modules", fields: |_, _| {} },
     Section { flag: Sections::COMMANDSTATS, title: "Commandstats", fields: |text, facts| text.fields(facts.statistics.command_fields()) },
     Section { flag: Sections::ERRORSTATS, title: "Errorstats", fields: |text, facts| text.fields(facts.statistics.error_fields()) },
-    Section { flag: Sections::CLUSTER, title: "Cluster", fields: |text, _| text.field("cluster_enabled", 0) },
+    Section { flag: Sections::CLUSTER, title: "Cluster", fields: |text, facts| text.field("cluster_enabled", u8::from(facts.is_cluster)) },
     Section { flag: Sections::KEYSPACE, title: "Keyspace", fields: |text, facts| text.lines(facts.keyspace) },
     Section { flag: Sections::WEFT, title: "Weft", fields: weft },
 ];
@@ -102,7 +103,7 @@ fn server(text: &mut Text, facts: &Facts<'_>) {
     let server = facts.server;
     let uptime = facts.now.saturating_duration_since(server.started).as_secs();
     text.field("redis_version", &facts.shards.redis_version);
-    text.field("redis_mode", "standalone");
+    text.field("redis_mode", cluster::mode(facts.is_cluster));
     text.field("os", &server.os);
     text.field("arch_bits", usize::BITS);
     text.field("process_id", server.process_id);
