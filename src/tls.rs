@@ -6,10 +6,12 @@
 //!
 //! The cryptography is that of AWS-LC, the one that `rustls` recommends.
 
+mod certificate;
 mod client;
 mod files;
 mod server;
 mod session;
+mod trust;
 mod validity;
 
 use std::fmt::{self, Formatter};

@@ -28,6 +28,7 @@ node=
 case $chosen in *phpredis*) needed="$needed php php-redis" ;; esac
 case $chosen in *redis_rb*) needed="$needed ruby ruby-redis" ;; esac
 case $chosen in *twemproxy*) needed="$needed nutcracker" ;; esac
+case $chosen in *tls::listed*) needed="$needed openssl" ;; esac
 case $chosen in *hiredis*) needed="$needed libhiredis-dev" ;; esac
 case $chosen in *node_redis* | *ioredis* | *bullmq*) needed="$needed node npm" node=tests/clients/node ;; esac
 # shellcheck disable=SC2086 # they are words

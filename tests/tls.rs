@@ -1,5 +1,7 @@
 //! TLS to clients and to the shards: real clients and servers, certificates that change, and peers that speak the wrong protocol.
 
+mod listed;
+
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::process::Command;

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{ClientConfig, WebPkiServerVerifier};
 use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{CertificateError, DEFAULT_VERSIONS, DigitallySignedStruct, Error, NamedGroup, SignatureScheme};
+use tokio_rustls::rustls::{DEFAULT_VERSIONS, NamedGroup};
 
 use super::files::{Flaw, Identity, Part, authorities};
+use super::trust::{Listed, ShardVerifier};
 use super::{Loaded, Settings, Tls, provider};
 
 /// TLS to the shards.
@@ -67,15 +67,13 @@ impl Settings for ClientSettings {
                 authorities(path)?
             }
         };
-        let verifier =
+        let chains =
             WebPkiServerVerifier::builder_with_provider(roots, provider(Part::Authorities)?).build().map_err(|error| fail(&error))?;
         let builder = ClientConfig::builder_with_provider(cheap_for_shards(provider(Part::Authorities)?))
             .with_protocol_versions(DEFAULT_VERSIONS)
             .map_err(|error| fail(&error))?;
-        let builder = match self.server_name {
-            ShardName::Any => builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyName(verifier))),
-            ShardName::Host | ShardName::Fixed(_) => builder.with_webpki_verifier(verifier),
-        };
+        let (listed, takes_any_name) = (Listed::read(self.ca_cert_file.as_deref())?, self.server_name == ShardName::Any);
+        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(ShardVerifier { chains, listed, takes_any_name }));
         let (config, validity) = match &self.identity {
             Some(identity) => {
                 let (key, validity) = identity.load()?;
@@ -96,48 +94,3 @@ fn cheap_for_shards(mut provider: Arc<CryptoProvider>) -> Arc<CryptoProvider> {
 
 /// Where Debian and Alpine, Red Hat, and SUSE keep them.
 const SYSTEM_AUTHORITIES: [&str; 3] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
-
-/// Checks everything but the name. The authority must be one of the file's, so the shard has a certificate that was made for this purpose.
-#[derive(Debug)]
-struct AnyName(Arc<WebPkiServerVerifier>);
-
-impl ServerCertVerifier for AnyName {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        match self.0.verify_server_cert(certificate, between, name, ocsp, now) {
-            // The name is checked last.
-            Err(Error::InvalidCertificate(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. })) => {
-                Ok(ServerCertVerified::assertion())
-            }
-            checked => checked,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
-}

@@ -12,6 +12,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{Error, InconsistentKeys, RootCertStore};
 
+use super::certificate::key_of_version_1;
 use super::provider;
 use super::validity::Validity;
 
@@ -97,7 +98,12 @@ impl Identity {
             )
         })?;
         let certified = CertifiedKey::new(certificates, key);
-        match certified.keys_match() {
+        let matched = match certified.cert.first().and_then(|own| key_of_version_1(own)) {
+            Some(public) if certified.key.public_key().as_ref() == Some(&public) => Ok(()),
+            Some(_) => Err(InconsistentKeys::KeyMismatch.into()),
+            None => certified.keys_match(),
+        };
+        match matched {
             Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => Ok((certified, validity)),
             Err(Error::InconsistentKeys(_)) => Err(Flaw::new(
                 Part::Key,
@@ -117,7 +123,7 @@ pub(super) fn authorities(path: &Path) -> Result<Arc<RootCertStore>, Flaw> {
     if used == 0 { Err(damaged(Part::Authorities)) } else { Ok(Arc::new(roots)) }
 }
 
-fn certificates(path: &Path, part: Part) -> Result<Vec<CertificateDer<'static>>, Flaw> {
+pub(super) fn certificates(path: &Path, part: Part) -> Result<Vec<CertificateDer<'static>>, Flaw> {
     let text = read(path, part)?;
     let certificates: Vec<_> = CertificateDer::pem_slice_iter(&text).collect::<Result<_, _>>().map_err(|_| damaged(part))?;
     if certificates.is_empty() {

@@ -11,6 +11,7 @@ use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{DEFAULT_VERSIONS, SupportedProtocolVersion};
 
 use super::files::{Flaw, Identity, Part, authorities};
+use super::trust::{ClientVerifier, Listed};
 use super::{Loaded, Settings, Tls, provider};
 
 /// TLS to clients.
@@ -116,9 +117,8 @@ impl Settings for ServerSettings {
             (whether, Some(path)) => {
                 let verifier = WebPkiClientVerifier::builder_with_provider(authorities(path)?, provider(Part::Certificate)?);
                 let verifier = if whether == AuthClients::Optional { verifier.allow_unauthenticated() } else { verifier };
-                builder.with_client_cert_verifier(
-                    verifier.build().map_err(|error| Flaw::new(Part::Authorities, error.to_string(), "name another file"))?,
-                )
+                let chains = verifier.build().map_err(|error| Flaw::new(Part::Authorities, error.to_string(), "name another file"))?;
+                builder.with_client_cert_verifier(Arc::new(ClientVerifier { chains, listed: Listed::read(Some(path))? }))
             }
         };
         let config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use super::certificate::{Certificate, element};
 use super::files::{Flaw, Part};
 
 /// The time in which a certificate, and those that vouch for it in the same file, are valid.
@@ -52,48 +53,15 @@ const RENEWAL: Duration = Duration::from_secs(14 * DAY);
 
 const DAY: u64 = 24 * 60 * 60;
 
-/// `Certificate` of RFC 5280: within the first element (`tbsCertificate`), `validity` is the fourth field after the optional version.
 fn of_one(certificate: &[u8]) -> Option<Validity> {
-    let (_, certificate, _) = element(certificate)?;
-    let (_, mut fields, _) = element(certificate)?;
-    let mut next = || {
-        let (tag, content, rest) = element(fields)?;
-        fields = rest;
-        Some((tag, content))
-    };
-    // The serial number, or the version before it.
-    if next()?.0 == VERSION {
-        next()?;
-    }
-    let _algorithm = next()?;
-    let _issuer = next()?;
-    let (_, validity) = next()?;
-    let (tag, start, rest) = element(validity)?;
+    let (tag, start, rest) = element(Certificate::read(certificate)?.validity)?;
     let start = time(tag, start)?;
     let (tag, end, _) = element(rest)?;
     Some(Validity { start, end: time(tag, end)? })
 }
 
-const VERSION: u8 = 0xA0;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
-
-/// The first element of `der`: its tag, its content, and what follows it.
-fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (&tag, rest) = der.split_first()?;
-    let (&first, rest) = rest.split_first()?;
-    let (len, rest) = match first {
-        0..=0x7F => (usize::from(first), rest),
-        // So many bytes with the length follow.
-        0x81..=0x84 => {
-            let (bytes, rest) = rest.split_at_checked(usize::from(first - 0x80))?;
-            (bytes.iter().fold(0, |len, byte| len << 8 | usize::from(*byte)), rest)
-        }
-        _ => return None,
-    };
-    let (content, rest) = rest.split_at_checked(len)?;
-    Some((tag, content, rest))
-}
 
 /// `YYMMDDHHMMSSZ` for the years 1950 to 2049, `YYYYMMDDHHMMSSZ` for others.
 fn time(tag: u8, text: &[u8]) -> Option<SystemTime> {
