@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, value_parser};
 
-use crate::config::{Config, Credentials, SentinelConfig, StaticShard, TopologyConfig};
+use crate::config::{Config, SentinelConfig, StaticShard, TopologyConfig};
 use crate::node_addr::NodeAddr;
 use crate::reshard::{Order, Pace};
 use crate::topology::layout::Change;
@@ -58,7 +58,7 @@ impl ReshardArgs {
     pub(super) fn run(mut self, config: &'static Config) -> anyhow::Result<()> {
         if let TopologyConfig::Static(file) = &config.topology {
             let sentinels = self.add.iter_mut().filter_map(|shard| shard.sentinel.as_mut());
-            sentinels.for_each(|sentinel| sentinel.credentials = file.sentinel_credentials());
+            sentinels.for_each(|sentinel| *sentinel = file.other_sentinels(sentinel.master.clone(), sentinel.sentinels.clone()));
         }
         let order = match () {
             () if self.status => Order::Status,
@@ -78,7 +78,7 @@ fn shard(text: &str) -> Result<StaticShard, &'static str> {
     let (master, addresses) = server.split_once('@').map_or((None, server), |(master, sentinels)| (Some(master.to_owned()), sentinels));
     let sentinels: Vec<NodeAddr> = addresses.split(',').map(str::parse).collect::<Result<_, _>>().map_err(|_| wrong)?;
     let address = sentinels.first().filter(|_| master.is_some() || sentinels.len() == 1).ok_or(wrong)?.clone();
-    let sentinel = master.map(|master| SentinelConfig { master, sentinels, credentials: Credentials::default() });
+    let sentinel = master.map(|master| SentinelConfig { master, sentinels, ..SentinelConfig::default() });
     Ok(StaticShard { name: name.to_owned(), address, sentinel, slots: Vec::new() })
 }
 

@@ -87,6 +87,7 @@ pub(super) struct RawShard {
 pub(super) struct RawSentinel {
     pub(super) master: Option<Text>,
     pub(super) sentinels: Option<Vec<Text>>,
+    pub(super) plain: Option<Loose<bool>>,
     pub(super) username: Option<Text>,
     #[serde(default, deserialize_with = "password")]
     pub(super) password: Option<Secret>,

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Credentials, TopologyConfig};
+use super::{Credentials, TopologyConfig, UpstreamConfig};
 use crate::affinity::Rule;
 use crate::node_addr::NodeAddr;
 use crate::ring::Pool;
@@ -26,9 +26,9 @@ impl StaticConfig {
     /// The default number of databases: that of Redis.
     pub const DATABASES: u16 = 16;
 
-    /// The credentials for sentinels of a shard that the file does not list: those of the first shard that has sentinels.
-    pub fn sentinel_credentials(&self) -> Credentials {
-        self.shards.iter().find_map(|shard| shard.sentinel.as_ref()).map(|sentinel| sentinel.credentials.clone()).unwrap_or_default()
+    /// The sentinels of a shard that the file does not list. weft connects to them as to those of the first shard that has some.
+    pub fn other_sentinels(&self, master: String, sentinels: Vec<NodeAddr>) -> SentinelConfig {
+        SentinelConfig { master, sentinels, ..self.shards.iter().find_map(|shard| shard.sentinel.clone()).unwrap_or_default() }
     }
 }
 
@@ -54,7 +54,7 @@ impl StaticShard {
 }
 
 /// Redis Sentinel, which names a shard's primary.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SentinelConfig {
     /// The name that the sentinels have for the primary and its replicas.
     pub master: String,
@@ -62,6 +62,15 @@ pub struct SentinelConfig {
     pub sentinels: Vec<NodeAddr>,
     /// What weft authenticates with at the sentinels. Those of `upstream` are for the shards.
     pub credentials: Credentials,
+    /// They speak no TLS, even if the shards do.
+    pub is_plain: bool,
+}
+
+impl SentinelConfig {
+    /// How to connect to the sentinels, if `servers` says it for the shards.
+    pub fn upstream(&self, servers: &UpstreamConfig) -> UpstreamConfig {
+        UpstreamConfig { credentials: self.credentials.clone(), tls: servers.tls.clone().filter(|_| !self.is_plain), ..servers.clone() }
+    }
 }
 
 impl TopologyConfig {

@@ -92,7 +92,7 @@ impl Display for SentinelConfig {
             username.iter().try_for_each(|username| write!(f, ", username: \"{username}\""))?;
             write!(f, ", password: \"***\"")?;
         }
-        write!(f, "}}")
+        f.write_str(if self.is_plain { ", plain: true}" } else { "}" })
     }
 }
 

@@ -16,7 +16,7 @@ use self::strays::Verdict;
 use super::facts::Unfit;
 use super::inquiry::AskError;
 use super::layout::{self, Head, KEY, Layout, Member, STORE, ranges_text};
-use crate::config::{SentinelConfig, StaticConfig, StaticShard};
+use crate::config::{StaticConfig, StaticShard};
 
 /// The newest layout that this process has seen, and the newest that it obeys.
 #[derive(Debug)]
@@ -78,8 +78,7 @@ impl Register {
 
     /// How to reach `member`.
     pub fn shard(&self, member: &Member) -> StaticShard {
-        let credentials = self.file.sentinel_credentials();
-        let sentinel = member.sentinel.clone().map(|(master, sentinels)| SentinelConfig { master, sentinels, credentials });
+        let sentinel = member.sentinel.clone().map(|(master, sentinels)| self.file.other_sentinels(master, sentinels));
         let stored = StaticShard { name: member.name.clone(), address: member.address.clone(), sentinel, slots: Vec::new() };
         self.file.shards.iter().find(|shard| shard.name == member.name).cloned().unwrap_or(stored)
     }

@@ -69,7 +69,7 @@ struct Vote {
 impl Sentinels {
     /// The sentinels that `config` names. `wake` is notified when they report a failover.
     pub(super) fn new(config: &SentinelConfig, servers: &UpstreamConfig, wake: &Arc<Notify>) -> Self {
-        let upstream = UpstreamConfig { credentials: config.credentials.clone(), ..servers.clone() };
+        let upstream = config.upstream(servers);
         let (mut listeners, (note, replaced)) = (JoinSet::new(), watch::channel(None));
         for sentinel in &config.sentinels {
             listeners.spawn(listen(sentinel.clone(), config.master.clone(), upstream.clone(), Arc::clone(wake), note.clone()));
@@ -217,7 +217,7 @@ impl Sentinels {
 
 /// Every server that one of the sentinels of `config` knows for their shard: its primary, and its replicas.
 pub async fn monitored(config: &SentinelConfig, servers: &UpstreamConfig) -> BTreeSet<NodeAddr> {
-    let upstream = UpstreamConfig { credentials: config.credentials.clone(), ..servers.clone() };
+    let upstream = config.upstream(servers);
     let ask = async |sentinel| {
         let mut connection = connect(&upstream, sentinel).await.ok()?;
         let question = |name: &str| redis::cmd("SENTINEL").arg(name).arg(&config.master).clone();

@@ -183,3 +183,16 @@ fn a_frozen_primary_does_not_keep_weft_from_hearing_the_sentinels() {
     sentinel.must_be_asked(port(&new));
     eventually(PATIENCE, "weft follows the sentinel", || writes_at(&weft, &new));
 }
+
+#[test]
+fn sentinels_without_tls_name_a_shard_with_it() {
+    let authority = crate::support::Authority::new();
+    let (shards, ports) = Shards::with_tls(crate::support::Mode::Static, 1, &authority);
+    let sentinel = Sentinel::start(ports[0], 1);
+    let named = format!("sentinel: {{master: m, sentinels: [127.0.0.1:{}], plain: true}}", sentinel.port);
+    let mut setup = Weft::setup(&shards).naming(&shards.servers()[0], &named).set("upstream.tls", true);
+    for (key, file) in [("tls_ca_cert_file", "ca.crt"), ("tls_cert_file", "shard.crt"), ("tls_key_file", "shard.key")] {
+        setup = setup.set(&format!("upstream.{key}"), authority.file(file).display());
+    }
+    setup.start().client().must_int("INCR k", 1);
+}

@@ -169,6 +169,7 @@ impl Reader<'_> {
         let username = raw.username.as_ref().map(|Text(name)| name.clone());
         Ok(SentinelConfig {
             master: master.to_owned(),
+            is_plain: given(raw.plain, false),
             sentinels: sentinels.collect::<Result<_, _>>()?,
             credentials: password.map(|password| Login { username, password }).into(),
         })
