@@ -7,6 +7,7 @@
 //! Replies and errors are those of Redis 7.0. What a rule cannot be written back as, such as a space in a pattern, is refused.
 
 mod commands;
+mod databases;
 mod describe;
 mod file;
 mod log;

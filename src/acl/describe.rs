@@ -4,6 +4,7 @@
 //! and single commands for the rest. So the text may differ from the rules that were given, but never in its effect.
 
 use super::commands::{Commands, Target};
+use super::databases;
 use super::selector::Selector;
 use super::user::{Sanitize, User};
 use crate::command::{self, CommandSpec, Needs};
@@ -69,9 +70,15 @@ impl Selector {
         self.commands.rules()
     }
 
+    /// The rule about databases, unless all are allowed.
+    pub fn database_rule(&self) -> Option<String> {
+        self.databases.as_ref().map(databases::rule)
+    }
+
     fn rules(&self) -> Vec<u8> {
+        let databases = self.database_rule().unwrap_or_default().into_bytes();
         let reset = if self.all_channels { &b""[..] } else { b"resetchannels" };
-        let parts = [self.key_rules(), reset.to_vec(), self.channel_rules(), self.command_rules().into_bytes()];
+        let parts = [self.key_rules(), reset.to_vec(), self.channel_rules(), databases, self.command_rules().into_bytes()];
         parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(&b' ')
     }
 }

@@ -1,4 +1,4 @@
-//! The file of users: Redis's own format, a line for each user, `user name rule …`.
+//! The file of users: Redis's own format, a line for each user, `user name rule …`. A line that begins with `#` is a comment.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, User>, String> {
     let (mut users, mut errors) = (BTreeMap::new(), Vec::new());
     for (line, number) in text.split(|byte| *byte == b'\n').zip(1..) {
         let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-        let Some(first) = words.next() else { continue };
+        let Some(first) = words.next().filter(|word| !word.starts_with(b"#")) else { continue };
         let Some(name) = words.next().filter(|_| first == b"user") else {
             errors.push(format!("{file}:{number} should start with user keyword followed by the username."));
             continue;

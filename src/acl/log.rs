@@ -36,6 +36,7 @@ pub struct Entry {
 #[expect(missing_docs, reason = "the words are Redis's")]
 pub enum Reason {
     Command,
+    Database,
     Key,
     Channel,
     Auth,

@@ -6,6 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::commands::{Commands, categories};
+use super::databases;
 use super::selector::Selector;
 use super::user::{Sanitize, User, hash};
 use crate::command::{self, Needs};
@@ -162,6 +163,9 @@ impl Selector {
             b"resetkeys" => (self.all_keys, self.keys) = (false, Vec::new()),
             b"allchannels" | b"&*" => (self.all_channels, self.channels) = (true, Vec::new()),
             b"resetchannels" => (self.all_channels, self.channels) = (false, Vec::new()),
+            b"alldbs" => self.databases = None,
+            b"resetdbs" => self.databases = Some([].into()),
+            [b'd', b'b', b'=', list @ ..] => self.databases = Some(databases::parse(list).ok_or(RuleError::Syntax)?),
             b"allcommands" | b"+@all" => self.commands = Commands::all(true),
             b"nocommands" | b"-@all" => self.commands = Commands::all(false),
             [b'~' | b'%', ..] if self.all_keys => return Err(RuleError::AfterAllKeys),

@@ -5,7 +5,8 @@
 //!
 //! The text consists of fields, each with its length before it. First comes the number of selectors, then for each: `+` and the table's commands
 //! that are allowed, or `-` and those that are not; the rules for other commands; whether it denies nothing; commands with an allowed first
-//! argument; whether it reads all keys; the number of key patterns and each with its letters, or `*`; the number of channel patterns and each, or `*`.
+//! argument; whether it reads all keys; its rule about databases; the number of key patterns and each with its letters, or `*`;
+//! the number of channel patterns and each, or `*`.
 
 use super::selector::Selector;
 use super::user::User;
@@ -35,6 +36,7 @@ impl Selector {
         field(out, if self.commands.is_all() { b"1" } else { b"" });
         field(out, format!(" {} ", firsts.collect::<Vec<_>>().join(" ")).as_bytes());
         field(out, if self.reads_all_keys() { b"1" } else { b"" });
+        field(out, self.database_rule().unwrap_or_default().as_bytes());
         if self.all_keys {
             field(out, b"*");
         } else {
@@ -132,10 +134,10 @@ mod tests {
     #[test]
     fn the_shorter_list_of_commands_is_told() {
         let mut user = User::default_user();
-        assert_eq!(user.for_scripts(), b"1:11:-2:  0:1:12:  1:11:*1:*");
+        assert_eq!(user.for_scripts(), b"1:11:-2:  0:1:12:  1:10:1:*1:*");
         user.apply(b"reset").unwrap();
         user.apply(b"+get").unwrap();
         user.apply(b"%R~a").unwrap();
-        assert_eq!(user.for_scripts(), b"1:11:+5: get 0:0:2:  0:1:12:rn3:^a$1:0".as_slice());
+        assert_eq!(user.for_scripts(), b"1:11:+5: get 0:0:2:  0:0:1:12:rn3:^a$1:0".as_slice());
     }
 }

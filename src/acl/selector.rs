@@ -1,8 +1,11 @@
 //! One selector of a user: which commands may be called on which keys and channels.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::commands::Commands;
+use super::databases;
 use crate::command::{CommandSpec, Flags, Needed, Needs, needs};
 use crate::glob;
 use crate::resp::Request;
@@ -16,6 +19,8 @@ pub struct Selector {
     pub(super) keys: Vec<(Needs, Bytes)>,
     pub(super) all_channels: bool,
     pub(super) channels: Vec<Bytes>,
+    /// `None` allows all.
+    pub(super) databases: Option<BTreeSet<u32>>,
 }
 
 /// Why a request is denied. A later variant says more than an earlier one, and a later argument more than an earlier one.
@@ -23,6 +28,8 @@ pub struct Selector {
 pub enum Denial {
     /// No selector allows the command.
     Command,
+    /// None allows a database that it uses.
+    Database,
     /// None allows the key at this argument.
     Key(usize),
     /// None allows the channel at this argument.
@@ -32,18 +39,28 @@ pub enum Denial {
 impl Selector {
     /// A selector without any rights.
     pub(super) fn none() -> Self {
-        Self { commands: Commands::all(false), all_keys: false, keys: Vec::new(), all_channels: false, channels: Vec::new() }
+        Self {
+            commands: Commands::all(false),
+            all_keys: false,
+            keys: Vec::new(),
+            all_channels: false,
+            channels: Vec::new(),
+            databases: None,
+        }
     }
 
     /// Whether it allows everything.
     pub(super) fn is_all(&self) -> bool {
-        self.all_keys && self.all_channels && self.commands.is_all()
+        self.all_keys && self.all_channels && self.databases.is_none() && self.commands.is_all()
     }
 
-    /// Whether it allows `request`, whose command is `spec` and has these keys.
-    pub(super) fn check(&self, spec: &'static CommandSpec, request: &Request, needed: &Needed) -> Result<(), Denial> {
+    /// Whether it allows `request` in database `db`, whose command is `spec` and has these keys.
+    pub(super) fn check(&self, spec: &'static CommandSpec, request: &Request, db: u32, needed: &Needed) -> Result<(), Denial> {
         if !spec.flags.contains(Flags::NO_AUTH) && !self.commands.admit(spec, request) {
             return Err(Denial::Command);
+        }
+        if self.databases.as_ref().is_some_and(|allowed| !databases::admit(allowed, spec, request, db)) {
+            return Err(Denial::Database);
         }
         if let Some((index, _)) = needed.iter().find(|(index, needs)| !self.admits_key(request.arg(*index), *needs)) {
             return Err(Denial::Key(*index));
@@ -74,7 +91,8 @@ impl Selector {
     /// How many bytes its patterns and names take.
     pub(super) fn len(&self) -> usize {
         let patterns = self.keys.iter().map(|(_, pattern)| pattern).chain(&self.channels);
-        patterns.map(|pattern| pattern.len() + size_of::<Bytes>()).sum::<usize>() + self.commands.len()
+        let databases = self.databases.as_ref().map_or(0, BTreeSet::len) * size_of::<u32>();
+        databases + patterns.map(|pattern| pattern.len() + size_of::<Bytes>()).sum::<usize>() + self.commands.len()
     }
 }
 
@@ -89,11 +107,11 @@ fn channels(spec: &CommandSpec, request: &Request) -> (impl Iterator<Item = usiz
 }
 
 /// Checks `request` against each of `selectors`.
-pub(super) fn check(selectors: &[Selector], spec: &'static CommandSpec, request: &Request) -> Result<(), Denial> {
+pub(super) fn check(selectors: &[Selector], spec: &'static CommandSpec, request: &Request, db: u32) -> Result<(), Denial> {
     let needed = if selectors.iter().all(|selector| selector.all_keys) { Needed::new() } else { needs(spec, request) };
     let mut told = Denial::Command;
     for selector in selectors {
-        match selector.check(spec, request, &needed) {
+        match selector.check(spec, request, db, &needed) {
             Ok(()) => return Ok(()),
             Err(denial) => told = told.max(denial),
         }

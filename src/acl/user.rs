@@ -83,17 +83,17 @@ impl User {
         self.passwords.iter().fold(false, |found, other| found | is_same(other))
     }
 
-    /// Whether the user may send `request`, whose command is `spec`.
+    /// Whether the user may send `request`, whose command is `spec`, in database `db`.
     ///
     /// # Errors
     /// What the user lacks.
-    pub fn check(&self, spec: &'static CommandSpec, request: &Request) -> Result<(), Denial> {
-        check(&self.selectors, spec, request)
+    pub fn check(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Result<(), Denial> {
+        check(&self.selectors, spec, request, db)
     }
 
     /// Whether the user may send `request` with patterns that can name any key.
-    pub fn may_read_all_keys_by(&self, spec: &'static CommandSpec, request: &Request) -> bool {
-        self.selectors.iter().any(|selector| selector.reads_all_keys() && check(std::slice::from_ref(selector), spec, request).is_ok())
+    pub fn may_read_all_keys_by(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> bool {
+        self.selectors.iter().any(|selector| selector.reads_all_keys() && check(std::slice::from_ref(selector), spec, request, db).is_ok())
     }
 
     /// Whether the user may stay subscribed to `channel`.

@@ -66,9 +66,16 @@ impl Session {
     /// Replaces each queued command that the client may no longer run by the error that it gets. Returns whether there is any.
     fn deny_queued(&mut self) -> bool {
         let Mode::Multi(queue) = &self.mode else { return false };
+        let mut db = self.client.profile.db;
         let denied = queue.elements.iter().enumerate().filter_map(|(index, element)| {
-            let denied =
-                |(spec, request)| self.denied_since(spec, request).or_else(|| self.denied_patterns(spec, request).map(str::to_owned));
+            if let Element::Local(Pending { spec, request, .. }) = element
+                && spec.name == "select"
+            {
+                db = local::selected(request, self.context.settings.databases).unwrap_or(db);
+            }
+            let denied = |(spec, request)| {
+                self.denied_since(spec, request, db).or_else(|| self.denied_patterns(spec, request, db).map(str::to_owned))
+            };
             let text = element.requests().find_map(denied)?;
             Some((index, text))
         });
@@ -183,7 +190,7 @@ impl Session {
     }
 
     fn element(&mut self, pending: Pending) -> Result<Element, String> {
-        let denied_patterns = self.denied_patterns(pending.spec, &pending.request);
+        let denied_patterns = self.denied_patterns(pending.spec, &pending.request, self.next_db());
         let Mode::Multi(queue) = &mut self.mode else { return Err(error_reply::EXEC_WITHOUT_MULTI.to_owned()) };
         let Pending { spec, request } = &pending;
         let (limits, settings) = (&self.context.config.transactions, &self.context.settings);

@@ -64,7 +64,9 @@ impl Session {
 /// Whether WEFT SCRIPTS shows names of keys to `user`. Any client may have called a script, so that takes the right to read all keys.
 fn sees_keys_of_scripts(user: &User) -> bool {
     let request = Request::new(&["WEFT", "SCRIPTS"]);
-    command::lookup(&request).is_ok_and(|spec| user.may_read_all_keys_by(spec, &request))
+    command::lookup(&request).is_ok_and(|spec| {
+        user.may_read_all_keys_by(spec, &request, 0) && user.selectors().iter().all(|selector| selector.database_rule().is_none())
+    })
 }
 
 /// Writes the reply to a WEFT TXN.

@@ -4,7 +4,7 @@
 //!
 //! | when | what |
 //! |---|---|
-//! | a request is admitted, also to be queued | its command, its keys and its channels |
+//! | a request is admitted, also to be queued | its command, its databases, its keys and its channels |
 //! | EXEC | the same for each queued command, because the rights may have changed |
 //! | SORT BY or GET | whether the user may read all keys, since patterns can name any |
 //! | a script calls a command | the same as for a request, in the sandbox of the script: `txn/compute/lua/rights.lua` |
@@ -67,10 +67,12 @@ impl Session {
             return true;
         }
         let Some(account) = self.client.account().cloned() else { return false };
-        if let Err(denial) = account.check(spec, request) {
+        let db = self.next_db();
+        if let Err(denial) = account.check(spec, request, db) {
             self.log_denial(&account, denial, spec, request);
             let text = match denial {
                 Denial::Command => texts::noperm(spec.name),
+                Denial::Database => texts::NOPERM_DATABASE.to_owned(),
                 Denial::Key(_) => texts::NOPERM_KEY.to_owned(),
                 Denial::Channel(_) => texts::NOPERM_CHANNEL.to_owned(),
             };
@@ -78,7 +80,7 @@ impl Session {
             return true;
         }
         if matches!(self.mode, Mode::Plain)
-            && let Some(text) = self.denied_patterns(spec, request)
+            && let Some(text) = self.denied_patterns(spec, request, db)
         {
             self.refuse_outright(|reply| reply.error(text));
             return true;
@@ -86,21 +88,27 @@ impl Session {
         false
     }
 
+    /// The database of the client's next command, after the SELECTs that it has queued.
+    pub(super) fn next_db(&self) -> u32 {
+        if let Mode::Multi(queue) = &self.mode { queue.db } else { self.client.profile.db }
+    }
+
     /// The error for a SORT with patterns that the client may not use.
-    pub(super) fn denied_patterns(&self, spec: &'static CommandSpec, request: &Request) -> Option<&'static str> {
+    pub(super) fn denied_patterns(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<&'static str> {
         let account = self.client.account().filter(|_| !self.client.is_free)?;
         let gets = sort_patterns(spec, request)?;
-        let may = account.may_read_all_keys_by(spec, request);
+        let may = account.may_read_all_keys_by(spec, request, db);
         (!may).then_some(if gets { texts::SORT_GET } else { texts::SORT_BY })
     }
 
     /// The error for a queued command that the client may no longer run.
-    pub(super) fn denied_since(&self, spec: &'static CommandSpec, request: &Request) -> Option<String> {
+    pub(super) fn denied_since(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
         let account = self.client.account()?;
-        let denial = account.check(spec, request).err()?;
+        let denial = account.check(spec, request, db).err()?;
         self.log_denial(account, denial, spec, request);
         Some(texts::changed_since(match denial {
             Denial::Command => "no permission to execute the command or subcommand",
+            Denial::Database => "no permission to access the database",
             Denial::Key(_) => "no permission to touch the specified keys",
             Denial::Channel(_) => "no permission to access one of the channels used as arguments",
         }))
@@ -116,6 +124,7 @@ impl Session {
     fn log_denial(&self, account: &Account, denial: Denial, spec: &CommandSpec, request: &Request) {
         let (reason, object) = match denial {
             Denial::Command => (Reason::Command, Bytes::from_static(spec.name.as_bytes())),
+            Denial::Database => (Reason::Database, Bytes::from_static(spec.name.as_bytes())),
             Denial::Key(index) => (Reason::Key, request.arg_bytes(index)),
             Denial::Channel(index) => (Reason::Channel, request.arg_bytes(index)),
         };
@@ -135,6 +144,7 @@ impl super::Context {
     /// Notes what a script of `caller` was denied: the reason and the name, as the sandbox notes them.
     pub(super) fn log_script_denial(&self, caller: &Caller, reason: &[u8], object: &Bytes) {
         let reason = match reason {
+            b"database" => Reason::Database,
             b"key" => Reason::Key,
             b"channel" => Reason::Channel,
             _ => Reason::Command,

@@ -25,6 +25,10 @@ pub const GENPASS: &str = "ERR ACL GENPASS argument must be the number of bits f
 pub const NO_RANDOMNESS: &str = "ERR the system gives no random numbers";
 /// A key that the user may not access.
 pub const NOPERM_KEY: &str = "NOPERM this user has no permissions to access one of the keys used as arguments";
+/// A database that the user may not use, in Valkey's words.
+pub const NOPERM_DATABASE: &str = "NOPERM No permissions to access database";
+/// The same in a script.
+pub const SCRIPT_DATABASE: &str = "ERR ACL failure in script: No permissions to access database";
 /// A channel that the user may not access.
 pub const NOPERM_CHANNEL: &str = "NOPERM this user has no permissions to access one of the channels used as arguments";
 /// SORT BY a pattern by a user that may not read all keys.

@@ -29,7 +29,9 @@ impl Session {
             "acl|dryrun" => command::lookup(&Request::new(&Vec::from_iter(request.args_from(3)))).is_err(),
             _ => false,
         };
-        is_about_others && self.client.authenticated && self.client.account().is_none_or(|account| account.check(spec, request).is_ok())
+        is_about_others
+            && self.client.authenticated
+            && self.client.account().is_none_or(|account| account.check(spec, request, self.client.profile.db).is_ok())
     }
 
     /// Asks the shards about the command of `request`, and looks it up again. If no shard knows the command, the client gets the error here.

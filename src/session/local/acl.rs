@@ -45,7 +45,7 @@ pub(super) fn user(mut call: Call<'_>) -> LocalOutcome {
     let flags: Vec<&str> = user.flags(shows_passwords).collect();
     let hashes: Vec<String> = user.hashes().filter(|_| shows_passwords).collect();
     let mut reply = call.reply();
-    reply.map(6);
+    reply.map(3 + user.selectors().first().map_or(0, fields));
     reply.bulk(b"flags");
     reply.set(flags.len());
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
@@ -57,13 +57,17 @@ pub(super) fn user(mut call: Call<'_>) -> LocalOutcome {
     reply.bulk(b"selectors");
     reply.array(selectors.len() - 1);
     for selector in &selectors[1..] {
-        reply.map(3);
+        reply.map(fields(selector));
         describe(&mut reply, selector);
     }
     LocalOutcome::Replied
 }
 
-/// Three fields about a selector.
+/// How many fields [`describe`] writes.
+fn fields(selector: &Selector) -> usize {
+    3 + usize::from(selector.database_rule().is_some())
+}
+
 fn describe(reply: &mut ReplyWriter<'_>, selector: &Selector) {
     reply.bulk(b"commands");
     reply.bulk(selector.command_rules().as_bytes());
@@ -71,6 +75,10 @@ fn describe(reply: &mut ReplyWriter<'_>, selector: &Selector) {
     reply.bulk(&selector.key_rules());
     reply.bulk(b"channels");
     reply.bulk(&selector.channel_rules());
+    if let Some(rule) = selector.database_rule() {
+        reply.bulk(b"databases");
+        reply.bulk(rule.as_bytes());
+    }
 }
 
 /// `ACL SETUSER name [rule …]`
@@ -111,9 +119,10 @@ pub(super) fn dry_run(mut call: Call<'_>) -> LocalOutcome {
     };
     let lacks = |what: &str, name: &dyn Display, kind: &str| format!("This user has no permissions to {what} the '{name}' {kind}");
     let named = |index: usize| String::from_utf8_lossy(request.arg(index)).into_owned();
-    let text = match user.check(spec, &request) {
+    let text = match user.check(spec, &request, call.client.profile.db) {
         Ok(()) => return call.ok(),
         Err(Denial::Command) => lacks("run", &spec.name, "command"),
+        Err(Denial::Database) => "This user has no permissions to access the database".to_owned(),
         Err(Denial::Key(index)) => lacks("access", &named(index), "key"),
         Err(Denial::Channel(index)) => lacks("access", &named(index), "channel"),
     };
@@ -186,6 +195,7 @@ pub(super) fn log(mut call: Call<'_>) -> LocalOutcome {
         reply.integer(entry.count.try_into().unwrap_or(i64::MAX));
         let reason: &[u8] = match entry.reason {
             Reason::Command => b"command",
+            Reason::Database => b"database",
             Reason::Key => b"key",
             Reason::Channel => b"channel",
             Reason::Auth => b"auth",

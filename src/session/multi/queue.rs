@@ -27,7 +27,7 @@ pub(in crate::session) struct Queue {
     /// A command was refused, so EXEC will fail.
     pub(super) is_aborted: bool,
     /// The database for the next queued command.
-    pub(super) db: u32,
+    pub(in crate::session) db: u32,
     /// The protocol version for the next command's reply.
     pub(super) proto: Proto,
     /// The [placement](crate::topology::Moves::placement) at MULTI.

@@ -143,7 +143,7 @@ impl Users {
         for words in commands {
             let request = Request::new(words);
             let Ok(spec) = command::lookup(&request) else { continue };
-            account.check(spec, &request).map_err(|_| OperatorRefusal::Denied(spec.name))?;
+            account.check(spec, &request, 0).map_err(|_| OperatorRefusal::Denied(spec.name))?;
         }
         Ok(Sight { keys_of_scripts: operator::sees_keys_of_scripts(&account) })
     }

@@ -359,6 +359,7 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
         ("@needs@", &needs[..]),
         ("@denied_command@", error_reply::acl::SCRIPT_COMMAND),
         ("@denied_key@", error_reply::acl::SCRIPT_KEY),
+        ("@denied_database@", error_reply::acl::SCRIPT_DATABASE),
         ("@denied_channel@", error_reply::acl::SCRIPT_CHANNEL),
         ("@denied_by@", error_reply::acl::SORT_BY),
         ("@denied_get@", error_reply::acl::SORT_GET),

@@ -1,7 +1,7 @@
 -- Checks what a script calls against the rights of its caller, as the server would check the caller. `granted` holds the rights; `acl::scripts`
 -- writes them. Patterns are Lua's own there. `needs` tells what each command needs on its keys; `command::lua` defines it.
 local permits = (function()
-  local needs, from, selectors = '@needs@', 1, {}
+  local needs, from, selectors, is_confined = '@needs@', 1, {}, false
   local function field()
     local length, start = match(granted, '^(%d+):()', from)
     from = start + length
@@ -15,6 +15,9 @@ local permits = (function()
     selector.denies_none = field() == '1'
     selector.firsts = field()
     selector.reads_all = field() == '1'
+    local databases = field()
+    selector.has_db = databases == '' or find(databases .. ',', '%D' .. db .. ',')
+    is_confined = is_confined or databases ~= ''
     local count = field()
     if count == '*' then selector.keys = nil else
       for at = 1, tonumber(count) do
@@ -152,9 +155,18 @@ local permits = (function()
     end
   end
 
+  -- Whether the command uses another database than the script's. A caller with rules about databases stays in that one.
+  local function leaves(name, args, n)
+    for index = 4, name == 'copy' and n or 0 do
+      if option(args, index) == 'db' then return true end
+    end
+    return name == 'flushall' or name == 'move' or name == 'swapdb' or name == 'select' and tonumber(word(args, 2)) ~= db
+  end
+
   -- What `selector` lacks for the command, which one it lacks, and how much that says.
   local function lacks(selector, name, args, n, keys, channel)
     if not may_call(selector, name, args, n) then return 'command', name, 1 end
+    if not selector.has_db or is_confined and leaves(name, args, n) then return 'database', name, 1.5 end
     for _, key in ipairs(selector.keys and keys or {}) do
       if not may_use(selector, key) then return 'key', key.name, 1 + key.index end
     end
@@ -166,6 +178,7 @@ local permits = (function()
   end
 
   local texts = { command = [[@denied_command@]], key = [[@denied_key@]], channel = [[@denied_channel@]] }
+  texts.database = [[@denied_database@]]
   -- The error for a command that the caller may not call. `is_asked`: the command is not to be called.
   return function(name, args, n, is_asked)
     local heading = upper(sub(name, 1, 1)) .. sub(name, 2) .. '='

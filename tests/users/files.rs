@@ -1,0 +1,36 @@
+//! Files of users as people have them.
+
+use crate::support::{Client, Flavor, Mode, Reply, Server, Shards, Weft};
+
+/// The same commands get the same replies as from the Valkey that has written the file.
+#[test]
+fn valkeys_rules_about_databases_hold() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("users.acl");
+    std::fs::write(&file, "user u on nopass ~* +@all db=1,2 (+select +get ~* db=3)\nuser none on nopass ~* +@all resetdbs\n").unwrap();
+    let valkey = Server::start(Flavor::Valkey, &["--aclfile", file.to_str().unwrap()]);
+    valkey.client().must_ok("ACL SAVE");
+    std::fs::write(&file, format!("# by Valkey\n{}", std::fs::read_to_string(&file).unwrap())).unwrap();
+    let commands = "AUTH u x;PING;GET a;DBSIZE;WATCH a;EVAL return(1) 0;SELECT 4;SELECT 1;MSET a 1 b 2;COPY a b DB 0;COPY a b DB 2;MOVE a 3;\
+        MOVE a 2;FLUSHALL;SWAPDB 0 1;MULTI;SELECT 2;MGET a b;SELECT 3;GET a;EXEC;MULTI;SELECT 0;EXEC;AUTH none x;GET a;SELECT 0";
+    let replies = |mut client: Client| Vec::from_iter(commands.split(';').map(|command| (command, client.call(command))));
+    let expected = replies(valkey.client());
+    for count in [1, 2] {
+        let shards = Shards::start(Mode::Static, Flavor::Redis, count);
+        let weft = Weft::setup(&shards).set("acl_file", file.display()).start();
+        assert_eq!(replies(weft.client()), expected);
+        // The next weft reads what this one writes.
+        weft.client().must_ok("ACL SAVE");
+        let mut client = weft.client();
+        ["AUTH u x", "SELECT 2"].iter().for_each(|command| client.must_ok(*command));
+        client.must_bulk("EVAL return(redis.call('GET',KEYS[1])) 1 a", "1");
+        for call in ["'SELECT',0", "'FLUSHALL'", "'MOVE',KEYS[1],0", "'COPY',KEYS[1],KEYS[1],'DB',0", "'SWAPDB',0,2"] {
+            client.must_err(&format!("EVAL redis.call({call})return(1) 1 a"), "ERR ACL failure in script");
+        }
+        client.must_ok("MULTI");
+        ["SELECT 1", "DEL b"].iter().for_each(|command| client.must_queue(*command));
+        weft.client().must_ok("ACL SETUSER u db=2");
+        let reply = client.call("EXEC");
+        assert!(matches!(reply.items(), Some([Reply::Error(_), Reply::Error(_)])), "{reply:?}");
+    }
+}
