@@ -135,6 +135,11 @@ impl ListenConfig {
         self.endpoints.iter().all(Endpoint::is_local)
     }
 
+    /// Whether `acl_file` must keep other machines out where there is no `password`.
+    pub fn is_guarded_by_users(&self) -> bool {
+        self.acl_file.is_some() && !self.is_local()
+    }
+
     /// The first TCP port with or without TLS; 0 if there is none.
     pub fn port(&self, is_tls: bool) -> u16 {
         self.endpoints.iter().filter(|endpoint| endpoint.is_tls() == is_tls).find_map(Endpoint::port).unwrap_or(0)

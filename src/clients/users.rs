@@ -25,6 +25,8 @@ pub struct Users {
     accounts: RwLock<BTreeMap<Bytes, Arc<Account>>>,
     /// The default user's password, if `proxy.yaml` sets it.
     password: Credentials,
+    /// Other machines reach weft, so the default user always needs a password.
+    is_exposed: bool,
     file: Option<PathBuf>,
     log: Mutex<Log>,
     registry: Arc<ClientRegistry>,
@@ -68,6 +70,7 @@ impl Users {
         let users = Self {
             accounts: RwLock::default(),
             password: config.listen.credentials.clone(),
+            is_exposed: !config.listen.is_local(),
             file: config.listen.acl_file.clone(),
             log: Mutex::new(Log::new(config.limits.acl_log_entries_max)),
             registry,
@@ -79,7 +82,7 @@ impl Users {
     /// Whether new clients are the default user without authentication.
     pub fn admits_anyone(&self) -> bool {
         let user = self.default_user();
-        user.is_on() && self.password.is_none() && user.is_open()
+        user.is_on() && self.password.is_none() && user.is_open() && !self.is_exposed
     }
 
     /// The password that `proxy.yaml` or CONFIG SET has given to the default user. Empty if there is none.
@@ -131,9 +134,16 @@ impl Users {
         let account = self.find(name).filter(|account| account.is_on())?;
         let is_right = match self.password.login().filter(|_| name == DEFAULT) {
             Some(login) => login.password.matches(password),
+            // A reload changes the users and `password` one after the other.
+            None if self.exposes(&account) => false,
             None => account.is_open() || account.has_password(password),
         };
         is_right.then_some(account)
+    }
+
+    /// Whether other machines could be the default user, by the rules of `user`, if there were no `password`.
+    fn exposes(&self, user: &User) -> bool {
+        self.is_exposed && user.name() == DEFAULT && user.is_on() && user.is_open()
     }
 
     /// Whether the user `account` has a password.
@@ -161,6 +171,9 @@ impl Users {
         };
         for rule in &rules {
             user.apply(rule).map_err(|problem| texts::rule(rule, problem))?;
+        }
+        if self.password.is_none() && self.exposes(&user) {
+            return Err(texts::EXPOSED.to_owned());
         }
         let others = accounts.values().filter(|account| account.name() != name).map(|account| account.size());
         if others.sum::<usize>() + user.size() > ALL_BYTES_MAX {
@@ -200,6 +213,9 @@ impl Users {
         let users = acl::parse(&text, &name)?;
         if has_password && users.get(DEFAULT).is_some_and(|user| user.is_open() || user.hashes().next().is_some()) {
             return Err(format!("{name}: the default user has a password or nopass here, and `password` in weft's configuration file."));
+        }
+        if !has_password && self.exposes(users.get(DEFAULT).unwrap_or(&User::default_user())) {
+            return Err(format!("{name}: weft is open to other machines, so the default user must be off or have a password."));
         }
         Ok(self.replace(users))
     }

@@ -55,7 +55,7 @@ impl Reader<'_> {
                 let remedy = "write it as 127.0.0.1:6380, [::1]:6380, localhost:6380 or unix:/run/weft.sock".into();
                 self.fail(&key, "not an address with a port".into(), remedy)
             })?;
-            if password.is_none() && !endpoint.is_local() {
+            if password.is_none() && raw.acl_file.is_none() && !endpoint.is_local() {
                 let problem = format!("{endpoint} is open to other machines and there is no password");
                 return Err(self.fail(&key, problem, "set `password`, or listen on 127.0.0.1:6380".into()));
             }

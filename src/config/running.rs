@@ -140,7 +140,7 @@ impl Running {
             }
         };
         // Without a password, weft must not listen where the file no longer does.
-        let is_closed = !wanted.listen.credentials.is_none() || before.listen.is_local();
+        let is_closed = !wanted.listen.credentials.is_none() || before.listen.is_local() || before.listen.is_guarded_by_users();
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         if *written != wanted.listen.credentials {
             take_over("password", &before.listen.credentials, &wanted.listen.credentials, is_closed);

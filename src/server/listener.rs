@@ -49,7 +49,8 @@ pub(super) fn bind(config: &'static ListenConfig, workers: usize, sockets: &mut 
         }
         let addresses = resolve(place).with_context(failed)?;
         let is_open = addresses.iter().any(|address| !address.ip().is_loopback());
-        ensure!(!is_open || !config.credentials.is_none(), "{}: it is open to other machines and there is no password", failed());
+        let is_guarded = !config.credentials.is_none() || config.is_guarded_by_users();
+        ensure!(!is_open || is_guarded, "{}: it is open to other machines and there is no password", failed());
         let mut bound = 0;
         for address in &addresses {
             // Without its own port for IPv6, `[::]` would take IPv4's too.

@@ -1,6 +1,6 @@
 //! Files of users as people have them.
 
-use crate::support::{Client, Flavor, Mode, Reply, Server, Shards, Weft};
+use crate::support::{Client, Flavor, Mode, Reply, Server, Shards, Weft, reserved_port};
 
 /// The same commands get the same replies as from the Valkey that has written the file.
 #[test]
@@ -11,7 +11,7 @@ fn valkeys_rules_about_databases_hold() {
     let valkey = Server::start(Flavor::Valkey, &["--aclfile", file.to_str().unwrap()]);
     valkey.client().must_ok("ACL SAVE");
     std::fs::write(&file, format!("# by Valkey\n{}", std::fs::read_to_string(&file).unwrap())).unwrap();
-    let commands = "AUTH u x;PING;GET a;DBSIZE;WATCH a;EVAL return(1) 0;SELECT 4;SELECT 1;MSET a 1 b 2;COPY a b DB 0;COPY a b DB 2;MOVE a 3;\
+    let commands = "AUTH u x;PING;GET a;DBSIZE;WATCH a;EVAL return(1) 0;SELECT 4;SELECT 1;MSET a 1 b 2;COPY a b DB 0;COPY a b DB 2;MOVE a 4;\
         MOVE a 2;FLUSHALL;SWAPDB 0 1;MULTI;SELECT 2;MGET a b;SELECT 3;GET a;EXEC;MULTI;SELECT 0;EXEC;AUTH none x;GET a;SELECT 0";
     let replies = |mut client: Client| Vec::from_iter(commands.split(';').map(|command| (command, client.call(command))));
     let expected = replies(valkey.client());
@@ -32,5 +32,35 @@ fn valkeys_rules_about_databases_hold() {
         weft.client().must_ok("ACL SETUSER u db=2");
         let reply = client.call("EXEC");
         assert!(matches!(reply.items(), Some([Reply::Error(_), Reply::Error(_)])), "{reply:?}");
+    }
+}
+
+#[test]
+fn a_file_that_guards_the_default_user_lets_weft_listen_beyond_loopback() {
+    let (shards, folder, (port, _reservation)) = (Shards::fixed(Flavor::Redis, 1), tempfile::tempdir().unwrap(), reserved_port());
+    let file = folder.path().join("users.acl");
+    // weft takes any name but `localhost` for one that other machines reach.
+    let hosts = folder.path().join("hosts");
+    std::fs::write(&hosts, "127.0.0.1 outside\n").unwrap();
+    let setup =
+        || Weft::setup(&shards).finding_names_in(&hosts).also_listening_on(&format!("outside:{port}")).set("acl_file", file.display());
+    std::fs::write(&file, "user app on >a ~* +@all\n").unwrap();
+    let mut refused = setup().begin();
+    assert_eq!(refused.process().must_exit().code(), Some(64));
+    assert!(refused.process().log().contains("the default user must be off or have a password"));
+
+    std::fs::write(&file, "user default on >secret ~* +@all\n").unwrap();
+    let _weft = setup().start();
+    let connect = || Client::connect(([127, 0, 0, 1], port).into());
+    let mut client = connect();
+    client.must_ok("AUTH secret");
+    client.must_int("INCR k", 1);
+    std::fs::write(&file, "").unwrap();
+    for opening in
+        [&["ACL", "SETUSER", "default", "nopass"][..], &["ACL", "LOAD"], &["WEFT", "RELOAD"], &["CONFIG", "SET", "requirepass", ""]]
+    {
+        client.call(opening);
+        connect().must_err("GET k", "NOAUTH");
+        connect().must_ok("AUTH secret");
     }
 }

@@ -25,6 +25,8 @@ pub const GENPASS: &str = "ERR ACL GENPASS argument must be the number of bits f
 pub const NO_RANDOMNESS: &str = "ERR the system gives no random numbers";
 /// A key that the user may not access.
 pub const NOPERM_KEY: &str = "NOPERM this user has no permissions to access one of the keys used as arguments";
+/// Rules that would let other machines in without a password.
+pub const EXPOSED: &str = "ERR weft serves other machines only if the default user is off or has a password";
 /// A database that the user may not use, in Valkey's words.
 pub const NOPERM_DATABASE: &str = "NOPERM No permissions to access database";
 /// The same in a script.
