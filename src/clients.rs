@@ -15,6 +15,7 @@
 //! | `slow_log` | their commands that took long |
 
 pub(crate) mod budget;
+pub(crate) mod filter;
 pub(crate) mod invalidation_queue;
 pub(crate) mod lines;
 pub(crate) mod pause;

@@ -153,3 +153,30 @@ fn while_all_is_paused_everything_waits_until_it_ends_by_itself() {
     assert!(begin.elapsed().as_millis() >= 300);
     assert!(other.answers());
 }
+
+#[test]
+fn filters_select_the_clients_that_valkey_selects() {
+    let (shards, valkey) = (Shards::fixed(Flavor::Redis, 1), crate::support::Server::start(Flavor::Valkey, &[]));
+    let weft = Weft::setup(&shards).set("workers", 1).start();
+    let [ours, theirs] = [weft.address(), valkey.address()].map(|address| {
+        let mut clients = [("a", "PING"), ("b", "SELECT 2"), ("c", "SUBSCRIBE news"), ("d", "CLIENT SETINFO LIB-NAME x")].map(|(name, command)| {
+            let mut client = Client::connect(address);
+            client.must_ok(&["CLIENT", "SETNAME", name]);
+            client.call(command);
+            client
+        });
+        let Reply::Integer(id) = clients[0].call("CLIENT ID") else { panic!("no id") };
+        let mut names = |command: &str| match clients[0].call(&format!("CLIENT {command}")) {
+            Reply::Bulk(lines) => String::from_utf8_lossy(&lines).split(' ').filter_map(|field| field.strip_prefix("name=")).collect(),
+            other => format!("{other:?}"),
+        };
+        eventually(PATIENCE, "the others have been silent for a second", || names("LIST IDLE 1 MAXAGE 1") == "bcd");
+        let commands = format!(
+            "LIST NAME b;LIST NOT-NAME b;LIST DB 2;LIST NOT-DB 2 SKIPME yes;LIST FLAGS P;LIST FLAGS N;LIST LIB-NAME x;LIST NOT-TYPE normal;\
+             LIST IP 127.0.0.1 USER default;LIST IP 127.0.0.2;LIST CAPA r;LIST ID {id} 9999 DB 0;LIST NOT-ID {id};LIST MAXAGE 0;LIST IDLE x;\
+             LIST DB 16;LIST FLAGS Q;LIST NAME;LIST NOT-IDLE 1;KILL MAXAGE 9999;KILL NAME d;LIST;KILL MAXAGE 1;LIST"
+        );
+        Vec::from_iter(commands.split(';').map(names))
+    });
+    assert_eq!(ours, theirs);
+}

@@ -8,13 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-
+use crate::clients::filter::ClientFilter;
 use crate::clients::invalidation_queue::InvalidationQueue;
 use crate::clients::pause::Pause;
 use crate::clients::precedence::Precedence;
 use crate::clients::silence::Times;
-use crate::clients::state::{ClientShared, ClientState, Peer, PeerAddr};
+use crate::clients::state::{ClientShared, ClientState, Peer};
 
 /// The clients that are connected now.
 #[derive(Debug)]
@@ -132,12 +131,14 @@ impl ClientRegistry {
         self.pause.is_on() | self.precedence.is_any()
     }
 
-    /// Kills the clients that `target` selects, except `own`. Returns how many, and whether it selects `own` too. Those that were killed before
+    /// Kills the clients that `filter` selects, except `own`. Returns how many, and whether it selects `own` too. Those that were killed before
     /// are gone for clients, although their sessions may take a moment to end.
-    pub fn kill(&self, target: &KillTarget, own: u64) -> (usize, bool) {
+    pub fn kill(&self, filter: &ClientFilter, own: u64, now: Instant) -> (usize, bool) {
         let table = self.lock();
         let mut met = (0, false);
-        for client in table.clients.values().filter(|client| !client.is_killed() && target.describes(client)) {
+        for client in
+            table.clients.values().filter(|client| !client.is_killed() && filter.iter().all(|criterion| criterion.holds(client, now)))
+        {
             match client.id == own {
                 true => met.1 = true,
                 false => {
@@ -172,27 +173,15 @@ impl ClientRegistry {
         Duration::from_millis(self.newcomers.load(Ordering::Relaxed))
     }
 
-    /// The lines of the clients that `filter` selects, oldest first. Ids without a client are left out, as in Redis.
+    /// The lines of the clients that `filter` selects, oldest first.
     pub fn list(&self, filter: &ClientFilter, now: Instant) -> Vec<u8> {
-        let clients: Vec<_> = {
-            let table = self.lock();
-            match filter {
-                ClientFilter::Ids(ids) => ids.iter().filter_map(|id| table.clients.get(id)).cloned().collect(),
-                _ => table.clients.values().cloned().collect(),
-            }
-        };
-        let mut out = Vec::new();
-        // The session of a killed client may take a moment to end.
-        for client in clients.into_iter().filter(|client| !client.is_killed()) {
-            let selected = match filter {
-                ClientFilter::All | ClientFilter::Ids(_) => true,
-                ClientFilter::Kind(kind) => kind.includes(&client),
-            };
-            if selected {
-                client.write_line(&mut out, now);
-            }
-        }
-        out
+        let clients = Vec::from_iter(self.lock().clients.values().cloned());
+        lines(clients.iter().filter(|client| filter.iter().all(|criterion| criterion.holds(client, now))), now)
+    }
+
+    /// The lines of the clients with these `ids`, in their order. Ids without a client are left out, as in Redis.
+    pub fn list_ids(&self, ids: impl Iterator<Item = u64>, now: Instant) -> Vec<u8> {
+        lines(Vec::from_iter(ids.filter_map(|id| self.lock().clients.get(&id).cloned())).iter(), now)
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
@@ -200,64 +189,11 @@ impl ClientRegistry {
     }
 }
 
-/// Which clients `CLIENT LIST` shows.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClientFilter {
-    /// All of them.
-    All,
-    /// Those of one kind.
-    Kind(ClientKind),
-    /// Those with these ids, in this order.
-    Ids(Vec<u64>),
-}
-
-/// Redis's kinds of client. weft has no replication links, so two kinds never occur.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientKind {
-    /// Any other client.
-    Normal,
-    /// The link to a primary.
-    Master,
-    /// The link of a replica.
-    Replica,
-    /// A client with subscriptions.
-    PubSub,
-}
-
-impl ClientKind {
-    fn includes(self, client: &ClientShared) -> bool {
-        match self {
-            Self::Normal => !client.is_subscriber(),
-            Self::PubSub => client.is_subscriber(),
-            Self::Master | Self::Replica => false,
-        }
-    }
-}
-
-/// Which clients `CLIENT KILL` selects. A field that is `None` selects all.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KillTarget {
-    /// The client with this id.
-    pub id: Option<u64>,
-    /// Clients of one kind.
-    pub kind: Option<ClientKind>,
-    /// The client that connected from this address.
-    pub addr: Option<String>,
-    /// Clients that connected to this address.
-    pub laddr: Option<String>,
-    /// Clients that are this user.
-    pub user: Option<Bytes>,
-}
-
-impl KillTarget {
-    fn describes(&self, client: &ClientShared) -> bool {
-        let at = |wanted: &Option<String>, address: PeerAddr| wanted.as_ref().is_none_or(|wanted| *wanted == address.to_string());
-        self.id.is_none_or(|id| id == client.id)
-            && self.kind.is_none_or(|kind| kind.includes(client))
-            && at(&self.addr, client.peer().addr)
-            && at(&self.laddr, client.peer().laddr)
-            && self.user.as_ref().is_none_or(|user| *user == client.user())
-    }
+fn lines<'a>(clients: impl Iterator<Item = &'a Arc<ClientShared>>, now: Instant) -> Vec<u8> {
+    let mut out = Vec::new();
+    // The session of a killed client may take a moment to end.
+    clients.filter(|client| !client.is_killed()).for_each(|client| client.write_line(&mut out, now));
+    out
 }
 
 /// A client's entry in the registry, held by its session.
@@ -278,6 +214,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
+    use crate::clients::state::PeerAddr;
 
     #[test]
     fn no_more_clients_are_admitted_than_allowed_and_ids_are_never_reused() {
@@ -299,7 +236,7 @@ mod tests {
         let peer = Peer { addr: PeerAddr::Ip("[::1]:1".parse().unwrap()), laddr: PeerAddr::Ip("[::1]:2".parse().unwrap()), fd: 3 };
         let now = Instant::now();
         let (mut client, _place) = registry.admit(peer, true, now, &Arc::default()).unwrap();
-        let shows = |field: &str| String::from_utf8(registry.list(&ClientFilter::All, now)).unwrap().contains(field);
+        let shows = |field: &str| String::from_utf8(registry.list(&[], now)).unwrap().contains(field);
         assert!(shows("addr=[::1]:1 ") && shows(" cmd=NULL "));
         client.begin("get", now);
         assert!(shows(" cmd=NULL "));
@@ -312,7 +249,7 @@ mod tests {
         let registry = Arc::new(ClientRegistry::new(1));
         let peer = Peer { addr: PeerAddr::Ip("[::1]:1".parse().unwrap()), laddr: PeerAddr::Ip("[::1]:2".parse().unwrap()), fd: 3 };
         let (_client, _place) = registry.admit(peer, true, Instant::now(), &Arc::default()).unwrap();
-        assert_eq!([1, 0].map(|killed| (killed, false)), [(); 2].map(|()| registry.kill(&KillTarget::default(), 7)));
-        assert_eq!(registry.list(&ClientFilter::All, Instant::now()), b"");
+        assert_eq!([1, 0].map(|killed| (killed, false)), [(); 2].map(|()| registry.kill(&[], 7, Instant::now())));
+        assert_eq!(registry.list(&[], Instant::now()), b"");
     }
 }

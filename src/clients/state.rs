@@ -451,18 +451,13 @@ impl ClientShared {
         self.calls.load(Ordering::Acquire) & KILLED != 0
     }
 
-    /// Whether the client was subscribed when it last published.
-    pub(crate) fn is_subscriber(&self) -> bool {
-        self.published().subscriptions.any()
-    }
-
     /// Appends this client's line in `CLIENT LIST`, with its line feed.
     pub(crate) fn write_line(&self, out: &mut Vec<u8>, now: Instant) {
         let labels = self.labels.lock().unwrap_or_else(PoisonError::into_inner).clone();
         line::write(out, self, &self.published(), &labels, now);
     }
 
-    fn published(&self) -> Profile {
+    pub(super) fn published(&self) -> Profile {
         *self.profile.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

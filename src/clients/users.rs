@@ -10,12 +10,14 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Instant;
 use std::{fs, io};
 
 use bytes::Bytes;
 
 use crate::acl::{self, DEFAULT, Log, User};
-use crate::clients::registry::{ClientRegistry, KillTarget};
+use crate::clients::filter::Criterion;
+use crate::clients::registry::ClientRegistry;
 use crate::config::{Config, Credentials};
 use crate::resp::error_reply::acl as texts;
 
@@ -189,8 +191,7 @@ impl Users {
     pub(crate) fn delete(&self, name: &[u8], own: u64) -> (bool, bool) {
         let before = self.accounts.write().unwrap_or_else(PoisonError::into_inner).remove(name);
         let Some(account) = before else { return (false, false) };
-        let target = KillTarget { user: Some(account.name().clone()), ..KillTarget::default() };
-        let is_own = self.registry.kill(&target, own).1;
+        let is_own = self.registry.kill(&[Criterion::User(account.name().clone())], own, Instant::now()).1;
         // A client may have authenticated meanwhile.
         self.registry.note_user_change();
         (true, is_own)

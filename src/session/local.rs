@@ -9,6 +9,7 @@
 mod acl;
 mod auth;
 mod client;
+mod client_list;
 pub mod cluster;
 mod connection;
 pub mod info;
@@ -164,7 +165,7 @@ pub fn answer(name: &str, call: Call<'_>) -> LocalOutcome {
         "client|setname" => client::set_name(call),
         "client|setinfo" => client::set_info(call),
         "client|info" => client::info(call),
-        "client|list" => client::list(call),
+        "client|list" => client_list::list(call),
         "client|reply" => client::reply_mode(call),
         "client|no-evict" => client::no_evict(call),
         "client|no-touch" => client::no_touch(call),
@@ -190,7 +191,7 @@ pub fn answer(name: &str, call: Call<'_>) -> LocalOutcome {
         "client|caching" => client::caching(call),
         "client|trackinginfo" => client::tracking_info(call),
         "client|getredir" => client::redirection(call),
-        "client|kill" => client::kill(call),
+        "client|kill" => client_list::kill(call),
         "client|pause" => client::pause(call),
         "client|unpause" => client::unpause(call),
         "monitor" => LocalOutcome::Monitor,

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{ClientShared, Labels, Profile};
+use super::{ClientShared, Label, Labels, Profile};
 use crate::clients::tracking_options::{self, Kind};
 
 /// Appends the line, with its line feed.
@@ -40,7 +40,15 @@ pub(super) fn write(out: &mut Vec<u8>, client: &ClientShared, profile: &Profile,
 impl ClientShared {
     /// The name that the client has given itself.
     pub(crate) fn name(&self) -> Bytes {
-        self.labels.lock().unwrap_or_else(PoisonError::into_inner).name.clone()
+        self.label(Label::Name)
+    }
+
+    pub(in crate::clients) fn label(&self, label: Label) -> Bytes {
+        self.labels.lock().unwrap_or_else(PoisonError::into_inner).slot(label).clone()
+    }
+
+    pub(in crate::clients) fn flags(&self) -> String {
+        flags(&self.published())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The subcommands of CLIENT.
+//! The subcommands of CLIENT, except LIST and KILL.
 
 use std::time::Duration;
 
@@ -7,11 +7,9 @@ use bytes::Bytes;
 use super::{Call, LocalOutcome, integer};
 use crate::clients::lines::Release;
 use crate::clients::pause::Held;
-use crate::clients::registry::{ClientFilter, ClientKind, KillTarget};
 use crate::clients::state::{Label, ReplyMode};
 use crate::clients::tracking_options::{self, TrackingRequest};
-use crate::clients::users::Users;
-use crate::resp::{ReplyWriter, Request, error_reply};
+use crate::resp::{ReplyWriter, error_reply};
 
 /// `CLIENT ID`.
 pub(super) fn id(mut call: Call<'_>) -> LocalOutcome {
@@ -71,44 +69,6 @@ pub(super) fn info(mut call: Call<'_>) -> LocalOutcome {
     LocalOutcome::Replied
 }
 
-/// `CLIENT LIST [TYPE kind | ID id …]`: the clients of all workers.
-pub(super) fn list(mut call: Call<'_>) -> LocalOutcome {
-    let filter = match filter(call.request) {
-        Ok(filter) => filter,
-        Err(text) => return call.error(&text),
-    };
-    call.client.publish();
-    let lines = call.context.clients.list(&filter, call.context.now);
-    call.reply().verbatim("txt", &lines);
-    LocalOutcome::Replied
-}
-
-fn filter(request: &Request) -> Result<ClientFilter, String> {
-    match request.argc() {
-        2 => Ok(ClientFilter::All),
-        4 if request.arg(2).eq_ignore_ascii_case(b"type") => kind(request.arg(3)).map(ClientFilter::Kind),
-        4.. if request.arg(2).eq_ignore_ascii_case(b"id") => {
-            let ids: Option<Vec<i64>> = request.args_from(3).map(integer).collect();
-            let ids = ids.ok_or_else(|| error_reply::CLIENT_ID.to_owned())?;
-            Ok(ClientFilter::Ids(ids.into_iter().filter_map(|id| u64::try_from(id).ok()).collect()))
-        }
-        _ => Err(error_reply::SYNTAX.to_owned()),
-    }
-}
-
-fn kind(word: &[u8]) -> Result<ClientKind, String> {
-    let known = KINDS.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
-    known.map(|&(_, kind)| kind).ok_or_else(|| error_reply::client_type(word))
-}
-
-const KINDS: &[(&str, ClientKind)] = &[
-    ("normal", ClientKind::Normal),
-    ("slave", ClientKind::Replica),
-    ("replica", ClientKind::Replica),
-    ("pubsub", ClientKind::PubSub),
-    ("master", ClientKind::Master),
-];
-
 /// `CLIENT REPLY ON|OFF|SKIP`: only ON is answered.
 pub(super) fn reply_mode(mut call: Call<'_>) -> LocalOutcome {
     let mode = call.arg(2);
@@ -139,59 +99,6 @@ pub(super) fn unblock(mut call: Call<'_>) -> LocalOutcome {
     let released = u64::try_from(id).is_ok_and(|id| call.context.waiting.release(id, how));
     call.reply().integer(i64::from(released));
     LocalOutcome::Replied
-}
-
-/// `CLIENT KILL address`, or `CLIENT KILL [ID id] [TYPE kind] [ADDR address] [LADDR address] [USER name] [SKIPME yes|no]`.
-///
-/// The commands of a killed client that are in flight are completed, but the client gets no replies.
-pub(super) fn kill(mut call: Call<'_>) -> LocalOutcome {
-    let own = call.client.id();
-    call.client.publish();
-    if call.request.argc() == 3 {
-        let target = KillTarget { addr: Some(address(call.arg(2))), ..KillTarget::default() };
-        return match call.context.clients.kill(&target, own) {
-            (0, false) => call.error(error_reply::NO_SUCH_CLIENT),
-            (_, own) => call.ok().closing_if(own),
-        };
-    }
-    let (target, skips_own) = match kill_target(call.request, call.context.users) {
-        Ok(target) => target,
-        Err(text) => return call.error(&text),
-    };
-    let (killed, own) = call.context.clients.kill(&target, own);
-    let own = own && !skips_own;
-    call.reply().integer(killed as i64 + i64::from(own));
-    LocalOutcome::Replied.closing_if(own)
-}
-
-/// The clients that CLIENT KILL with filters selects, and whether it spares the client that sent it.
-fn kill_target(request: &Request, users: &Users) -> Result<(KillTarget, bool), String> {
-    let (mut target, mut skips_own) = (KillTarget::default(), true);
-    let mut words = request.args_from(2);
-    while let Some(filter) = words.next() {
-        let value = words.next().ok_or(error_reply::SYNTAX)?;
-        match filter.to_ascii_lowercase().as_slice() {
-            b"id" => {
-                let id = integer(value).and_then(|id| u64::try_from(id).ok()).filter(|id| *id > 0);
-                target.id = Some(id.ok_or(error_reply::CLIENT_ID_RANGE)?);
-            }
-            b"type" => target.kind = Some(kind(value)?),
-            b"addr" => target.addr = Some(address(value)),
-            b"laddr" => target.laddr = Some(address(value)),
-            b"user" => match users.find(value) {
-                Some(user) => target.user = Some(user.name().clone()),
-                None => return Err(error_reply::no_such_user(value)),
-            },
-            b"skipme" if value.eq_ignore_ascii_case(b"yes") => skips_own = true,
-            b"skipme" if value.eq_ignore_ascii_case(b"no") => skips_own = false,
-            _ => return Err(error_reply::SYNTAX.to_owned()),
-        }
-    }
-    Ok((target, skips_own))
-}
-
-fn address(word: &[u8]) -> String {
-    String::from_utf8_lossy(word).into_owned()
 }
 
 /// `CLIENT PAUSE milliseconds [WRITE|ALL]`: pauses the clients of this process.

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::acl::{self, Entry, Reason};
-use crate::clients::registry::{ClientFilter, ClientRegistry};
+use crate::clients::registry::ClientRegistry;
 use crate::clients::users::Users;
 use crate::command;
 use crate::resp::{Proto, ReplyWriter, Request, Value};
@@ -163,7 +163,7 @@ impl Users {
 
 /// The fields of CLIENT LIST for `max` clients: first those that hold much memory, then those that were active last.
 pub fn clients(registry: &ClientRegistry, max: usize) -> Vec<Vec<(String, String)>> {
-    let lines = registry.list(&ClientFilter::All, Instant::now());
+    let lines = registry.list(&[], Instant::now());
     let number = |line: &str, name: &str| -> u64 {
         let value = line.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('='));
         value.and_then(|value| value.parse().ok()).unwrap_or(0)
