@@ -23,7 +23,7 @@ use calls::{Calls, Tally};
 pub use doubts::Doubts;
 pub use hot_keys::HotKeySample;
 use hot_keys::{HotKeys, Readings};
-pub use latency::{Latency, ONE_IN, Timed};
+pub use latency::{Latency, ONE_IN, Timed, is_sampled};
 pub use process::ProcessUsage;
 pub use seldom::Seldom;
 use throughput::Gauge;

@@ -7,6 +7,14 @@ use std::time::Duration;
 /// Of so many commands, one is timed.
 pub const ONE_IN: u64 = 32;
 
+/// Whether the event with this running `number` is among those that are timed.
+///
+/// A fixed stride would meet only one command of a client's loop. The multiples of the golden ratio have no period, and spread evenly.
+#[inline(always)]
+pub fn is_sampled(number: u64) -> bool {
+    (number as u32).wrapping_mul(0x9E37_79B9) <= u32::MAX / ONE_IN as u32
+}
+
 /// The upper bounds of the buckets. One more bucket has no bound.
 const BOUNDS: [Duration; 16] = {
     let (milli, second) = (Duration::from_millis, Duration::from_secs);
@@ -91,6 +99,14 @@ impl Latency {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_step_of_a_loop_gets_its_part_of_the_samples() {
+        for (period, step) in (1..=64).flat_map(|period| (0..period).map(move |step| (period, step))) {
+            let samples = (0..100 * ONE_IN).filter(|round| is_sampled(round * period + step)).count();
+            assert!((80..=120).contains(&samples), "{samples} at step {step} of {period}");
+        }
+    }
 
     #[test]
     fn a_call_counts_in_each_bucket_that_it_fits() {

@@ -33,7 +33,7 @@ use self::flow::Flow;
 pub(super) use self::flow::Room;
 pub use self::idle_buffers::IdleBuffers;
 use self::output::Output;
-use self::timing::{Timing, is_timed};
+use self::timing::Timing;
 pub(super) use self::traffic::RequestClass;
 use self::traffic::Traffic;
 use super::multi::Queue;
@@ -41,7 +41,7 @@ use super::rescue;
 use crate::clients::budget::Running;
 use crate::clients::pause;
 use crate::command;
-use crate::metrics::{ONE_IN, WorkerMetrics};
+use crate::metrics::{WorkerMetrics, is_sampled};
 use crate::resp::Request;
 use crate::route::Place;
 use crate::tls::TlsSession;
@@ -189,7 +189,8 @@ impl Window {
                 tls: None,
                 resting: false,
                 held: 0,
-                base: fastrand::u64(..ONE_IN),
+                // Anywhere, so that short sessions are sampled as often as long ones.
+                base: fastrand::u16(..).into(),
                 entries: VecDeque::new(),
                 behind: VecDeque::new(),
                 open: 0,
@@ -228,7 +229,7 @@ impl Window {
         inner.writes += usize::from(class.is_write());
         inner.traffic.count(place, class).add();
         let number = inner.base + inner.entries.len() as u64;
-        if is_timed(number) {
+        if is_sampled(number) {
             let Inner { timing, counts, .. } = &mut *inner;
             timing.begin(number, &sent, counts);
         }

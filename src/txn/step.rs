@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::metrics::{Counter, ONE_IN, Timed};
+use crate::metrics::{Counter, Timed, is_sampled};
 use crate::resp::{Frame, Proto};
 use crate::topology::SlotMap;
 use crate::txn::failpoint::{self, Deed, Moment};
@@ -173,7 +173,7 @@ impl ParticipantDriver {
         let needs_commands = matches!(step, Step::Prepare | Step::Reapply);
         assert!(!(needs_commands && matches!(self.role, Role::Foreign)), "a resolver has no commands to stage");
         failpoint::hit(Moment::Before(Deed::Step(step)));
-        let begun = terms.tid.sequence.is_multiple_of(ONE_IN).then(Instant::now);
+        let begun = is_sampled(terms.tid.sequence).then(Instant::now);
         let map = shards.upstreams.map();
         let (participant, commands) = (&self.batch.participant, &self.batch.commands);
         let event = match step {

@@ -1,6 +1,6 @@
 //! Times some of the requests in flight, from the moment when they are sent until the client gets the reply.
 //!
-//! One request in [`ONE_IN`] is timed for the histograms and the slow log, and others for the slow log alone.
+//! One request in [`ONE_IN`](crate::metrics::ONE_IN) is timed for the histograms and the slow log, and others for the slow log alone.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::{Inner, Sent, Window};
 use crate::clients::slow_log::{Answered, SlowLog, Words};
 use crate::clients::state::ClientShared;
 use crate::command::{self, CommandSpec, Keys};
-use crate::metrics::{ONE_IN, Timed, WorkerMetrics};
+use crate::metrics::{Timed, WorkerMetrics, is_sampled};
 use crate::resp::Request;
 
 /// The requests that are timed.
@@ -27,11 +27,6 @@ pub(super) struct Timing {
     answered: Option<Answered>,
     /// Where slow requests are noted, and whose they are.
     log: Option<(Arc<SlowLog>, Arc<ClientShared>)>,
-}
-
-/// Whether the entry with this number is timed. The numbers of a window begin anywhere, so that short sessions count as much as long ones.
-pub(super) fn is_timed(number: u64) -> bool {
-    number.is_multiple_of(ONE_IN)
 }
 
 impl Timing {
@@ -83,7 +78,7 @@ impl Window {
     #[cold]
     pub(in crate::session) fn time(&self, number: u64, begun: Instant) {
         let timing = &mut self.inner.borrow_mut().timing;
-        if !is_timed(number)
+        if !is_sampled(number)
             && let Err(index) = timing.watched.binary_search_by_key(&number, |(other, _)| *other)
         {
             timing.watched.insert(index, (number, begun));
@@ -94,7 +89,7 @@ impl Window {
 impl Inner {
     /// The client gets the reply of the entry `number`, which has `len` bytes.
     pub(super) fn ends(&mut self, number: u64, len: usize) {
-        if is_timed(number) | !self.timing.watched.is_empty() {
+        if is_sampled(number) | !self.timing.watched.is_empty() {
             self.note_time(number, len);
         }
     }
