@@ -373,3 +373,12 @@ fn info_counts_transactions_as_they_ended() {
     let opened: u32 = field("upstream_connections_opened").and_then(|count| count.parse().ok()).expect("a number");
     assert!(opened >= 2, "{info}");
 }
+
+#[test]
+fn info_lists_the_modules_that_all_shards_have() {
+    for (other, is_listed) in [(Flavor::Valkey, true), (Flavor::Redis, false)] {
+        let shards = Shards::mixed(Mode::Static, &[(Flavor::Valkey, &[]), (other, &[])]);
+        let info = Weft::start(&shards).client().call("INFO modules").text().unwrap();
+        assert_eq!(info.starts_with("# Modules\r\nmodule:name=lua,"), is_listed, "{info}");
+    }
+}

@@ -115,6 +115,7 @@ impl Session {
         let told = async |flag, name| if sections.contains(flag) { context.infos(&["INFO", name]).await } else { Vec::new() };
         let memory = Memory::of_shards(&told(Sections::MEMORY, "memory").await);
         let persistence = Persistence::of_shards(&told(Sections::PERSISTENCE, "persistence").await);
+        let modules = info::common_modules(&told(Sections::MODULES, "modules").await);
         let statistics = match sections.intersects(Sections::ASKED_FOR_STATISTICS) {
             true => context.statistics().await,
             false => Statistics::default(),
@@ -133,6 +134,7 @@ impl Session {
             memory: &memory,
             persistence: &persistence,
             keyspace: &keyspace,
+            modules: &modules,
             statistics: &statistics,
             now: context.engine.now(),
             unix_time: unix_time(),

@@ -55,6 +55,8 @@ pub struct Facts<'a> {
     pub persistence: &'a Persistence,
     /// The databases of all shards, from [`aggregate_keyspace`]. Needed only for [`Sections::KEYSPACE`].
     pub keyspace: &'a str,
+    /// From [`common_modules`]. Needed only for [`Sections::MODULES`].
+    pub modules: &'a str,
     /// Calls and errors. Needed only for [`Sections::ASKED_FOR_STATISTICS`].
     pub statistics: &'a Statistics,
     /// The time for ages.
@@ -102,6 +104,13 @@ pub struct ShardsFacts {
     pub count: usize,
     /// `cluster` or `static`.
     pub topology: &'static str,
+}
+
+/// The first shard's lines about the modules that all shards have, from the `INFO modules` of each. Any key may need them.
+pub fn common_modules(infos: &[String]) -> String {
+    let has = |info: &String, line: &str| info.lines().any(|other| other.split(',').next() == line.split(',').next());
+    let lines = infos.iter().take(1).flat_map(|info| info.split_inclusive('\n'));
+    lines.filter(|line| line.starts_with("module:") && infos.iter().all(|info| has(info, line))).collect()
 }
 
 /// Writes the reply to an INFO that asked for `sections`.

@@ -27,7 +27,7 @@ bitflags! {
         const REPLICATION = 1 << 5;
         /// `# CPU`
         const CPU = 1 << 6;
-        /// `# Modules`
+        /// `# Modules`. weft asks the shards for it.
         const MODULES = 1 << 7;
         /// `# Errorstats`
         const ERRORSTATS = 1 << 8;
@@ -91,7 +91,7 @@ const SECTIONS: &[Section] = &[
     Section { flag: Sections::STATS, title: "Stats", fields: stats },
     Section { flag: Sections::REPLICATION, title: "Replication", fields: replication },
     Section { flag: Sections::CPU, title: "CPU", fields: cpu },
-    Section { flag: Sections::MODULES, title: "Modules", fields: |_, _| {} },
+    Section { flag: Sections::MODULES, title: "Modules", fields: |text, facts| text.lines(facts.modules) },
     Section { flag: Sections::COMMANDSTATS, title: "Commandstats", fields: |text, facts| text.fields(facts.statistics.command_fields()) },
     Section { flag: Sections::ERRORSTATS, title: "Errorstats", fields: |text, facts| text.fields(facts.statistics.error_fields()) },
     Section { flag: Sections::CLUSTER, title: "Cluster", fields: |text, facts| text.field("cluster_enabled", u8::from(facts.is_cluster)) },

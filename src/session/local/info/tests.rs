@@ -26,6 +26,7 @@ fn replied(proto: Proto, names: &[&str], metrics: &Snapshot) -> String {
         ShardsFacts { redis_version: "7.0.15".to_owned(), maxmemory_policy: "noeviction".to_owned(), count: 3, topology: "static" };
     let facts = Facts {
         is_cluster: false,
+        modules: "",
         server: &server,
         shards: &shards,
         connected_clients: 5,
