@@ -74,6 +74,8 @@ fn what_cannot_be_imported_is_named_with_its_line() {
         (pool("a", "  redis_db: 2\n"), "nutcracker.yml:4: a.redis_db"),
         (pool("a", "  distribution: random\n"), "nutcracker.yml:4: a.distribution"),
         (pool("a", "").replace("127.0.0.1:1:1", "/run/redis.sock:1"), "nutcracker.yml:4: a.servers[0]"),
+        (pool("a", "  hash: sha1\n"), "nutcracker.yml:4: a.hash"),
+        (pool("a", "").replace("127.0.0.1:1:1", "127.0.0.1:1:0"), "nutcracker.yml:4: a.servers[0]"),
         ("[".to_owned(), "not a configuration of twemproxy"),
         (pool("a", "") + &pool("b", "  redis_auth: 123\n"), "are [a, b]; choose one with --pool"),
     ] {
@@ -84,6 +86,17 @@ fn what_cannot_be_imported_is_named_with_its_line() {
     let [open, protected] = ["a", "b"].map(|name| String::from_utf8(import(&file, &["--pool", name]).stdout).unwrap());
     assert!(open.contains("\nlisten: 127.0.0.1:22121\n"), "{open}");
     assert!(protected.starts_with("listen: \"0.0.0.0:22121\"\npassword: \"123\"\n"), "{protected}");
+}
+
+#[test]
+fn addresses_of_ipv6_are_imported_and_what_is_dropped_is_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("nutcracker.yml");
+    std::fs::write(&file, "a: {listen: /run/a.sock 0660, redis: true, timeout: 400, preconnect: true, servers: ['::1:7001:1']}").unwrap();
+    let imported = String::from_utf8(import(&file, &[]).stdout).unwrap();
+    for part in [r#"address: "[::1]:7001", server_name: "::1:7001""#, "of: preconnect.", "# `timeout: 400`", "0117 gives 0660"] {
+        assert!(imported.contains(part), "{part} in {imported}");
+    }
 }
 
 #[test]

@@ -19,6 +19,12 @@ impl ConfigError {
         Self { file: file.into(), line, key: key.into(), problem, remedy }
     }
 
+    /// The same error about a text that weft has made from `file`. `origin` turns its key into the line and the key there.
+    pub(super) fn traced(self, file: &str, origin: impl FnOnce(&str) -> (Option<usize>, String)) -> Self {
+        let (line, key) = origin(&self.key);
+        Self { file: file.into(), line, key, ..self }
+    }
+
     pub(super) fn unreadable(file: &str, error: &io::Error) -> Self {
         let remedy = "name a readable file with --config, or copy the documented sample `proxy.yaml`".into();
         Self::new(file, None, "", format!("cannot be read: {error}"), remedy)

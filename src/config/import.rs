@@ -1,9 +1,12 @@
 //! `weft check --import`: the `proxy.yaml` with which weft takes the place of a twemproxy pool.
 
 use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
+use std::num::NonZeroU16;
 use std::path::Path;
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::{Config, ConfigError, raw};
 
@@ -19,6 +22,7 @@ struct RawPool {
     hash: Option<String>,
     hash_tag: Option<String>,
     auto_eject_hosts: bool,
+    timeout: Option<u64>,
     servers: Vec<String>,
 }
 
@@ -43,12 +47,40 @@ pub fn import(path: &Path, name: Option<&str>) -> Result<String, ConfigError> {
         return Err(fail(&format!("{name}.distribution"), "a key may be on any server", "weft needs ketama or modula"));
     }
     let mut lines = pool.head();
+    lines.splice(..0, dropped(&text, name));
     for (index, server) in pool.servers.iter().enumerate() {
-        let wrong = || fail(&format!("{name}.servers[{index}]"), "not a server on TCP", "write it as host:port:weight, and its name");
+        let wrong = || {
+            fail(
+                &format!("{name}.servers[{index}]"),
+                "not a server on TCP with a weight of 1 to 65535",
+                "write it as host:port:weight, and its name",
+            )
+        };
         lines.push(shard(index, server).ok_or_else(wrong)?);
     }
     let imported = lines.join("\n") + "\n";
-    Config::parse(&imported, &format!("{file}, as a proxy.yaml")).map(|_| imported)
+    let origin = |key: &str| {
+        let key = format!("{name}.{}", origin_of(key));
+        (raw::line_of(&text, &key), key)
+    };
+    Config::parse(&imported, &file).map(|_| imported).map_err(|error| error.traced(&file, origin))
+}
+
+/// The key of a pool that `key` of `proxy.yaml` was made from.
+fn origin_of(key: &str) -> String {
+    match key.trim_start_matches("topology.static.").split('.').next().unwrap_or_default() {
+        "password" | "upstream" => "redis_auth".to_owned(),
+        key => key.replace("shards", "servers"),
+    }
+}
+
+/// A comment on the keys of the pool `name` in `text` that [`RawPool`] lacks.
+fn dropped(text: &str, name: &str) -> Option<String> {
+    const READ: &str = "listen redis redis_auth redis_db distribution hash hash_tag auto_eject_hosts timeout servers";
+    let pools: BTreeMap<String, BTreeMap<String, IgnoredAny>> = serde_yaml::from_str(text).ok()?;
+    let keys = pools.get(name)?.keys().filter(|key| !READ.split(' ').any(|read| read == *key));
+    let keys = Vec::from_iter(keys.map(|key| key.escape_default().to_string()));
+    (!keys.is_empty()).then(|| format!("# weft has no counterpart of: {}.", keys.join(", ")))
 }
 
 impl RawPool {
@@ -56,13 +88,22 @@ impl RawPool {
     fn head(&self) -> Vec<String> {
         let mut lines = Vec::new();
         // The permissions of a unix socket follow its path.
-        let listen = self.listen.split(' ').next().unwrap_or_default();
+        let (listen, mode) = self.listen.split_once(' ').unwrap_or((&self.listen, ""));
+        if let Ok(mode) = u16::from_str_radix(mode.trim(), 8) {
+            lines.push(format!("# The socket's mode follows from weft's umask: {:04o} gives {mode:04o}.", !mode & 0o777));
+        }
+        let listen = &bracketed(listen);
         let is_open = self.redis_auth.is_none() && listen.parse::<super::Endpoint>().is_ok_and(|endpoint| !endpoint.is_local());
         match listen.rsplit_once(':').filter(|_| is_open) {
             Some((_, port)) => lines.push(format!("# Set `password` to listen on {}.\nlisten: 127.0.0.1:{port}", quoted(listen))),
             None => lines.push(format!("listen: {}", quoted(listen))),
         }
         lines.extend(self.redis_auth.as_deref().map(quoted).map(|word| format!("password: {word}\nupstream:\n  password: {word}")));
+        // twemproxy fails one request after that time. weft would end a connection that many clients share.
+        lines.extend(self.timeout.map(|ms| format!("# `timeout: {ms}` has no exact counterpart; see upstream.reply_timeout_ms.")));
+        lines.push(
+            "# For a cache with allkeys-*, add `transactions: {multi_key: split}`. Otherwise DEL and MSET over shards are refused.".into(),
+        );
         if self.auto_eject_hosts {
             lines.push("# Unlike auto_eject_hosts, weft never gives the keys of a silent server to another one.".into());
         }
@@ -78,8 +119,21 @@ impl RawPool {
 fn shard(index: usize, server: &str) -> Option<String> {
     let mut words = server.split_whitespace();
     let (address, weight) = words.next().filter(|word| !word.starts_with('/'))?.rsplit_once(':')?;
-    let (name, weight) = (words.next().unwrap_or(address.strip_suffix(":11211").unwrap_or(address)), weight.parse::<u32>().ok()?);
-    Some(format!("      - {{name: shard-{}, address: {}, server_name: {}, weight: {weight}}}", index + 1, quoted(address), quoted(name)))
+    let (name, weight) = (words.next().unwrap_or(address.strip_suffix(":11211").unwrap_or(address)), weight.parse::<NonZeroU16>().ok()?);
+    Some(format!(
+        "      - {{name: shard-{}, address: {}, server_name: {}, weight: {weight}}}",
+        index + 1,
+        quoted(&bracketed(address)),
+        quoted(name)
+    ))
+}
+
+/// twemproxy writes an address of IPv6 without brackets.
+fn bracketed(address: &str) -> String {
+    match address.rsplit_once(':') {
+        Some((host, port)) if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
+        _ => address.to_owned(),
+    }
 }
 
 /// A string of JSON is one of YAML.
