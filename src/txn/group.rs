@@ -87,7 +87,7 @@ impl Groups {
     /// # Errors
     /// See [`ExecError`].
     pub(super) async fn exec(self: &Rc<Self>, parts: Parts, proto: Proto, client: Option<&Rc<PendingAcks>>) -> Result<Executed, ExecError> {
-        self.shards.refuse_eviction(parts.keys())?;
+        self.shards.refuse_unfit(parts.keys(), || parts.values().any(|part| part.writes()))?;
         if parts.len() > COMMANDS_AT_ONCE {
             yield_now().await;
         }

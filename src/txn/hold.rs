@@ -76,7 +76,8 @@ impl Hold {
     /// # Errors
     /// See [`ExecError`]; nothing is held then.
     pub(super) async fn of_locks(waits: &Rc<Waits>, keys: Vec<(Place, Vec<KeyLock>)>, deadline: Instant) -> Result<Self, ExecError> {
-        waits.shards.refuse_eviction(keys.iter().map(|(place, _)| place))?;
+        let writes = || keys.iter().flat_map(|(_, locks)| locks).any(KeyLock::is_exclusive);
+        waits.shards.refuse_unfit(keys.iter().map(|(place, _)| place), writes)?;
         let map = waits.shards.upstreams.map();
         let batch = |(place, keys)| {
             let participant: Participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;

@@ -7,7 +7,7 @@ pub(super) mod ground;
 mod semi_sync;
 pub(super) mod target;
 
-use std::cell::RefCell;
+use std::cell::{LazyCell, RefCell};
 use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -102,19 +102,17 @@ impl Shards {
         Ok(part.batch(participant, map.affinity(), proto))
     }
 
-    /// Whether transactions may keep locks at `places`: a shard might evict them.
+    /// Whether a transaction that writes may keep locks at `places`.
     pub fn may_lock<'a>(&self, places: impl Iterator<Item = &'a Place>) -> bool {
-        self.refuse_eviction(places).is_ok()
+        self.refuse_unfit(places, || true).is_ok()
     }
 
-    /// Refuses a transaction whose records a shard might evict.
-    pub(super) fn refuse_eviction<'a>(&self, places: impl Iterator<Item = &'a Place>) -> Result<(), ExecError> {
-        if self.config.allow_eviction {
-            return Ok(());
-        }
-        let (map, facts) = (self.upstreams.map(), self.topology.facts());
+    /// Refuses a transaction that `writes` if a shard might evict its records. One that only reads loses no data with them.
+    pub(super) fn refuse_unfit<'a>(&self, places: impl Iterator<Item = &'a Place>, writes: impl FnOnce() -> bool) -> Result<(), ExecError> {
+        let (map, facts, writes) = (self.upstreams.map(), self.topology.facts(), LazyCell::new(writes));
         for shard in places.filter_map(|place| map.shard(place.shard)) {
-            if let Some(facts) = facts.get(&shard.address).filter(|facts| facts.maxmemory_policy.starts_with("allkeys")) {
+            let Some(facts) = facts.get(&shard.address) else { continue };
+            if !self.config.allow_eviction && facts.may_evict_records() && *writes {
                 return Err(ExecError::Rejected(error_reply::eviction(&shard.name, &facts.maxmemory_policy)));
             }
         }

@@ -127,7 +127,7 @@ impl Snapshots {
         if effort != Effort::WithLocks {
             return Ok(None);
         }
-        self.shards.refuse_eviction(parts.keys())?;
+        self.shards.refuse_unfit(parts.keys(), || false)?;
         let latched = match latched {
             Some(latched) => latched,
             None => latch().await?,

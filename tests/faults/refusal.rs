@@ -216,6 +216,23 @@ fn refused_at_prepare(mode: Mode) {
 }
 
 #[test]
+fn a_read_is_not_refused_for_an_eviction_policy() {
+    for mode in Mode::ALL {
+        let shards = Shards::start_with(mode, Flavor::Redis, 2, &["--maxmemory-policy", "allkeys-lru"]);
+        let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
+        let mut client = weft.client();
+        keys.iter().for_each(|key| client.must_ok(&["XGROUP", "CREATE", key, "g", "0", "MKSTREAM"]));
+        // These read under locks at once, as an MGET does beside a writer.
+        for is_watched in [false, true] {
+            keys.iter().filter(|_| is_watched).for_each(|key| client.must_ok(&["WATCH", key]));
+            send_transaction(&mut client, keys.iter().map(|key| format!("XPENDING {key} g - + 1")));
+            assert_eq!(client.receive(), Reply::Array(vec![Reply::Array(vec![]); 2]));
+        }
+        assert!(client.must_err(&format!("DEL {}", keys.join(" ")), "TXNREFUSED").contains("multi_key"));
+    }
+}
+
+#[test]
 fn shards_that_may_evict_records_get_no_transaction_with_others() {
     let shards = static_shards(2);
     let keys = keys(&shards, 2, "k");

@@ -40,7 +40,7 @@ pub(super) async fn exec(
     proto: Proto,
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Option<Executed>, ExecError> {
-    waits.shards.refuse_eviction(parts.keys())?;
+    waits.shards.refuse_unfit(parts.keys(), || parts.values().any(|part| part.writes()))?;
     let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
     let turn = waits.turn(&waits.latches.wanted(parts), deadline).await?.into();
     let (terms, outset) = (waits.shards.terms(proto), Outset::of(watch));

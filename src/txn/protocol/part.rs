@@ -27,6 +27,11 @@ pub struct Part {
 pub type Parts = BTreeMap<Place, Part>;
 
 impl Part {
+    /// Whether one of its commands may write.
+    pub(in crate::txn) fn writes(&self) -> bool {
+        self.commands.iter().any(|(_, command)| command.writes())
+    }
+
     /// Adds `command`, which has `position` in the transaction.
     #[inline]
     pub(in crate::txn) fn push(&mut self, position: usize, command: Routed) {
