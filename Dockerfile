@@ -1,6 +1,9 @@
-# weft in an image: docker build -t weft . && docker run -v "$PWD/proxy.yaml":/etc/weft/proxy.yaml:ro -p 6380:6380 weft
+# weft in an image, after `make image`:
 #
-# In a container weft listens on 0.0.0.0, since loopback is the container's own; therefore proxy.yaml has to set a password.
+#   docker run -e WEFT_PASSWORD -p 6380:6380 weft --upstream redis://redis:6379 --listen 0.0.0.0:6380
+#   docker run -v "$PWD/proxy.yaml":/etc/weft/proxy.yaml:ro -p 6380:6380 weft
+#
+# In a container weft listens on 0.0.0.0, since loopback is the container's own; therefore it needs a password.
 
 FROM rust:1-bookworm AS build
 WORKDIR /weft

@@ -2,21 +2,6 @@
 #
 # Loopback is the pod's own, so weft needs no password there. It is an init container that keeps running (a sidecar, Kubernetes 1.29 and
 # later): it serves before the application starts and stops after it has ended.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: weft
-data:
-  proxy.yaml: |
-    listen: 127.0.0.1:6380
-    # By default weft starts a worker for each core of the host, each with connections of its own.
-    workers: 1
-    log: {format: json}
-    topology:
-      cluster:
-        # Any of its nodes; a headless service's name will do.
-        seeds: [redis-cluster:6379]
----
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -35,18 +20,23 @@ spec:
         - name: weft
           image: weft:0.1.0
           restartPolicy: Always
-          # A probe from outside the pod cannot reach loopback, hence a command.
+          # Any node of the cluster will do, and so will a headless service's name.
+          args: [--upstream, "redis://redis-cluster:6379", --admin, "0.0.0.0:9380"]
+          env:
+            # By default weft starts a worker for each core of the host, each with connections of its own.
+            - {name: WEFT_WORKERS, value: "1"}
+            - {name: WEFT_LOG_FORMAT, value: json}
+            - name: WEFT_UPSTREAM_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: redis, key: password, optional: true}
+          ports:
+            - {name: weft-admin, containerPort: 9380}
           startupProbe:
-            exec: &ping
-              command:
-                - bash
-                - -c
-                - exec 3<>/dev/tcp/127.0.0.1/6380 && printf 'PING\r\n' >&3 && read -r reply <&3 && [[ $reply == +PONG* ]]
-            timeoutSeconds: 3
+            httpGet: {path: /readyz, port: 9380}
             periodSeconds: 1
             failureThreshold: 60
           livenessProbe:
-            exec: *ping
+            httpGet: {path: /livez, port: 9380}
             timeoutSeconds: 3
             periodSeconds: 5
             failureThreshold: 6
@@ -59,13 +49,8 @@ spec:
             runAsNonRoot: true
             capabilities: {drop: [ALL]}
             seccompProfile: {type: RuntimeDefault}
-          volumeMounts:
-            - {name: weft, mountPath: /etc/weft, readOnly: true}
       containers:
         - name: shop
           image: shop
           env:
             - {name: REDIS_URL, value: "redis://127.0.0.1:6380"}
-      volumes:
-        - name: weft
-          configMap: {name: weft}

@@ -1,6 +1,7 @@
 //! The command line.
 
 mod reshard;
+mod source;
 
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
@@ -9,18 +10,25 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::config::{Config, ConfigError, Running, TopologyConfig};
+use self::source::{Source, discover};
+use crate::config::{Config, ConfigError, LogLevel, Running, Sidecar, TopologyConfig, UPSTREAM_VARIABLE};
 use crate::dev::DevOptions;
 use crate::reshard::{Order, Pace};
 use crate::topology::{Disagreement, Mode, UnfitShards};
 
 /// A Redis proxy whose MULTI/EXEC is atomic and isolated across shards.
 #[derive(Debug, Parser)]
-#[command(name = "weft", version, arg_required_else_help = true, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(name = "weft", version, args_conflicts_with_subcommands = true)]
+#[command(arg_required_else_help = std::env::var_os(UPSTREAM_VARIABLE).is_none())]
 pub struct Cli {
-    /// Serve as this file says; `proxy.yaml` of the repository documents every key
-    #[arg(long, value_name = "FILE", required = true)]
-    config: Option<PathBuf>,
+    #[command(flatten)]
+    source: Source,
+    /// Without a file: where clients connect [env: WEFT_LISTEN] [default: 127.0.0.1:6380]
+    #[arg(long, value_name = "ADDR", conflicts_with = "config")]
+    listen: Vec<String>,
+    /// Without a file: the port of the console, metrics and probes [env: WEFT_ADMIN]
+    #[arg(long, value_name = "ADDR", conflicts_with = "config")]
+    admin: Option<String>,
     /// Take the listening sockets over from the weft that serves now; it drains and ends. Needs `hand_over` in the file
     #[arg(long)]
     take_over: bool,
@@ -100,7 +108,7 @@ enum ModeArg {
 impl Cli {
     /// Runs the command. A [`ConfigError`] among the causes means that nothing was started.
     pub fn run(self) -> anyhow::Result<()> {
-        match (self.command, self.config) {
+        match (self.command, self.source.config) {
             (Some(Command::Check { import: Some(file), pool, .. }), _) => print(&crate::config::import(&file, pool.as_deref())?),
             (Some(Command::Check { config: Some(config), shards, accept_strays, .. }), _) => {
                 let running = Running::new(load(&config, accept_strays)?, Some(&config), |_| {});
@@ -125,24 +133,41 @@ impl Cli {
                 let config = Running::new(Config::load(&path)?, Some(&path), |_| {}).current();
                 crate::reshard::declare_lost(config, &shards, apply).map_err(located(config, &path))
             }
+            (Some(Command::Check { .. }), _) => anyhow::bail!("nothing to do; see weft --help"),
             (None, Some(path)) => {
                 let config = load(&path, self.accept_strays)?;
-                if self.take_over && config.hand_over.is_none() {
-                    let remedy = "name a unix socket there, as /run/weft/hand-over.sock".to_owned();
-                    let problem = "--take-over needs it".to_owned();
-                    return Err(ConfigError::new(&path.display().to_string(), None, "hand_over", problem, remedy).into());
-                }
-                let set_log_level = crate::telemetry::init(&config.log);
-                let forced = std::env::var("WEFT_WAYS").unwrap_or_default();
-                crate::ways::force(&forced)
-                    .map_err(|entry| anyhow::anyhow!("WEFT_WAYS: `{entry}` does not switch an optimization on or off"))?;
+                let set_log_level = begin(&config, &path.display().to_string(), self.take_over)?;
                 let running = Running::new(config, Some(&path), set_log_level);
                 let located = located(running.current(), &path);
                 crate::server::run(running, self.take_over).map_err(located)
             }
-            (None | Some(Command::Check { .. }), _) => anyhow::bail!("nothing to do; see weft --help"),
+            (None, None) => {
+                let sidecar = Sidecar::read(&self.source.upstream, &self.listen, self.admin.as_deref())?;
+                let set_log_level = begin(&sidecar.config(true)?, "without a file", self.take_over)?;
+                let Some(config) = discover(&sidecar, true)? else { return Ok(()) };
+                crate::server::run(Running::new(config, None, set_log_level), self.take_over).map_err(|error| {
+                    match error.downcast_ref().and_then(UnfitShards::disagreement) {
+                        Some(_) => {
+                            sidecar.error("the server is a static shard of other wefts", "start with their file, by --config").into()
+                        }
+                        None => error,
+                    }
+                })
+            }
         }
     }
+}
+
+/// What comes before serving by `config`, which is from `origin`. Returns how to change the level of the log.
+fn begin(config: &Config, origin: &str, takes_over: bool) -> anyhow::Result<impl Fn(LogLevel) + Send + Sync + use<>> {
+    let set_log_level = crate::telemetry::init(&config.log);
+    if takes_over && config.hand_over.is_none() {
+        let remedy = "name a unix socket there, as /run/weft/hand-over.sock".to_owned();
+        return Err(ConfigError::new(origin, None, "hand_over", "--take-over needs it".to_owned(), remedy).into());
+    }
+    let forced = std::env::var("WEFT_WAYS").unwrap_or_default();
+    crate::ways::force(&forced).map_err(|entry| anyhow::anyhow!("WEFT_WAYS: `{entry}` does not switch an optimization on or off"))?;
+    Ok(set_log_level)
 }
 
 /// The configuration in the file at `path`, with what the command line adds.

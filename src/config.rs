@@ -18,6 +18,7 @@ mod running;
 mod secret;
 mod shards;
 mod show;
+mod sidecar;
 mod slots;
 mod text;
 mod tls;
@@ -38,6 +39,7 @@ pub use running::{Current, Reloaded, Running};
 pub use secret::{Credentials, Login, Secret};
 use serde::Deserialize;
 pub use shards::{SentinelConfig, StaticConfig, StaticShard};
+pub use sidecar::{Sidecar, UPSTREAM_VARIABLE};
 
 use crate::node_addr::NodeAddr;
 use crate::tls::{ClientTls, ServerTls};

@@ -59,3 +59,4 @@ mod tls;
 mod tracking;
 mod twemproxy;
 mod users;
+mod without_file;

@@ -117,7 +117,9 @@ impl Running {
     /// The file cannot be read or is no valid configuration. Nothing has changed.
     pub fn reload(&self) -> Result<Reloaded, ConfigError> {
         let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(file) = &self.file else { return Ok(Reloaded::default()) };
+        let Some(file) = &self.file else {
+            return Ok(Reloaded { changed: Vec::from_iter(self.read_other(self.current())?.map(str::to_owned)), kept: Vec::new() });
+        };
         let wanted = Config::load(file).inspect_err(|error| {
             tracing::error!(%error, "the configuration was not reloaded; nothing has changed");
         })?;

@@ -90,7 +90,7 @@ impl AskError {
     }
 
     /// Whether the error lasts until an operator changes the configuration or the server. Any other error may pass by itself.
-    pub(super) fn is_lasting(&self) -> bool {
+    pub fn is_lasting(&self) -> bool {
         match self {
             Self::Unfit(_) | Self::NotRedis | Self::Sentinels(..) | Self::NoMaster(_) => true,
             Self::Redis(error) => error.kind() == ErrorKind::AuthenticationFailed || matches!(error.code(), Some("NOAUTH" | "NOPERM")),
@@ -203,6 +203,19 @@ pub(super) async fn ask_server(
 pub(super) async fn ask_primary(upstream: &UpstreamConfig, address: &NodeAddr) -> Result<ServerFacts, AskError> {
     let asked = async { ask_facts(&mut connect(upstream, address).await?, Mode::Static).await };
     timeout(upstream.connect_timeout, asked).await.map_err(|_| AskError::TimedOut(upstream.connect_timeout))?
+}
+
+/// A connection to whichever server is at `address`, and what it says about itself.
+///
+/// # Errors
+/// It gives no answer.
+pub async fn introduce(upstream: &UpstreamConfig, address: &NodeAddr) -> Result<(MultiplexedConnection, ServerFacts), AskError> {
+    let asked = async {
+        let mut connection = connect(upstream, address).await?;
+        let info: String = redis::cmd("INFO").query_async(&mut connection).await?;
+        Ok((connection, ServerFacts::from_info(&info).ok_or(AskError::NotRedis)?))
+    };
+    timeout(patience(upstream), asked).await.map_err(|_| AskError::TimedOut(patience(upstream)))?
 }
 
 /// A connection to the server that is the primary of the static shard `name` in `map`.

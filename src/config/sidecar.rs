@@ -1,0 +1,119 @@
+//! The configuration without a file: `--upstream`, and a variable for each other key.
+//!
+//! They become the text of a `proxy.yaml`, so that the same defaults and checks hold. Its values are `${NAME}`, and so need no quoting.
+
+use std::collections::BTreeMap;
+
+use redis::{ConnectionAddr, IntoConnectionInfo as _};
+use serde_json::{Value, json};
+
+use super::{Config, ConfigError};
+use crate::node_addr::NodeAddr;
+
+/// The variable that stands for `--upstream`.
+pub const UPSTREAM_VARIABLE: &str = "WEFT_UPSTREAM";
+
+/// What the command line and the environment say.
+pub struct Sidecar {
+    /// One server, or nodes of a cluster.
+    pub servers: Vec<NodeAddr>,
+    /// All keys but `topology`.
+    settings: Value,
+    /// The options that keys come from. The other keys come from their variables.
+    options: BTreeMap<&'static str, &'static str>,
+}
+
+impl Sidecar {
+    /// Reads the environment. The values of `--upstream`, `--listen` and `--admin` replace their variables.
+    pub fn read(upstream: &[String], listen: &[String], admin: Option<&str>) -> Result<Self, ConfigError> {
+        let mut this = Self { servers: Vec::new(), settings: json!({}), options: BTreeMap::new() };
+        std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).for_each(|name| this.refer_to(&name));
+        let listen = this.list("listen", "--listen", listen);
+        if !listen.is_empty() {
+            this.settings["listen"] = json!(listen);
+        }
+        if let Some(admin) = admin {
+            this.options.insert("admin", "--admin");
+            this.settings["admin"] = json!(admin);
+        }
+        let urls = this.list("upstream", "--upstream", upstream);
+        if urls.is_empty() {
+            return Err(ConfigError::new("--upstream", None, "", "no server is named".into(), "name one, or a file with --config".into()));
+        }
+        for url in urls {
+            this.add(&url).map_err(|(problem, remedy)| this.error(problem, remedy))?;
+        }
+        Ok(this)
+    }
+
+    /// The configuration for a cluster with these seeds, or else for the one server.
+    pub fn config(&self, is_cluster: bool) -> Result<Config, ConfigError> {
+        let mut settings = self.settings.clone();
+        settings["topology"] = match &self.servers[..] {
+            seeds if is_cluster => json!({"cluster": {"seeds": seeds}}),
+            [server] => json!({"static": {"shards": [{"name": "main", "address": server}]}}),
+            _ => return Err(self.error("several servers that are no cluster", "list them under `topology.static` in a file for --config")),
+        };
+        Config::parse(&format!("{settings:#}"), "").map_err(|error| error.traced("without a file", |key| (None, self.origin(key))))
+    }
+
+    /// An error about the servers.
+    pub fn error(&self, problem: &str, remedy: &str) -> ConfigError {
+        ConfigError::new(&self.origin("upstream"), None, "", problem.to_owned(), remedy.to_owned())
+    }
+
+    /// The option or the variable of `key`.
+    fn origin(&self, key: &str) -> String {
+        let key = key.split('[').next().unwrap_or_default();
+        self.options.get(key).map_or_else(|| format!("WEFT_{}", key.replace('.', "_").to_uppercase()), |option| (*option).to_owned())
+    }
+
+    /// The values of `key`, from its `option` if they are `given`.
+    fn list(&mut self, key: &'static str, option: &'static str, given: &[String]) -> Vec<String> {
+        let text = if given.is_empty() { std::env::var(self.origin(key)).unwrap_or_default() } else { given.join(",") };
+        self.options.extend(given.first().map(|_| (key, option)));
+        text.split(',').map(str::trim).filter(|value| !value.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// Sets the key that the variable `name` stands for, if any. Kubernetes sets others, such as `WEFT_PORT` for a service of that name.
+    fn refer_to(&mut self, name: &str) {
+        let Some(key) = name.strip_prefix("WEFT_").map(str::to_lowercase) else { return };
+        let place = match key.split_once('_') {
+            Some((section @ ("upstream" | "transactions" | "sweep" | "limits" | "log"), key)) => &mut self.settings[section][key],
+            _ if TOP_KEYS.split(' ').any(|known| known == key) => &mut self.settings[&key],
+            _ => return,
+        };
+        *place = json!(format!("${{{name}}}"));
+    }
+
+    /// Adds the server at `url`. An error repeats nothing of it, because it may hold a password.
+    fn add(&mut self, url: &str) -> Result<(), (&'static str, &'static str)> {
+        let wrong = ("not the URL of a server", "write it as redis://host:6379, or rediss://user@host:6379 for TLS and a user");
+        let (is_tls, rest) = match url.split_once("://") {
+            Some(("redis" | "valkey", rest)) => (Some(false), rest),
+            Some(("rediss" | "valkeys", rest)) => (Some(true), rest),
+            Some(_) => return Err(wrong),
+            None => (None, url),
+        };
+        let read = format!("redis://{rest}").into_connection_info().ok().filter(|_| !rest.contains(['?', '#'])).ok_or(wrong)?;
+        let (ConnectionAddr::Tcp(host, port), login) = (read.addr(), read.redis_settings()) else { return Err(wrong) };
+        if login.db() != 0 {
+            return Err(("the URL names a database", "remove it; each client selects its own"));
+        }
+        if login.password().is_some() && self.options.contains_key("upstream") {
+            return Err(("other users can read a password there", "set WEFT_UPSTREAM_PASSWORD or WEFT_UPSTREAM_PASSWORD_FILE"));
+        }
+        for (key, value) in [("tls", json!(is_tls)), ("username", json!(login.username())), ("password", json!(login.password()))] {
+            if !value.is_null() && ![&Value::Null, &value].contains(&&std::mem::replace(&mut self.settings["upstream"][key], value.clone()))
+            {
+                return Err(("another URL or a variable sets TLS, the user or the password too", "set each of them in one place"));
+            }
+        }
+        self.servers.push(NodeAddr::new(host, *port).filter(|_| !host.contains('$')).ok_or(wrong)?);
+        Ok(())
+    }
+}
+
+/// The keys outside sections that have a single value.
+const TOP_KEYS: &str = "acl_file admin cluster_announce hand_over isolation password password_file read_from replica_lag_ms_max spread \
+                        tls_auth_clients tls_ca_cert_file tls_cert_file tls_key_file tls_protocols workers";
