@@ -17,7 +17,7 @@ fn main() -> ExitCode {
     match cli.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("weft: {error:#}");
+            weft::telemetry::fatal(&error);
             ExitCode::from(cli::exit_code(&error))
         }
     }

@@ -7,7 +7,7 @@ mod lines;
 
 use std::io::IsTerminal as _;
 use std::panic::PanicHookInfo;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -28,10 +28,18 @@ pub fn init(config: &LogConfig) -> impl Fn(LogLevel) + Send + Sync + use<> {
         LogFormat::Text => registry().with(level).with(lines).try_init(),
         LogFormat::Json => registry().with(level).with(lines.json().flatten_event(true)).try_init(),
     };
+    IS_JSON.store(config.format == LogFormat::Json, Ordering::Relaxed);
     std::panic::set_hook(Box::new(report));
     // It fails only if logging was started before.
     move |level| drop(handle.reload(filter(level)))
 }
+
+/// Writes the `error` with which the process ends. A collector of JSON would drop a line of text.
+pub fn fatal(error: &anyhow::Error) {
+    if IS_JSON.load(Ordering::Relaxed) { tracing::error!("{error:#}") } else { eprintln!("weft: {error:#}") }
+}
+
+static IS_JSON: AtomicBool = AtomicBool::new(false);
 
 fn report(panic: &PanicHookInfo<'_>) {
     FAILED_ASSERTIONS.fetch_add(1, Ordering::Relaxed);

@@ -82,3 +82,12 @@ fn the_level_trace_shows_commands_and_steps_without_keys_or_values() {
     eventually(PATIENCE, "the log has all lines", || lines.iter().all(|line| weft.process().log().contains(line)));
     assert!(!weft.process().log().contains("secret"));
 }
+
+#[test]
+fn the_last_line_of_a_log_in_json_is_json() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let mut weft = Weft::setup(&shards).set("log.format", "json").set("admin", shards.servers()[0].address()).begin();
+    assert_eq!(weft.process().must_exit().code(), Some(1));
+    let last: serde_json::Value = serde_json::from_str(weft.process().log().lines().last().unwrap()).unwrap();
+    assert!(last["level"] == "ERROR" && last["message"].as_str().unwrap().starts_with("cannot listen on"), "{last}");
+}
