@@ -112,6 +112,7 @@ impl Cli {
             (Some(Command::Check { import: Some(file), pool, .. }), _) => print(&crate::config::import(&file, pool.as_deref())?),
             (Some(Command::Check { config: Some(config), shards, accept_strays, .. }), _) => {
                 let running = Running::new(load(&config, accept_strays)?, Some(&config), |_| {});
+                running.current().check_addresses(&config)?;
                 if let Some(warning) = crate::server::check(&running)? {
                     // Nobody reads a closed output.
                     let _ = writeln!(std::io::stderr(), "warning: {warning}");

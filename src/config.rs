@@ -102,14 +102,31 @@ impl Config {
         let shards = if let TopologyConfig::Static(fixed) = &self.topology { &fixed.shards[..] } else { &[] };
         let index = shards.iter().position(|shard| shard.name == name).map(|index| format!("[{index}]"));
         let key = format!("topology.static.shards{}", index.unwrap_or_default());
-        let line = std::fs::read(path).ok().and_then(|bytes| raw::line_of(&text::decode(&bytes).ok()?, &key));
-        ConfigError::new(&path.display().to_string(), line, &key, problem, remedy)
+        error_at(path, &key, problem, remedy)
+    }
+
+    /// Refuses `${NAME}` as a part of an address in the file at `path`. weft starts with it, and takes it for a server that is down.
+    pub fn check_addresses(&self, path: &Path) -> Result<(), ConfigError> {
+        let is_wrong = |address: &NodeAddr| address.host().contains("${");
+        let has_wrong = |shard: &StaticShard| shard.sentinel.iter().flat_map(|all| &all.sentinels).chain([&shard.address]).any(is_wrong);
+        let key = match &self.topology {
+            TopologyConfig::Cluster(cluster) => cluster.seeds.iter().position(is_wrong).map(|at| format!("topology.cluster.seeds[{at}]")),
+            TopologyConfig::Static(fixed) => fixed.shards.iter().position(has_wrong).map(|at| format!("topology.static.shards[{at}]")),
+        };
+        let (problem, remedy) = ("a variable inside an address is not replaced", "put host and port into one variable, as \"${REDIS}\"");
+        key.map_or(Ok(()), |key| Err(error_at(path, &key, problem.into(), remedy.into())))
     }
 
     /// Parses and checks `text`. Errors call the file `name`.
     pub fn parse(text: &str, name: &str) -> Result<Self, ConfigError> {
         read::config(text, name)
     }
+}
+
+/// An error about `key` in the file at `path`.
+fn error_at(path: &Path, key: &str, problem: String, remedy: String) -> ConfigError {
+    let line = std::fs::read(path).ok().and_then(|bytes| raw::line_of(&text::decode(&bytes).ok()?, key));
+    ConfigError::new(&path.display().to_string(), line, key, problem, remedy)
 }
 
 /// Where clients connect and how they are admitted.

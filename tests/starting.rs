@@ -91,3 +91,14 @@ fn the_last_line_of_a_log_in_json_is_json() {
     let last: serde_json::Value = serde_json::from_str(weft.process().log().lines().last().unwrap()).unwrap();
     assert!(last["level"] == "ERROR" && last["message"].as_str().unwrap().starts_with("cannot listen on"), "{last}");
 }
+
+#[test]
+fn check_refuses_a_variable_inside_an_address() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for topology in ["cluster: {seeds: ['${HOST}:6379']}", "static: {shards: [{name: a, address: 'redis-${N}:6379'}]}"] {
+        std::fs::write(&file, format!("topology:\n  {topology}")).unwrap();
+        let output = std::process::Command::new(crate::support::binary()).args(["check", "--config"]).arg(file.path()).output().unwrap();
+        let told = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(64) && told.contains(":2: topology.") && told.contains("a variable inside"), "{told}");
+    }
+}
