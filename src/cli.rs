@@ -16,9 +16,11 @@ use crate::dev::DevOptions;
 use crate::reshard::{Order, Pace};
 use crate::topology::{Disagreement, Mode, UnfitShards};
 
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("WEFT_BUILT_FROM"), ")");
+
 /// A Redis proxy whose MULTI/EXEC is atomic and isolated across shards.
 #[derive(Debug, Parser)]
-#[command(name = "weft", version, args_conflicts_with_subcommands = true)]
+#[command(name = "weft", version = VERSION, args_conflicts_with_subcommands = true)]
 #[command(arg_required_else_help = std::env::var_os(UPSTREAM_VARIABLE).is_none())]
 pub struct Cli {
     #[command(flatten)]

@@ -43,7 +43,7 @@ fn every_command_line_is_understood() {
 #[test]
 fn the_manual_and_the_completions_are_those_of_the_command_line() {
     let made = tempfile::tempdir().unwrap();
-    clap_mangen::generate_to(Cli::command(), made.path()).unwrap();
+    clap_mangen::generate_to(Cli::command().version(env!("CARGO_PKG_VERSION")), made.path()).unwrap();
     for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
         clap_complete::generate_to(shell, &mut Cli::command(), "weft", made.path()).unwrap();
     }

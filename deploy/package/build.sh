@@ -16,7 +16,7 @@ trap 'exit 130' INT TERM
 # The archive: its folders are those of /usr/local.
 name=weft-$version-linux-$architecture
 "$here/tree.sh" "$binary" "$work/$name" ""
-cp "$top/proxy.yaml" "$top/deploy/weft.service" "$work/$name/share/doc/weft/"
+cp "$top/deploy/weft.service" "$work/$name/share/doc/weft/"
 tar -C "$work" --owner=0 --group=0 --sort=name -czf "$folder/$name.tar.gz" "$name"
 echo "$folder/$name.tar.gz"
 
@@ -28,8 +28,9 @@ root=$work/root
 "$here/tree.sh" "$binary" "$root" /usr
 mkdir -p "$root/DEBIAN" "$root/etc/weft" "$root/usr/lib/systemd/system"
 cp "$top/proxy.yaml" "$root/etc/weft/proxy.yaml"
-# Its first lines are for an installation by hand.
+# Their first lines are for an installation by hand.
 sed '1,/^$/d; s|/usr/local/bin/|/usr/bin/|' "$top/deploy/weft.service" >"$root/usr/lib/systemd/system/weft.service"
+sed '1,/^$/d' "$top/deploy/weft.socket" >"$root/usr/lib/systemd/system/weft.socket"
 mv "$root/usr/share/doc/weft/LICENSE-MIT" "$root/usr/share/doc/weft/copyright"
 cp "$here/debian/postinst" "$here/debian/prerm" "$here/debian/postrm" "$root/DEBIAN/"
 echo /etc/weft/proxy.yaml >"$root/DEBIAN/conffiles"

@@ -4,7 +4,8 @@
 set -eu
 
 root=$(cd "$(dirname "$0")/../.." && pwd)
-[ $# -gt 1 ] || exec docker build --tag "$1" "$root"
+commit=$(git -C "$root" describe --always --dirty --exclude='*' 2>/dev/null || true)
+[ $# -gt 1 ] || exec docker build --build-arg "WEFT_COMMIT=$commit" --tag "$1" "$root"
 
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT

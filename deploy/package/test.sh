@@ -54,7 +54,7 @@ start_server() {
 # must_serve PROGRAM CONFIGURATION: a transaction passes through the installed program, which then ends as a service does.
 must_serve() {
     local program=$1 configuration=$2 socket=$work/weft.sock
-    [ "$("$program" --version)" = "weft $version" ] || fail "$program --version"
+    "$program" --version | grep -qx "weft $version (.*)" || fail "$program --version"
     "$program" check --config "$configuration" >/dev/null || fail "the sample configuration is wrong"
     # The sample as it is, but for where weft listens and which shards it has.
     awk -v socket="$socket" -v port="$port" '
@@ -85,6 +85,10 @@ touch "$root/var/lib/dpkg/status" "$root/var/lib/dpkg/available"
 in_root() { dpkg --root="$root" --log=/dev/null --force-script-chrootless --force-depends --force-not-root "$@" >>"$work/dpkg.log" 2>&1; }
 in_root --install "$folder"/weft_"$version"_*.deb || fail "the package cannot be installed"
 must_serve "$root/usr/bin/weft" "$root/etc/weft/proxy.yaml" 4
+for file in lib/systemd/system/weft.socket share/doc/weft/docs/running.md share/doc/weft/deploy/prometheus-alerts.yaml \
+    share/doc/weft/deploy/grafana-dashboard.json; do
+    [ -s "$root/usr/$file" ] || fail "the package lacks $file"
+done
 if command -v systemd-analyze >/dev/null; then
     # It also misses the other units and programs of a whole system.
     systemd-analyze verify --root="$root" --man=no weft.service 2>"$work/verify.log" || true

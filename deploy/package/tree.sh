@@ -1,5 +1,5 @@
 #!/bin/sh
-# tree.sh BINARY ROOT PREFIX: puts the program, its manual pages and completions, and its licences under ROOT/PREFIX. The Debian package, the
+# tree.sh BINARY ROOT PREFIX: puts the program, its manual, examples, completions and licences under ROOT/PREFIX. The Debian package, the
 # archive and the container image are made of this.
 set -eu
 
@@ -17,4 +17,8 @@ cp "$here/completions/weft.bash" "$to/share/bash-completion/completions/weft"
 cp "$here/completions/_weft" "$to/share/zsh/vendor-completions/_weft"
 cp "$here/completions/weft.fish" "$to/share/fish/vendor_completions.d/weft.fish"
 cp "$here/../../README.md" "$here/../../LICENSE-MIT" "$here/../../LICENSE-APACHE" "$to/share/doc/weft/"
+# In the layout of the repository, so that the manual's links to them hold.
+mkdir -p "$to/share/doc/weft/deploy"
+cp -R "$here/../../docs" "$here/../../proxy.yaml" "$to/share/doc/weft/"
+cp "$here"/../weft.* "$here"/../*.yaml "$here/../grafana-dashboard.json" "$to/share/doc/weft/deploy/"
 chmod -R u=rwX,go=rX "$to"
