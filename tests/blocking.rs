@@ -426,6 +426,26 @@ fn a_stream_that_goes_away_ends_the_waiting_for_its_entries() {
 }
 
 #[test]
+fn later_servers_end_that_waiting_in_their_own_words() {
+    for flavor in [Flavor::Redis8, Flavor::Valkey] {
+        let shards = Shards::fixed(flavor, 1);
+        let weft = Weft::start(&shards);
+        for change in ["DEL k", "SET k v", "XGROUP DESTROY k g"] {
+            let [ours, theirs] = [weft.address(), shards.servers()[0].address()].map(|address| {
+                let [mut waiter, mut writer] = [address; 2].map(Client::connect);
+                writer.call("DEL k");
+                writer.must_ok("XGROUP CREATE k g $ MKSTREAM");
+                waiter.send("XREADGROUP GROUP g me BLOCK 0 STREAMS k >");
+                until_blocked(&mut writer, 1);
+                writer.call(change);
+                waiter.receive()
+            });
+            assert_eq!(ours, theirs, "{flavor:?}: {change}");
+        }
+    }
+}
+
+#[test]
 fn who_comes_to_a_stream_first_looks_before_it_is_taken_away() {
     let shards = Shards::fixed(Flavor::Redis, 1);
     let proxy = FaultProxy::start(shards.servers()[0].address());

@@ -323,7 +323,8 @@ impl Session {
             frame if spares => form::without_empty_streams(frame?, proto),
             frame => frame?,
         };
-        if blocked.loses_streams() && is_about_streams(&frame) && (found || blocked.tries > 0) {
+        // A server that begins the command anew answers the error of that try.
+        if blocked.loses_streams() && is_about_streams(&frame) && (found || blocked.tries > 0) && !context.begins_anew() {
             return match context.are_streams(&blocked.form.keys, db).await {
                 false => Err(ExecError::Rejected(error_reply::STREAM_GONE.to_owned())),
                 true if blocked.tries > 0 => Err(ExecError::Rejected(error_reply::GROUP_GONE.to_owned())),

@@ -96,7 +96,7 @@ fn consumers_keep_their_order_when_another_proxy_writes_and_all_hear_that_their_
         assert_eq!(waiter.receive(), entry("s", id));
     }
     writer.must_int("XGROUP DESTROY s g", 1);
-    waiters.iter_mut().for_each(|waiter| assert!(waiter.receive().text().unwrap().starts_with("NOGROUP the consumer group")));
+    waiters.iter_mut().for_each(|waiter| assert!(waiter.receive().text().unwrap().starts_with("NOGROUP No such key 's'")));
 }
 
 #[test]
