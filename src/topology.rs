@@ -15,6 +15,7 @@ pub mod layout;
 mod numbering;
 mod placement;
 mod primaries;
+mod probe;
 mod published;
 mod refresh;
 mod register;

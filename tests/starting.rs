@@ -102,3 +102,31 @@ fn check_refuses_a_variable_inside_an_address() {
         assert!(output.status.code() == Some(64) && told.contains(":2: topology.") && told.contains("a variable inside"), "{told}");
     }
 }
+
+#[test]
+fn redis_6_is_refused_with_its_version() {
+    use std::io::{Read as _, Write as _};
+    // An imitation: it answers INFO without arguments, and everything else as 6.2 answers INFO with several.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let (mut request, mut byte) = (Vec::new(), [0]);
+            while stream.read_exact(&mut byte).is_ok() {
+                request.extend(byte);
+                if crate::support::decode(&request).is_some() {
+                    let is_info = std::mem::take(&mut request) == b"*1\r\n$4\r\nINFO\r\n";
+                    let _ = stream.write_all(if is_info { b"$20\r\nredis_version:6.2.14\r\n" } else { b"-ERR syntax error\r\n" });
+                }
+            }
+        }
+    });
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    for topology in
+        [format!("{{static: {{shards: [{{name: a, address: '{address}'}}]}}}}"), format!("{{cluster: {{seeds: ['{address}']}}}}")]
+    {
+        let mut weft = Weft::setup(&shards).before(&topology).begin();
+        assert_eq!(weft.process().must_exit().code(), Some(1));
+        assert!(weft.process().log().contains("it is version 6.2.14, weft needs 7.0.0 or later"));
+    }
+}

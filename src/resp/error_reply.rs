@@ -383,6 +383,11 @@ pub fn eviction(shard: &str, policy: &str) -> String {
     )
 }
 
+/// A transaction over several shards, one of which answers weft's scripts with `refusal`.
+pub fn without_scripts(shard: &str, refusal: &str) -> String {
+    format!("TXNREFUSED shard '{shard}' runs no scripts, which a transaction over several shards needs: {refusal}")
+}
+
 /// A transaction that must wait for replicas or a file, although they do not confirm in time. Safe to retry.
 pub fn unconfirmable(shard: &str) -> String {
     format!(

@@ -105,7 +105,7 @@ impl Control {
     async fn is_confirmed(&mut self, turn: usize) -> bool {
         let map = Arc::clone(&self.published.map.borrow());
         let Some(shard) = turn.checked_rem(map.shards().len()).map(|at| &map.shards()[at]) else { return false };
-        let answers = self.inquiry.ask(vec![(shard.address.clone(), Question::View)], GRACE).await;
+        let answers = self.inquiry.ask(&map, vec![(shard.address.clone(), Question::View)], GRACE).await;
         matches!(&answers[..], [(_, Ok(answer))] if self.census.is_confirmed_by(&shard.name, answer))
     }
 
@@ -117,11 +117,12 @@ impl Control {
     /// Asks the nodes and publishes what has changed. Returns how many were asked, and the failures.
     async fn round(&mut self) -> (usize, Failures) {
         self.round = self.round.wrapping_add(1);
-        let is_search = self.lost.is_some() || self.published.map.borrow().shards().is_empty();
+        let map = Arc::clone(&self.published.map.borrow());
+        let is_search = self.lost.is_some() || map.shards().is_empty();
         let questions = self.questions(is_search);
         let (mut round, mut failed) =
             (Round { asked: questions.iter().map(|(node, _)| node.clone()).collect(), answers: [].into() }, Vec::new());
-        for (node, answer) in self.inquiry.ask(questions, if is_search { self.patience } else { GRACE }).await {
+        for (node, answer) in self.inquiry.ask(&map, questions, if is_search { self.patience } else { GRACE }).await {
             match answer {
                 Ok(answer) => drop(round.answers.insert(node, answer)),
                 Err(error) => failed.push((node, error)),

@@ -1,4 +1,4 @@
-//! The parts of a server's `INFO` that decide what weft may do there.
+//! What decides how weft may use a server: parts of its `INFO`, and the result of the [probe](super::probe).
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,6 +21,8 @@ pub struct ServerFacts {
     pub cluster_enabled: bool,
     /// Whether the server is a primary, which accepts writes from clients.
     pub primary: bool,
+    /// The error with which it refuses weft's scripts, if it does.
+    pub script_refusal: Option<String>,
     /// Its replication, if the control plane has asked a primary.
     pub(super) replication: Option<super::Report>,
     /// How many connections it has accepted, if it tells. Workers do not get this, because it changes all the time.
@@ -59,6 +61,7 @@ impl ServerFacts {
             maxmemory_policy: policy.to_owned(),
             cluster_enabled: cluster_enabled == "1",
             primary: role != "slave",
+            script_refusal: None,
             replication: None,
             connections: connections.parse().ok(),
         })

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::discovery::{self, DiscoveryError, Report};
 use super::facts::{ServerFacts, Unfit};
+use super::probe::Probe;
 use super::sentinels::Sentinels;
 use super::slot_map::{Mode, SlotMap};
 use crate::config::{StaticShard, UpstreamConfig};
@@ -119,23 +120,29 @@ pub(super) struct Inquiry {
 struct Asking {
     line: Option<Line>,
     /// The task that has the line meanwhile.
-    question: JoinSet<Result<(MultiplexedConnection, Answer), AskError>>,
+    question: JoinSet<Result<(Line, Answer), AskError>>,
 }
 
 impl Asking {
-    async fn ask(&mut self, upstream: &UpstreamConfig, node: &NodeAddr, question: Question) -> Result<Answer, AskError> {
+    async fn ask(
+        &mut self,
+        upstream: &UpstreamConfig,
+        node: &NodeAddr,
+        question: Question,
+        primary: Option<String>,
+    ) -> Result<Answer, AskError> {
         // The answer of an earlier round is too old.
         drop(self.answer().await);
         let (upstream, line, node, limit) = (upstream.clone(), self.line.take(), node.clone(), patience(upstream));
         self.question.spawn(async move {
-            timeout(limit, ask_node(&upstream, line, &node, question)).await.unwrap_or(Err(AskError::TimedOut(limit)))
+            timeout(limit, ask_node(&upstream, line, &node, question, primary)).await.unwrap_or(Err(AskError::TimedOut(limit)))
         });
         self.answer().await.unwrap_or(Err(AskError::TimedOut(limit)))
     }
 
     async fn answer(&mut self) -> Option<Result<Answer, AskError>> {
-        Some(self.question.join_next().await?.ok()?.map(|(connection, answer)| {
-            self.line = Some((connection, answer.id.clone()));
+        Some(self.question.join_next().await?.ok()?.map(|(line, answer)| {
+            self.line = Some(line);
             answer
         }))
     }
@@ -147,8 +154,8 @@ pub(super) fn patience(upstream: &UpstreamConfig) -> Duration {
     if upstream.tls.is_some() { upstream.connect_timeout.max(2 * upstream.reply_timeout) } else { upstream.connect_timeout }
 }
 
-/// A connection to a cluster's node, and the ID that the node has told on it.
-type Line = (MultiplexedConnection, Option<String>);
+/// A connection to a cluster's node, the ID that the node has told on it, and whether it runs scripts.
+type Line = (MultiplexedConnection, Option<String>, Probe);
 
 impl Inquiry {
     pub(super) fn new(upstream: UpstreamConfig) -> Self {
@@ -161,12 +168,18 @@ impl Inquiry {
     }
 
     /// Asks all nodes at once. After the first answer the others get `grace` more, so that a dead node does not delay the answers of the
-    /// others. The result lacks nodes that did not answer by then.
-    pub(super) async fn ask(&mut self, nodes: Vec<(NodeAddr, Question)>, grace: Duration) -> Vec<(NodeAddr, Result<Answer, AskError>)> {
+    /// others. The result lacks nodes that did not answer by then. Only the primaries of `map` are probed.
+    pub(super) async fn ask(
+        &mut self,
+        map: &SlotMap,
+        nodes: Vec<(NodeAddr, Question)>,
+        grace: Duration,
+    ) -> Vec<(NodeAddr, Result<Answer, AskError>)> {
         let (upstream, limit, nodes) = (&self.upstream, self.upstream.connect_timeout, HashMap::<_, _>::from_iter(nodes));
         nodes.keys().for_each(|node| _ = self.connections.entry(node.clone()).or_default());
         let asked = self.connections.iter_mut().filter_map(|(node, asking)| {
-            let answer = timeout(limit, asking.ask(upstream, node, *nodes.get(node)?));
+            let primary = map.shards().iter().find(|shard| shard.address == *node).map(|shard| shard.name.clone());
+            let answer = timeout(limit, asking.ask(upstream, node, *nodes.get(node)?, primary));
             Some(async move { (node.clone(), answer.await.unwrap_or(Err(AskError::TimedOut(limit)))) })
         });
         let (mut pending, mut deadline, mut answers) = (FuturesUnordered::from_iter(asked), Instant::now() + limit * 2, Vec::new());
@@ -242,17 +255,18 @@ pub async fn connect_shard(upstream: &UpstreamConfig, shard: &StaticShard) -> Re
     ask_facts(&mut connection, Mode::Static).await.map(|facts| (connection, facts))
 }
 
-/// Asks the cluster's node at `node`, on `line` if there is one.
+/// Asks the cluster's node at `node`, on `line` if there is one. It gets a script only if it is the `primary` with that ID.
 async fn ask_node(
     upstream: &UpstreamConfig,
     line: Option<Line>,
     node: &NodeAddr,
     question: Question,
-) -> Result<(MultiplexedConnection, Answer), AskError> {
+    primary: Option<String>,
+) -> Result<(Line, Answer), AskError> {
     let is_new = line.is_none();
-    let (mut connection, mut id) = match line {
+    let (mut connection, mut id, mut probe) = match line {
         Some(line) => line,
-        None => (connect(upstream, node).await?, None),
+        None => (connect(upstream, node).await?, None, Probe::default()),
     };
     // The questions leave together, because waking up costs an idle node more than answering.
     let view = OptionFuture::from((question == Question::View).then(|| ask_view(upstream, connection.clone(), node)));
@@ -267,13 +281,21 @@ async fn ask_node(
             Err(_) => None,
         };
     }
-    Ok((connection, Answer { facts, id, view }))
+    if primary.is_some_and(|primary| is_listed(&primary) && id.as_ref().is_none_or(|id| *id == primary)) {
+        probe.renew(&connection, &facts.run_id).await;
+    }
+    let facts = probe.complete(facts);
+    Ok(((connection, id.clone(), probe), Answer { facts, id, view }))
 }
 
 /// Asks the server of `connection` about itself.
 pub(super) async fn ask_facts(connection: &mut MultiplexedConnection, mode: Mode) -> Result<ServerFacts, AskError> {
     let asked = std::time::Instant::now();
-    let info: String = redis::cmd("INFO").arg(ServerFacts::sections(mode)).query_async(connection).await?;
+    let info: String = match redis::cmd("INFO").arg(ServerFacts::sections(mode)).query_async(connection).await {
+        // Before 7.0, INFO takes one section.
+        Err(error) if error.code() == Some("ERR") => redis::cmd("INFO").query_async(connection).await?,
+        info => info?,
+    };
     let facts = ServerFacts::from_info(&info).ok_or(AskError::NotRedis)?;
     facts.check(mode)?;
     Ok(ServerFacts { replication: super::Report::read(&info, asked), ..facts })

@@ -31,8 +31,9 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use self::contact::Contact;
-use super::facts::Unfit;
+use super::facts::{ServerFacts, Unfit};
 use super::inquiry::{AskError, ask_server, patience};
+use super::probe::Probe;
 use super::published::Published;
 use super::register::Register;
 use super::sentinels::Sentinels;
@@ -56,6 +57,7 @@ pub(super) struct Primary {
     left: Option<Tenure>,
     /// The connection on which the last search has found the primary.
     contact: Option<Contact>,
+    probe: Probe,
     /// When a client has last used the shard.
     used: Instant,
 }
@@ -89,6 +91,7 @@ impl Primary {
             tenure: Tenure::new(None, None, Arc::clone(wake)),
             left: None,
             contact: None,
+            probe: Probe::default(),
             used: Instant::now(),
         }
     }
@@ -135,7 +138,7 @@ impl Primary {
         let next = match &found {
             Ok((server, facts)) => Some(Successor { server: *server, run: Some(facts.run_id.clone()) }),
             // It may come back. Until then clients hear at once that it is away.
-            Err(error) if !matches!(error, AskError::Unfit(Unfit::Replica | Unfit::Layout(_))) => {
+            Err(error) if !matches!(error, AskError::Unfit(Unfit::Replica | Unfit::Layout(_) | Unfit::TooOld(_))) => {
                 let present = self.tenure.server().filter(|present| servers.contains(present));
                 present.or(servers.first().copied()).map(|server| Successor { server, run: None })
             }
@@ -149,7 +152,7 @@ impl Primary {
                     info!(shard = self.name, %server, next = %next.server, "the shard has another server, or its server has restarted")
                 }
                 None => {
-                    warn!(shard = self.name, %server, "the shard's server is a replica now, or has other keys; clients wait for a primary")
+                    warn!(shard = self.name, %server, "the shard's server is a replica now, too old, or has other keys; clients wait for a primary")
                 }
             }
         }
@@ -157,7 +160,7 @@ impl Primary {
         match found {
             Ok((_, facts)) => {
                 self.published.answers(&self.address);
-                self.published.change_facts(|all| drop(all.insert(self.address.clone(), facts)));
+                self.publish_facts(facts).await;
                 Ok(())
             }
             Err(error) => {
@@ -169,6 +172,14 @@ impl Primary {
                 Err((self.address.clone(), error))
             }
         }
+    }
+
+    async fn publish_facts(&mut self, facts: ServerFacts) {
+        if let Some(contact) = &self.contact {
+            // Without an answer, the last one counts.
+            let _ = timeout(self.upstream.connect_timeout, self.probe.renew(&contact.connection, &facts.run_id)).await;
+        }
+        self.published.change_facts(|all| drop(all.insert(self.address.clone(), self.probe.complete(facts))));
     }
 
     /// Takes over the address that the sentinels name, if the shard has any. Leaves a server that they are replacing or have replaced.

@@ -107,11 +107,16 @@ impl Shards {
         self.refuse_unfit(places, || true).is_ok()
     }
 
-    /// Refuses a transaction that `writes` if a shard might evict its records. One that only reads loses no data with them.
+    /// Refuses a transaction at a shard without scripts, where no proxy could release its locks.
+    ///
+    /// Also refuses one that `writes` if a shard might evict its records. One that only reads loses no data with them.
     pub(super) fn refuse_unfit<'a>(&self, places: impl Iterator<Item = &'a Place>, writes: impl FnOnce() -> bool) -> Result<(), ExecError> {
         let (map, facts, writes) = (self.upstreams.map(), self.topology.facts(), LazyCell::new(writes));
         for shard in places.filter_map(|place| map.shard(place.shard)) {
             let Some(facts) = facts.get(&shard.address) else { continue };
+            if let Some(refusal) = &facts.script_refusal {
+                return Err(ExecError::Rejected(error_reply::without_scripts(&shard.name, refusal)));
+            }
             if !self.config.allow_eviction && facts.may_evict_records() && *writes {
                 return Err(ExecError::Rejected(error_reply::eviction(&shard.name, &facts.maxmemory_policy)));
             }

@@ -216,6 +216,21 @@ fn refused_at_prepare(mode: Mode) {
 }
 
 #[test]
+fn no_lock_is_taken_at_a_shard_without_scripts() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        shards.servers()[1].client().must_ok("ACL SETUSER default -@scripting");
+        let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
+        let (mut client, mset) = (weft.client(), format!("MSET {} 1 {} 2", keys[0], keys[1]));
+        assert!(client.must_err(&mset, "TXNREFUSED").contains("runs no scripts"));
+        assert_eq!((shards.internal_keys(), shards.client_keys()), (vec![], vec![]));
+        shards.servers()[1].client().must_ok("ACL SETUSER default +@all");
+        eventually(PATIENCE, "weft has tried again", || client.call(&mset) == Reply::ok());
+        client.must_bulk(&["GET", &keys[1]], "2");
+    }
+}
+
+#[test]
 fn a_read_is_not_refused_for_an_eviction_policy() {
     for mode in Mode::ALL {
         let shards = Shards::start_with(mode, Flavor::Redis, 2, &["--maxmemory-policy", "allkeys-lru"]);

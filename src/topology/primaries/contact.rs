@@ -17,7 +17,7 @@ use crate::topology::slot_map::Mode;
 /// A connection to a server that was found to be the shard's primary.
 pub(super) struct Contact {
     pub(super) server: SocketAddr,
-    connection: MultiplexedConnection,
+    pub(super) connection: MultiplexedConnection,
     /// What it told last, and when it is asked again even if no client uses it.
     facts: ServerFacts,
     due: Instant,
