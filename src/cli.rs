@@ -8,11 +8,13 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use self::source::{Source, discover};
 use crate::config::{Config, ConfigError, LogLevel, Running, Sidecar, TopologyConfig, UPSTREAM_VARIABLE};
 use crate::dev::DevOptions;
+use crate::doctor::{self, Report};
 use crate::reshard::{Order, Pace};
 use crate::topology::{Disagreement, Mode, UnfitShards};
 
@@ -48,7 +50,7 @@ enum Command {
         /// The file to check
         #[arg(long, value_name = "FILE", required_unless_present = "import")]
         config: Option<PathBuf>,
-        /// Ask the static shards whether they and their keys agree with the file, and print their layout instead
+        /// Ask the static shards whether they and their keys agree with the file, and print their layout instead. For a cluster, as `doctor`
         #[arg(long, conflicts_with = "import")]
         shards: bool,
         /// Only warn if many keys of the shards lie where weft does not look for them
@@ -60,6 +62,14 @@ enum Command {
         /// The pool to import, if the file has several
         #[arg(long, value_name = "NAME", requires = "import")]
         pool: Option<String>,
+    },
+    /// Ask the shards whether weft can serve before them, and print what is wrong with its remedy. It writes no key
+    Doctor {
+        #[command(flatten)]
+        source: Source,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// Start real shards in a temporary folder and serve before them
     Dev(DevArgs),
@@ -120,12 +130,16 @@ impl Cli {
                     let _ = writeln!(std::io::stderr(), "warning: {warning}");
                 }
                 running.current().check_certificates(&config)?;
+                if shards && matches!(running.current().topology, TopologyConfig::Cluster(_)) {
+                    return report(&doctor::examine(running.current())?, false);
+                }
                 if shards {
                     return crate::reshard::run(running.current(), Order::Check, Pace::default())
                         .map_err(located(running.current(), &config));
                 }
                 print(&running.current().to_string())
             }
+            (Some(Command::Doctor { source, json }), _) => report(&examine(&source)?, json),
             (Some(Command::Dev(args)), _) => crate::dev::run(&args.into()),
             (Some(Command::Reshard(args)), _) => {
                 let path = args.config.clone();
@@ -171,6 +185,24 @@ fn begin(config: &Config, origin: &str, takes_over: bool) -> anyhow::Result<impl
     let forced = std::env::var("WEFT_WAYS").unwrap_or_default();
     crate::ways::force(&forced).map_err(|entry| anyhow::anyhow!("WEFT_WAYS: `{entry}` does not switch an optimization on or off"))?;
     Ok(set_log_level)
+}
+
+fn examine(source: &Source) -> anyhow::Result<Report> {
+    let config = match &source.config {
+        Some(path) => Config::load(path)?,
+        None => match discover(&Sidecar::read(&source.upstream, &[], None)?, false) {
+            Ok(config) => config.context("stopped")?,
+            Err(error) if error.is::<ConfigError>() => return Err(error),
+            Err(error) => return Ok(Report::unreachable(error.to_string())),
+        },
+    };
+    Ok(doctor::examine(&config)?)
+}
+
+fn report(report: &Report, is_json: bool) -> anyhow::Result<()> {
+    print(&if is_json { serde_json::to_string_pretty(report)? + "\n" } else { report.to_string() })?;
+    anyhow::ensure!(report.ok, "mend what is fatal before clients rely on weft");
+    Ok(())
 }
 
 /// The configuration in the file at `path`, with what the command line adds.

@@ -10,6 +10,7 @@
 //! | layer | modules | |
 //! |---|---|---|
 //! | process | [`cli`], [`server`], [`dev`], [`reshard`], [`telemetry`] | threads, listeners, signals; `weft dev`; `weft reshard`; logging |
+//! | | [`doctor`] | what is wrong with the shards |
 //! | client side | [`session`] | one task for each client: order of replies, MULTI, commands that weft answers itself |
 //! | all clients | [`clients`] | what the sessions of all workers share: registry, users, memory budget, wait queues, scripts, slow log |
 //! | transactions | [`txn`] | the commit protocol: state machines (pure), scripts, locks, recovery |
@@ -120,6 +121,7 @@ pub mod clients;
 pub mod command;
 pub mod config;
 pub mod dev;
+pub mod doctor;
 pub mod glob;
 pub mod metrics;
 pub mod node_addr;

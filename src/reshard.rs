@@ -90,6 +90,7 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
                 say(&status(&layout));
                 if matches!(order, Order::Check) {
                     check::strays(&fleet).await?;
+                    crate::doctor::fatal(config, &fleet.topology).map_or(Ok(()), |finding| bail!("{finding}; {}", finding.remedy))?;
                 }
                 let silent: Vec<String> = fleet.topology.silent().iter().map(ToString::to_string).collect();
                 ensure!(silent.is_empty(), "no answer from {}", silent.join(", "));

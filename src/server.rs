@@ -189,6 +189,7 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
         () = stopped() => Stop::Gently,
         () = hand_over::give_way(successors, &sockets) => Stop::HandedOver,
         () = sample(&shared.metrics) => Stop::Gently,
+        () = crate::doctor::log_findings(config, &shared.topology) => Stop::Gently,
         () = follow_config(&shared) => Stop::Gently,
     };
     tracing::info!(clients = shared.registry.connected(), "stopping");

@@ -31,7 +31,7 @@ impl Administered {
     }
 
     /// The answer to `request`: its status, and what is behind the head.
-    fn answer(&self, request: &str) -> (u16, String) {
+    pub(crate) fn answer(&self, request: &str) -> (u16, String) {
         let (status, _, body) = self.answer_to(request, "Host: weft\r\n");
         (status, body)
     }

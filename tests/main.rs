@@ -20,6 +20,7 @@ mod configuring;
 mod contention;
 mod deploy;
 mod descriptors;
+mod doctor;
 mod dramatiq;
 mod faults;
 mod flush;

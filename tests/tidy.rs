@@ -57,10 +57,28 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "tls",
         ],
     ),
-    ("server", &["session", "clients", "txn", "upstream", "acl", "transport", "topology", "node_addr", "resp", "config", "metrics", "tls"]),
+    ("doctor", &["topology", "command", "node_addr", "slot", "config"]),
+    (
+        "server",
+        &[
+            "doctor",
+            "session",
+            "clients",
+            "txn",
+            "upstream",
+            "acl",
+            "transport",
+            "topology",
+            "node_addr",
+            "resp",
+            "config",
+            "metrics",
+            "tls",
+        ],
+    ),
     ("dev", &["server", "telemetry", "topology", "node_addr", "slot", "config"]),
-    ("reshard", &["txn", "upstream", "transport", "route", "topology", "resp", "config", "metrics"]),
-    ("cli", &["dev", "reshard", "node_addr", "server", "telemetry", "topology", "config", "ways"]),
+    ("reshard", &["doctor", "txn", "upstream", "transport", "route", "topology", "resp", "config", "metrics"]),
+    ("cli", &["dev", "doctor", "reshard", "node_addr", "server", "telemetry", "topology", "config", "ways"]),
 ];
 
 /// Files, and folders of files, that contain only plain functions over values.

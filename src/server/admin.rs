@@ -135,6 +135,9 @@ fn readiness(shared: &Shared) -> Result<String, String> {
     if *shared.stop.borrow() > Stop::HandedOver {
         return Err("stopping: no new clients are accepted".to_owned());
     }
+    if let Some(finding) = crate::doctor::fatal(shared.config, &shared.topology) {
+        return Err(finding.to_string());
+    }
     let (map, silent) = (shared.topology.current(), shared.topology.silent());
     let gone: Vec<&Shard> = map.shards().iter().filter(|shard| silent.contains(&shard.address)).collect();
     let lines: String = gone.iter().map(|shard| format!("\nshard {} at {} does not answer", shard.name, shard.address)).collect();

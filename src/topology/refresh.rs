@@ -161,6 +161,11 @@ impl Topology {
         Arc::clone(&self.facts.borrow())
     }
 
+    /// A receiver of every change of the [`facts`](Self::facts).
+    pub fn subscribe_to_facts(&self) -> watch::Receiver<Arc<Facts>> {
+        self.facts.clone()
+    }
+
     /// The replicas and the history of each primary.
     pub fn replication(&self) -> &Arc<Replication> {
         &self.replication

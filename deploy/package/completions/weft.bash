@@ -25,6 +25,9 @@ _weft() {
             weft,dev)
                 cmd="weft__subcmd__dev"
                 ;;
+            weft,doctor)
+                cmd="weft__subcmd__doctor"
+                ;;
             weft,help)
                 cmd="weft__subcmd__help"
                 ;;
@@ -40,6 +43,9 @@ _weft() {
             weft__subcmd__help,dev)
                 cmd="weft__subcmd__help__subcmd__dev"
                 ;;
+            weft__subcmd__help,doctor)
+                cmd="weft__subcmd__help__subcmd__doctor"
+                ;;
             weft__subcmd__help,help)
                 cmd="weft__subcmd__help__subcmd__help"
                 ;;
@@ -53,13 +59,25 @@ _weft() {
 
     case "${cmd}" in
         weft)
-            opts="-h -V --config --take-over --accept-strays --help --version check dev reshard declare-lost help"
+            opts="-h -V --config --upstream --listen --admin --take-over --accept-strays --help --version check doctor dev reshard declare-lost help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
                 --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --upstream)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --listen)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --admin)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -148,8 +166,30 @@ _weft() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
+        weft__subcmd__doctor)
+            opts="-h --config --upstream --json --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --upstream)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
         weft__subcmd__help)
-            opts="check dev reshard declare-lost help"
+            opts="check doctor dev reshard declare-lost help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -191,6 +231,20 @@ _weft() {
             return 0
             ;;
         weft__subcmd__help__subcmd__dev)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        weft__subcmd__help__subcmd__doctor)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )

@@ -1,6 +1,6 @@
 # Print an optspec for argparse to handle cmd's options that are independent of any subcommand.
 function __fish_weft_global_optspecs
-    string join \n config= take-over accept-strays h/help V/version
+    string join \n config= upstream= listen= admin= take-over accept-strays h/help V/version
 end
 
 function __fish_weft_needs_command
@@ -24,12 +24,16 @@ function __fish_weft_using_subcommand
     contains -- $cmd[1] $argv
 end
 
-complete -c weft -n "__fish_weft_needs_command" -l config -d 'Serve as this file says; `proxy.yaml` of the repository documents every key' -r -F
+complete -c weft -n "__fish_weft_needs_command" -l config -d 'The configuration; `proxy.yaml` of the repository documents every key' -r -F
+complete -c weft -n "__fish_weft_needs_command" -l upstream -d 'Without a file: one server, or nodes of a cluster, as redis://host:6379 or rediss://user@host:6379. Each key of the file then has a variable, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_needs_command" -l listen -d 'Without a file: where clients connect [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_needs_command" -l admin -d 'Without a file: the port of the console, metrics and probes [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_needs_command" -l take-over -d 'Take the listening sockets over from the weft that serves now; it drains and ends. Needs `hand_over` in the file'
 complete -c weft -n "__fish_weft_needs_command" -l accept-strays -d 'Store a first layout at static shards although many of their keys lie where weft will not look for them'
 complete -c weft -n "__fish_weft_needs_command" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_needs_command" -s V -l version -d 'Print version'
 complete -c weft -n "__fish_weft_needs_command" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
+complete -c weft -n "__fish_weft_needs_command" -f -a "doctor" -d 'Ask the shards whether weft can serve before them, and print what is wrong with its remedy. It writes no key'
 complete -c weft -n "__fish_weft_needs_command" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
 complete -c weft -n "__fish_weft_needs_command" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
 complete -c weft -n "__fish_weft_needs_command" -f -a "declare-lost" -d 'List the transactions of a shard that is lost for good, and free their keys at the other shards'
@@ -37,9 +41,13 @@ complete -c weft -n "__fish_weft_needs_command" -f -a "help" -d 'Print this mess
 complete -c weft -n "__fish_weft_using_subcommand check" -l config -d 'The file to check' -r -F
 complete -c weft -n "__fish_weft_using_subcommand check" -l import -d 'Print the configuration with which weft takes the place of the twemproxy of this file' -r -F
 complete -c weft -n "__fish_weft_using_subcommand check" -l pool -d 'The pool to import, if the file has several' -r
-complete -c weft -n "__fish_weft_using_subcommand check" -l shards -d 'Ask the static shards whether they and their keys agree with the file, and print their layout instead'
+complete -c weft -n "__fish_weft_using_subcommand check" -l shards -d 'Ask the static shards whether they and their keys agree with the file, and print their layout instead. For a cluster, as `doctor`'
 complete -c weft -n "__fish_weft_using_subcommand check" -l accept-strays -d 'Only warn if many keys of the shards lie where weft does not look for them'
 complete -c weft -n "__fish_weft_using_subcommand check" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand doctor" -l config -d 'The configuration; `proxy.yaml` of the repository documents every key' -r -F
+complete -c weft -n "__fish_weft_using_subcommand doctor" -l upstream -d 'Without a file: one server, or nodes of a cluster, as redis://host:6379 or rediss://user@host:6379. Each key of the file then has a variable, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_using_subcommand doctor" -l json -d 'Print JSON'
+complete -c weft -n "__fish_weft_using_subcommand doctor" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand dev" -l shards -d 'How many shards' -r
 complete -c weft -n "__fish_weft_using_subcommand dev" -l mode -d 'Single servers, or a Redis Cluster' -r -f -a "static\t''
 cluster\t''"
@@ -65,8 +73,9 @@ complete -c weft -n "__fish_weft_using_subcommand reshard" -s h -l help -d 'Prin
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l config -d 'The file with which the proxies serve' -r -F
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l apply -d 'Finish the transactions; without this, nothing is changed'
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard declare-lost help" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard declare-lost help" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard declare-lost help" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard declare-lost help" -f -a "declare-lost" -d 'List the transactions of a shard that is lost for good, and free their keys at the other shards'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check dev reshard declare-lost help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard declare-lost help" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard declare-lost help" -f -a "doctor" -d 'Ask the shards whether weft can serve before them, and print what is wrong with its remedy. It writes no key'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard declare-lost help" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard declare-lost help" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard declare-lost help" -f -a "declare-lost" -d 'List the transactions of a shard that is lost for good, and free their keys at the other shards'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard declare-lost help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'

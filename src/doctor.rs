@@ -1,0 +1,119 @@
+//! `weft doctor`: what stands between the shards and weft's guarantees. It writes no key.
+//!
+//! `known` judges what the control plane knows anyway, so a weft that serves logs the same. `checkup` asks each primary for more.
+
+mod checkup;
+mod finding;
+mod rights;
+
+use std::collections::BTreeSet;
+
+use futures::future::{join_all, select_ok};
+use tokio::time::timeout;
+
+pub use self::finding::{Finding, Report, Severity};
+pub use self::rights::RIGHTS;
+use crate::config::{Config, StaticConfig, TopologyConfig};
+use crate::slot::SLOT_COUNT;
+use crate::topology::{Mode, ServerFacts, SlotMap, Topology, introduce};
+
+/// Asks the shards of `config`.
+///
+/// # Errors
+/// The system gives no runtime.
+pub fn examine(config: &Config) -> std::io::Result<Report> {
+    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let topology = match find_shards(config).await {
+            Ok(topology) => topology,
+            Err(problem) => return Report::unreachable(problem),
+        };
+        let (map, facts) = (topology.current(), topology.facts());
+        let asked = join_all(map.shards().iter().map(|shard| checkup::of(config, &topology, shard))).await;
+        let versions = BTreeSet::from_iter(facts.values().map(version));
+        let findings =
+            known(config, &topology).into_iter().chain(asked.into_iter().flatten()).chain(uncovered(&map)).chain(mixed(&versions));
+        Report::new(map.shards().len(), versions, findings)
+    }))
+}
+
+/// The findings that need no question to the shards.
+fn known(config: &Config, topology: &Topology) -> Vec<Finding> {
+    let (map, mut findings) = (topology.current(), Vec::new());
+    // There only a transaction over two databases takes locks.
+    let is_one_server = map.mode() == Mode::Static && map.shards().len() == 1;
+    for (address, facts) in &*topology.facts() {
+        let scripts = facts.script_refusal.as_ref().map(|refusal| {
+            let severity = if is_one_server { Severity::Warning } else { Severity::Fatal };
+            let remedy = "allow weft's user +eval +evalsha +script, or choose a service that has Lua";
+            severity.of("scripts", format!("it runs no scripts: {refusal}"), "transactions over shards are refused, and much else", remedy)
+        });
+        let eviction = (facts.may_evict_records() && !is_one_server).then(|| {
+            let meaning = match config.transactions.allow_eviction {
+                true => "a full server may evict the locks of a transaction, which can then lose a part",
+                false => "transactions that write over shards are refused",
+            };
+            let remedy = "use noeviction or volatile-*; for DEL and MSET at a cache, set `transactions.multi_key: split`";
+            Severity::Warning.of("eviction", format!("maxmemory-policy is {}", facts.maxmemory_policy), meaning, remedy)
+        });
+        findings.extend(scripts.into_iter().chain(eviction).map(|finding| finding.at(address)));
+    }
+    findings
+}
+
+/// The first fatal finding among those that need no question.
+pub fn fatal(config: &Config, topology: &Topology) -> Option<Finding> {
+    known(config, topology).into_iter().find(|finding| finding.severity == Severity::Fatal)
+}
+
+/// Logs each finding that needs no question when it appears. It never returns.
+pub async fn log_findings(config: &Config, topology: &Topology) {
+    let (mut changes, mut logged) = (topology.subscribe_to_facts(), Vec::new());
+    loop {
+        let findings = known(config, topology);
+        for finding @ Finding { severity, meaning, remedy, .. } in findings.iter().filter(|finding| !logged.contains(*finding)) {
+            match severity {
+                Severity::Fatal => tracing::error!(meaning, remedy, "{finding}"),
+                Severity::Warning => tracing::warn!(meaning, remedy, "{finding}"),
+            }
+        }
+        logged = findings;
+        if changes.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+async fn find_shards(config: &Config) -> Result<Topology, String> {
+    let upstream = &config.upstream;
+    let found = match &config.topology {
+        // The checkup reports strays.
+        TopologyConfig::Static(file) => Topology::observe(&StaticConfig { accepts_strays: true, ..file.clone() }, upstream).await,
+        TopologyConfig::Cluster(cluster) => {
+            // The control plane would wait for a seed without saying why.
+            let ask = async |seed| introduce(upstream, seed).await.map_err(|error| format!("no seed answers; {seed}: {error}"));
+            drop(select_ok(cluster.seeds.iter().map(|seed| Box::pin(ask(seed)))).await?);
+            let patience = upstream.reply_timeout + 4 * upstream.connect_timeout;
+            timeout(patience, Topology::start(&config.topology, upstream)).await.map_err(|_| "no seed names a node that has slots")?
+        }
+    };
+    found.map_err(|unfit| unfit.to_string())
+}
+
+fn version(facts: &ServerFacts) -> String {
+    facts.valkey_version.map_or_else(|| format!("Redis {}", facts.version), |version| format!("Valkey {version}"))
+}
+
+fn uncovered(map: &SlotMap) -> Option<Finding> {
+    let missing = usize::from(SLOT_COUNT).checked_sub(map.covered()).filter(|missing| *missing > 0 && map.mode() == Mode::Cluster)?;
+    Some(Severity::Fatal.of(
+        "slots",
+        format!("{missing} slots have no node"),
+        "their keys get CLUSTERDOWN",
+        "see `redis-cli --cluster check`",
+    ))
+}
+
+fn mixed(versions: &BTreeSet<String>) -> Option<Finding> {
+    let meaning = "a newer command fails at the older ones, and values may move between them as commands, which is slower than DUMP";
+    (versions.len() > 1).then(|| Severity::Warning.of("versions", "the shards have different versions", meaning, "finish the upgrade"))
+}

@@ -1,0 +1,104 @@
+//! What the doctor has found, as text and as JSON.
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Display, Formatter};
+
+use serde::Serialize;
+
+use crate::node_addr::NodeAddr;
+
+/// How much a finding matters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// weft cannot keep its promises there.
+    Fatal,
+    /// Something works less well, or data is at risk.
+    Warning,
+}
+
+/// One thing that is wrong.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// How much it matters.
+    pub severity: Severity,
+    /// The name of the check, for programs.
+    pub check: &'static str,
+    /// Where it is so. Empty if it is about all together.
+    pub servers: Vec<NodeAddr>,
+    /// What was seen.
+    pub problem: String,
+    /// What follows from that.
+    pub meaning: &'static str,
+    /// What to do.
+    pub remedy: &'static str,
+}
+
+impl Severity {
+    pub(super) fn of(self, check: &'static str, problem: impl AsRef<str>, meaning: &'static str, remedy: &'static str) -> Finding {
+        // A server's words must not control the terminal.
+        Finding { severity: self, check, servers: Vec::new(), problem: problem.as_ref().replace(char::is_control, " "), meaning, remedy }
+    }
+}
+
+impl Finding {
+    pub(super) fn unreachable(problem: String) -> Self {
+        Severity::Fatal.of("access", problem, "weft cannot serve the keys there", "check the address, TLS, the user and the password")
+    }
+
+    pub(super) fn at(self, server: &NodeAddr) -> Self {
+        Self { servers: vec![server.clone()], ..self }
+    }
+}
+
+impl Display for Finding {
+    /// Where, and what.
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let servers = Vec::from_iter(self.servers.iter().map(ToString::to_string)).join(", ");
+        write!(f, "{servers}{}{}", if servers.is_empty() { "" } else { ": " }, self.problem)
+    }
+}
+
+/// The result of an examination.
+#[derive(Debug, Serialize)]
+pub struct Report {
+    /// Whether no finding is fatal.
+    pub ok: bool,
+    shards: usize,
+    versions: BTreeSet<String>,
+    /// The fatal ones first. Servers with the same problem share one.
+    findings: Vec<Finding>,
+}
+
+impl Report {
+    /// The report on shards that could not be found.
+    pub fn unreachable(problem: String) -> Self {
+        Self::new(0, BTreeSet::new(), [Finding::unreachable(problem)])
+    }
+
+    pub(super) fn new(shards: usize, versions: BTreeSet<String>, all: impl IntoIterator<Item = Finding>) -> Self {
+        let mut findings: Vec<Finding> = Vec::new();
+        for finding in all {
+            match findings.iter_mut().find(|other| other.problem == finding.problem) {
+                Some(same) => same.servers.extend(finding.servers),
+                None => findings.push(finding),
+            }
+        }
+        findings.sort_by_key(|finding| (finding.severity, finding.check));
+        Self { ok: findings.iter().all(|finding| finding.severity != Severity::Fatal), shards, versions, findings }
+    }
+}
+
+impl Display for Report {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        for finding in &self.findings {
+            let severity = if finding.severity == Severity::Fatal { "fatal" } else { "warning" };
+            writeln!(f, "{severity}: {finding}\n  meaning: {}\n  remedy:  {}\n", finding.meaning, finding.remedy)?;
+        }
+        if self.ok {
+            let versions = Vec::from_iter(self.versions.iter().map(String::as_str)).join(", ");
+            writeln!(f, "weft can serve before {} shard{} of {versions}", self.shards, if self.shards == 1 { "" } else { "s" })?;
+        }
+        Ok(())
+    }
+}
