@@ -134,10 +134,9 @@ impl Census {
         !views.is_empty()
     }
 
-    /// Whether `answer` is from the known run of the node `id`, and has the view that counts.
-    pub(super) fn is_confirmed_by(&self, id: &str, answer: &Answer) -> bool {
-        self.members.get(id).is_some_and(|member| member.run.as_ref() == Some(&answer.facts.run_id))
-            && answer.view.as_ref().is_some_and(|view| view.report == self.report)
+    /// Whether `view` is the same as the last one that has counted.
+    pub(super) fn agrees_with(&self, view: &View) -> bool {
+        view.report == self.report
     }
 
     /// The map of the cluster.

@@ -20,6 +20,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::census::{Census, Round};
+use super::facts::ServerFacts;
 use super::inquiry::{AskError, Inquiry, Question};
 use super::primaries::IDLE_AFTER;
 use super::published::{Facts, Published};
@@ -101,12 +102,14 @@ impl Control {
         self.published.used.borrow().elapsed() >= IDLE_AFTER && self.lost.is_none() && !self.has_silent_primary()
     }
 
-    /// Whether the primary whose `turn` it is sees the cluster as this proxy does.
+    /// Whether the primary whose `turn` it is sees the cluster and itself as this proxy does.
     async fn is_confirmed(&mut self, turn: usize) -> bool {
         let map = Arc::clone(&self.published.map.borrow());
         let Some(shard) = turn.checked_rem(map.shards().len()).map(|at| &map.shards()[at]) else { return false };
         let answers = self.inquiry.ask(&map, vec![(shard.address.clone(), Question::View)], GRACE).await;
-        matches!(&answers[..], [(_, Ok(answer))] if self.census.is_confirmed_by(&shard.name, answer))
+        let [(node, Ok(answer))] = &answers[..] else { return false };
+        let facts = ServerFacts { replication: None, connections: None, ..answer.facts.clone() };
+        self.published.facts.borrow().get(node) == Some(&facts) && answer.view.as_ref().is_some_and(|view| self.census.agrees_with(view))
     }
 
     fn has_silent_primary(&self) -> bool {
