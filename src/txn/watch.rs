@@ -22,7 +22,7 @@
 //! WATCH itself waits for transactions that hold one of the keys. A transaction may be answered before all of its shards have applied it.
 //! Its writes must not break the watch of a client that was told of them before.
 
-pub(super) mod expiry;
+pub(crate) mod expiry;
 pub(super) mod lot;
 pub(super) mod outset;
 pub(super) mod parking;

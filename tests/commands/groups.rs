@@ -17,6 +17,16 @@ fn a_read_for_a_group_over_shards_takes_from_all_streams_or_from_none() {
 }
 
 #[test]
+fn such_a_read_breaks_no_watch_of_a_stream_that_expires_soon() {
+    on_each(|stage| {
+        stage.must_agree(
+            "XADD X 1-0 f v; XADD Y 1-0 f v; XGROUP CREATE X g 0; XGROUP CREATE Y g 0; EXPIRE X 14; WATCH X Y; \
+             XREADGROUP GROUP g c BLOCK 1 STREAMS X Y > >; MULTI; XLEN X; XLEN Y; EXEC; PERSIST X",
+        );
+    });
+}
+
+#[test]
 fn what_a_group_has_done_outlasts_commands_that_compute_on_copies() {
     const ENTRIES: usize = 60;
     on_each(|stage| {

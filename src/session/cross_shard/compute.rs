@@ -14,8 +14,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
-
 use crate::clients::scripts::running::Guard;
 use crate::command::{self, Access, CommandSpec, KeyRef, Keys};
 use crate::config::MultiKey;
@@ -36,10 +34,15 @@ impl Session {
     pub(in crate::session) async fn compute_alone(&mut self, spread: Result<CrossShardCommand, String>) {
         let context = Rc::clone(&self.context);
         let result = match spread {
-            Ok(spread) => context.compute_one(spread, self.client.proto(), self.caller()).await,
+            Ok(spread) => context.compute(vec![spread], &mut None, self.client.proto(), self.caller()).await,
             Err(text) => Err(ExecError::Rejected(text)),
         };
-        self.deliver(result);
+        self.deliver(match result {
+            Ok(Executed::Replies(mut replies)) => replies.pop().ok_or(ExecError::Unreachable),
+            // Nothing is watched.
+            Ok(Executed::WatchBroken) => Err(ExecError::LockWait),
+            Err(error) => Err(error),
+        });
     }
 
     /// Runs a SORT whose patterns may match keys on any shard.
@@ -56,20 +59,6 @@ impl Session {
 }
 
 impl Context {
-    /// The reply to `command`, as a transaction of its own.
-    pub(super) async fn compute_one(
-        &self,
-        command: CrossShardCommand,
-        proto: Proto,
-        caller: Option<Arc<Caller>>,
-    ) -> Result<Bytes, ExecError> {
-        match self.compute(vec![command], &mut None, proto, caller).await? {
-            Executed::Replies(mut replies) => replies.pop().ok_or(ExecError::Unreachable),
-            // Nothing is watched.
-            Executed::WatchBroken => Err(ExecError::LockWait),
-        }
-    }
-
     /// Runs `commands` as one transaction, and wakes the clients that wait for the keys that they write. Scripts are held to the rights of
     /// `caller`.
     pub(in crate::session) async fn compute(

@@ -6,7 +6,7 @@
 //! A server delivers entries of no stream if one of the streams lacks the group. So weft locks all streams, checks the groups, and delivers
 //! only if all exist. Otherwise it sends the command for the first such stream alone, and the server's error is the reply.
 //!
-//! No lock stops an expiry between that check and commit. So if a stream expires soon, the reply comes from a computation on copies.
+//! No lock stops an expiry between that check and commit. So a stream that expires soon gets a revival, like a watched key.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -18,7 +18,7 @@ use crate::config::MultiKey;
 use crate::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
 use crate::route::{Place, Reach, Routed};
 use crate::session::Context;
-use crate::txn::compute::CrossShardCommand;
+use crate::txn::watch::expiry::without_revivals;
 use crate::txn::{ExecError, Executed, KEYS_PER_CONNECTION};
 
 impl Context {
@@ -51,33 +51,36 @@ impl Context {
     ) -> Result<Bytes, ExecError> {
         let (start, soon) = (Instant::now(), 0..self.config.transactions.latest_commit().as_millis() as i64);
         let group = request.args_from(1).skip_while(|word| !word.eq_ignore_ascii_case(b"GROUP")).nth(1).ok_or(ExecError::Unreachable)?;
-        let streams = || keys.iter().map(|(key, place)| (request.arg(key.index as usize), *place));
+        let streams = || keys.iter().map(|(key, place)| (*place, request.arg(key.index as usize)));
+        let lives = streams().map(|(place, key)| look(&[b"PTTL", key], place));
         // XPENDING fails if the group is missing.
-        let looks = streams().map(|(key, place)| look(&[b"XPENDING", key, group], place));
-        let looks: Vec<Routed> = looks.chain(streams().map(|(key, place)| look(&[b"PTTL", key], place))).collect::<Result<_, _>>()?;
+        let groups = streams().map(|(place, key)| look(&[b"XPENDING", key, group], place));
+        let looks: Vec<Routed> = lives.chain(groups).collect::<Result<_, _>>()?;
+        let is_soon = |left: &Bytes| matches!(Value::parse(left), Ok(Value::Integer(left)) if soon.contains(&left));
         while start.elapsed() < self.config.transactions.lock_wait_timeout {
             let hold = self.engine.hold_keys(keys.iter().map(|(key, place)| (*place, request.arg_bytes(key.index as usize), true))).await?;
-            let Some(found) = hold.read(&looks).await? else { continue };
-            let (groups, lives) = found.split_at_checked(keys.len()).ok_or(ExecError::Unreachable)?;
+            let Some(mut found) = hold.read(&looks).await? else { continue };
+            let expiring = Vec::from_iter(streams().zip(&found).filter(|(_, left)| is_soon(left)).map(|(stream, _)| stream));
+            let Some(revivals) = self.engine.watches.revivals_of(expiring.iter().copied()).await? else { continue };
+            if revivals.len() < expiring.len() {
+                // One may have expired before its copy.
+                let Some(again) = hold.read(&looks).await? else { continue };
+                found = again;
+            }
             let refused = |((key, _), group): (&(KeyRef, Place), &Bytes)| {
                 let id = request.arg(key.index as usize + keys.len());
                 group.first() == Some(&b'-') || !is_id(id)
             };
-            if let Some(at) = keys.iter().zip(groups).position(refused) {
+            if let Some(at) = keys.iter().zip(found.iter().skip(keys.len())).position(refused) {
                 let alone = divide(spec, &only(request, keys, at), &[(KeyRef { index: first_of(keys), ..keys[at].0 }, keys[at].1)]);
                 let refusal = hold.read(&alone.unwrap_or_default()).await?;
                 hold.release().await;
                 return refusal.and_then(|mut replies| replies.pop()).ok_or(ExecError::Unreachable);
             }
-            // PTTL answers -2 for a stream that has expired since its XPENDING.
-            if lives.iter().any(|left| matches!(Value::parse(left), Ok(Value::Integer(left)) if left == -2 || soon.contains(&left))) {
-                hold.release().await;
-                let whole = CrossShardCommand::new(spec, request.clone(), keys[0].1.db, keys.to_vec());
-                return Box::pin(self.compute_one(whole, proto, None)).await;
-            }
-            match hold.exec(commands.clone(), None, proto, None).await? {
-                Some(Executed::Replies(replies)) => return Ok(merge(request, keys, &replies, proto)),
-                Some(Executed::WatchBroken) | None => {}
+            let Some(executed) = hold.exec([&revivals[..], &commands].concat(), None, proto, None).await? else { continue };
+            match without_revivals(executed, revivals.len()).await {
+                Executed::Replies(replies) => return Ok(merge(request, keys, &replies, proto)),
+                Executed::WatchBroken => {}
             }
         }
         Err(ExecError::LockWait)

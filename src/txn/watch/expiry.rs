@@ -70,9 +70,15 @@ impl Watches {
         let dependent = || commands.iter().filter(|one| !command::is_mset(one.spec, &one.request));
         let named: BTreeSet<(Place, &[u8])> = dependent().flat_map(|one| one.key_names().map(|key| (one.place, key))).collect();
         let scripted: BTreeSet<Place> = dependent().filter(|one| one.is_script()).map(|one| one.place).collect();
+        let keys = watch.keys().map(|(place, key)| (*place, key));
+        self.revivals_of(keys.filter(|(place, key)| scripted.contains(place) || named.contains(&(*place, *key)))).await
+    }
+
+    /// The revivals of those `keys` that expire soon. `None`: a slot moves.
+    pub(crate) async fn revivals_of(&self, keys: impl Iterator<Item = (Place, &[u8])>) -> Result<Option<Vec<Routed>>, ExecError> {
         let mut used: BTreeMap<Place, BTreeSet<&[u8]>> = BTreeMap::new();
-        for (place, key) in watch.keys().filter(|(place, key)| scripted.contains(place) || named.contains(&(**place, *key))) {
-            used.entry(*place).or_default().insert(key);
+        for (place, key) in keys {
+            used.entry(place).or_default().insert(key);
         }
         let found = try_join_all(used.into_iter().map(|(place, keys)| self.revivals_at(place, Vec::from_iter(keys)))).await?;
         Ok(found.into_iter().collect::<Option<Vec<_>>>().map(|found| found.into_iter().flatten().collect()))
@@ -104,7 +110,7 @@ fn revival(place: Place, key: &[u8], copy: &Bytes) -> Routed {
 }
 
 /// `executed` without the replies to its first commands, so many `revivals`. It returns when the keys that came back have expired again.
-pub(in crate::txn) async fn without_revivals(mut executed: Executed, revivals: usize) -> Executed {
+pub(crate) async fn without_revivals(mut executed: Executed, revivals: usize) -> Executed {
     if let Executed::Replies(replies) = &mut executed
         && replies.drain(..revivals.min(replies.len())).any(|reply| reply == "+OK\r\n")
     {
