@@ -103,8 +103,8 @@ mod tests {
     #[test]
     fn each_step_of_a_loop_gets_its_part_of_the_samples() {
         for (period, step) in (1..=64).flat_map(|period| (0..period).map(move |step| (period, step))) {
-            let samples = (0..100 * ONE_IN).filter(|round| is_sampled(round * period + step)).count();
-            assert!((80..=120).contains(&samples), "{samples} at step {step} of {period}");
+            let samples = (0..1000 * ONE_IN).filter(|round| is_sampled(round * period + step)).count();
+            assert!((900..=1100).contains(&samples), "{samples} at step {step} of {period}");
         }
     }
 
