@@ -67,7 +67,7 @@ async fn exec_at_one(waits: &Waits, parts: &Parts, mut watch: Watch, proto: Prot
     if node.is_some() {
         shards.refuse_unconfirmable(std::iter::once(place)).await?;
     }
-    let executed = watching.exec(waits, &batch, proto, &outset).await;
+    let executed = watching.exec(waits, &batch, proto, &outset, &watch.expiring).await;
     single::counted(waits, single::confirmed(waits, executed, node, &batch.participant).await)
 }
 

@@ -359,6 +359,9 @@ impl Hold {
             _ => self.release().await,
         }
         if let (Ok(None), Some(given)) = (&executed, given) {
+            if Box::pin(watch.has_expired()).await {
+                return Ok(Some(Executed::WatchBroken));
+            }
             *given = watch;
         }
         executed

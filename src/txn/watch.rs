@@ -70,6 +70,8 @@ pub struct Watch {
     len: usize,
     /// No watched key expires before this.
     expires: Option<Instant>,
+    /// The keys that had a time to live when they were watched.
+    pub(super) expiring: Vec<(Place, Bytes)>,
     /// Its place in the queue of clients that contend for the keys.
     ticket: Option<QueueTicket>,
 }
@@ -174,6 +176,7 @@ impl Watching {
     /// Takes `keys` and watches them as well. If a transaction holds one of them, this watches none, and the error names that participant's batch.
     async fn add(&mut self, shards: &Shards, keys: &mut Keys, proto: Proto) -> Result<(), Obstacle> {
         let (map, mut step) = (shards.upstreams.map(), WatchStep::first(!self.keys.is_empty()));
+        let mut expiring = Vec::new();
         self.leased.set_watching(true);
         while step != WatchStep::Watched {
             let mut requests = step.requests(map.affinity(), keys);
@@ -183,6 +186,9 @@ impl Watching {
             }
             let mut replies = self.leased.call(&requests).await.map_err(|_| Obstacle::Lost)?;
             self.time_left = replies[own..].iter().filter_map(expiry::time_left_in).chain(self.time_left).min();
+            if step.watches() {
+                expiring = expiry::expiring(keys, &replies[own..]);
+            }
             replies.truncate(own);
             step = step.next(&unrefused(replies)?);
             if let WatchStep::Locked(at) = step {
@@ -192,6 +198,7 @@ impl Watching {
             }
         }
         self.keys.append(keys);
+        self.expiring.append(&mut expiring);
         Ok(())
     }
 
@@ -269,6 +276,7 @@ impl Watches {
         let outcome = self.watch_all(&mut held.connections, keys, proto).await;
         let left = held.connections.iter_mut().filter_map(|watching| watching.time_left.take()).min();
         held.note_expiry(asked, left);
+        held.connections.iter_mut().for_each(|watching| held.expiring.append(&mut watching.expiring));
         // Only at the first WATCH: repeated ones must not prolong the turn for ever.
         held.ticket.iter().filter(|_| !is_queued).for_each(|ticket| ticket.prolong(self.shards.config.watch_turn));
         held.len += count(held) - before;
@@ -369,7 +377,7 @@ impl Watches {
         loop {
             let node = self.shards.upstreams.primary(shard)?;
             match node.lease_to_watch(db, proto, self.shards.config.lock_wait_timeout).await {
-                Ok(leased) => return Some(Watching { shard, db, proto, leased, keys: Vec::new(), time_left: None }),
+                Ok(leased) => return Some(Watching { shard, db, proto, leased, keys: Vec::new(), time_left: None, expiring: Vec::new() }),
                 // The shard has another server.
                 Err(_) if node.is_closed() => {}
                 Err(_) => return None,

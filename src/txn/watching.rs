@@ -29,6 +29,8 @@ pub(super) struct Watching {
     pub(super) keys: Keys,
     /// The least time that a key of the last WATCH had left.
     pub(super) time_left: Option<Duration>,
+    /// The keys of the last WATCH that had a time to live.
+    pub(super) expiring: Vec<(Place, Bytes)>,
 }
 
 impl Watching {

@@ -66,6 +66,27 @@ fn commands_find_a_watched_key_that_has_expired_since_prepare() {
 }
 
 #[test]
+fn a_key_that_expires_while_a_lock_stands_in_for_its_watch_breaks_it() {
+    for (mode, spans_shards) in Mode::ALL.into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
+        let clock = Clock::ahead_by(0);
+        let wire = Wire::before(Shards::with_clocks(mode, [Clock::ahead_by(0), clock.clone()]), |setup| setup.set("workers", 1));
+        let (mut client, key) = (wire.weft.client(), &wire.keys[1]);
+        let locked = if spans_shards { wire.keys[0].clone() } else { format!("{{{key}}}beside") };
+        client.must_ok(&format!("SET {key} 1000 EX 10"));
+        client.must_ok(&["WATCH", key]);
+        wire.shards.lock(&locked, "1-1-1-1", 9_999_999_999_999);
+        wire.proxy.set(Way::Requests, "$5\r\nWATCH\r\n", Fault::Hold);
+        send_transaction(&mut client, [format!("INCR {key}"), format!("INCR {locked}")]);
+        wire.proxy.must_spring();
+        clock.set(20);
+        wire.shards.unlock(&locked, "1-1-1-1");
+        wire.proxy.release();
+        assert_eq!(client.receive(), Reply::NilArray, "{mode:?}, over shards: {spans_shards}");
+        client.must_int(&["EXISTS", key, &locked], 0);
+    }
+}
+
+#[test]
 fn a_read_for_a_group_takes_from_a_stream_that_has_expired_since_its_check() {
     for mode in Mode::ALL {
         let mut scene = Scene::start(mode, |setup| setup);

@@ -96,7 +96,7 @@ async fn renew_all(
         }
     }
     Ok(match () {
-        () if failed.is_empty() => None,
+        () if failed.is_empty() => watch.has_expired().await.then_some(Executed::WatchBroken),
         () if failed.contains(&Fate::Changed) => Some(Executed::WatchBroken),
         () => Some(outset.lost(&waits.shards)?),
     })

@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::metrics::Counter;
 use crate::resp::{Pieces, Proto, Request};
+use crate::route::Place;
 use crate::txn::one_phase::refused;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::guarded::{self, WatchingAnswer};
@@ -23,7 +24,14 @@ use crate::txn::watching::protection::Protection;
 
 impl Watching {
     /// Carries out `batch`, which has every watched key, if none of them has changed.
-    pub(in crate::txn) async fn exec(mut self, waits: &Waits, batch: &Batch, proto: Proto, outset: &Outset) -> Result<Executed, ExecError> {
+    pub(in crate::txn) async fn exec(
+        mut self,
+        waits: &Waits,
+        batch: &Batch,
+        proto: Proto,
+        outset: &Outset,
+        expiring: &[(Place, Bytes)],
+    ) -> Result<Executed, ExecError> {
         assert!(self.is_apart() && !batch.is_native(), "one script at one participant vouches for all watched keys");
         let watched: Vec<Bytes> = self.keys.iter().flat_map(|(_, keys)| keys).cloned().collect();
         let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
@@ -45,8 +53,8 @@ impl Watching {
             // Locks are rare: boxed, so that not every EXEC reserves room for them.
             let protection = Protection { shards: &waits.shards, tid: terms.tid, batch, since: Instant::now() };
             match Box::pin(protection.renew(Renewal::Shared(owners), &mut self)).await {
-                Fate::Unchanged => {}
-                Fate::Changed => return Ok(Executed::WatchBroken),
+                Fate::Unchanged if !Box::pin(self.has_expired(expiring)).await => {}
+                Fate::Unchanged | Fate::Changed => return Ok(Executed::WatchBroken),
                 Fate::Lost => return outset.lost(&waits.shards),
             }
             // Each refusal leaves shared locks for some round trips. If clients sent their commands again whatever the state of the locks,

@@ -7,6 +7,9 @@
 //! that its commands use, and puts a *revival* before them: a RESTORE without REPLACE. It fails while the key lives. Otherwise the key is
 //! back for the commands, and expires again at once unless they give it more time.
 //!
+//! Nor does a lock stop an expiry while it stands in for a watch. The renewed watch would take the key for one that was absent all along. So
+//! weft then asks whether the keys that had a time to live still exist.
+//!
 //! A revival is a staged command like any other, so a resolver of any version runs it, however late. PERSIST at prepare would instead
 //! break other clients' watches, and need an abort that undoes it.
 
@@ -14,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{Watch, Watches};
@@ -24,6 +27,7 @@ use crate::route::{Place, Routed};
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::{Script, part};
 use crate::txn::shards::target::Redirect;
+use crate::txn::watching::{self, Watching};
 
 /// The request for the time that `key` has left. It must follow the request that watches the key, on the same connection.
 pub(super) fn question(key: &[u8]) -> Bytes {
@@ -47,7 +51,26 @@ pub(super) fn time_left(answer: Option<i64>) -> Option<Duration> {
     u64::try_from(answer.unwrap_or(0)).ok().map(Duration::from_millis)
 }
 
+/// Those of `keys` that have a time to live, by the `replies` to a [`question`] for each.
+pub(super) fn expiring(keys: &watching::Keys, replies: &[Bytes]) -> Vec<(Place, Bytes)> {
+    let all = keys.iter().flat_map(|(place, names)| names.iter().map(move |name| (place, name))).zip(replies);
+    all.filter(|(_, left)| matches!(left[..], [b':', b'0'..=b'9', ..])).map(|((place, name), _)| (*place, name.clone())).collect()
+}
+
+impl Watching {
+    /// Whether one of the `expiring` keys is gone here. If the connection fails instead, so does its watch.
+    pub(in crate::txn) async fn has_expired(&mut self, expiring: &[(Place, Bytes)]) -> bool {
+        let questions = Vec::from_iter(expiring.iter().filter(|(place, _)| self.is_at(*place)).map(|(_, key)| question(key)));
+        !questions.is_empty() && self.leased.call(&questions).await.is_ok_and(|replies| replies.iter().any(|left| left == ":-2\r\n"))
+    }
+}
+
 impl Watch {
+    /// Whether a key has expired before the watch was renewed.
+    pub(in crate::txn) async fn has_expired(&mut self) -> bool {
+        join_all(self.connections.iter_mut().map(|watching| watching.has_expired(&self.expiring))).await.contains(&true)
+    }
+
     /// Notes that a key had so much time `left` at some moment after `asked`.
     pub(super) fn note_expiry(&mut self, asked: Instant, left: Option<Duration>) {
         self.expires = self.expires.into_iter().chain(left.and_then(|left| asked.checked_add(left))).min();
