@@ -208,3 +208,26 @@ fn a_single_server_grows_with_its_databases_expiries_groups_scripts_and_function
     client.must_int("PEXPIRETIME app:7:n", 99_999_999_999_999);
     client.must_int("DBSIZE", 51);
 }
+
+#[test]
+fn a_parked_watch_whose_key_moves_counts_as_lost() {
+    let (shards, new) = (Shards::fixed(Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+    let administered = crate::admin::Administered::with(Weft::setup(&shards).set("workers", 1).env("WEFT_WAYS", "parking=on"));
+    let mut clients = Vec::from_iter((0..12).map(|_| administered.weft.client()));
+    for (key, client) in clients.iter_mut().enumerate() {
+        client.must_ok(&format!("SET {key} v"));
+        client.must_ok(&format!("WATCH {key}"));
+    }
+    eventually(PATIENCE, "all are parked", || administered.metric("weft_ways_total{way=\"parked_watch\"}") == 12.0);
+    must_reshard(&administered.weft, &format!("--add new={}", new.address()));
+    let mut moved = 0;
+    for (key, client) in clients.iter_mut().enumerate() {
+        let has_moved = new.client().call(&format!("EXISTS {key}")) == 1.into();
+        client.must_ok("MULTI");
+        client.must_queue(&format!("GET {key}"));
+        client.must_reply("EXEC", if has_moved { Reply::NilArray } else { Reply::array(["v"]) });
+        moved += usize::from(has_moved);
+    }
+    let info = clients[0].call("INFO weft").text().unwrap();
+    assert!(moved > 0 && info.contains(&format!("watches_lost:{moved}\r")), "{moved} have moved: {info}");
+}

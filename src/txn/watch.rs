@@ -121,10 +121,15 @@ impl Watch {
     /// Gives the watch up if a reshard has moved one of its keys.
     fn follow(&mut self, upstreams: &Upstreams) {
         let map = upstreams.map();
-        if std::mem::replace(&mut self.placement, map.moves().placement) != self.placement
-            && (self.is_lost(upstreams) || self.keys().any(|(place, key)| Place::of(&map, place.db, key) != Some(*place)))
-        {
-            (self.fate, self.connections) = (self.fate.max(Fate::Lost), Vec::new());
+        if std::mem::replace(&mut self.placement, map.moves().placement) == self.placement {
+            return;
+        }
+        if self.fate == Fate::Changed {
+            // A reshard deletes the keys that it has moved, and a parked watch cannot tell that from a write.
+            (self.fate, self.is_in_doubt) = (Fate::Lost, false);
+        }
+        if self.is_lost(upstreams) || self.keys().any(|(place, key)| Place::of(&map, place.db, key) != Some(*place)) {
+            (self.fate, self.connections) = (Fate::Lost, Vec::new());
         }
     }
 
