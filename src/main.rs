@@ -8,7 +8,8 @@ use weft::cli::{self, Cli};
 fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => {
+        Err(mut error) => {
+            cli::hide_passwords(&mut error);
             // This includes --help and --version, which are no errors. If they cannot be printed, there is no reader.
             let _ = error.print();
             return if error.use_stderr() { ExitCode::from(cli::EXIT_USAGE) } else { ExitCode::SUCCESS };
