@@ -87,20 +87,31 @@ fn latencies_are_told_by_command() {
     let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let mut client = administered.weft.client();
     for _ in 0..3200 {
-        client.call(&format!("SET {one} v"));
         client.call(&format!("GET {one}"));
     }
     for _ in 0..640 {
         client.call(&format!("MSET {one} v {other} v"));
     }
     let count = |command: &str| administered.metric(&format!("weft_command_duration_seconds_count{{command=\"{command}\"}}"));
-    for command in ["get", "set"] {
-        assert!((3000.0..3400.0).contains(&count(command)), "{} of {command}", count(command));
-    }
+    assert_eq!(count("get"), 3200.0);
     assert!((32.0..3200.0).contains(&count("mset")), "{}", count("mset"));
     let sum = administered.metric("weft_command_duration_seconds_sum{command=\"get\"}");
     let slowest = administered.metric("weft_command_duration_seconds_bucket{command=\"get\",le=\"10\"}");
-    assert!(sum > 0.0 && slowest == count("get"), "{sum} {slowest}");
+    assert!(sum > 0.0 && slowest == 3200.0, "{sum} {slowest}");
+}
+
+#[test]
+fn commands_that_alternate_are_both_timed() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let administered = Administered::start(&shards);
+    let mut client = administered.weft.client();
+    for _ in 0..3200 {
+        client.must_ok("SET k v");
+        client.must_bulk("GET k", "v");
+    }
+    let [gets, sets] =
+        ["get", "set"].map(|name| administered.metric(&format!("weft_command_duration_seconds_count{{command=\"{name}\"}}")));
+    assert!(gets + sets == 6400.0 && (3000.0..3400.0).contains(&gets), "{gets} and {sets}");
 }
 
 #[test]
@@ -111,7 +122,7 @@ fn phases_and_waits_for_locks_are_timed() {
     let mut client = administered.weft.client();
     (0..64).for_each(|_| client.must_int(&format!("DEL {one} {other}"), 0));
     let steps = ["prepare", "commit"].map(|phase| administered.metric(&format!("weft_txn_phase_seconds_count{{phase=\"{phase}\"}}")));
-    assert!(steps[0] == steps[1] && (64.0..=192.0).contains(&steps[0]), "{steps:?}");
+    assert_eq!(steps, [128.0; 2]);
     shards.lock(&one, "1-1-1-1", 9_999_999_999_999);
     client.must_err(&format!("GET {one}"), "LOCKWAIT");
     let waits = |part: &str| administered.metric(&format!("weft_lock_wait_seconds_{part}{{command=\"get\"}}"));

@@ -9,10 +9,11 @@ pub const ONE_IN: u64 = 32;
 
 /// Whether the event with this running `number` is among those that are timed.
 ///
-/// A fixed stride would meet only one command of a client's loop. The multiples of the golden ratio have no period, and spread evenly.
+/// Each block of [`ONE_IN`] numbers has exactly one. A fixed place in the block would meet only one command of a client's loop, so the
+/// place follows the multiples of the square root of 2, which have no period.
 #[inline(always)]
 pub fn is_sampled(number: u64) -> bool {
-    (number as u32).wrapping_mul(0x9E37_79B9) <= u32::MAX / ONE_IN as u32
+    number % ONE_IN == (number / ONE_IN + 1).wrapping_mul(0x6A09_E667_F3BC_C908) >> (u64::BITS - ONE_IN.ilog2())
 }
 
 /// The upper bounds of the buckets. One more bucket has no bound.

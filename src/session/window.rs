@@ -41,7 +41,7 @@ use super::rescue;
 use crate::clients::budget::Running;
 use crate::clients::pause;
 use crate::command;
-use crate::metrics::{WorkerMetrics, is_sampled};
+use crate::metrics::{ONE_IN, WorkerMetrics, is_sampled};
 use crate::resp::Request;
 use crate::route::Place;
 use crate::tls::TlsSession;
@@ -189,8 +189,8 @@ impl Window {
                 tls: None,
                 resting: false,
                 held: 0,
-                // Anywhere, so that short sessions are sampled as often as long ones.
-                base: fastrand::u16(..).into(),
+                // At any block, so that short sessions are sampled as often as long ones.
+                base: fastrand::u64(..1 << 16) * ONE_IN,
                 entries: VecDeque::new(),
                 behind: VecDeque::new(),
                 open: 0,
