@@ -196,12 +196,13 @@ fn a_plain_write_whose_reply_is_lost_is_never_sent_again() {
         let wire = Wire::start(mode);
         let (trap, applied) = match way {
             Way::Requests => (call_of(Script::Runs), 0),
-            Way::Replies => ("*1\r\n:1\r\n".to_owned(), 1),
+            // A 1 would also match SCRIPT EXISTS in the handshake of another connection.
+            Way::Replies => ("*1\r\n:7\r\n".to_owned(), 7),
         };
         wire.proxy.set(way, trap, Fault::Cut);
         let mut client = wire.weft.client();
-        client.must_err(&format!("INCR {}", wire.keys[1]), "UNKNOWN");
-        assert_eq!(wire.on_shards()[1], if applied == 1 { "1".into() } else { Reply::Nil });
+        client.must_err(&format!("INCRBY {} 7", wire.keys[1]), "UNKNOWN");
+        assert_eq!(wire.on_shards()[1], if applied == 7 { "7".into() } else { Reply::Nil });
         // weft opens a new connection, and does not repeat the lost request on it.
         client.must_int(&format!("INCR {}", wire.keys[1]), applied + 1);
     }
