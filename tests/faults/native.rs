@@ -1,6 +1,7 @@
 //! Commands that cannot run in a script, in a transaction whose coordinator died. A resolver runs them natively, once.
 
 use super::*;
+use crate::support::{PATIENCE, eventually};
 
 const APPEND: &str = "return redis.call('APPEND', KEYS[1], ARGV[1])";
 
@@ -55,11 +56,15 @@ fn send_unknown(client: &mut Client, keys: &[String]) {
 
 #[test]
 fn a_command_that_a_shard_will_never_queue_aborts_the_transaction() {
-    let shards = static_shards(2);
+    let mut shards = static_shards(2);
     let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
     let mut client = weft.client();
+    // The client hears of the refusal at once. The other shard may prepare after that, and is aborted then.
+    shards.server(1).process().pause();
     send_unknown(&mut client, &keys);
     assert_eq!(client.receive(), Reply::Error("EXECABORT Transaction discarded because of: unknown command 'DELIFEQ'".into()));
+    shards.server(1).process().resume();
+    eventually(PATIENCE, "abort has left the gate", || shards.servers()[1].calls("srem") > 0);
     client.must_int(&["EXISTS", &keys[0], &keys[1]], 0);
     must_have_no_locks(&shards);
 }
