@@ -57,6 +57,7 @@ mod support;
 mod support_works;
 mod tidy;
 mod tls;
+mod tokens;
 mod tracking;
 mod twemproxy;
 mod users;

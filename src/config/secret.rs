@@ -8,7 +8,8 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Deserializer};
 
@@ -24,6 +25,10 @@ struct Source {
     origin: Origin,
     /// Whether the last attempt to read the file failed, so that each change is logged once.
     is_stale: AtomicBool,
+    /// When [`Secret::recent`] reads the file next.
+    next_read: Mutex<Instant>,
+    /// Whether the log says that a server has refused `text`.
+    is_refused: AtomicBool,
 }
 
 /// Where a password comes from.
@@ -45,12 +50,18 @@ impl Secret {
 
     /// The password `text`, which was found at `origin`.
     pub(super) fn from(text: &str, origin: Origin) -> Self {
-        Self(Arc::new(Source { text: RwLock::new(text.into()), origin, is_stale: AtomicBool::new(false) }))
+        Self(Arc::new(Source {
+            text: RwLock::new(text.into()),
+            origin,
+            is_stale: AtomicBool::new(false),
+            next_read: Mutex::new(Instant::now()),
+            is_refused: AtomicBool::new(false),
+        }))
     }
 
     /// The password itself: what the file says now. While the file cannot be read, what it said last.
     pub fn expose(&self) -> Arc<str> {
-        let Source { text, origin, is_stale } = &*self.0;
+        let Source { text, origin, is_stale, is_refused, .. } = &*self.0;
         let last = || Arc::clone(&text.read().unwrap_or_else(PoisonError::into_inner));
         let Origin::File(path) = origin else { return last() };
         match read(path) {
@@ -63,6 +74,7 @@ impl Secret {
                     return before;
                 }
                 tracing::info!(file = %path.display(), "the password file has changed");
+                is_refused.store(false, Ordering::Relaxed);
                 let now: Arc<str> = now.into();
                 *text.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
                 now
@@ -74,6 +86,22 @@ impl Secret {
                 last()
             }
         }
+    }
+
+    /// Like [`expose`](Self::expose), but all callers together read the file once a second at most.
+    pub(super) fn recent(&self, now: Instant) -> Arc<str> {
+        let mut next_read = self.0.next_read.lock().unwrap_or_else(PoisonError::into_inner);
+        if now < *next_read {
+            return self.last();
+        }
+        *next_read = now + Duration::from_secs(1);
+        drop(next_read);
+        self.expose()
+    }
+
+    /// Notes that a server has refused the password. Returns whether that is news.
+    pub(super) fn note_refusal(&self) -> bool {
+        !self.0.is_refused.swap(true, Ordering::Relaxed)
     }
 
     /// Whether `candidate` is the password, in a time that depends only on the candidate's length.

@@ -10,11 +10,11 @@ use anyhow::{Context as _, Result, ensure};
 use futures::future::try_join_all;
 use redis::aio::MultiplexedConnection;
 
-use crate::config::{Config, StaticConfig};
+use crate::config::{Config, Renewal, StaticConfig};
 use crate::metrics::Metrics;
 use crate::resp::Proto;
 use crate::topology::layout::Layout;
-use crate::topology::{Register, Tenure, Topology, connect_primary};
+use crate::topology::{Register, Tenure, Topology, connect_primary, renew_login};
 use crate::txn::{Engine, TxnIds, gate};
 use crate::upstream::{Handshake, Leased, Upstreams};
 
@@ -27,6 +27,8 @@ pub(super) struct Fleet {
     upstreams: Rc<Upstreams>,
     /// One connection to each shard. It is not made again within an attempt: another server may lack what the attempt relies on.
     controls: RefCell<HashMap<String, (MultiplexedConnection, Option<Tenure>)>>,
+    /// How they are authenticated. The caller that sends AUTH takes the entry out meanwhile.
+    renewals: RefCell<HashMap<String, Renewal>>,
 }
 
 impl Fleet {
@@ -34,7 +36,7 @@ impl Fleet {
     pub(super) fn new(config: &'static Config, file: &'static StaticConfig, topology: Topology) -> Result<Self> {
         let register = Arc::clone(topology.register().context("the shards are not static")?);
         let (engine, upstreams) = engine(config, &topology);
-        Ok(Self { config, file, topology, register, engine, upstreams, controls: RefCell::default() })
+        Ok(Self { config, file, topology, register, engine, upstreams, controls: RefCell::default(), renewals: RefCell::default() })
     }
 
     pub(super) fn layout(&self) -> Arc<Layout> {
@@ -50,10 +52,17 @@ impl Fleet {
     pub(super) async fn control(&self, shard: &str) -> Result<MultiplexedConnection> {
         let map = self.topology.current();
         let tenure = map.shard_named(shard).and_then(|id| map.tenure(id)).cloned();
-        if let Some((server, first)) = self.controls.borrow().get(shard) {
-            ensure!(*first == tenure, "the shard `{shard}` has another server");
-            return Ok(server.clone());
+        let known = self.controls.borrow().get(shard).cloned();
+        if let Some((mut server, first)) = known {
+            ensure!(first == tenure, "the shard `{shard}` has another server");
+            let renewal = self.renewals.borrow_mut().remove_entry(shard);
+            if let Some((shard, mut renewal)) = renewal {
+                renew_login(&mut server, &mut renewal).await?;
+                self.renewals.borrow_mut().insert(shard, renewal);
+            }
+            return Ok(server);
         }
+        self.renewals.borrow_mut().insert(shard.to_owned(), Renewal::new(&self.config.upstream.credentials));
         let mut server = connect_primary(&self.config.upstream, &map, shard).await.with_context(|| format!("shard `{shard}`"))?;
         redis::cmd("CLIENT").arg("SETNAME").arg(self.register.name()).exec_async(&mut server).await?;
         self.controls.borrow_mut().insert(shard.to_owned(), (server.clone(), tenure));

@@ -19,13 +19,13 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::facts::Unfit;
-use super::inquiry::{AskError, connect_primary};
+use super::inquiry::{AskError, connect_primary, renew_login};
 use super::layout::{Layout, Phase};
 use super::primaries::Primary;
 use super::published::Published;
 use super::register::Register;
 use super::slot_map::{Hold, Moves, SlotMap};
-use crate::config::UpstreamConfig;
+use crate::config::{Renewal, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 
 /// The control plane of static shards.
@@ -162,9 +162,11 @@ async fn report(register: Arc<Register>, published: Arc<Published>, upstream: Up
 async fn report_to_decider(register: &Register, published: &Published, upstream: &UpstreamConfig) -> Result<(), AskError> {
     let (map, decider) = (Arc::clone(&published.map.borrow()), register.layout().decider().to_owned());
     let tenure = |map: &SlotMap| map.tenure(map.shard_named(&decider)?).cloned();
+    let mut renewal = Renewal::new(&upstream.credentials);
     let mut server = connect_primary(upstream, &map, &decider).await?;
     let (mut obeyed, mut reported, mut switching_since) = (register.obeyed.subscribe(), 0, None);
     loop {
+        renew_login(&mut server, &mut renewal).await?;
         // Only a sample needs the run ID, and none is taken during a reshard.
         register.compare(&decider, "", &mut server).await?;
         let (layout, epoch) = (register.layout(), *obeyed.borrow_and_update());

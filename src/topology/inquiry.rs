@@ -18,7 +18,7 @@ use super::facts::{ServerFacts, Unfit};
 use super::probe::Probe;
 use super::sentinels::Sentinels;
 use super::slot_map::{Mode, SlotMap};
-use crate::config::{StaticShard, UpstreamConfig};
+use crate::config::{Renewal, StaticShard, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::transport::{Dialled, dial, dial_server};
 
@@ -154,8 +154,8 @@ pub(super) fn patience(upstream: &UpstreamConfig) -> Duration {
     if upstream.tls.is_some() { upstream.connect_timeout.max(2 * upstream.reply_timeout) } else { upstream.connect_timeout }
 }
 
-/// A connection to a cluster's node, the ID that the node has told on it, and whether it runs scripts.
-type Line = (MultiplexedConnection, Option<String>, Probe);
+/// A connection to a cluster's node, the ID that the node has told on it, whether it runs scripts, and how it is authenticated.
+type Line = (MultiplexedConnection, Option<String>, Probe, Renewal);
 
 impl Inquiry {
     pub(super) fn new(upstream: UpstreamConfig) -> Self {
@@ -264,10 +264,14 @@ async fn ask_node(
     primary: Option<String>,
 ) -> Result<(Line, Answer), AskError> {
     let is_new = line.is_none();
-    let (mut connection, mut id, mut probe) = match line {
+    let (mut connection, mut id, mut probe, mut renewal) = match line {
         Some(line) => line,
-        None => (connect(upstream, node).await?, None, Probe::default()),
+        None => {
+            let renewal = Renewal::new(&upstream.credentials);
+            (connect(upstream, node).await?, None, Probe::default(), renewal)
+        }
     };
+    renew_login(&mut connection, &mut renewal).await?;
     // The questions leave together, because waking up costs an idle node more than answering.
     let view = OptionFuture::from((question == Question::View).then(|| ask_view(upstream, connection.clone(), node)));
     let (facts, view) = join(ask_facts(&mut connection, Mode::Cluster), view).await;
@@ -285,7 +289,7 @@ async fn ask_node(
         probe.renew(&connection, &facts.run_id).await;
     }
     let facts = probe.complete(facts);
-    Ok(((connection, id.clone(), probe), Answer { facts, id, view }))
+    Ok(((connection, id.clone(), probe, renewal), Answer { facts, id, view }))
 }
 
 /// Asks the server of `connection` about itself.
@@ -346,6 +350,21 @@ async fn begin(upstream: &UpstreamConfig, dialled: io::Result<Dialled<'_>>) -> R
     // It ends with the last clone of the connection.
     tokio::spawn(driver);
     Ok(connection)
+}
+
+/// Sends AUTH on `connection` if the password has changed.
+///
+/// # Errors
+/// The server gives no answer. A refusal is no error.
+pub async fn renew_login(connection: &mut MultiplexedConnection, renewal: &mut Renewal) -> Result<(), RedisError> {
+    let Some([name, user, password]) = renewal.due(std::time::Instant::now()) else { return Ok(()) };
+    let reply = redis::cmd(name).arg(user).arg(password).exec_async(connection).await;
+    match reply.as_ref().map_err(RedisError::code) {
+        Ok(()) => renewal.answered(b"+OK"),
+        Err(Some(code)) => renewal.answered(format!("-{code}").as_bytes()),
+        Err(None) => return reply,
+    }
+    Ok(())
 }
 
 /// A connection that hears what `node` publishes.

@@ -39,7 +39,7 @@ use super::register::Register;
 use super::sentinels::Sentinels;
 use super::slot_map::SlotMap;
 use super::tenure::Tenure;
-use crate::config::{StaticShard, UpstreamConfig};
+use crate::config::{Renewal, StaticShard, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 
 /// The search for the primary of one shard.
@@ -298,9 +298,10 @@ impl Primary {
         }
         for (at, server) in servers.iter().enumerate() {
             let asked = async {
+                let renewal = Renewal::new(&self.upstream.credentials);
                 let (mut connection, facts) = ask_server(&self.upstream, &self.address, *server).await?;
                 timeout(limit, self.register.compare(&self.name, &facts.run_id, &mut connection)).await.unwrap_or(Ok(()))?;
-                Ok(Contact::new(*server, connection, facts))
+                Ok(Contact::new(*server, connection, renewal, facts))
             };
             match asked.await {
                 Ok(contact) => return Ok(contact),

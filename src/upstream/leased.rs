@@ -6,6 +6,8 @@
 //!
 //! A server may refuse UNWATCH to weft's user. The keys would then stay watched, and break the EXEC of the next holder. So a connection is
 //! leased again only after its first UNWATCH has succeeded, and is closed when one is refused.
+//!
+//! An AUTH may go out between any two calls, and no holder waits for its reply. So no call may end inside a MULTI.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -29,6 +31,7 @@ use super::node::Node;
 use super::reply_room;
 use super::server_run::ServerRun;
 use super::shared::{DOUBT, IDLE};
+use crate::config::Renewal;
 use crate::resp::{Frame, MULTI, Proto, ReplyError, Request, read_buffer};
 use crate::topology::Pass;
 use crate::transport::ShardStream;
@@ -146,10 +149,10 @@ pub struct LeasedConn {
 impl LeasedConn {
     pub(super) async fn connect(link: Link) -> io::Result<Self> {
         match connect(&link).await {
-            Ok(Connected { stream, run, pass }) => Ok(Self {
+            Ok(Connected { stream, run, pass, renewal }) => Ok(Self {
                 link,
                 run,
-                wire: FramedStream::new(stream),
+                wire: FramedStream { renewal: Some(renewal), ..FramedStream::new(stream) },
                 _pass: pass,
                 clean: true,
                 watching: false,
@@ -175,14 +178,34 @@ impl LeasedConn {
     /// Whether the server has neither closed the idle connection nor sent an unexpected reply. After such a reply, replies could not be
     /// matched to requests.
     pub(super) fn is_alive(&mut self) -> bool {
+        self.catch_up() && self.wire.unwatches != Some(false)
+    }
+
+    /// Takes in what has arrived since the last call. False if the connection is closed, or a reply is unexpected.
+    fn catch_up(&mut self) -> bool {
         let read = self.wire.stream.try_read_buf(&mut self.wire.input);
         let open = matches!(read, Ok(received) if received > 0) || matches!(read, Err(error) if error.kind() == io::ErrorKind::WouldBlock);
-        open && self.wire.skip(&mut self.ignored) && self.wire.unwatches != Some(false)
+        open && self.wire.skip(&mut self.ignored)
+    }
+
+    /// Keeps the connection authenticated between two calls. Returns whether it can still be used. Must be called regularly.
+    pub(super) fn tend(&mut self, now: Instant) -> bool {
+        self.clean = self.clean && (self.wire.before_login.is_none() || self.catch_up()) && self.renew(now);
+        self.clean
+    }
+
+    /// Sends AUTH if the password has changed, without waiting for the reply. False when the connection can no longer be used.
+    fn renew(&mut self, now: Instant) -> bool {
+        let Some(words) = self.wire.renewal.as_mut().and_then(|renewal| renewal.due(now)) else { return true };
+        let auth = Request::new(&words);
+        self.wire.before_login = Some(self.ignored);
+        self.ignored += 1;
+        matches!(self.wire.stream.try_write(auth.bytes()), Ok(sent) if sent == auth.bytes().len())
     }
 
     /// Whether the reply to its first UNWATCH has yet to come.
     pub(super) fn may_still_watch(&self) -> bool {
-        self.ignored > 0 && self.wire.unwatches.is_none()
+        self.ignored > usize::from(self.wire.before_login.is_some()) && self.wire.unwatches.is_none()
     }
 
     /// This connection if that reply says soon that it watches nothing. Otherwise a new one.
@@ -235,11 +258,12 @@ impl LeasedConn {
 
     /// Sends `check` and `requests`, and waits for the replies as long as their bytes move or `node` is busy.
     async fn call(&mut self, check: Option<&Request>, requests: &[impl Frame], node: &Node) -> Result<Answered, UpstreamError> {
-        if !std::mem::replace(&mut self.clean, false) {
+        let start = Instant::now();
+        // A busy connection is seldom between two calls when its node looks.
+        if !std::mem::replace(&mut self.clean, false) || !self.renew(start) {
             return Err(UpstreamError::NotSent);
         }
         let moved = Rc::clone(&self.wire.moved);
-        let start = Instant::now();
         let (mut seen, mut since) = (moved.get(), start);
         let answered = {
             let exchange = pin!(self.wire.exchange_after(self.ignored, check, requests, Plan::of(requests)));
@@ -295,13 +319,26 @@ pub(super) struct FramedStream {
     moved: Rc<Cell<u64>>,
     /// The pushes that have arrived, if they are kept.
     pushes: Option<Vec<Bytes>>,
-    /// Whether the server has carried out the last UNWATCH, which is what ignored replies answer. `None` before the first.
+    /// Whether the server has carried out the last UNWATCH. `None` before the first.
     unwatches: Option<bool>,
+    /// `None` during the handshake.
+    renewal: Option<Box<Renewal>>,
+    /// While an AUTH is in flight: how many ignored replies come before its own.
+    before_login: Option<usize>,
 }
 
 impl FramedStream {
     pub(super) fn new(stream: ShardStream) -> Self {
-        Self { stream, input: BytesMut::new(), scanner: Cutter::default(), moved: Rc::default(), pushes: None, unwatches: None }
+        Self {
+            stream,
+            input: BytesMut::new(),
+            scanner: Cutter::default(),
+            moved: Rc::default(),
+            pushes: None,
+            unwatches: None,
+            renewal: None,
+            before_login: None,
+        }
     }
 
     /// The socket alone; `None` if an unexpected reply was received.
@@ -343,7 +380,8 @@ impl FramedStream {
         // Freed now, the next call gets the same memory while it is in the processor's cache.
         drop(out);
         for _ in 0..ignored {
-            self.unwatches = Some(self.reply(&mut Room::default()).await?.starts_with(b"+"));
+            let reply = self.reply(&mut Room::default()).await?;
+            self.note_ignored(&reply);
         }
         let (mut replies, mut room) = (Vec::with_capacity(requests.len()), Room::default());
         let checked = if check.is_empty() { Bytes::new() } else { self.reply(&mut room).await? };
@@ -394,6 +432,15 @@ impl FramedStream {
         Ok(())
     }
 
+    /// Takes in the reply to an UNWATCH or an AUTH.
+    fn note_ignored(&mut self, reply: &[u8]) {
+        match (self.before_login, &mut self.renewal) {
+            (Some(0), Some(renewal)) => renewal.answered(reply),
+            _ => self.unwatches = Some(reply.starts_with(b"+")),
+        }
+        self.before_login = self.before_login.and_then(|count| count.checked_sub(1));
+    }
+
     fn keep(&mut self, push: &[u8]) {
         // A server sends the same push for each flush, so these do not pile up.
         if let Some(pushes) = self.pushes.as_mut().filter(|pushes| pushes.last().is_none_or(|last| last != push)) {
@@ -407,7 +454,10 @@ impl FramedStream {
             match self.scanner.scan(&self.input) {
                 Ok(Some(len)) => match self.input.split_to(len) {
                     push if push.starts_with(b">") => self.keep(&push),
-                    reply if *ignored > 0 => (*ignored, self.unwatches) = (*ignored - 1, Some(reply.starts_with(b"+"))),
+                    reply if *ignored > 0 => {
+                        *ignored -= 1;
+                        self.note_ignored(&reply);
+                    }
                     _ => break,
                 },
                 Ok(None) if *ignored > 0 || matches!(self.input.first(), None | Some(b'>')) => return true,

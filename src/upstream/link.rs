@@ -14,7 +14,7 @@ use super::handshake::Handshake;
 use super::leased::FramedStream;
 use super::pulse::Pulse;
 use super::server_run::{self, ServerRun};
-use crate::config::UpstreamConfig;
+use crate::config::{Renewal, UpstreamConfig};
 use crate::metrics::{Counter, Seldom, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::Proto;
@@ -43,6 +43,7 @@ pub(super) struct Connected {
     pub(super) run: Option<ServerRun>,
     /// To be kept as long as `stream`.
     pub(super) pass: Option<Pass>,
+    pub(super) renewal: Box<Renewal>,
 }
 
 /// The shard has no server that may be connected to. It will have one after a failover.
@@ -101,6 +102,7 @@ pub(super) async fn connect(link: &Link) -> io::Result<Connected> {
 /// The kernel accepts connections even while the server runs a long command. The server answers the handshake after that command.
 async fn introduce(link: &Link) -> io::Result<Connected> {
     let (dialled, mut pass) = link.dial().await?;
+    let renewal = Box::new(Renewal::new(&link.handshake.credentials));
     let greeting = async {
         let mut wire = FramedStream::new(dialled.secure().await?);
         let run = greet(&mut wire, link).await?;
@@ -108,7 +110,7 @@ async fn introduce(link: &Link) -> io::Result<Connected> {
     };
     let (wire, run) = before_end(pass.as_mut(), link.pulse.await_handshake(link.config.reply_timeout, greeting)).await?;
     let stream = wire.into_stream().ok_or_else(|| io::Error::other("more replies than requests"))?;
-    Ok(Connected { stream, run, pass })
+    Ok(Connected { stream, run, pass, renewal })
 }
 
 /// Whether connecting has failed because the shard has no primary, or another one.

@@ -2,6 +2,8 @@
 //!
 //! It moves bytes both ways and connects again after a loss. While no reply comes it sends a PING, which finds out a connection that
 //! hangs. Pushes do not count, because they would put off the time-out of a request for ever.
+//!
+//! It also sends AUTH when the password changes, and keeps the reply from the listener.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -11,11 +13,14 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
+use futures::future::OptionFuture;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
 use super::contain::{CONNECTION, contained};
 use super::link::{Connected, Link, connect};
-use crate::resp::ReplyScanner;
+use crate::config::Renewal;
+use crate::resp::{ReplyScanner, Request};
+use crate::topology::Pass;
 use crate::transport::ShardStream;
 
 /// What one kind of listening connection does with its frames.
@@ -30,6 +35,14 @@ pub(super) trait Listens {
     fn frame(&self, frame: &Bytes) -> bool;
     /// The connection has ended.
     fn end(&self);
+    /// Whether it takes pushes in the form of RESP2, as arrays.
+    const TAKES_ARRAYS: bool = false;
+    /// An AUTH was sent behind its requests.
+    fn note_login(&self) {}
+    /// Whether the frame answers that AUTH. `is_next` says so for a listener whose requests get one reply each.
+    fn take_login(&self, _frame: &[u8], is_next: bool) -> bool {
+        is_next
+    }
 }
 
 /// A connection that is made again after each loss, until it is closed.
@@ -42,6 +55,12 @@ pub(super) struct ListenerConn {
 struct State {
     out: BytesMut,
     connected: bool,
+    /// The requests that were sent, and the replies to them.
+    sent: u64,
+    answered: u64,
+    /// The number of the last AUTH among the requests.
+    login: u64,
+    renewal: Option<Box<Renewal>>,
     /// Wakes the connection's task.
     waker: Option<Waker>,
     /// Since when nothing was heard, to the precision of the time-out checks, and whether a PING was sent.
@@ -51,6 +70,13 @@ struct State {
     refused: bool,
     stalled: bool,
     closed: bool,
+}
+
+impl State {
+    fn send(&mut self, request: &[u8]) {
+        self.out.extend_from_slice(request);
+        self.sent += 1;
+    }
 }
 
 impl ListenerConn {
@@ -74,9 +100,9 @@ impl ListenerConn {
         self.wake();
     }
 
-    /// Sends `bytes`, if there is a connection.
+    /// Sends the `bytes` of one request, if there is a connection.
     pub(super) fn send(&self, bytes: &[u8]) {
-        self.state.borrow_mut().out.extend_from_slice(bytes);
+        self.state.borrow_mut().send(bytes);
         self.wake();
     }
 
@@ -90,7 +116,7 @@ impl ListenerConn {
         }
         let pings = !std::mem::replace(&mut state.pinged, true);
         if pings {
-            state.out.extend_from_slice(PING);
+            state.send(PING);
         } else if is_lost(asked) {
             state.stalled = true;
         }
@@ -109,9 +135,21 @@ impl ListenerConn {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    fn begin(&self) {
+    /// Sends AUTH if the password has changed.
+    fn renew(&self, listener: &impl Listens) {
         let mut state = self.state.borrow_mut();
-        *state = State { connected: true, closed: state.closed, ..State::default() };
+        let Some(words) = state.renewal.as_mut().and_then(|renewal| renewal.due(Instant::now())) else { return };
+        let auth = Request::new(&words);
+        state.send(auth.bytes());
+        state.login = state.sent;
+        drop(state);
+        listener.note_login();
+        self.wake();
+    }
+
+    fn begin(&self, renewal: Box<Renewal>) {
+        let mut state = self.state.borrow_mut();
+        *state = State { connected: true, closed: state.closed, renewal: Some(renewal), ..State::default() };
     }
 
     /// Moves bytes both ways. Ready when the connection has ended.
@@ -147,19 +185,35 @@ impl ListenerConn {
     }
 
     /// Takes in every complete frame. False when there is no point in listening on.
-    fn hear(&self, listener: &impl Listens, read: &mut Read) -> bool {
+    fn hear<L: Listens>(&self, listener: &L, read: &mut Read) -> bool {
         loop {
-            let frame = match read.scanner.scan(&read.input) {
-                Ok(Some(len)) => read.input.split_to(len).freeze(),
+            let mut frame = match read.scanner.scan(&read.input) {
+                Ok(Some(len)) => read.input.split_to(len),
                 Ok(None) => return true,
                 Err(error) => {
                     tracing::warn!(%error, "a shard sent a malformed message");
                     return false;
                 }
             };
+            if L::TAKES_ARRAYS
+                && let Some(kind @ b'>') = frame.first_mut()
+            {
+                *kind = b'*';
+            }
+            let frame = frame.freeze();
             if !frame.starts_with(b">") {
                 let mut state = self.state.borrow_mut();
                 (state.quiet, state.pinged) = (None, false);
+                // A line of MONITOR begins with the time, and answers nothing.
+                let is_reply = !matches!(frame[..], [b'+', b'0'..=b'9', ..]);
+                state.answered += u64::from(is_reply);
+                let is_next = is_reply && state.answered == state.login;
+                if let Some(renewal) = state.renewal.as_mut().filter(|renewal| renewal.is_asked())
+                    && listener.take_login(&frame, is_next)
+                {
+                    renewal.answered(&frame);
+                    continue;
+                }
             }
             if !listener.frame(&frame) {
                 return false;
@@ -184,20 +238,18 @@ pub(super) async fn run(listener: Rc<impl Listens>, link: Link) {
             return;
         }
         match connect(&link).await {
-            Ok(Connected { mut stream, pass, .. }) => {
-                wire.begin();
+            Ok(Connected { mut stream, mut pass, renewal, .. }) => {
+                wire.begin(renewal);
                 listener.begin();
                 let (mut read, start) = (Read::default(), Instant::now());
                 let served =
                     poll_fn(|cx| contained(CONNECTION, || wire.poll(&*listener, &mut stream, &mut read, cx)).unwrap_or(Poll::Ready(())));
-                match pass {
-                    Some(mut pass) => tokio::select! {
-                        () = served => {}
-                        () = pass.ended() => {}
-                    },
-                    None => served.await,
+                tokio::select! {
+                    () = served => {}
+                    () = stay_authenticated(&*listener) => {}
+                    Some(()) = OptionFuture::from(pass.as_mut().map(Pass::ended)) => {}
                 }
-                drop(stream);
+                drop((stream, pass));
                 wire.state.borrow_mut().connected = false;
                 listener.end();
                 if start.elapsed() > BACKOFF.1 {
@@ -213,6 +265,14 @@ pub(super) async fn run(listener: Rc<impl Listens>, link: Link) {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(BACKOFF.1);
         }
+    }
+}
+
+/// Never returns.
+async fn stay_authenticated(listener: &impl Listens) {
+    loop {
+        tokio::time::sleep(Renewal::LOOK).await;
+        listener.wire().renew(listener);
     }
 }
 

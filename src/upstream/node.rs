@@ -361,11 +361,18 @@ impl Node {
     }
 
     /// Gives up connections that have not answered for the configured time, unless the server is busy. Leased connections check themselves.
-    /// Must be called regularly.
+    /// Also lets connections send a new password. Must be called regularly.
     pub fn check_timeouts(&self, now: Instant) {
         let is_lost = |since| self.is_lost(since, now);
         self.shared.all().iter().for_each(|conn| conn.check_timeouts(now, is_lost));
         self.subscriber.borrow().iter().for_each(|subscriber| subscriber.check_timeouts(now, is_lost));
+        if !self.handshake.credentials.is_none() {
+            self.idle.borrow_mut().retain_mut(|conn| conn.tend(now));
+            for seat in self.seats.borrow().iter().filter_map(Weak::upgrade) {
+                // The holder of a broken one hears of it at its next call.
+                seat.borrow_mut().iter_mut().for_each(|conn| _ = conn.tend(now));
+            }
+        }
     }
 
     /// Closes the connections that have gone unused for the configured time. If it `keeps_one`, the first shared one stays. Returns

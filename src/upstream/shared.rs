@@ -44,6 +44,7 @@ use super::error::UpstreamError;
 use super::flush_delay::FlushDelay;
 use super::link::Link;
 use super::server_run::ServerRun;
+use crate::config::Renewal;
 use crate::metrics::{Counter, WorkerMetrics};
 use crate::resp::{Proto, Request, SendBuffer};
 use crate::slot::Slot;
@@ -126,6 +127,8 @@ struct State {
     closed: bool,
     /// The run of the server that it is connected to. After a loss it stays until every sink has been told.
     run: Option<ServerRun>,
+    /// `None` while it is not connected.
+    renewal: Option<Box<Renewal>>,
 }
 
 struct Pending {
@@ -147,6 +150,8 @@ enum Due {
     Sets(Box<Batch>),
     /// A PING.
     Life,
+    /// An AUTH.
+    Login,
 }
 
 /// What must hold when a reply arrives, so that it counts.
@@ -193,6 +198,7 @@ impl SharedConn {
                 stalled: false,
                 closed: false,
                 run: None,
+                renewal: None,
             }),
         });
         tokio::task::spawn_local(task::run(Rc::clone(&conn), link));
@@ -347,7 +353,8 @@ impl SharedConn {
             }
             _ => state.seen = (state.answered, Some(now)),
         }
-        let waker = if state.doubts(now) || state.stalled { state.waker.take() } else { None };
+        let has_renewed = state.renew(now);
+        let waker = if state.doubts(now) || state.stalled || has_renewed { state.waker.take() } else { None };
         drop(state);
         waker.into_iter().for_each(Waker::wake);
         late.iter().for_each(|(sink, ticket)| sink.is_late(*ticket, since.unwrap_or(now)));
@@ -369,6 +376,7 @@ impl SharedConn {
             state.losses += 1;
             state.cuts.clear();
             state.partial = None;
+            state.renewal = None;
             state.gate.forget();
             state.tracked.forget();
             (std::mem::take(&mut state.pending), written, std::mem::take(&mut state.room))
@@ -377,7 +385,7 @@ impl SharedConn {
         for entry in pending {
             let error = if entry.start < written { UpstreamError::MaybeApplied } else { UpstreamError::NotSent };
             match entry.due {
-                Due::Gate | Due::Life => {}
+                Due::Gate | Due::Life | Due::Login => {}
                 Due::Doubtful { is_told: true, .. } => {}
                 Due::Doubtful { sink, ticket, .. } => sink.failed(ticket, error),
                 // The shard may have another server.
@@ -496,6 +504,15 @@ impl State {
             self.append(Due::Gate, 1, |out| out.extend_from_slice(check));
         }
         needs_check
+    }
+
+    /// Puts an AUTH into the output if the password has changed. Returns whether it did.
+    fn renew(&mut self, now: Instant) -> bool {
+        let renewal = self.renewal.as_mut().filter(|_| matches!(self.trust, Trust::Fresh | Trust::Stale));
+        let Some(auth) = renewal.and_then(|renewal| renewal.due(now)).map(|words| Request::new(&words)) else { return false };
+        self.gathered += 1;
+        self.append(Due::Login, 1, |out| out.extend_from_slice(auth.bytes()));
+        true
     }
 
     /// The server was a replica when it got the expected requests.

@@ -8,6 +8,8 @@
 //! server has confirmed. So a refusal leaves no gap among the markers, on which counting relies.
 //!
 //! A refusal concerns its topic alone. The connection stays, and asks again after a pause while the change is still wanted.
+//!
+//! A subscriber can send AUTH only in RESP3. So with a password the connection asks for that, and goes on in RESP2 if the server refuses.
 
 mod topic;
 
@@ -22,6 +24,7 @@ use bytes::Bytes;
 pub use self::topic::{Topic, TopicKind};
 use super::link::Link;
 use super::listener_conn::{self, ListenerConn, Listens};
+use crate::config::Credentials;
 use crate::metrics::Seldom;
 use crate::resp::{Request, elements};
 use crate::slot::Slot;
@@ -43,6 +46,7 @@ pub struct Subscriber {
     wire: ListenerConn,
     state: RefCell<State>,
     complaints: Seldom,
+    credentials: Credentials,
 }
 
 #[derive(Default)]
@@ -74,6 +78,8 @@ struct Wish {
 /// An answer that the server owes.
 enum Due {
     Pong,
+    Hello,
+    Login,
     Change(Change),
 }
 
@@ -98,7 +104,13 @@ enum Refusal {
 impl Subscriber {
     /// A connection along `link`, made when the first topic is wanted. Its task ends after [`close`](Self::close).
     pub fn open(link: Link, sink: Rc<dyn MessageSink>) -> Rc<Self> {
-        let this = Rc::new(Self { sink, wire: ListenerConn::default(), state: RefCell::default(), complaints: Seldom::default() });
+        let this = Rc::new(Self {
+            sink,
+            wire: ListenerConn::default(),
+            state: RefCell::default(),
+            complaints: Seldom::default(),
+            credentials: link.handshake.credentials.clone(),
+        });
         tokio::task::spawn_local(listener_conn::run(Rc::clone(&this), link));
         this
     }
@@ -272,6 +284,9 @@ impl Subscriber {
 
     /// Takes in one frame. False when a subscriber does not expect it.
     fn understands(&self, frame: &Bytes) -> bool {
+        if self.state.borrow_mut().due.pop_front_if(|due| matches!(due, Due::Hello)).is_some() {
+            return true;
+        }
         if let Some(error) = frame.strip_prefix(b"-") {
             return self.refuse(String::from_utf8_lossy(error).trim_end());
         }
@@ -316,6 +331,18 @@ impl State {
 }
 
 impl Listens for Subscriber {
+    const TAKES_ARRAYS: bool = true;
+
+    fn note_login(&self) {
+        self.state.borrow_mut().due.push_back(Due::Login);
+    }
+
+    fn take_login(&self, frame: &[u8], _: bool) -> bool {
+        // A MOVED may be one too many; see `refuse`.
+        let is_reply = !frame.starts_with(b"*") && !frame.starts_with(b"-MOVED ");
+        is_reply && self.state.borrow_mut().due.pop_front_if(|due| matches!(due, Due::Login)).is_some()
+    }
+
     fn wire(&self) -> &ListenerConn {
         &self.wire
     }
@@ -328,6 +355,10 @@ impl Listens for Subscriber {
     /// Subscribes to all wanted topics.
     fn begin(&self) {
         let mut state = self.state.borrow_mut();
+        if !self.credentials.is_none() {
+            self.wire.send(Request::new(&["HELLO", "3"]).bytes());
+            state.due.push_back(Due::Hello);
+        }
         let topics: Vec<Topic> = state.topics.keys().cloned().collect();
         topics.iter().for_each(|topic| self.advance(&mut state, topic));
     }

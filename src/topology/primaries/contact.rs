@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use redis::aio::MultiplexedConnection;
 
+use crate::config::Renewal;
 use crate::topology::facts::ServerFacts;
-use crate::topology::inquiry::ask_facts;
+use crate::topology::inquiry::{ask_facts, renew_login};
 use crate::topology::register::Register;
 use crate::topology::slot_map::Mode;
 
@@ -18,6 +19,7 @@ use crate::topology::slot_map::Mode;
 pub(super) struct Contact {
     pub(super) server: SocketAddr,
     pub(super) connection: MultiplexedConnection,
+    renewal: Renewal,
     /// What it told last, and when it is asked again even if no client uses it.
     facts: ServerFacts,
     due: Instant,
@@ -28,10 +30,18 @@ pub(super) struct Contact {
 }
 
 impl Contact {
-    pub(super) fn new(server: SocketAddr, connection: MultiplexedConnection, facts: ServerFacts) -> Self {
+    pub(super) fn new(server: SocketAddr, connection: MultiplexedConnection, renewal: Renewal, facts: ServerFacts) -> Self {
         // Random, so that proxies which have started together do not stay in step.
         let due = Instant::now() + IDLE_INTERVAL.mul_f64(0.5 + fastrand::f64() / 2.0);
-        Self { server, connection, facts, due, compared: Instant::now(), questions_left: fastrand::u32(QUESTIONS_MAX / 2..QUESTIONS_MAX) }
+        Self {
+            server,
+            connection,
+            renewal,
+            facts,
+            due,
+            compared: Instant::now(),
+            questions_left: fastrand::u32(QUESTIONS_MAX / 2..QUESTIONS_MAX),
+        }
     }
 
     /// The server's facts. Only those that are new have its replication.
@@ -42,6 +52,7 @@ impl Contact {
     /// Renews the facts and compares layouts with the server of `shard`; seldom, unless it `is_used`.
     /// `None` if a new connection has to tell.
     pub(super) async fn confirmed(mut self, register: &Register, shard: &str, is_used: bool) -> Option<Self> {
+        renew_login(&mut self.connection, &mut self.renewal).await.ok()?;
         if is_used || Instant::now() >= self.due {
             self.questions_left = self.questions_left.checked_sub(1)?;
             let facts = ask_facts(&mut self.connection, Mode::Static).await.ok()?;

@@ -277,6 +277,7 @@ impl SharedConn {
                 sets.deliver(frame, None);
             }
             Due::Life => state.lives(),
+            Due::Login => state.renewal.iter_mut().for_each(|renewal| renewal.answered(frame)),
             Due::Doubtful { sink, ticket, is_told } => {
                 let is_refusal = frame.starts_with(READONLY);
                 if next.frames > 1 {

@@ -22,9 +22,9 @@ pub(super) async fn run(conn: Rc<SharedConn>, link: Link) {
         }
         match connect(&link).await {
             Ok(_) if conn.state.borrow().closed => {}
-            Ok(Connected { stream, run, pass }) => {
+            Ok(Connected { stream, run, pass, renewal }) => {
                 (pause, waiting) = (BACKOFF.0, None);
-                conn.begins(run);
+                conn.begins(run, renewal);
                 trust::serve(&conn, &link, stream, pass).await;
                 link.counts.add(Counter::UpstreamLost, u64::from(conn.state.borrow().trust != Trust::Spare));
                 conn.fail_all();

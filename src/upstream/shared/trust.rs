@@ -15,6 +15,7 @@ use tokio::io::AsyncWrite;
 
 use super::input::Input;
 use super::{Due, FlushPolicy, Pending, SharedConn, State, TrackedSlots};
+use crate::config::Renewal;
 use crate::topology::Pass;
 use crate::transport::ShardStream;
 use crate::upstream::contain::{CONNECTION, contained};
@@ -127,7 +128,7 @@ impl SharedConn {
     }
 
     /// Switches to a new connection, to `run`, if the old one has not answered meanwhile. State that lived in the old one is gone.
-    fn changes_over(&self, run: Option<ServerRun>) -> bool {
+    fn changes_over(&self, run: Option<ServerRun>, renewal: Box<Renewal>) -> bool {
         let state = self.state.borrow();
         if state.trust != Trust::Waiting || state.closed {
             return false;
@@ -143,16 +144,16 @@ impl SharedConn {
         }
         state.losses += 1;
         drop(state);
-        self.begins(run);
+        self.begins(run, renewal);
         true
     }
 
     /// Resets the state for a new connection, to `run`.
-    pub(super) fn begins(&self, run: Option<ServerRun>) {
+    pub(super) fn begins(&self, run: Option<ServerRun>, renewal: Box<Renewal>) {
         let mut state = self.state.borrow_mut();
         state.seen = (state.answered, None);
         (state.trust, state.idle, state.stalled, state.run) = (Trust::Fresh, None, false, run);
-        (state.tracked, state.partial) = (TrackedSlots::default(), None);
+        (state.tracked, state.partial, state.renewal) = (TrackedSlots::default(), None, Some(renewal));
     }
 }
 
@@ -173,7 +174,7 @@ pub(super) async fn serve(conn: &SharedConn, link: &Link, mut stream: ShardStrea
             }
         };
         if let Some(another) = another
-            && conn.changes_over(another.run)
+            && conn.changes_over(another.run, another.renewal)
         {
             (stream, input, _pass) = (another.stream, Input::default(), another.pass);
         }
