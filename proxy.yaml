@@ -52,10 +52,14 @@ topology:
   static:
     # How many databases SELECT offers; every server must have as many.
     databases: 16
+    # The one in which clients begin.
+    default_database: 0
     # slots, or as twemproxy places keys: ketama or modula. These take its `hash: fnv1a_64` and `hash_tag: "{}"` (none by default), and for
     # each shard `weight: 1` and `server_name: a` (by default its name). `weft check --import nutcracker.yml` writes all of that.
+    # It adds `shared: true` for pools that share a server.
     distribution: slots
     # The 16384 slots are divided evenly in this order, or as the shards say (all of them): `slots: ["0-5460", 5461]`.
+    # An address may be a unix socket, as unix:/run/redis.sock.
     # The name of an address may move to another server: weft follows. If Redis Sentinel watches over a server, it names the address:
     # `sentinel: {master: mymaster, sentinels: [10.0.0.1:26379, 10.0.0.2:26379]}`, with `password` if the sentinels ask for one.
     shards:

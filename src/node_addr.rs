@@ -1,4 +1,5 @@
 //! The address of a server, as it is written in `proxy.yaml` and in the cluster's own replies: `host:port`, `[v6]:port`.
+//! A static shard may also be at a unix socket. No reply of a cluster or a sentinel can name one.
 //!
 //! A host stays the text that was given. It is resolved for each connection, so that a name may move to another address. Two addresses are
 //! the same node only if their spelling is the same.
@@ -7,7 +8,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// Where a server listens. The host is never empty and the port never zero.
+/// Where a server listens. The host is never empty. The port is zero only for a unix socket, whose path is the host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeAddr {
     host: Box<str>,
@@ -19,6 +20,16 @@ impl NodeAddr {
     pub fn new(host: &str, port: u16) -> Option<Self> {
         let usable = !host.is_empty() && port != 0 && !host.contains(|c: char| c.is_whitespace() || c.is_control());
         usable.then(|| Self { host: host.into(), port })
+    }
+
+    /// The unix socket at `path`, unless that is relative or has a colon, a blank or a control character in it.
+    pub fn socket(path: &str) -> Option<Self> {
+        Self::new(path, 1).filter(|_| path.starts_with('/') && !path.contains(':')).map(|address| Self { port: 0, ..address })
+    }
+
+    /// The path, if this is a unix socket.
+    pub fn path(&self) -> Option<&str> {
+        (self.port == 0).then_some(&self.host)
     }
 
     /// A name or an IP address without brackets.
@@ -33,7 +44,7 @@ impl NodeAddr {
         self.host.eq_ignore_ascii_case(host) || ip(host).is_some_and(|host| ip(&self.host) == Some(host))
     }
 
-    /// The TCP port, never zero.
+    /// The TCP port.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -41,6 +52,9 @@ impl NodeAddr {
 
 impl fmt::Display for NodeAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(path) = self.path() {
+            return write!(f, "unix:{path}");
+        }
         if self.host.contains(':') { write!(f, "[{}]:{}", self.host, self.port) } else { write!(f, "{}:{}", self.host, self.port) }
     }
 }

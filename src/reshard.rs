@@ -103,6 +103,7 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
 
 async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result<()> {
     let layout = fleet.layout();
+    ensure!(!layout.is_shared(), "several pools share these servers, and a reshard cannot tell their keys apart");
     ensure!(layout.reshard.is_none(), "another reshard is under way; see --status, then use --resume or --cancel");
     let planned = layout.planned(change).map_err(Lasting)?;
     proxies::all(fleet).await?;

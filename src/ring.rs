@@ -30,8 +30,8 @@ pub struct Pool {
     pub hash: Hash,
     /// Only the part of a key between these two bytes is hashed, if it has one.
     pub hash_tag: Option<[u8; 2]>,
-    /// The name and the weight of each server.
-    pub servers: Vec<(String, u16)>,
+    /// The name and the weight of each server. One with the weight 0 has only keys of other pools.
+    pub servers: Vec<(String, u32)>,
 }
 
 /// A [`Pool`], ready for look-ups.
@@ -52,17 +52,17 @@ impl Pool {
 impl Ring {
     /// The ring of `pool`.
     pub fn new(pool: Pool) -> Self {
-        let mut servers: Vec<_> = (0..=u16::MAX).zip(&pool.servers).collect();
+        let mut servers: Vec<_> = (0..=u16::MAX).zip(&pool.servers).filter(|(_, (_, weight))| *weight > 0).collect();
         servers.sort_by_key(|(_, (name, _))| (name.len(), name));
-        let total: u32 = servers.iter().map(|(_, (_, weight))| u32::from(*weight)).sum();
-        let (mut points, mut end) = (Vec::new(), 0);
+        let total: u64 = servers.iter().map(|(_, (_, weight))| u64::from(*weight)).sum();
+        let (mut points, mut end, count) = (Vec::new(), 0u32, servers.len());
         for (index, (name, weight)) in servers {
             if pool.distribution == Distribution::Modula {
-                end += u32::from(*weight);
+                end = end.saturating_add(*weight);
                 points.push((end.saturating_sub(1), index));
                 continue;
             }
-            let digests = f32::from(*weight) / total as f32 * 160.0 / 4.0 * pool.servers.len() as f32;
+            let digests = *weight as f32 / total as f32 * 160.0 / 4.0 * count as f32;
             for digest in (0..digests as u32).map(|number| Md5::digest(format!("{name}-{number}"))) {
                 points.extend(digest.chunks(4).map(|word| (hash::word(word), index)));
             }

@@ -1,7 +1,8 @@
 //! Connections to the shards, with TLS or without. This is the one place that opens them; `tests/tidy.rs` checks that.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -33,6 +34,17 @@ pub async fn dial<'a>(address: &'a NodeAddr, config: &'a UpstreamConfig) -> io::
     dialled(TcpStream::connect((address.host(), address.port())), address, config).await
 }
 
+/// The servers that `address` leads to. A unix socket has one, without an IP address.
+///
+/// # Errors
+/// The name cannot be resolved.
+pub async fn resolve(address: &NodeAddr) -> io::Result<Vec<SocketAddr>> {
+    match address.path() {
+        Some(_) => Ok(vec![(Ipv4Addr::UNSPECIFIED, 0).into()]),
+        None => Ok(lookup_host((address.host(), address.port())).await?.collect()),
+    }
+}
+
 /// Connects to `server`, which is one that `address` leads to. With TLS, its certificate has to name the host of `address`.
 ///
 /// # Errors
@@ -46,6 +58,11 @@ async fn dialled<'a>(
     address: &'a NodeAddr,
     config: &'a UpstreamConfig,
 ) -> io::Result<Dialled<'a>> {
+    if let Some(path) = address.path() {
+        // It gets the type of the others, so that no read or write has to tell them apart.
+        let socket = OwnedFd::from(timeout(config.connect_timeout, UnixStream::connect(path)).await??.into_std()?);
+        return Ok(Dialled { stream: TcpStream::from_std(socket.into())?, address, config });
+    }
     let stream = timeout(config.connect_timeout, connecting).await??;
     stream.set_nodelay(true)?;
     keep_alive(&stream, KEEPALIVE)?;

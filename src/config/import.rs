@@ -1,14 +1,14 @@
 //! `weft check --import`: the `proxy.yaml` with which weft takes the place of a twemproxy pool.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
-use std::num::NonZeroU16;
+use std::num::NonZeroU32;
 use std::path::Path;
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::{Config, ConfigError, raw};
+use super::{Config, ConfigError, StaticConfig, raw};
 
 /// The keys of a pool that decide where data is and how it is reached. The others tune twemproxy itself.
 #[derive(Default, Deserialize)]
@@ -40,36 +40,55 @@ pub fn import(path: &Path, name: Option<&str>) -> Result<String, ConfigError> {
         let names: Vec<&str> = pools.keys().map(String::as_str).collect();
         return Err(fail("", &format!("its pools with `redis: true` are [{}]", names.join(", ")), "choose one with --pool"));
     };
-    if pool.redis_db != 0 {
-        return Err(fail(&format!("{name}.redis_db"), "clients of weft begin in database 0", "remove the line, and let them SELECT it"));
-    }
     if pool.distribution.as_deref() == Some("random") {
         return Err(fail(&format!("{name}.distribution"), "a key may be on any server", "weft needs ketama or modula"));
     }
+    if let Some(index) = pool.servers.iter().position(|text| Server::parse(text).is_none()) {
+        let remedy = "write it as host:port:weight or /path:weight, and its name";
+        return Err(fail(&format!("{name}.servers[{index}]"), "not a server with a weight above 0", remedy));
+    }
     let mut lines = pool.head();
     lines.splice(..0, dropped(&text, name));
-    for (index, server) in pool.servers.iter().enumerate() {
-        let wrong = || {
-            fail(
-                &format!("{name}.servers[{index}]"),
-                "not a server on TCP with a weight of 1 to 65535",
-                "write it as host:port:weight, and its name",
-            )
-        };
-        lines.push(shard(index, server).ok_or_else(wrong)?);
-    }
+    let shards = match shared_addresses(pool, &pools) {
+        Some(addresses) => {
+            lines.push(SHARED.into());
+            pool.shards_among(&addresses)
+        }
+        None => pool.servers().enumerate().map(|(index, server)| (Some(index), server.line("shard", index))).collect(),
+    };
+    lines.push("    shards:".into());
+    lines.extend(shards.iter().map(|(_, line)| line.clone()));
     let imported = lines.join("\n") + "\n";
     let origin = |key: &str| {
-        let key = format!("{name}.{}", origin_of(key));
+        let key = format!("{name}.{}", origin_of(key, &shards));
         (raw::line_of(&text, &key), key)
     };
     Config::parse(&imported, &file).map(|_| imported).map_err(|error| error.traced(&file, origin))
 }
 
+/// The position of a shard among the pool's servers, if it is one of them, and its line in `proxy.yaml`.
+type ShardLine = (Option<usize>, String);
+
+/// The servers of `pool` and of all pools that share a server with it or with each other. `None` if these all place keys alike.
+fn shared_addresses(pool: &RawPool, pools: &BTreeMap<String, RawPool>) -> Option<BTreeSet<String>> {
+    let mut addresses: BTreeSet<String> = pool.servers().map(|server| server.address).collect();
+    let (mut others, mut differs) = (Vec::from_iter(pools.values()), false);
+    while let Some(at) = others.iter().position(|other| other.servers().any(|server| addresses.contains(&server.address))) {
+        let other = others.swap_remove(at);
+        addresses.extend(other.servers().map(|server| server.address));
+        differs |= other.placement() != pool.placement() || other.servers().ne(pool.servers());
+    }
+    differs.then_some(addresses)
+}
+
 /// The key of a pool that `key` of `proxy.yaml` was made from.
-fn origin_of(key: &str) -> String {
+fn origin_of(key: &str, shards: &[ShardLine]) -> String {
     match key.trim_start_matches("topology.static.").split('.').next().unwrap_or_default() {
         "password" | "upstream" => "redis_auth".to_owned(),
+        "databases" | "default_database" => "redis_db".to_owned(),
+        key if let Ok(shard) = key.trim_start_matches("shards[").trim_end_matches(']').parse::<usize>() => {
+            shards.get(shard).and_then(|(index, _)| *index).map_or_else(|| "servers".to_owned(), |index| format!("servers[{index}]"))
+        }
         key => key.replace("shards", "servers"),
     }
 }
@@ -107,25 +126,66 @@ impl RawPool {
         if self.auto_eject_hosts {
             lines.push("# Unlike auto_eject_hosts, weft never gives the keys of a silent server to another one.".into());
         }
-        lines.push(format!("topology:\n  static:\n    distribution: {}", quoted(self.distribution.as_deref().unwrap_or("ketama"))));
+        lines.push("topology:\n  static:".into());
+        if self.redis_db >= StaticConfig::DATABASES.into() {
+            lines.push(format!("    databases: {}", self.redis_db.saturating_add(1)));
+        }
+        if self.redis_db != 0 {
+            lines.push(format!("    default_database: {}", self.redis_db));
+        }
+        lines.extend(self.placement());
+        lines
+    }
+
+    /// The lines that say how keys are placed.
+    fn placement(&self) -> Vec<String> {
+        let mut lines = vec![format!("    distribution: {}", quoted(self.distribution.as_deref().unwrap_or("ketama")))];
         lines.push(format!("    hash: {}", quoted(self.hash.as_deref().unwrap_or("fnv1a_64"))));
         lines.extend(self.hash_tag.iter().map(|tag| format!("    hash_tag: {}", quoted(tag))));
-        lines.push("    shards:".into());
         lines
+    }
+
+    fn servers(&self) -> impl Iterator<Item = Server> {
+        self.servers.iter().filter_map(|text| Server::parse(text))
+    }
+
+    /// A shard for each of `addresses`. Their names differ from those of a pool alone, so that earlier versions refuse the layout.
+    fn shards_among(&self, addresses: &BTreeSet<String>) -> Vec<ShardLine> {
+        let mut servers: Vec<_> = self.servers().enumerate().map(|(index, server)| (Some(index), server)).collect();
+        let foreign = addresses.iter().filter(|address| self.servers().all(|server| server.address != **address));
+        servers.extend(foreign.map(|address| (None, Server { address: address.clone(), name: None, weight: 0 })));
+        servers.sort_by(|(_, one), (_, other)| one.address.cmp(&other.address));
+        servers.iter().enumerate().map(|(position, (index, server))| (*index, server.line("shared", position))).collect()
     }
 }
 
-/// The line for `host:port:weight name`. Without a name, twemproxy hashes the address, and leaves out memcached's port.
-fn shard(index: usize, server: &str) -> Option<String> {
-    let mut words = server.split_whitespace();
-    let (address, weight) = words.next().filter(|word| !word.starts_with('/'))?.rsplit_once(':')?;
-    let (name, weight) = (words.next().unwrap_or(address.strip_suffix(":11211").unwrap_or(address)), weight.parse::<NonZeroU16>().ok()?);
-    Some(format!(
-        "      - {{name: shard-{}, address: {}, server_name: {}, weight: {weight}}}",
-        index + 1,
-        quoted(&bracketed(address)),
-        quoted(name)
-    ))
+/// A server of a pool.
+#[derive(PartialEq)]
+struct Server {
+    /// As weft writes it.
+    address: String,
+    /// What twemproxy hashes. `None` for a server of another pool.
+    name: Option<String>,
+    weight: u32,
+}
+
+impl Server {
+    /// Reads `host:port:weight name` or `/path:weight name`.
+    fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split_whitespace();
+        let (place, weight) = words.next()?.rsplit_once(':')?;
+        // Without a name, twemproxy hashes a path with its colon, and an address without memcached's port.
+        let (address, name) = match place.starts_with('/') {
+            true => (format!("unix:{place}"), format!("{place}:")),
+            false => (bracketed(place), place.strip_suffix(":11211").unwrap_or(place).to_owned()),
+        };
+        Some(Self { address, name: Some(words.next().map_or(name, str::to_owned)), weight: weight.parse::<NonZeroU32>().ok()?.get() })
+    }
+
+    fn line(&self, prefix: &str, position: usize) -> String {
+        let name = self.name.as_ref().map(|name| format!(", server_name: {}", quoted(name))).unwrap_or_default();
+        format!("      - {{name: {prefix}-{}, address: {}{name}, weight: {}}}", position + 1, quoted(&self.address), self.weight)
+    }
 }
 
 /// twemproxy writes an address of IPv6 without brackets.
@@ -140,3 +200,7 @@ fn bracketed(address: &str) -> String {
 fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
+
+const SHARED: &str =
+    "    # Other pools share servers with this one, so their servers are listed too. FLUSHDB, FLUSHALL and SCAN reach all of them.
+    shared: true";

@@ -65,6 +65,8 @@ pub(super) struct RawCluster {
 #[serde(deny_unknown_fields)]
 pub(super) struct RawStatic {
     pub(super) databases: Option<Loose<u64>>,
+    pub(super) default_database: Option<Loose<u64>>,
+    pub(super) shared: Option<Loose<bool>>,
     pub(super) distribution: Option<Loose<Distribution>>,
     pub(super) hash: Option<Loose<Hash>>,
     pub(super) hash_tag: Option<String>,

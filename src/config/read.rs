@@ -29,7 +29,7 @@ pub(super) fn config(text: &str, file: &str) -> Result<Config, ConfigError> {
         listen: read.listen(&raw)?,
         admin: read.admin(&raw)?,
         hand_over: read.hand_over(&raw)?,
-        topology: read.topology(raw.topology.unwrap_or_default(), affinity)?,
+        topology: read.topology(raw.topology.unwrap_or_default(), affinity, upstream.tls.is_some())?,
         transactions: read.transactions(raw.transactions.unwrap_or_default(), upstream.reply_timeout)?,
         upstream,
         sweep: read.sweep(&raw.sweep.unwrap_or_default())?,

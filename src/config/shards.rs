@@ -12,12 +12,16 @@ use crate::ring::Pool;
 pub struct StaticConfig {
     /// How many databases `SELECT` offers; every shard must have as many.
     pub databases: u16,
+    /// The one of them in which clients begin.
+    pub default_database: u32,
     /// The shards in the order of the file, at least one.
     pub shards: Vec<StaticShard>,
     /// Rules for keys that are kept on one shard. The first rule that fits applies. A preset is here as its rules.
     pub affinity: Vec<Rule>,
     /// Places keys as twemproxy does, not by their slots. Its servers are `shards`.
     pub pool: Option<Pool>,
+    /// Whether other pools place their keys on the same shards.
+    pub is_shared: bool,
     /// Whether a first layout may leave many keys where weft does not look. The command line says so, not the file.
     pub accepts_strays: bool,
 }
@@ -74,6 +78,11 @@ impl SentinelConfig {
 }
 
 impl TopologyConfig {
+    /// The database in which clients begin.
+    pub fn default_database(&self) -> u32 {
+        if let Self::Static(fixed) = self { fixed.default_database } else { 0 }
+    }
+
     /// The sentinels of each shard that has some, with the shard's name.
     pub(super) fn sentinels(&self) -> impl Iterator<Item = (&str, &SentinelConfig)> {
         let shards = if let Self::Static(fixed) = self { &fixed.shards[..] } else { &[] };

@@ -57,10 +57,10 @@ impl Display for ClusterConfig {
 
 impl Display for StaticConfig {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        writeln!(f, "  static:\n    databases: {}", self.databases)?;
+        writeln!(f, "  static:\n    databases: {}\n    default_database: {}", self.databases, self.default_database)?;
         writeln!(f, "    distribution: {}", self.pool.as_ref().map_or_else(|| "slots".to_owned(), |pool| word(pool.distribution)))?;
         if let Some(pool) = &self.pool {
-            writeln!(f, "    hash: {}", word(pool.hash))?;
+            writeln!(f, "    shared: {}\n    hash: {}", self.is_shared, word(pool.hash))?;
             pool.hash_tag.iter().try_for_each(|tag| writeln!(f, "    hash_tag: {:?}", String::from_utf8_lossy(tag)))?;
         }
         writeln!(f, "    shards:")?;

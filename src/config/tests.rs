@@ -30,6 +30,8 @@ fn the_sample_is_the_defaults_with_three_static_shards() {
         shards,
         affinity: vec![],
         pool: None,
+        default_database: 0,
+        is_shared: false,
         accepts_strays: false,
     });
     assert_eq!(Config::parse(SAMPLE, "proxy.yaml"), Ok(Config::with_topology(topology)));

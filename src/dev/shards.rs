@@ -92,6 +92,8 @@ impl Shards {
         match self.mode {
             Mode::Static => TopologyConfig::Static(StaticConfig {
                 pool: None,
+                default_database: 0,
+                is_shared: false,
                 accepts_strays: false,
                 affinity: Vec::new(),
                 databases: StaticConfig::DATABASES,

@@ -135,6 +135,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         topology: shared.topology.clone(),
         settings: LocalSettings {
             databases: databases(&shared.config.topology),
+            default_database: shared.config.topology.default_database(),
             cluster_announce: shared.config.listen.cluster_announce.clone(),
         },
         refused: Seldom::default(),
@@ -239,6 +240,7 @@ fn admit(index: usize, accepted: Accepted, handshakes: &Rc<Handshakes>, context:
     let home = context.placement.home(index);
     match context.registry.admit(peer, authenticated, context.engine.now(), context.placement.mailbox(home)) {
         Some((mut client, registration)) => {
+            client.profile.db = context.settings.default_database;
             client.cluster = endpoint.is_cluster().then_some(endpoint);
             context.counts.count(Counter::ConnectionsAccepted);
             if endpoint.is_tls() || endpoint.is_proxied() {

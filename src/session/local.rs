@@ -72,6 +72,8 @@ pub struct LocalContext<'a> {
 pub struct LocalSettings {
     /// The databases that `SELECT` offers.
     pub databases: Databases,
+    /// The one in which clients begin.
+    pub default_database: u32,
     /// The address of weft for clients that expect a cluster.
     pub cluster_announce: Option<NodeAddr>,
 }

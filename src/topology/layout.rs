@@ -2,6 +2,9 @@
 //!
 //! The first weft writes what its file says, as epoch 1. From then on the shards are right, and only `weft reshard` changes the layout. Each
 //! change is a higher epoch, and the layout before it names the one shard that decides it. Every other copy only spreads the news.
+//!
+//! Pools of twemproxy that share a server have one *shared* layout, whose members are the servers of them all. So every proxy can resolve
+//! each transaction that it meets. Each proxy places keys by the pool of its own file, and no reshard is possible.
 
 mod plan;
 mod sample;
@@ -53,6 +56,7 @@ pub struct Member {
     /// Its name.
     pub name: String,
     /// Its server, or the first of its sentinels. A file that lists the shard overrides it.
+    #[serde(serialize_with = "stored::write_address", deserialize_with = "stored::read_address")]
     pub address: NodeAddr,
     /// The name that sentinels have for it, and the sentinels.
     pub sentinel: Option<(String, Vec<NodeAddr>)>,
@@ -127,9 +131,18 @@ impl Layout {
         let members: Vec<Member> = config.shards.iter().enumerate().map(member).collect();
         let mut placement: Vec<String> = members.iter().map(|member| ranges_text(&member.slots)).collect();
         placement.sort_unstable();
-        let origin = digest(&serde_json::json!([placement, config.pool]).to_string());
+        let origin = match config.is_shared {
+            // Records name their participants, so all pools have to agree on the names.
+            true => SHARED | digest(&Vec::from_iter(members.iter().map(|member| &*member.name)).join(" ")),
+            false => digest(&serde_json::json!([placement, config.pool]).to_string()),
+        };
         let pool = config.pool.clone().map(|pool| (pool, 0));
         Self { origin, epoch: 1, drained: 0, switches: 0, members, removed: Vec::new(), pool, reshard: None }
+    }
+
+    /// Whether several pools place keys on its members.
+    pub fn is_shared(&self) -> bool {
+        self.origin & SHARED != 0
     }
 
     /// The map, where `rules` group the keys.
@@ -190,6 +203,9 @@ fn ranges(slots: impl IntoIterator<Item = u16>) -> Ranges {
 pub fn ranges_text(ranges: &Ranges) -> String {
     format!("[{}]", ranges.iter().map(|range| format!("{}-{}", range.start(), range.end())).collect::<Vec<_>>().join(", "))
 }
+
+/// Marks the origin of a shared layout. No digest has this bit.
+const SHARED: u64 = 1 << 48;
 
 /// 48 bits of SHA-1, which Lua's numbers hold.
 pub(super) fn digest(text: &str) -> u64 {

@@ -25,7 +25,6 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
-use tokio::net::lookup_host;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -41,6 +40,7 @@ use super::slot_map::SlotMap;
 use super::tenure::Tenure;
 use crate::config::{Renewal, StaticShard, UpstreamConfig};
 use crate::node_addr::NodeAddr;
+use crate::transport::resolve;
 
 /// The search for the primary of one shard.
 pub(super) struct Primary {
@@ -252,8 +252,8 @@ impl Primary {
 
     /// Where the shard's name leads.
     async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
-        let servers = timeout(self.upstream.connect_timeout, lookup_host((self.address.host(), self.address.port()))).await??;
-        Ok(servers.take(SERVERS_MAX).collect())
+        let servers = timeout(self.upstream.connect_timeout, resolve(&self.address)).await??;
+        Ok(servers.into_iter().take(SERVERS_MAX).collect())
     }
 
     /// Goes beside a search among `servers`, which may be [patient](patience). Reports the silence, and ends if the name moves meanwhile.

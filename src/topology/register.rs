@@ -134,6 +134,11 @@ impl Register {
             return refuse(shard, format!("its server has `{KEY}` in an unknown format"), "use the version of weft that has written it");
         };
         let known = self.layout();
+        if theirs.origin != known.origin && (theirs.is_shared() || known.is_shared()) {
+            return refuse(shard, format!("its server has another layout: {}", summary(&theirs)), SHARED_REMEDY);
+        }
+        // Another pool may have stored it.
+        let theirs = if known.is_shared() { Layout { pool: known.pool.clone(), ..theirs } } else { theirs };
         let is_news = theirs.epoch > known.epoch && (theirs.origin == known.origin || !self.is_confirmed());
         let is_new = |listed: &&StaticShard| theirs.member(&listed.name).is_none() && !theirs.removed.contains(&listed.name);
         if let Some(new) = self.file.shards.iter().find(is_new).filter(|_| is_news || theirs.members.len() < known.members.len())
@@ -185,3 +190,6 @@ fn summary(layout: &Layout) -> String {
 
 const REMEDY: &str = "list the shards as before. Then `weft check --shards` tells whether weft finds their keys, and what to do if not. Only \
     if it does, change the shards with `weft reshard`. If their data does not matter, run `weft reshard --forget`";
+
+const SHARED_REMEDY: &str = "pools that share servers all need `shared: true`, and the same shards in the same order. To change that, stop \
+    their wefts and run `weft reshard --forget`, which moves no key";

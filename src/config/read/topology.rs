@@ -7,7 +7,8 @@ use crate::affinity::{self, Rule};
 use crate::config::raw::{RawCluster, RawConfig, RawSentinel, RawShard, RawSlots, RawStatic, RawTopology};
 use crate::config::slots::{self, Flaw};
 use crate::config::value::Text;
-use crate::config::{ClusterConfig, ConfigError, Login, SentinelConfig, StaticConfig, StaticShard, TopologyConfig};
+use crate::config::{ClusterConfig, ConfigError, Endpoint, Login, SentinelConfig, StaticConfig, StaticShard, TopologyConfig};
+use crate::node_addr::NodeAddr;
 use crate::ring::{Distribution, Hash, Pool};
 
 impl Reader<'_> {
@@ -36,10 +37,10 @@ impl Reader<'_> {
         Ok(rules.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
-    pub(super) fn topology(&self, raw: RawTopology, affinity: Vec<Rule>) -> Result<TopologyConfig, ConfigError> {
+    pub(super) fn topology(&self, raw: RawTopology, affinity: Vec<Rule>, has_tls: bool) -> Result<TopologyConfig, ConfigError> {
         match (raw.cluster, raw.fixed) {
             (Some(cluster), None) => self.cluster(cluster).map(TopologyConfig::Cluster),
-            (None, Some(fixed)) => self.fixed(fixed, affinity).map(TopologyConfig::Static),
+            (None, Some(fixed)) => self.fixed(fixed, affinity, has_tls).map(TopologyConfig::Static),
             (None, None) => {
                 let remedy = "name a Redis Cluster under `topology.cluster`, or single servers under `topology.static`";
                 Err(self.fail("topology", "no shards are named".into(), remedy.into()))
@@ -68,9 +69,11 @@ impl Reader<'_> {
         })
     }
 
-    fn fixed(&self, raw: RawStatic, affinity: Vec<Rule>) -> Result<StaticConfig, ConfigError> {
+    fn fixed(&self, raw: RawStatic, affinity: Vec<Rule>, has_tls: bool) -> Result<StaticConfig, ConfigError> {
         let key = "topology.static.shards";
         let databases = self.size("topology.static.databases", raw.databases, 1..=16384, StaticConfig::DATABASES.into())?;
+        let default_database = self.size("topology.static.default_database", raw.default_database, 0..=databases - 1, 0)? as u32;
+        let is_shared = given(raw.shared, false);
         let pool = self.pool(&raw, !affinity.is_empty())?;
         let raw = raw.shards.unwrap_or_default();
         if raw.is_empty() || raw.len() > SHARDS_MAX {
@@ -89,15 +92,29 @@ impl Reader<'_> {
             }),
         )?;
         self.must_cover(key, &shards)?;
-        Ok(StaticConfig { databases: u16::try_from(databases).unwrap_or(u16::MAX), shards, affinity, pool, accepts_strays: false })
+        if let Some(index) = shards.iter().position(|shard| has_tls && shard.address.path().is_some()) {
+            let problem = "a server speaks no TLS at a unix socket".into();
+            return Err(self.fail(&format!("{key}[{index}].address"), problem, "write host:port, or remove `upstream.tls`".into()));
+        }
+        Ok(StaticConfig {
+            databases: u16::try_from(databases).unwrap_or(u16::MAX),
+            default_database,
+            shards,
+            affinity,
+            pool,
+            is_shared,
+            accepts_strays: false,
+        })
     }
 
     fn pool(&self, raw: &RawStatic, has_rules: bool) -> Result<Option<Pool>, ConfigError> {
         let (distribution, shards) = (given(raw.distribution, Distribution::Slots), raw.shards.as_deref().unwrap_or_default());
+        let is_shared = given(raw.shared, false);
         let of_shard = |index: usize, key: &str| format!("topology.static.shards[{index}].{key}");
         let find = |key: &str, has: fn(&RawShard) -> bool| shards.iter().position(has).map(|index| of_shard(index, key));
         if distribution == Distribution::Slots {
             let idle = (raw.hash.map(|_| "hash").or(raw.hash_tag.as_ref().map(|_| "hash_tag")).map(|key| format!("topology.static.{key}")))
+                .or_else(|| is_shared.then(|| "topology.static.shared".to_owned()))
                 .or_else(|| find("weight", |shard| shard.weight.is_some()))
                 .or_else(|| find("server_name", |shard| shard.server_name.is_some()));
             let remedy = "remove it, or set `topology.static.distribution` to ketama or modula";
@@ -111,10 +128,18 @@ impl Reader<'_> {
             hash_tag.map_err(|_| self.fail("topology.static.hash_tag", "not two characters".into(), "write it as \"{}\"".into()))?;
         let server = |(index, shard): (usize, &RawShard)| {
             let name = shard.server_name.as_deref().or(shard.name.as_deref()).unwrap_or_default();
-            Ok((name.to_owned(), self.size(&of_shard(index, "weight"), shard.weight, 1..=u16::MAX.into(), 1)? as u16))
+            Ok((
+                name.to_owned(),
+                self.size(&of_shard(index, "weight"), shard.weight, usize::from(!is_shared)..=i32::MAX as usize, 1)? as u32,
+            ))
         };
-        let servers: Vec<(String, u16)> = shards.iter().enumerate().map(server).collect::<Result<_, ConfigError>>()?;
+        let servers: Vec<(String, u32)> = shards.iter().enumerate().map(server).collect::<Result<_, ConfigError>>()?;
         self.must_be_unique("topology.static.shards", "server_name", servers.iter().map(|(name, _)| name.clone()))?;
+        let total: u64 = servers.iter().map(|(_, weight)| u64::from(*weight)).sum();
+        if !servers.is_empty() && !(1..=u32::MAX.into()).contains(&total) {
+            let remedy = format!("make that 1 to {}", u32::MAX);
+            return Err(self.fail("topology.static.shards", format!("the weights add up to {total}"), remedy));
+        }
         Ok(Some(Pool { distribution, hash: given(raw.hash, Hash::Fnv1a_64), hash_tag, servers }))
     }
 
@@ -128,6 +153,9 @@ impl Reader<'_> {
         }
         let sentinel = raw.sentinel.as_ref().map(|sentinel| self.sentinel(&format!("{key}.sentinel"), sentinel)).transpose()?;
         let address = match (raw.address.as_deref(), &sentinel) {
+            (Some(address), None) if let Ok(Endpoint::Unix(path)) = address.parse() => NodeAddr::socket(&path).ok_or_else(|| {
+                self.fail(&format!("{key}.address"), "a path with a colon or a blank".into(), "write it as unix:/run/redis.sock".into())
+            })?,
             (Some(address), None) => self.address(&format!("{key}.address"), address)?,
             (None, Some(SentinelConfig { sentinels, .. })) if let Some(first) = sentinels.first() => first.clone(),
             (Some(_), Some(_)) => {

@@ -99,8 +99,15 @@ async fn servers_of_the_other_kind_are_refused_with_a_remedy() {
     let shards = must_start(1, Mode::Cluster).await;
     let address = shards.addresses().next().unwrap();
     let shard = StaticShard { name: "a".into(), address: address.clone(), sentinel: None, slots: vec![] };
-    let topology =
-        TopologyConfig::Static(StaticConfig { databases: 16, shards: vec![shard], affinity: vec![], pool: None, accepts_strays: false });
+    let topology = TopologyConfig::Static(StaticConfig {
+        databases: 16,
+        shards: vec![shard],
+        affinity: vec![],
+        pool: None,
+        default_database: 0,
+        is_shared: false,
+        accepts_strays: false,
+    });
     let error = Topology::start(&topology, &UpstreamConfig::default()).await.err().unwrap().to_string();
     let expected = format!("unfit shards: {address}: it is a node of a Redis Cluster; name it under `topology.cluster.seeds`");
     assert_eq!(error, expected);

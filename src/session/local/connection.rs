@@ -77,6 +77,7 @@ pub(super) fn quit(mut call: Call<'_>) -> LocalOutcome {
 pub(super) fn reset(mut call: Call<'_>) -> LocalOutcome {
     let users = call.context.users;
     call.client.reset(users.admits_anyone());
+    call.client.profile.db = call.context.settings.default_database;
     call.client.set_account(&users.default_user());
     call.reply().simple("RESET");
     LocalOutcome::Reset

@@ -83,7 +83,7 @@ impl Layout {
         }
         let count = self.members.len() - change.add.len();
         let present = |index: usize| match self.pool.as_ref().filter(|(pool, _)| pool.servers.len() == count) {
-            Some((pool, _)) => usize::from(pool.servers[index].1),
+            Some((pool, _)) => pool.servers[index].1 as usize,
             None => each(&self.members[index].slots).count(),
         };
         // A shard that replaces another one takes over exactly its slots.
@@ -212,6 +212,8 @@ mod tests {
             shards: ["a", "b", "c"].map(shard).into(),
             affinity: Vec::new(),
             pool: None,
+            default_database: 0,
+            is_shared: false,
             accepts_strays: false,
         })
     }

@@ -6,7 +6,10 @@
 //!
 //! Every new connection reads the numbers. A proxy reads the JSON only when the epoch is new to it.
 
+use serde::{Deserialize as _, Deserializer, Serializer};
+
 use super::Layout;
+use crate::node_addr::NodeAddr;
 use crate::slot::SLOT_COUNT;
 
 /// The name of the key.
@@ -64,4 +67,13 @@ impl Layout {
             && layout.member(layout.decider()).is_some();
         is_sound.then_some(layout)
     }
+}
+
+/// A unix socket is stored as `/path:1`. Earlier versions read only `host:port`, and their files may reach the same server by TCP.
+pub(super) fn write_address<S: Serializer>(address: &NodeAddr, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&address.path().map_or_else(|| address.to_string(), |path| format!("{path}:1")))
+}
+
+pub(super) fn read_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<NodeAddr, D::Error> {
+    NodeAddr::deserialize(deserializer).map(|address| NodeAddr::socket(address.host()).unwrap_or(address))
 }

@@ -30,6 +30,10 @@ impl Register {
     /// # Errors
     /// The server does not answer, or refuses.
     pub async fn sample(&self, layout: &Layout, shard: &str, server: &mut MultiplexedConnection) -> RedisResult<Sample> {
+        if layout.is_shared() {
+            // The keys of the other pools would look like strays.
+            return Ok(Sample::default());
+        }
         let keyspace: String = redis::cmd("INFO").arg("keyspace").query_async(server).await?;
         let filled = keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':')?.0.parse().ok());
         let databases: Vec<u32> = filled.filter(|db| *db < self.file.databases.into()).collect();
