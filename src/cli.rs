@@ -13,7 +13,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use self::source::{Source, discover};
-use crate::config::{Config, ConfigError, LogLevel, Running, Sidecar, TopologyConfig, UPSTREAM_VARIABLE};
+use crate::config::{Config, ConfigError, LogConfig, LogFormat, LogLevel, Running, Sidecar, TopologyConfig, UPSTREAM_VARIABLE};
 use crate::dev::DevOptions;
 use crate::doctor::{self, Report};
 use crate::reshard::{Order, Pace};
@@ -153,15 +153,16 @@ impl Cli {
             }
             (Some(Command::Check { .. }), _) => anyhow::bail!("nothing to do; see weft --help"),
             (None, Some(path)) => {
-                let config = load(&path, self.accept_strays)?;
+                let config = load(&path, self.accept_strays).inspect_err(|_| begin_last_log(Some(&path)))?;
                 let set_log_level = begin(&config, &path.display().to_string(), self.take_over)?;
                 let running = Running::new(config, Some(&path), set_log_level);
                 let located = located(running.current(), &path);
                 crate::server::run(running, self.take_over).map_err(located)
             }
             (None, None) => {
-                let sidecar = Sidecar::read(&self.source.upstream, &self.listen, self.admin.as_deref())?;
-                let set_log_level = begin(&sidecar.config(true)?, "without a file", self.take_over)?;
+                let sidecar =
+                    Sidecar::read(&self.source.upstream, &self.listen, self.admin.as_deref()).inspect_err(|_| begin_last_log(None))?;
+                let set_log_level = begin(&sidecar.config(true).inspect_err(|_| begin_last_log(None))?, "without a file", self.take_over)?;
                 let Some(config) = discover(&sidecar, true)? else { return Ok(()) };
                 crate::server::run(Running::new(config, None, set_log_level), self.take_over).map_err(|error| {
                     match error.downcast_ref().and_then(UnfitShards::disagreement) {
@@ -186,6 +187,13 @@ fn begin(config: &Config, origin: &str, takes_over: bool) -> anyhow::Result<impl
     let forced = std::env::var("WEFT_WAYS").unwrap_or_default();
     crate::ways::force(&forced).map_err(|entry| anyhow::anyhow!("WEFT_WAYS: `{entry}` does not switch an optimization on or off"))?;
     Ok(set_log_level)
+}
+
+/// Starts the log for the error in the configuration of `file`, if the format can be known. A collector of JSON would drop a line of text.
+fn begin_last_log(file: Option<&Path>) {
+    if let Some(format) = LogFormat::asked_by(file) {
+        let _ = crate::telemetry::init(&LogConfig { format, ..LogConfig::default() });
+    }
 }
 
 fn examine(source: &Source) -> anyhow::Result<Report> {

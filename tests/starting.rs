@@ -130,3 +130,20 @@ fn redis_6_is_refused_with_its_version() {
         assert!(weft.process().log().contains("it is version 6.2.14, weft needs 7.0.0 or later"));
     }
 }
+
+#[test]
+fn an_error_in_the_configuration_is_json_if_that_is_asked_for() {
+    let must_tell = |log: &str, key: &str| {
+        let line: serde_json::Value = serde_json::from_str(log).expect(log);
+        assert!(line["level"] == "ERROR" && line["message"].as_str().unwrap().contains(key), "{line}");
+    };
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    for (key, told) in [("workers", ": workers: "), ("unheard_of", "unknown key")] {
+        let mut weft = Weft::setup(&shards).set("log.format", "json").set(key, 99_999).begin();
+        assert_eq!(weft.process().must_exit().code(), Some(64));
+        must_tell(&weft.process().log(), told);
+    }
+    let mut weft = std::process::Command::new(crate::support::binary());
+    weft.args(["--upstream", &shards.servers()[0].address().to_string()]).envs([("WEFT_LOG_FORMAT", "json"), ("WEFT_WORKERS", "many")]);
+    must_tell(&String::from_utf8_lossy(&weft.output().unwrap().stderr), "WEFT_WORKERS");
+}

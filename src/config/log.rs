@@ -1,6 +1,12 @@
 //! What is logged, and how.
 
+use std::path::Path;
+
 use serde::Deserialize;
+use serde_yaml::Value;
+
+use super::text;
+use super::value::Loose;
 
 /// What is logged, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,4 +44,17 @@ pub enum LogFormat {
     Text,
     /// One JSON object a line.
     Json,
+}
+
+impl LogFormat {
+    /// The format that the `file` asks for, whatever else is wrong with its settings. Without a file, that of the environment.
+    pub fn asked_by(file: Option<&Path>) -> Option<Self> {
+        let word = match file {
+            // A pipe can be read only once.
+            Some(file) if !file.is_file() => return None,
+            Some(file) => serde_yaml::from_str::<Value>(&text::decode(&std::fs::read(file).ok()?).ok()?).ok()?["log"]["format"].clone(),
+            None => Value::from("${WEFT_LOG_FORMAT}"),
+        };
+        Loose::deserialize(word).ok().map(|Loose(format)| format)
+    }
 }
