@@ -10,6 +10,7 @@ mod hot_keys;
 mod latency;
 mod process;
 mod seldom;
+mod shards;
 mod throughput;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use hot_keys::{HotKeys, Readings};
 pub use latency::{Latency, ONE_IN, Timed, is_sampled};
 pub use process::ProcessUsage;
 pub use seldom::Seldom;
+pub use shards::{Failure, ShardMetrics};
 use throughput::Gauge;
 pub use throughput::Throughput;
 
@@ -138,6 +140,7 @@ pub struct WorkerMetrics {
     /// How long commands took, by their names.
     latencies: [Mutex<Vec<(&'static str, Latency)>>; 3],
     hot_keys: HotKeys,
+    shards: Mutex<BTreeMap<String, ShardMetrics>>,
 }
 
 impl WorkerMetrics {
@@ -214,6 +217,7 @@ impl Default for WorkerMetrics {
             calls: Mutex::default(),
             latencies: Default::default(),
             hot_keys: HotKeys::default(),
+            shards: Mutex::default(),
         }
     }
 }

@@ -274,7 +274,7 @@ fn begin(
     state: SessionState,
 ) -> impl Future<Output = ()> {
     let SessionState { input, decoder, stalled, contention_hint, writes, tls, has_past } = state;
-    let window = Window::new(Arc::clone(&context.counts));
+    let window = Window::new(Arc::clone(&context.counts), Rc::downgrade(&context.upstreams));
     context.barrier.add(&window);
     window.log_slow_requests(&context.slow_log, client.shared());
     let subscriptions = Subscriptions::new(Rc::clone(&context.hub), Rc::clone(&window), &context.budget);

@@ -37,6 +37,7 @@ mod key_tracking_conn;
 mod leased;
 mod link;
 mod listener_conn;
+mod meter;
 mod monitor_conn;
 mod node;
 mod pulse;

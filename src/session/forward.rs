@@ -99,7 +99,7 @@ impl Session {
                 // In a cluster, choosing has looked up only the connection for tracked reads.
                 match conn.filter(|_| place.slot.is_none() || path.is_tracked()).or_else(|| self.shared(place)) {
                     Some(conn) => self.transmit(&conn, path, routed, if write { RequestClass::Write } else { read }, map),
-                    None => self.reply(|reply| rescue::upstream(reply, UpstreamError::NotSent, false)),
+                    None => self.reply(|reply| rescue::upstream(reply, UpstreamError::NotSent, false, None)),
                 }
                 Step::Sent
             }

@@ -310,7 +310,7 @@ impl Session {
             return false;
         }
         if let Some(busy) = self.busy(queue.elements.iter().flat_map(Element::shards)).await {
-            self.reply_aloud(|reply| rescue::transaction(reply, &ExecError::Refused(busy)));
+            self.reply_aloud(|reply| rescue::transaction(reply, &ExecError::Refused(busy), &context.upstreams));
             return false;
         }
         if queue.is_aborted {
@@ -320,7 +320,7 @@ impl Session {
         if queue.keyless().next().is_some()
             && let Err(error) = Box::pin(context.vet(&queue)).await
         {
-            self.reply_aloud(|reply| rescue::transaction(reply, &error));
+            self.reply_aloud(|reply| rescue::transaction(reply, &error, &context.upstreams));
             return false;
         }
         let broken = match &mut watch {
@@ -359,7 +359,7 @@ impl Session {
                 self.reply_aloud(|reply| reply.null_array());
             }
             Err(error) => {
-                self.reply_aloud(|reply| rescue::transaction(reply, &error));
+                self.reply_aloud(|reply| rescue::transaction(reply, &error, &context.upstreams));
             }
         }
         slow.into_iter().for_each(|words| self.note_time(begun, || words));

@@ -253,7 +253,7 @@ impl Session {
                     let _ = tokio::time::timeout(patience, hub.settled(&topics)).await;
                     refusal
                 }
-                _ => error_reply::UPSTREAM_UNAVAILABLE.to_owned(),
+                _ => super::rescue::naming(error_reply::UPSTREAM_UNAVAILABLE, &self.context.upstreams.failing()),
             };
             // A RESP3 client understands any message. What it caches may depend on one.
             if self.subscriptions.topics.is_empty() && self.client.proto() == Proto::Resp2 {

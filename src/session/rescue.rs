@@ -5,7 +5,7 @@ use crate::metrics::WorkerMetrics;
 use crate::resp::{ProtocolError, ReplyWriter, Request, error_reply};
 use crate::route::RouteError;
 use crate::txn::ExecError;
-use crate::upstream::UpstreamError;
+use crate::upstream::{UpstreamError, Upstreams};
 
 /// A request whose command cannot be looked up.
 pub(super) fn lookup(reply: &mut ReplyWriter<'_>, error: &LookupError, request: &Request) {
@@ -23,19 +23,24 @@ pub(super) fn protocol(reply: &mut ReplyWriter<'_>, error: &ProtocolError) {
     }
 }
 
-/// A plain command that got no reply.
-pub(super) fn upstream(reply: &mut ReplyWriter<'_>, error: UpstreamError, write: bool) {
-    reply.error(match error {
-        UpstreamError::MaybeApplied if write => error_reply::OUTCOME_UNKNOWN,
-        UpstreamError::MaybeApplied | UpstreamError::NotSent => error_reply::UPSTREAM_UNAVAILABLE,
+/// A plain command that got no reply from `shard`.
+pub(super) fn upstream(reply: &mut ReplyWriter<'_>, error: UpstreamError, write: bool, shard: Option<String>) {
+    reply.error(&match error {
+        UpstreamError::MaybeApplied if write => error_reply::OUTCOME_UNKNOWN.to_owned(),
+        UpstreamError::MaybeApplied | UpstreamError::NotSent => naming(error_reply::UPSTREAM_UNAVAILABLE, shard.as_slice()),
     });
 }
 
+/// The `text` of an UNAVAILABLE with the first few of `shards`. They come last, because clients match its beginning.
+pub(super) fn naming(text: &str, shards: &[String]) -> String {
+    if shards.is_empty() { text.to_owned() } else { format!("{text} (failing: {})", shards[..shards.len().min(8)].join(", ")) }
+}
+
 /// A command or a transaction that did not run, or whose outcome is unknown.
-pub(super) fn exec(reply: &mut ReplyWriter<'_>, error: &ExecError) {
+pub(super) fn exec(reply: &mut ReplyWriter<'_>, error: &ExecError, upstreams: &Upstreams) {
     match error {
         ExecError::LockWait => reply.error(error_reply::LOCK_WAIT),
-        ExecError::Unreachable => reply.error(error_reply::UPSTREAM_UNAVAILABLE),
+        ExecError::Unreachable => reply.error(&naming(error_reply::UPSTREAM_UNAVAILABLE, &upstreams.failing())),
         ExecError::OutcomeUnknown => reply.error(error_reply::OUTCOME_UNKNOWN),
         ExecError::TxnUnknown => reply.error(error_reply::TXNUNKNOWN),
         ExecError::TxnTorn { is_certain: true } => reply.error(error_reply::TXNTORN),
@@ -45,21 +50,29 @@ pub(super) fn exec(reply: &mut ReplyWriter<'_>, error: &ExecError) {
         ExecError::Rejected(text) => reply.error(text),
         // This is rare: other clients kept changing what the script reads, until it was too late to give it the keys that it lacks.
         ExecError::Undeclared => reply.error(error_reply::LOCK_WAIT),
-        ExecError::Refused(frame) => reply.error(&server_error(frame)),
+        ExecError::Refused(frame) => reply.error(&server_error(frame, upstreams)),
     }
 }
 
 /// An EXEC that did not run, or whose outcome is unknown. If a server refused it, the client sees an aborted transaction, as it would on
 /// that server.
-pub(super) fn transaction(reply: &mut ReplyWriter<'_>, error: &ExecError) {
+pub(super) fn transaction(reply: &mut ReplyWriter<'_>, error: &ExecError, upstreams: &Upstreams) {
     match error {
-        ExecError::Refused(frame) => reply.error(&error_reply::exec_abort(&server_error(frame))),
-        error => exec(reply, error),
+        ExecError::Refused(frame) => reply.error(&error_reply::exec_abort(&server_error(frame, upstreams))),
+        error => exec(reply, error, upstreams),
     }
 }
 
+/// Whether the refusal in `frame` is weft's own, for a step of a transaction that could not be sent.
+pub(super) fn is_unsent(frame: &[u8]) -> bool {
+    frame.trim_ascii_end().strip_prefix(b"-") == Some(error_reply::UPSTREAM_UNAVAILABLE.as_bytes())
+}
+
 /// The text of a server's error.
-fn server_error(frame: &[u8]) -> String {
+fn server_error(frame: &[u8], upstreams: &Upstreams) -> String {
+    if is_unsent(frame) {
+        return naming(error_reply::UPSTREAM_UNAVAILABLE, &upstreams.failing());
+    }
     String::from_utf8_lossy(frame.strip_prefix(b"-").unwrap_or(frame)).trim_end().to_owned()
 }
 

@@ -212,8 +212,9 @@ impl Session {
 
     pub(super) fn deliver(&self, result: Result<Bytes, ExecError>) {
         match result {
-            Ok(reply) | Err(ExecError::Refused(reply)) => self.window.reply_with([reply]),
-            Err(error) => self.reply(|reply| rescue::exec(reply, &error)),
+            Ok(reply) => self.window.reply_with([reply]),
+            Err(ExecError::Refused(reply)) if !rescue::is_unsent(&reply) => self.window.reply_with([reply]),
+            Err(error) => self.reply(|reply| rescue::exec(reply, &error, &self.context.upstreams)),
         }
     }
 

@@ -20,7 +20,7 @@ mod traffic;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
@@ -46,6 +46,7 @@ use crate::resp::Request;
 use crate::route::Place;
 use crate::tls::TlsSession;
 use crate::txn::path::{InFlight, Path, Reader};
+use crate::upstream::Upstreams;
 
 /// What is in flight for one session, and what can be written to its client. The session and the connections share it.
 pub(super) struct Window {
@@ -97,6 +98,8 @@ struct Inner {
     timing: Timing,
     /// Messages that arrive in the middle of a reply. They go behind it.
     withheld: Option<Vec<u8>>,
+    /// Has the names of the shards, for errors.
+    upstreams: Weak<Upstreams>,
 }
 
 /// One request in flight.
@@ -178,7 +181,7 @@ pub(super) enum Shape {
 }
 
 impl Window {
-    pub(super) fn new(counts: Arc<WorkerMetrics>) -> Rc<Self> {
+    pub(super) fn new(counts: Arc<WorkerMetrics>, upstreams: Weak<Upstreams>) -> Rc<Self> {
         Rc::new_cyclic(|this| Self {
             inner: RefCell::new(Inner {
                 out: Output::default(),
@@ -200,6 +203,7 @@ impl Window {
                 writes: 0,
                 sent: 0,
                 withheld: None,
+                upstreams,
                 overrun: false,
                 held_up: false,
                 held_up_by: 0,

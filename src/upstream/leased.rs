@@ -263,6 +263,7 @@ impl LeasedConn {
         if !std::mem::replace(&mut self.clean, false) || !self.renew(start) {
             return Err(UpstreamError::NotSent);
         }
+        let is_timed = node.meter.wants_sample.take();
         let moved = Rc::clone(&self.wire.moved);
         let (mut seen, mut since) = (moved.get(), start);
         let answered = {
@@ -285,6 +286,9 @@ impl LeasedConn {
             }
         };
         (self.ignored, self.clean, self.used) = (0, true, since);
+        if is_timed {
+            node.meter.time(start);
+        }
         if let (Some(request), Some(reply)) = (requests.first(), answered.1.first())
             && reply.starts_with(b"-NOPERM ")
             && request.pieces().first() == Some(&MULTI)

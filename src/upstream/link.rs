@@ -12,10 +12,11 @@ use rustix::io::Errno;
 
 use super::handshake::Handshake;
 use super::leased::FramedStream;
+use super::meter::Meter;
 use super::pulse::Pulse;
 use super::server_run::{self, ServerRun};
 use crate::config::{Renewal, UpstreamConfig};
-use crate::metrics::{Counter, Seldom, WorkerMetrics};
+use crate::metrics::{Counter, Failure, Seldom, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::Proto;
 use crate::topology::{Pass, Tenure};
@@ -34,6 +35,7 @@ pub struct Link {
     pub(super) counts: Arc<WorkerMetrics>,
     pub(super) complaints: Rc<Seldom>,
     pub(super) pulse: Rc<Pulse>,
+    pub(super) meter: Rc<Meter>,
 }
 
 /// A new connection, on which no reply is outstanding.
@@ -60,6 +62,7 @@ impl Link {
     /// Notes that connecting has failed. Logs it the first time, and then now and then with the number of failures since.
     pub(super) fn complain(&self, error: &io::Error) {
         self.pulse.has_failed.set(true);
+        self.meter.fail(Failure::Connect);
         if let Some(times) = self.complaints.due(Instant::now()) {
             tracing::warn!(shard = %self.address, %error, times, "cannot connect");
         }

@@ -18,6 +18,7 @@ use super::invalidation_conn::{InvalidationConn, InvalidationSink};
 use super::key_tracking_conn::{KeySink, KeyTrackingConn};
 use super::leased::{Leased, LeasedConn, Seat};
 use super::link::{Link, is_passing};
+use super::meter::Meter;
 use super::monitor_conn::{MonitorConn, MonitorSink};
 use super::pulse::Pulse;
 use super::replica_wait_conn::ReplicaWaitConn;
@@ -26,7 +27,7 @@ use super::step_batcher::{Names, StepBatcher};
 use super::subscriber::{MessageSink, Subscriber};
 use super::write_batcher::WriteBatcher;
 use crate::config::UpstreamConfig;
-use crate::metrics::{Seldom, WorkerMetrics};
+use crate::metrics::{Failure, Seldom, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Proto, Request};
 use crate::slot::Slot;
@@ -46,6 +47,7 @@ pub struct Node {
     seats: RefCell<Vec<Weak<Seat>>>,
     subscriber: RefCell<Option<Rc<Subscriber>>>,
     pulse: Rc<Pulse>,
+    pub(super) meter: Rc<Meter>,
     complaints: Rc<Seldom>,
     /// The shard has another server, or the topology no longer names this one.
     closed: Cell<bool>,
@@ -81,6 +83,7 @@ impl Node {
     ) -> Rc<Self> {
         let leases = Arc::new(Semaphore::new(config.leased_connections_max));
         Rc::new(Self {
+            meter: Meter::new(&handshake.shard, &counts),
             address,
             tenure,
             handshake,
@@ -122,6 +125,7 @@ impl Node {
 
     pub(super) fn note_failed_call(&self) {
         self.failed_calls.update(|count| count + 1);
+        self.meter.fail(Failure::Lost);
     }
 
     /// Whether nothing may be sent to the server any more. A cluster's node redirects what is not for it, so there leased connections end by
@@ -247,7 +251,9 @@ impl Node {
     pub fn rounds(&self) -> Rc<ReplicaWaitConn> {
         let known = self.shared.find(0, Proto::Resp2, |entry| if let Role::Rounds(rounds) = &entry.role { Some(rounds) } else { None });
         known.unwrap_or_else(|| {
-            let conn = SharedConn::open(self.link(0, Proto::Resp2), FlushPolicy::Immediate);
+            // A wait for replicas is no round trip, so it has a meter that wants no sample.
+            let link = Link { meter: Meter::new(&self.handshake.shard, &self.counts), ..self.link(0, Proto::Resp2) };
+            let conn = SharedConn::open(link, FlushPolicy::Immediate);
             if self.closed.get() {
                 conn.close();
             }
@@ -285,7 +291,10 @@ impl Node {
             Ok(permit) => permit,
             Err(_) => match Box::pin(timeout(wait, Arc::clone(kind).acquire_owned())).await {
                 Ok(Ok(permit)) => permit,
-                _ => return Err(UpstreamError::NotSent),
+                _ => {
+                    self.meter.fail(Failure::Exhausted);
+                    return Err(UpstreamError::NotSent);
+                }
             },
         };
         let conn = match self.take_idle(db, proto) {
@@ -363,6 +372,7 @@ impl Node {
     /// Gives up connections that have not answered for the configured time, unless the server is busy. Leased connections check themselves.
     /// Also lets connections send a new password. Must be called regularly.
     pub fn check_timeouts(&self, now: Instant) {
+        self.meter.wants_sample.set(true);
         let is_lost = |since| self.is_lost(since, now);
         self.shared.all().iter().for_each(|conn| conn.check_timeouts(now, is_lost));
         self.subscriber.borrow().iter().for_each(|subscriber| subscriber.check_timeouts(now, is_lost));
@@ -433,6 +443,7 @@ impl Node {
             counts: Arc::clone(&self.counts),
             complaints: Rc::clone(&self.complaints),
             pulse: Rc::clone(&self.pulse),
+            meter: Rc::clone(&self.meter),
         }
     }
 }

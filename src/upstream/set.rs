@@ -131,6 +131,7 @@ impl Upstreams {
             after.iter().map(|node| place(node).and_then(|at| known.get(at).copied()).unwrap_or(version)).collect()
         };
         self.since.replace(since);
+        self.counts.set_shards(map.shards().iter().map(|shard| &*shard.name));
         before.iter().filter(|node| !after.iter().any(|other| Rc::ptr_eq(node, other))).for_each(|node| node.close());
         self.by_id.replace(self.number(&map, &after));
         self.primaries.replace(after);
@@ -181,6 +182,11 @@ impl Upstreams {
     /// Whether the slot map may be out of date, because connecting to a node has failed since the last call. A dead node redirects nothing.
     pub fn take_doubt(&self) -> bool {
         self.primaries.borrow().iter().filter(|node| node.take_failure()).count() > 0
+    }
+
+    /// The names of the shards at which a connection has just failed.
+    pub fn failing(&self) -> Vec<String> {
+        self.primaries.borrow().iter().filter_map(|node| node.meter.failing().map(str::to_owned)).collect()
     }
 
     /// The settings of the connections.

@@ -18,7 +18,7 @@
 //! into the output. The following ones share it as long as none of its bytes was sent. After that the next request brings its own check,
 //! because the shard may have answered the old one before that request was made.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -43,9 +43,10 @@ use super::batch::Batch;
 use super::error::UpstreamError;
 use super::flush_delay::FlushDelay;
 use super::link::Link;
+use super::meter::Meter;
 use super::server_run::ServerRun;
 use crate::config::Renewal;
-use crate::metrics::{Counter, WorkerMetrics};
+use crate::metrics::{Counter, Failure, WorkerMetrics};
 use crate::resp::{Proto, Request, SendBuffer};
 use crate::slot::Slot;
 use crate::topology::Tenure;
@@ -85,6 +86,9 @@ pub struct SharedConn {
     /// How long one reply may take to arrive before later requests wait for it: a tenth of the time-out.
     overdue: Duration,
     counts: Arc<WorkerMetrics>,
+    meter: Rc<Meter>,
+    /// The round trip that is timed: when its requests left, and the stream offset of their end.
+    timed: Cell<Option<(Instant, u64)>>,
     state: RefCell<State>,
 }
 
@@ -175,6 +179,8 @@ impl SharedConn {
             tenure: link.tenure.clone(),
             overdue: link.config.reply_timeout / 10,
             counts: Arc::clone(&link.counts),
+            meter: Rc::clone(&link.meter),
+            timed: Cell::new(None),
             state: RefCell::new(State {
                 out: SendBuffer::default(),
                 written: 0,
@@ -382,6 +388,9 @@ impl SharedConn {
             (std::mem::take(&mut state.pending), written, std::mem::take(&mut state.room))
         };
         let closed = self.state.borrow().closed;
+        if pending.front().is_some_and(|next| next.is_asked(written)) {
+            self.meter.fail(Failure::Lost);
+        }
         for entry in pending {
             let error = if entry.start < written { UpstreamError::MaybeApplied } else { UpstreamError::NotSent };
             match entry.due {
@@ -438,6 +447,15 @@ impl SharedConn {
         gathers
     }
 
+    /// Times the requests before the stream offset `end`, which leave now.
+    #[cold]
+    fn begin_timing(&self, end: u64) {
+        if self.timed.get().is_none() {
+            self.meter.wants_sample.set(false);
+            self.timed.set(Some((Instant::now(), end)));
+        }
+    }
+
     fn register(&self, cx: &Context<'_>) {
         let mut state = self.state.borrow_mut();
         if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
@@ -453,6 +471,9 @@ impl SharedConn {
             return Poll::Pending;
         }
         while !state.out.is_empty() {
+            if self.meter.wants_sample.get() {
+                self.begin_timing(state.end());
+            }
             match Pin::new(&mut *stream).poll_write(cx, state.out.rest()) {
                 Poll::Ready(Ok(sent)) if sent > 0 => {
                     state.out.advance(sent);

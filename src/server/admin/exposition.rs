@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::clients::scripts::usage::Usage;
 use crate::config::Config;
-use crate::metrics::{Counter, FAILED_ASSERTIONS, ProcessUsage, Snapshot, Timed};
+use crate::metrics::{Counter, FAILED_ASSERTIONS, Failure, Latency, ProcessUsage, Snapshot, Timed};
 use crate::server::Shared;
 use crate::tls::Validity;
 use crate::topology::Shard;
@@ -42,6 +42,7 @@ pub(super) fn text(shared: &Shared) -> String {
     for shard in map.shards() {
         sample(&mut out, "weft_shard_unprotected", &label(shard), u8::from(shared.topology.replication().is_unprotected(&shard.address)));
     }
+    shards(&mut out, shared);
     certificates(&mut out, shared.config);
     scripts(&mut out, shared);
     for (name, help, value) in process_gauges(shared, &snapshot) {
@@ -95,14 +96,35 @@ fn latencies(out: &mut String, shared: &Shared, timed: Timed) {
     };
     head(out, name, "histogram", help);
     for (value, latency) in latencies {
-        let label = format!("{label}=\"{}\"", escaped(value));
-        for (bound, count) in latency.buckets() {
-            sample(out, &format!("{name}_bucket"), &format!("{label},le=\"{}\"", bound.as_secs_f64()), count);
-        }
-        sample(out, &format!("{name}_bucket"), &format!("{label},le=\"+Inf\""), latency.count());
-        sample(out, &format!("{name}_sum"), &label, latency.sum().as_secs_f64());
-        sample(out, &format!("{name}_count"), &label, latency.count());
+        histogram(out, name, &format!("{label}=\"{}\"", escaped(value)), &latency);
     }
+}
+
+/// The failures and round trips of each shard.
+fn shards(out: &mut String, shared: &Shared) {
+    let shards = Vec::from_iter(shared.metrics.shards().into_iter().map(|(name, shard)| (format!("shard=\"{}\"", escaped(&name)), shard)));
+    head(out, "weft_shard_errors_total", "counter", "Connections to the shard that could not be had, or were lost while a reply was due.");
+    for (label, shard) in &shards {
+        for (failure, kind) in Failure::ALL {
+            sample(out, "weft_shard_errors_total", &format!("{label},kind=\"{kind}\""), shard.failures[failure as usize]);
+        }
+    }
+    head(
+        out,
+        "weft_shard_round_trip_seconds",
+        "histogram",
+        "How long the shard took to answer. Each worker times ten round trips a second.",
+    );
+    shards.iter().for_each(|(label, shard)| histogram(out, "weft_shard_round_trip_seconds", label, &shard.latency));
+}
+
+fn histogram(out: &mut String, name: &str, label: &str, latency: &Latency) {
+    for (bound, count) in latency.buckets() {
+        sample(out, &format!("{name}_bucket"), &format!("{label},le=\"{}\"", bound.as_secs_f64()), count);
+    }
+    sample(out, &format!("{name}_bucket"), &format!("{label},le=\"+Inf\""), latency.count());
+    sample(out, &format!("{name}_sum"), label, latency.sum().as_secs_f64());
+    sample(out, &format!("{name}_count"), label, latency.count());
 }
 
 /// What WEFT SCRIPTS counts. Anybody may read this page, so it has no names of keys.

@@ -154,7 +154,7 @@ mod tests {
                 }
                 let stream = tokio::net::TcpStream::from_std(socket.try_clone().unwrap()).unwrap();
                 stream.writable().await.unwrap();
-                let (window, task) = (Window::new(Metrics::default().worker()), Arc::<Task>::default());
+                let (window, task) = (Window::new(Metrics::default().worker(), Default::default()), Arc::<Task>::default());
                 window.inner.borrow_mut().client = Some(stream.into_split().1);
                 let place = Place { slot: None, shard: ShardId::new(0), db: 0 };
                 let read =

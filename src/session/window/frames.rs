@@ -281,7 +281,9 @@ impl ReplySink for Window {
             inner.send_again(index);
         } else {
             let mut reply = Vec::new();
-            rescue::upstream(&mut ReplyWriter::new(&mut reply, Proto::Resp2), error, write);
+            let shard =
+                inner.entries[index].place.and_then(|place| Some(inner.upstreams.upgrade()?.map().shard(place.shard)?.name.clone()));
+            rescue::upstream(&mut ReplyWriter::new(&mut reply, Proto::Resp2), error, write, shard);
             inner.done(index, &reply);
         }
         inner.wake();

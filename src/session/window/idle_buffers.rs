@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn buffers_are_given_back_after_a_look_without_work() {
-        let (window, resting) = (Window::new(Metrics::default().worker()), IdleBuffers::default());
+        let (window, resting) = (Window::new(Metrics::default().worker(), Default::default()), IdleBuffers::default());
         window.reply(|out| out.extend_from_slice(b"+OK\r\n"));
         window.rest(&resting, true);
         resting.look();
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn who_is_gone_is_forgotten() {
         let resting = IdleBuffers::default();
-        let window = Window::new(Metrics::default().worker());
+        let window = Window::new(Metrics::default().worker(), Default::default());
         window.reply(|out| out.extend_from_slice(b"+OK\r\n"));
         window.rest(&resting, true);
         drop(window);

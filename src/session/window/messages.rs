@@ -82,7 +82,7 @@ mod tests {
     use crate::upstream::ReplySink;
 
     fn window() -> Rc<Window> {
-        Window::new(Metrics::default().worker())
+        Window::new(Metrics::default().worker(), Default::default())
     }
 
     fn read(window: &Window) -> u64 {

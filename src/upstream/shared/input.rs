@@ -132,6 +132,12 @@ impl SharedConn {
                 }
             }
             let delivered = self.deliver(input);
+            if let Some((start, end)) = self.timed.get()
+                && self.state.borrow().pending.front().is_none_or(|next| next.start >= end)
+            {
+                self.timed.set(None);
+                self.meter.time(start);
+            }
             input.settle();
             if delivered.is_err() {
                 return Poll::Ready(());

@@ -153,6 +153,7 @@ impl SharedConn {
         let mut state = self.state.borrow_mut();
         state.seen = (state.answered, None);
         (state.trust, state.idle, state.stalled, state.run) = (Trust::Fresh, None, false, run);
+        self.timed.set(None);
         (state.tracked, state.partial, state.renewal) = (TrackedSlots::default(), None, Some(renewal));
     }
 }

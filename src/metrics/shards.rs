@@ -1,0 +1,68 @@
+//! Round trips and failures by shard. Only the shards of the present map have an entry, so the labels are bounded.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Latency, Metrics, WorkerMetrics, lock};
+
+/// What the connections to one shard's primary have met.
+#[derive(Debug, Default)]
+pub struct ShardMetrics {
+    /// The round trips that were timed.
+    pub latency: Latency,
+    /// The count of each [`Failure`].
+    pub failures: [u64; Failure::ALL.len()],
+}
+
+/// Why requests got no reply from a shard.
+#[derive(Clone, Copy, Debug)]
+pub enum Failure {
+    /// A connection could not be made.
+    Connect,
+    /// A connection broke or timed out while a reply was due.
+    Lost,
+    /// No leased connection became free in time.
+    Exhausted,
+}
+
+impl Failure {
+    /// Each, with its label.
+    pub const ALL: [(Self, &str); 3] = [(Self::Connect, "connect"), (Self::Lost, "lost"), (Self::Exhausted, "exhausted")];
+}
+
+impl Metrics {
+    /// The sums over all workers, by the names of the shards.
+    pub fn shards(&self) -> BTreeMap<String, ShardMetrics> {
+        let mut sums: BTreeMap<String, ShardMetrics> = BTreeMap::new();
+        for worker in lock(&self.workers).iter() {
+            for (name, shard) in lock(&worker.shards).iter() {
+                let sum = sums.entry(name.clone()).or_default();
+                sum.latency.merge(&shard.latency);
+                sum.failures.iter_mut().zip(shard.failures).for_each(|(sum, more)| *sum += more);
+            }
+        }
+        sums
+    }
+}
+
+impl WorkerMetrics {
+    /// Counts for the shards with these `names` from now on, and forgets the others.
+    pub fn set_shards<'a>(&self, names: impl Iterator<Item = &'a str>) {
+        let mut shards = lock(&self.shards);
+        *shards = names.map(|name| (name.to_owned(), shards.remove(name).unwrap_or_default())).collect();
+    }
+
+    /// Notes how long a round trip to `shard` took.
+    pub fn time_shard(&self, shard: &str, took: Duration) {
+        if let Some(shard) = lock(&self.shards).get_mut(shard) {
+            shard.latency.add(took, 1);
+        }
+    }
+
+    /// Counts a `failure` at `shard`.
+    pub fn count_failure(&self, shard: &str, failure: Failure) {
+        if let Some(shard) = lock(&self.shards).get_mut(shard) {
+            shard.failures[failure as usize] += 1;
+        }
+    }
+}

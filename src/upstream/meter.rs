@@ -1,0 +1,44 @@
+//! What a worker notes about one shard: its round trips and its failures.
+//!
+//! After each time-out check, the next round trip on any of the shard's connections is timed. So the cost does not grow with the load.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::metrics::{Failure, WorkerMetrics};
+
+/// A node and its connections share it.
+pub(super) struct Meter {
+    shard: Rc<str>,
+    counts: Arc<WorkerMetrics>,
+    pub(super) wants_sample: Cell<bool>,
+    failed: Cell<Option<Instant>>,
+}
+
+impl Meter {
+    pub(super) fn new(shard: &Rc<str>, counts: &Arc<WorkerMetrics>) -> Rc<Self> {
+        Rc::new(Self { shard: Rc::clone(shard), counts: Arc::clone(counts), wants_sample: Cell::new(false), failed: Cell::new(None) })
+    }
+
+    /// Notes a round trip that ends now.
+    #[cold]
+    pub(super) fn time(&self, start: Instant) {
+        self.counts.time_shard(&self.shard, start.elapsed());
+    }
+
+    #[cold]
+    pub(super) fn fail(&self, failure: Failure) {
+        self.failed.set(Some(Instant::now()));
+        self.counts.count_failure(&self.shard, failure);
+    }
+
+    /// The name of the shard, if it has just failed.
+    pub(super) fn failing(&self) -> Option<&str> {
+        self.failed.get().filter(|at| at.elapsed() < RECENT).map(|_| &*self.shard)
+    }
+}
+
+/// Longer than an attempt to connect and the pause before the next one, by default.
+const RECENT: Duration = Duration::from_secs(2);
