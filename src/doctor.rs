@@ -1,10 +1,10 @@
 //! `weft doctor`: what stands between the shards and weft's guarantees. It writes no key.
 //!
-//! `known` judges what the control plane knows anyway, so a weft that serves logs the same. `checkup` asks each primary for more.
+//! `described` judges what the control plane knows anyway, so a weft that serves logs the same. `checkup` asks each primary for more.
 
 mod checkup;
+mod described;
 mod finding;
-mod rights;
 
 use std::collections::BTreeSet;
 
@@ -12,10 +12,9 @@ use futures::future::{join_all, select_ok};
 use tokio::time::timeout;
 
 pub use self::finding::{Finding, Report, Severity};
-pub use self::rights::RIGHTS;
 use crate::config::{Config, StaticConfig, TopologyConfig};
 use crate::slot::SLOT_COUNT;
-use crate::topology::{Mode, ServerFacts, SlotMap, Topology, introduce};
+use crate::topology::{Mode, ServerFacts, ServerKind, SlotMap, Topology, introduce};
 
 /// Asks the shards of `config`.
 ///
@@ -39,38 +38,31 @@ pub fn examine(config: &Config) -> std::io::Result<Report> {
 /// The findings that need no question to the shards.
 fn known(config: &Config, topology: &Topology) -> Vec<Finding> {
     let (map, mut findings) = (topology.current(), Vec::new());
-    // There only a transaction over two databases takes locks.
-    let is_one_server = map.mode() == Mode::Static && map.shards().len() == 1;
     for (address, facts) in &*topology.facts() {
-        let scripts = facts.script_refusal.as_ref().map(|refusal| {
-            let severity = if is_one_server { Severity::Warning } else { Severity::Fatal };
-            let remedy = "allow weft's user +eval +evalsha +script, or choose a service that has Lua";
-            severity.of("scripts", format!("it runs no scripts: {refusal}"), "transactions over shards are refused, and much else", remedy)
-        });
-        let eviction = (facts.may_evict_records() && !is_one_server).then(|| {
-            let meaning = match config.transactions.allow_eviction {
-                true => "a full server may evict the locks of a transaction, which can then lose a part",
-                false => "transactions that write over shards are refused",
-            };
-            let remedy = "use noeviction or volatile-*; for DEL and MSET at a cache, set `transactions.multi_key: split`";
-            Severity::Warning.of("eviction", format!("maxmemory-policy is {}", facts.maxmemory_policy), meaning, remedy)
-        });
-        findings.extend(scripts.into_iter().chain(eviction).map(|finding| finding.at(address)));
+        // There only a transaction over two databases takes locks.
+        let is_one_server = map.mode() == Mode::Static && map.shards().len() == 1 && facts.probed.kind != Some(ServerKind::Endpoint);
+        for finding in described::of(config, facts).filter(|finding| !(is_one_server && finding.check == "eviction")) {
+            let severity = if is_one_server && finding.check != "replicas" { Severity::Warning } else { finding.severity };
+            findings.push(Finding { severity, ..finding }.at(address));
+        }
     }
     findings
 }
 
-/// The first fatal finding among those that need no question.
+/// The first finding that keeps a weft from being ready. A replica that restarts must not take all wefts out of service.
 pub fn fatal(config: &Config, topology: &Topology) -> Option<Finding> {
-    known(config, topology).into_iter().find(|finding| finding.severity == Severity::Fatal)
+    known(config, topology).into_iter().find(|finding| finding.severity == Severity::Fatal && finding.check != "replicas")
 }
 
 /// Logs each finding that needs no question when it appears. It never returns.
 pub async fn log_findings(config: &Config, topology: &Topology) {
-    let (mut changes, mut logged) = (topology.subscribe_to_facts(), Vec::new());
+    let (mut changes, mut logged) = (topology.subscribe_to_facts(), Vec::<Finding>::new());
     loop {
         let findings = known(config, topology);
-        for finding @ Finding { severity, meaning, remedy, .. } in findings.iter().filter(|finding| !logged.contains(*finding)) {
+        // The figures in a problem change all the time.
+        let is_news =
+            |new: &&Finding| !logged.iter().any(|old| (old.check, old.severity, &old.servers) == (new.check, new.severity, &new.servers));
+        for finding @ Finding { severity, meaning, remedy, .. } in &finding::merged(findings.iter().filter(is_news).cloned()) {
             match severity {
                 Severity::Fatal => tracing::error!(meaning, remedy, "{finding}"),
                 Severity::Warning => tracing::warn!(meaning, remedy, "{finding}"),

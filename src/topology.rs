@@ -5,6 +5,7 @@
 //! request against one snapshot and never wait for a refresh. A redirect in a reply is only a reason to ask the known nodes again. weft
 //! dials only addresses that the configuration or a node's own answer has named.
 
+mod abilities;
 mod census;
 mod cluster;
 mod discovery;
@@ -20,16 +21,19 @@ mod published;
 mod refresh;
 mod register;
 mod replication;
+pub mod rights;
 mod sentinels;
 mod slot_map;
 mod tenure;
 
 pub use crate::node_addr::NodeAddr;
+pub use abilities::Abilities;
 pub use discovery::DiscoveryError;
 pub use facts::{OLDEST_VERSION, ServerFacts, Unfit, Version};
 pub use inquiry::{AskError, connect_primary, connect_shard, introduce, is_promotable, renew_login, replication_info};
 pub use numbering::Order;
 pub use placement::{place, share};
+pub use probe::{Probed, ServerKind};
 pub use published::Facts;
 pub use refresh::{Topology, UnfitShards};
 pub use register::{Disagreement, Register};

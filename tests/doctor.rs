@@ -45,7 +45,7 @@ fn an_address_is_enough() {
     let mut shards = Shards::cluster(Flavor::Redis, 2);
     let url = format!("redis://{}", shards.servers()[0].address());
     let told = || String::from_utf8(Command::new(binary()).args(["doctor", "--upstream", &url]).output().unwrap().stdout).unwrap();
-    for part in [": it has no replica\n  meaning: ", ": it keeps nothing on disk\n", "weft can serve before 2 shards of Redis "] {
+    for part in [": it has no replica\n  meaning: ", ": it has no append-only file\n", "weft can serve before 2 shards of Redis "] {
         assert_eq!(told().matches(part).count(), 1, "{}", told());
     }
     shards.server(0).process().kill();
@@ -101,9 +101,27 @@ fn a_shard_without_scripts_is_logged_and_fails_the_probe_and_the_check() {
 }
 
 #[test]
+fn the_start_logs_what_the_doctor_finds_and_a_missing_right_fails_the_probe() {
+    let shards = Shards::with_clocks(Mode::Cluster, [Clock::ahead_by(30), Clock::ahead_by(0)]);
+    shards.servers()[1].client().must_ok("ACL SETUSER default -smove -dump");
+    let mut administered = Administered::with(Weft::setup(&shards));
+    let (status, reason) = administered.answer("GET /readyz");
+    assert!(status == 503 && reason.contains("lacks +smove"), "{reason}");
+    shards.servers()[1].client().must_ok("ACL SETUSER default +@all");
+    eventually(PATIENCE, "weft is ready", || administered.answer("GET /readyz").0 == 200);
+    let log = administered.weft.process().log();
+    for problem in ["lacks +smove", "lacks +dump", "its clock is ", "it has no replica", "it has no append-only file"] {
+        assert!(log.contains(problem), "{problem}: {log}");
+    }
+}
+
+#[test]
 fn it_asks_for_the_rights_of_the_manual() {
     let manual = std::fs::read_to_string(in_tests("../docs/running.md")).unwrap();
     let line = manual.lines().find(|line| line.starts_with("ACL SETUSER weft on")).unwrap();
     let documented = line.split(' ').filter_map(|word| word.strip_prefix('+')?.split('|').next());
-    assert_eq!(Vec::from_iter(documented), Vec::from_iter(weft::doctor::RIGHTS.split(' ').filter_map(|name| name.split('|').next())));
+    assert_eq!(
+        Vec::from_iter(documented),
+        Vec::from_iter(weft::topology::rights::RIGHTS.split(' ').filter_map(|name| name.split('|').next()))
+    );
 }

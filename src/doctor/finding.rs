@@ -66,7 +66,6 @@ pub struct Report {
     pub ok: bool,
     shards: usize,
     versions: BTreeSet<String>,
-    /// The fatal ones first. Servers with the same problem share one.
     findings: Vec<Finding>,
 }
 
@@ -77,16 +76,22 @@ impl Report {
     }
 
     pub(super) fn new(shards: usize, versions: BTreeSet<String>, all: impl IntoIterator<Item = Finding>) -> Self {
-        let mut findings: Vec<Finding> = Vec::new();
-        for finding in all {
-            match findings.iter_mut().find(|other| other.problem == finding.problem) {
-                Some(same) => same.servers.extend(finding.servers),
-                None => findings.push(finding),
-            }
-        }
-        findings.sort_by_key(|finding| (finding.severity, finding.check));
+        let findings = merged(all);
         Self { ok: findings.iter().all(|finding| finding.severity != Severity::Fatal), shards, versions, findings }
     }
+}
+
+/// `all` with the fatal ones first. Servers with the same problem share one.
+pub(super) fn merged(all: impl IntoIterator<Item = Finding>) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = Vec::new();
+    for finding in all {
+        match findings.iter_mut().find(|other| other.problem == finding.problem) {
+            Some(same) => same.servers.extend(finding.servers),
+            None => findings.push(finding),
+        }
+    }
+    findings.sort_by_key(|finding| (finding.severity, finding.check));
+    findings
 }
 
 impl Display for Report {

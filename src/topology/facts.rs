@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use super::probe::Probed;
 use super::register::Disagreement;
 use super::slot_map::Mode;
 
@@ -21,8 +22,8 @@ pub struct ServerFacts {
     pub cluster_enabled: bool,
     /// Whether the server is a primary, which accepts writes from clients.
     pub primary: bool,
-    /// The error with which it refuses weft's scripts, if it does.
-    pub script_refusal: Option<String>,
+    /// What it lets weft do, if it is a primary.
+    pub probed: Probed,
     /// Its replication, if the control plane has asked a primary.
     pub(super) replication: Option<super::Report>,
     /// How many connections it has accepted, if it tells. Workers do not get this, because it changes all the time.
@@ -61,7 +62,7 @@ impl ServerFacts {
             maxmemory_policy: policy.to_owned(),
             cluster_enabled: cluster_enabled == "1",
             primary: role != "slave",
-            script_refusal: None,
+            probed: Probed::default(),
             replication: None,
             connections: connections.parse().ok(),
         })

@@ -154,7 +154,7 @@ pub(super) fn patience(upstream: &UpstreamConfig) -> Duration {
     if upstream.tls.is_some() { upstream.connect_timeout.max(2 * upstream.reply_timeout) } else { upstream.connect_timeout }
 }
 
-/// A connection to a cluster's node, the ID that the node has told on it, whether it runs scripts, and how it is authenticated.
+/// A connection to a cluster's node, the ID that the node has told on it, what it lets weft do, and how it is authenticated.
 type Line = (MultiplexedConnection, Option<String>, Probe, Renewal);
 
 impl Inquiry {
@@ -286,7 +286,7 @@ async fn ask_node(
         };
     }
     if primary.is_some_and(|primary| is_listed(&primary) && id.as_ref().is_none_or(|id| *id == primary)) {
-        probe.renew(&connection, &facts.run_id).await;
+        probe.renew(&connection, &facts).await;
     }
     let facts = probe.complete(facts);
     Ok(((connection, id.clone(), probe, renewal), Answer { facts, id, view }))

@@ -177,7 +177,7 @@ impl Primary {
     async fn publish_facts(&mut self, facts: ServerFacts) {
         if let Some(contact) = &self.contact {
             // Without an answer, the last one counts.
-            let _ = timeout(self.upstream.connect_timeout, self.probe.renew(&contact.connection, &facts.run_id)).await;
+            let _ = timeout(self.upstream.connect_timeout, self.probe.renew(&contact.connection, &facts)).await;
         }
         self.published.change_facts(|all| drop(all.insert(self.address.clone(), self.probe.complete(facts))));
     }

@@ -1,43 +1,132 @@
-//! Whether a server runs weft's scripts. INFO does not tell, so the control plane tries one, in the way that the steps take.
+//! What a server lets weft do. INFO does not tell, so the control plane tries a script, in the way that the steps take.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::future::join;
 use redis::aio::MultiplexedConnection;
-use redis::{RedisError, Value};
+use redis::{RedisError, RedisResult, Value};
 
 use super::facts::ServerFacts;
+use super::rights;
 
 /// What the last try at a server has shown.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Probed {
+    /// The error with which it refuses weft's scripts, if it does.
+    pub script_refusal: Option<String>,
+    /// What it is; `None` until it has run a script.
+    pub kind: Option<ServerKind>,
+    /// The commands that weft needs, and that it lacks or forbids.
+    pub missing: Vec<&'static str>,
+    /// How many seconds its clock is from this machine's, if two or more.
+    pub clock_apart: Option<u64>,
+    /// How many connections it has and how many it takes, if they are scarce.
+    pub scarce_connections: Option<(u64, u64)>,
+    /// How many replicas it has, if it tells.
+    pub replicas: Option<u64>,
+    /// Whether it says that it has no append-only file.
+    pub lacks_aof: bool,
+}
+
+/// What answers at a shard's address. Of several, the greatest allows the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ServerKind {
+    /// One server. It has all keys that a script may name, or refuses those that it lacks.
+    Node,
+    /// A service that passes each request on by its declared keys. A script without any is refused, or runs at any of its servers.
+    Endpoint,
+}
+
+impl Probed {
+    /// Whether the server would refuse each prepare for its time.
+    pub fn is_clock_unfit(&self) -> bool {
+        self.clock_apart >= Some(300)
+    }
+
+    /// Whether it lacks something that every transaction needs.
+    fn is_unfit(&self) -> bool {
+        self.script_refusal.is_some() || self.is_clock_unfit() || self.missing.iter().any(|name| rights::is_essential(name))
+    }
+
+    /// Reads `info`, which the server wrote between the two `moments`.
+    fn from_info(info: &str, moments: [SystemTime; 2]) -> Self {
+        let number = |field: &str| info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse::<u64>().ok());
+        let [asked, answered] = moments.map(|moment| moment.duration_since(UNIX_EPOCH).unwrap_or_default());
+        let time = number("server_time_usec").map(Duration::from_micros);
+        let apart = time.map(|time| asked.saturating_sub(time).max(time.saturating_sub(answered)).as_secs());
+        let connections = number("connected_clients").zip(number("maxclients"));
+        Self {
+            clock_apart: apart.filter(|seconds| *seconds >= 2),
+            scarce_connections: connections.filter(|(open, max)| CONNECTIONS_OF_A_WEFT.max(*open) >= max / 2),
+            replicas: number("connected_slaves"),
+            lacks_aof: number("aof_enabled") == Some(0),
+            ..Self::default()
+        }
+    }
+}
+
+/// The tries at one server.
 #[derive(Clone, Default)]
 pub(super) struct Probe {
-    /// The run of the server that has carried the script out, and when.
+    /// The run of the server that was found fit, and when.
     proven: Option<(String, Instant)>,
-    refusal: Option<String>,
+    found: Probed,
 }
 
 impl Probe {
-    /// Tries again on `connection`, unless this `run` of the server has carried the script out of late.
-    pub(super) async fn renew(&mut self, connection: &MultiplexedConnection, run: &str) {
-        if self.proven.as_ref().is_some_and(|(proven, at)| proven == run && at.elapsed() < PROOF_AGE_MAX) {
+    /// Tries again on `connection`, unless the run of the server that has these `facts` was found fit of late.
+    pub(super) async fn renew(&mut self, connection: &MultiplexedConnection, facts: &ServerFacts) {
+        if self.proven.as_ref().is_some_and(|(run, at)| *run == facts.run_id && at.elapsed() < PROOF_AGE_MAX) {
             return;
         }
-        let call = async |name, args: [&str; 2]| redis::cmd(name).arg(&args).query_async::<Value>(&mut connection.clone()).await;
-        let digest = sha1_smol::Sha1::from(SCRIPT).digest().to_string();
-        match join(call("SCRIPT", ["LOAD", SCRIPT]), call("EVALSHA", [&digest, "0"])).await {
-            (Ok(_), Ok(_)) => *self = Self { proven: Some((run.to_owned(), Instant::now())), refusal: None },
-            (Err(error), _) | (_, Err(error)) if is_for_good(&error) => {
-                *self = Self { proven: None, refusal: error.detail().map(|text| format!("{text:.100}").replace(char::is_control, " ")) }
-            }
-            // The server is busy, loading or gone.
-            _ => {}
+        // Otherwise the server is busy, loading or gone.
+        if let Some(found) = ask(connection, facts.cluster_enabled).await {
+            *self = Self { proven: (!found.is_unfit()).then(|| (facts.run_id.clone(), Instant::now())), found };
         }
     }
 
     /// `facts` with the result.
     pub(super) fn complete(&self, facts: ServerFacts) -> ServerFacts {
-        ServerFacts { script_refusal: self.refusal.clone(), ..facts }
+        ServerFacts { probed: self.found.clone(), ..facts }
     }
+}
+
+async fn ask(connection: &MultiplexedConnection, is_clustered: bool) -> Option<Probed> {
+    let (asked, sections) = (SystemTime::now(), ["server", "clients", "persistence", "replication"]);
+    let info: String = redis::cmd("INFO").arg(&sections).query_async(&mut connection.clone()).await.unwrap_or_default();
+    let mut found = Probed::from_info(&info, [asked, SystemTime::now()]);
+    let names = Vec::from_iter(rights::names(found.replicas > Some(0)));
+    // A static shard has to take keys of any slots in one script.
+    let mut answer = run(connection, if is_clustered { &[] } else { &KEYS }, &names).await;
+    if is_clustered && answer.as_ref().is_err_and(|error| error.code() == Some("ERR") && !is_for_good(error)) {
+        found.kind = Some(ServerKind::Endpoint);
+        answer = run(connection, &KEYS[..1], &names).await;
+    }
+    match answer {
+        Ok((has_checked, missing)) => {
+            found.kind = Some(if has_checked || !is_clustered { ServerKind::Node } else { ServerKind::Endpoint });
+            found.missing = missing.into_iter().filter_map(|index| names.get(index).copied()).collect();
+        }
+        Err(error) if error.to_string().to_uppercase().contains("CROSSSLOT") => {
+            (found.kind, found.script_refusal) = (Some(ServerKind::Endpoint), Some(SHARDED.to_owned()));
+        }
+        Err(error) if is_for_good(&error) => {
+            found.script_refusal = error.detail().map(|text| format!("{text:.100}").replace(char::is_control, " "));
+        }
+        // Another endpoint may have the key.
+        Err(_) if found.kind.is_some() => {}
+        Err(_) => return None,
+    }
+    Some(found)
+}
+
+/// The answer of the script, with these `keys`, for the rights of these `names`.
+async fn run(connection: &MultiplexedConnection, keys: &[&str], names: &[&str]) -> RedisResult<(bool, Vec<usize>)> {
+    let digest = sha1_smol::Sha1::from(SCRIPT).digest().to_string();
+    let load = async { redis::cmd("SCRIPT").arg(&["LOAD", SCRIPT]).query_async::<Value>(&mut connection.clone()).await };
+    let call = async { redis::cmd("EVALSHA").arg(digest).arg(keys.len()).arg(keys).arg(names).query_async(&mut connection.clone()).await };
+    let (loaded, answer) = join(load, call).await;
+    loaded.and(answer)
 }
 
 /// Whether `error` says that the command is forbidden or missing, or that Valkey has no engine for Lua.
@@ -46,7 +135,15 @@ fn is_for_good(error: &RedisError) -> bool {
     error.code() == Some("NOPERM") || ["unknown command", "unknown subcommand", "scripting engine"].into_iter().any(says)
 }
 
-const SCRIPT: &str = "#!lua flags=no-writes\nreturn 1";
+const SCRIPT: &str = include_str!("probe.lua");
+
+/// Keys of two slots.
+const KEYS: [&str; 2] = ["__weft:{a}", "__weft:{b}"];
+
+const SHARDED: &str = "CROSSSLOT, so it has shards itself; turn its cluster API on, and name it under `topology.cluster.seeds`";
+
+/// What one busy worker may open.
+const CONNECTIONS_OF_A_WEFT: u64 = 100;
 
 /// After so long, weft notices that a right was taken away.
 const PROOF_AGE_MAX: Duration = Duration::from_secs(60);

@@ -101,7 +101,7 @@ impl Engine {
         self.now.set(now);
         self.watches.park_due(now);
         self.groups.tick();
-        self.shards.reap();
+        self.shards.tick();
     }
 
     /// Carries out one command at its participant, respecting locks if `strict`.

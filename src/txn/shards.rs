@@ -7,7 +7,7 @@ pub(super) mod ground;
 mod semi_sync;
 pub(super) mod target;
 
-use std::cell::{LazyCell, RefCell};
+use std::cell::{Cell, LazyCell, RefCell};
 use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed};
-use crate::topology::{ShardId, Topology};
+use crate::topology::{Abilities, ShardId, Topology};
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::part::{self, Part};
 use crate::txn::protocol::{Batch, Participant, Script, Terms, TxnIds, denial};
@@ -34,6 +34,7 @@ pub struct Shards {
     pub(super) topology: Topology,
     pub(super) config: Current<TransactionConfig>,
     pub(super) counts: Arc<WorkerMetrics>,
+    abilities: Cell<Abilities>,
     ids: RefCell<TxnIds>,
     /// Tasks that finish transactions although no client waits for them.
     tasks: RefCell<JoinSet<()>>,
@@ -50,7 +51,8 @@ impl Shards {
         counts: Arc<WorkerMetrics>,
     ) -> Self {
         let (config, ids) = (Current::new(config), RefCell::new(ids));
-        Self { upstreams, topology, config, counts, ids, tasks: RefCell::default(), confirming: RefCell::default() }
+        let abilities = Cell::new(Abilities::unproven(upstreams.map().mode()).after(&topology.facts()));
+        Self { upstreams, topology, config, counts, abilities, ids, tasks: RefCell::default(), confirming: RefCell::default() }
     }
 
     /// Runs `task` until it ends, or the worker does.
@@ -58,8 +60,15 @@ impl Shards {
         self.tasks.borrow_mut().spawn_local(task)
     }
 
-    /// Frees the tasks that have ended.
-    pub(super) fn reap(&self) {
+    /// Which ways the servers allowed at the last tick.
+    #[inline(always)]
+    pub fn abilities(&self) -> Abilities {
+        self.abilities.get()
+    }
+
+    /// Reads the servers' descriptions again, and frees the tasks that have ended.
+    pub(super) fn tick(&self) {
+        self.abilities.set(self.abilities().after(&self.topology.facts()));
         let mut tasks = self.tasks.borrow_mut();
         while tasks.try_join_next().is_some() {}
     }
@@ -114,7 +123,7 @@ impl Shards {
         let (map, facts, writes) = (self.upstreams.map(), self.topology.facts(), LazyCell::new(writes));
         for shard in places.filter_map(|place| map.shard(place.shard)) {
             let Some(facts) = facts.get(&shard.address) else { continue };
-            if let Some(refusal) = &facts.script_refusal {
+            if let Some(refusal) = &facts.probed.script_refusal {
                 return Err(ExecError::Rejected(error_reply::without_scripts(&shard.name, refusal)));
             }
             if !self.config.allow_eviction && facts.may_evict_records() && *writes {

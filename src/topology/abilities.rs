@@ -1,0 +1,56 @@
+//! Which ways the servers allow. Slots move between them, so a way is taken only if every server allows it.
+
+use super::probe::ServerKind;
+use super::published::Facts;
+use super::rights::TRACKING;
+use super::slot_map::Mode;
+
+/// What the [`Facts`] of all primaries have in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Abilities {
+    /// `None` until a cluster's primary has run the probe.
+    kind: Option<ServerKind>,
+    lacks_tracking: bool,
+    /// Some server may evict records and locks.
+    pub evicts: bool,
+    /// Some server does that by frequency of use, so fresh keys go first.
+    pub evicts_fresh_keys: bool,
+}
+
+impl Abilities {
+    /// Before any server of a topology in `mode` has answered.
+    pub fn unproven(mode: Mode) -> Self {
+        Self { kind: (mode == Mode::Static).then_some(ServerKind::Node), lacks_tracking: false, evicts: false, evicts_fresh_keys: false }
+    }
+
+    /// After the servers have told these `facts`. A new primary is of its cluster's kind until it has run the probe.
+    #[must_use]
+    pub fn after(self, facts: &Facts) -> Self {
+        Self {
+            kind: facts.values().filter_map(|facts| facts.probed.kind).max().or(self.kind),
+            lacks_tracking: facts.values().any(|facts| facts.probed.missing.contains(&TRACKING)),
+            evicts: facts.values().any(|facts| facts.may_evict_records()),
+            evicts_fresh_keys: facts.values().any(|facts| facts.maxmemory_policy == "allkeys-lfu"),
+        }
+    }
+
+    /// Whether a script may write keys of slots that it does not declare.
+    pub fn allow_undeclared_slots(self) -> bool {
+        self.kind == Some(ServerKind::Node)
+    }
+
+    /// Whether each script and each watch has to keep to one slot.
+    pub fn keep_to_one_slot(self) -> bool {
+        self.kind == Some(ServerKind::Endpoint)
+    }
+
+    /// Whether a script may take the locks of many slots. Only the script for one slot shields them from eviction.
+    pub fn allow_bundles(self) -> bool {
+        self.allow_undeclared_slots() && !self.evicts_fresh_keys
+    }
+
+    /// Whether a server reports a change before any later reply. An endpoint mixes the output of several servers.
+    pub fn allow_tracking(self) -> bool {
+        self.kind == Some(ServerKind::Node) && !self.lacks_tracking
+    }
+}

@@ -1,0 +1,22 @@
+//! The commands that weft needs at a server. The [probe](super::probe) asks for them in a script, so none runs, and ACL LOG stays empty.
+
+/// The rights of `docs/running.md`. One subcommand stands for its container.
+pub const RIGHTS: &str = "asking bgsave client|setname cluster|slots command|info config|get dbsize del discard dump eval evalsha \
+    exec exists flushall flushdb get getdel getrange hdel hexists hget hgetall hkeys hlen hrandfield hset \
+    info keys lindex linsert llen lmpop lpop lpos lpush lrange lrem lset memory|usage mset msetnx multi \
+    object|encoding persist pexpireat pexpiretime ping pttl pubsub|numsub randomkey restore rpop rpush sadd \
+    scan scard script|load select set setrange sismember smembers smismember smove sort_ro srandmember srem \
+    sscan strlen time type unlink unwatch watch xadd xclaim xdel xgroup|create xinfo|stream xlen xpending \
+    xrange xrevrange xsetid xtrim zadd zcard zcount zmpop zpopmax zpopmin zrange zrangebyscore zrem zscore";
+
+/// Whether a transaction fails without the right `name`, or keeps its locks.
+pub fn is_essential(name: &str) -> bool {
+    "del exec exists get mset multi sadd set smove srem time watch".split(' ').any(|essential| essential == name)
+}
+
+/// The rights to ask for. Only a server that `has_replicas` needs WAIT.
+pub(super) fn names(has_replicas: bool) -> impl Iterator<Item = &'static str> {
+    RIGHTS.split(' ').chain(has_replicas.then_some("wait")).chain([TRACKING])
+}
+
+pub(super) const TRACKING: &str = "client|tracking";
