@@ -47,6 +47,7 @@ mod rq;
 mod script_reply;
 mod scripts;
 mod server_commands;
+mod services;
 mod settings;
 mod sidecars;
 mod silence;

@@ -215,6 +215,10 @@ impl Session {
         let Some(node) = self.context.upstreams.primary(place.shard) else {
             return members.iter().for_each(|member| self.window.failed(*member, UpstreamError::NotSent));
         };
+        if !self.context.engine.shards.abilities().allow_undeclared_slots() {
+            // Each goes again alone, in a script that declares its keys.
+            return members.iter().for_each(|member| self.window.gated(*member));
+        }
         assert!(members.len() == 1 || members.len() == commands.len(), "a run has one member, or one for each command");
         let (conn, sink): (_, Rc<dyn ReplySink>) = (node.shared(place.db, proto), Rc::<Window>::clone(&self.window));
         let tickets = members.iter().cycle().zip(commands).map(|(ticket, command)| (*ticket, runs::coding(command, proto)));
@@ -263,7 +267,9 @@ impl Connections for Towards<'_> {
         // The connection for tracked reads has database 0.
         let Place { shard, slot: Some(slot), db: 0 } = self.place else { return None };
         let context = &self.session.context;
-        let pays = |in_flight| Policy::tracks_locks(in_flight, context.config.upstream.track_locks_from);
+        let pays = |in_flight| {
+            Policy::tracks_locks(in_flight, context.config.upstream.track_locks_from) && context.engine.shards.abilities().allow_tracking()
+        };
         let (conn, is_free) = context.upstreams.with_primary(shard, |node| node.tracked(slot, gate::of_slot, pays))??;
         self.shared = Some(conn);
         Some(is_free)

@@ -67,7 +67,8 @@ pub(super) async fn exec(
             let batch = waits.shards.batch_of_part(*place, part, proto)?;
             // Ordered attempts that want the same keys wait for each other at their first participant.
             let is_probably_free = *order == Order::Parallel || tries == 0 && !members.is_empty();
-            members.push(ParticipantDriver::new(batch, if is_probably_free { Role::Free } else { Role::Contended }, parts.len()));
+            let role = if is_probably_free { Role::Free } else { Role::Contended };
+            members.push(ParticipantDriver::new(batch, role, parts.len(), waits.shards.abilities()));
         }
         // Acknowledge early only in parallel attempts: ordered ones may block on locks.
         let early = client.filter(|_| *order == Order::Parallel).and_then(|client| Early::of(client, &members));

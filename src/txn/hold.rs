@@ -332,7 +332,12 @@ impl Hold {
             assert!(covers(&held.keys, &batch.keys), "a transaction writes only keys that it holds exclusively");
             let watching = if keeps_watch { None } else { watch.take_apart(*place) };
             let role = watching.map_or(Role::Held, |watching| Role::HeldWatched(Cell::new(Some(Box::new(watching)))));
-            members.push(ParticipantDriver::new(Batch { keys: held.keys.clone(), ..batch }, role, parts.len()));
+            members.push(ParticipantDriver::new(
+                Batch { keys: held.keys.clone(), ..batch },
+                role,
+                parts.len(),
+                self.waits.shards.abilities(),
+            ));
         }
         // A prepare vouches for the watch of its own participant only. All other watches are asked first.
         let fate = watch.ask(self.terms.tid, keeps_watch, |places| self.locks_of(places)).await;

@@ -25,7 +25,7 @@ use crate::route::{Place, Routed};
 use crate::topology::{Abilities, ShardId, Topology};
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::part::{self, Part};
-use crate::txn::protocol::{Batch, Participant, Script, Terms, TxnIds, denial};
+use crate::txn::protocol::{Batch, Participant, Script, Terms, TxnIds, denial, internal_keys};
 use crate::upstream::{UpstreamError, Upstreams};
 
 /// What all transactions of a worker need to send a request.
@@ -152,6 +152,14 @@ impl Shards {
             reply = ask(&request).await;
         }
         if denial::is_denial(&reply) { Err(ExecError::Refused(reply)) } else { Ok(()) }
+    }
+
+    /// The first words of an EVAL of `text` at `shard`. The script uses no key, but an endpoint needs one.
+    pub fn eval_at(&self, shard: ShardId, text: &'static str) -> Vec<Bytes> {
+        match self.abilities().keep_to_one_slot().then(|| self.first_participant(shard)).flatten() {
+            Some(at) => vec!["EVAL".into(), text.into(), "1".into(), internal_keys::gate(&at)],
+            None => vec!["EVAL".into(), text.into(), "0".into()],
+        }
     }
 
     /// Sends `request` to any shard.

@@ -86,14 +86,16 @@ impl Snapshots {
         give_way_after(count).await;
         let parts = divide(commands);
         give_way_after(count).await;
-        let fits = by_shard(&parts).into_values().all(|keys| keys <= self.connections_max * KEYS_PER_CONNECTION_MAX);
+        let is_apart = self.shards.abilities().keep_to_one_slot();
+        let shares = by_connection(&parts, self.connections_max, is_apart);
+        let most = shares.values().map(Vec::len).max().unwrap_or(0);
+        let fits = by_shard(&parts).into_values().all(|keys| keys <= self.connections_max * KEYS_PER_CONNECTION_MAX)
+            && (!is_apart || most <= self.connections_max.min(SLOTS_APART_MAX));
         let tries_without_locks = match effort {
             _ if is_blind || !fits => 0,
             Effort::OneTry => 1,
             Effort::WithoutLocks | Effort::WithLocks => OPTIMISTIC_TRIES,
         };
-        let shares = by_connection(&parts, self.connections_max);
-        let most = shares.values().map(Vec::len).max().unwrap_or(0);
         let _turn = if fits && most > 1 { Some(self.reserve(most).await?) } else { None };
         let shares: Vec<Share<'_>> = shares.into_values().flatten().collect();
         let latch = async || self.waits.turn(&self.waits.latches.wanted(&parts), deadline).await;
@@ -194,15 +196,15 @@ fn by_shard(parts: &BTreeMap<Place, Part>) -> BTreeMap<Site, usize> {
     keys
 }
 
-/// Divides `parts` by shard and database, and then among at most `connections_max` connections each.
-fn by_connection(parts: &BTreeMap<Place, Part>, connections_max: usize) -> BTreeMap<Site, Vec<Share<'_>>> {
+/// Divides `parts` by shard and database, and then among at most `connections_max` connections each. Slots that are kept `apart` may take more.
+fn by_connection(parts: &BTreeMap<Place, Part>, connections_max: usize, apart: bool) -> BTreeMap<Site, Vec<Share<'_>>> {
     let keys = by_shard(parts);
     let mut shares: BTreeMap<_, (Vec<Share<'_>>, usize)> = BTreeMap::new();
     for (place, part) in parts {
         let shard = place.site();
         for (at, command) in part.commands.iter().enumerate() {
             let (shares, room) = shares.entry(shard).or_default();
-            if *room == 0 || shares.is_empty() {
+            if *room == 0 || shares.is_empty() || apart && at == 0 {
                 shares.push(Vec::new());
                 *room = keys[&shard].div_ceil(connections_max).max(KEYS_PER_CONNECTION);
             }
@@ -262,6 +264,9 @@ pub const KEYS_PER_CONNECTION: usize = 128;
 /// With more keys for each connection, locks are cheaper.
 const KEYS_PER_CONNECTION_MAX: usize = 1024;
 
+/// Where each slot needs a connection of its own, a snapshot of more slots takes locks.
+const SLOTS_APART_MAX: usize = 16;
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
@@ -286,7 +291,7 @@ mod tests {
             }
         };
         let parts = divide((0..3 * KEYS_PER_CONNECTION).map(command).collect());
-        let shares = by_connection(&parts, 4);
+        let shares = by_connection(&parts, 4, false);
         let connections: Vec<usize> = shares.values().map(Vec::len).collect();
         assert_eq!(connections, [3, 1]);
         let mut positions: Vec<usize> =
@@ -294,7 +299,7 @@ mod tests {
         positions.sort_unstable();
         assert!(positions.into_iter().eq(0..3 * KEYS_PER_CONNECTION));
         // With fewer connections allowed, each of them has more keys.
-        let connections: Vec<usize> = by_connection(&parts, 2).values().map(Vec::len).collect();
+        let connections: Vec<usize> = by_connection(&parts, 2, false).values().map(Vec::len).collect();
         assert_eq!(connections, [2, 1]);
     }
 }

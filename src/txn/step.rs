@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::metrics::{Counter, Timed, is_sampled};
 use crate::resp::{Frame, Proto};
-use crate::topology::SlotMap;
+use crate::topology::{Abilities, SlotMap};
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::plan::{Commit, Facts, Footing, Plan, Prepare};
 use crate::txn::policy::Policy;
@@ -98,11 +98,11 @@ impl Role {
 }
 
 impl ParticipantDriver {
-    /// One of so many `participants`, which carries out `batch`.
-    pub(super) fn new(batch: Batch, role: Role, participants: usize) -> Self {
+    /// One of so many `participants`, which carries out `batch` in a way that the `servers` allow.
+    pub(super) fn new(batch: Batch, role: Role, participants: usize, servers: Abilities) -> Self {
         let facts = Facts {
             fits_plain: Optimization::Scriptless.is_allowed() && scriptless::fits(&batch),
-            fits_bundle: Policy::bundles(participants) && crate::txn::protocol::bundle::fits(&batch),
+            fits_bundle: servers.allow_bundles() && Policy::bundles(participants) && crate::txn::protocol::bundle::fits(&batch),
             is_native: batch.is_native(),
             has_condition: batch.keys.iter().any(|lock| lock.mode == LockMode::ExclusiveAbsent),
             adoption_pays: matches!(&role, Role::Watched(watch) if watch.node().is_some_and(|node| Policy::adopts(node.watching()))),

@@ -292,15 +292,19 @@ impl Watches {
     /// Watches `keys` on `connections`, and follows slots that move.
     async fn watch_all(&self, connections: &mut Vec<Watching>, mut keys: Keys, proto: Proto) -> Result<(), ExecError> {
         let start = Instant::now();
+        let is_apart = self.shards.abilities().keep_to_one_slot();
+        let connection_of = |place: &Place| (place.site(), place.slot.filter(|_| is_apart));
+        let takes = |watched: &Keys, place: Place| watched.first().is_some_and(|(other, _)| connection_of(other) == connection_of(&place));
         for tries in 0.. {
-            keys.sort_by_key(|(place, _)| place.site());
+            keys.sort_by_key(|(place, _)| connection_of(place));
             let mut begun: Vec<(_, _, Keys)> = Vec::with_capacity(2);
             for (place, names) in keys.drain(..) {
                 match begun.last_mut() {
-                    Some((shard, _, keys)) if *shard == place.site() => keys.push((place, names)),
+                    Some((_, _, keys)) if takes(keys, place) => keys.push((place, names)),
                     _ => {
                         // A connection to a primary that was replaced stays in the watch, which EXEC finds lost.
-                        let before = connections.iter().position(|watching| watching.is_at(place) && !watching.leased.node().is_closed());
+                        let before =
+                            connections.iter().position(|watching| takes(&watching.keys, place) && !watching.leased.node().is_closed());
                         begun.push((place.site(), before.map(|index| connections.swap_remove(index)), vec![(place, names)]));
                     }
                 }

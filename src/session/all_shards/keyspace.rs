@@ -68,6 +68,7 @@ impl Session {
 
     async fn random_key(&self) -> Result<Bytes, ExecError> {
         let (engine, db, proto) = (&self.context.engine, self.client.profile.db, self.client.proto());
+        let request = Request::new(if engine.shards.abilities().keep_to_one_slot() { &["RANDOMKEY"] } else { &["EVAL", RANDOM, "0"][..] });
         for _ in 0..RANDOM_ATTEMPTS_MAX {
             let sizes = self.sizes().await?;
             let total: i64 = sizes.iter().sum();
@@ -77,9 +78,9 @@ impl Session {
             let Some(shard) = pick(&sizes, fastrand::i64(0..total)).and_then(|at| self.context.upstreams.map().ids().nth(at)) else {
                 continue;
             };
-            let name = engine.shards.one_shard(shard, &Request::new(&["EVAL", RANDOM, "0"]), db, proto).await?;
-            let is_copy = |name: &Bytes| self.context.upstreams.map().is_copy(shard, name);
-            if Value::parse(&name).is_ok_and(|name| !matches!(name, Value::Null) && !name.text().is_some_and(is_copy)) {
+            let name = engine.shards.one_shard(shard, &request, db, proto).await?;
+            let is_hidden = |name: &Bytes| route::is_hidden(&self.context.upstreams.map(), shard, name);
+            if Value::parse(&name).is_ok_and(|name| !matches!(name, Value::Null) && !name.text().is_some_and(is_hidden)) {
                 return Ok(name);
             }
         }

@@ -80,7 +80,8 @@ impl Context {
     /// The number of subscribers that `shard` has for each of `topics`, which are of one kind. Also whether it serves them all.
     async fn count_at(&self, shard: ShardId, topics: Vec<&Topic>) -> Result<(Vec<i64>, bool), ExecError> {
         let question = if topics.iter().any(|topic| topic.kind == TopicKind::Shard) { "SHARDNUMSUB" } else { "NUMSUB" };
-        let mut words = Vec::from(["EVAL", COUNT, "0", question].map(Bytes::from));
+        let mut words = self.engine.shards.eval_at(shard, COUNT);
+        words.push(question.into());
         words.extend(topics.iter().flat_map(|topic| [topic.name.clone(), topic.marker_stem().into()]));
         let reply = self.engine.shards.one_shard(shard, &Request::new(&words), 0, Proto::Resp2).await?;
         let value = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;

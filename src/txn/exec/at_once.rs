@@ -55,7 +55,7 @@ pub(super) async fn exec(
             }
             None => Role::Free,
         };
-        members.push(ParticipantDriver::new(batch, role, parts.len()));
+        members.push(ParticipantDriver::new(batch, role, parts.len(), waits.shards.abilities()));
     }
     assert!(watch.is_empty(), "a prepare vouches for each watching connection");
     let executed = coordinator::exec_once(waits, terms.tid, parts, members, proto, &mut Some(turn), client).await;

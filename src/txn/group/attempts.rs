@@ -65,7 +65,7 @@ impl Groups {
             if agent == Some(place.site()) {
                 joined.push(batch)
             } else {
-                members.push(ParticipantDriver::new(batch, Role::Free, parts.len()))
+                members.push(ParticipantDriver::new(batch, Role::Free, parts.len(), self.shards.abilities()))
             }
         }
         members.extend(agent.and_then(|site| ParticipantDriver::last_agent(site, joined)));

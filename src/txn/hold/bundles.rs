@@ -62,7 +62,8 @@ pub(super) async fn unlock<'a>(shards: &Shards, tid: TxnId, mut batches: Bundle<
 
 /// The answers of `script`. There are none for a single batch, or if it has not run.
 async fn call(shards: &Shards, script: Script, batches: &[&Batch], request: impl FnOnce() -> Pieces) -> Result<Vec<Bytes>, UpstreamError> {
-    let Some(target) = batches.get(1).and_then(|batch| shards.target(&batch.participant, None)) else { return Ok(Vec::new()) };
+    let second = batches.get(1).filter(|_| shards.abilities().allow_bundles());
+    let Some(target) = second.and_then(|batch| shards.target(&batch.participant, None)) else { return Ok(Vec::new()) };
     give_way().await;
     match target.eval(Proto::Resp2, script, &request()).await {
         Ok(reply) => Ok(elements(&reply).ok().flatten().unwrap_or_default()),

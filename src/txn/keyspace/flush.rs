@@ -71,7 +71,9 @@ impl Keyspace {
     async fn flush_closed(&self, db: Option<u32>, tid: &[u8], request: &Request) -> Result<Vec<Bytes>, ExecError> {
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
         let (mut begun, mut with_holds) = (false, true);
-        let (config, lease) = (&self.shards.config, self.shards.config.lease.max(DOOR_LEASE_MIN));
+        // At an endpoint, closing takes a request for each slot.
+        let least = if self.shards.abilities().keep_to_one_slot() { 8 * DOOR_LEASE_MIN } else { DOOR_LEASE_MIN };
+        let (config, lease) = (&self.shards.config, self.shards.config.lease.max(least));
         while Instant::now() < deadline {
             // Slots may have moved since the last attempt.
             let (closing, grounds) = (Instant::now(), &self.grounds(db)[..]);

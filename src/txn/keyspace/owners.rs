@@ -21,7 +21,8 @@ impl Keyspace {
     /// # Errors
     /// That of `ask`, or of a shard that does not answer.
     pub async fn between_handovers<T>(&self, ask: impl AsyncFn() -> Result<T, ExecError>) -> Result<T, ExecError> {
-        if self.shards.upstreams.map().mode() != Mode::Cluster {
+        // An endpoint does not tell how slots move behind it.
+        if self.shards.upstreams.map().mode() != Mode::Cluster || self.shards.abilities().keep_to_one_slot() {
             return ask().await;
         }
         let deadline = Instant::now() + WAIT_MAX;

@@ -101,11 +101,15 @@ pub enum Script {
     Peek,
     /// Names the gates and ledgers of a whole shard.
     Lists,
+    /// Counts weft's keys at one participant.
+    Own,
+    /// Asks whether a flush still has its doors.
+    Closed,
 }
 
 impl Script {
     /// Every script. A new connection loads them if its server lacks them.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 44] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -148,6 +152,8 @@ impl Script {
         Self::Turn,
         Self::Peek,
         Self::Lists,
+        Self::Own,
+        Self::Closed,
     ];
 
     /// The whole text.
@@ -216,7 +222,9 @@ impl Script {
                 source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "record", "state", "participants", "look", "close")
             }
             Self::Open => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "participants", "open"),
-            Self::Flush => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "participants", "flush"),
+            Self::Flush => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "participants", "is_closed", "flush"),
+            Self::Closed => source!("#!lua flags=no-writes\n", "clock", "participants", "is_closed", "closed"),
+            Self::Own => source!("#!lua flags=no-writes\n", "record", "state", "own", "own_count"),
             Self::Keyspace => {
                 source!("#!lua flags=no-writes,allow-cross-slot-keys\n", "record", "state", "participants", "own", "keyspace")
             }

@@ -14,7 +14,9 @@ impl Recovery {
     pub(super) async fn forget(&self, records: impl Iterator<Item = (&Participant, TxnId)>) {
         let mut participants: BTreeMap<&Participant, Vec<TxnId>> = BTreeMap::new();
         records.for_each(|(participant, tid)| participants.entry(participant).or_default().push(tid));
-        self.forget_at_slots(&mut participants).await;
+        if self.shards.abilities().allow_undeclared_slots() {
+            self.forget_at_slots(&mut participants).await;
+        }
         for (participant, tids) in participants {
             for tids in tids.chunks(FORGET_BATCH) {
                 let Some(target) = self.shards.target(participant, None) else { continue };
@@ -40,7 +42,7 @@ impl Recovery {
             failpoint::hit(Moment::Before(Deed::Forget));
             let reply = target.eval(Proto::Resp2, Script::Forgets, &bundle::forgets(records)).await;
             failpoint::hit(Moment::After(Deed::Forget));
-            // Some services run no script without keys. There each slot gets a request of its own.
+            // After a refusal, each slot gets a request of its own.
             if !matches!(&reply, Ok(reply) if forget::answer(reply).is_err()) {
                 records.iter().for_each(|(slot, _)| drop(participants.remove(slot)));
             }

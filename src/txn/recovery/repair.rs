@@ -123,7 +123,7 @@ impl Recovery {
     async fn apply_again(&self, terms: &Terms, batch: &Batch, is_agent: bool) -> Checked {
         let (member, step) = match is_agent {
             true => (self.as_last_agent(batch), Step::Prepare),
-            false => (Some(ParticipantDriver::new(batch.clone(), Role::Contended, 1)), Step::Reapply),
+            false => (Some(ParticipantDriver::new(batch.clone(), Role::Contended, 1, self.shards.abilities())), Step::Reapply),
         };
         let Some(member) = member else { return Checked::Torn };
         for tries in 0..TRIES_MAX {

@@ -95,6 +95,10 @@ impl Recovery {
 
     /// The databases of `shard` that have keys, each with their number; `None` if it does not answer.
     pub(super) async fn databases(&self, shard: ShardId) -> Option<Vec<(u32, i64)>> {
+        if self.shards.abilities().keep_to_one_slot() {
+            // Its INFO may lack the section.
+            return self.unless_silent(shard, async { Some(vec![(0, self.shards.size(shard).await.ok()?)]) }).await;
+        }
         let node = self.shards.upstreams.primary(shard)?;
         let info = self.unless_silent(shard, ask(&node, 0, &Request::new(&["INFO", "keyspace"]))).await?;
         Some(info.text().map(|text| sizes(&String::from_utf8_lossy(text)).collect()).unwrap_or_default())
@@ -117,7 +121,7 @@ impl Recovery {
         let Some(ground) = self.shards.ground(shard, None) else { return Some(Vec::new()) };
         match self.unless_silent(shard, async { Some(self.shards.call_ground(&ground, Script::Standing, &[]).await) }).await? {
             Ok(reply) => Some(ground.found(&reply).ok()?.0),
-            // Some services run no script without keys. There, any record may be a prepared one.
+            // Without the script, any record may be a prepared one.
             Err(ExecError::Refused(_)) => self.records(shard).await,
             Err(_) => None,
         }

@@ -76,7 +76,7 @@ impl Recovery {
 
     async fn sweep_shard(&self, config: &SweepConfig, shard: ShardId, position: &Cell<Position>) -> Option<()> {
         let lists = self.lists(shard).await;
-        // Some services run no script without keys. There the scan has to find everything.
+        // If the server has refused the script, the scan has to find everything.
         let pages = if lists.is_some() { ROUND_PAGES } else { usize::MAX };
         self.visit(config, shard, lists.unwrap_or_default()).await;
         self.scan(config, shard, position, pages).await

@@ -1,4 +1,7 @@
 //! Scripts over all participants of one shard. They declare no keys, because a node of a cluster has some thousand participants.
+//! At an endpoint, `by_slot` gives the same answers.
+
+mod by_slot;
 
 use std::sync::Arc;
 
@@ -54,6 +57,14 @@ impl Shards {
     pub(in crate::txn) async fn call_ground(&self, ground: &Ground, script: Script, args: &[&[u8]]) -> Result<Bytes, ExecError> {
         let place = Place { slot: None, shard: ground.shard, db: ground.db.unwrap_or(0) };
         let target: Target = self.target_at(place).ok_or(ExecError::Unreachable)?;
+        if self.abilities().keep_to_one_slot() && matches!(ground.first, Participant::Slot(..)) {
+            return Box::pin(self.call_by_slot(ground, script, args)).await;
+        }
+        if script == Script::Close && !self.abilities().allow_undeclared_slots() {
+            // The server has not run the probe, so the doors might reach the wrong one.
+            self.topology.request_refresh();
+            return self.refuse_unfit([&place].into_iter(), || false).and(Err(ExecError::Unreachable));
+        }
         let db = ground.db.map(|db| db.to_string()).unwrap_or_default();
         let args = [&[db.as_bytes(), &ground.prefixes], args].concat();
         let reply = target.eval(Proto::Resp2, script, &script.call(&NO_KEYS, &args)).await.map_err(|_| ExecError::Unreachable)?;

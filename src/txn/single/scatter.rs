@@ -14,8 +14,9 @@ use crate::txn::outcome::ExecError;
 use crate::txn::policy::Policy;
 use crate::txn::protocol::path::{Connections, Duty, InFlight, Path, Verdict};
 use crate::txn::protocol::{gate, runs};
+use crate::txn::shards::Shards;
 use crate::txn::wait::Waits;
-use crate::upstream::{ConnIndex, Node, SentCall, SharedConn, UpstreamError, Upstreams, WriteBatcher, call_by, give_way, needs_own_conn};
+use crate::upstream::{ConnIndex, Node, SentCall, SharedConn, UpstreamError, WriteBatcher, call_by, give_way, needs_own_conn};
 
 /// Sends each command to its participant, all at once.
 ///
@@ -25,7 +26,7 @@ pub(in crate::txn) async fn scatter(waits: &Waits, commands: Vec<Routed>, proto:
     let mut sent = Vec::with_capacity(commands.len());
     for command in &commands {
         give_way().await;
-        sent.push(send(&waits.shards.upstreams, command, proto));
+        sent.push(send(&waits.shards, command, proto));
     }
     let (mut replies, mut again, mut failure) = (Vec::with_capacity(sent.len()), Vec::new(), None);
     for (command, sent) in commands.into_iter().zip(sent) {
@@ -47,14 +48,16 @@ pub(in crate::txn) async fn scatter(waits: &Waits, commands: Vec<Routed>, proto:
 }
 
 /// Sends `command`, unless it needs a connection of its own.
-fn send(upstreams: &Upstreams, command: &Routed, proto: Proto) -> Option<(Path, SentCall)> {
+fn send(shards: &Shards, command: &Routed, proto: Proto) -> Option<(Path, SentCall)> {
+    let (upstreams, abilities) = (&shards.upstreams, shards.abilities());
     let (place, map) = (command.place, upstreams.map());
     let node = upstreams.primary(place.shard).filter(|_| !needs_own_conn([&command.request]))?;
-    let mut to = Towards { node: &node, place, proto, track_locks_from: upstreams.config().track_locks_from, batcher: None, tracked: None };
+    let mut to = Towards { node: &node, place, proto, shards, batcher: None, tracked: None };
     let path = Path::choose([command].into_iter(), Duty::Strict, proto, InFlight::default(), &mut to)?;
     let conn = to.tracked.filter(|_| path.is_tracked()).unwrap_or_else(|| node.shared(place.db, proto));
     let sent = match path {
         Path::Native | Path::Replica => return None,
+        Path::Scripted if !abilities.allow_undeclared_slots() => return None,
         Path::Batched => {
             let batcher = to.batcher?;
             call_by(batcher.conn(), 1, false, |sink| batcher.send_one(sink, 0, command.spec, &command.request))
@@ -86,7 +89,7 @@ struct Towards<'a> {
     node: &'a Node,
     place: Place,
     proto: Proto,
-    track_locks_from: usize,
+    shards: &'a Shards,
     batcher: Option<Rc<WriteBatcher>>,
     tracked: Option<Rc<SharedConn>>,
 }
@@ -103,7 +106,9 @@ impl Connections for Towards<'_> {
     fn is_slot_free(&mut self) -> Option<bool> {
         // The connection for tracked reads has database 0.
         let slot = self.place.slot.filter(|_| self.place.db == 0)?;
-        let (conn, is_free) = self.node.tracked(slot, gate::of_slot, |in_flight| Policy::tracks_locks(in_flight, self.track_locks_from))?;
+        let from = self.shards.upstreams.config().track_locks_from;
+        let pays = |in_flight| Policy::tracks_locks(in_flight, from) && self.shards.abilities().allow_tracking();
+        let (conn, is_free) = self.node.tracked(slot, gate::of_slot, pays)?;
         self.tracked = Some(conn);
         Some(is_free)
     }

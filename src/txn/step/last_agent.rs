@@ -32,7 +32,8 @@ use crate::upstream::UpstreamError;
 pub(in crate::txn) fn choose(shards: &Shards, parts: &Parts) -> Option<Site> {
     let (last, _) = parts.iter().max_by_key(|(_, part)| part.commands.last().map(|(position, _)| *position))?;
     let slots = parts.keys().filter(|place| place.site() == last.site() && place.slot.is_some()).count();
-    (Policy::has_last_agent(slots) && !shards.confirms_at(&*shards.upstreams.primary(last.shard)?)).then_some(last.site())
+    let pays = shards.abilities().allow_bundles() && Policy::has_last_agent(slots);
+    (pays && !shards.confirms_at(&*shards.upstreams.primary(last.shard)?)).then_some(last.site())
 }
 
 /// The slots of a node that commit in one step.

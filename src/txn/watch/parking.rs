@@ -45,7 +45,8 @@ pub(in crate::txn) struct IdleWatches(RefCell<VecDeque<(Instant, Weak<Away>)>>);
 impl Watches {
     /// Lets `watch` be parked, if one of its nodes has many.
     pub(super) fn send_away(&self, watch: &mut Watch) {
-        if watch.connections.iter().any(|watching| Policy::may_park(watching.leased.node().watching())) {
+        let has_many = |watching: &Watching| Policy::may_park(watching.leased.node().watching());
+        if watch.connections.iter().any(has_many) && self.shards.abilities().allow_tracking() {
             let away = watch.away.insert(Rc::default());
             away.waiting.set(std::mem::take(&mut watch.connections));
             self.idle.0.borrow_mut().push_back((Instant::now(), Rc::downgrade(away)));

@@ -3,9 +3,10 @@
 -- some thousand participants. Then only keys count whose names end like the pattern `ending`, if there is one.
 --
 -- ARGV: the connection's database, or nothing for all databases from 0 on; then the prefixes of the internal keys of all participants of a
--- database.
+-- database. A call that declares a key is for that participant alone.
 local function each_participant(visit, all, ending)
   local only = tonumber(ARGV[1])
+  if KEYS[1] then return visit(ARGV[2], only) end
   for db = only or 0, only or math.huge do
     -- Also the first one: an earlier call has ended in the last database.
     if not only and redis.pcall('SELECT', db).err then return end

@@ -1,0 +1,157 @@
+//! The scripts over all participants of a shard, at an [endpoint](crate::topology::ServerKind::Endpoint).
+//!
+//! There a script reaches only the slot of its declared keys. So each slot gets a call of its own, and the answers are put together. The
+//! calls are not one step, which matters for counts and flushes. Endpoints have only database 0.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+
+use super::Ground;
+use crate::resp::{Proto, ReplyWriter, Request, Value, elements};
+use crate::slot::Slot;
+use crate::topology::ShardId;
+use crate::txn::outcome::ExecError;
+use crate::txn::protocol::{Participant, Script, internal_keys};
+use crate::txn::shards::Shards;
+use crate::txn::shards::target::Redirect;
+
+impl Shards {
+    /// What `script` would answer for all of `ground`.
+    pub(super) async fn call_by_slot(&self, ground: &Ground, script: Script, args: &[&[u8]]) -> Result<Bytes, ExecError> {
+        let slots = self.upstreams.map().ranges(ground.shard).into_iter().flatten().filter_map(Slot::new);
+        let all = Vec::from_iter(slots.map(|slot| Participant::Slot(slot, 0)));
+        let slots = match script {
+            Script::Flush => return self.flush_plainly(ground, args).await,
+            Script::Keyspace => return self.count_by_slot(ground.shard, &self.occupied(ground.shard, all).await?).await,
+            Script::Close | Script::Open => all,
+            _ => self.occupied(ground.shard, all).await?,
+        };
+        // The first slot goes alone: of two flushes, only one may get further.
+        let ((first, others), mut found) = (slots.split_at(slots.len().min(1)), Vec::new());
+        for slots in [first, others] {
+            for reply in self.call_each(slots, script, args).await? {
+                let Ok(Some(items)) = elements(&reply) else { return Ok(reply) };
+                found.extend(items);
+            }
+        }
+        Ok(array(&found))
+    }
+
+    /// How many keys `shard` has in database 0, with weft's own.
+    pub(in crate::txn) async fn size(&self, shard: ShardId) -> Result<i64, ExecError> {
+        self.ask_shard(shard, &["DBSIZE"]).await?.integer().ok_or(ExecError::Unreachable)
+    }
+
+    /// Those of `all` slots of `shard` where weft has keys.
+    async fn occupied(&self, shard: ShardId, all: Vec<Participant>) -> Result<Vec<Participant>, ExecError> {
+        if self.size(shard).await? > SCANNED_PER_SLOT * all.len() as i64 {
+            let replies = self.ask_each(&all, Script::Own, look).await?;
+            return Ok(all.into_iter().zip(replies).filter(|(_, count)| count != ":0\r\n").map(|(at, _)| at).collect());
+        }
+        let (mut met, mut cursor) = (BTreeSet::new(), "0".to_owned());
+        loop {
+            let page = self.ask_shard(shard, &["SCAN", &cursor, "MATCH", "__weft:*", "COUNT", "1000"]).await?;
+            let Some([Value::Bulk(next), Value::Array(keys)]) = page.items() else { return Err(ExecError::Unreachable) };
+            met.extend(keys.iter().filter_map(Value::text).map(|key| Participant::Slot(Slot::of(key), 0)));
+            if next == "0" {
+                return Ok(all.into_iter().filter(|at| met.contains(at)).collect());
+            }
+            cursor = String::from_utf8_lossy(next).into_owned();
+        }
+    }
+
+    /// The answer of `keyspace.lua`. It calls the count exact if the size of `shard` has not changed while its `occupied` slots were asked.
+    async fn count_by_slot(&self, shard: ShardId, occupied: &[Participant]) -> Result<Bytes, ExecError> {
+        let (size, mut own, mut found) = (self.size(shard).await?, 0_i64, Vec::new());
+        for reply in self.call_each(occupied, Script::Own, &[]).await? {
+            let mut items = elements(&reply).ok().flatten().unwrap_or_default();
+            own = own.saturating_add(items.pop().and_then(|count| Value::parse(&count).ok()?.integer()).ok_or(ExecError::Unreachable)?);
+            found.extend(items);
+        }
+        let is_exact = occupied.is_empty() || self.size(shard).await? == size;
+        // A service may leave this section out.
+        let info = self.ask_shard(shard, &["INFO", "keyspace"]).await.ok().and_then(|info| info.text().cloned()).unwrap_or_default();
+        let info = String::from_utf8_lossy(&info);
+        let rest = info.lines().find_map(|line| line.strip_prefix("db0:")?.split_once(',')).map_or("expires=0,avg_ttl=0", |(_, rest)| rest);
+        let mut text = Vec::new();
+        ReplyWriter::new(&mut text, Proto::Resp2).bulk(format!("db0:keys={},{rest}\r\n", size.saturating_sub(own).max(0)).as_bytes());
+        Ok(array(&[text.into(), array(&found), format!(":{}\r\n", u8::from(is_exact)).into()]))
+    }
+
+    /// The answer of `flush.lua` to `args`. No script reaches all servers, so the command goes as it is, and spares no record.
+    async fn flush_plainly(&self, ground: &Ground, args: &[&[u8]]) -> Result<Bytes, ExecError> {
+        let [tid, _, command @ ..] = args else { unreachable!("a flush has an id and a command") };
+        // The first door is the oldest.
+        match self.call_each(std::slice::from_ref(&ground.first), Script::Closed, &[tid]).await?.remove(0) {
+            closed if closed == ":1\r\n" => self.one_shard(ground.shard, &Request::new(command), 0, Proto::Resp2).await,
+            open => Ok(open),
+        }
+    }
+
+    async fn call_each(&self, slots: &[Participant], script: Script, args: &[&[u8]]) -> Result<Vec<Bytes>, ExecError> {
+        let call = |at: &Participant| {
+            let prefix = internal_keys::prefixes(std::iter::once(at.clone()));
+            script.call(&[internal_keys::gate(at)], &[&[&b"0"[..], prefix.trim_ascii_end()], args].concat())
+        };
+        self.ask_each(slots, script, call).await
+    }
+
+    /// The reply of each of `slots` to its `request`, which may call `script`.
+    async fn ask_each(
+        &self,
+        slots: &[Participant],
+        script: Script,
+        request: impl Fn(&Participant) -> Request,
+    ) -> Result<Vec<Bytes>, ExecError> {
+        let ask = async |at| {
+            let target = self.target(at, None).ok_or(ExecError::Unreachable)?;
+            self.unrefused(target.eval(Proto::Resp2, script, &request(at)).await.map_err(|_| ExecError::Unreachable)?)
+        };
+        let mut replies = Vec::with_capacity(slots.len());
+        for some in slots.chunks(SLOTS_AT_ONCE) {
+            replies.extend(try_join_all(some.iter().map(&ask)).await?);
+        }
+        Ok(replies)
+    }
+
+    async fn ask_shard(&self, shard: ShardId, words: &[&str]) -> Result<Value, ExecError> {
+        Value::parse(&self.unrefused(self.one_shard(shard, &Request::new(words), 0, Proto::Resp2).await?)?)
+            .map_err(|_| ExecError::Unreachable)
+    }
+
+    fn unrefused(&self, reply: Bytes) -> Result<Bytes, ExecError> {
+        if Redirect::parse(&reply).is_some() {
+            self.topology.request_refresh();
+            return Err(ExecError::Unreachable);
+        }
+        if reply.starts_with(b"-") { Err(ExecError::Refused(reply)) } else { Ok(reply) }
+    }
+}
+
+/// Asks for the keys with which `own.lua` begins. These name all others.
+fn look(at: &Participant) -> Request {
+    use internal_keys::{door, gate, holds, ledger, resolved, texts, turns};
+    Request::new(&[
+        "EXISTS".into(),
+        gate(at),
+        ledger(at),
+        holds(at),
+        resolved(at),
+        turns(at),
+        door(at),
+        texts(at, "loaded"),
+        texts(at, "run"),
+    ])
+}
+
+fn array(items: &[Bytes]) -> Bytes {
+    [format!("*{}\r\n", items.len()).into_bytes(), items.concat()].concat().into()
+}
+
+/// Up to so many keys for each slot, a scan costs less than asking each slot.
+const SCANNED_PER_SLOT: i64 = 2;
+
+/// Other clients' requests wait behind no more than these.
+const SLOTS_AT_ONCE: usize = 256;
