@@ -7,6 +7,7 @@
 
 mod assertion;
 mod at_one;
+mod cache;
 mod claims;
 mod clock;
 mod crash;

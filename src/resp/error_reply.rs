@@ -379,7 +379,7 @@ pub fn flush_beside_others(name: &str) -> String {
 pub fn eviction(shard: &str, policy: &str) -> String {
     format!(
         "TXNREFUSED shard '{shard}' has maxmemory-policy {policy}, which may evict the records of a transaction over several shards; use \
-         noeviction, or set transactions.allow_eviction; for DEL, UNLINK and MSET, transactions.multi_key: split will do"
+         noeviction, or set transactions.allow_eviction; transactions.multi_key can split some commands instead"
     )
 }
 

@@ -28,7 +28,7 @@ use crate::resp::{Proto, error_reply};
 use crate::route::Site;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::part::{Parts, in_order};
-use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, participants_text};
+use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, eviction, participants_text};
 use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
 use crate::txn::step::bundle::{self, StepResult};
 use crate::txn::step::{ParticipantDriver, Role, STEPS_AT_ONCE, unreachable};
@@ -71,7 +71,7 @@ pub(super) async fn exec(
             members.push(ParticipantDriver::new(batch, role, parts.len(), waits.shards.abilities()));
         }
         // Acknowledge early only in parallel attempts: ordered ones may block on locks.
-        let early = client.filter(|_| *order == Order::Parallel).and_then(|client| Early::of(client, &members));
+        let early = client.filter(|_| *order == Order::Parallel).and_then(|client| Early::of(client, &members, waits.shards.abilities()));
         let tid = waits.shards.terms(proto).tid;
         let attempt = attempt(waits, tid, members, *order, proto, Some(deadline), early.clone());
         let (outcome, confirmed) = within_lease(waits, &mut turn, attempt).await;
@@ -99,6 +99,7 @@ pub(super) async fn exec(
                 waits.shards.pause(tries).await;
             }
             Reason::ClockApart => return Err(ExecError::Rejected(error_reply::CLOCK_APART.to_owned())),
+            Reason::AllLost if waits.shards.abilities().evicts && eviction::is_harmless(parts) && !is_over => {}
             Reason::AllLost => return Err(ExecError::Rejected(error_reply::TXN_LOST.to_owned())),
         }
         *order = Order::Ordered;
@@ -120,7 +121,10 @@ pub(super) async fn exec_once(
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Option<Executed>, ExecError> {
     waits.shards.refuse_unconfirmable(parts.keys()).await?;
-    let (early, agent) = (client.and_then(|client| Early::of(client, &members)), members.last().and_then(ParticipantDriver::agent_of));
+    let (early, agent) = (
+        client.and_then(|client| Early::of(client, &members, waits.shards.abilities())),
+        members.last().and_then(ParticipantDriver::agent_of),
+    );
     let (outcome, confirmed) = within_lease(waits, turn, attempt(waits, tid, members, Order::Parallel, proto, None, early.clone())).await;
     if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
         waits.shards.counts.count(Counter::WayEarlyReply);
@@ -199,6 +203,7 @@ fn attempt(
         lease_ms: millis(waits.shards.config.lease),
         proto,
         kept_reply_bytes_max: u32::try_from(waits.shards.config.kept_reply_bytes_max).unwrap_or(u32::MAX),
+        is_frequent: waits.shards.abilities().evicts_fresh_keys,
     };
     let (tell, told) = oneshot::channel();
     let anchors = Anchors::of(&members, order, &waits.shards.upstreams.map());

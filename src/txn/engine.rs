@@ -160,8 +160,13 @@ impl Engine {
         client: Option<&Rc<PendingAcks>>,
     ) -> Result<Executed, ExecError> {
         let mut revived = 0;
+        // A revival is a write, for which a cache would refuse a transaction that only reads.
+        let may_revive = || {
+            commands.iter().any(Routed::writes)
+                || self.shards.may_lock(commands.iter().map(|one| &one.place).chain(watch.places().map(|(place, _)| place)))
+        };
         // Rare: boxed, so that not every EXEC reserves room for it.
-        if self.watches.expires_soon(&watch) {
+        if self.watches.expires_soon(&watch) && may_revive() {
             let Some(revivals) = Box::pin(self.watches.revivals(&commands, &watch)).await? else {
                 return single::counted(&self.waits, Ok(self.shards.watch_lost()));
             };

@@ -53,6 +53,7 @@ use crate::txn::coordinator::{BRIEFLY, COMMANDS_AT_ONCE};
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::plan::NAMED_MAX;
 use crate::txn::policy::{Databases, Policy};
+use crate::txn::protocol::eviction;
 use crate::txn::protocol::part::{Parts, reply_survives_lua};
 use crate::txn::shards::Shards;
 use crate::txn::wait::latch::{LatchGuard, LatchRequest, Want};
@@ -87,7 +88,7 @@ impl Groups {
     /// # Errors
     /// See [`ExecError`].
     pub(super) async fn exec(self: &Rc<Self>, parts: Parts, proto: Proto, client: Option<&Rc<PendingAcks>>) -> Result<Executed, ExecError> {
-        self.shards.refuse_unfit(parts.keys(), || parts.values().any(|part| part.writes()))?;
+        self.shards.refuse_unfit(parts.keys(), || !eviction::is_harmless(&parts))?;
         if parts.len() > COMMANDS_AT_ONCE {
             yield_now().await;
         }

@@ -76,8 +76,8 @@ impl Hold {
     /// # Errors
     /// See [`ExecError`]; nothing is held then.
     pub(super) async fn of_locks(waits: &Rc<Waits>, keys: Vec<(Place, Vec<KeyLock>)>, deadline: Instant) -> Result<Self, ExecError> {
-        let writes = || keys.iter().flat_map(|(_, locks)| locks).any(KeyLock::is_exclusive);
-        waits.shards.refuse_unfit(keys.iter().map(|(place, _)| place), writes)?;
+        // Only `exec` knows whether it writes.
+        waits.shards.refuse_unfit(keys.iter().map(|(place, _)| place), || false)?;
         let map = waits.shards.upstreams.map();
         let batch = |(place, keys)| {
             let participant: Participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
@@ -319,6 +319,11 @@ impl Hold {
     ) -> Result<Option<Executed>, ExecError> {
         self.renewal.take().inspect(AbortHandle::abort);
         let parts = part::divide(commands);
+        let writes = || parts.values().any(|part| part.writes());
+        if let Err(refusal) = self.waits.shards.refuse_unfit(self.batches.iter().map(|(place, _)| place), writes) {
+            self.release().await;
+            return Err(refusal);
+        }
         let mut watch = given.as_deref_mut().map(std::mem::take).unwrap_or_default();
         // A participant without watched keys may refuse its prepare, which must not cost the client its watch.
         let keeps_watch = !watch.is_empty() && !watch.covers(parts.keys());

@@ -48,7 +48,7 @@ mod world;
 
 use stateright::DiscoveryClassification::Counterexample;
 use stateright::{Checker, HasDiscoveries, Model, Property};
-use world::{Act, World};
+use world::{Act, Told, World};
 
 /// A world to explore.
 #[derive(Clone, Debug)]
@@ -65,6 +65,8 @@ struct Spec {
     wipes: usize,
     /// How often a participant may be replaced by its replica, which has what it had at some earlier moment.
     failovers: usize,
+    /// Whether any record or lock may be evicted, at any moment and however often.
+    evicts: bool,
     /// Whether a prepared participant loses only its record and keeps its lock.
     lone_locks: bool,
     /// Whether transactions after the first prepare in order, and wait for locks.
@@ -129,6 +131,8 @@ enum Mutant {
     VoteUnreplicated,
     /// Records are forgotten before the replicas have the commits.
     ForgetUnreplicated,
+    /// A cache's client is answered as soon as the transaction is decided.
+    EarlyAtCache,
 }
 
 const SMALL: Spec = Spec {
@@ -139,6 +143,7 @@ const SMALL: Spec = Spec {
     ages: false,
     wipes: 0,
     failovers: 0,
+    evicts: false,
     lone_locks: false,
     ordered: false,
     anchors: 0,
@@ -177,6 +182,12 @@ impl Model for Spec {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
+        if self.evicts {
+            return vec![
+                Property::always("no old value is left or comes back after the reply", |_: &Self, world: &World| world.is_fresh()),
+                Property::sometimes("a client is answered", |_: &Self, world: &World| world.told.contains(&Told::Committed)),
+            ];
+        }
         vec![
             Property::always("invariant 1: a transaction is applied everywhere or nowhere", |spec: &Self, world: &World| {
                 spec.wipes > 0 || world.agrees()
@@ -341,6 +352,16 @@ fn a_failover_takes_a_transaction_whole_or_not_at_all() {
     must_hold(lagging.clone());
     must_break(Spec { losses: 0, ..lagging.clone() }, Mutant::VoteUnreplicated);
     must_break(Spec { losses: 0, ..lagging }, Mutant::ForgetUnreplicated);
+}
+
+#[test]
+fn a_cache_evicts_any_key_at_any_moment() {
+    let cache = Spec { evicts: true, ..SMALL };
+    must_hold(cache.clone());
+    must_hold(Spec { plain: true, resolvers: 0, losses: 2, ..cache.clone() });
+    must_hold(Spec { last_agent: true, ..cache.clone() });
+    must_hold(Spec { transactions: 2, resolvers: 0, losses: 0, ..cache.clone() });
+    must_break(cache, Mutant::EarlyAtCache);
 }
 
 /// Larger worlds, in which everything happens together. `make model` runs them.

@@ -27,6 +27,7 @@ pub(super) mod script;
 
 pub mod abort;
 pub mod commit;
+pub(super) mod eviction;
 pub mod fence;
 pub mod forget;
 pub mod gate;
@@ -107,4 +108,6 @@ pub struct Terms {
     pub proto: Proto,
     /// How many bytes of replies a committed record keeps at most.
     pub kept_reply_bytes_max: u32,
+    /// Whether its locks and records are marked as often used, for a server that evicts by frequency.
+    pub is_frequent: bool,
 }

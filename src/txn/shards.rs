@@ -77,7 +77,7 @@ impl Shards {
     pub(super) fn terms(&self, proto: Proto) -> Terms {
         let tid = self.ids.borrow_mut().next(self.unix_ms());
         let lease_ms = u32::try_from(self.config.lease.as_millis()).unwrap_or(u32::MAX);
-        Terms { tid, participants: Bytes::new(), lease_ms, proto, kept_reply_bytes_max: 0 }
+        Terms { tid, participants: Bytes::new(), lease_ms, proto, kept_reply_bytes_max: 0, is_frequent: self.abilities().evicts_fresh_keys }
     }
 
     /// The time of day in milliseconds since 1970.
@@ -118,15 +118,19 @@ impl Shards {
 
     /// Refuses a transaction at a shard without scripts, where no proxy could release its locks.
     ///
-    /// Also refuses one that `writes` if a shard might evict its records. One that only reads loses no data with them.
-    pub(super) fn refuse_unfit<'a>(&self, places: impl Iterator<Item = &'a Place>, writes: impl FnOnce() -> bool) -> Result<(), ExecError> {
-        let (map, facts, writes) = (self.upstreams.map(), self.topology.facts(), LazyCell::new(writes));
+    /// Also refuses one that `needs_records` if a shard might [evict](crate::txn::protocol::eviction) them.
+    pub(super) fn refuse_unfit<'a>(
+        &self,
+        places: impl Iterator<Item = &'a Place>,
+        needs_records: impl FnOnce() -> bool,
+    ) -> Result<(), ExecError> {
+        let (map, facts, needs_records) = (self.upstreams.map(), self.topology.facts(), LazyCell::new(needs_records));
         for shard in places.filter_map(|place| map.shard(place.shard)) {
             let Some(facts) = facts.get(&shard.address) else { continue };
             if let Some(refusal) = &facts.probed.script_refusal {
                 return Err(ExecError::Rejected(error_reply::without_scripts(&shard.name, refusal)));
             }
-            if !self.config.allow_eviction && facts.may_evict_records() && *writes {
+            if !self.config.allow_eviction && facts.may_evict_records() && *needs_records {
                 return Err(ExecError::Rejected(error_reply::eviction(&shard.name, &facts.maxmemory_policy)));
             }
         }

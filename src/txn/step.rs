@@ -101,7 +101,7 @@ impl ParticipantDriver {
     /// One of so many `participants`, which carries out `batch` in a way that the `servers` allow.
     pub(super) fn new(batch: Batch, role: Role, participants: usize, servers: Abilities) -> Self {
         let facts = Facts {
-            fits_plain: Optimization::Scriptless.is_allowed() && scriptless::fits(&batch),
+            fits_plain: !servers.evicts_fresh_keys && Optimization::Scriptless.is_allowed() && scriptless::fits(&batch),
             fits_bundle: servers.allow_bundles() && Policy::bundles(participants) && crate::txn::protocol::bundle::fits(&batch),
             is_native: batch.is_native(),
             has_condition: batch.keys.iter().any(|lock| lock.mode == LockMode::ExclusiveAbsent),
@@ -470,7 +470,7 @@ impl ParticipantDriver {
 
 /// The terms of a resolver: what else it needs is in the records.
 pub(super) fn foreign_terms(tid: TxnId, kept_reply_bytes_max: u32) -> Terms {
-    Terms { tid, participants: Bytes::new(), lease_ms: 0, proto: Proto::Resp2, kept_reply_bytes_max }
+    Terms { tid, participants: Bytes::new(), lease_ms: 0, proto: Proto::Resp2, kept_reply_bytes_max, is_frequent: false }
 }
 
 /// The event for a step that was not sent, and can be sent again.

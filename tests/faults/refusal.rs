@@ -243,7 +243,7 @@ fn a_read_is_not_refused_for_an_eviction_policy() {
             send_transaction(&mut client, keys.iter().map(|key| format!("XPENDING {key} g - + 1")));
             assert_eq!(client.receive(), Reply::Array(vec![Reply::Array(vec![]); 2]));
         }
-        assert!(client.must_err(&format!("DEL {}", keys.join(" ")), "TXNREFUSED").contains("multi_key"));
+        assert!(client.must_err(&format!("RENAME {}", keys.join(" ")), "TXNREFUSED").contains("multi_key"));
     }
 }
 

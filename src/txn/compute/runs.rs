@@ -63,7 +63,7 @@ impl Computations {
             }
             if is_stale {
                 // Values that change between two snapshots may lead each run to other elements.
-                if hold.is_none() && runs >= SNAPSHOT_RUNS_MAX && self.shards.may_lock(items.iter().map(|item| &item.place)) {
+                if hold.is_none() && runs >= SNAPSHOT_RUNS_MAX {
                     return Ok(Round::UnderLocks);
                 }
                 is_current &= !done!(self.fetch(hold, items, &mut search.wants).await);

@@ -94,7 +94,14 @@ mod tests {
         let participants: Vec<Participant> = slots.iter().map(|slot| Participant::Slot(Slot::new(*slot).unwrap(), 0)).collect();
         let anchors = Anchors::among(participants.iter(), count, &map);
         let tid = TxnId { proxy: 1, incarnation: 1, sequence: 1, start_ms: 1 };
-        let terms = Terms { tid, participants: Bytes::from_static(b"all"), lease_ms: 1, proto: Proto::Resp2, kept_reply_bytes_max: 0 };
+        let terms = Terms {
+            tid,
+            participants: Bytes::from_static(b"all"),
+            lease_ms: 1,
+            proto: Proto::Resp2,
+            kept_reply_bytes_max: 0,
+            is_frequent: false,
+        };
         let told = anchors.terms_at(&terms, 0, &participants[0]).participants;
         let are = slots.iter().zip(anchors.are()).filter(|(_, is)| **is).map(|(slot, _)| *slot).collect();
         (are, String::from_utf8(told.to_vec()).unwrap())

@@ -21,6 +21,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 
+use crate::topology::Abilities;
 use crate::txn::outcome::Executed;
 use crate::txn::step::ParticipantDriver;
 use crate::txn::wait::Admission;
@@ -57,8 +58,9 @@ pub(in crate::txn) struct Early {
 
 impl Early {
     /// For a transaction of `members`; `None` if its replies are not known in advance.
-    pub(in crate::txn) fn of(client: &Rc<PendingAcks>, members: &[ParticipantDriver]) -> Option<Rc<Self>> {
-        if !Optimization::EarlyReplies.is_allowed() || !members.iter().all(ParticipantDriver::answers_ok) {
+    pub(in crate::txn) fn of(client: &Rc<PendingAcks>, members: &[ParticipantDriver], servers: Abilities) -> Option<Rc<Self>> {
+        // Without its lock, a key would show the old value after the reply.
+        if servers.evicts || !Optimization::EarlyReplies.is_allowed() || !members.iter().all(ParticipantDriver::answers_ok) {
             return None;
         }
         client.count.set(client.count.get() + 1);

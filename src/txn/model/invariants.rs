@@ -93,6 +93,13 @@ impl World {
         })
     }
 
+    /// What a cache promises. After the reply, each key has the new value or is locked, and is not written by that transaction again. An
+    /// evicted value is a miss, and an evicted gate only hides locks, so the model needs no action for these.
+    pub(super) fn is_fresh(&self) -> bool {
+        let mut answered = self.transactions().filter(|transaction| matches!(self.told[*transaction], Told::Committed | Told::Decided));
+        !self.applied_late && answered.all(|one| self.shards.iter().all(|shard| shard.applied(one) > 0 || shard.lock == Some(one)))
+    }
+
     /// No step is in flight, and no transaction waits for a lock.
     pub(super) fn is_quiet(&self) -> bool {
         self.sent.is_empty()

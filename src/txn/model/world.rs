@@ -37,6 +37,8 @@ pub(super) struct World {
     pub(super) wipes: usize,
     failovers: usize,
     pub(super) torn: bool,
+    /// A transaction was applied after its client had the replies, perhaps over a later write.
+    pub(super) applied_late: bool,
 }
 
 /// A step in flight.
@@ -103,6 +105,7 @@ pub(super) enum Act {
     FailOver(usize),
     LoseRecord(usize, usize),
     Evict(usize, usize),
+    EvictLock(usize),
 }
 
 impl World {
@@ -128,6 +131,7 @@ impl World {
             wipes: 0,
             failovers: 0,
             torn: false,
+            applied_late: false,
         };
         world.coordinators.resize(spec.transactions, None);
         for transaction in 0..spec.transactions {
@@ -149,7 +153,7 @@ impl World {
             true => Coordinator::with_last_agent(tid(transaction), spec.participants, spec.participants - 1),
             false => Coordinator::anchored(tid(transaction), &anchors, order),
         };
-        coordinator.set_early(spec.early && !is_held);
+        coordinator.set_early(spec.early && !is_held || spec.mutant == Some(Mutant::EarlyAtCache));
         let is_plain = spec.plain && order == Order::Parallel && !is_held;
         self.plain.extend((0..spec.participants).filter(|_| is_plain).map(|at| (transaction, at)));
         self.coordinators[transaction] = Some(coordinator);
@@ -187,7 +191,7 @@ impl World {
 
     fn possible_at(&self, spec: &Spec, transaction: usize, at: usize, shard: &Shard, acts: &mut Vec<Act>) {
         let cell = shard.records[transaction];
-        let met = cell == Cell::Prepared || (spec.lone_locks || transaction < spec.held) && shard.lock == Some(transaction);
+        let met = cell == Cell::Prepared || (spec.lone_locks || spec.evicts || transaction < spec.held) && shard.lock == Some(transaction);
         if met && self.resolvers.len() < spec.resolvers {
             acts.push(Act::Resolve(transaction, at));
         }
@@ -215,7 +219,8 @@ impl World {
             Some(Mutant::TombstonesEvicted) => Some(Cell::Aborted),
             _ => None,
         };
-        acts.extend((evicted == Some(cell)).then_some(Act::Evict(transaction, at)));
+        acts.extend((evicted == Some(cell) || spec.evicts && cell != Cell::Absent).then_some(Act::Evict(transaction, at)));
+        acts.extend((spec.evicts && shard.lock == Some(transaction)).then_some(Act::EvictLock(at)));
     }
 
     pub(super) fn perform(&mut self, spec: &Spec, act: Act) {
@@ -281,6 +286,7 @@ impl World {
                 }
                 self.shards[at].records[transaction] = Cell::Absent;
             }
+            Act::EvictLock(at) => self.shards[at].lock = None,
             Act::Replicate(at) => self.shards[at].replicate(),
             Act::FailOver(at) => {
                 self.failovers += 1;
@@ -407,8 +413,8 @@ impl World {
         }
         let age = self.ages[transaction];
         let shard = &mut self.shards[sent.to];
-        let cell = shard.records[transaction];
-        Some(match sent.step {
+        let (cell, applied) = (shard.records[transaction], shard.log.len());
+        let event = match sent.step {
             Step::Prepare if spec.last_agent && sent.to + 1 == spec.participants => shard.decide(mutant, transaction, age, at),
             Step::Prepare => Event::Prepare(at, shard.prepare(mutant, transaction, age, transaction < spec.held)),
             Step::Commit => {
@@ -446,7 +452,9 @@ impl World {
                 }
                 Event::Inspect(at, self.record(spec, transaction, sent.to))
             }
-        })
+        };
+        self.applied_late |= spec.evicts && self.told[transaction] == Told::Committed && self.shards[sent.to].log.len() > applied;
+        Some(event)
     }
 
     fn record(&self, spec: &Spec, transaction: usize, at: usize) -> Record {

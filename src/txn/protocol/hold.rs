@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::answer::{self, Said};
-use super::script::Locks;
 use super::{Batch, KeyLock, LockMode, Locked, Refusal, Script, State, Terms, TxnId, gate, internal_keys};
 use crate::resp::{Pieces, Request, Value};
 
@@ -63,10 +62,7 @@ impl Taking {
 
 /// The request to hold the keys of `batch`, whose commands do not matter yet. `again` renews the lease, if no lock was taken away.
 pub fn request(terms: &Terms, batch: &Batch, again: bool) -> Pieces {
-    let mut call = Script::Hold.begin_with_locks(terms.tid, &batch.participant, &batch.keys, Locks::All, 3 + usize::from(again), 0);
-    call.number(terms.tid.start_ms);
-    call.number(terms.lease_ms.into());
-    call.arg(&KeyLock::modes(&batch.keys));
+    let mut call = terms.begin_locking(Script::Hold, batch, usize::from(again), 0);
     if again {
         call.arg(b"again");
     }

@@ -86,11 +86,21 @@ impl Terms {
     pub(super) fn begin_staging(&self, script: Script, batch: &Batch, run_id: &str, args: usize) -> FrameWriter {
         let about = record::about(self, batch, run_id);
         let size = STAGED_BYTES + about.len() + batch.packed_len().min(COPIED_BYTES_MAX);
-        let mut call = script.begin_with_locks(self.tid, &batch.participant, &batch.keys, Locks::All, 4 + args, size);
+        let mut call = self.begin_locking(script, batch, 1 + args, size);
+        write_text(&mut call, &about, batch);
+        call
+    }
+
+    /// Begins the call of a script that locks the keys of `batch`; `args` more of about `size` bytes will follow.
+    pub(super) fn begin_locking(&self, script: Script, batch: &Batch, args: usize, size: usize) -> FrameWriter {
+        let args = 3 + usize::from(self.is_frequent) + args;
+        let mut call = script.begin_with_locks(self.tid, &batch.participant, &batch.keys, Locks::All, args, size);
+        if self.is_frequent {
+            call.arg(b"frequent");
+        }
         call.number(self.tid.start_ms);
         call.number(self.lease_ms.into());
         call.arg(&KeyLock::modes(&batch.keys));
-        write_text(&mut call, &about, batch);
         call
     }
 }

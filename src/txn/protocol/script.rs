@@ -208,7 +208,7 @@ impl Script {
             Self::Migrating => source!("#!lua\n", "run", "denial", "migrating"),
             Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
             Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),
-            Self::Fence => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "fence"),
+            Self::Fence => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "frequent", "fence"),
             Self::Inspect => source!("#!lua flags=no-writes\n", "clock", "record", "state", "describe", "inspect"),
             Self::Forget => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "forget"),
             Self::Tear => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "tear"),
@@ -348,10 +348,12 @@ static SHORT_TEXTS: LazyLock<[String; Script::ALL.len()]> = LazyLock::new(|| {
     Script::ALL.map(|script| script.text().split_once('\n').map(|(flags, rest)| format!("{flags}\n{}", code(rest))).unwrap_or_default())
 });
 
-const HOLD: &str = source!("#!lua flags=allow-oom\n", "clock", "held", "many", "record", "state", "take", "owned", "obstacle", "hold");
+const HOLD: &str =
+    source!("#!lua flags=allow-oom\n", "frequent", "clock", "held", "many", "record", "state", "take", "owned", "obstacle", "hold");
 const COMMIT: &str = source!("#!lua flags=allow-oom\n", "ledger", "finish", "record", "run", "many", "release", "batch", "commit");
 const REAPPLY: &str = source!(
     "#!lua flags=allow-oom\n",
+    "frequent",
     "clock",
     "held",
     "many",
@@ -391,6 +393,7 @@ macro_rules! prepare {
     ($flags:literal) => {
         source!(
             $flags,
+            "frequent",
             "denial",
             "staged_denial",
             "prepare_denied",
@@ -413,6 +416,7 @@ macro_rules! prepare_watched {
     ($flags:literal) => {
         source!(
             $flags,
+            "frequent",
             "denial",
             "staged_denial",
             "prepare_denied",

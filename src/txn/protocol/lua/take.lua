@@ -10,4 +10,8 @@ local function take(set, count, exclusive, now)
     redis.call('SADD', KEYS[#KEYS], tid)
   end
   for i = 2 + count + exclusive, 1 + 2 * count do redis.call('HSET', KEYS[i], tid, deadline) end
+  if not is_frequent then return end
+  for i = 1, #set, 2 do make_frequent(set[i]) end
+  for i = 2 + count + exclusive, 1 + 2 * count do make_frequent(KEYS[i]) end
+  make_frequent(KEYS[#KEYS])
 end
