@@ -32,7 +32,7 @@ use super::error;
 use crate::glob;
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route;
-use crate::session::{Context, Session};
+use crate::session::{Context, Session, rescue};
 use crate::topology::ShardId;
 use crate::txn::ExecError;
 
@@ -155,10 +155,10 @@ impl Session {
                 Ok(reply) if !route::is_error(&reply) => continue,
                 Ok(refusal) => (index, Ok(refusal)),
                 // It is unknown whether the command reached this shard.
-                Err(_) => (index + 1, error(error_reply::NOT_EVERYWHERE)),
+                Err(_) => (index + 1, error(&rescue::naming(error_reply::NOT_EVERYWHERE, &self.context.upstreams.failing()))),
             };
             let undone = context.put_back(&before[..told]).await;
-            return if undone { reply } else { error(error_reply::NOT_EVERYWHERE) };
+            return if undone { reply } else { error(&rescue::naming(error_reply::NOT_EVERYWHERE, &self.context.upstreams.failing())) };
         }
         context.topology.request_refresh();
         Ok(Bytes::from_static(b"+OK\r\n"))
