@@ -92,8 +92,12 @@ pub const PROTECTED_MODE: &str = "DENIED weft is running in protected mode becau
 pub const TIMEOUT_NOT_A_FLOAT: &str = "ERR timeout is not a float or out of range";
 /// XREAD BLOCK with a time-out that is not an integer.
 pub const TIMEOUT_NOT_AN_INTEGER: &str = "ERR timeout is not an integer or out of range";
+/// XREADGROUP without GROUP.
+pub const MISSING_GROUP: &str = "ERR Missing GROUP option for XREADGROUP";
 /// A time-out below zero.
 pub const TIMEOUT_NEGATIVE: &str = "ERR timeout is negative";
+/// A time-out too large for 64 bits of milliseconds.
+pub const TIMEOUT_OUT_OF_RANGE: &str = "ERR timeout is out of range";
 /// LMPOP or a similar command with an invalid number of keys.
 pub const NUMKEYS: &str = "ERR numkeys should be greater than 0";
 /// LMPOP or a similar command with an invalid COUNT.

@@ -17,6 +17,16 @@ fn a_read_for_a_group_over_shards_takes_from_all_streams_or_from_none() {
 }
 
 #[test]
+fn such_a_read_without_a_group_gets_the_error_of_a_server() {
+    on_each(|stage| {
+        stage.must_agree(
+            "XADD X 1-0 f v; XREADGROUP COUNT 1 NOACK STREAMS X Y > >; XREADGROUP COUNT 1 BLOCK 1 STREAMS X Y > >; \
+             XREADGROUP GRUOP g c STREAMS X Y > >; XREADGROUP COUNT 1 STREAMS X Y > >",
+        );
+    });
+}
+
+#[test]
 fn such_a_read_breaks_no_watch_of_a_stream_that_expires_soon() {
     on_each(|stage| {
         stage.must_agree(

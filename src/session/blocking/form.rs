@@ -230,6 +230,10 @@ fn streams(request: &Request) -> Result<Form, &'static str> {
     if index >= request.argc() {
         return Err(error_reply::SYNTAX);
     }
+    // Without BLOCK too, it could be so short that a server complains of that instead.
+    if group.is_none() && is_plain && is_one_of(request.arg(0), ["XREADGROUP"]) {
+        return Err(error_reply::MISSING_GROUP);
+    }
     args.extend(request.args_from(index));
     let first = index + 1;
     let keys: Vec<Bytes> = (first..first + (request.argc() - first) / 2).map(|index| request.arg_bytes(index)).collect();

@@ -50,7 +50,14 @@ impl Context {
         proto: Proto,
     ) -> Result<Bytes, ExecError> {
         let (start, soon) = (Instant::now(), 0..self.config.transactions.latest_commit().as_millis() as i64);
-        let group = request.args_from(1).skip_while(|word| !word.eq_ignore_ascii_case(b"GROUP")).nth(1).ok_or(ExecError::Unreachable)?;
+        let options = request.args_from(0).take(first_of(keys) as usize);
+        let Some(group) = options.skip_while(|word| !word.eq_ignore_ascii_case(b"GROUP")).nth(1) else {
+            // A server tells what is wrong. One of its keys stands for all, because it would complain of a shorter command's length.
+            let (part, first) = (commands.into_iter().next().ok_or(ExecError::Unreachable)?, first_of(keys) as usize);
+            let word = |at| if (first..first + keys.len()).contains(&at) { part.request.arg(first) } else { request.arg(at) };
+            let request = Request::new(&Vec::from_iter((0..request.argc()).map(word)));
+            return self.engine.single(Routed { request, ..part }, proto, false).await;
+        };
         let streams = || keys.iter().map(|(key, place)| (*place, request.arg(key.index as usize)));
         let lives = streams().map(|(place, key)| look(&[b"PTTL", key], place));
         // XPENDING fails if the group is missing.
