@@ -471,3 +471,16 @@ fn what_is_refused_while_a_client_listens_or_mutes_reads_as_from_one_server() {
         }
     });
 }
+
+#[test]
+fn what_a_script_publishes_to_its_own_client_follows_its_reply() {
+    let shards = Shards::fixed(Flavor::Valkey, 3);
+    let weft = Weft::start(&shards);
+    let mut client = Client::connect_resp3(weft.address());
+    client.send("SUBSCRIBE c");
+    client.must_receive(">3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n");
+    for keys in ["0", "1"] {
+        client.send(&["EVAL", "redis.call('PUBLISH', 'c', 'm') redis.call('PUBLISH', 'c', 'm') return 7", keys, "k"]);
+        client.must_receive(format!(":7\r\n{}", ">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n".repeat(2)));
+    }
+}

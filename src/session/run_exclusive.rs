@@ -120,6 +120,11 @@ impl Session {
             Handling::Disabled(_) if cluster::answers(&self.client, pending.spec.name) => Box::pin(self.alone_local(pending)).await,
             Handling::Disabled(text) => self.reply(|reply| reply.error(text)),
             Handling::Refused(reason) => self.reply(|reply| reply.error(&error_reply::refused(pending.spec.name, reason))),
+            Handling::Script if self.client.profile.subscriptions.any() => {
+                // As in Redis since 7.2, what a script publishes to its own client follows its reply.
+                let _messages = self.window.withhold();
+                Box::pin(self.keyed_alone(pending)).await;
+            }
             _ => Box::pin(self.keyed_alone(pending)).await,
         }
         None
