@@ -52,6 +52,40 @@ fn a_pop_waits_for_the_first_of_its_keys_on_any_shard() {
 }
 
 #[test]
+fn a_wrong_time_out_is_refused_in_the_words_of_the_shards() {
+    for flavor in [Flavor::Redis, Flavor::Valkey] {
+        let shards = Shards::fixed(flavor, 2);
+        let weft = Weft::start(&shards);
+        let (mut client, mut direct) = (weft.client(), shards.servers()[0].client());
+        for command in ["BLPOP k 0x7FFFFFFFFFFFFF", "BLPOP k -1", "BZMPOP 1e30 1 k MIN", "BZMPOP -1 1 k MIN", "XREAD BLOCK -1 STREAMS k 0"]
+        {
+            client.must_reply(command, direct.call(command));
+        }
+    }
+}
+
+#[test]
+fn info_counts_the_keys_that_clients_wait_for() {
+    everywhere(|weft, [a, b, _]| {
+        let (mut popper, mut consumer, mut other) = (weft.client(), weft.client(), weft.client());
+        let must_count = |all: usize, of_groups: usize| {
+            let info = weft.client().call("INFO clients").text().unwrap();
+            assert!(info.contains(&format!("total_blocking_keys:{all}\r\ntotal_blocking_keys_on_nokey:{of_groups}\r\n")), "{info}");
+        };
+        popper.send(&format!("BLPOP {a} {b} 0"));
+        until_blocked(&mut other, 1);
+        must_count(2, 0);
+        other.must_ok(&format!("XGROUP CREATE {a} g $ MKSTREAM"));
+        consumer.send(&format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {a} >"));
+        until_blocked(&mut other, 2);
+        must_count(2, 1);
+        other.must_int(&format!("RPUSH {b} v"), 1);
+        assert_eq!(popper.receive(), Reply::array([b, "v"]));
+        must_count(1, 1);
+    });
+}
+
+#[test]
 fn a_writer_is_answered_when_all_are_served_who_waited_for_it() {
     everywhere(|weft, [a, b, c]| {
         let (mut first, mut second, mut third, mut writer) = (weft.client(), weft.client(), weft.client(), weft.client());

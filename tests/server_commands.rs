@@ -382,3 +382,12 @@ fn info_lists_the_modules_that_all_shards_have() {
         assert_eq!(info.starts_with("# Modules\r\nmodule:name=lua,"), is_listed, "{info}");
     }
 }
+
+#[test]
+fn info_adds_up_the_expired_fields_of_all_shards() {
+    let shards = Shards::fixed(Flavor::Valkey, 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    (0..2).for_each(|index| client.must_int(&format!("HSETEX {} PX 1 FIELDS 1 f v", shards.key_on(index, "k")), 1));
+    eventually(PATIENCE, "both have expired", || client.call("INFO stats").text().unwrap().contains("expired_fields:2\r"));
+}

@@ -433,3 +433,22 @@ fn a_file_of_users_may_name_what_only_the_shards_know() {
         client.must_nil("DIGEST k");
     }
 }
+
+#[test]
+fn a_blocked_client_takes_nothing_from_a_key_to_which_it_has_lost_the_right() {
+    let shards = Shards::fixed(Flavor::Valkey, 2);
+    let weft = Weft::start(&shards);
+    let (mut admin, mut app) = (weft.client(), weft.client());
+    admin.must_ok("ACL SETUSER app on nopass +@all allkeys");
+    app.must_ok("AUTH app any");
+    app.send("BLPOP jobs 0");
+    eventually(PATIENCE, "it waits", || admin.call("INFO clients").text().unwrap().contains("blocked_clients:1"));
+    admin.must_ok("ACL SETUSER app resetkeys");
+    admin.must_int("RPUSH jobs one", 1);
+    assert!(app.receive_frame().starts_with(b"-NOPERM "));
+    admin.must_int("LLEN jobs", 1);
+    // The log names the command that was refused, not the one before it.
+    app.must_err("GET other", "NOPERM");
+    admin.send("ACL LOG 1");
+    assert!(String::from_utf8_lossy(&admin.receive_frame()).contains(" cmd=get "));
+}

@@ -124,6 +124,17 @@ impl WaitingRoom {
         self.blocked.load(Ordering::Relaxed)
     }
 
+    /// For how many keys clients wait, and for how many of them a consumer group does, whose wait ends if the key is deleted.
+    pub fn keys(&self) -> (usize, usize) {
+        let lines = self.lock();
+        let count = |is_counted: fn(&Line) -> bool| {
+            let mut last = None;
+            let keys = lines.by_key.keys().filter(|line| is_counted(line)).map(|line| (line.db, &line.key));
+            keys.filter(|key| last.replace(*key) != Some(*key)).count()
+        };
+        (count(|_| true), count(|line| line.group.is_some()))
+    }
+
     /// How many clients wait, or are about to.
     pub fn len(&self) -> usize {
         self.count.load(Ordering::Relaxed)

@@ -45,6 +45,8 @@ use crate::txn::ExecError;
 
 /// A client that waits.
 pub(super) struct Blocked {
+    /// What the client has sent, for when its rights change.
+    sent: Pending,
     form: Form,
     place: PlaceInLine,
     deadline: Option<Instant>,
@@ -194,6 +196,7 @@ impl Session {
         let mut form = match form::form(spec.name, &request) {
             Ok(form) => form,
             Err(text) => {
+                let text = if self.context.is_since_7_2() { form::in_newer_words(text, spec.name, &request) } else { text };
                 self.reply(|reply| reply.error(text));
                 return None;
             }
@@ -209,6 +212,7 @@ impl Session {
             }
         };
         let mut blocked = Blocked {
+            sent: Pending { spec, request: request.clone() },
             place,
             deadline: form.timeout.and_then(|timeout| Instant::now().checked_add(timeout)),
             pause: PAUSE_MIN,
@@ -251,6 +255,7 @@ impl Session {
         let result = match blocked.place.released() {
             Some(Release::Error) => Err(ExecError::Rejected(error_reply::UNBLOCKED.to_owned())),
             Some(Release::TimedOut) => Ok(null(self.client.proto())),
+            None if let Some(text) = self.denied_meanwhile(&blocked.sent) => Err(ExecError::Rejected(text)),
             None => match self.try_now(blocked, &mut tokens).await {
                 Some(result) => result,
                 None if is_over => {
@@ -269,6 +274,11 @@ impl Session {
         }
         blocked.place.leave(moving.as_ref(), tokens);
         true
+    }
+
+    /// The error for a client that has lost the right to what it has `sent`.
+    fn denied_meanwhile(&mut self, sent: &Pending) -> Option<String> {
+        (!self.client.is_free && self.context.is_since_7_2()).then(|| self.denied(sent.spec, &sent.request, self.client.profile.db))?
     }
 
     /// Tries once. `None` if the client has to wait on.

@@ -127,6 +127,7 @@ impl Session {
             connected_clients: context.registry.connected(),
             clients_max: context.registry.clients_max(),
             blocked_clients: context.waiting.blocked() + context.registry.pause().waiting(),
+            blocking_keys: if sections.contains(Sections::CLIENTS) { context.waiting.keys() } else { (0, 0) },
             tracking: context.tracker.totals().now(),
             cached_scripts: context.scripts.len(),
             metrics: &context.metrics.since_reset(),

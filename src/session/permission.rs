@@ -6,6 +6,7 @@
 //! |---|---|
 //! | a request is admitted, also to be queued | its command, its databases, its keys and its channels |
 //! | EXEC | the same for each queued command, because the rights may have changed |
+//! | a blocked client tries again | the same, if the shards are of 7.2 or later, which do that too |
 //! | SORT BY or GET | whether the user may read all keys, since patterns can name any |
 //! | a script calls a command | the same as for a request, in the sandbox of the script: `txn/compute/lua/rights.lua` |
 //! | a user's rules change | whether its subscribers may still hear their channels |
@@ -66,16 +67,8 @@ impl Session {
             self.refuse_outright(|reply| reply.error(error_reply::NOAUTH));
             return true;
         }
-        let Some(account) = self.client.account().cloned() else { return false };
         let db = self.next_db();
-        if let Err(denial) = account.check(spec, request, db) {
-            self.log_denial(&account, denial, spec, request);
-            let text = match denial {
-                Denial::Command => texts::noperm(spec.name),
-                Denial::Database => texts::NOPERM_DATABASE.to_owned(),
-                Denial::Key(_) => texts::NOPERM_KEY.to_owned(),
-                Denial::Channel(_) => texts::NOPERM_CHANNEL.to_owned(),
-            };
+        if let Some(text) = self.denied(spec, request, db) {
             self.refuse_in_transaction(spec, &text);
             return true;
         }
@@ -86,6 +79,21 @@ impl Session {
             return true;
         }
         false
+    }
+
+    /// The error for a command that the client may not run, which also goes to ACL LOG.
+    pub(super) fn denied(&mut self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
+        let account = self.client.account().cloned()?;
+        let denial = account.check(spec, request, db).err()?;
+        // The entry shows the client's last command.
+        self.client.profile.command = Some(spec.name);
+        self.log_denial(&account, denial, spec, request);
+        Some(match denial {
+            Denial::Command => texts::noperm(spec.name),
+            Denial::Database => texts::NOPERM_DATABASE.to_owned(),
+            Denial::Key(_) => texts::NOPERM_KEY.to_owned(),
+            Denial::Channel(_) => texts::NOPERM_CHANNEL.to_owned(),
+        })
     }
 
     /// The database of the client's next command, after the SELECTs that it has queued.

@@ -147,6 +147,16 @@ pub(super) fn is_nothing(frame: &[u8]) -> bool {
     matches!(frame, b"$-1\r\n" | b"*-1\r\n" | b"_\r\n" | b"*0\r\n" | b"%0\r\n")
 }
 
+/// The `error` of [`form`] as servers give it since 7.2, which no longer take a time-out that overflows for a negative one.
+pub(super) fn in_newer_words(error: &'static str, name: &str, request: &Request) -> &'static str {
+    let timeout = match name {
+        "xread" | "xreadgroup" => return error,
+        "blmpop" | "bzmpop" => request.arg(1),
+        _ => request.arg(request.argc() - 1),
+    };
+    if error == error_reply::TIMEOUT_NEGATIVE && !timeout.starts_with(b"-") { error_reply::TIMEOUT_OUT_OF_RANGE } else { error }
+}
+
 /// Parses the blocking command `name`.
 ///
 /// # Errors

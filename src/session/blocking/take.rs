@@ -195,6 +195,11 @@ impl Context {
     /// Whether servers restart a blocked command from its first key when a key gets something, as they do since 7.2. Then they also meet
     /// earlier keys that hold another type by now. Older servers serve from the key itself.
     pub(super) fn begins_anew(&self) -> bool {
+        self.is_since_7_2()
+    }
+
+    /// Whether all servers have version 7.2 or a later one.
+    pub(super) fn is_since_7_2(&self) -> bool {
         let version = self.topology.facts().values().map(|facts| facts.version).min();
         version.is_some_and(|version| version >= Version { major: 7, minor: 2, patch: 0 })
     }

@@ -41,6 +41,8 @@ pub struct Facts<'a> {
     pub clients_max: usize,
     /// Clients that wait in a blocking command.
     pub blocked_clients: usize,
+    /// The keys that they wait for: all, and those that must exist.
+    pub blocking_keys: (usize, usize),
     /// Figures about CLIENT TRACKING.
     pub tracking: Totals,
     /// Users' scripts that weft remembers.

@@ -121,6 +121,8 @@ fn clients(text: &mut Text, facts: &Facts<'_>) {
     text.field("maxclients", facts.clients_max);
     text.field("blocked_clients", facts.blocked_clients);
     text.field("tracking_clients", facts.tracking.clients);
+    text.field("total_blocking_keys", facts.blocking_keys.0);
+    text.field("total_blocking_keys_on_nokey", facts.blocking_keys.1);
 }
 
 fn memory(text: &mut Text, facts: &Facts<'_>) {

@@ -147,7 +147,7 @@ impl Statistics {
 const MISSES: &str = "keyspace_misses";
 
 /// The fields of a shard's `# Stats` that are about keys and still make sense when they are added up.
-const LOOKUPS: [&str; 4] = ["expired_keys", "evicted_keys", "keyspace_hits", MISSES];
+const LOOKUPS: [&str; 6] = ["expired_keys", "expired_subkeys", "expired_fields", "evicted_keys", "keyspace_hits", MISSES];
 
 /// Prefixes of error codes that only weft sees: those of its own scripts, and the redirects of a cluster's nodes.
 const INTERNAL_ERRORS: [&str; 4] = ["WEFT", "MOVED", "ASK", "TRYAGAIN"];

@@ -32,6 +32,7 @@ fn replied(proto: Proto, names: &[&str], metrics: &Snapshot) -> String {
         connected_clients: 5,
         clients_max: 10_000,
         blocked_clients: 0,
+        blocking_keys: (0, 0),
         tracking: Default::default(),
         cached_scripts: 0,
         metrics,
