@@ -9,6 +9,7 @@
 //! | `dispatch` | chooses the path of a command |
 //! | `forward` | sends plain commands to their shard or a replica, with the lock check that they need |
 //! | `run_exclusive` | runs the other requests, which have to wait for shards |
+//! | `paused` | lets reads through while writes are paused |
 //! | `window` | puts replies in order, and writes them |
 //! | `rescue` | the one place where an error becomes bytes |
 //!
@@ -38,6 +39,7 @@ pub mod local;
 mod monitor;
 mod multi;
 mod operator;
+mod paused;
 mod permission;
 mod placement;
 mod pubsub;
@@ -66,6 +68,7 @@ pub use local::weft::Inquiry;
 pub use local::{Databases, LocalSettings};
 pub use monitor::Monitors;
 pub use operator::console::{Operator, OperatorRefusal, Question, ShardReport, Sight, answer_questions, clients};
+pub use paused::Detours;
 pub use placement::{ActiveClients, MigratingClient, Placement};
 pub use pubsub::hub::Hub;
 pub use pubsub::subscriber_counts::SubscriberCounts;
@@ -109,6 +112,8 @@ pub struct Context {
     pub replicas: Replicas,
     /// Holds commands back while keys change their shard.
     pub barrier: Barrier,
+    /// Reads that go round the connections which a paused shard holds back.
+    pub detours: Detours,
     /// Runs transactions.
     pub engine: Rc<Engine>,
     /// The clients of all workers.
@@ -229,6 +234,8 @@ struct Session {
     /// What the last EXEC over watched keys tells about the next one.
     contention_hint: ContentionHint,
     subscriptions: Subscriptions,
+    /// The [pause](pause::Pause::number) during which the stalled request has turned out to only read.
+    reads_in_pause: Option<u32>,
     /// Keeps the client in the registry.
     registration: Registration,
 }
@@ -305,6 +312,7 @@ fn begin(
         seen,
         leaving: None,
         subscribing: None,
+        reads_in_pause: None,
     });
     task::run(session, stream, tls, input, decoder)
 }
@@ -416,7 +424,9 @@ impl Session {
 
     /// Whether `pending` has to wait for the end of a CLIENT PAUSE or, if it was just read, for SUBSCRIBEs.
     fn is_paused(&mut self, pending: &Pending, is_new: bool) -> bool {
-        self.context.registry.pause().holds(self.may_replicate(pending)) || is_new && self.is_behind_subscribes(pending)
+        let pause = self.context.registry.pause();
+        let only_reads = self.reads_in_pause.take() == Some(pause.number());
+        pause.holds(!only_reads && self.may_replicate(pending)) || is_new && self.is_behind_subscribes(pending)
     }
 
     /// Whether CLIENT PAUSE counts `pending` as a write. For EXEC, the queued commands decide.

@@ -34,6 +34,7 @@ mod memory;
 mod monitor;
 mod multi;
 mod operators;
+mod paused_writes;
 mod permissions;
 mod placement;
 mod primaries;

@@ -6,7 +6,7 @@
 //!
 //! Hot path: while nothing is paused, a command pays for one relaxed read of a flag.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -19,6 +19,7 @@ pub struct Pause {
     is_on: AtomicBool,
     now: watch::Sender<Option<InForce>>,
     waiting: AtomicUsize,
+    number: AtomicU32,
 }
 
 /// Which commands wait.
@@ -44,7 +45,7 @@ impl InForce {
 
 impl Default for Pause {
     fn default() -> Self {
-        Self { is_on: AtomicBool::new(false), now: watch::Sender::new(None), waiting: AtomicUsize::new(0) }
+        Self { is_on: AtomicBool::new(false), now: watch::Sender::new(None), waiting: AtomicUsize::new(0), number: AtomicU32::new(0) }
     }
 }
 
@@ -54,6 +55,7 @@ impl Pause {
         self.now.send_modify(|now| {
             let longer = now.filter(|now| now.end > Instant::now());
             *now = Some(longer.map_or(InForce { held, end }, |now| InForce { held: now.held.max(held), end: now.end.max(end) }));
+            self.number.fetch_add(1, Ordering::Relaxed);
             self.is_on.store(true, Ordering::Relaxed);
         });
     }
@@ -69,6 +71,11 @@ impl Pause {
     /// Whether a command may have to wait.
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// Changes with each CLIENT PAUSE.
+    pub fn number(&self) -> u32 {
+        self.number.load(Ordering::Relaxed)
     }
 
     /// Whether a command has to wait. `writes` says whether it writes.
@@ -128,6 +135,13 @@ impl Drop for Waiting<'_> {
 /// Redis's server.c).
 pub(crate) fn may_replicate(spec: &CommandSpec) -> bool {
     spec.flags.contains(Flags::WRITE) || MAY_REPLICATE.contains(&spec.name)
+}
+
+/// Whether the first line of `script` has the flag `no-writes`.
+pub(crate) fn says_no_writes(script: &[u8]) -> bool {
+    let line = script.strip_prefix(b"#!").and_then(|rest| rest.split(|byte| *byte == b'\n').next()).unwrap_or_default();
+    let lists = line.split(u8::is_ascii_whitespace).filter_map(|word| word.strip_prefix(b"flags="));
+    lists.flat_map(|list| list.split(|byte| *byte == b',')).any(|flag| flag == b"no-writes")
 }
 
 const MAY_REPLICATE: [&str; 6] = ["eval", "evalsha", "fcall", "pfcount", "publish", "spublish"];

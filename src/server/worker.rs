@@ -140,6 +140,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         },
         refused: Seldom::default(),
         misdirected: Seldom::default(),
+        detours: session::Detours::default(),
         slow_log: Arc::clone(&shared.slow_log),
         identity: Arc::clone(&shared.identity),
         metrics: Arc::clone(&shared.metrics),

@@ -401,6 +401,7 @@ impl Session {
         let (engine, proto) = (&context.engine, self.client.proto());
         let exec = async |_: &mut _| match watch {
             Some(watch) => engine.exec_watching(commands, watch, proto, unsettled.as_ref()).await,
+            None if brought.is_none() && !commands.iter().any(Routed::writes) => Box::pin(context.exec_reads(commands, proto)).await,
             None => engine.exec(commands, proto, unsettled.as_ref()).await,
         };
         let begun = brought.is_some().then(Instant::now);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Instant;
@@ -14,12 +15,13 @@ use super::blocking::wake::PlacedRequest;
 use super::cross_shard::split;
 use super::dispatch::Step;
 use super::local::cluster;
+use super::paused::or_detour;
 use super::tracking::TrackedCall;
 use super::window::Sent;
 use super::{Mode, Pending, Session, dispatch, pubsub, rescue};
 use crate::clients::slow_log::Words;
 use crate::clients::state::ReplyMode;
-use crate::command::{self, CommandSpec, Handling, KeyError, KeyRef, Scope, SplitKind};
+use crate::command::{self, Handling, KeyError, KeyRef, Scope, SplitKind};
 use crate::config::MultiKey;
 use crate::metrics::{ONE_IN, Timed};
 use crate::resp::{Request, error_reply};
@@ -207,9 +209,7 @@ impl Session {
             (Err(error), _) => return self.reply(|reply| reply.error(&rescue::route(&error, spec))),
         };
         let result = match routed {
-            Some(mut routed) => {
-                context.writing(&mut routed, async |routed| context.engine.single(routed.clone(), proto, strict).await).await
-            }
+            Some(mut routed) => context.writing(&mut routed, async |routed| context.single_command(routed, proto, strict).await).await,
             None => Err(ExecError::Unreachable),
         };
         self.deliver(result);
@@ -226,21 +226,30 @@ impl Session {
     /// Runs a command that is split over several participants.
     async fn split(&mut self, mut plan: split::Plan, kind: SplitKind, mut whole: PlacedRequest<'_>) {
         let (context, parts) = (Rc::clone(&self.context), std::mem::take(&mut plan.commands));
-        match context.writing(&mut whole, async |whole| self.run_parts(parts, kind, whole.spec).await).await {
+        match context.writing(&mut whole, async |whole| self.run_parts(parts, kind, whole).await).await {
             Ok(Some(replies)) => self.window.reply_in_pieces(split::merge(&plan, &replies, self.client.proto())),
             Ok(None) => self.reply(|reply| reply.integer(0)),
             Err(error) => self.deliver(Err(error)),
         }
     }
 
-    /// The replies to the parts of a command of `spec`. `None`: MSETNX has found one of its keys.
-    async fn run_parts(&mut self, commands: Vec<Routed>, kind: SplitKind, spec: &CommandSpec) -> Result<Option<Vec<Bytes>>, ExecError> {
+    /// The replies to the parts of `whole`. `None`: MSETNX has found one of its keys.
+    async fn run_parts(
+        &mut self,
+        commands: Vec<Routed>,
+        kind: SplitKind,
+        whole: &PlacedRequest<'_>,
+    ) -> Result<Option<Vec<Bytes>>, ExecError> {
         let (engine, proto) = (Rc::clone(&self.context.engine), self.client.proto());
+        let PlacedRequest { spec, request, keys } = *whole;
+        let detour = async || self.context.detour(&split::divide(kind, spec, request, keys)?.commands, proto).await.map(Ok);
         give_way_after(commands.len()).await;
         match self.context.multi_key(spec) {
             MultiKey::Reject => Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
-            MultiKey::Split if kind != SplitKind::PairsIfAbsent => engine.scatter(commands, proto).await.map(Some),
-            MultiKey::Split | MultiKey::Atomic if !spec.is_write() => engine.snapshots.read_with_others(commands, proto).await.map(Some),
+            MultiKey::Split if kind != SplitKind::PairsIfAbsent => or_detour(pin!(engine.scatter(commands, proto)), detour).await.map(Some),
+            MultiKey::Split | MultiKey::Atomic if !spec.is_write() => {
+                or_detour(pin!(engine.snapshots.read_with_others(commands, proto)), detour).await.map(Some)
+            }
             MultiKey::Split | MultiKey::Atomic if kind == SplitKind::PairsIfAbsent => {
                 let keys = commands.iter().flat_map(Routed::written).map(|(place, key)| (*place, Bytes::copy_from_slice(key))).collect();
                 engine.exec_if_absent(commands, keys, proto).await

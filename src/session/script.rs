@@ -20,6 +20,7 @@ mod running_scripts;
 pub(super) mod views;
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -27,8 +28,10 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::multi::Queue;
+use super::paused::{as_read_only, or_detour};
 use super::rescue;
 use super::{Context, Session};
+use crate::clients::pause;
 use crate::clients::scripts::Called;
 use crate::command::{self, CommandSpec, Handling};
 use crate::resp::{Proto, Request, Value};
@@ -78,13 +81,15 @@ impl Session {
     /// Calls a script. If the shard has lost it, nothing has run, so weft loads it and calls it again. It asks the shard whether that is
     /// so, because a script may itself answer NOSCRIPT.
     async fn script(&self, routed: Routed) -> Result<Bytes, ExecError> {
-        let (engine, proto, strict) = (&self.context.engine, self.client.proto(), self.context.is_strict());
+        let (context, proto, strict) = (&self.context, self.client.proto(), self.context.is_strict());
         let _running = self.context.scripts.running.begin(routed.place.shard, !routed.keys.is_empty(), None);
-        let result = engine.single(routed.clone(), proto, strict).await;
+        let result = context.single_script(&routed, proto, strict).await;
         match &result {
-            Ok(reply) if reply.starts_with(b"-NOSCRIPT") && self.reload_script(&routed).await => engine.single(routed, proto, strict).await,
+            Ok(reply) if reply.starts_with(b"-NOSCRIPT") && self.reload_script(&routed).await => {
+                context.single_script(&routed, proto, strict).await
+            }
             Ok(reply) if is_loaded_by(reply) => {
-                self.context.note_script(routed.spec.name, &routed.request).await;
+                context.note_script_unless_paused(&routed).await;
                 result
             }
             Err(ExecError::Refused(error)) if is_out_of_memory(error) => self.script_by_text(routed).await,
@@ -121,7 +126,7 @@ impl Session {
             };
             let Some(remedy) = remedy.filter(may_help) else {
                 if is_loaded_by(&reply) {
-                    context.note_script(routed.spec.name, &routed.request).await;
+                    context.note_script_unless_paused(routed).await;
                 }
                 context.pass_on(messages, self.caller().as_deref()).await;
                 return Ok(Ended::Answered(reply));
@@ -157,7 +162,7 @@ impl Session {
         let setting = Setting { may_start_again: true, ..self.context.setting(routed, token, hidden)?.of(self.caller()) };
         // A script without keys needs no transaction, which a server with a full memory would refuse.
         if routed.keys.is_empty() && !held.notes_denials() {
-            return Ok((engine.single(as_held(routed, held, true, &setting)?, proto, strict).await?, Vec::new()));
+            return Ok((self.context.single_script(&as_held(routed, held, true, &setting)?, proto, strict).await?, Vec::new()));
         }
         let notes = match held.leaves_notes(&routed.request) {
             true => Some(rerouted(routed.place, Notes::request(&setting)).ok_or(ExecError::Unreachable)?),
@@ -172,7 +177,12 @@ impl Session {
             }
             let commands: Vec<Routed> =
                 [exists.clone(), as_held(routed, held, by_text, &setting)?].into_iter().chain(notes.clone()).collect();
-            let replies = match engine.batch(&commands, proto).await {
+            let detour = async || {
+                (!routed.writes() || pause::says_no_writes(held.text())).then_some(())?;
+                self.context.detour(&commands.iter().map(as_read_only).collect::<Option<Vec<_>>>()?, proto).await.map(Ok)
+            };
+            let replies = or_detour(pin!(engine.batch(&commands, proto)), detour).await;
+            let replies = match replies {
                 // While its memory is full, the server refuses all scripts inside MULTI. By its text this one can run without MULTI.
                 Err(ExecError::Refused(error)) if is_out_of_memory(&error) && !by_text => continue,
                 Err(ExecError::Refused(error)) if is_out_of_memory(&error) => {
@@ -370,7 +380,9 @@ impl Context {
         let of_all = Request::new(&["FUNCTION", "LIST", "WITHCODE"]);
         let of_one = library.map(|library| Request::new(&[&b"FUNCTION"[..], b"LIST", b"LIBRARYNAME", &library, b"WITHCODE"]));
         for request in of_one.into_iter().chain([of_all]) {
-            let reply = self.engine.shards.one_shard(shard, &request, 0, Proto::Resp2).await?;
+            let detour =
+                async || self.detour(&[rerouted(Place { shard, slot: None, db: 0 }, request.clone())?], Proto::Resp2).await?.pop().map(Ok);
+            let reply = or_detour(pin!(self.engine.shards.one_shard(shard, &request, 0, Proto::Resp2)), detour).await?;
             let list = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
             if list.error().is_some() {
                 return Err(ExecError::Refused(reply));

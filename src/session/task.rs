@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::BytesMut;
-use futures::FutureExt as _;
+use futures::future::OptionFuture;
 use rustix::net::{RecvFlags, recv};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
@@ -302,12 +302,27 @@ impl Downstream {
     async fn wait_out_pause(&mut self, session: &mut Session) -> bool {
         let (registry, subscribes_over) = (Arc::clone(&session.context.registry), session.subscribes_over());
         let writes = session.stalled.as_ref().is_some_and(|pending| session.may_replicate(pending));
+        let (pause, number) = (registry.pause(), registry.pause().number());
+        let only_reads =
+            session.stalled.as_ref().filter(|_| pause.holds(writes) && !pause.holds(false)).map(|next| session.only_reads(next));
+        let over = async {
+            let reads_in_pause = tokio::select! {
+                biased;
+                () = pause.over(writes) => None,
+                Some(true) = OptionFuture::from(only_reads) => Some(number),
+            };
+            subscribes_over.await;
+            reads_in_pause
+        };
         session.client.profile.blocked = true;
         session.client.publish();
         let stays = tokio::select! {
             biased;
             () = poll_fn(|cx| self.poll_gone(session, cx)) => false,
-            () = registry.pause().over(writes).then(|()| subscribes_over) => true,
+            reads_in_pause = over => {
+                session.reads_in_pause = reads_in_pause;
+                true
+            }
         };
         session.client.profile.blocked = false;
         stays

@@ -45,7 +45,7 @@ pub mod reapply;
 pub(super) mod renewal;
 pub mod runs;
 pub(super) mod scriptless;
-pub(super) mod snapshot;
+pub(crate) mod snapshot;
 pub mod tear;
 pub mod unlock;
 pub(super) mod watch;

@@ -346,7 +346,7 @@ impl SharedConn {
         let mut state = self.state.borrow_mut();
         state.tracked.tick(now);
         state.look_at_partial(now, self.overdue);
-        let ((answered, since), mut late) = (state.seen, Vec::new());
+        let ((answered, since), mut late, mut stuck) = (state.seen, Vec::new(), Vec::new());
         match since {
             _ if state.pending.is_empty() => {
                 state.seen = (state.answered, None);
@@ -355,7 +355,7 @@ impl SharedConn {
             }
             Some(since) if answered == state.answered => {
                 state.stalled |= is_lost(since);
-                late = state.first_senders();
+                (late, stuck) = (state.first_senders(), state.senders());
             }
             _ => state.seen = (state.answered, Some(now)),
         }
@@ -364,6 +364,7 @@ impl SharedConn {
         drop(state);
         waker.into_iter().for_each(Waker::wake);
         late.iter().for_each(|(sink, ticket)| sink.is_late(*ticket, since.unwrap_or(now)));
+        stuck.iter().for_each(|(sink, ticket)| sink.is_stuck(*ticket));
     }
 
     /// Fails all expected replies and empties the buffers.

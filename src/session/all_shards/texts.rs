@@ -112,7 +112,7 @@ impl Context {
         let request = request(&internal_keys::texts(&participant, "loaded"), &internal_keys::texts(&participant, "run"));
         let spec = command::lookup(&request).map_err(|_| ExecError::Unreachable)?;
         let routed = Routed { spec, request, place, keys: command::Keys::new(), reach: spec.into() };
-        let reply = self.engine.single(routed, Proto::Resp2, false).await?;
+        let reply = self.single_command(&routed, Proto::Resp2, false).await?;
         let value = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
         if value.error().is_some() { Err(ExecError::Refused(reply)) } else { Ok(value) }
     }

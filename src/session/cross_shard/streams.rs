@@ -9,6 +9,7 @@
 //! No lock stops an expiry between that check and commit. So a stream that expires soon gets a revival, like a watched key.
 
 use std::collections::{BTreeMap, HashMap};
+use std::pin::pin;
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -18,6 +19,7 @@ use crate::config::MultiKey;
 use crate::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
 use crate::route::{Place, Reach, Routed};
 use crate::session::Context;
+use crate::session::paused::or_detour;
 use crate::txn::watch::expiry::without_revivals;
 use crate::txn::{ExecError, Executed, KEYS_PER_CONNECTION};
 
@@ -34,7 +36,10 @@ impl Context {
         let replies = match self.multi_key(spec) {
             MultiKey::Reject => return Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
             MultiKey::Split => self.engine.scatter(commands, proto).await?,
-            MultiKey::Atomic if !spec.is_write() => self.engine.snapshots.read(commands, proto).await?,
+            MultiKey::Atomic if !spec.is_write() => {
+                let detour = async || self.detour(&divide(spec, request, keys)?, proto).await.map(Ok);
+                or_detour(pin!(self.engine.snapshots.read(commands, proto)), detour).await?
+            }
             MultiKey::Atomic => return self.deliver_streams(spec, request, keys, commands, proto).await,
         };
         Ok(merge(request, keys, &replies, proto))

@@ -5,7 +5,10 @@
 //! The first complete set of replies counts.
 //!
 //! Before that, the session asks there for the size of the keys. A large read would double the shard's work, and congest the bypass too.
+//!
+//! Reads on a connection that is silent race in the same way, by a [detour](crate::session::paused).
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::iter::once;
 use std::rc::Rc;
@@ -13,18 +16,43 @@ use std::task::Poll;
 
 use bytes::Bytes;
 
+use crate::clients::budget::Running;
 use crate::command;
+use crate::metrics::Counter;
 use crate::resp::{Request, Value};
 use crate::route::{self, Place, Route, Routed};
 use crate::session::Session;
 use crate::txn::path::{Batcher, InFlight, Path, Verdict};
 use crate::txn::policy::Policy;
-use crate::upstream::{SharedConn, call_written};
+use crate::upstream::{SharedConn, call_written, reply_room};
 
 impl Session {
-    /// Answers the reads in flight by way of the bypass connections, if it can. Otherwise they go on waiting.
+    /// Answers the reads in flight on other connections, if it can. Otherwise they go on waiting.
     pub(in crate::session) async fn overtake(&self) {
-        let Some(small) = Policy::overtakes_below(self.window.held_up_by(), self.window.expected()) else { return };
+        match self.window.held_up_by() {
+            0 => {
+                let (proto, has_begun) = (self.client.proto(), Cell::new(false));
+                let detour = async |reads: &[Routed]| {
+                    // A shard that is merely slow may be about to send a large reply, which the end of the claim would leave uncounted.
+                    self.context.is_paused(reads.first()?.place, proto).await.then(|| has_begun.set(true))?;
+                    reply_room::within(self.claim.begin(Running::Read), Box::pin(self.context.detour(reads, proto))).await
+                };
+                self.answer_by(detour).await;
+                if has_begun.get() {
+                    self.claim.end();
+                }
+            }
+            ahead => {
+                let Some(small) = Policy::overtakes_below(ahead, self.window.expected()) else { return };
+                if self.answer_by(async |reads| self.read_if_below(small, reads).await).await {
+                    self.context.counts.count(Counter::WayOvertaking);
+                }
+            }
+        }
+    }
+
+    /// Lets `read` race with the reads in flight. Returns whether it has answered them.
+    async fn answer_by(&self, read: impl AsyncFn(&[Routed]) -> Option<Vec<Bytes>>) -> bool {
         let is_needless = || {
             poll_fn(|cx| {
                 self.register(cx);
@@ -35,12 +63,14 @@ impl Session {
             let replies = tokio::select! {
                 biased;
                 () = is_needless() => None,
-                replies = self.read_if_below(small, &reads) => replies,
+                replies = read(&reads) => replies,
             };
-            if replies.is_none_or(|replies| self.window.answer_open_reads(&replies)) {
-                return;
+            let Some(replies) = replies else { break };
+            if self.window.answer_open_reads(&replies) {
+                return true;
             }
         }
+        false
     }
 
     fn open_reads(&self) -> Option<Vec<Routed>> {

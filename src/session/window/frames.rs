@@ -261,6 +261,10 @@ impl ReplySink for Window {
         }
     }
 
+    fn is_stuck(&self, ticket: u64) {
+        self.is_held_up(ticket, 0);
+    }
+
     fn gated(&self, ticket: u64) {
         let mut inner = self.inner.borrow_mut();
         if let Some(index) = inner.index(ticket) {

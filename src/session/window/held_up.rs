@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::{Entry, Sent, State, Window};
-use crate::metrics::Counter;
 use crate::resp::Request;
 use crate::route::Place;
 use crate::txn::path::Reader;
@@ -14,7 +13,7 @@ impl Window {
         std::mem::take(&mut self.inner.borrow_mut().held_up)
     }
 
-    /// The size of the largest of these replies.
+    /// The size of the largest of these replies. 0 if the connection is silent instead.
     pub(in crate::session) fn held_up_by(&self) -> usize {
         self.inner.borrow().held_up_by
     }
@@ -44,7 +43,6 @@ impl Window {
             return false;
         }
         assert_eq!(inner.writes, 0, "only reads overtake");
-        inner.counts.count(Counter::WayOvertaking);
         // Complete replies at the head leave at once, so the head is always the next open read.
         replies.iter().for_each(|reply| inner.done(0, reply));
         true

@@ -15,14 +15,14 @@ use crate::resp::{EXEC, MULTI};
 
 /// The reads of one connection, at any number of its server's participants.
 #[derive(Default)]
-pub(in crate::txn) struct Snapshot {
+pub(crate) struct Snapshot {
     /// For each batch the number of its commands, and the check of its locks.
     batches: Vec<(usize, Bytes)>,
 }
 
 /// What the second round trip has found.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::txn) enum Found {
+pub(crate) enum Found {
     /// The values of the first one count.
     Unchanged,
     Changed,
@@ -34,7 +34,7 @@ pub(in crate::txn) enum Found {
 
 impl Snapshot {
     /// Appends the requests for `batch` to those of the first round trip.
-    pub(in crate::txn) fn add(&mut self, batch: &Batch, requests: &mut Vec<Bytes>) {
+    pub(crate) fn add(&mut self, batch: &Batch, requests: &mut Vec<Bytes>) {
         let locks = LockKeys::against(batch);
         // A script may read keys that it does not name, and only the lock of their group stands for them. WATCH needs some key, too.
         let watch = match batch.keys.is_empty() || batch.keys.iter().any(KeyLock::is_exclusive) {
@@ -47,7 +47,7 @@ impl Snapshot {
     }
 
     /// The replies to the commands, from those of the first round trip. The error is a redirect, or the refusal of a WATCH.
-    pub(in crate::txn) fn values(&self, replies: Vec<Bytes>) -> Result<Vec<Bytes>, Bytes> {
+    pub(crate) fn values(&self, replies: Vec<Bytes>) -> Result<Vec<Bytes>, Bytes> {
         if let Some(redirect) = replies.iter().find(|reply| is_redirect(reply)) {
             return Err(redirect.clone());
         }
@@ -63,14 +63,14 @@ impl Snapshot {
 
     /// The requests of the second round trip. The checks name keys, so that a slot that has moved away answers with a redirect. They stand
     /// before MULTI, because a server that is out of memory accepts no command after it.
-    pub(in crate::txn) fn last_look(&self) -> Vec<&Bytes> {
+    pub(crate) fn last_look(&self) -> Vec<&Bytes> {
         self.batches.iter().map(|(_, check)| check).chain([&MULTI, &EXEC]).collect()
     }
 }
 
 impl Found {
     /// Reads the replies to [`Snapshot::last_look`].
-    pub(in crate::txn) fn of(replies: &[Bytes]) -> Self {
+    pub(crate) fn of(replies: &[Bytes]) -> Self {
         let [checks @ .., _, executed] = replies else { return Self::Changed };
         match checks.iter().position(|check| check != ":0\r\n") {
             Some(at) if is_redirect(&checks[at]) => Self::Moved(checks[at].clone()),

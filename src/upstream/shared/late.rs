@@ -56,6 +56,12 @@ impl State {
         matches!(self.partial, Some(Partial::Overdue)) && self.pending.get(1).is_some_and(|next| next.start <= self.written)
     }
 
+    /// Those that wait for a frame of their own, with their tickets.
+    pub(super) fn senders(&self) -> Vec<(Rc<dyn ReplySink>, u64)> {
+        let sender = |due: &Due| if let Due::Frame { sink, ticket, .. } = due { Some((Rc::clone(sink), *ticket)) } else { None };
+        self.pending.iter().filter_map(|pending| sender(&pending.due)).collect()
+    }
+
     /// A few of those that have waited longest for a reply, with their tickets.
     pub(super) fn first_senders(&self) -> Vec<(Rc<dyn ReplySink>, u64)> {
         let senders = |due: &Due| match due {
