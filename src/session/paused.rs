@@ -91,6 +91,9 @@ impl Context {
 
     /// The same for a transaction that neither writes nor watches.
     pub(super) async fn exec_reads(&self, reads: Vec<Routed>, proto: Proto) -> Result<Executed, ExecError> {
+        if reads.len() > KEYS_MAX {
+            return self.engine.exec(reads, proto, None).await;
+        }
         // A server might have given another error in place of QUEUED, and discarded the transaction.
         let has_run = |reply: &Bytes| !reply.starts_with(b"-") || reply.starts_with(b"-WRONGTYPE ");
         let detour = async || self.detour(&reads, proto).await.filter(|all| all.iter().all(has_run)).map(Executed::Replies).map(Ok);
@@ -212,4 +215,4 @@ const REST_MAX: Duration = Duration::from_secs(1);
 const DETOURS_MAX: usize = 4;
 
 /// The time that a server takes for WATCH grows with the square of the keys.
-const KEYS_MAX: usize = 1024;
+pub(super) const KEYS_MAX: usize = 1024;

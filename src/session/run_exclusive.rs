@@ -15,7 +15,7 @@ use super::blocking::wake::PlacedRequest;
 use super::cross_shard::split;
 use super::dispatch::Step;
 use super::local::cluster;
-use super::paused::or_detour;
+use super::paused::{self, or_detour};
 use super::tracking::TrackedCall;
 use super::window::Sent;
 use super::{Mode, Pending, Session, dispatch, pubsub, rescue};
@@ -242,7 +242,11 @@ impl Session {
     ) -> Result<Option<Vec<Bytes>>, ExecError> {
         let (engine, proto) = (Rc::clone(&self.context.engine), self.client.proto());
         let PlacedRequest { spec, request, keys } = *whole;
-        let detour = async || self.context.detour(&split::divide(kind, spec, request, keys)?.commands, proto).await.map(Ok);
+        let detour = async || {
+            // Dividing copies the request.
+            (!spec.is_write() && keys.len() <= paused::KEYS_MAX).then_some(())?;
+            self.context.detour(&split::divide(kind, spec, request, keys)?.commands, proto).await.map(Ok)
+        };
         give_way_after(commands.len()).await;
         match self.context.multi_key(spec) {
             MultiKey::Reject => Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),

@@ -19,7 +19,7 @@ use crate::config::MultiKey;
 use crate::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
 use crate::route::{Place, Reach, Routed};
 use crate::session::Context;
-use crate::session::paused::or_detour;
+use crate::session::paused::{self, or_detour};
 use crate::txn::watch::expiry::without_revivals;
 use crate::txn::{ExecError, Executed, KEYS_PER_CONNECTION};
 
@@ -37,7 +37,10 @@ impl Context {
             MultiKey::Reject => return Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
             MultiKey::Split => self.engine.scatter(commands, proto).await?,
             MultiKey::Atomic if !spec.is_write() => {
-                let detour = async || self.detour(&divide(spec, request, keys)?, proto).await.map(Ok);
+                let detour = async || {
+                    (keys.len() <= paused::KEYS_MAX).then_some(())?;
+                    self.detour(&divide(spec, request, keys)?, proto).await.map(Ok)
+                };
                 or_detour(pin!(self.engine.snapshots.read(commands, proto)), detour).await?
             }
             MultiKey::Atomic => return self.deliver_streams(spec, request, keys, commands, proto).await,

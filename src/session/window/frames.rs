@@ -262,7 +262,10 @@ impl ReplySink for Window {
     }
 
     fn is_stuck(&self, ticket: u64) {
-        self.is_held_up(ticket, 0);
+        // Large replies are reported only once, so that report must not be overwritten.
+        if !self.inner.borrow().held_up {
+            self.is_held_up(ticket, 0);
+        }
     }
 
     fn gated(&self, ticket: u64) {
