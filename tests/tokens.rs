@@ -188,6 +188,25 @@ fn a_refused_token_ends_no_connection_and_is_sent_again() {
     assert!(log.matches("refuses the new password").count() == 1 && !log.contains("premature"), "{log}");
 }
 
+/// Redis 8 does not answer a wrong password behind other requests.
+#[test]
+fn a_refused_token_in_a_pipeline_shifts_no_reply() {
+    let service = Service::start(Mode::Static, Flavor::Redis8, &[]);
+    let (mut client, key) = (service.weft.client(), service.shards.key_on(0, "k"));
+    client.must_ok(&["SET", &key, "value"]);
+    client.must_bulk(&["GET", &key], "value");
+    // The server then reads the GET and the AUTH behind it at once.
+    service.shards.servers()[0].client().must_ok("CLIENT PAUSE 3000");
+    client.send(&["GET", &key]);
+    service.write("wrong");
+    assert_eq!(client.receive(), "value".into());
+    service.accept("wrong");
+    service.expire_all_but("wrong", || {
+        client.must_int(&["STRLEN", &key], 5);
+        client.must_bulk(&["GET", &key], "value");
+    });
+}
+
 #[test]
 fn a_subscriber_goes_on_before_servers_without_resp3() {
     let service = Service::start(Mode::Static, Flavor::Redis, &["--rename-command", "HELLO", ""]);

@@ -5,6 +5,9 @@
 //!
 //! A server that refuses AUTH leaves the connection as it was. It may learn the password later than weft, so the connection tries again,
 //! with growing pauses.
+//!
+//! Redis since 7.2 does not answer a wrong password at all while it has other output for the connection. Counting replies would then give
+//! each client that of another. So in a pipeline an unknown command follows AUTH, and only the reply to that one is counted.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,6 +19,8 @@ pub struct Renewal {
     credentials: Credentials,
     accepted: Option<Token>,
     asked: Option<Token>,
+    /// AUTH is answered, and [`END`](Self::END) is not.
+    awaits_end: bool,
     /// What was refused last, and when it is tried again.
     refused: Option<(Token, Instant)>,
     pause: Duration,
@@ -29,13 +34,24 @@ impl Renewal {
     /// For a connection that is about to authenticate. Made afterwards, it could miss a change in between.
     pub fn new(credentials: &Credentials) -> Self {
         let accepted = credentials.login().map(|login| (login.username, login.password.last()));
-        Self { credentials: credentials.clone(), accepted, asked: None, refused: None, pause: PAUSE.0, next_look: Instant::now() }
+        Self {
+            credentials: credentials.clone(),
+            accepted,
+            asked: None,
+            awaits_end: false,
+            refused: None,
+            pause: PAUSE.0,
+            next_look: Instant::now(),
+        }
     }
 
     /// How often a connection compares.
     pub const LOOK: Duration = Duration::from_millis(500);
 
-    /// The command to send, if it is time for one. The caller passes its reply to [`answered`](Self::answered).
+    /// The request that follows AUTH in a pipeline. A server that is busy, loads its data or denies PING still repeats its name.
+    pub const END: &[u8] = b"*1\r\n$12\r\nweft-renewed\r\n";
+
+    /// The command to send, if it is time for one. If it goes alone, [`answered`](Self::answered) takes its reply, or else [`ends`](Self::ends).
     #[inline]
     pub fn due(&mut self, now: Instant) -> Option<[&str; 3]> {
         if now < self.next_look || self.is_asked() { None } else { self.look(now) }
@@ -57,7 +73,17 @@ impl Renewal {
 
     /// Whether an AUTH waits for its reply.
     pub fn is_asked(&self) -> bool {
-        self.asked.is_some()
+        self.asked.is_some() || self.awaits_end
+    }
+
+    /// Takes in a `reply` to AUTH or to [`END`](Self::END), and returns whether it is the latter.
+    #[cold]
+    pub fn ends(&mut self, reply: &[u8]) -> bool {
+        if !std::mem::take(&mut self.awaits_end) {
+            self.awaits_end = memchr::memmem::find(reply, b"weft-renewed").is_none();
+            self.answered(if self.awaits_end { reply } else { b"-WRONGPASS" });
+        }
+        !self.awaits_end
     }
 
     /// Takes in the `reply` to AUTH. After one that was buffered for an earlier connection, this one sends its own.

@@ -197,10 +197,10 @@ impl LeasedConn {
     /// Sends AUTH if the password has changed, without waiting for the reply. False when the connection can no longer be used.
     fn renew(&mut self, now: Instant) -> bool {
         let Some(words) = self.wire.renewal.as_mut().and_then(|renewal| renewal.due(now)) else { return true };
-        let auth = Request::new(&words);
+        let auth = [Request::new(&words).bytes(), Renewal::END].concat();
         self.wire.before_login = Some(self.ignored);
         self.ignored += 1;
-        matches!(self.wire.stream.try_write(auth.bytes()), Ok(sent) if sent == auth.bytes().len())
+        matches!(self.wire.stream.try_write(&auth), Ok(sent) if sent == auth.len())
     }
 
     /// Whether the reply to its first UNWATCH has yet to come.
@@ -383,9 +383,10 @@ impl FramedStream {
         self.send(&out).await?;
         // Freed now, the next call gets the same memory while it is in the processor's cache.
         drop(out);
-        for _ in 0..ignored {
+        let mut ignored = ignored;
+        while ignored > 0 {
             let reply = self.reply(&mut Room::default()).await?;
-            self.note_ignored(&reply);
+            ignored -= usize::from(self.note_ignored(&reply));
         }
         let (mut replies, mut room) = (Vec::with_capacity(requests.len()), Room::default());
         let checked = if check.is_empty() { Bytes::new() } else { self.reply(&mut room).await? };
@@ -436,13 +437,18 @@ impl FramedStream {
         Ok(())
     }
 
-    /// Takes in the reply to an UNWATCH or an AUTH.
-    fn note_ignored(&mut self, reply: &[u8]) {
+    /// Takes in the reply to an UNWATCH or a renewal. Returns whether it is one of those that are counted.
+    fn note_ignored(&mut self, reply: &[u8]) -> bool {
         match (self.before_login, &mut self.renewal) {
-            (Some(0), Some(renewal)) => renewal.answered(reply),
+            (Some(0), Some(renewal)) => {
+                if !renewal.ends(reply) {
+                    return false;
+                }
+            }
             _ => self.unwatches = Some(reply.starts_with(b"+")),
         }
         self.before_login = self.before_login.and_then(|count| count.checked_sub(1));
+        true
     }
 
     fn keep(&mut self, push: &[u8]) {
@@ -458,10 +464,7 @@ impl FramedStream {
             match self.scanner.scan(&self.input) {
                 Ok(Some(len)) => match self.input.split_to(len) {
                     push if push.starts_with(b">") => self.keep(&push),
-                    reply if *ignored > 0 => {
-                        *ignored -= 1;
-                        self.note_ignored(&reply);
-                    }
+                    reply if *ignored > 0 => *ignored -= usize::from(self.note_ignored(&reply)),
                     _ => break,
                 },
                 Ok(None) if *ignored > 0 || matches!(self.input.first(), None | Some(b'>')) => return true,

@@ -39,8 +39,10 @@ pub(super) trait Listens {
     const TAKES_ARRAYS: bool = false;
     /// An AUTH was sent behind its requests.
     fn note_login(&self) {}
+    /// That AUTH has all of its replies.
+    fn end_login(&self) {}
     /// Whether the frame answers that AUTH. `is_next` says so for a listener whose requests get one reply each.
-    fn take_login(&self, _frame: &[u8], is_next: bool) -> bool {
+    fn answers_login(&self, _frame: &[u8], is_next: bool) -> bool {
         is_next
     }
 }
@@ -139,8 +141,8 @@ impl ListenerConn {
     fn renew(&self, listener: &impl Listens) {
         let mut state = self.state.borrow_mut();
         let Some(words) = state.renewal.as_mut().and_then(|renewal| renewal.due(Instant::now())) else { return };
-        let auth = Request::new(&words);
-        state.send(auth.bytes());
+        let auth = [Request::new(&words).bytes(), Renewal::END].concat();
+        state.send(&auth);
         state.login = state.sent;
         drop(state);
         listener.note_login();
@@ -209,9 +211,12 @@ impl ListenerConn {
                 state.answered += u64::from(is_reply);
                 let is_next = is_reply && state.answered == state.login;
                 if let Some(renewal) = state.renewal.as_mut().filter(|renewal| renewal.is_asked())
-                    && listener.take_login(&frame, is_next)
+                    && listener.answers_login(&frame, is_next)
                 {
-                    renewal.answered(&frame);
+                    match renewal.ends(&frame) {
+                        true => listener.end_login(),
+                        false => state.answered -= u64::from(is_reply),
+                    }
                     continue;
                 }
             }

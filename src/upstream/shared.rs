@@ -533,7 +533,7 @@ impl State {
         let renewal = self.renewal.as_mut().filter(|_| matches!(self.trust, Trust::Fresh | Trust::Stale));
         let Some(auth) = renewal.and_then(|renewal| renewal.due(now)).map(|words| Request::new(&words)) else { return false };
         self.gathered += 1;
-        self.append(Due::Login, 1, |out| out.extend_from_slice(auth.bytes()));
+        self.append(Due::Login, 1, |out| out.extend([auth.bytes(), Renewal::END].concat()));
         true
     }
 

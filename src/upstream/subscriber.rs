@@ -337,10 +337,14 @@ impl Listens for Subscriber {
         self.state.borrow_mut().due.push_back(Due::Login);
     }
 
-    fn take_login(&self, frame: &[u8], _: bool) -> bool {
+    fn end_login(&self) {
+        self.state.borrow_mut().due.pop_front();
+    }
+
+    fn answers_login(&self, frame: &[u8], _: bool) -> bool {
         // A MOVED may be one too many; see `refuse`.
         let is_reply = !frame.starts_with(b"*") && !frame.starts_with(b"-MOVED ");
-        is_reply && self.state.borrow_mut().due.pop_front_if(|due| matches!(due, Due::Login)).is_some()
+        is_reply && matches!(self.state.borrow().due.front(), Some(Due::Login))
     }
 
     fn wire(&self) -> &ListenerConn {

@@ -283,7 +283,11 @@ impl SharedConn {
                 sets.deliver(frame, None);
             }
             Due::Life => state.lives(),
-            Due::Login => state.renewal.iter_mut().for_each(|renewal| renewal.answered(frame)),
+            Due::Login => {
+                if !state.renewal.as_mut().ok_or_else(Desync::unasked)?.ends(frame) {
+                    state.pending.push_front(next);
+                }
+            }
             Due::Doubtful { sink, ticket, is_told } => {
                 let is_refusal = frame.starts_with(READONLY);
                 if next.frames > 1 {
