@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use futures::{StreamExt as _, stream};
+
 use super::Recovery;
 use crate::resp::Proto;
 use crate::route::Site;
@@ -17,7 +19,7 @@ impl Recovery {
         if self.shards.abilities().allow_undeclared_slots() {
             self.forget_at_slots(&mut participants).await;
         }
-        for (participant, tids) in participants {
+        let forget_at = async |(participant, tids): (&Participant, Vec<TxnId>)| {
             for tids in tids.chunks(FORGET_BATCH) {
                 let Some(target) = self.shards.target(participant, None) else { continue };
                 let request = forget::request(tids, participant, Age::CommittedEverywhere);
@@ -26,7 +28,10 @@ impl Recovery {
                 let _ = target.eval(Proto::Resp2, Script::Forget, &request).await;
                 failpoint::hit(Moment::After(Deed::Forget));
             }
-        }
+        };
+        // With a round trip for each slot, records would come faster than they go.
+        let at_once = if self.shards.abilities().keep_to_one_slot() { FORGET_SLOTS } else { 1 };
+        stream::iter(participants).for_each_concurrent(at_once, &forget_at).await;
     }
 
     /// Deletes the records at the slots among `participants`, many with each request, and removes these slots from it.

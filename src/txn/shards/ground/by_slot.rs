@@ -62,22 +62,34 @@ impl Shards {
         }
     }
 
-    /// The answer of `keyspace.lua`. It calls the count exact if the size of `shard` has not changed while its `occupied` slots were asked.
-    async fn count_by_slot(&self, shard: ShardId, occupied: &[Participant]) -> Result<Bytes, ExecError> {
-        let (size, mut own, mut found) = (self.size(shard).await?, 0_i64, Vec::new());
-        for reply in self.call_each(occupied, Script::Own, &[]).await? {
-            let mut items = elements(&reply).ok().flatten().unwrap_or_default();
-            own = own.saturating_add(items.pop().and_then(|count| Value::parse(&count).ok()?.integer()).ok_or(ExecError::Unreachable)?);
-            found.extend(items);
+    /// How many keys of clients `shard` has, and the transactions that are prepared at its `occupied` slots. Records may be deleted
+    /// meanwhile, so this counts again if the size has changed.
+    async fn count(&self, shard: ShardId, occupied: &[Participant]) -> Result<(i64, Vec<Bytes>), ExecError> {
+        let (mut size, mut tries) = (self.size(shard).await?, 1);
+        loop {
+            let (mut count, mut found) = (size, Vec::new());
+            for reply in self.call_each(occupied, Script::Own, &[]).await? {
+                let mut items = elements(&reply).ok().flatten().unwrap_or_default();
+                count = count.saturating_sub(items.pop().and_then(|own| Value::parse(&own).ok()?.integer()).ok_or(ExecError::Unreachable)?);
+                found.extend(items);
+            }
+            if occupied.is_empty() || tries == COUNTINGS_MAX || std::mem::replace(&mut size, self.size(shard).await?) == size {
+                return Ok((count.max(0), found));
+            }
+            tries += 1;
         }
-        let is_exact = occupied.is_empty() || self.size(shard).await? == size;
+    }
+
+    /// The answer of `keyspace.lua`.
+    async fn count_by_slot(&self, shard: ShardId, occupied: &[Participant]) -> Result<Bytes, ExecError> {
+        let (count, found) = self.count(shard, occupied).await?;
         // A service may leave this section out.
         let info = self.ask_shard(shard, &["INFO", "keyspace"]).await.ok().and_then(|info| info.text().cloned()).unwrap_or_default();
         let info = String::from_utf8_lossy(&info);
         let rest = info.lines().find_map(|line| line.strip_prefix("db0:")?.split_once(',')).map_or("expires=0,avg_ttl=0", |(_, rest)| rest);
         let mut text = Vec::new();
-        ReplyWriter::new(&mut text, Proto::Resp2).bulk(format!("db0:keys={},{rest}\r\n", size.saturating_sub(own).max(0)).as_bytes());
-        Ok(array(&[text.into(), array(&found), format!(":{}\r\n", u8::from(is_exact)).into()]))
+        ReplyWriter::new(&mut text, Proto::Resp2).bulk(format!("db0:keys={count},{rest}\r\n").as_bytes());
+        Ok(array(&[text.into(), array(&found), ":1\r\n".into()]))
     }
 
     /// The answer of `flush.lua` to `args`. No script reaches all servers, so the command goes as it is, and spares no record.
@@ -152,6 +164,9 @@ fn array(items: &[Bytes]) -> Bytes {
 
 /// Up to so many keys for each slot, a scan costs less than asking each slot.
 const SCANNED_PER_SLOT: i64 = 2;
+
+/// While clients add keys, the size always changes.
+const COUNTINGS_MAX: u32 = 4;
 
 /// Other clients' requests wait behind no more than these.
 const SLOTS_AT_ONCE: usize = 256;
