@@ -138,8 +138,9 @@ fn replies_are_the_nodes_own_in_both_protocols() {
 #[test]
 fn a_node_that_refuses_to_track_gets_a_check_with_each_read() {
     let shards = Shards::cluster(Flavor::Redis, 2);
-    shards.servers()[0].client().must_ok("ACL SETUSER default -client|tracking");
     let (_weft, mut client, key) = start(&shards);
+    // weft would not ask a node that lacked the right at its start.
+    shards.servers()[0].client().must_ok("ACL SETUSER default -client|tracking");
     client.must_nil(&["GET", &key]);
     eventually(PATIENCE, "the node was asked", || counted(&shards, "cmdstat_client|caching:calls=") > 0);
     shards.lock(&key, OWNER, FOR_EVER);
