@@ -57,8 +57,9 @@ test-console: ## Use the console in Chromium; leaves screenshots in target/tmp/c
 	@deploy/need.sh cargo cc redis-server python3 chromium chromedriver
 	cargo test --test main admin::browser -- --ignored
 
-redis-suite: ## Run Redis's own test suite through weft; ARGS='--static --only sort' narrows it
+redis-suite: ## Run the test suites of Redis, Valkey and redis-py through weft; ARGS='--of redis-8 --static --only sort' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli python3 tclsh
+	@tests/setup.sh --test swarm
 	@tests/redis_suite/fetch.sh $(TARGET_DIR)/redis-suite
 	cargo build
 	@tests/redis_suite/run.py --weft $(TARGET_DIR)/debug/weft --suite $(TARGET_DIR)/redis-suite $(ARGS)
