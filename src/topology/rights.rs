@@ -1,4 +1,4 @@
-//! The commands that weft needs at a server. The [probe](super::probe) asks for them in a script, so none runs, and ACL LOG stays empty.
+//! The commands that weft needs at a server. The probe asks for them in a script, so none runs, and ACL LOG stays empty.
 
 /// The rights of `docs/running.md`. One subcommand stands for its container.
 pub const RIGHTS: &str = "asking bgsave client|setname cluster|slots command|info config|get dbsize del discard dump eval evalsha \
