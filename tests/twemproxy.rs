@@ -83,6 +83,10 @@ fn what_cannot_be_imported_is_named_with_its_line() {
     let file = folder.path().join("nutcracker.yml");
     let pool = |name: &str, more: &str| format!("{name}:\n  listen: 0.0.0.0:22121\n  redis: true\n{more}  servers: [127.0.0.1:1:1]\n");
     for (text, told) in [
+        (
+            "a:\n  listen: 127.0.0.1:1\n  redis: true\n  redis_db: 2\n  servers: [/s:1, 'h:1:1']\n".to_owned(),
+            "nutcracker.yml:4: a.redis_db",
+        ),
         (pool("a", "  redis_db: 20000\n"), "nutcracker.yml:4: a.redis_db"),
         (pool("a", "  distribution: random\n"), "nutcracker.yml:4: a.distribution"),
         (pool("a", "").replace("127.0.0.1:1:1", "/run/redis.sock"), "nutcracker.yml:4: a.servers[0]"),
@@ -205,7 +209,7 @@ fn servers_at_unix_sockets_are_served_restarted_and_resharded() {
     let folder = tempfile::tempdir().unwrap();
     let [a, b] = ["a", "b"].map(|name| folder.path().join(name).display().to_string());
     let mut shards = Shards::mixed(Mode::Static, &[(Flavor::Redis, &["--unixsocket", &a]), (Flavor::Redis, &["--unixsocket", &b])]);
-    let weft = imported(&shards, &[format!("  servers:\n   - {a}:1\n   - {b}:2 named\n")]).remove(0).start();
+    let weft = imported(&shards, &[format!("  redis_db: 2\n  servers:\n   - {a}:1\n   - {b}:2 named\n")]).remove(0).start();
     must_serve(&weft, "sockets");
     crate::reshard::must_reshard(&weft, "--to-slots --hold-ms 5000");
     assert!(shards.servers()[0].client().call("GET __weft:m").text().unwrap().contains(&format!("\"address\":\"{a}:1\"")));

@@ -47,6 +47,10 @@ pub fn import(path: &Path, name: Option<&str>) -> Result<String, ConfigError> {
         let remedy = "write it as host:port:weight or /path:weight, and its name";
         return Err(fail(&format!("{name}.servers[{index}]"), "not a server with a weight above 0", remedy));
     }
+    if pool.redis_db != 0 && (1..pool.servers.len()).contains(&pool.sockets()) {
+        let problem = "twemproxy 0.5 selects it at servers with a port, and leaves those with a socket in database 0";
+        return Err(fail(&format!("{name}.redis_db"), problem, "bring the keys into one database with SWAPDB, and list only ports"));
+    }
     let mut lines = pool.head();
     lines.splice(..0, dropped(&text, name));
     let shards = match shared_addresses(pool, &pools) {
@@ -120,9 +124,6 @@ impl RawPool {
         lines.extend(self.redis_auth.as_deref().map(quoted).map(|word| format!("password: {word}\nupstream:\n  password: {word}")));
         // twemproxy fails one request after that time. weft would end a connection that many clients share.
         lines.extend(self.timeout.map(|ms| format!("# `timeout: {ms}` has no exact counterpart; see upstream.reply_timeout_ms.")));
-        lines.push(
-            "# For a cache with allkeys-*, add `transactions: {multi_key: split}`. Otherwise DEL and MSET over shards are refused.".into(),
-        );
         if self.auto_eject_hosts {
             lines.push("# Unlike auto_eject_hosts, weft never gives the keys of a silent server to another one.".into());
         }
@@ -130,7 +131,12 @@ impl RawPool {
         if self.redis_db >= StaticConfig::DATABASES.into() {
             lines.push(format!("    databases: {}", self.redis_db.saturating_add(1)));
         }
-        if self.redis_db != 0 {
+        if self.redis_db != 0 && self.sockets() > 0 {
+            lines.push(format!(
+                "    # twemproxy 0.5 ignores redis_db at sockets. If the keys are there all the same: default_database: {}",
+                self.redis_db
+            ));
+        } else if self.redis_db != 0 {
             lines.push(format!("    default_database: {}", self.redis_db));
         }
         lines.extend(self.placement());
@@ -147,6 +153,11 @@ impl RawPool {
 
     fn servers(&self) -> impl Iterator<Item = Server> {
         self.servers.iter().filter_map(|text| Server::parse(text))
+    }
+
+    /// How many of its servers it reaches by a unix socket.
+    fn sockets(&self) -> usize {
+        self.servers().filter(|server| server.address.starts_with("unix:")).count()
     }
 
     /// A shard for each of `addresses`. Their names differ from those of a pool alone, so that earlier versions refuse the layout.
