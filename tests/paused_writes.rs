@@ -77,6 +77,9 @@ fn at_a_paused_shard_locked_keys_and_scripts_that_write_still_wait() {
     other.must_nil(&format!("GET {free}"));
     reader.must_stay_silent(QUIET);
     writer.must_stay_silent(QUIET);
+    other.must_ok("MULTI");
+    other.must_queue(&format!("GET {free}"));
+    other.must_reply("EXEC", Reply::array([Reply::Nil]));
     servers.iter_mut().for_each(|server| server.must_ok("CLIENT UNPAUSE"));
     servers[0].must_ok(&format!("SET {locked} committed"));
     shards.unlock(&locked, OWNER);

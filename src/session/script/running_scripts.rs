@@ -19,7 +19,8 @@ use futures::future::join_all;
 
 use crate::command::{CommandSpec, Flags};
 use crate::resp::{Proto, ReplyWriter, Request, elements, error_reply};
-use crate::route::{self, Route};
+use crate::route::{self, Place, Route};
+use crate::session::paused::or_detour;
 use crate::session::{Context, Pending, Session};
 use crate::topology::ShardId;
 use crate::txn::ExecError;
@@ -91,7 +92,11 @@ impl Session {
         }
         let shards: Vec<ShardId> = shards.into_iter().collect();
         for shard in running.concerning(&shards) {
-            let reply = self.context.engine.shards.one_shard(shard, &Request::new(&["PING"]), 0, Proto::Resp2).await.ok();
+            let ping =
+                Box::pin(async { self.context.engine.shards.one_shard(shard, &Request::new(&["PING"]), 0, Proto::Resp2).await.ok() });
+            // A script that a pause holds back is not running, and the PING may wait behind a write.
+            let is_paused = async || self.context.is_paused(Place { slot: None, shard, db: 0 }, Proto::Resp2).await.then_some(None);
+            let reply = Box::pin(or_detour(ping, is_paused)).await;
             let busy = reply.filter(|reply| reply.starts_with(b"-BUSY"));
             running.note(shard, busy.as_ref());
             if busy.is_some() {
