@@ -31,7 +31,7 @@ pub(super) fn total(name: &str, operations: u64, callgrind: &Callgrind, path: &P
     if !status.success() {
         bail!("it ends with {status}");
     }
-    instructions(path)
+    Ok(instructions(path)?.iter().sum())
 }
 
 /// The child's main.

@@ -17,10 +17,10 @@ impl Callgrind {
         find_program("valgrind").map(Self).context("valgrind is not installed: apt-get install valgrind")
     }
 
-    /// `command` under callgrind, which writes its file to `path` when the program ends.
+    /// `command` under callgrind, which writes a file for each thread when the program ends: `path` with `-01`, `-02` and so on.
     pub(crate) fn command(&self, command: &Command, path: &Path) -> Command {
         let out = format!("--callgrind-out-file={}", path.display());
-        run_by(&self.0, &["--quiet", "--tool=callgrind", &out], command)
+        run_by(&self.0, &["--quiet", "--tool=callgrind", "--separate-threads=yes", &out], command)
     }
 
     /// The first line of its `--version`.
@@ -30,10 +30,11 @@ impl Callgrind {
     }
 }
 
-/// How many instructions all threads of a run took, from the file that callgrind wrote to `path`.
-pub(crate) fn instructions(path: &Path) -> anyhow::Result<u64> {
-    let text = fs::read_to_string(path).context("callgrind left nothing")?;
-    total(&text).context("callgrind left no total")
+/// How many instructions each thread of a run took, from the files that callgrind wrote for `path`. The main thread is the first.
+pub(crate) fn instructions(path: &Path) -> anyhow::Result<Vec<u64>> {
+    let texts = Vec::from_iter((1..100).map_while(|thread| fs::read_to_string(format!("{}-{thread:02}", path.display())).ok()));
+    anyhow::ensure!(!texts.is_empty(), "callgrind left nothing");
+    texts.iter().map(|text| total(text).context("callgrind left no total")).collect()
 }
 
 /// One line of the file names the events. Another line holds their sums in the same order.

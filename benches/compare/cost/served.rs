@@ -4,9 +4,9 @@
 //! weft deletes the records of a transaction over several shards some seconds after its reply, and that work belongs to the transaction. So
 //! a run ends when the servers hold only the users' keys.
 //!
-//! weft also spends instructions as time passes, with or without requests. A slower machine gives it more time for that. These instructions
-//! are measured as well and subtracted ([`idle`]). Sweeps, refreshes of the map and entries of the slow log depend on time too, so these
-//! runs have none.
+//! weft also spends instructions as time passes, with or without requests, and a slower machine gives it more time for that. Most of them
+//! are the control plane's, whose thread sees no request and is not counted. The worker's are measured and subtracted ([`idle`]). Sweeps,
+//! refreshes of the map and entries of the slow log depend on time too, so these runs have none.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -100,7 +100,9 @@ fn run(mode: Mode, callgrind: &Callgrind, path: &Path, work: impl FnOnce(&mut St
     work(&mut stage)?;
     drop(stage);
     weft.finish()?;
-    Ok(Run { instructions: instructions(path)?, time: started.elapsed() })
+    let of_worker = instructions(path)?.iter().skip(1).sum();
+    anyhow::ensure!(of_worker > 0, "callgrind left nothing of the worker");
+    Ok(Run { instructions: of_worker, time: started.elapsed() })
 }
 
 impl Stage {
