@@ -1,5 +1,7 @@
 //! The command line.
 
+mod backup;
+mod migrate;
 mod reshard;
 mod source;
 
@@ -76,6 +78,12 @@ enum Command {
     Dev(DevArgs),
     /// Add static shards, remove them or change their shares, while clients work
     Reshard(reshard::ReshardArgs),
+    /// Take all keys from static shards to a cluster or other servers while clients work, with a way back
+    Migrate(migrate::MigrateArgs),
+    /// Write one instant of all shards into a folder, while clients work
+    Backup(backup::BackupArgs),
+    /// Fill empty shards of any shape from a backup
+    Restore(backup::RestoreArgs),
     /// List the transactions of a shard that is lost for good, and free their keys at the other shards
     DeclareLost {
         /// The file with which the proxies serve
@@ -142,14 +150,12 @@ impl Cli {
             }
             (Some(Command::Doctor { source, json }), _) => report(&examine(&source)?, json),
             (Some(Command::Dev(args)), _) => crate::dev::run(&args.into()),
-            (Some(Command::Reshard(args)), _) => {
-                let path = args.config.clone();
-                let config = Running::new(Config::load(&path)?, Some(&path), |_| {}).current();
-                args.run(config).map_err(located(config, &path))
-            }
-            (Some(Command::DeclareLost { config: path, shards, apply }), _) => {
-                let config = Running::new(Config::load(&path)?, Some(&path), |_| {}).current();
-                crate::reshard::declare_lost(config, &shards, apply).map_err(located(config, &path))
+            (Some(Command::Reshard(args)), _) => with_config(&args.config.clone(), |config| args.run(config)),
+            (Some(Command::Migrate(args)), _) => with_config(&args.config.clone(), |config| args.run(config)),
+            (Some(Command::Backup(args)), _) => args.run(),
+            (Some(Command::Restore(args)), _) => args.run(),
+            (Some(Command::DeclareLost { config, shards, apply }), _) => {
+                with_config(&config, |config| crate::reshard::declare_lost(config, &shards, apply))
             }
             (Some(Command::Check { .. }), _) => anyhow::bail!("nothing to do; see weft --help"),
             (None, Some(path)) => {
@@ -221,6 +227,12 @@ fn load(path: &Path, accepts_strays: bool) -> Result<Config, ConfigError> {
         file.accepts_strays = accepts_strays;
     }
     Ok(config)
+}
+
+/// Runs an operator's `command` with the configuration in the file at `path`.
+fn with_config(path: &Path, command: impl FnOnce(&'static Config) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let config = Running::new(Config::load(path)?, Some(path), |_| {}).current();
+    command(config).map_err(located(config, path))
 }
 
 /// Turns a disagreement with the shards into an error at its line of `config`, which was read from `path`.

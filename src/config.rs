@@ -267,6 +267,8 @@ pub struct UpstreamConfig {
     pub track_locks_from: usize,
     /// Bytes of requests that wait to be sent on one connection. Above it, sessions wait.
     pub pending_bytes_max: usize,
+    /// Whether to use shards whose restore is not complete. Only `weft restore` does; no file says so.
+    pub passes_seal: bool,
 }
 
 impl Default for UpstreamConfig {
@@ -285,6 +287,7 @@ impl Default for UpstreamConfig {
             track_locks_from: 64,
             // Enough for one batch of large values. A shard that falls further behind must slow its clients down.
             pending_bytes_max: 64 * MIB,
+            passes_seal: false,
         }
     }
 }

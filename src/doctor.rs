@@ -8,9 +8,11 @@ mod finding;
 
 use std::collections::BTreeSet;
 
+use anyhow::{Context as _, anyhow};
 use futures::future::{join_all, select_ok};
 use tokio::time::timeout;
 
+pub(crate) use self::checkup::writers;
 pub use self::finding::{Finding, Report, Severity};
 use crate::config::{Config, StaticConfig, TopologyConfig};
 use crate::slot::SLOT_COUNT;
@@ -22,17 +24,20 @@ use crate::topology::{Mode, ServerFacts, ServerKind, SlotMap, Topology, introduc
 /// The system gives no runtime.
 pub fn examine(config: &Config) -> std::io::Result<Report> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let topology = match find_shards(config).await {
-            Ok(topology) => topology,
-            Err(problem) => return Report::unreachable(problem),
-        };
-        let (map, facts) = (topology.current(), topology.facts());
-        let asked = join_all(map.shards().iter().map(|shard| checkup::of(config, &topology, shard))).await;
-        let versions = BTreeSet::from_iter(facts.values().map(version));
-        let findings =
-            known(config, &topology).into_iter().chain(asked.into_iter().flatten()).chain(uncovered(&map)).chain(mixed(&versions));
-        Report::new(map.shards().len(), versions, findings)
+        match find_shards(config).await {
+            Ok(topology) => report(config, &topology).await,
+            Err(problem) => Report::unreachable(problem.to_string()),
+        }
     }))
+}
+
+/// Asks the shards of `topology`.
+pub(crate) async fn report(config: &Config, topology: &Topology) -> Report {
+    let (map, facts) = (topology.current(), topology.facts());
+    let asked = join_all(map.shards().iter().map(|shard| checkup::of(config, topology, shard))).await;
+    let versions = BTreeSet::from_iter(facts.values().map(version));
+    let findings = known(config, topology).into_iter().chain(asked.into_iter().flatten()).chain(uncovered(&map)).chain(mixed(&versions));
+    Report::new(map.shards().len(), versions, findings)
 }
 
 /// The findings that need no question to the shards.
@@ -75,20 +80,26 @@ pub async fn log_findings(config: &Config, topology: &Topology) {
     }
 }
 
-async fn find_shards(config: &Config) -> Result<Topology, String> {
+/// The shards of `config`, for a command that must not wait for them. It stores no first layout.
+pub(crate) async fn find_shards(config: &Config) -> anyhow::Result<Topology> {
     let upstream = &config.upstream;
-    let found = match &config.topology {
-        // The checkup reports strays.
-        TopologyConfig::Static(file) => Topology::observe(&StaticConfig { accepts_strays: true, ..file.clone() }, upstream).await,
+    let patience = upstream.reply_timeout + 4 * upstream.connect_timeout;
+    Ok(match &config.topology {
+        TopologyConfig::Static(file) => {
+            // The checkup reports strays.
+            let file = StaticConfig { accepts_strays: true, ..file.clone() };
+            timeout(4 * patience, Topology::observe(&file, upstream))
+                .await
+                .ok()
+                .context("the servers that the layout names do not answer")?
+        }
         TopologyConfig::Cluster(cluster) => {
             // The control plane would wait for a seed without saying why.
-            let ask = async |seed| introduce(upstream, seed).await.map_err(|error| format!("no seed answers; {seed}: {error}"));
+            let ask = async |seed| introduce(upstream, seed).await.map_err(|error| anyhow!("no seed answers; {seed}: {error}"));
             drop(select_ok(cluster.seeds.iter().map(|seed| Box::pin(ask(seed)))).await?);
-            let patience = upstream.reply_timeout + 4 * upstream.connect_timeout;
-            timeout(patience, Topology::start(&config.topology, upstream)).await.map_err(|_| "no seed names a node that has slots")?
+            timeout(patience, Topology::start(&config.topology, upstream)).await.ok().context("no seed names a node that has slots")?
         }
-    };
-    found.map_err(|unfit| unfit.to_string())
+    }?)
 }
 
 fn version(facts: &ServerFacts) -> String {

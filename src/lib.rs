@@ -9,7 +9,9 @@
 //!
 //! | layer | modules | |
 //! |---|---|---|
-//! | process | [`cli`], [`server`], [`dev`], [`reshard`], [`telemetry`] | threads, listeners, signals; `weft dev`; `weft reshard`; logging |
+//! | operator's commands | [`cli`], [`dev`], [`reshard`], [`migrate`], [`backup`] | the command line, and what it starts |
+//! | | `fleet`, `copier`, `job` | changing the layout; copying keys that change; progress and retries |
+//! | process | [`server`], [`telemetry`] | threads, listeners, signals; logging |
 //! | | [`doctor`] | what is wrong with the shards |
 //! | client side | [`session`] | one task for each client: order of replies, MULTI, commands that weft answers itself |
 //! | all clients | [`clients`] | what the sessions of all workers share: registry, users, memory budget, wait queues, scripts, slow log |
@@ -20,7 +22,7 @@
 //! | shards | [`topology`] | which shard has which slot, learnt from a cluster or configured |
 //! | commands | [`command`] (pure) | one table, a row for each command |
 //! | ground | [`resp`], [`slot`], [`affinity`], [`node_addr`], [`glob`] (pure) | bytes, hash slots, groups of keys, addresses, patterns |
-//! | | [`ring`] (pure) | where twemproxy puts keys |
+//! | | [`ring`], [`dump`] (pure) | where twemproxy puts keys; the values in DUMPs |
 //! | | [`transport`] | opens connections to the shards |
 //! | | [`config`], [`metrics`], [`ways`], [`tls`] | settings; counters; switches of optimizations; certificates |
 //!
@@ -45,6 +47,7 @@
 //! - **Participant**: the scope in which Redis itself runs several keys atomically, a slot of a cluster or a database of a static shard.
 //!   **Place**: a participant and the shard that has it now.
 //! - **Layout**: which static shard has which keys, as the shards store it. **Switch**: the moment at which slots get another shard.
+//! - **Standby**: the side of a migration that gets copies. **Mover**: the attempt that may copy and switch. **Cut**: the instant of a backup.
 //! - **Tenure**: the time in which one server is the primary of a static shard.
 //! - **Shared** connections carry the requests of all sessions. **Leased** ones belong to one transaction or script for a while.
 //!
@@ -81,7 +84,9 @@
 //! | which sentinels are believed? | `topology/sentinels.rs` |
 //! | which nodes are those of the cluster, and where are they? | `topology/census.rs`, `topology/cluster.rs` |
 //! | what does a shard keep when slots move? | `topology/numbering.rs`, `session/all_shards/cursor.rs` |
-//! | how are static shards added while clients work? | `reshard/step.rs`, `topology/follower.rs`, `session/admission/barrier.rs` |
+//! | how are static shards added while clients work? | `reshard/step.rs` |
+//! | how do all proxies change over at once? | `fleet/switch.rs`, `topology/follower.rs`, `session/admission/barrier.rs` |
+//! | why is a backup one instant? | `backup/cut.rs`, `backup/pending.rs` |
 //! | when does a replica answer a read? | `session/forward/replica_reads.rs`, `upstream/replicas.rs` |
 //! | what happens when a proxy dies? | `txn/recovery/resolve.rs`, `txn/recovery/sweeper.rs`, `txn/state/resolver.rs` |
 //! | what do operators see? | `txn/recovery/overview.rs`, `session/operator.rs`, `server/admin/console.rs` |
@@ -116,14 +121,20 @@
 
 pub mod acl;
 pub mod affinity;
+pub mod backup;
 pub mod cli;
 pub mod clients;
 pub mod command;
 pub mod config;
+mod copier;
 pub mod dev;
 pub mod doctor;
+pub mod dump;
+mod fleet;
 pub mod glob;
+mod job;
 pub mod metrics;
+pub mod migrate;
 pub mod node_addr;
 pub mod reshard;
 pub mod resp;

@@ -6,23 +6,20 @@
 
 mod check;
 mod copy;
-mod fleet;
 mod inventory;
 mod loss;
-mod proxies;
 mod step;
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use tokio::runtime::{Builder, LocalOptions};
 use tokio::time::{Instant, sleep};
 
-use self::fleet::Fleet;
 pub use self::loss::declare_lost;
 use crate::config::{Config, StaticConfig, StaticShard, TopologyConfig};
-use crate::topology::layout::{Change, Head, KEY, Layout, ranges_text};
+use crate::fleet::{Fleet, proxies};
+use crate::job::{self, Lasting, PATIENCE, new_attempt, say};
+use crate::topology::layout::{Change, Head, KEY, Layout};
 use crate::topology::{Topology, connect_shard};
 
 /// What to do.
@@ -55,11 +52,6 @@ pub struct Pace {
     pub deletes_strays: bool,
 }
 
-/// A failure that another attempt would meet too.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct Lasting(String);
-
 /// Carries out `order` at the shards of `config`, and prints its progress.
 ///
 /// # Errors
@@ -68,19 +60,19 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
     let TopologyConfig::Static(file) = &config.topology else {
         bail!("a Redis Cluster has no layout of weft's; see `redis-cli --cluster`")
     };
-    Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?.block_on(async {
+    job::run(async {
         if matches!(order, Order::Forget) {
             return forget(config, file).await;
         }
         // Only a change can store a first layout.
         let observed = StaticConfig { accepts_strays: !matches!(order, Order::Begin(_)), ..file.clone() };
-        let fleet = Fleet::new(config, file, Topology::observe(&observed, &config.upstream).await?)?;
-        let (layout, mover) = (fleet.layout(), new_mover());
+        let fleet = Fleet::new(config, Topology::observe(&observed, &config.upstream).await?)?;
+        let (layout, mover) = (fleet.layout(), new_attempt());
         let under_way = |layout: &Layout| layout.reshard.as_ref().map(drop).context("no reshard is under way");
         match order {
             Order::Begin(change) => begin(&fleet, &change, mover, pace).await?,
-            Order::Resume => fleet.amend(|layout| under_way(layout).map(|()| pace.of(layout.for_mover(mover)))).await?,
-            Order::Cancel => fleet.amend(|layout| under_way(layout).map(|()| layout.for_mover(mover).cancelled())).await?,
+            Order::Resume => _ = fleet.amend(|layout| under_way(layout).map(|()| pace.of(layout.for_mover(mover)))).await?,
+            Order::Cancel => _ = fleet.amend(|layout| under_way(layout).map(|()| layout.for_mover(mover).cancelled())).await?,
             Order::Pause => {
                 fleet.amend(|layout| under_way(layout).map(|()| layout.for_mover(0))).await?;
                 say(&status(&fleet.layout()));
@@ -89,7 +81,7 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
             Order::Status | Order::Check | Order::Forget => {
                 say(&status(&layout));
                 if matches!(order, Order::Check) {
-                    check::strays(&fleet).await?;
+                    check::strays(&fleet, file.accepts_strays).await?;
                     crate::doctor::fatal(config, &fleet.topology).map_or(Ok(()), |finding| bail!("{finding}; {}", finding.remedy))?;
                 }
                 let silent: Vec<String> = fleet.topology.silent().iter().map(ToString::to_string).collect();
@@ -105,6 +97,7 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
     let layout = fleet.layout();
     ensure!(!layout.is_shared(), "several pools share these servers, and a reshard cannot tell their keys apart");
     ensure!(layout.reshard.is_none(), "another reshard is under way; see --status, then use --resume or --cancel");
+    layout.ensure_static().map_err(|why| Lasting(why.into()))?;
     let planned = layout.planned(change).map_err(Lasting)?;
     proxies::all(fleet).await?;
     let mut runs: Vec<String> = fleet.topology.facts().values().map(|facts| facts.run_id.clone()).collect();
@@ -128,7 +121,7 @@ async fn admit(fleet: &Fleet, shard: &StaticShard, runs: &mut Vec<String>) -> Re
     ensure!(count == 0, "it has {count} keys, and a new shard must be empty");
     let is_free = stored.is_none_or(|stored| Head::parse(&stored).is_some_and(|head| head.member == Head::REMOVED));
     ensure!(is_free, "it is a shard of other proxies; if it is not any more, empty it with FLUSHALL");
-    Ok(redis::pipe().del(KEY).cmd("SELECT").arg(fleet.file.databases - 1).exec_async(&mut server).await?)
+    Ok(redis::pipe().del(KEY).cmd("SELECT").arg(fleet.register.file.databases - 1).exec_async(&mut server).await?)
 }
 
 /// Carries out one step after the other, and begins a step again after a failure.
@@ -146,7 +139,7 @@ async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace) -> Result<()> {
         let attempt = async {
             if failing_since.is_some() {
                 // Requests of the failed attempt may still arrive.
-                next = if next == mover { new_mover() } else { next };
+                next = if next == mover { new_attempt() } else { next };
                 fleet.reconnect();
                 fleet.decide(&layout, &layout.for_mover(next)).await?;
             }
@@ -201,15 +194,8 @@ fn status(layout: &Layout) -> String {
         format!("{}; {}", if reshard.mover == 0 { "paused" } else { &phase }, progress(layout))
     });
     let mut lines = vec![format!("# epoch {}: {state}", layout.epoch)];
-    lines.extend(layout.pool.iter().map(|(_, first)| format!("# the keys of the slots {first}-16383 are where twemproxy puts them")));
-    lines.push("shards:".into());
-    for member in &layout.members {
-        let server = match &member.sentinel {
-            Some((master, sentinels)) => format!("sentinel: {{master: {master:?}, sentinels: {}}}", serde_json::json!(sentinels)),
-            None => format!("address: \"{}\"", member.address),
-        };
-        lines.push(format!("  - {{name: {}, {server}, slots: {}}}", member.name, ranges_text(&member.slots)));
-    }
+    lines.extend(layout.migration.iter().map(|_| "# a migration is under way; see `weft migrate --status`".to_owned()));
+    lines.extend(layout.serving().yaml());
     lines.join("\n")
 }
 
@@ -218,17 +204,5 @@ fn progress(layout: &Layout) -> String {
     format!("{} of {all} slots and {keys} keys have moved", all.saturating_sub(layout.slots_to_move().len()))
 }
 
-/// Prints `line`. The work goes on without a reader.
-fn say(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{line}");
-}
-
-fn new_mover() -> u64 {
-    getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)) >> 16 | 1
-}
-
 /// A switch usually takes some hundredths of this. Clients' time-outs begin at three seconds.
 const HOLD_MS: u64 = 1000;
-
-/// How long a step is tried again. A restart or a failover takes less.
-const PATIENCE: Duration = Duration::from_secs(300);

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use self::hand_over::Predecessor;
 use self::pulse::Pulse;
@@ -103,6 +103,14 @@ pub fn run(running: Arc<Running>, takes_over: bool) -> Result<()> {
         let mut signals = Signals::handle(&running)?;
         serve(running, takes_over, sockets, async || signals.stopped().await).await
     })
+}
+
+/// Serves as `config` says within a command of the operator, which keeps the signals, until `stop` has a permit.
+///
+/// # Errors
+/// As [`run`].
+pub async fn serve_within(config: Config, stop: &Notify) -> Result<()> {
+    serve(Running::new(config, None, |_| {}), false, ListeningSockets::default(), async || stop.notified().await).await
 }
 
 async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSockets, mut stopped: impl AsyncFnMut()) -> Result<()> {

@@ -23,6 +23,7 @@ mod register;
 mod replication;
 pub mod rights;
 mod sentinels;
+mod sides;
 mod slot_map;
 mod tenure;
 
@@ -39,5 +40,6 @@ pub use refresh::{Topology, UnfitShards};
 pub use register::{Disagreement, Register};
 pub use replication::{Need, Replication, Report, Server, Standing};
 pub use sentinels::monitored;
+pub use sides::cluster_map;
 pub use slot_map::{Hold, IdCheck, Mode, Moves, Shard, ShardId, SlotMap};
 pub use tenure::{Pass, Tenure};

@@ -23,6 +23,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("glob", &[]),
     ("ring", &[]),
     ("resp", &[]),
+    ("dump", &[]),
+    ("job", &[]),
     ("metrics", &[]),
     ("ways", &[]),
     ("tls", &[]),
@@ -77,8 +79,15 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         ],
     ),
     ("dev", &["server", "telemetry", "topology", "node_addr", "slot", "config"]),
-    ("reshard", &["doctor", "txn", "upstream", "transport", "route", "topology", "resp", "config", "metrics"]),
-    ("cli", &["dev", "doctor", "reshard", "node_addr", "server", "telemetry", "topology", "config", "ways"]),
+    ("copier", &["job", "dump", "txn", "upstream", "route", "topology", "slot", "resp", "config", "metrics"]),
+    ("fleet", &["copier", "job", "txn", "upstream", "topology", "resp", "config", "metrics"]),
+    ("reshard", &["fleet", "copier", "job", "doctor", "txn", "transport", "route", "topology", "resp", "config"]),
+    ("migrate", &["fleet", "copier", "job", "doctor", "dump", "route", "topology", "slot", "config"]),
+    (
+        "backup",
+        &["fleet", "copier", "job", "server", "doctor", "txn", "route", "topology", "command", "slot", "node_addr", "resp", "config"],
+    ),
+    ("cli", &["backup", "migrate", "dev", "doctor", "reshard", "node_addr", "server", "telemetry", "topology", "config", "ways"]),
 ];
 
 /// Files, and folders of files, that contain only plain functions over values.
@@ -89,6 +98,8 @@ const PURE: &[&str] = &[
     "src/glob.rs",
     "src/ring.rs",
     "src/ring/",
+    "src/dump.rs",
+    "src/dump/",
     "src/resp.rs",
     "src/resp/",
     "src/command.rs",

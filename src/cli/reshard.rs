@@ -72,7 +72,7 @@ impl ReshardArgs {
     }
 }
 
-fn shard(text: &str) -> Result<StaticShard, &'static str> {
+pub(super) fn shard(text: &str) -> Result<StaticShard, &'static str> {
     let wrong = "write it as d=10.0.0.4:6379, with a name of letters, digits, `_`, `.` or `-`";
     let (name, server) = text.split_once('=').filter(|(name, _)| StaticShard::is_name(name)).ok_or(wrong)?;
     let (master, addresses) = server.split_once('@').map_or((None, server), |(master, sentinels)| (Some(master.to_owned()), sentinels));

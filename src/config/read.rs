@@ -112,6 +112,7 @@ impl Reader<'_> {
             return Err(self.fail("upstream.username", "a user without a password".into(), "set `upstream.password`".into()));
         }
         Ok(UpstreamConfig {
+            passes_seal: false,
             tls: self.client_tls(&raw)?,
             credentials: password.map(|password| Login { username: raw.username.map(|Text(name)| name), password }).into(),
             connect_timeout: self.millis("upstream.connect_timeout_ms", raw.connect_timeout_ms, 10..=60_000, default.connect_timeout)?,

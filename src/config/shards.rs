@@ -30,6 +30,12 @@ impl StaticConfig {
     /// The default number of databases: that of Redis.
     pub const DATABASES: u16 = 16;
 
+    /// These `shards`, with the defaults.
+    pub fn of(shards: Vec<StaticShard>) -> Self {
+        let databases = Self::DATABASES;
+        Self { databases, default_database: 0, shards, affinity: Vec::new(), pool: None, is_shared: false, accepts_strays: false }
+    }
+
     /// The sentinels of a shard that the file does not list. weft connects to them as to those of the first shard that has some.
     pub fn other_sentinels(&self, master: String, sentinels: Vec<NodeAddr>) -> SentinelConfig {
         SentinelConfig { master, sentinels, ..self.shards.iter().find_map(|shard| shard.sentinel.clone()).unwrap_or_default() }
@@ -78,6 +84,14 @@ impl SentinelConfig {
 }
 
 impl TopologyConfig {
+    /// How many databases `SELECT` offers.
+    pub fn databases(&self) -> u16 {
+        match self {
+            Self::Cluster(cluster) => cluster.databases,
+            Self::Static(fixed) => fixed.databases,
+        }
+    }
+
     /// The database in which clients begin.
     pub fn default_database(&self) -> u32 {
         if let Self::Static(fixed) = self { fixed.default_database } else { 0 }

@@ -31,15 +31,22 @@ async fn ask(config: &Config, topology: &Topology, shard: &Shard) -> Result<Vec<
     Ok(findings)
 }
 
-/// A server tells only the last command of each client, so this misses one that has read since.
+/// The addresses of the clients in `list`, a reply to CLIENT LIST, that write past weft. A server tells only the last command of each
+/// client, so this misses one that has read since.
+pub(crate) fn writers(list: &str) -> BTreeSet<&str> {
+    BTreeSet::from_iter(list.lines().filter_map(|line| {
+        let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name));
+        let writes = command::named(field("cmd=")?.as_bytes()).is_some_and(|spec| spec.is_write() || spec.name == "exec");
+        // Another node of a cluster hands a slot over.
+        let writes = writes && field("cmd=")? != "restore-asking";
+        field("addr=").filter(|_| writes && !matches!(field("name=").and_then(|name| name.split('-').next()), Some("weft" | "sentinel")))
+    }))
+}
+
 async fn other_writers(server: &mut MultiplexedConnection) -> RedisResult<Option<Finding>> {
     let list: Vec<u8> = redis::cmd("CLIENT").arg(&["LIST", "TYPE", "normal"]).query_async(server).await?;
     let list = String::from_utf8_lossy(&list);
-    let writers = BTreeSet::from_iter(list.lines().filter_map(|line| {
-        let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name));
-        let writes = command::named(field("cmd=")?.as_bytes()).is_some_and(|spec| spec.is_write() || spec.name == "exec");
-        field("addr=").filter(|_| writes && !matches!(field("name=").and_then(|name| name.split('-').next()), Some("weft" | "sentinel")))
-    }));
+    let writers = writers(&list);
     let problem = format!("clients write past weft, such as {}", Vec::from_iter(writers.iter().copied().take(5)).join(", "));
     let (meaning, remedy) = ("they ignore the locks of transactions", "point them at weft; it can listen for cluster clients too");
     Ok((!writers.is_empty()).then(|| Warning.of("writers", problem, meaning, remedy)))

@@ -35,7 +35,7 @@ pub struct Finding {
 }
 
 impl Severity {
-    pub(super) fn of(self, check: &'static str, problem: impl AsRef<str>, meaning: &'static str, remedy: &'static str) -> Finding {
+    pub(crate) fn of(self, check: &'static str, problem: impl AsRef<str>, meaning: &'static str, remedy: &'static str) -> Finding {
         // A server's words must not control the terminal.
         Finding { severity: self, check, servers: Vec::new(), problem: problem.as_ref().replace(char::is_control, " "), meaning, remedy }
     }
@@ -44,6 +44,12 @@ impl Severity {
 impl Finding {
     pub(super) fn unreachable(problem: String) -> Self {
         Severity::Fatal.of("access", problem, "weft cannot serve the keys there", "check the address, TLS, the user and the password")
+    }
+
+    /// Its lines in a report.
+    pub(crate) fn in_full(&self) -> String {
+        let severity = if self.severity == Severity::Fatal { "fatal" } else { "warning" };
+        format!("{severity}: {self}\n  meaning: {}\n  remedy:  {}\n", self.meaning, self.remedy)
     }
 
     pub(super) fn at(self, server: &NodeAddr) -> Self {
@@ -66,7 +72,7 @@ pub struct Report {
     pub ok: bool,
     shards: usize,
     versions: BTreeSet<String>,
-    findings: Vec<Finding>,
+    pub(crate) findings: Vec<Finding>,
 }
 
 impl Report {
@@ -97,8 +103,7 @@ pub(super) fn merged(all: impl IntoIterator<Item = Finding>) -> Vec<Finding> {
 impl Display for Report {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         for finding in &self.findings {
-            let severity = if finding.severity == Severity::Fatal { "fatal" } else { "warning" };
-            writeln!(f, "{severity}: {finding}\n  meaning: {}\n  remedy:  {}\n", finding.meaning, finding.remedy)?;
+            writeln!(f, "{}", finding.in_full())?;
         }
         if self.ok {
             let versions = Vec::from_iter(self.versions.iter().map(String::as_str)).join(", ");

@@ -4,15 +4,15 @@ use std::io::Write as _;
 
 use anyhow::Result;
 
-use super::fleet::Fleet;
+use crate::fleet::Fleet;
 use crate::topology::layout::{KEY, Layout, Sample};
 use crate::topology::{Disagreement, connect_primary};
 
 /// Warns of strays, and of shards that cannot be sampled.
 ///
 /// # Errors
-/// A [`Disagreement`] for the first shard with many strays, unless those are accepted.
-pub(super) async fn strays(fleet: &Fleet) -> Result<()> {
+/// A [`Disagreement`] for the first shard with many strays, unless those `are_accepted`.
+pub(super) async fn strays(fleet: &Fleet, are_accepted: bool) -> Result<()> {
     let (layout, mut refusal) = (fleet.layout(), None);
     if layout.reshard.is_some() {
         warn("no keys are sampled while a reshard has copies of them");
@@ -22,7 +22,7 @@ pub(super) async fn strays(fleet: &Fleet) -> Result<()> {
         match sample(fleet, &layout, shard).await {
             Err(error) => warn(&format!("shard `{shard}`: cannot sample its keys: {error:#}")),
             Ok((sample, has_layout)) => match sample.finding() {
-                Some(problem) if sample.has_many() && !fleet.file.accepts_strays && refusal.is_none() => {
+                Some(problem) if sample.has_many() && !are_accepted && refusal.is_none() => {
                     let first = Disagreement::of_first_layout(shard, problem);
                     refusal = Some(if has_layout { Disagreement { remedy: REMEDY.into(), ..first } } else { first });
                 }

@@ -9,7 +9,7 @@
 use anyhow::{Context as _, Result};
 use futures::future::try_join_all;
 
-use super::fleet::Fleet;
+use crate::fleet::Fleet;
 use crate::topology::layout::{Layout, Step};
 
 /// The name of the set.

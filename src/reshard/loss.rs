@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use tokio::runtime::{Builder, LocalOptions};
 use tokio::time::sleep;
 
-use super::{fleet, say};
 use crate::config::{Config, StaticConfig, TopologyConfig};
+use crate::fleet;
+use crate::job::{self, say};
 use crate::resp::{Proto, Request, Value};
 use crate::topology::layout::{Layout, key_text};
 use crate::topology::{Register, SlotMap, Topology, connect_shard, monitored};
@@ -24,13 +24,14 @@ use crate::txn::{Engine, Participant, Stranded, part};
 /// # Errors
 /// One of these shards may be alive, or another one does not answer.
 pub fn declare_lost(config: &'static Config, named: &[String], applies: bool) -> Result<()> {
-    Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?.block_on(async {
+    job::run(async {
         let topology = match &config.topology {
             TopologyConfig::Static(file) => {
                 Topology::observe(&StaticConfig { accepts_strays: true, ..file.clone() }, &config.upstream).await?
             }
             cluster @ TopologyConfig::Cluster(_) => Topology::start(cluster, &config.upstream).await?,
         };
+        topology.register().map_or(Ok(()), |register| register.layout().ensure_static()).map_err(anyhow::Error::msg)?;
         let ((engine, _), map) = (fleet::engine(config, &topology), topology.current());
         let lost = named.iter().map(|name| shard_name(&map, name)).collect::<Result<Vec<_>>>()?;
         ensure!(map.shards().iter().any(|shard| !lost.contains(&shard.name)), "no shard would be left");

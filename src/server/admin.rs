@@ -139,6 +139,9 @@ fn readiness(shared: &Shared) -> Result<String, String> {
         return Err(finding.to_string());
     }
     let (map, silent) = (shared.topology.current(), shared.topology.silent());
+    if let Some(bar) = map.moves().bar() {
+        return Err(bar.to_owned());
+    }
     let gone: Vec<&Shard> = map.shards().iter().filter(|shard| silent.contains(&shard.address)).collect();
     let lines: String = gone.iter().map(|shard| format!("\nshard {} at {} does not answer", shard.name, shard.address)).collect();
     if gone.len() == map.shards().len() { Err(format!("no shard answers{lines}")) } else { Ok(format!("ready{lines}")) }

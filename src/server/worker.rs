@@ -1,6 +1,6 @@
 //! One worker thread: accepts clients and maintains what their sessions share.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::os::fd::AsRawFd;
 use std::pin::pin;
 use std::rc::Rc;
@@ -28,6 +28,7 @@ use crate::metrics::{Counter, Seldom};
 use crate::session::{
     self, ActiveClients, Alarm, Barrier, Closing, Context, Databases, Hub, IdleBuffers, LocalSettings, MigratingClient, Question, Tracker,
 };
+use crate::topology::{Mode, SlotMap};
 use crate::transport::keep_alive;
 use crate::txn::{Engine, Script, TRACE, TxnIds, gate};
 use crate::upstream::{Handshake, Replicas, ScriptSet, Upstreams, contained_task, reply_room, trust_scripts};
@@ -88,12 +89,10 @@ fn note_end(ended: Result<(), JoinError>) {
 /// Builds the state that the sessions of this worker share.
 fn context(index: usize, shared: &Shared) -> Rc<Context> {
     let upstream = &shared.config.upstream;
-    // The nodes of a cluster redirect reads when they become replicas.
-    let may_be_stale = shared.config.isolation == Isolation::Relaxed || matches!(shared.config.topology, TopologyConfig::Cluster(_));
     let handshake = Handshake {
         credentials: upstream.credentials.clone(),
         scripts: Some(Rc::new(ScriptSet::new(&Script::ALL.map(Script::text)))),
-        role_check: (!may_be_stale).then(|| gate::look().clone()),
+        role_check: (shared.config.isolation == Isolation::Strict).then(|| gate::look().clone()),
         register: shared.topology.register().cloned(),
         ..Handshake::default()
     };
@@ -107,6 +106,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         Arc::clone(&shared.counts[index]),
         Arc::clone(&shared.latches),
     );
+    let databases = databases(&shared.config.topology, &upstreams.map());
     let output_bytes_max = shared.config.limits.client_output_bytes_max;
     Rc::new(Context {
         tracker: Tracker::new(
@@ -134,7 +134,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         monitors: Arc::clone(&shared.monitors),
         topology: shared.topology.clone(),
         settings: LocalSettings {
-            databases: databases(&shared.config.topology),
+            databases: Cell::new(databases),
             default_database: shared.config.topology.default_database(),
             cluster_announce: shared.config.listen.cluster_announce.clone(),
         },
@@ -151,11 +151,11 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
     })
 }
 
-fn databases(topology: &TopologyConfig) -> Databases {
-    match topology {
-        TopologyConfig::Cluster(cluster) if cluster.databases == 1 => Databases::Cluster,
-        TopologyConfig::Cluster(cluster) => Databases::Count(cluster.databases),
-        TopologyConfig::Static(fixed) => Databases::Count(fixed.databases),
+/// The databases of the file, as far as the servers of `map` have them.
+fn databases(topology: &TopologyConfig, map: &SlotMap) -> Databases {
+    match topology.databases().min(map.moves().databases.unwrap_or(u16::MAX)) {
+        1 if map.mode() == Mode::Cluster => Databases::Cluster,
+        count => Databases::Count(count),
     }
 }
 
@@ -395,6 +395,7 @@ async fn follow_topology(index: usize, context: &Context) {
         context.barrier.follow(map.moves());
         if map.moves().placement != before.moves().placement {
             context.scripts.follow(&map);
+            context.settings.databases.set(databases(&context.config.topology, &map));
         }
         let is_held = map.moves().hold.is_some();
         context.upstreams.apply(map);

@@ -66,7 +66,7 @@ impl Session {
             "swapdb" => return self.deliver(self.swapped(&request).await),
             "function|stats" => context.function_stats(&request, proto).await,
             "flushdb" => context.engine.keyspace.flush(&request, Some(self.client.profile.db)).await,
-            "flushall" => context.engine.keyspace.flush(&request, context.settings.databases.all()).await,
+            "flushall" => context.engine.keyspace.flush(&request, context.settings.databases.get().all()).await,
             "script|flush" => {
                 let flushed = context.engine.shards.every_shard(&request, 0, proto).await;
                 context.engine.shards.load_scripts().await;
@@ -111,7 +111,7 @@ impl Session {
 impl Session {
     /// The reply to SWAPDB. If an argument is not a number, the server says so itself.
     async fn swapped(&self, request: &Request) -> Result<Bytes, ExecError> {
-        let databases = self.context.settings.databases;
+        let databases = self.context.settings.databases.get();
         let count = if let Databases::Count(count) = databases { count } else { 1 };
         if count > 1 && request.args_from(1).any(|index| local::database(index, databases) == Err(error_reply::DB_INDEX)) {
             return error(error_reply::DB_INDEX);

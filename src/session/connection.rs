@@ -166,7 +166,7 @@ impl Context {
 
     /// The `# Keyspace` section for all shards together. Empty if a shard does not answer.
     async fn keyspace(&self) -> String {
-        aggregate_keyspace(&self.engine.keyspace.keyspaces(self.settings.databases.all()).await.unwrap_or_default())
+        aggregate_keyspace(&self.engine.keyspace.keyspaces(self.settings.databases.get().all()).await.unwrap_or_default())
     }
 
     /// Calls and errors on all shards together, and what weft has counted.

@@ -20,6 +20,7 @@ pub mod weft;
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use self::info::Sections;
@@ -70,8 +71,8 @@ pub struct LocalContext<'a> {
 /// What the configuration says about connections.
 #[derive(Clone, Debug)]
 pub struct LocalSettings {
-    /// The databases that `SELECT` offers.
-    pub databases: Databases,
+    /// The databases that `SELECT` offers. A migration may make them fewer.
+    pub databases: Cell<Databases>,
     /// The one in which clients begin.
     pub default_database: u32,
     /// The address of weft for clients that expect a cluster.

@@ -200,7 +200,7 @@ impl Session {
         };
         // As in Redis, a line shows the database after the command.
         let db = match spec.name {
-            "select" => local::selected(request, context.settings.databases).unwrap_or(before),
+            "select" => local::selected(request, context.settings.databases.get()).unwrap_or(before),
             "reset" => 0,
             _ => before,
         };

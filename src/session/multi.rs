@@ -71,7 +71,7 @@ impl Session {
             if let Element::Local(Pending { spec, request, .. }) = element
                 && spec.name == "select"
             {
-                db = local::selected(request, self.context.settings.databases).unwrap_or(db);
+                db = local::selected(request, self.context.settings.databases.get()).unwrap_or(db);
             }
             let denied = |(spec, request)| {
                 self.denied_since(spec, request, db).or_else(|| self.denied_patterns(spec, request, db).map(str::to_owned))
@@ -218,7 +218,7 @@ impl Session {
             Handling::Everywhere if spec.is_write() => return Err(error_reply::everywhere_in_multi(spec.name)),
             Handling::Local | Handling::PubSub | Handling::AnyShard | Handling::Everywhere | Handling::Keyspace(_) => {
                 if spec.name == "select" {
-                    queue.db = local::selected(request, settings.databases).unwrap_or(queue.db);
+                    queue.db = local::selected(request, settings.databases.get()).unwrap_or(queue.db);
                 }
                 if spec.name == "hello"
                     && let Some(proto) = local::greeted(request, &self.context.users).filter(|proto| *proto != queue.proto)

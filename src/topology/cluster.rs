@@ -22,8 +22,10 @@ use tracing::{info, warn};
 use super::census::{Census, Round};
 use super::facts::ServerFacts;
 use super::inquiry::{AskError, Inquiry, Question};
+use super::layout::Mark;
 use super::primaries::IDLE_AFTER;
 use super::published::{Facts, Published};
+use super::slot_map::{Mode, Moves, SlotMap};
 use crate::config::{ClusterConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::slot::SLOT_COUNT;
@@ -34,7 +36,9 @@ pub(super) struct Control {
     config: ClusterConfig,
     /// How long a node may take for its answer.
     patience: Duration,
-    published: Arc<Published>,
+    pub(super) published: Arc<Published>,
+    /// The greatest mark with which this process may use the cluster.
+    passes: Mark,
     census: Census,
     /// Since when no node of the known cluster has given a view.
     lost: Option<Instant>,
@@ -43,30 +47,30 @@ pub(super) struct Control {
 }
 
 /// Nodes that gave no usable answer, with the reasons.
-type Failures = Vec<(NodeAddr, AskError)>;
+pub(super) type Failures = Vec<(NodeAddr, AskError)>;
 
 impl Control {
-    pub(super) fn new(config: &ClusterConfig, upstream: &UpstreamConfig, published: &Arc<Published>) -> Self {
+    pub(super) fn new(config: &ClusterConfig, upstream: &UpstreamConfig, passes: Mark) -> Self {
         Self {
             inquiry: Inquiry::new(upstream.clone()),
             config: config.clone(),
             patience: upstream.connect_timeout,
-            published: Arc::clone(published),
+            published: Published::new(SlotMap::new(Mode::Cluster, Vec::new())),
+            passes: if upstream.passes_seal { Mark::Seal } else { passes },
             census: Census::new(config.seeds.clone()),
             lost: None,
             round: 0,
         }
     }
 
-    /// The first round asks the configured nodes and repeats until there is a map. The second asks the primaries in that map.
+    /// Asks the configured nodes until there is a map. Another [`round`](Self::round) has to ask the primaries in that map.
     ///
     /// # Errors
     /// Each of the seeds is a server that weft cannot use.
-    pub(super) async fn first_rounds(&mut self) -> Result<(), Failures> {
+    pub(super) async fn find_map(&mut self) -> Result<(), Failures> {
         loop {
             let (asked, mut unfit) = self.round().await;
             if !self.published.map.borrow().shards().is_empty() {
-                self.round().await;
                 return Ok(());
             }
             unfit.retain(|(_, error)| error.is_lasting());
@@ -75,6 +79,19 @@ impl Control {
             }
             sleep(REFRESH_PAUSE).await;
         }
+    }
+
+    /// Replaces the shards of `published` by the cluster, and publishes there from now on.
+    pub(super) fn take_over(&mut self, published: &Arc<Published>) {
+        let before = Arc::clone(&published.map.borrow());
+        before.shards().iter().for_each(|shard| published.forget(&shard.address));
+        published.change_map(|before| SlotMap::clone(&self.published.map.borrow()).with_moves(before.moves()));
+        self.published = Arc::clone(published);
+    }
+
+    /// The greatest mark of a primary, and that primary.
+    pub(super) fn mark(&self) -> Option<(Mark, NodeAddr)> {
+        self.published.facts.borrow().iter().map(|(node, facts)| (facts.mark, node.clone())).max()
     }
 
     /// Goes on until the task is aborted.
@@ -118,7 +135,7 @@ impl Control {
     }
 
     /// Asks the nodes and publishes what has changed. Returns how many were asked, and the failures.
-    async fn round(&mut self) -> (usize, Failures) {
+    pub(super) async fn round(&mut self) -> (usize, Failures) {
         self.round = self.round.wrapping_add(1);
         let map = Arc::clone(&self.published.map.borrow());
         let is_search = self.lost.is_some() || map.shards().is_empty();
@@ -134,6 +151,10 @@ impl Control {
         self.judge(&round, &failed);
         self.publish_map();
         self.publish_health(&round, &failed);
+        let is_marked = self.mark().is_some_and(|(mark, _)| mark > self.passes);
+        if is_marked != self.published.map.borrow().moves().is_marked {
+            self.published.change_map(|map| map.clone().with_moves(Moves { is_marked, ..map.moves() }));
+        }
         (round.asked.len(), failed)
     }
 
@@ -175,7 +196,7 @@ impl Control {
     }
 
     fn publish_map(&self) {
-        if !self.published.change_map(|before| self.census.map().succeeding(before)) {
+        if !self.published.change_map(|before| self.census.map().succeeding(before).with_moves(before.moves())) {
             return;
         }
         let map = self.published.map.borrow();

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use super::layout::Mark;
 use super::probe::Probed;
 use super::register::Disagreement;
 use super::slot_map::Mode;
@@ -24,6 +25,8 @@ pub struct ServerFacts {
     pub primary: bool,
     /// What it lets weft do, if it is a primary.
     pub probed: Probed,
+    /// What its first slot says, if it is a cluster's primary.
+    pub(super) mark: Mark,
     /// Its replication, if the control plane has asked a primary.
     pub(super) replication: Option<super::Report>,
     /// How many connections it has accepted, if it tells. Workers do not get this, because it changes all the time.
@@ -63,6 +66,7 @@ impl ServerFacts {
             cluster_enabled: cluster_enabled == "1",
             primary: role != "slave",
             probed: Probed::default(),
+            mark: Mark::None,
             replication: None,
             connections: connections.parse().ok(),
         })
@@ -104,6 +108,8 @@ pub enum Unfit {
     Replica,
     #[error("it is the same server as that of the shard `{0}`; each shard needs a server of its own")]
     SameAs(String),
+    #[error("a restore into it is not complete; wait for `weft restore`, or run it again")]
+    Sealed,
     #[error("{0}")]
     Layout(Disagreement),
 }

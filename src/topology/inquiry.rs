@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::{OptionFuture, join};
+use futures::future::{OptionFuture, join, join3};
 use futures::stream::FuturesUnordered;
 use redis::aio::{MultiplexedConnection, PubSub};
 use redis::{AsyncConnectionConfig, ErrorKind, FromRedisValue, RedisConnectionInfo, RedisError, Value};
@@ -15,11 +15,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::discovery::{self, DiscoveryError, Report};
 use super::facts::{ServerFacts, Unfit};
+use super::layout::{Mark, key_in};
 use super::probe::Probe;
 use super::sentinels::Sentinels;
 use super::slot_map::{Mode, SlotMap};
 use crate::config::{Renewal, StaticShard, UpstreamConfig};
 use crate::node_addr::NodeAddr;
+use crate::slot::Slot;
 use crate::transport::{Dialled, dial, dial_server};
 
 /// The answer of one node.
@@ -65,6 +67,9 @@ pub enum AskError {
     /// The shard is between two primaries.
     #[error("it has no primary at the moment")]
     NoPrimary,
+    /// The cluster is not whole.
+    #[error("some of its slots have no node")]
+    Uncovered,
     /// `INFO` reports no version.
     #[error("it does not answer INFO as Redis does")]
     NotRedis,
@@ -95,7 +100,13 @@ impl AskError {
         match self {
             Self::Unfit(_) | Self::NotRedis | Self::Sentinels(..) | Self::NoMaster(_) => true,
             Self::Redis(error) => error.kind() == ErrorKind::AuthenticationFailed || matches!(error.code(), Some("NOAUTH" | "NOPERM")),
-            Self::TimedOut(_) | Self::Discovery(_) | Self::Unresolved(_) | Self::Nameless | Self::NoPrimary | Self::OtherNode => false,
+            Self::TimedOut(_)
+            | Self::Discovery(_)
+            | Self::Unresolved(_)
+            | Self::Nameless
+            | Self::NoPrimary
+            | Self::Uncovered
+            | Self::OtherNode => false,
         }
     }
 }
@@ -129,7 +140,7 @@ impl Asking {
         upstream: &UpstreamConfig,
         node: &NodeAddr,
         question: Question,
-        primary: Option<String>,
+        primary: Option<Expected>,
     ) -> Result<Answer, AskError> {
         // The answer of an earlier round is too old.
         drop(self.answer().await);
@@ -153,6 +164,9 @@ impl Asking {
 pub(super) fn patience(upstream: &UpstreamConfig) -> Duration {
     if upstream.tls.is_some() { upstream.connect_timeout.max(2 * upstream.reply_timeout) } else { upstream.connect_timeout }
 }
+
+/// The ID and the first slot of the primary that should be at an address.
+type Expected = (String, Option<Slot>);
 
 /// A connection to a cluster's node, the ID that the node has told on it, what it lets weft do, and how it is authenticated.
 type Line = (MultiplexedConnection, Option<String>, Probe, Renewal);
@@ -178,7 +192,8 @@ impl Inquiry {
         let (upstream, limit, nodes) = (&self.upstream, self.upstream.connect_timeout, HashMap::<_, _>::from_iter(nodes));
         nodes.keys().for_each(|node| _ = self.connections.entry(node.clone()).or_default());
         let asked = self.connections.iter_mut().filter_map(|(node, asking)| {
-            let primary = map.shards().iter().find(|shard| shard.address == *node).map(|shard| shard.name.clone());
+            let primary = map.ids().zip(map.shards()).find(|(_, shard)| shard.address == *node);
+            let primary = primary.map(|(id, shard)| (shard.name.clone(), map.first_slot(id)));
             let answer = timeout(limit, asking.ask(upstream, node, *nodes.get(node)?, primary));
             Some(async move { (node.clone(), answer.await.unwrap_or(Err(AskError::TimedOut(limit)))) })
         });
@@ -247,12 +262,16 @@ pub async fn connect_primary(upstream: &UpstreamConfig, map: &SlotMap, name: &st
 /// # Errors
 /// It gives no answer, or is not a primary that weft can use.
 pub async fn connect_shard(upstream: &UpstreamConfig, shard: &StaticShard) -> Result<(MultiplexedConnection, ServerFacts), AskError> {
-    let address = match &shard.sentinel {
-        Some(config) => Sentinels::new(config, upstream, &Default::default()).primary(true).await?,
-        None => shard.address.clone(),
-    };
-    let mut connection = connect(upstream, &address).await?;
+    let mut connection = connect(upstream, &primary_of(upstream, shard).await?).await?;
     ask_facts(&mut connection, Mode::Static).await.map(|facts| (connection, facts))
+}
+
+/// Where the primary of `shard` is.
+pub(super) async fn primary_of(upstream: &UpstreamConfig, shard: &StaticShard) -> Result<NodeAddr, AskError> {
+    match &shard.sentinel {
+        Some(config) => Sentinels::new(config, upstream, &Default::default()).primary(true).await,
+        None => Ok(shard.address.clone()),
+    }
 }
 
 /// Asks the cluster's node at `node`, on `line` if there is one. It gets a script only if it is the `primary` with that ID.
@@ -261,7 +280,7 @@ async fn ask_node(
     line: Option<Line>,
     node: &NodeAddr,
     question: Question,
-    primary: Option<String>,
+    primary: Option<Expected>,
 ) -> Result<(Line, Answer), AskError> {
     let is_new = line.is_none();
     let (mut connection, mut id, mut probe, mut renewal) = match line {
@@ -274,8 +293,9 @@ async fn ask_node(
     renew_login(&mut connection, &mut renewal).await?;
     // The questions leave together, because waking up costs an idle node more than answering.
     let view = OptionFuture::from((question == Question::View).then(|| ask_view(upstream, connection.clone(), node)));
-    let (facts, view) = join(ask_facts(&mut connection, Mode::Cluster), view).await;
-    let (facts, view) = (facts?, view.transpose()?);
+    let mark = OptionFuture::from(primary.as_ref().and_then(|(_, slot)| Some(ask_mark(connection.clone(), (*slot)?))));
+    let (facts, view, mark) = join3(ask_facts(&mut connection, Mode::Cluster), view, mark).await;
+    let (facts, view) = (ServerFacts { mark: mark.unwrap_or_default(), ..facts? }, view.transpose()?);
     let is_listed = |id: &String| view.as_ref().is_none_or(|view| view.report.nodes.contains_key(id));
     // `CLUSTER RESET HARD` gives a node another ID and keeps its connections.
     if is_new || id.as_ref().is_some_and(|id| !is_listed(id)) {
@@ -285,11 +305,17 @@ async fn ask_node(
             Err(_) => None,
         };
     }
-    if primary.is_some_and(|primary| is_listed(&primary) && id.as_ref().is_none_or(|id| *id == primary)) {
+    if primary.is_some_and(|(primary, _)| is_listed(&primary) && id.as_ref().is_none_or(|id| *id == primary)) {
         probe.renew(&connection, &facts).await;
     }
     let facts = probe.complete(facts);
     Ok(((connection, id.clone(), probe, renewal), Answer { facts, id, view }))
+}
+
+/// A node that does not tell has no mark. A restore seals all nodes, so another one tells.
+async fn ask_mark(mut connection: MultiplexedConnection, slot: Slot) -> Mark {
+    let stored = redis::cmd("GETRANGE").arg(key_in(slot)).arg(0).arg(u16::MAX).query_async::<Vec<u8>>(&mut connection).await;
+    Mark::of(&stored.unwrap_or_default())
 }
 
 /// Asks the server of `connection` about itself.
@@ -323,7 +349,7 @@ pub async fn replication_info(upstream: &UpstreamConfig, address: &NodeAddr, lim
     timeout(limit, info).await.ok()?
 }
 
-async fn ask_view(upstream: &UpstreamConfig, connection: MultiplexedConnection, node: &NodeAddr) -> Result<View, AskError> {
+pub(super) async fn ask_view(upstream: &UpstreamConfig, connection: MultiplexedConnection, node: &NodeAddr) -> Result<View, AskError> {
     let (shards, info) = join(ask_cluster::<Value>(&connection, "SHARDS"), ask_cluster::<String>(&connection, "INFO")).await;
     let report = match shards {
         Ok(reply) => discovery::from_shards(&reply, node, upstream.tls.is_some())?,

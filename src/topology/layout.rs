@@ -1,22 +1,26 @@
 //! The layout: which static shard has which keys, as data that every shard stores (protocol §11).
 //!
-//! The first weft writes what its file says, as epoch 1. From then on the shards are right, and only `weft reshard` changes the layout. Each
-//! change is a higher epoch, and the layout before it names the one shard that decides it. Every other copy only spreads the news.
+//! The first weft writes what its file says, as epoch 1. From then on the shards are right, and only `weft reshard` and `weft migrate`
+//! change the layout. Each change is a higher epoch, and the layout before it names the one shard that decides it. Every other copy only
+//! spreads the news.
 //!
 //! Pools of twemproxy that share a server have one *shared* layout, whose members are the servers of them all. So every proxy can resolve
 //! each transaction that it meets. Each proxy places keys by the pool of its own file, and no reshard is possible.
 
+mod migration;
 mod plan;
 mod sample;
 mod stored;
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::migration::{CLUSTER, Cluster, Migration, Side, Standing};
 pub use self::plan::Change;
 pub use self::sample::{Sample, key_text};
-pub use self::stored::{Head, KEY, STORE};
+pub use self::stored::{Head, KEY, Mark, SEAL, STORE, key_in};
 use super::placement::share;
 use super::slot_map::{Mode, Shard, SlotMap};
 use crate::affinity::{Affinity, Rule};
@@ -46,6 +50,12 @@ pub struct Layout {
     pub pool: Option<(Pool, u16)>,
     /// The change that is under way.
     pub reshard: Option<Reshard>,
+    /// The cluster that has the keys since a migration. Then there are no members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<Cluster>,
+    /// The migration that is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub migration: Option<Migration>,
 }
 
 /// One shard.
@@ -98,7 +108,7 @@ pub struct Step {
     pub phase: Phase,
 }
 
-/// The phases of a [`Step`], in their order. From `Draining` and `Fenced` it may go back to `Copying`.
+/// The phases of a [`Step`] or of a migration's switch, in their order. From `Draining` and `Fenced` it may go back to `Copying`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
@@ -137,7 +147,18 @@ impl Layout {
             false => digest(&serde_json::json!([placement, config.pool]).to_string()),
         };
         let pool = config.pool.clone().map(|pool| (pool, 0));
-        Self { origin, epoch: 1, drained: 0, switches: 0, members, removed: Vec::new(), pool, reshard: None }
+        Self {
+            origin,
+            epoch: 1,
+            drained: 0,
+            switches: 0,
+            members,
+            removed: Vec::new(),
+            pool,
+            reshard: None,
+            cluster: None,
+            migration: None,
+        }
     }
 
     /// Whether several pools place keys on its members.
@@ -145,14 +166,9 @@ impl Layout {
         self.origin & SHARED != 0
     }
 
-    /// The map, where `rules` group the keys.
+    /// The map of its members, where `rules` group the keys.
     pub fn map(&self, rules: &[Rule]) -> SlotMap {
-        let shard = |member: &Member| Shard { name: member.name.clone(), address: member.address.clone(), replicas: Vec::new() };
-        let map = SlotMap::new(Mode::Static, self.members.iter().map(|member| (shard(member), member.slots.clone())).collect());
-        match &self.pool {
-            Some((pool, first)) => map.with_pool(pool, *first),
-            None => map.with_affinity(Affinity::new(rules.to_vec())),
-        }
+        self.serving().map(rules)
     }
 
     /// The member called `name`.
@@ -165,25 +181,53 @@ impl Layout {
         self.reshard.as_ref()?.step.as_ref()
     }
 
-    /// See [`Reshard::mover`].
+    /// See [`Reshard::mover`] and [`Migration::mover`].
     pub fn mover(&self) -> u64 {
-        self.reshard.as_ref().map_or(0, |reshard| reshard.mover)
+        self.reshard.as_ref().map(|reshard| reshard.mover).or(self.migration.as_ref().map(|migration| migration.mover)).unwrap_or(0)
+    }
+
+    /// The phase of the step, or of the migration's switch.
+    pub fn phase(&self) -> Option<Phase> {
+        self.step().map(|step| step.phase).or_else(|| self.migration.as_ref()?.switch)
+    }
+
+    /// How long a switch may hold clients up.
+    pub fn hold_max(&self) -> Duration {
+        let of_reshard = self.reshard.as_ref().map(|reshard| reshard.hold_ms);
+        Duration::from_millis(of_reshard.or(self.migration.as_ref().map(|migration| migration.hold_ms)).unwrap_or(0))
+    }
+
+    /// Whether a switch may come at any moment, so that proxies have to ask often.
+    pub fn is_alert(&self) -> bool {
+        self.migration.as_ref().map_or(self.mover() != 0, |migration| migration.switch.is_some())
     }
 
     /// Whether proxies hold their clients back.
     pub fn is_switching(&self) -> bool {
-        self.step().is_some_and(|step| matches!(step.phase, Phase::Draining | Phase::Fenced))
+        matches!(self.phase(), Some(Phase::Draining | Phase::Fenced))
     }
 
     /// The least epoch that a proxy must obey to get a connection.
     pub fn fence(&self) -> u64 {
-        if self.step().is_some_and(|step| step.phase == Phase::Fenced) { self.epoch - 1 } else { self.drained }
+        if self.phase() == Some(Phase::Fenced) { self.epoch - 1 } else { self.drained }
     }
 
     /// The name of the shard that decides what follows this layout. If a source is down, its slots are unavailable anyway.
     pub fn decider(&self) -> &str {
         let first = || self.members.iter().find(|member| !member.slots.is_empty()).map(|member| &member.name);
-        self.step().and_then(|step| step.sources.first()).or_else(first).map_or("", String::as_str)
+        self.step().and_then(|step| step.sources.first()).or_else(first).map_or(CLUSTER, String::as_str)
+    }
+}
+
+impl Side {
+    /// The map of its members, where `rules` group the keys.
+    pub fn map(&self, rules: &[Rule]) -> SlotMap {
+        let shard = |member: &Member| Shard { name: member.name.clone(), address: member.address.clone(), replicas: Vec::new() };
+        let map = SlotMap::new(Mode::Static, self.members.iter().map(|member| (shard(member), member.slots.clone())).collect());
+        match &self.pool {
+            Some((pool, first)) => map.with_pool(pool, *first),
+            None => map.with_affinity(Affinity::new(rules.to_vec())),
+        }
     }
 }
 

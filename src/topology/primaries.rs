@@ -138,7 +138,7 @@ impl Primary {
         let next = match &found {
             Ok((server, facts)) => Some(Successor { server: *server, run: Some(facts.run_id.clone()) }),
             // It may come back. Until then clients hear at once that it is away.
-            Err(error) if !matches!(error, AskError::Unfit(Unfit::Replica | Unfit::Layout(_) | Unfit::TooOld(_))) => {
+            Err(error) if !matches!(error, AskError::Unfit(Unfit::Replica | Unfit::Layout(_) | Unfit::Sealed | Unfit::TooOld(_))) => {
                 let present = self.tenure.server().filter(|present| servers.contains(present));
                 present.or(servers.first().copied()).map(|server| Successor { server, run: None })
             }

@@ -13,10 +13,12 @@ use super::cluster::Control;
 use super::facts::Unfit;
 use super::follower::Follower;
 use super::inquiry::AskError;
+use super::layout::{CLUSTER, Mark};
 use super::placement;
 use super::published::{Facts, Published};
 use super::register::{Disagreement, Register};
 use super::replication::Replication;
+use super::sides::connect_cluster;
 use super::slot_map::{Mode, SlotMap};
 use super::tenure::Tenure;
 use crate::config::{ClusterConfig, StaticConfig, TopologyConfig, UpstreamConfig};
@@ -62,7 +64,7 @@ impl Topology {
     /// A static shard, or each of the seeds, is a server that weft cannot use.
     pub async fn start(config: &TopologyConfig, upstream: &UpstreamConfig) -> Result<Self, UnfitShards> {
         match config {
-            TopologyConfig::Static(fixed) => Self::follow_primaries(fixed, upstream, true).await,
+            TopologyConfig::Static(fixed) => Self::follow_layout(Register::new(fixed, upstream), true).await,
             TopologyConfig::Cluster(cluster) => Self::follow_cluster(cluster, upstream).await,
         }
     }
@@ -72,12 +74,12 @@ impl Topology {
     /// # Errors
     /// As [`start`](Self::start).
     pub async fn observe(config: &StaticConfig, upstream: &UpstreamConfig) -> Result<Self, UnfitShards> {
-        Self::follow_primaries(config, upstream, false).await
+        Self::follow_layout(Register::new(config, upstream), false).await
     }
 
-    async fn follow_primaries(config: &StaticConfig, upstream: &UpstreamConfig, spreads: bool) -> Result<Self, UnfitShards> {
-        let (register, published) = (Register::new(config), Published::new(placement::place(config)));
-        let mut follower = Follower::new(Arc::clone(&register), Arc::clone(&published), upstream.clone());
+    async fn follow_layout(register: Arc<Register>, spreads: bool) -> Result<Self, UnfitShards> {
+        let (published, wake) = (Published::new(placement::place(&register.file)), Arc::default());
+        let mut follower = Follower::new(Arc::clone(&register), Arc::clone(&published), Arc::clone(&wake));
         let unfit: Vec<_> = follower.survey().await.into_iter().chain(named_twice(&published)).collect();
         if !unfit.is_empty() {
             return Err(UnfitShards(unfit));
@@ -88,14 +90,26 @@ impl Topology {
         published.begin();
         let mut tasks = JoinSet::new();
         tasks.spawn(follower.run());
-        Ok(Self { register: Some(register), ..Self::of(&published, Arc::default(), tasks) })
+        Ok(Self { register: Some(register), ..Self::of(&published, wake, tasks) })
     }
 
     async fn follow_cluster(config: &ClusterConfig, upstream: &UpstreamConfig) -> Result<Self, UnfitShards> {
-        let published = Published::new(SlotMap::new(Mode::Cluster, Vec::new()));
-        let mut control = Control::new(config, upstream, &published);
-        control.first_rounds().await.map_err(UnfitShards)?;
-        let (wake, mut tasks) = (Arc::new(Notify::new()), JoinSet::new());
+        let mut control = Control::new(config, upstream, Mark::None);
+        control.find_map().await.map_err(UnfitShards)?;
+        control.round().await;
+        match control.mark() {
+            Some((Mark::Seal, node)) if !upstream.passes_seal => return Err(UnfitShards(vec![(node, Unfit::Sealed.into())])),
+            Some((Mark::Layout, node)) => {
+                let register = Register::new(&StaticConfig { databases: config.databases, ..StaticConfig::of(Vec::new()) }, upstream);
+                let read = async { register.compare(CLUSTER, "", &mut connect_cluster(upstream, &config.seeds).await?).await };
+                read.await.map_err(|error| UnfitShards(vec![(node, error)]))?;
+                if register.layout().epoch > 1 {
+                    return Self::follow_layout(register, true).await;
+                }
+            }
+            _ => {}
+        }
+        let (published, wake, mut tasks) = (Arc::clone(&control.published), Arc::new(Notify::new()), JoinSet::new());
         tasks.spawn(control.run(Arc::clone(&wake)));
         Ok(Self::of(&published, wake, tasks))
     }
@@ -146,7 +160,7 @@ impl Topology {
         self.used.send_replace(now);
     }
 
-    /// What this process knows of the layout of static shards.
+    /// What this process knows of the layout. Before a cluster there is one only by a migration.
     pub fn register(&self) -> Option<&Arc<Register>> {
         self.register.as_ref()
     }
@@ -181,7 +195,7 @@ impl Topology {
 /// would lose one of its parts.
 fn named_twice(published: &Published) -> Vec<(NodeAddr, AskError)> {
     let (map, facts, mut names) = (published.map.borrow(), published.facts.borrow(), HashMap::new());
-    let twice = map.shards().iter().filter_map(|shard| {
+    let twice = map.shards().iter().filter(|_| map.mode() == Mode::Static).filter_map(|shard| {
         let run = facts.get(&shard.address).map(|facts| &facts.run_id).filter(|run| !run.is_empty())?;
         Some((shard.address.clone(), Unfit::SameAs(names.insert(run, shard.name.clone())?).into()))
     });

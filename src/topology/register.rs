@@ -10,18 +10,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redis::aio::MultiplexedConnection;
+use redis::{Cmd, FromRedisValue, RedisResult};
 use tokio::sync::watch;
 
 use self::strays::Verdict;
 use super::facts::Unfit;
 use super::inquiry::AskError;
-use super::layout::{self, Head, KEY, Layout, Member, STORE, ranges_text};
-use crate::config::{StaticConfig, StaticShard};
+use super::layout::{self, CLUSTER, Head, KEY, Layout, Member, SEAL, STORE, key_in, ranges_text};
+use super::sides::Look;
+use crate::config::{StaticConfig, StaticShard, UpstreamConfig};
+use crate::slot::Slot;
 
 /// The newest layout that this process has seen, and the newest that it obeys.
 #[derive(Debug)]
 pub struct Register {
-    pub(super) file: StaticConfig,
+    /// The static shards of this process's file; none if that names a cluster.
+    pub file: StaticConfig,
+    pub(super) upstream: UpstreamConfig,
     pub(super) known: watch::Sender<Arc<Layout>>,
     /// No command runs that was routed by an older layout, or that the layout of this epoch forbids.
     pub(super) obeyed: watch::Sender<u64>,
@@ -31,6 +36,11 @@ pub struct Register {
     unconfirmed: Mutex<HashSet<String>>,
     /// What the samples have shown, for the shards whose servers lack the layout.
     verdicts: Mutex<HashMap<String, Verdict>>,
+    /// How often a new look at a cluster's layout was asked for, and the last look at each keeper that has a scout.
+    pub(super) looks_asked: watch::Sender<u64>,
+    pub(super) looks: watch::Sender<HashMap<String, Look>>,
+    /// The digest of the affinity rules.
+    pub rules: u64,
     name: String,
 }
 
@@ -47,16 +57,27 @@ pub struct Disagreement {
 }
 
 impl Register {
-    pub(super) fn new(file: &StaticConfig) -> Arc<Self> {
-        let rules: Vec<String> = file.affinity.iter().map(ToString::to_string).collect();
+    /// How the names of proxies begin that know format 2 of the layout. Earlier versions have hexadecimal digits there.
+    pub const NAME_PREFIX: &str = "weft-v2";
+
+    /// Ends the name with which a proxy reports, while it does not reach the standby of a migration.
+    pub const UNREADY: &str = "-unready";
+
+    pub(super) fn new(file: &StaticConfig, upstream: &UpstreamConfig) -> Arc<Self> {
+        let rules = layout::digest(&Vec::from_iter(file.affinity.iter().map(ToString::to_string)).join(" "));
+        let listed = file.shards.iter().map(|shard| shard.name.as_str()).chain(file.shards.is_empty().then_some(CLUSTER));
         Arc::new(Self {
             file: file.clone(),
+            upstream: upstream.clone(),
             known: watch::Sender::new(Arc::new(Layout::of(file))),
             obeyed: watch::Sender::new(0),
             spreads: AtomicBool::new(false),
-            unconfirmed: Mutex::new(file.shards.iter().map(|shard| shard.name.clone()).collect()),
+            unconfirmed: Mutex::new(listed.map(str::to_owned).collect()),
             verdicts: Mutex::default(),
-            name: format!("weft-{:016x}-{:x}", getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)), layout::digest(&rules.join(" "))),
+            looks_asked: watch::Sender::default(),
+            looks: watch::Sender::default(),
+            rules,
+            name: format!("{}{:014x}-{rules:x}", Self::NAME_PREFIX, getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)) >> 8),
         })
     }
 
@@ -85,18 +106,28 @@ impl Register {
 
     /// Whether a new connection to `shard` may be used, whose server has a layout that begins with `stored`.
     pub fn admits(&self, shard: &str, stored: &[u8]) -> bool {
-        stored.is_empty()
-            || Head::parse(stored).is_some_and(|head| head.fence <= *self.obeyed.borrow() && fits(&self.layout(), shard, head))
+        let is_obeyed = |head: Head| head.fence <= *self.obeyed.borrow() && fits(&self.layout(), shard, head);
+        stored.is_empty() || !self.is_sealed(stored) && Head::parse(stored).is_some_and(is_obeyed)
+    }
+
+    fn is_sealed(&self, stored: &[u8]) -> bool {
+        stored.starts_with(SEAL.as_bytes()) && !self.upstream.passes_seal
     }
 
     /// Compares layouts with the server of `shard`, whose run ID is `run`. The side with the older one gets the newer one.
     ///
     /// A server that refuses to tell is taken for what the file says. It may be loading its data, or running a script.
-    pub(super) async fn compare(&self, shard: &str, run: &str, server: &mut MultiplexedConnection) -> Result<(), AskError> {
-        let stored: Vec<u8> = match redis::cmd(Head::READ[0]).arg(&Head::READ[1..]).query_async(server).await {
-            Err(error) if error.code().is_some() => return Ok(()),
+    ///
+    /// # Errors
+    /// It does not answer, or has a layout that this process cannot follow.
+    pub async fn compare(&self, shard: &str, run: &str, server: &mut MultiplexedConnection) -> Result<(), AskError> {
+        let stored: Vec<u8> = match query(shard, redis::cmd(Head::READ[0]).arg(key(shard)).arg(&Head::READ[2..]), server).await {
+            Err(error) if error.code().is_some() && shard != CLUSTER => return Ok(()),
             stored => stored?,
         };
+        if self.is_sealed(&stored) {
+            return Err(Unfit::Sealed.into());
+        }
         let (head, known) = (Head::parse(&stored), self.layout());
         if stored.is_empty() {
             if !self.vet(&known, shard, run, server).await.map_err(Unfit::Layout)? {
@@ -105,7 +136,7 @@ impl Register {
         } else if head.is_some_and(|head| head.epoch <= known.epoch && fits(&known, shard, head)) {
             self.confirm(shard);
         } else {
-            let stored: Option<Vec<u8>> = redis::cmd("GET").arg(KEY).query_async(server).await?;
+            let stored: Option<Vec<u8>> = query(shard, redis::cmd("GET").arg(key(shard)), server).await?;
             return stored.map_or(Ok(()), |stored| self.learn(shard, &stored));
         }
         let is_behind = head.is_none_or(|head| head.epoch < known.epoch);
@@ -120,8 +151,8 @@ impl Register {
 
     /// Stores `layout` at the server of `shard`, unless that has an epoch above `base`. Returns whether the server has `layout` now.
     pub async fn store(&self, shard: &str, base: u64, layout: &Layout, server: &mut MultiplexedConnection) -> Result<bool, AskError> {
-        let text = layout.text(layout.member(shard).map_or(Head::REMOVED, |member| member.id));
-        let stored: Vec<u8> = redis::cmd("EVAL").arg(STORE).arg(1).arg(KEY).arg(base).arg(&text).query_async(server).await?;
+        let text = layout.text(layout.keeper(shard).map_or(Head::REMOVED, |member| member.id));
+        let stored: Vec<u8> = query(shard, redis::cmd("EVAL").arg(STORE).arg(1).arg(key(shard)).arg(base).arg(&text), server).await?;
         self.learn(shard, &stored).map(|()| stored == text.as_bytes())
     }
 
@@ -133,6 +164,10 @@ impl Register {
         let (Some(head), Some(theirs)) = (Head::parse(stored), Layout::parse(stored)) else {
             return refuse(shard, format!("its server has `{KEY}` in an unknown format"), "use the version of weft that has written it");
         };
+        if theirs.migration.as_ref().is_some_and(|migration| migration.rules != self.rules) {
+            let problem = "a migration is under way, with other `affinity` rules than this file has".to_owned();
+            return refuse(shard, problem, "use the file of the source until `weft migrate --finish`");
+        }
         let known = self.layout();
         if theirs.origin != known.origin && (theirs.is_shared() || known.is_shared()) {
             return refuse(shard, format!("its server has another layout: {}", summary(&theirs)), SHARED_REMEDY);
@@ -140,11 +175,14 @@ impl Register {
         // Another pool may have stored it.
         let theirs = if known.is_shared() { Layout { pool: known.pool.clone(), ..theirs } } else { theirs };
         let is_news = theirs.epoch > known.epoch && (theirs.origin == known.origin || !self.is_confirmed());
-        let is_new = |listed: &&StaticShard| theirs.member(&listed.name).is_none() && !theirs.removed.contains(&listed.name);
+        let is_new = |listed: &&StaticShard| theirs.keeper(&listed.name).is_none() && !theirs.removed.contains(&listed.name);
         if let Some(new) = self.file.shards.iter().find(is_new).filter(|_| is_news || theirs.members.len() < known.members.len())
             && (is_news || theirs.origin != known.origin)
         {
-            let remedy = format!("take it out of the file, and run `weft reshard --add {}={}`", new.name, new.address);
+            let remedy = match theirs.keepers().iter().filter_map(|name| theirs.keeper(name)).find(|member| member.address == new.address) {
+                Some(member) if is_news => format!("call it `{}`", member.name),
+                _ => format!("take it out of the file, and run `weft reshard --add {}={}`", new.name, new.address),
+            };
             return refuse(&new.name, format!("the layout at the shards has no shard `{}`: {}", new.name, summary(&theirs)), &remedy);
         }
         if !fits(if is_news { &theirs } else { &known }, shard, head) {
@@ -177,9 +215,22 @@ impl Register {
     }
 }
 
+/// The key of the layout at `shard`.
+fn key(shard: &str) -> String {
+    if shard == CLUSTER { key_in(Slot::FIRST) } else { KEY.to_owned() }
+}
+
+/// The reply to `command`, which is about that key. A cluster's node that imports the slot may have it.
+async fn query<T: FromRedisValue>(shard: &str, command: &Cmd, server: &mut MultiplexedConnection) -> RedisResult<T> {
+    if shard != CLUSTER {
+        return command.query_async(server).await;
+    }
+    redis::pipe().cmd("ASKING").ignore().add_command(command.clone()).query_async(server).await.map(|(reply,)| reply)
+}
+
 /// Whether a server with `head` may be `shard` of `layout`.
 fn fits(layout: &Layout, shard: &str, head: Head) -> bool {
-    head.origin == layout.origin && layout.member(shard).is_none_or(|member| member.id == head.member)
+    head.origin == layout.origin && layout.keeper(shard).is_none_or(|member| member.id == head.member)
 }
 
 fn summary(layout: &Layout) -> String {

@@ -94,7 +94,7 @@ pub enum IdCheck {
     Required,
 }
 
-/// What workers have to know of a reshard of static shards.
+/// What workers have to know of a reshard, a migration or a restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moves {
     /// Grows whenever a key gets another [`ShardId`] in this process. That happens only while no command runs.
@@ -105,6 +105,20 @@ pub struct Moves {
     pub has_copies: bool,
     /// What must not begin now.
     pub hold: Option<Hold>,
+    /// A migration may have taken all keys elsewhere.
+    pub is_in_doubt: bool,
+    /// The cluster has a [mark](super::layout::Mark) that this process does not pass.
+    pub is_marked: bool,
+    /// How many databases the cluster has that the keys have migrated to.
+    pub databases: Option<u16>,
+}
+
+impl Moves {
+    /// Why no shard may be used.
+    pub fn bar(self) -> Option<&'static str> {
+        let doubt = self.is_in_doubt.then_some("a migration may have moved the keys, and the servers that know do not answer");
+        doubt.or(self.is_marked.then_some("a restore or a migration into this cluster is not complete"))
+    }
 }
 
 /// What workers hold back before keys change their shard.
@@ -202,7 +216,8 @@ impl SlotMap {
     /// Whether `key` at `shard` is only a copy that a reshard has made or left.
     pub fn is_copy(&self, shard: ShardId, key: &[u8]) -> bool {
         // A server that restarts from an old snapshot has them again.
-        (self.moves.has_copies || self.moves.switches > 0) && self.locate(key).is_none_or(|(_, owner)| owner != shard)
+        (self.moves.has_copies || self.moves.switches > 0 && self.mode == Mode::Static)
+            && self.locate(key).is_none_or(|(_, owner)| owner != shard)
     }
 
     /// The slot of `key`, and the shard that has the key.
@@ -286,6 +301,19 @@ impl SlotMap {
     /// The shard whose primary or replica listens at `address`.
     pub fn find(&self, address: &NodeAddr) -> Option<ShardId> {
         self.ids.get(self.shards.iter().position(|shard| shard.address == *address || shard.replicas.contains(address))?).copied()
+    }
+
+    /// The shard whose primary is at the address that a redirect names.
+    ///
+    /// Its host may be empty or `?`, or spelled in another way than here. Then the port decides, if only one primary has it. A node that was
+    /// not meant redirects the request again.
+    pub fn redirected_to(&self, address: &str) -> Option<ShardId> {
+        // An IPv6 address has no brackets there.
+        let (host, port) = address.rsplit_once(':')?;
+        let port: u16 = port.parse().ok()?;
+        let mut candidates = self.ids.iter().zip(&self.shards).filter(|(_, shard)| shard.address.port() == port);
+        let named = candidates.clone().find(|(_, shard)| shard.address.is_at(host));
+        named.or_else(|| candidates.next().filter(|_| candidates.next().is_none())).map(|(id, _)| *id)
     }
 
     /// Whether the server at `address` is the primary of a static shard, or has slots of a cluster. A cluster lists a failed primary for

@@ -181,7 +181,7 @@ async fn within_lease(waits: &Waits, turn: &mut Option<Admission>, mut attempt: 
             attempt.await
         }
     };
-    // The task ends without an answer only when the worker stops.
+    // The task ends without an answer only when the worker stops, or its shards are left.
     let (outcome, confirmed) = told.unwrap_or((Outcome::Unknown, false));
     waits.shards.counts.count(counter(&outcome));
     (outcome, confirmed)
@@ -345,6 +345,8 @@ impl Driver {
         for action in actions {
             match action {
                 Action::Send(at, step) => queue.push_back(PendingStep::Send(at, step, None)),
+                // The switch of a migration has finished it.
+                Action::Resend(..) if self.members.iter().all(|member| waits.shards.is_removed(&member.batch.participant)) => return false,
                 Action::Resend(at, step, refused) => queue.push_back(PendingStep::Send(at, step, Some(refused))),
                 Action::Wait(at, locked) => queue.push_back(PendingStep::Wait(at, locked)),
                 Action::Tell(outcome) => {

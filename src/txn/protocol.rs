@@ -22,7 +22,7 @@ pub(super) mod bundle;
 pub(super) mod denial;
 mod id;
 mod participant;
-pub(super) mod record;
+pub mod record;
 pub(super) mod script;
 
 pub mod abort;

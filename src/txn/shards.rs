@@ -22,6 +22,7 @@ use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed};
+use crate::topology::layout::Side;
 use crate::topology::{Abilities, ShardId, Topology};
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::part::{self, Part};
@@ -85,10 +86,18 @@ impl Shards {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64
     }
 
-    /// Whether `participant` is of a static shard that has left the layout.
+    /// Whether `participant` is of a static shard that has left the layout, or of the side that a migration has left.
     pub(super) fn is_removed(&self, participant: &Participant) -> bool {
-        let (Participant::Shard { name, .. }, Some(register)) = (participant, self.topology.register()) else { return false };
-        register.layout().removed.iter().any(|removed| **removed == **name)
+        let Some(layout) = self.topology.register().map(|register| register.layout()) else { return false };
+        match participant {
+            Participant::Slot(..) => layout.cluster.is_none(),
+            Participant::Shard { name, .. } => layout
+                .removed
+                .iter()
+                .map(String::as_str)
+                .chain(layout.standby().into_iter().flat_map(Side::keepers))
+                .any(|left| *left == **name),
+        }
     }
 
     /// The batch of `commands` and `watched` keys for the participant at `place`.

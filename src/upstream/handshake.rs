@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::config::Credentials;
 use crate::resp::{Proto, Request, Value};
 use crate::topology::layout::Head;
-use crate::topology::{IdCheck, Register};
+use crate::topology::{IdCheck, Mode, Register, SlotMap};
 
 /// How to introduce a connection; the same for all connections of a worker.
 #[derive(Clone, Debug, Default)]
@@ -23,8 +23,14 @@ pub struct Handshake {
     /// A request that only a primary does not refuse with `READONLY`, and that changes nothing. It goes before what could otherwise be
     /// answered by a replica. Without it, a server that becomes a replica answers reads until that is noticed.
     pub role_check: Option<Request>,
-    /// With static shards: what names the connection, and judges the layout that its server has.
+    /// Where there is a layout: what names the connection, and judges the layout that its server has.
     pub register: Option<Arc<Register>>,
+    /// The name of a connection that is no proxy's.
+    pub name: Option<Rc<str>>,
+    /// Whether the server is a cluster's node.
+    pub is_clustered: bool,
+    /// Why no connection may be made.
+    pub bar: Option<&'static str>,
     /// The name of the server's shard.
     pub shard: Rc<str>,
     /// In a cluster, that name is the ID of the node. This says how the connection makes sure of it.
@@ -51,6 +57,12 @@ impl ScriptSet {
 }
 
 impl Handshake {
+    /// The same for a server of `map`. The nodes of a cluster need no role check, because they redirect reads when they become replicas.
+    pub(super) fn under(&self, map: &SlotMap) -> Self {
+        let is_clustered = map.mode() == Mode::Cluster;
+        Self { is_clustered, role_check: self.role_check.clone().filter(|_| !is_clustered), bar: map.moves().bar(), ..self.clone() }
+    }
+
     /// The requests to send on a connection that will speak `proto` and use database `db`.
     ///
     /// The last asks which [`ServerRun`](super::ServerRun) this is, and whether it is a primary.
@@ -63,9 +75,10 @@ impl Handshake {
         if proto == Proto::Resp3 {
             requests.push(Request::new(&["HELLO", "3"]));
         }
-        // In this order, `weft reshard` either finds the connection by its name, or the connection finds the fence.
-        requests.push(Request::new(&["CLIENT", "SETNAME", self.register.as_ref().map_or("weft", |register| register.name())]));
-        requests.extend(self.register.iter().map(|_| Request::new(&Head::READ)));
+        // In this order, a switch either finds the connection by its name, or the connection finds the fence.
+        let name = self.register.as_deref().map(Register::name).or(self.name.as_deref());
+        requests.push(Request::new(&["CLIENT", "SETNAME", name.unwrap_or("weft")]));
+        requests.extend(self.register.iter().filter(|_| !self.is_clustered).map(|_| Request::new(&Head::READ)));
         if self.id_check != IdCheck::None {
             requests.push(Request::new(&["CLUSTER", "MYID"]));
         }
@@ -88,6 +101,7 @@ impl Handshake {
     pub(super) fn refusal(&self, request: &Request, reply: &Bytes) -> Option<String> {
         match request.arg(0) {
             b"AUTH" | b"HELLO" | b"SELECT" => error_text(reply),
+            b"GETRANGE" if reply.starts_with(b"-LOADING") && self.register.as_ref()?.layout().migration.is_some() => error_text(reply),
             b"GETRANGE" if !self.register.as_ref()?.admits(&self.shard, Value::parse(reply).ok()?.text()?) => {
                 Some("the server has another layout than this proxy".to_owned())
             }

@@ -78,6 +78,9 @@ impl Link {
 
     /// Connects, without a handshake.
     pub(super) async fn dial(&self) -> io::Result<(Dialled<'_>, Option<Pass>)> {
+        if let Some(bar) = self.handshake.bar {
+            return Err(io::Error::other(bar));
+        }
         let Some(tenure) = &self.tenure else { return Ok((dial(&self.address, &self.config).await?, None)) };
         let (server, mut pass) = tenure.enter().ok_or_else(|| io::Error::other(NoPrimary))?;
         let dialled = before_end(Some(&mut pass), dial_server(server, &self.address, &self.config)).await.inspect_err(|_| tenure.doubt());
@@ -136,6 +139,11 @@ pub(super) async fn greet(wire: &mut FramedStream, link: &Link) -> io::Result<Op
     if let Some(text) = requests.iter().zip(&replies).find_map(|(request, reply)| link.handshake.refusal(request, reply)) {
         link.tenure.iter().for_each(Tenure::doubt);
         return Err(io::Error::other(text));
+    }
+    if let Some(register) = link.handshake.register.as_ref().filter(|_| link.handshake.is_clustered)
+        && !Box::pin(register.admits_to_cluster()).await
+    {
+        return Err(io::Error::other("the cluster has another layout than this proxy, or does not tell"));
     }
     let Some(info) = replies.last() else { return Ok(None) };
     let run = ServerRun::read(&link.address, info);

@@ -51,6 +51,8 @@ pub struct Node {
     complaints: Rc<Seldom>,
     /// The shard has another server, or the topology no longer names this one.
     closed: Cell<bool>,
+    /// Its whole cluster has lost the keys, so it would not redirect anything.
+    is_abandoned: Cell<bool>,
     failed_calls: Cell<u64>,
     leases: Arc<Semaphore>,
     /// Permits for connections on which clients WATCH keys. They are unlimited, as at a server itself, and separate from `leases`, so that
@@ -96,6 +98,7 @@ impl Node {
             pulse: Rc::default(),
             complaints: Rc::default(),
             closed: Cell::new(false),
+            is_abandoned: Cell::new(false),
             failed_calls: Cell::new(0),
             leases,
             watches: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
@@ -131,7 +134,7 @@ impl Node {
     /// Whether nothing may be sent to the server any more. A cluster's node redirects what is not for it, so there leased connections end by
     /// themselves.
     pub(super) fn is_left(&self) -> bool {
-        self.closed.get() && self.tenure.is_some()
+        self.closed.get() && (self.tenure.is_some() || self.is_abandoned.get())
     }
 
     /// What to send before requests that a replica would answer; see [`Handshake::role_check`].
@@ -430,6 +433,12 @@ impl Node {
             tokio::time::sleep(LAST_REPLIES).await;
             last.iter().for_each(|conn| conn.cut());
         });
+    }
+
+    /// Like [`close`](Self::close), and ends the leased connections of a cluster's node too.
+    pub(super) fn leave(&self) {
+        self.is_abandoned.set(true);
+        self.close();
     }
 
     pub(super) fn link(&self, db: u32, proto: Proto) -> Link {

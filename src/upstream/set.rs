@@ -78,23 +78,15 @@ impl Upstreams {
     }
 
     /// The primary at the address that a redirect names, if the topology knows it.
-    ///
-    /// Its host may be empty or `?`, or spelled in another way than in the slot map. Then the port decides, if only one primary has it. A node
-    /// that was not meant redirects the request again.
     pub fn known(&self, address: &str) -> Option<Rc<Node>> {
-        // An IPv6 address has no brackets there.
-        let (host, port) = address.rsplit_once(':')?;
-        let port: u16 = port.parse().ok()?;
-        let primaries = self.primaries.borrow();
-        let mut candidates = primaries.iter().filter(|node| node.address().port() == port);
-        let named = candidates.clone().find(|node| node.address().is_at(host));
-        named.or_else(|| candidates.next().filter(|_| candidates.next().is_none())).cloned()
+        self.primary(self.map.borrow().redirected_to(address)?)
     }
 
     /// A node for the replica at `address`. The caller closes it, and checks its time-outs.
     pub(super) fn replica(&self, address: NodeAddr) -> Rc<Node> {
         let preload = (self.map.borrow().mode() == Mode::Cluster).then(|| Request::new(&["READONLY"]));
-        let handshake = Handshake { preload: preload.into_iter().collect(), scripts: None, role_check: None, ..self.handshake.clone() };
+        let handshake =
+            Handshake { preload: preload.into_iter().collect(), scripts: None, role_check: None, ..self.handshake.under(&self.map()) };
         Node::new(address, None, handshake, self.config.clone(), Arc::clone(&self.counts))
     }
 
@@ -106,6 +98,7 @@ impl Upstreams {
     /// Switches to `map`. Nodes that it still names keep their connections; the others are closed.
     pub fn apply(&self, map: Arc<SlotMap>) {
         let (former, before) = (self.map(), self.primaries());
+        let are_all_left = former.mode() != map.mode() || former.moves().bar() != map.moves().bar();
         let after: Vec<Rc<Node>> = map
             .shards()
             .iter()
@@ -113,12 +106,12 @@ impl Upstreams {
             .map(|(shard, id)| {
                 let (tenure, id_check) = (map.tenure(id), map.id_check(id));
                 // A node that is known to be displaced gets new connections: those that it has may lead to the other one.
-                let is_same = |old: ShardId| former.id_check(old) == id_check && former.tenure(old) == tenure;
+                let is_same = |old: ShardId| !are_all_left && former.id_check(old) == id_check && former.tenure(old) == tenure;
                 let kept = former.shard_named(&shard.name).filter(|old| is_same(*old)).and_then(|old| before.get(former.position(old)?));
                 match kept.filter(|node| *node.address() == shard.address) {
                     Some(node) => Rc::clone(node),
                     None => {
-                        let handshake = Handshake { shard: shard.name.as_str().into(), id_check, ..self.handshake.clone() };
+                        let handshake = Handshake { shard: shard.name.as_str().into(), id_check, ..self.handshake.under(&map) };
                         Node::new(shard.address.clone(), tenure.cloned(), handshake, self.config.clone(), Arc::clone(&self.counts))
                     }
                 }
@@ -132,7 +125,8 @@ impl Upstreams {
         };
         self.since.replace(since);
         self.counts.set_shards(map.shards().iter().map(|shard| &*shard.name));
-        before.iter().filter(|node| !after.iter().any(|other| Rc::ptr_eq(node, other))).for_each(|node| node.close());
+        let gone = before.iter().filter(|node| !after.iter().any(|other| Rc::ptr_eq(node, other)));
+        gone.for_each(|node| if are_all_left { node.leave() } else { node.close() });
         self.by_id.replace(self.number(&map, &after));
         self.primaries.replace(after);
         self.map.replace(Rc::new(SlotMap::clone(&map)));

@@ -16,6 +16,9 @@ _weft() {
             ",$1")
                 cmd="weft"
                 ;;
+            weft,backup)
+                cmd="weft__subcmd__backup"
+                ;;
             weft,check)
                 cmd="weft__subcmd__check"
                 ;;
@@ -31,8 +34,17 @@ _weft() {
             weft,help)
                 cmd="weft__subcmd__help"
                 ;;
+            weft,migrate)
+                cmd="weft__subcmd__migrate"
+                ;;
             weft,reshard)
                 cmd="weft__subcmd__reshard"
+                ;;
+            weft,restore)
+                cmd="weft__subcmd__restore"
+                ;;
+            weft__subcmd__help,backup)
+                cmd="weft__subcmd__help__subcmd__backup"
                 ;;
             weft__subcmd__help,check)
                 cmd="weft__subcmd__help__subcmd__check"
@@ -49,8 +61,14 @@ _weft() {
             weft__subcmd__help,help)
                 cmd="weft__subcmd__help__subcmd__help"
                 ;;
+            weft__subcmd__help,migrate)
+                cmd="weft__subcmd__help__subcmd__migrate"
+                ;;
             weft__subcmd__help,reshard)
                 cmd="weft__subcmd__help__subcmd__reshard"
+                ;;
+            weft__subcmd__help,restore)
+                cmd="weft__subcmd__help__subcmd__restore"
                 ;;
             *)
                 ;;
@@ -59,7 +77,7 @@ _weft() {
 
     case "${cmd}" in
         weft)
-            opts="-h -V --config --upstream --listen --admin --take-over --accept-strays --help --version check doctor dev reshard declare-lost help"
+            opts="-h -V --config --upstream --listen --admin --take-over --accept-strays --help --version check doctor dev reshard migrate backup restore declare-lost help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -78,6 +96,40 @@ _weft() {
                     return 0
                     ;;
                 --admin)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        weft__subcmd__backup)
+            opts="-h --config --to --verify --rate --hold-ms --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --to)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --verify)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --rate)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --hold-ms)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -189,8 +241,22 @@ _weft() {
             return 0
             ;;
         weft__subcmd__help)
-            opts="check doctor dev reshard declare-lost help"
+            opts="check doctor dev reshard migrate backup restore declare-lost help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        weft__subcmd__help__subcmd__backup)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
@@ -272,6 +338,20 @@ _weft() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
+        weft__subcmd__help__subcmd__migrate)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
         weft__subcmd__help__subcmd__reshard)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
@@ -279,6 +359,54 @@ _weft() {
                 return 0
             fi
             case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        weft__subcmd__help__subcmd__restore)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        weft__subcmd__migrate)
+            opts="-h --config --to --resume --verify --switch --back --finish --cancel --status --rate --hold-ms --accept --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --to)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --rate)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --hold-ms)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --accept)
+                    COMPREPLY=($(compgen -W "affinity databases deletions room strays writers" -- "${cur}"))
+                    return 0
+                    ;;
                 *)
                     COMPREPLY=()
                     ;;
@@ -314,6 +442,32 @@ _weft() {
                     return 0
                     ;;
                 --hold-ms)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        weft__subcmd__restore)
+            opts="-h --config --from --rate --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --from)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --rate)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

@@ -36,6 +36,9 @@ complete -c weft -n "__fish_weft_needs_command" -f -a "check" -d 'Check a config
 complete -c weft -n "__fish_weft_needs_command" -f -a "doctor" -d 'Ask the shards whether weft can serve before them, and print what is wrong with its remedy. It writes no key'
 complete -c weft -n "__fish_weft_needs_command" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
 complete -c weft -n "__fish_weft_needs_command" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
+complete -c weft -n "__fish_weft_needs_command" -f -a "migrate" -d 'Take all keys from static shards to a cluster or other servers while clients work, with a way back'
+complete -c weft -n "__fish_weft_needs_command" -f -a "backup" -d 'Write one instant of all shards into a folder, while clients work'
+complete -c weft -n "__fish_weft_needs_command" -f -a "restore" -d 'Fill empty shards of any shape from a backup'
 complete -c weft -n "__fish_weft_needs_command" -f -a "declare-lost" -d 'List the transactions of a shard that is lost for good, and free their keys at the other shards'
 complete -c weft -n "__fish_weft_needs_command" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c weft -n "__fish_weft_using_subcommand check" -l config -d 'The file to check' -r -F
@@ -70,12 +73,43 @@ complete -c weft -n "__fish_weft_using_subcommand reshard" -l cancel -d 'End a c
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l forget -d 'Delete the layout at the shards, so that the next proxy places keys as its file says. Moves no key'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l delete-strays -d 'Also delete keys of the moving slots that lie on the wrong shard and are no copies of this reshard'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l config -d 'The file with which the proxies serve' -r -F
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l to -d 'Check, copy, and follow the changes until --finish. A node of an empty cluster as redis://host:6379; or once for each empty server, also as NAME=URL, and with Sentinel as NAME=MASTER@SENTINEL,SENTINEL' -r
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l rate -d 'Copy or compare at most so many keys in a second, apart from those that clients change [default: 0, no limit]' -r
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l hold-ms -d 'Give a switch up, and try it again, if it holds clients for longer' -r
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l accept -d 'Go on although these checks fail' -r -f -a "affinity\t''
+databases\t''
+deletions\t''
+room\t''
+strays\t''
+writers\t''"
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l resume -d 'Copy and follow again, after the command that did so has ended'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l verify -d 'Compare all keys at both sides, and name those that differ'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l switch -d 'Move all wefts to the target at one instant; changes then flow back to the source'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l back -d 'Move all wefts back to the source'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l finish -d 'End the migration where clients work now; after that there is no way back'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l cancel -d 'End it only if they work at the source'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l status -d 'Print where it stands'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand backup" -l config -d 'The file with which the proxies serve' -r -F
+complete -c weft -n "__fish_weft_using_subcommand backup" -l to -d 'The folder for the backup; it is made if it is missing' -r -F
+complete -c weft -n "__fish_weft_using_subcommand backup" -l verify -d 'Read the backup in this folder through instead; that needs no file and no server' -r -F
+complete -c weft -n "__fish_weft_using_subcommand backup" -l rate -d 'Read at most so many keys in a second, apart from those that clients change [default: 0, no limit]' -r
+complete -c weft -n "__fish_weft_using_subcommand backup" -l hold-ms -d 'Pause writes for at most so long at a time; a cut that needs longer is tried again' -r
+complete -c weft -n "__fish_weft_using_subcommand backup" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand restore" -l config -d 'The file with the empty shards: static ones, a cluster, or one server' -r -F
+complete -c weft -n "__fish_weft_using_subcommand restore" -l from -d 'The folder of the backup' -r -F
+complete -c weft -n "__fish_weft_using_subcommand restore" -l rate -d 'Write at most so many keys in a second [default: 0, no limit]' -r
+complete -c weft -n "__fish_weft_using_subcommand restore" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l config -d 'The file with which the proxies serve' -r -F
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l apply -d 'Finish the transactions; without this, nothing is changed'
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard declare-lost help" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard declare-lost help" -f -a "doctor" -d 'Ask the shards whether weft can serve before them, and print what is wrong with its remedy. It writes no key'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard declare-lost help" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard declare-lost help" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard declare-lost help" -f -a "declare-lost" -d 'List the transactions of a shard that is lost for good, and free their keys at the other shards'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard declare-lost help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "doctor" -d 'Ask the shards whether weft can serve before them, and print what is wrong with its remedy. It writes no key'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "migrate" -d 'Take all keys from static shards to a cluster or other servers while clients work, with a way back'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "backup" -d 'Write one instant of all shards into a folder, while clients work'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "restore" -d 'Fill empty shards of any shape from a backup'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "declare-lost" -d 'List the transactions of a shard that is lost for good, and free their keys at the other shards'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'

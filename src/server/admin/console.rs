@@ -114,6 +114,7 @@ impl Console {
             "metrics": counters.chain(gauges).collect::<Map<_, _>>(),
             "latencies": latencies.collect::<Map<_, _>>(),
             "shards": shards,
+            "migration": migration(shared),
             "transactions": transactions,
             "scripts": scripts(shared, caller),
             "clients": session::clients(&shared.registry, CLIENTS_SHOWN).into_iter().map(|fields| {
@@ -154,6 +155,19 @@ async fn ask(shared: &Shared, inquiry: Inquiry) -> Option<Json> {
     shared.questions.try_send(Question::Transactions(inquiry, answer)).ok()?;
     let reply = timeout(ANSWER_TIME_MAX, answered).await.ok()?.ok()?;
     Value::parse(&reply).ok().map(|reply| of_reply(&reply))
+}
+
+/// Where the migration stands, if one is under way.
+fn migration(shared: &Shared) -> Option<Json> {
+    let (layout, now_ms) = (shared.topology.register()?.layout(), millis(std::time::UNIX_EPOCH.elapsed().ok()?));
+    let migration = layout.migration.as_ref()?;
+    let is_running = migration.is_heard(now_ms);
+    Some(json!({
+        "switched": migration.is_switched,
+        "running": is_running,
+        "bypassed": migration.bypassed,
+        "lines": layout.migration_text(is_running),
+    }))
 }
 
 /// The reply to WEFT SCRIPTS. `None` if `caller` may not run that.

@@ -91,6 +91,8 @@ impl Session {
         let Some(given) = Cursor::parse(request.arg(1)) else { return error(error_reply::INVALID_CURSOR) };
         let map = self.context.upstreams.map();
         let (cursor, order) = match given.among(map.orders()) {
+            // A cursor without a mark is from the static shards that the keys have migrated from.
+            Some((cursor, order)) if cursor == given && map.moves().switches > 0 => (Cursor::default(), Some(order)),
             Some((cursor, order)) => (cursor, Some(order)),
             None => (given.under(map.moves().switches), None),
         };

@@ -5,7 +5,8 @@
 //! that gets an EVALSHA for a script that it does not know finds the text there. It looks there only once for each script.
 //!
 //! Scripts from SCRIPT LOAD stay until SCRIPT FLUSH, as on a server, even through FLUSHALL. Of those from EVAL, some hundred stay. Before a
-//! single server weft stores nothing: that server has all scripts and runs them unchanged.
+//! single server no proxy looks there: that server has all scripts and runs them unchanged. Only the loaded ones are stored then, for a
+//! backup and for the shards that may follow.
 
 use bytes::Bytes;
 
@@ -22,16 +23,13 @@ impl Context {
     /// Notes that a request with the command `name` has run. Stores the script that it contains, if that is new to this process.
     pub(in crate::session) async fn note_script(&self, name: &str, request: &Request) {
         let new = self.scripts.note(name, request);
-        if !self.scripts.are_held() {
-            return;
-        }
         let kept = match new {
             // A script that was only run before is to stay from now on.
             _ if name == "script|load" => {
                 let (text, digest) = (request.arg(2), sha1_smol::Sha1::from(request.arg(2)).digest().to_string());
                 self.ask_texts(|loaded, _| Request::new(&[&b"HSET"[..], loaded, digest.as_bytes(), text])).await
             }
-            Some(digest) if request.arg(1).len() <= RUN_BYTES_MAX => {
+            Some(digest) if self.scripts.are_held() && request.arg(1).len() <= RUN_BYTES_MAX => {
                 self.ask_texts(|_, run| Request::new(&[&b"EVAL"[..], KEEP, b"1", run, &digest, request.arg(1)])).await
             }
             _ => return,
@@ -77,18 +75,13 @@ impl Context {
 
     /// Deletes all scripts.
     pub(in crate::session) async fn forget_scripts(&self) {
-        if self.scripts.are_held()
-            && let Err(error) = self.ask_texts(|loaded, run| Request::new(&[&b"UNLINK"[..], loaded, run])).await
-        {
+        if let Err(error) = self.ask_texts(|loaded, run| Request::new(&[&b"UNLINK"[..], loaded, run])).await {
             tracing::warn!(%error, "other proxies will still know the scripts of clients");
         }
     }
 
     /// The scripts that clients have loaded, for [`keep_loaded`](Self::keep_loaded) to store again once the databases are empty.
     pub(in crate::session) async fn loaded_scripts(&self) -> Loaded {
-        if !self.scripts.are_held() {
-            return Loaded::new();
-        }
         let loaded = self.ask_texts(|loaded, _| Request::new(&[&b"HGETALL"[..], loaded])).await;
         loaded.ok().and_then(|loaded| Some(loaded.items()?.iter().filter_map(|word| word.text().cloned()).collect())).unwrap_or_default()
     }

@@ -256,7 +256,7 @@ impl Context {
     /// The database that a COPY or MOVE names. If there are several, the last one counts. Errors come in the order in which a server finds
     /// them.
     fn other_database(&self, spec: &CommandSpec, request: &Request) -> Result<u32, String> {
-        let database = |index: usize| local::database(request.arg(index), self.settings.databases).map_err(str::to_owned);
+        let database = |index: usize| local::database(request.arg(index), self.settings.databases.get()).map_err(str::to_owned);
         if spec.name == "move" {
             return database(2);
         }

@@ -103,7 +103,7 @@ fn criterion(call: &Call<'_>, name: &str, value: &[u8]) -> Result<Criterion, Str
         "flags" => Criterion::Flags(letters(b"ABEIMNOPRSTUbcdeirtux")?),
         "capa" => letters(b"r").map(|_| Criterion::Never)?,
         "db" => {
-            let last = if let Databases::Count(count) = call.context.settings.databases { u32::from(count) - 1 } else { 0 };
+            let last = if let Databases::Count(count) = call.context.settings.databases.get() { u32::from(count) - 1 } else { 0 };
             let db = u32::try_from(number("DB")?).ok().filter(|db| *db <= last);
             Criterion::Db(db.ok_or_else(|| format!("ERR DB number should be between 0 and {last}"))?)
         }

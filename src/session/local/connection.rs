@@ -35,7 +35,7 @@ pub(super) fn echo(mut call: Call<'_>) -> LocalOutcome {
 
 /// `SELECT index`.
 pub(super) fn select(mut call: Call<'_>) -> LocalOutcome {
-    match database(call.arg(1), call.context.settings.databases) {
+    match database(call.arg(1), call.context.settings.databases.get()) {
         Ok(db) => {
             call.client.profile.db = db;
             call.ok()

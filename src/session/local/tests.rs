@@ -36,7 +36,7 @@ impl Connection {
         let mut config = Config::with_topology(TopologyConfig::Cluster(topology));
         config.listen.credentials = credentials;
         let users = Arc::new(Users::new(&config, Arc::clone(&clients)));
-        Self::on(clients, users, LocalSettings { databases, default_database: 0, cluster_announce: None })
+        Self::on(clients, users, LocalSettings { databases: databases.into(), default_database: 0, cluster_announce: None })
     }
 
     fn on(clients: Arc<ClientRegistry>, users: Arc<Users>, settings: LocalSettings) -> Self {

@@ -24,10 +24,12 @@ impl Layout {
         next
     }
 
-    /// The next epoch, with the step in `phase`.
+    /// The next epoch, with the step or the migration's switch in `phase`.
     #[must_use]
     pub fn in_phase(&self, phase: Phase) -> Self {
-        self.with(|reshard| reshard.step.iter_mut().for_each(|step| step.phase = phase))
+        let mut next = self.with(|reshard| reshard.step.iter_mut().for_each(|step| step.phase = phase));
+        next.migration.iter_mut().for_each(|migration| migration.switch = Some(phase));
+        next
     }
 
     /// The next epoch, for another `mover`. A switch that has begun is given up.
@@ -35,6 +37,7 @@ impl Layout {
     pub fn for_mover(&self, mover: u64) -> Self {
         let mut next = if self.is_switching() { self.in_phase(Phase::Copying) } else { self.with(|_| {}) };
         next.reshard.iter_mut().for_each(|reshard| reshard.mover = mover);
+        next.migration.iter_mut().for_each(|migration| (migration.mover, migration.switch) = (mover, None));
         next
     }
 
@@ -49,7 +52,7 @@ impl Layout {
                 return Err(format!("there is a shard `{}` already", shard.name));
             }
             next.removed.retain(|name| *name != shard.name);
-            next.members.push(Member::new(next.epoch * u64::from(SLOT_COUNT) + number, shard, Ranges::new()));
+            next.members.push(Member::new(next.new_id(number), shard, Ranges::new()));
         }
         let weights = next.weights(change)?;
         let (total, mut sum, mut given) = (weights.iter().sum::<usize>(), 0, 0);
@@ -74,6 +77,11 @@ impl Layout {
         }
         next.reshard = Some(Reshard { slots: next.slots_to_move().len(), ..Reshard::default() });
         Ok(next)
+    }
+
+    /// The id of the member with this `number` among those that this epoch adds.
+    pub(super) fn new_id(&self, number: u64) -> u64 {
+        self.epoch * u64::from(SLOT_COUNT) + number
     }
 
     fn weights(&self, change: &Change) -> Result<Vec<usize>, String> {
@@ -130,12 +138,13 @@ impl Layout {
         self.with(|reshard| reshard.step = Some(Step { slots, sources, targets, phase: Phase::Copying }))
     }
 
-    /// What follows a fenced step whose `keys` are all at their targets.
+    /// What follows a fenced step or migration whose `keys` are all at their targets.
     #[must_use]
     pub fn switched(&self, keys: u64) -> Self {
         // Two epochs, so that it wins if a failover makes the decider forget it and give the switch up.
         let mut next = self.in_phase(Phase::Cleaning).with(|reshard| reshard.keys += keys);
         (next.drained, next.switches) = (self.fence(), self.switches + 1);
+        next.swap_sides();
         let Some(step) = self.step() else { return next };
         for Member { slots, goal, .. } in &mut next.members {
             *slots = ranges((0..SLOT_COUNT).filter(|slot| has(if has(&step.slots, *slot) { goal } else { slots }, *slot)));

@@ -1,24 +1,62 @@
-//! A layout as a shard stores it: format 1, one string in database 0.
+//! A layout as a shard stores it: one string in database 0.
 //!
 //! ```text
-//! 1 <epoch> <mover> <fence> <origin> <member> <the layout as JSON>
+//! <format> <epoch> <mover> <fence> <origin> <member> <the layout as JSON>
 //! ```
 //!
 //! Every new connection reads the numbers. A proxy reads the JSON only when the epoch is new to it.
+//!
+//! | format | when |
+//! |---|---|
+//! | `1` | usually |
+//! | `2` | it has a migration or a cluster; a version that knows neither refuses the shard |
+//! | `R` | the *seal* of a restore that is not complete; every version refuses the shard |
 
 use serde::{Deserialize as _, Deserializer, Serializer};
 
-use super::Layout;
+use super::{CLUSTER, Layout, Side};
 use crate::node_addr::NodeAddr;
-use crate::slot::SLOT_COUNT;
+use crate::slot::{SLOT_COUNT, Slot};
 
 /// The name of the key.
 pub const KEY: &str = "__weft:m";
 
+/// Its name in `slot` of a cluster.
+pub fn key_in(slot: Slot) -> String {
+    format!("__weft:{{{}}}m", slot.tag())
+}
+
+/// Replaces the first byte of the key while a restore is not complete.
+pub const SEAL: &str = "R";
+
+/// Why a cluster must not be served as it is, by the key in a node's first slot. A process that passes one mark passes the lesser ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mark {
+    /// It may.
+    #[default]
+    None,
+    /// The layout says whether it has the keys.
+    Layout,
+    /// A restore is not complete.
+    Seal,
+}
+
+impl Mark {
+    /// The mark of a key with the value `stored`.
+    pub fn of(stored: &[u8]) -> Self {
+        match Layout::parse(stored) {
+            _ if stored.is_empty() => Self::None,
+            _ if stored.starts_with(SEAL.as_bytes()) => Self::Seal,
+            Some(Layout { cluster: Some(_), migration: None, .. }) => Self::None,
+            _ => Self::Layout,
+        }
+    }
+}
+
 /// Stores `ARGV[2]` unless the shard has an epoch above `ARGV[1]`, and answers what the shard has then.
 pub const STORE: &str = "#!lua flags=allow-oom
 local stored = redis.call('GET', KEYS[1])
-if stored and (tonumber(string.match(stored, '^1 (%d+) ')) or math.huge) > tonumber(ARGV[1]) then return stored end
+if stored and (tonumber(string.match(stored, '^[12] (%d+) ')) or math.huge) > tonumber(ARGV[1]) then return stored end
 redis.call('SET', KEYS[1], ARGV[2])
 return ARGV[2]";
 
@@ -44,29 +82,45 @@ impl Head {
 
     /// `None` for another format.
     pub fn parse(text: &[u8]) -> Option<Self> {
-        let mut numbers = text.strip_prefix(b"1 ")?.split(|byte| *byte == b' ').map(|word| str::from_utf8(word).ok()?.parse().ok());
+        let mut numbers = behind_format(text)?.split(|byte| *byte == b' ').map(|word| str::from_utf8(word).ok()?.parse().ok());
         Some(Self { epoch: numbers.next()??, fence: numbers.nth(1)??, origin: numbers.next()??, member: numbers.next()?? })
     }
 }
 
 impl Layout {
+    /// The lowest format that can hold it.
+    fn format(&self) -> u8 {
+        if self.cluster.is_some() || self.migration.is_some() { 2 } else { 1 }
+    }
+
     /// The text for the server of the member with the id `member`.
     pub fn text(&self, member: u64) -> String {
         let json = serde_json::to_string(self).unwrap_or_default();
-        format!("1 {} {} {} {} {member} {json}", self.epoch, self.mover(), self.fence(), self.origin)
+        format!("{} {} {} {} {} {member} {json}", self.format(), self.epoch, self.mover(), self.fence(), self.origin)
     }
 
     /// `None` for another format, and for a layout that weft cannot have written.
     pub fn parse(text: &[u8]) -> Option<Self> {
-        let layout: Self = serde_json::from_slice(text.strip_prefix(b"1 ")?.splitn(6, |byte| *byte == b' ').nth(5)?).ok()?;
-        let all = layout.members.iter().flat_map(|member| [&member.slots, &member.goal]).chain(layout.step().map(|step| &step.slots));
-        let is_sound = all.flatten().all(|range| *range.end() < SLOT_COUNT)
+        let layout: Self = serde_json::from_slice(behind_format(text)?.splitn(6, |byte| *byte == b' ').nth(5)?).ok()?;
+        let is_sound = layout.standby().into_iter().chain([&layout.serving()]).all(is_sound)
+            && layout.step().is_none_or(|step| step.slots.iter().all(|range| *range.end() < SLOT_COUNT))
             && (1..1 << 48).contains(&layout.epoch)
-            && layout.reshard.as_ref().is_none_or(|reshard| reshard.hold_ms <= u32::MAX.into() && reshard.rate != Some(0))
-            && layout.pool.as_ref().is_none_or(|(pool, _)| pool.servers.len() <= layout.members.len())
-            && layout.member(layout.decider()).is_some();
+            && layout.hold_max().as_millis() <= u32::MAX.into()
+            && layout.reshard.as_ref().is_none_or(|reshard| reshard.rate != Some(0) && layout.format() == 1)
+            && (layout.member(layout.decider()).is_some() || layout.cluster.is_some());
         is_sound.then_some(layout)
     }
+}
+
+fn behind_format(text: &[u8]) -> Option<&[u8]> {
+    if let [b'1' | b'2' | b'R', b' ', rest @ ..] = text { Some(rest) } else { None }
+}
+
+fn is_sound(Side { members, pool, cluster }: &Side) -> bool {
+    members.iter().all(|member| member.name != CLUSTER && member.slots.iter().chain(&member.goal).all(|range| *range.end() < SLOT_COUNT))
+        && pool.as_ref().is_none_or(|(pool, _)| pool.servers.len() <= members.len())
+        && cluster.is_some() == members.is_empty()
+        && cluster.as_ref().is_none_or(|cluster| !cluster.seeds.is_empty() && cluster.databases > 0)
 }
 
 /// A unix socket is stored as `/path:1`. Earlier versions read only `host:port`, and their files may reach the same server by TCP.

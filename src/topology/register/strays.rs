@@ -30,8 +30,8 @@ impl Register {
     /// # Errors
     /// The server does not answer, or refuses.
     pub async fn sample(&self, layout: &Layout, shard: &str, server: &mut MultiplexedConnection) -> RedisResult<Sample> {
-        if layout.is_shared() {
-            // The keys of the other pools would look like strays.
+        if layout.is_shared() || layout.cluster.is_some() {
+            // The keys of the other pools would look like strays. A cluster has none.
             return Ok(Sample::default());
         }
         let keyspace: String = redis::cmd("INFO").arg("keyspace").query_async(server).await?;

@@ -92,6 +92,23 @@ impl Sandbox {
         let publishes = source.text().windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH));
         SandboxedScript { digest: digest(&text), source: source.clone(), text, is_checked, publishes, conduct: AtomicU8::default() }
     }
+
+    /// The client's script for `call`, an EVAL or EVALSHA as a server got it, as an EVAL without a sandbox. `known` has texts to find a
+    /// digest among. `None` if it is not there, or if the sandbox is another one or checks rights.
+    pub fn release<'a>(&self, call: &Request, mut known: impl Iterator<Item = &'a Bytes>) -> Option<Request> {
+        let (name, shim) = (call.arg(1), &self.0[0]);
+        let text = match call.arg(0).eq_ignore_ascii_case(b"EVAL") {
+            true => call.arg_bytes(1),
+            false if name == NOBODY.as_bytes() => Bytes::new(),
+            false => known.find_map(|text| {
+                [text.clone(), wrapped(text, shim)].into_iter().find(|text| name.eq_ignore_ascii_case(digest(text).as_bytes()))
+            })?,
+        };
+        let bare = replace(&text, shim, b"");
+        let for_shim = keys_of(call).filter(|_| bare != text).map(|keys| ARGUMENTS + keys);
+        let args = (2..call.argc()).filter(|index| Some(*index) != for_shim).map(|index| call.arg(index));
+        memmem::find(&bare, BEGINNING).is_none().then(|| Request::new(&Vec::from_iter([&b"EVAL"[..], &bare].into_iter().chain(args))))
+    }
 }
 
 /// A script in its sandbox.
@@ -378,6 +395,9 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
     ];
     marks.iter().fold(text, |code, (mark, text)| code.replace(mark, text))
 }
+
+/// How the shim of every version begins.
+const BEGINNING: &[u8] = b"local redis, server, _G, loadstring";
 
 /// A refusal does not tell a longer key, so the script cannot run again with it.
 const LONGEST_KEY: &str = "1024";

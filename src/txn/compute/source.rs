@@ -79,6 +79,18 @@ pub fn function(list: &Value, name: &[u8]) -> Option<(Bytes, Source)> {
     })
 }
 
+/// The name and the text of each library in `list`.
+pub fn libraries(list: &Value) -> impl Iterator<Item = (Bytes, Bytes)> {
+    let owned = |library, name| text(library, name).map(Bytes::copy_from_slice);
+    list.items().unwrap_or_default().iter().filter_map(move |library| owned(library, b"library_name").zip(owned(library, b"library_code")))
+}
+
+/// Each function in `list`.
+pub fn functions(list: &Value) -> impl Iterator<Item = Source> {
+    let all = list.items().unwrap_or_default().iter().filter_map(|library| field(library, b"functions")?.items()).flatten();
+    all.filter_map(|one| Some(function(list, text(one, b"name")?)?.1))
+}
+
 fn field<'a>(entry: &'a Value, name: &[u8]) -> Option<&'a Value> {
     entry.pairs()?.into_iter().find(|(key, _)| key.text().is_some_and(|key| key.as_ref() == name)).map(|(_, value)| value)
 }

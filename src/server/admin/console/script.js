@@ -204,6 +204,7 @@ function show(sample) {
   const transactions = listed(sample);
   judge(sample, transactions);
   showRates(sample);
+  showMigration(sample);
   showShards(sample);
   showTransactions(sample, transactions);
   showCommands(sample);
@@ -239,6 +240,8 @@ function judge(sample, transactions) {
   sample.shards.filter(isFull).forEach(shard => warn.push(`${plain(shard.name)} has used ${Math.round(shard.used_memory / shard.maxmemory * 100)} % of its memory`));
   const { weft_client_connections: clients, weft_client_connections_max: most } = sample.metrics;
   if (clients >= most * .9) warn.push(`${number(clients)} of ${number(most)} possible clients are connected`);
+  if (sample.migration && !sample.migration.running) warn.push('The migration has stopped');
+  if (sample.migration?.bypassed) warn.push('Clients have written past weft during the migration');
   const failing = errors(sample).filter(([code]) => GRAVE.includes(code));
   if (failing.length) warn.push(`Clients get ${failing.map(([code]) => code).join(', ')}`);
 
@@ -309,6 +312,11 @@ const slotCount = shard => shard.slots.reduce((sum, [first, last]) => sum + last
 const slotsOf = shard => `${count(slotCount(shard), 'slot')}, ${Math.round(slotCount(shard) / SLOTS * 100)} % of all`;
 
 const isFull = shard => shard.maxmemory > 0 && shard.used_memory > shard.maxmemory * .9;
+
+function showMigration({ migration }) {
+  byId('migration').hidden = !migration;
+  write(byId('migration-note'), migration ? migration.lines.map(line => `${plain(line)}.`).join(' ') : '');
+}
 
 function showShards(sample) {
   rows(byId('shards'), sample.shards, shard => shard.name, shard => {

@@ -47,7 +47,7 @@ impl Own {
         let own = |name, value, kind, reason| Self { name, value, kind, change: Change::Refused(reason) };
         let set = |name, value, kind, set| Self { name, value: Some(value), kind, change: Change::Made(|_, _| Ok(()), set) };
         let Config { listen, limits, .. } = &*context.config;
-        let databases = match context.settings.databases {
+        let databases = match context.settings.databases.get() {
             Databases::Cluster => 1,
             Databases::Count(count) => count,
         };

@@ -7,26 +7,38 @@ use anyhow::{Result, ensure};
 use redis::aio::MultiplexedConnection;
 use tokio::time::{Instant, sleep};
 
-use super::fleet::Fleet;
-use super::{Lasting, say};
+use super::Fleet;
+use crate::copier::Servers;
+use crate::job::{Lasting, say};
+use crate::topology::Register;
 use crate::topology::layout::Layout;
 
 /// Proxies, by the names of their connections.
-pub(super) type Proxies = HashSet<String>;
+pub(crate) type Proxies = HashSet<String>;
 
 /// A line of CLIENT LIST.
-pub(super) struct Connection {
-    id: String,
-    pub(super) address: String,
-    /// The proxy that has it: see [`Register::name`](crate::topology::Register::name).
-    pub(super) process: Option<String>,
-    /// The epoch that it reports.
+pub(crate) struct Connection {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) address: String,
+    /// The proxy that has it: see [`Register::name`].
+    pub(crate) process: Option<String>,
+    /// The epoch that it reports, unless it has not reached the standby of a migration.
     obeyed: u64,
-    is_unnamed: bool,
+    pub(crate) db: u32,
 }
 
-pub(super) async fn connections(server: &mut MultiplexedConnection) -> Result<Vec<Connection>> {
+pub(crate) async fn connections(server: &mut MultiplexedConnection) -> Result<Vec<Connection>> {
     let list: Vec<u8> = redis::cmd("CLIENT").arg("LIST").query_async(server).await?;
+    Ok(parse(&String::from_utf8_lossy(&list)))
+}
+
+/// The connections to each of `servers`.
+pub(crate) async fn at(servers: &mut Servers) -> Result<Vec<Vec<Connection>>> {
+    servers.each(async |_, server| Ok(parse(&server.text(&["CLIENT", "LIST"]).await?))).await
+}
+
+fn parse(list: &str) -> Vec<Connection> {
     let connection = |line: &str| {
         let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name)).unwrap_or_default();
         let words: Vec<&str> = field("name=").split('-').collect();
@@ -35,11 +47,12 @@ pub(super) async fn connections(server: &mut MultiplexedConnection) -> Result<Ve
             id: field("id=").to_owned(),
             address: field("addr=").to_owned(),
             process: is_proxy.then(|| words[..words.len().min(3)].join("-")),
-            is_unnamed: words == [""],
-            obeyed: words.get(3).and_then(|epoch| epoch.parse().ok()).unwrap_or(0),
+            name: field("name=").to_owned(),
+            db: field("db=").parse().unwrap_or(0),
+            obeyed: words.get(3).filter(|_| words.len() == 4).and_then(|epoch| epoch.parse().ok()).unwrap_or(0),
         }
     };
-    Ok(String::from_utf8_lossy(&list).lines().map(connection).collect())
+    list.lines().map(connection).collect()
 }
 
 /// The connections of other proxies to `shard`.
@@ -59,12 +72,35 @@ async fn others(fleet: &Fleet, shard: &str) -> Result<Vec<(String, Connection)>>
 }
 
 /// The proxies that have a connection to any shard.
-pub(super) async fn all(fleet: &Fleet) -> Result<Proxies> {
+pub(crate) async fn all(fleet: &Fleet) -> Result<Proxies> {
     let mut all = Proxies::new();
-    for member in &fleet.layout().members {
-        all.extend(others(fleet, &member.name).await?.into_iter().map(|(process, _)| process));
+    for shard in fleet.shards() {
+        all.extend(others(fleet, &shard).await?.into_iter().map(|(process, _)| process));
     }
     Ok(all)
+}
+
+/// Fails if a proxy is of a version that cannot follow a migration.
+pub(crate) async fn ensure_recent(fleet: &Fleet) -> Result<()> {
+    for shard in fleet.shards() {
+        for (process, Connection { address, .. }) in others(fleet, &shard).await? {
+            let refusal = || Lasting(format!("the weft at {address} is of a version that cannot follow a migration; upgrade it first"));
+            ensure!(process.starts_with(Register::NAME_PREFIX), refusal());
+        }
+    }
+    Ok(())
+}
+
+/// The proxies that follow `layout` in time. Clients do not wait for the others.
+pub(crate) async fn attentive(fleet: &Fleet, layout: &Layout) -> Result<Proxies> {
+    let attentive = obeying(fleet, layout, &all(fleet).await?, ATTENTION).await?;
+    for (_, Connection { name, address, .. }) in others(fleet, layout.decider()).await? {
+        ensure!(
+            !name.ends_with(Register::UNREADY),
+            Lasting(format!("the weft at {address} does not reach the servers that are to take over"))
+        );
+    }
+    Ok(attentive)
 }
 
 /// Waits until `expected` obey `layout`, for `patience` at most. Returns all proxies that do.
@@ -95,8 +131,11 @@ pub(super) async fn cut_off(fleet: &Fleet, shard: &str, drained: &Proxies) -> Re
         return Ok(());
     }
     // A server that runs a long script refuses to name a connection.
-    for unnamed in connections(&mut server).await?.iter().filter(|one| one.is_unnamed && hosts.contains(&host(one))) {
+    for unnamed in connections(&mut server).await?.iter().filter(|one| one.name.is_empty() && hosts.contains(&host(one))) {
         kills.cmd("CLIENT").arg(&["KILL", "ID", &unnamed.id, "TYPE", "normal"]);
     }
     Ok(kills.exec_async(&mut server).await?)
 }
+
+/// A proxy that runs reads the layout at least once a second.
+const ATTENTION: Duration = Duration::from_secs(3);

@@ -1,0 +1,82 @@
+//! `weft backup` and `weft restore`: one instant of all shards in a file, and from there into shards of any shape.
+//!
+//! The copier appends keys to the `file` while clients work. A short pause of writes at all primaries is the `cut`. The transactions that
+//! are decided at that instant but not applied everywhere are `pending`, and go into the file as commands. A `restore` writes behind a `seal`,
+//! and `replay`s these commands last.
+
+mod cut;
+mod file;
+mod pending;
+mod replay;
+mod restore;
+mod seal;
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+
+use self::cut::Backup;
+use self::file::{Folder, Reader};
+use self::restore::Contents;
+pub use self::restore::restore;
+use crate::config::Config;
+use crate::copier::Servers;
+use crate::doctor::find_shards;
+use crate::job::{self, Lasting, Retries, say};
+use crate::topology::{ServerKind, Topology, cluster_map};
+
+/// Writes a backup of the shards of `config` into the folder `to`. It reads at most `rate` keys in a second, and holds writes for at most
+/// `hold` at a time.
+///
+/// # Errors
+/// The folder has a backup or cannot take one, or the shards fail for long. It has no new backup then.
+pub fn backup(config: &Config, to: &Path, rate: Option<u64>, hold: Duration) -> Result<()> {
+    job::run(async {
+        let (start, topology) = (Instant::now(), find_shards(config).await?);
+        drop(connect(config, &topology, "weft-backup").await?);
+        let (folder, retries) = (Folder::claim(to)?, Retries::default());
+        loop {
+            let attempt = async { Backup::begin(config, &topology, &folder).await?.complete(rate, hold).await };
+            match attempt.await {
+                Ok(summary) => {
+                    say(&format!("{} has the backup, after {:.1} s: {summary}", to.display(), start.elapsed().as_secs_f64()));
+                    return Ok(());
+                }
+                Err(error) => retries.pause(error).await.context("there is no backup")?,
+            }
+            topology.request_refresh();
+        }
+    })
+}
+
+/// Reads the backup in the folder `from` through, at most `rate` keys in a second.
+///
+/// # Errors
+/// It is not whole.
+pub fn verify(from: &Path, rate: Option<u64>) -> Result<()> {
+    job::run(async {
+        let contents = Contents::read(&mut Reader::open(from)?, rate).await?;
+        say(&format!("{} has a whole backup: {contents}", from.display()));
+        Ok(())
+    })
+}
+
+/// Connects under `name` to the primaries that serve.
+async fn connect(config: &Config, topology: &Topology, name: &str) -> Result<Servers> {
+    let is_endpoint = topology.facts().values().any(|facts| facts.probed.kind == Some(ServerKind::Endpoint));
+    ensure!(!is_endpoint, Lasting("this service hides its servers; use its own backups".into()));
+    let map = match topology.register() {
+        Some(register) => {
+            ensure!(
+                !register.layout().is_shared(),
+                Lasting("several pools share these servers, and weft cannot tell their keys apart".into())
+            );
+            register.map_of(&register.layout().serving()).await?
+        }
+        None => {
+            cluster_map(&config.upstream, &Vec::from_iter(topology.current().shards().iter().map(|shard| shard.address.clone()))).await?
+        }
+    };
+    Servers::connect(&config.upstream, map, name).await
+}

@@ -1,0 +1,100 @@
+//! The arguments of `weft migrate`.
+
+use std::path::PathBuf;
+
+use clap::{ArgGroup, Args, value_parser};
+
+use super::reshard::shard;
+use crate::config::{Config, StaticShard};
+use crate::migrate::{ACCEPTABLE, Order, Target, Terms};
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("order").required(true).multiple(true)), group(ArgGroup::new("step")))]
+pub(super) struct MigrateArgs {
+    /// The file with which the proxies serve
+    #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
+    pub(super) config: PathBuf,
+    /// Check, copy, and follow the changes until --finish. A node of an empty cluster as redis://host:6379; or once for each empty
+    /// server, also as NAME=URL, and with Sentinel as NAME=MASTER@SENTINEL,SENTINEL
+    #[arg(long, value_name = "URL", value_parser = target, group = "order")]
+    to: Vec<Target>,
+    /// Copy and follow again, after the command that did so has ended
+    #[arg(long, groups = ["step", "order"])]
+    resume: bool,
+    /// Compare all keys at both sides, and name those that differ
+    #[arg(long, group = "order", conflicts_with_all = ["resume", "finish", "cancel", "status"])]
+    verify: bool,
+    /// Move all wefts to the target at one instant; changes then flow back to the source
+    #[arg(long, groups = ["step", "order"])]
+    switch: bool,
+    /// Move all wefts back to the source
+    #[arg(long, groups = ["step", "order"])]
+    back: bool,
+    /// End the migration where clients work now; after that there is no way back
+    #[arg(long, groups = ["step", "order"])]
+    finish: bool,
+    /// End it only if they work at the source
+    #[arg(long, groups = ["step", "order"])]
+    cancel: bool,
+    /// Print where it stands
+    #[arg(long, groups = ["step", "order"])]
+    status: bool,
+    /// Copy or compare at most so many keys in a second, apart from those that clients change [default: 0, no limit]
+    #[arg(long, value_name = "KEYS")]
+    rate: Option<u64>,
+    /// Give a switch up, and try it again, if it holds clients for longer
+    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = value_parser!(u64).range(50..=60_000))]
+    hold_ms: u64,
+    /// Go on although these checks fail
+    #[arg(long, value_name = "CHECK,...", value_delimiter = ',', value_parser = ACCEPTABLE)]
+    accept: Vec<String>,
+}
+
+impl MigrateArgs {
+    pub(super) fn run(self, config: &'static Config) -> anyhow::Result<()> {
+        let flags = [self.verify, self.switch, self.back, self.finish, self.cancel, self.status];
+        let all = [Order::Verify, Order::Switch, Order::Back, Order::Finish, Order::Cancel, Order::Status];
+        let orders = Vec::from_iter(flags.into_iter().zip(all).filter_map(|(is_given, order)| is_given.then_some(order)));
+        let terms = Terms { to: self.to, rate: self.rate, hold_ms: self.hold_ms, accepted: self.accept };
+        crate::migrate::run(config, if orders.is_empty() { &[Order::Follow] } else { &orders }, &terms)
+    }
+}
+
+fn target(text: &str) -> Result<Target, &'static str> {
+    let wrong = "write it as redis://10.0.0.4:6379, or as d=redis://10.0.0.4:6379 to name the shard; repeat --to for each server";
+    let (name, url) =
+        text.split_once('=').filter(|(name, _)| StaticShard::is_name(name)).map_or((None, text), |(name, url)| (Some(name), url));
+    let (is_tls, server) = match url.split_once("://") {
+        Some((_, rest)) if rest.contains('@') => {
+            return Err("wefts log in at both sides as `upstream` of their file says; add that user there");
+        }
+        Some(("redis" | "valkey", rest)) => (Some(false), rest),
+        Some(("rediss" | "valkeys", rest)) => (Some(true), rest),
+        Some(_) => return Err(wrong),
+        None => (None, url),
+    };
+    let server = server.strip_suffix("/0").or(server.strip_suffix('/')).unwrap_or(server);
+    let has_port = server.rsplit(']').next().is_some_and(|end| end.contains(':'));
+    let server = if has_port || is_tls.is_none() { server.to_owned() } else { format!("{server}:6379") };
+    // The beginning and the end of a long host tell most.
+    let plain = server.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
+    let plain = if plain.len() > 64 { format!("{}-{}", &plain[..48], &plain[plain.len() - 15..]) } else { plain };
+    let shard = shard(&format!("{}={server}", name.unwrap_or(&plain))).ok().filter(|_| !server.contains(['/', '?'])).ok_or(wrong)?;
+    Ok(Target { shard, is_tls })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_is_a_url_with_or_without_a_name() {
+        let read = |text| target(text).map(|Target { shard, is_tls }| format!("{} {} {is_tls:?}", shard.name, shard.address));
+        assert_eq!(read("redis://h.example/").as_deref(), Ok("h.example-6379 h.example:6379 Some(false)"));
+        assert_eq!(read("d=rediss://[::1]:7000/0").as_deref(), Ok("d [::1]:7000 Some(true)"));
+        assert_eq!(read("d=main@s:1,t:2").as_deref(), Ok("d s:1 None"));
+        for wrong in ["", "h", "http://h:1", "redis://h:1/3", "redis://u:p=q@h:1", "redis://a:1,redis://b:1", "redis://"] {
+            assert!(read(wrong).is_err(), "{wrong}");
+        }
+    }
+}
