@@ -38,7 +38,7 @@ impl Administered {
     }
 
     /// The answer to `request` with these header lines: its status, its head in small letters, and the rest.
-    fn answer_to(&self, request: &str, headers: &str) -> (u16, String, String) {
+    pub(crate) fn answer_to(&self, request: &str, headers: &str) -> (u16, String, String) {
         let mut stream = TcpStream::connect(self.address).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.write_all(format!("{request} HTTP/1.1\r\n{headers}Connection: close\r\n\r\n").as_bytes()).unwrap();

@@ -7,6 +7,7 @@
 
 mod admin;
 mod affinity;
+mod backup;
 mod blocking;
 mod bullmq;
 mod busy;
@@ -22,6 +23,7 @@ mod deploy;
 mod descriptors;
 mod doctor;
 mod dramatiq;
+mod dumps;
 mod faults;
 mod flush;
 mod full_memory;
@@ -31,6 +33,7 @@ mod keyspace;
 mod learnt_commands;
 mod managing_clients;
 mod memory;
+mod migrate;
 mod monitor;
 mod multi;
 mod operators;

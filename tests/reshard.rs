@@ -8,19 +8,16 @@ mod strays;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use weft::slot::Slot;
 use weft::topology::layout::Layout;
 
-use crate::support::{Client, Flavor, PATIENCE, Process, Reply, Server, Shards, Weft, binary, eventually};
+use crate::support::{Client, Flavor, Operator, PATIENCE, Process, Reply, Server, Shards, Weft, binary, eventually};
 
 /// Starts `weft reshard` with the `proxy.yaml` in `folder`.
 pub(crate) fn begin(folder: &Path, args: &str) -> Process {
-    static RUNS: AtomicU32 = AtomicU32::new(0);
-    let mut command = Command::new(binary());
-    command.current_dir(folder).arg("reshard").args(args.split(' '));
-    Process::start("weft reshard", command, folder.join(format!("reshard-{}.log", RUNS.fetch_add(1, Ordering::Relaxed))))
+    Operator::begin_in(folder, &format!("reshard {args}"))
 }
 
 /// Runs `weft reshard` with the file of `weft`, and returns what it has printed.
@@ -53,19 +50,19 @@ fn key_in(slots: std::ops::Range<usize>, prefix: &str) -> String {
     (0..u32::MAX).map(|number| format!("{prefix}{number}")).find(|key| slots.contains(&Slot::of(key.as_bytes()).index())).unwrap()
 }
 
-const FILLED: usize = 2000;
+pub(crate) const FILLED: usize = 2000;
 
 fn filled() -> Vec<String> {
     (0..FILLED).map(|number| format!("k:{number}")).collect()
 }
 
-fn fill(client: &mut Client) {
+pub(crate) fn fill(client: &mut Client) {
     client.must_ok(&format!("MSET {}", filled().iter().map(|key| format!("{key} {key}")).collect::<Vec<_>>().join(" ")));
 }
 
 /// Checks that clients see each key of [`fill`] once.
 #[track_caller]
-fn must_be_filled(client: &mut Client) {
+pub(crate) fn must_be_filled(client: &mut Client) {
     client.must_reply(&format!("MGET {}", filled().join(" ")), Reply::array(filled().iter().map(String::as_str)));
     assert_eq!(client.call("KEYS k:*").items().unwrap().len(), FILLED);
 }
@@ -76,7 +73,7 @@ fn count(server: &Server) -> usize {
 }
 
 /// Runs `change` while clients of `wefts` count in several ways. Each reply has to be the next number.
-fn while_counting(wefts: &[&Weft], change: impl FnOnce()) {
+pub(crate) fn while_counting(wefts: &[&Weft], change: impl FnOnce()) {
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for (number, mut client) in wefts.iter().map(|weft| weft.client()).enumerate() {
@@ -167,7 +164,7 @@ fn what_clients_have_begun_before_goes_on_afterwards() {
 }
 
 /// The keys of `page` and of all pages after it.
-fn scan_on(client: &mut Client, mut page: Reply) -> BTreeSet<String> {
+pub(crate) fn scan_on(client: &mut Client, mut page: Reply) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();
     loop {
         let [cursor, found] = page.items().unwrap() else { panic!("{page:?}") };
@@ -230,4 +227,13 @@ fn a_parked_watch_whose_key_moves_counts_as_lost() {
     }
     let info = clients[0].call("INFO weft").text().unwrap();
     assert!(moved > 0 && info.contains(&format!("watches_lost:{moved}\r")), "{moved} have moved: {info}");
+}
+
+#[test]
+fn a_shard_of_redis_8_gives_its_keys_to_one_of_valkey() {
+    let (shards, new) = (Shards::fixed(Flavor::Redis8, 1), Server::start(Flavor::Valkey, &[]));
+    let weft = Weft::start(&shards);
+    let before = crate::backup::values::fill(&mut weft.client(), true);
+    must_reshard(&weft, &format!("{} --remove s0 --hold-ms 5000", add(&new)));
+    before.must_be_at(&mut weft.client());
 }

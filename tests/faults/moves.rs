@@ -45,6 +45,12 @@ impl<'a> Move<'a> {
         assert!([Reply::ok(), Reply::Simple("NOKEY".to_owned())].contains(&moved), "{moved:?}");
     }
 
+    /// Moves all keys, and assigns the slot.
+    pub(crate) fn complete(self) {
+        self.move_keys();
+        self.finish();
+    }
+
     /// Assigns the slot to its new node.
     pub(crate) fn finish(self) {
         let owner = id(self.target);

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
-use crate::support::{Clock, PATIENCE, earlier, eventually};
+use crate::support::{Clock, Operator, PATIENCE, earlier, eventually};
 
 /// This program and the previous one, in both orders.
 fn either_first(shards: &Shards) -> [[Setup; 2]; 2] {
@@ -234,5 +234,36 @@ fn the_second_release_neither_counts_nor_deletes_the_turns_of_sweepers() {
         client.must_int("DBSIZE", 400);
         client.must_ok("FLUSHALL");
         client.must_int("DBSIZE", 0);
+    }
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn the_second_release_stops_a_migration_and_serves_again_when_one_is_finished() {
+    let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 2));
+    let (operator, theirs, begin) = (Operator::of(&source), setup(&source).of(earlier()), crate::migrate::to(&target));
+    let running = theirs.clone().start();
+    running.client().must_ok("MSET a 1 b 2");
+    operator.must_fail(&begin, "cannot follow a migration");
+    drop(running);
+    operator.must_run(&format!("{begin} --switch"));
+    assert_eq!(theirs.clone().begin().process().must_exit().code(), Some(64));
+    Weft::start(&source).client().must_int("INCR a", 2);
+    operator.must_run("migrate --finish");
+    theirs.start().client().must_reply("MGET a b", Reply::array(["2", "2"]));
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn a_backup_finishes_what_a_release_has_prepared() {
+    for mode in Mode::ALL {
+        let (shards, target) = (Shards::start(mode, Flavor::Redis, 3), Shards::fixed(Flavor::Redis, 2));
+        let (keys, operator) = (keys(&shards, 3, "k"), Operator::of(&shards));
+        let mut doomed = setup(&shards).of(earlier()).env("WEFT_FAILPOINT", "before-commit").start();
+        send_transaction(&mut doomed.client(), increments(&keys));
+        doomed.process().must_exit();
+        operator.must_run("backup --to b");
+        Operator::of(&target).must_run(&format!("restore --from {}", operator.path("b")));
+        setup(&target).of(earlier()).start().client().must_reply(&format!("MGET {}", keys.join(" ")), Reply::array(["1"; 3]));
     }
 }

@@ -1,7 +1,7 @@
-//! Runs the commands of `docs/tutorial.md` as a reader would, and compares their output with what the page shows.
+//! Runs the commands of the tutorial and the guides as a reader would, and compares their output with what the page shows.
 //!
-//! Only the ports differ: each of the page's is replaced by a free one. A command that ends in `&` starts a server, and the next command waits
-//! until that listens.
+//! Only the ports differ: each of the page's is replaced by a free one. A command that ends in `&` goes on in the background. The next one waits
+//! until the port listens that it names, and until it has printed what the page shows.
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
@@ -12,23 +12,42 @@ use crate::support::{PATIENCE, Process, binary, eventually, reserved_port};
 
 #[test]
 fn the_tutorial_shows_what_its_commands_print() {
+    must_print_what_it_shows("docs/tutorial.md", "WEFT_FAILPOINT");
+}
+
+#[test]
+fn the_guide_from_one_redis_to_shards_does() {
+    must_print_what_it_shows("docs/migrate.md", "--finish");
+}
+
+#[test]
+fn the_guide_to_backup_and_restore_does() {
+    must_print_what_it_shows("docs/backup.md", "weft restore");
+}
+
+/// One of the commands of `page` contains `words`.
+fn must_print_what_it_shows(page: &str, words: &str) {
     let (folder, ports) = (tempfile::tempdir().unwrap(), PORTS.map(|_| reserved_port()));
     std::os::unix::fs::symlink(binary().canonicalize().unwrap(), folder.path().join("weft")).unwrap();
     // A free port is between 10000 and 32000, so it begins like none of the page's, and is not replaced again.
-    let mut page = read("docs/tutorial.md");
+    let mut page = read(page);
     for (shown, (port, _)) in PORTS.iter().zip(&ports) {
         page = page.replace(&format!(" {shown} "), &format!(" {port} ")).replace(&format!(":{shown}"), &format!(":{port}"));
     }
 
     let steps = steps(&page);
-    assert!(steps.iter().any(|step| step.command.contains("WEFT_FAILPOINT")), "the commands of the page are found");
+    assert!(steps.iter().any(|step| step.command.contains(words)), "the commands of the page are found");
     let mut servers = Vec::new();
     for (number, Step { command, shown }) in steps.iter().enumerate() {
         let log = folder.path().join(format!("step-{number}.out"));
         if let Some(server) = command.trim_end().strip_suffix('&') {
             servers.push(Process::start(command, shell(folder.path(), &format!("exec env {server}")), log));
-            let (port, _) = ports.iter().find(|(port, _)| server.contains(&port.to_string())).expect("a server names its port");
+            // A weft without a port in its command has the usual one in its file.
+            let (port, _) = ports.iter().find(|(port, _)| server.contains(&port.to_string())).unwrap_or(&ports[0]);
             eventually(PATIENCE, &format!("{server}listens"), || TcpStream::connect((Ipv4Addr::LOCALHOST, *port)).is_ok());
+            eventually(PATIENCE, &format!("{server}prints {shown}"), || {
+                shown.is_empty() || fits(shown, &comparable(&servers.last().unwrap().log()))
+            });
         } else {
             let mut process = Process::start(command, shell(folder.path(), command), log);
             process.must_exit();
@@ -83,4 +102,4 @@ fn fits(shown: &str, printed: &str) -> bool {
 }
 
 /// The ports of the page's shards and wefts.
-const PORTS: [u16; 4] = [7001, 7002, 6380, 6381];
+const PORTS: [u16; 5] = [6380, 6381, 7001, 7002, 7003];

@@ -1,0 +1,104 @@
+//! A migration whose command, wefts or servers stall or die.
+
+use super::*;
+use crate::faults::moves::Move;
+use crate::support::{Fault, FaultProxy, Way};
+
+#[test]
+fn a_stalled_weft_is_cut_off_and_never_writes_to_the_side_that_is_left() {
+    let mut scene = Scene::start(Mode::Cluster);
+    let mut stalled = Weft::start(&scene.source);
+    for (order, left, key) in [(SWITCH, &scene.source, "a"), (BACK, &scene.target, "b")] {
+        let mut client = stalled.client();
+        (1..=20).for_each(|value| client.must_int(&["INCR", key], value));
+        stalled.process().pause();
+        client.send(&["INCR", key]);
+        scene.operator.must_run(order);
+        scene.mover.kill();
+        stalled.process().resume();
+        let reply = client.receive();
+        assert!(matches!(reply, Reply::Integer(21) | Reply::Error(_)), "{reply:?}");
+        let value = Reply::from(if reply == 21.into() { "21" } else { "20" });
+        scene.weft.client().must_reply(&["GET", key], value.clone());
+        eventually(PATIENCE, "it follows", || client.call(&["GET", key]) == value);
+        assert_eq!(directly(left, &format!("GET {key}")), "20".into());
+    }
+}
+
+#[test]
+fn an_order_without_a_mover_first_copies_what_was_missed() {
+    let mut scene = Scene::start(Mode::Cluster);
+    scene.mover.kill();
+    let mut client = scene.weft.client();
+    for (order, gone) in [(SWITCH, "k:1"), (BACK, "k:2")] {
+        client.must_ok(&format!("RENAME {gone} new"));
+        assert!(scene.operator.must_run("migrate --status").contains("no `weft migrate` runs"));
+        assert!(scene.operator.must_run(order).contains("Run --resume"));
+        client.must_bulk("GET new", gone);
+        client.must_nil(&["GET", gone]);
+    }
+}
+
+#[test]
+fn clients_go_on_when_the_mover_dies_just_before_or_after_the_switch() {
+    for (way, side) in [(Way::Requests, "source"), (Way::Replies, "target")] {
+        let scene = Scene::start(Mode::Cluster);
+        let wire = FaultProxy::start(scene.source.servers()[0].address());
+        let behind = scene.source.topology().replace(&scene.source.servers()[0].address().to_string(), &wire.address().to_string());
+        let operator = Operator::with(&format!("topology: {behind}"));
+        let mut mover = operator.until("migrate --resume", FOLLOWS);
+        wire.set(way, "\"is_switched\":true", Fault::Hold);
+        let mut order = scene.operator.begin("migrate --switch --hold-ms 3000");
+        wire.must_spring();
+        [&mut order, &mut mover].into_iter().for_each(Process::kill);
+        scene.weft.client().must_int("INCR n", 1);
+        // Its last request comes too late, and switches nothing.
+        wire.release();
+        assert!(scene.operator.must_run("migrate --status").contains(&format!("Clients work at the {side}")));
+        scene.operator.must_run(if side == "source" { SWITCH } else { BACK });
+        scene.weft.client().must_int("INCR n", 2);
+        must_be_filled(&mut scene.weft.client());
+    }
+}
+
+#[test]
+fn the_transaction_of_a_dead_weft_is_finished_before_the_way_back() {
+    let scene = Scene::start(Mode::Cluster);
+    scene.operator.must_run(SWITCH);
+    let mut doomed = Weft::setup(&scene.source).env("WEFT_FAILPOINT", "before-commit").start();
+    doomed.client().send("MSET a 1 b 2");
+    doomed.process().must_exit();
+    scene.operator.must_run(BACK);
+    assert_eq!(directly(&scene.source, "MGET a b"), Reply::array(["1", "2"]));
+}
+
+#[test]
+fn it_goes_on_when_servers_restart_and_the_slot_of_the_layout_moves() {
+    let mut scene = Scene::start(Mode::Cluster);
+    scene.target.server(1).process().kill();
+    scene.weft.client().must_ok("MSET a 1 b 1 c 1");
+    scene.target.server(1).restart();
+    scene.operator.must_run(SWITCH);
+    scene.source.server(0).process().kill();
+    Move::begin(&scene.target, weft::slot::Slot::FIRST.tag(), 0, 2).complete();
+    // Its connections are new, and need no source.
+    let late = Weft::start(&scene.target);
+    ["a", "b", "c"].into_iter().for_each(|key| late.client().must_int(&["INCR", key], 2));
+    scene.source.server(0).restart();
+    scene.operator.must_run(&format!("{BACK} --verify"));
+    assert_eq!(directly(&scene.source, "MGET a b c"), Reply::array(["2"; 3]));
+    must_be_filled(&mut late.client());
+}
+
+#[test]
+fn a_target_that_has_lost_its_keys_does_not_empty_the_source() {
+    let mut scene = Scene::start(Mode::Static);
+    scene.operator.must_run(SWITCH);
+    scene.mover.pause();
+    scene.weft.client().must_ok("FLUSHALL");
+    scene.mover.resume();
+    assert!(!scene.mover.must_exit().success() && scene.mover.log().contains("--accept deletions"), "{}", scene.mover.log());
+    must_be_filled(&mut scene.source.servers()[0].client());
+    scene.operator.must_run(&format!("{BACK} --accept deletions"));
+    scene.weft.client().must_int("DBSIZE", 0);
+}
