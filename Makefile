@@ -10,7 +10,7 @@ RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
 SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/tls/*.sh fuzz/*.sh)
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-idle bench-reshard bench-replicas bench-ways cost fuzz dist image test-dist lint clean
+.PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lint clean
 
 help: ## Print this list
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -110,6 +110,14 @@ bench-idle: ## Hold what 200 idle wefts cost a shard against its limits; needs 6
 bench-reshard: ## Move ten million keys to a fourth shard at full load; needs 8 GB, and ARGS='--keys 4000000' a tenth
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench --bench compare -- reshard $(ARGS)
+
+# tests/setup.sh builds the tests before it installs Node's packages, so it is asked for them only if they are out of date.
+bench-migrate: ## Take five million keys to a cluster and back under load, with backups and a restore; ARGS='--keys 20000' is a short run
+	@deploy/need.sh cargo cc redis-server redis-cli node time
+	@tests/setup.sh --test swarm
+	@cmp -s tests/clients/node/package-lock.json tests/clients/node/node_modules/made-from || tests/setup.sh bullmq
+	cargo build --release --bin weft
+	@tests/.venv/bin/python benches/migrate/run.py --weft $(TARGET_DIR)/release/weft $(ARGS)
 
 bench-replicas: ## Measure what the wait for replicas costs 1 and 32 clients, at 0 and 1 ms to the replica
 	@deploy/need.sh cargo cc redis-server redis-cli
