@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, eventually};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
 #[test]
 fn scripts_without_writes_pass_a_pause_of_weft() {
@@ -29,6 +29,22 @@ fn scripts_without_writes_pass_a_pause_of_weft() {
         operator.must_ok("CLIENT UNPAUSE");
         assert_eq!([client.receive(), other.receive()], [Reply::ok(), Reply::ok()]);
     }
+}
+
+#[test]
+fn a_read_that_waits_for_a_handshake_opens_no_second_connection() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let wire = FaultProxy::start(shards.servers()[0].address());
+    let weft = Weft::setup(&shards).set("workers", 1).through(&wire, &shards.servers()[0]).start();
+    let mut client = weft.client();
+    client.must_ok("SELECT 13");
+    wire.set(Way::Requests, "SELECT\r\n$2\r\n13", Fault::Hold);
+    client.send("GET k");
+    wire.must_spring();
+    client.must_stay_silent(Duration::from_secs(1));
+    wire.release();
+    assert_eq!(client.receive(), Reply::Nil);
+    assert_eq!(shards.servers()[0].client().call("CLIENT LIST").text().unwrap().matches(" db=13 ").count(), 1);
 }
 
 #[test]

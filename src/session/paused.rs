@@ -8,7 +8,7 @@
 //!
 //! A detour is a [snapshot](crate::txn::protocol::snapshot), so it respects locks. INFO goes before each round trip in place of the
 //! check, and tells that the server is a primary. A detour begins only if a shard answers INFO and has blocked clients. So a shard that is
-//! merely slow does no read twice.
+//! merely slow does no read twice. One that is slow to accept connections is not even asked: a pause delays no handshake.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -153,7 +153,8 @@ impl Context {
     /// A connection to each of `places`, if one of their servers holds clients back.
     async fn lease_if_paused(&self, places: impl Iterator<Item = Place>, proto: Proto) -> Option<Vec<Leased>> {
         let lease = async |place: Place| {
-            let mut conn = self.upstreams.primary(place.shard)?.lease_to_watch(place.db, proto, LATE).await.ok()?;
+            let node = self.upstreams.primary(place.shard).filter(|node| !node.is_hard_to_reach())?;
+            let mut conn = node.lease_to_watch(place.db, proto, LATE).await.ok()?;
             let (info, _) = ask_primary(&mut conn, []).await?;
             Some((conn, memmem::find(&info, b"\nblocked_clients:0\r").is_none()))
         };

@@ -61,7 +61,7 @@ impl Link {
 
     /// Notes that connecting has failed. Logs it the first time, and then now and then with the number of failures since.
     pub(super) fn complain(&self, error: &io::Error) {
-        self.pulse.has_failed.set(true);
+        self.pulse.note_failure();
         self.meter.fail(Failure::Connect);
         if let Some(times) = self.complaints.due(Instant::now()) {
             tracing::warn!(shard = %self.address, %error, times, "cannot connect");

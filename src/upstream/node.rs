@@ -121,6 +121,11 @@ impl Node {
         self.closed.get()
     }
 
+    /// Whether connections to the server fail or are slow to make, so that one more would only add to that.
+    pub fn is_hard_to_reach(&self) -> bool {
+        self.pulse.is_crowded()
+    }
+
     /// How many calls have found their leased connection lost.
     pub fn failed_calls(&self) -> u64 {
         self.failed_calls.get()

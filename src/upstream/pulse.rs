@@ -13,9 +13,9 @@
 //!
 //! A new connection waits as long for its handshake as a silent one is kept.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
@@ -33,6 +33,9 @@ pub(super) struct Pulse {
     is_given_up: Cell<bool>,
     /// Connecting has failed since the worker last asked.
     pub(super) has_failed: Cell<bool>,
+    /// When the handshakes began that are under way, and until when the last slow or failed one counts.
+    handshakes: RefCell<Vec<Weak<Instant>>>,
+    crowded_until: Cell<Option<Instant>>,
 }
 
 /// The result of the last probe.
@@ -75,9 +78,27 @@ impl Pulse {
 
     /// Waits for the `handshake` of a new connection. A server that was given up already gets only `limit`, so that its clients hear sooner.
     pub(super) async fn await_handshake<T>(&self, limit: Duration, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let start = Rc::new(Instant::now());
+        self.handshakes.borrow_mut().retain(|other| other.strong_count() > 0);
+        self.handshakes.borrow_mut().push(Rc::downgrade(&start));
         let answered = timeout(if self.is_given_up.get() { limit } else { limit * MUTE_FACTOR }, handshake).await;
         self.is_given_up.set(answered.is_err());
+        if start.elapsed() > SLOW_HANDSHAKE {
+            self.crowded_until.set(Some(Instant::now() + (2 * start.elapsed()).min(limit)));
+        }
         answered?
+    }
+
+    /// Notes that connecting has failed.
+    pub(super) fn note_failure(&self) {
+        self.has_failed.set(true);
+        self.crowded_until.update(|until| until.max(Some(Instant::now() + GRACE)));
+    }
+
+    /// Whether a handshake is slow, or was slow or failed just now. After a restart, that is because all proxies connect at once.
+    pub(super) fn is_crowded(&self) -> bool {
+        let is_waiting = self.handshakes.borrow().iter().find_map(Weak::upgrade).is_some_and(|start| start.elapsed() > SLOW_HANDSHAKE);
+        is_waiting || self.crowded_until.get().is_some_and(|until| Instant::now() < until)
     }
 }
 
@@ -111,6 +132,9 @@ async fn ask(link: &Link) -> State {
         Ok(_) => State::Free,
     }
 }
+
+/// A server in the same network that has time answers sooner, with TLS too.
+const SLOW_HANDSHAKE: Duration = Duration::from_millis(50);
 
 /// How many times the reply time-out a connection is kept if the server is completely silent.
 const MUTE_FACTOR: u32 = 3;
