@@ -115,6 +115,11 @@ impl Copier {
         Ok(self.source.changed.is_empty() && self.streams.are_current(&self.source))
     }
 
+    /// The names of the streams that have groups.
+    pub(crate) fn grouped_streams(&self) -> impl Iterator<Item = &Bytes> {
+        self.streams.grouped()
+    }
+
     /// Goes on from `other`, which has an exact copy and is tracked. It gets the former source in return.
     pub(crate) fn reverse(&mut self, other: &mut Servers) {
         std::mem::swap(&mut self.source, other);

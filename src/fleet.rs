@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use futures::future::try_join_all;
 use redis::aio::MultiplexedConnection;
 
@@ -76,7 +76,7 @@ impl Fleet {
             Some(node) => introduce(&self.config.upstream, &node.address).await.map(|(server, _)| server),
             None => self.register.connect(shard).await,
         };
-        let mut server = server.with_context(|| format!("shard `{shard}`"))?;
+        let mut server = server.map_err(|error| anyhow!("shard `{shard}`: {error}"))?;
         redis::cmd("CLIENT").arg("SETNAME").arg(self.register.name()).exec_async(&mut server).await?;
         self.controls.borrow_mut().insert(shard.to_owned(), (server.clone(), tenure));
         Ok(server)
@@ -93,7 +93,10 @@ impl Fleet {
 
     /// Connections under `name` for the keys and values of `side`. No fence stops them.
     pub(crate) async fn connect(&self, side: &Side, name: &str) -> Result<Servers> {
-        Servers::connect(&self.config.upstream, self.register.map_of(side).await.with_context(|| side.text())?, name).await
+        let map = self.register.map_of(side).await.map_err(|error| anyhow!("{}: {error}", side.text()))?;
+        let mut servers = Servers::connect(&self.config.upstream, map, name).await?;
+        servers.database_count = side.cluster.as_ref().map(|cluster| cluster.databases);
+        Ok(servers)
     }
 
     /// The layout that its decider has now.
@@ -115,7 +118,7 @@ impl Fleet {
             self.controls.borrow_mut().remove(keeper);
             result = request(&mut self.control(keeper).await?).await;
         }
-        result.with_context(|| format!("shard `{keeper}`"))
+        result.map_err(|error| anyhow!("shard `{keeper}`: {error}"))
     }
 
     /// Makes `next` the layout that follows `base`, unless another one is.

@@ -77,6 +77,7 @@ pub fn run(config: &'static Config, orders: &[Order], terms: &Terms) -> Result<(
             _ if terms.to.is_empty() => _ = migration(&layout)?,
             _ => checks::begin(&fleet, terms).await?,
         }
+        ensure!(migration(&fleet.layout())?.rules == fleet.register.rules, "the source has other `affinity` rules; use its file");
         if orders == [Order::Follow] {
             return mover::run(&fleet, terms).await;
         }
@@ -101,7 +102,9 @@ fn migration(layout: &Layout) -> Result<&Migration> {
 async fn is_running(fleet: &Fleet, migration: &Migration) -> Result<bool> {
     let (process, decider) = (Some(migration.standing.process.as_str()), fleet.layout().decider().to_owned());
     let connections = proxies::connections(&mut fleet.control(&decider).await?).await?;
-    Ok(migration.is_heard(unix_ms()) && connections.iter().any(|connection| connection.process.as_deref() == process))
+    // The connections of its attempt are at all nodes of a cluster, wherever the layout has just moved.
+    let attempt = format!("{}{}", mover::NAME, migration.mover);
+    Ok(migration.is_heard(unix_ms()) && connections.iter().any(|other| other.process.as_deref() == process || other.name == attempt))
 }
 
 /// Becomes the mover as soon as there is none. One that begins again is without a connection for a moment.
@@ -193,7 +196,8 @@ async fn finish(fleet: &Fleet, cancels: bool) -> Result<()> {
         }
     }
     fleet.spread(&layout).await.context("the migration is finished, but a shard has not heard of it")?;
-    say(&format!("The migration is finished. The keys at {} are out of date from now on.", migration(&before)?.standby.text()));
+    let end = if cancels { "cancelled" } else { "finished" };
+    say(&format!("The migration is {end}. The keys at {} are out of date from now on.", migration(&before)?.standby.text()));
     status(fleet).await
 }
 

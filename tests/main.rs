@@ -60,6 +60,7 @@ mod starting;
 mod stopping;
 mod support;
 mod support_works;
+mod switch_model;
 mod tidy;
 mod tls;
 mod tokens;

@@ -146,3 +146,18 @@ fn a_write_that_bypasses_weft_is_reported_and_an_expiry_is_not() {
     assert!(scene.operator.must_run(BACK).contains(counted));
     must_be_filled(&mut scene.weft.client());
 }
+
+#[test]
+fn the_way_back_discards_a_forgotten_consumer_and_a_key_of_another_database() {
+    let scene = Scene::start(Mode::Cluster);
+    let (mut client, mut past) = (scene.weft.client(), scene.source.servers()[0].client());
+    ["XADD jobs 1 a 1", "XGROUP CREATE jobs group 0"].into_iter().for_each(|command| drop(client.call(command)));
+    scene.operator.must_run(SWITCH);
+    let taken = past.call("XREADGROUP GROUP group me STREAMS jobs >");
+    eventually(PATIENCE, "it is told", || scene.mover.log().contains("the group of a stream"));
+    ["SELECT 3", "SET ghost v"].into_iter().for_each(|command| past.must_ok(command));
+    scene.operator.must_run(BACK);
+    client.must_reply("XREADGROUP GROUP group me STREAMS jobs >", taken);
+    past.must_nil("GET ghost");
+    scene.operator.must_run("migrate --verify");
+}

@@ -85,6 +85,7 @@ impl<'a> Backup<'a> {
 
     /// Makes the file whole. Returns what to tell of it.
     pub(super) async fn complete(mut self, rate: Option<u64>, hold: Duration) -> Result<String> {
+        self.code.read(&mut self.copier.source).await?;
         let progress = Progress::new("keys read", self.copier.source.sum(Server::size), rate);
         let keys = self.copier.copy_all(&mut self.log, &progress).await?;
         let (pending, held) = self.find_cut(hold).await?;

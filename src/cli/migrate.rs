@@ -7,6 +7,7 @@ use clap::{ArgGroup, Args, value_parser};
 use super::reshard::shard;
 use crate::config::{Config, StaticShard};
 use crate::migrate::{ACCEPTABLE, Order, Target, Terms};
+use crate::node_addr::NodeAddr;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("order").required(true).multiple(true)), group(ArgGroup::new("step")))]
@@ -64,6 +65,10 @@ fn target(text: &str) -> Result<Target, &'static str> {
     let wrong = "write it as redis://10.0.0.4:6379, or as d=redis://10.0.0.4:6379 to name the shard; repeat --to for each server";
     let (name, url) =
         text.split_once('=').filter(|(name, _)| StaticShard::is_name(name)).map_or((None, text), |(name, url)| (Some(name), url));
+    if let Some(address) = NodeAddr::socket(url.strip_prefix("unix:").unwrap_or(url)) {
+        let name = name.ok_or("give a socket a name, as d=unix:/run/redis.sock")?.to_owned();
+        return Ok(Target { shard: StaticShard { name, address, sentinel: None, slots: Vec::new() }, is_tls: None });
+    }
     let (is_tls, server) = match url.split_once("://") {
         Some((_, rest)) if rest.contains('@') => {
             return Err("wefts log in at both sides as `upstream` of their file says; add that user there");

@@ -49,13 +49,20 @@ impl Code {
     /// Reads only the functions, of `server`.
     pub(crate) async fn read_functions(&mut self, server: &mut Server) -> Result<()> {
         let list = match server.call(&["FUNCTION", "LIST", "WITHCODE"]).await {
-            // A user that may not use functions has loaded none.
-            Err(error) if error.is::<Lasting>() => Value::Null,
-            list => list?,
+            Err(error) if error.is::<Lasting>() && server.number("number_of_libraries") == 0 => Value::Null,
+            list => list.context("cannot read the functions")?,
         };
         self.libraries = source::libraries(&list).collect();
         self.functions = source::functions(&list).map(|function| function.text().clone()).collect();
         Ok(())
+    }
+
+    /// What to take `target` to have got, if an earlier attempt has written there. No text is relied on, because a server may have restarted.
+    pub(crate) async fn left_at(target: &mut Servers) -> Result<Self> {
+        let mut this = Self::default();
+        this.read(target).await?;
+        [&mut this.libraries, &mut this.loaded, &mut this.run].into_iter().flat_map(Texts::values_mut).for_each(Bytes::clear);
+        Ok(this)
     }
 
     /// Gives it to `target`, which has got `before`.

@@ -11,6 +11,7 @@ use futures::future::join_all;
 use super::{Entry, Server, Sink, is_refusal_of_dump};
 use crate::config::UpstreamConfig;
 use crate::dump::Format;
+use crate::job::Lasting;
 use crate::metrics::Metrics;
 use crate::resp::{Proto, Request, Value};
 use crate::route::is_internal;
@@ -36,6 +37,8 @@ pub(crate) struct Servers {
     /// The wanted keys that trackers have heard of, and the databases that have had keys.
     pub(crate) changed: HashSet<Bytes>,
     pub(crate) databases: BTreeSet<u32>,
+    /// How many databases they have, if the other side may have more.
+    pub(crate) database_count: Option<u16>,
     /// The server that had each slot of a cluster when they were asked. Empty for static shards.
     owners: Vec<usize>,
     /// DUMPs of these formats are too new for one of the servers.
@@ -66,11 +69,15 @@ impl Servers {
     /// Some servers of `map`.
     pub(crate) fn new(map: SlotMap, all: Vec<Server>, wanted: Wanted) -> Self {
         let databases = all.iter().flat_map(Server::sizes).map(|(db, _)| db).collect();
-        Self { all, map, wanted, changed: HashSet::new(), databases, owners: Vec::new(), refused: HashSet::new() }
+        Self { all, map, wanted, changed: HashSet::new(), databases, database_count: None, owners: Vec::new(), refused: HashSet::new() }
     }
 
     pub(crate) fn wants(&self, at: usize, key: &[u8]) -> bool {
         (self.wanted)(&self.map, self.all[at].shard, key)
+    }
+
+    fn lacks(&self, db: u32) -> bool {
+        self.database_count.is_some_and(|count| db >= count.into())
     }
 
     /// The server of `shard`.
@@ -164,6 +171,9 @@ impl Servers {
 
     /// Takes some of `keys` off, and reads them in database `db`: about a megabyte from each server, or one larger value.
     pub(crate) async fn read(&mut self, db: u32, keys: &mut Vec<Bytes>) -> Result<Vec<Entry>> {
+        if self.lacks(db) {
+            return Ok(keys.drain(..).map(Entry::absent).collect());
+        }
         let mut batches = vec![Vec::new(); self.all.len()];
         while let Some(key) = keys.pop() {
             let batch = &mut batches[self.owner(&key)?];
@@ -199,6 +209,9 @@ impl Servers {
 
     /// Those of `keys` that database `db` lacks.
     pub(crate) async fn absent(&mut self, db: u32, keys: Vec<Bytes>) -> Result<Vec<Bytes>> {
+        if self.lacks(db) {
+            return Ok(keys);
+        }
         let replies = self.ask_about(db, &keys, &["EXISTS"]).await?;
         Ok(keys.into_iter().zip(replies).filter(|(_, replies)| replies[0].integer() == Some(0)).map(|(key, _)| key).collect())
     }
@@ -267,6 +280,10 @@ impl Servers {
 
 impl Sink for Servers {
     async fn put(&mut self, db: u32, mut entries: Vec<Entry>) -> Result<()> {
+        if self.lacks(db) {
+            let present = entries.iter().find(|entry| !entry.dump.is_empty()).map(|entry| key_text(db, &entry.key));
+            return present.map_or(Ok(()), |key| bail!(Lasting(format!("cannot copy {key}, which the cluster lacks"))));
+        }
         for is_again in [false, true] {
             let errand = |entry: &Entry| {
                 let commands = entry.commands(is_again || entry.format().is_some_and(|format| self.refused.contains(&format)));

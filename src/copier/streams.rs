@@ -47,6 +47,11 @@ impl Streams {
         before.is_none_or(|(checksum, _)| checksum != entry.checksum())
     }
 
+    /// The names of those with groups.
+    pub(super) fn grouped(&self) -> impl Iterator<Item = &Bytes> {
+        self.known.values().flatten().filter(|(_, (_, has_groups))| *has_groups).map(|(key, _)| key)
+    }
+
     pub(super) fn are_current(&self, source: &Servers) -> bool {
         (self.consumed, self.shaped) == counts(source)
     }
@@ -63,12 +68,12 @@ impl Streams {
 
     /// The known streams that the caller has to read again, by database.
     pub(super) fn take_suspects(&mut self, source: &Servers) -> Vec<(u32, Vec<Bytes>)> {
-        if self.are_current(source) {
+        let (consumed, shaped) = counts(source);
+        let are_all = self.shaped != shaped && !self.has_others;
+        if self.consumed == consumed && !are_all {
             return Vec::new();
         }
-        let (consumed, shaped) = counts(source);
-        let are_all = self.shaped != shaped;
-        (self.consumed, self.shaped) = (consumed, if self.has_others { self.shaped } else { shaped });
+        (self.consumed, self.shaped) = (consumed, if are_all { shaped } else { self.shaped });
         let names = |known: &HashMap<Bytes, (_, bool)>| {
             known.iter().filter(|(_, (_, has_groups))| are_all || *has_groups).map(|(key, _)| key.clone()).collect()
         };

@@ -13,7 +13,7 @@ use crate::fleet::{Fleet, proxies};
 use crate::job::{Lasting, Progress, say};
 use crate::route::is_internal;
 use crate::slot::Slot;
-use crate::topology::layout::{Cluster, KEY, Layout, SEAL, Side, key_in};
+use crate::topology::layout::{Cluster, KEY, Layout, Member, SEAL, Side, key_in};
 use crate::topology::{Mode, ServerFacts, Topology, cluster_map, introduce};
 
 /// The checks that an operator may overrule.
@@ -33,8 +33,12 @@ pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
     let layout = fleet.layout();
     if let Some(migration) = &layout.migration {
         let Side { members, cluster, .. } = if migration.is_switched { layout.serving() } else { migration.standby.clone() };
-        let known = Vec::from_iter(members.into_iter().map(|member| member.address).chain(cluster.into_iter().flat_map(|it| it.seeds)));
-        ensure!(terms.to.iter().all(|to| known.contains(&to.shard.address)), "a migration to other servers is under way; see --status");
+        let is_known = |Target { shard, .. }: &Target| {
+            let named = Member::new(0, shard, Vec::new());
+            members.iter().any(|member| member.address == named.address && member.sentinel == named.sentinel)
+                || cluster.iter().any(|cluster| cluster.seeds.contains(&shard.address))
+        };
+        ensure!(terms.to.iter().all(is_known), "a migration to other servers is under way; see --status");
         return Ok(());
     }
     let checked = async {
@@ -152,7 +156,11 @@ async fn vacate(source: &Servers, target: &mut Servers) -> Result<()> {
         };
         let is_claimed =
             |text: &[u8]| text.starts_with(SEAL.as_bytes()) || Layout::parse(text).is_some_and(|layout| layout.migration.is_some());
-        ensure!(stored.text().is_none_or(|text| !is_claimed(text)), "a restore or another migration uses `{}`", target.all[at].name);
+        ensure!(
+            stored.text().is_none_or(|text| !is_claimed(text)),
+            "a restore or another migration uses `{}`; if that is over, empty it with FLUSHALL",
+            target.all[at].name
+        );
     }
     if let Some(weft) = proxies::at(target).await?.iter().flatten().find(|connection| connection.process.is_some()) {
         bail!("a weft at {} uses the target; stop it first", weft.address);

@@ -27,6 +27,8 @@ pub(super) struct Mirror {
     /// How many keys had expired at the standby before it was heard last, and at the other side before the last switch.
     expired: u64,
     expired_before_switch: u64,
+    /// How many commands of consumers the standby has run.
+    consumed: u64,
     /// How many keys the standby may have evicted; `None` for any number.
     evicted: Option<u64>,
     /// The bypasses that are not told yet, and some keys that they may be about.
@@ -35,22 +37,25 @@ pub(super) struct Mirror {
 }
 
 impl Mirror {
-    pub(super) async fn new(serving: Servers, mut standby: Servers, may_evict: bool) -> Result<Self> {
-        let (expired, evicted) = (expired(&standby), (!may_evict).then(|| evicted(&standby)));
+    /// The standby has got `code` before.
+    pub(super) async fn new(serving: Servers, mut standby: Servers, code: Code, may_evict: bool) -> Result<Self> {
+        let (expired, consumed, evicted) = (expired(&standby), consumed(&standby), (!may_evict).then(|| evicted(&standby)));
         standby.track().await?;
-        let (copier, (code, touched, suspects)) = (Copier::new(serving).await?, Default::default());
-        Ok(Self { copier, standby, code, touched, expired, expired_before_switch: 0, evicted, bypassed: 0, suspects })
+        let (copier, (touched, suspects)) = (Copier::new(serving).await?, Default::default());
+        Ok(Self { copier, standby, code, touched, expired, expired_before_switch: 0, consumed, evicted, bypassed: 0, suspects })
     }
 
-    /// Deletes the copies of an earlier attempt whose keys are gone.
-    pub(super) async fn prune(&mut self, progress: &Progress) -> Result<()> {
-        let source = &mut self.copier.source;
+    /// Counts the copies of an earlier attempt whose keys are gone, and deletes them unless it `only_counts`.
+    pub(super) async fn prune(&mut self, progress: &Progress, only_counts: bool) -> Result<u64> {
+        let (source, mut count) = (&mut self.copier.source, 0);
         let gone = async |standby: &Servers, at, db, mut keys: Vec<Bytes>| {
             keys.retain(|key| standby.wants(at, key));
             source.listen().await?;
-            if source.databases.contains(&db) { source.absent(db, keys).await } else { Ok(keys) }
+            let gone = source.absent(db, keys).await?;
+            count += gone.len() as u64;
+            Ok(if only_counts { Vec::new() } else { gone })
         };
-        self.standby.prune(progress, gone).await
+        self.standby.prune(progress, gone).await.map(|()| count)
     }
 
     /// Copies every key once.
@@ -88,6 +93,7 @@ impl Mirror {
     pub(super) async fn reverse(&mut self) -> Result<()> {
         self.copier.reverse(&mut self.standby);
         (self.expired, self.evicted) = (self.expired_before_switch, self.evicted.map(|_| evicted(&self.standby)));
+        self.consumed = consumed(&self.standby);
         self.replicate().await
     }
 
@@ -103,6 +109,7 @@ impl Mirror {
             self.suspects.sort_by_key(|key| absent.contains(key));
             let shown = self.suspects.drain(..).take(self.bypassed.min(3) as usize);
             let keys = Vec::from_iter(shown.map(|key| format!("`{:.200}`", key.escape_ascii().to_string()))).join(", ");
+            let keys = if keys.is_empty() { "the group of a stream" } else { &keys };
             let clients = self.standby.each(async |_, server| server.text(&["CLIENT", "LIST", "TYPE", "normal"]).await).await?.concat();
             let from: String = writers(&clients).iter().take(5).map(|address| format!(", from {address}")).collect();
             say(&format!("warning: a client has written past weft, where wefts do not work now: {keys}{from}. A switch discards that"));
@@ -125,12 +132,17 @@ impl Mirror {
             self.suspects.extend(heard.iter().take(SUSPECTS_MAX - self.suspects.len()).cloned());
         }
         self.touched.extend(heard);
+        if std::mem::replace(&mut self.consumed, consumed(&self.standby)) != self.consumed {
+            self.bypassed += 1;
+            self.touched.extend(self.copier.grouped_streams().cloned());
+        }
         Ok(())
     }
 
     /// Has the next round copy the touched keys again.
     fn mend(&mut self) {
         self.copier.source.changed.extend(self.touched.drain());
+        self.copier.source.databases.extend(&self.standby.databases);
     }
 
     async fn replicate(&mut self) -> Result<()> {
@@ -181,6 +193,11 @@ async fn ensure_current(servers: &mut Servers, fenced: &Layout) -> Result<()> {
 fn expired(servers: &Servers) -> u64 {
     let names = ["expired_keys", "expired_subkeys", "expired_fields", "evicted_keys"];
     names.iter().map(|name| servers.sum(|server| server.number(name))).fold(0, u64::wrapping_add)
+}
+
+/// Trackers do not hear of these, and the copier sends none.
+fn consumed(servers: &Servers) -> u64 {
+    servers.sum(|server| server.calls(&["xreadgroup", "xack", "xnack", "xautoclaim"]))
 }
 
 fn evicted(servers: &Servers) -> u64 {

@@ -5,12 +5,12 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::{Instant, sleep};
 
 use super::mirror::Mirror;
 use super::{POLL, Terms, migration};
-use crate::copier::{Server, Servers};
+use crate::copier::{Code, Server, Servers};
 use crate::fleet::switch::{Spoilt, change_over};
 use crate::fleet::{Fleet, proxies};
 use crate::job::{Lasting, Progress, Retries, new_attempt, say, unix_ms};
@@ -25,7 +25,7 @@ pub(super) async fn run(fleet: &Fleet, terms: &Terms) -> Result<()> {
         // This also shows others that the mover lives.
         let layout = fleet.ask().await.unwrap_or_else(|_| fleet.layout());
         if layout.migration.is_none() {
-            say("The migration is finished.");
+            say("The migration has ended.");
             return Ok(());
         }
         ensure_turn(fleet, &layout, predecessor)?;
@@ -48,7 +48,7 @@ struct Attempt<'a> {
 
 impl Attempt<'_> {
     async fn run(&self, predecessor: u64, retries: &Retries) -> Result<Infallible> {
-        let (fleet, terms, start) = (self.fleet, self.terms, Instant::now());
+        let (fleet, start) = (self.fleet, Instant::now());
         let take_over = |layout: &Layout| {
             let mut next = layout.for_mover(self.mover);
             let (process, progress) = (fleet.register.name().to_owned(), Some("it begins".to_owned()));
@@ -58,24 +58,39 @@ impl Attempt<'_> {
         };
         let layout = fleet.amend(take_over).await?;
         fleet.spread(&layout).await?;
-        let Migration { standby, is_switched, .. } = migration(&layout)?;
-        let (serving, other) = (self.connect(&layout.serving()).await?, self.connect(standby).await?);
-        let [count, copies] = [&serving, &other].map(|servers| servers.sum(Server::size));
-        // A target that has lost its keys must not take the only others along.
-        let loss =
-            format!("the target has {count} keys, and the source {copies}; pass --accept deletions if clients have deleted the rest");
-        ensure!(!is_switched || count.saturating_add(count / 10 + 1000) >= copies || terms.accepts("deletions"), Lasting(loss));
-        say(&format!("copying {count} keys from {} to {}", layout.serving().text(), standby.text()));
-
-        let mut mirror = Mirror::new(serving, other, terms.accepts("room")).await?;
-        let progress = Progress::new("earlier copies checked", copies, terms.rate);
-        self.reporting(&progress, mirror.prune(&progress)).await?;
-        let progress = Progress::new("keys copied", count, terms.rate);
-        self.reporting(&progress, mirror.copy_all(&progress)).await?;
-        self.report(|it| it.standing.progress = None).await?;
+        let (mut mirror, runs) = self.copy_all(&layout).await?;
+        self.report(|it| (it.standing.progress, it.whole) = (None, Some((unix_ms(), runs.clone())))).await?;
         say(&format!("all keys are copied, after {:.1} s; following the changes until --finish", start.elapsed().as_secs_f64()));
         retries.reset();
         self.follow(&mut mirror).await
+    }
+
+    /// Makes the standby of `layout` whole. Returns it with the run IDs of all servers.
+    async fn copy_all(&self, layout: &Layout) -> Result<(Mirror, Vec<String>)> {
+        let (Migration { standby, whole, .. }, terms) = (migration(layout)?, self.terms);
+        let (serving, mut other) = (self.connect(&layout.serving()).await?, self.connect(standby).await?);
+        let [count, copies] = [&serving, &other].map(|servers| servers.sum(Server::size));
+        let runs = serving.all.iter().chain(&other.all).map(run_of).collect();
+        // A side that has lost keys must not take their only copies along.
+        let guarded = whole.as_ref().filter(|_| !terms.accepts("deletions"));
+        let loss = |why: String| Lasting(format!("{why}. Save what you need from {}, then pass --accept deletions", standby.text()));
+        if let Some(server) = guarded.and_then(|(at_ms, runs)| serving.all.iter().find(|server| has_forgotten(server, *at_ms, runs))) {
+            bail!(loss(format!("`{}` has restarted without an append-only file, and may have lost keys", server.name)));
+        }
+        let code = if whole.is_some() { Code::left_at(&mut other).await? } else { Code::default() };
+        let (mut mirror, gone_max) = (Mirror::new(serving, other, code, terms.accepts("room")).await?, count / 10 + GONE_MAX);
+        // The sizes include weft's own keys.
+        if guarded.is_some() && copies.saturating_sub(count) > gone_max {
+            let progress = Progress::new("earlier copies counted", copies, terms.rate);
+            let gone = self.reporting(&progress, mirror.prune(&progress, true)).await?;
+            ensure!(gone <= gone_max, loss(format!("{gone} keys are gone where clients work")));
+        }
+        say(&format!("copying {count} keys from {} to {}", layout.serving().text(), standby.text()));
+        let progress = Progress::new("earlier copies checked", copies, terms.rate);
+        self.reporting(&progress, mirror.prune(&progress, false)).await?;
+        let progress = Progress::new("keys copied", count, terms.rate);
+        self.reporting(&progress, mirror.copy_all(&progress)).await?;
+        Ok((mirror, runs))
     }
 
     /// Connects to `side`, and ends the connections of earlier attempts. Those of a later one are not listed before it is in the layout.
@@ -144,7 +159,7 @@ impl Attempt<'_> {
     }
 
     /// Does `work`, and reports meanwhile, with the `progress` of a first copy.
-    async fn reporting(&self, progress: impl Into<Option<&Progress>>, work: impl Future<Output = Result<()>>) -> Result<()> {
+    async fn reporting<T>(&self, progress: impl Into<Option<&Progress>>, work: impl Future<Output = Result<T>>) -> Result<T> {
         let progress = progress.into();
         let reports = async {
             loop {
@@ -163,14 +178,29 @@ impl Attempt<'_> {
         let stamp = |it: &mut Migration| {
             it.standing.at_ms = unix_ms();
             change(it);
+            it.whole.iter_mut().filter(|_| it.standing.progress.is_none()).for_each(|(at_ms, _)| *at_ms = it.standing.at_ms);
         };
         let layout = self.fleet.amend(|_| Ok(self.fleet.own(self.mover)?.with_migration(stamp))).await?;
         self.fleet.spread(&layout).await.map(|()| layout)
     }
 }
 
+/// Enough of the run ID of `server`.
+fn run_of(server: &Server) -> String {
+    format!("{:.12}", server.field("run_id"))
+}
+
+/// Whether `server` has started from a snapshot or from nothing, since the servers had these `runs` at `at_ms`. A promoted replica is older.
+fn has_forgotten(server: &Server, at_ms: u64, runs: &[String]) -> bool {
+    let is_young = server.number("uptime_in_seconds") <= unix_ms().saturating_sub(at_ms) / 1000 + 2;
+    is_young && !runs.contains(&run_of(server)) && server.number("aof_enabled") == 0
+}
+
+/// So many keys, and a tenth of all, may be gone without a question.
+const GONE_MAX: u64 = 1000;
+
 /// How the names of a mover's connections begin.
-const NAME: &str = "weft-mover-";
+pub(super) const NAME: &str = "weft-mover-";
 
 /// The longest pause between two rounds.
 const REST_MAX: Duration = Duration::from_secs(2);

@@ -201,7 +201,10 @@ impl Copies for Following<'_> {
     async fn finish(&mut self, _: &Layout) -> Result<Option<u64>> {
         let (is_exact, mut code) = (self.copier.finish(self.copy).await?, Code::default());
         // A new shard gets the libraries of functions. From then on proxies load them there too.
-        code.read_functions(self.copier.source.all.first_mut().context("a step has no source")?).await?;
+        match code.read_functions(self.copier.source.all.first_mut().context("a step has no source")?).await {
+            Err(error) if error.is::<Lasting>() => say(&format!("warning: {error:#}")),
+            read => read?,
+        }
         let Servers { all, map, .. } = &mut self.copy.servers;
         for server in all.iter_mut().filter(|server| map.first_slot(server.shard).is_none()) {
             code.load(&Code::default(), server).await?;

@@ -164,7 +164,8 @@ impl Register {
         let (Some(head), Some(theirs)) = (Head::parse(stored), Layout::parse(stored)) else {
             return refuse(shard, format!("its server has `{KEY}` in an unknown format"), "use the version of weft that has written it");
         };
-        if theirs.migration.as_ref().is_some_and(|migration| migration.rules != self.rules) {
+        // A cluster needs no rules, and its file can have none.
+        if theirs.cluster.is_none() && theirs.migration.as_ref().is_some_and(|migration| migration.rules != self.rules) {
             let problem = "a migration is under way, with other `affinity` rules than this file has".to_owned();
             return refuse(shard, problem, "use the file of the source until `weft migrate --finish`");
         }

@@ -85,3 +85,12 @@ fn a_file_that_cannot_grow_leaves_no_backup() {
     assert_eq!(fs::read_dir(operator.path("b")).unwrap().count(), 0);
     shards.servers()[0].client().must_ok("SET k v");
 }
+
+#[test]
+fn functions_that_it_may_not_read_are_not_left_out() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let mut client = shards.servers()[0].client();
+    values::fill(&mut client, false);
+    client.must_ok("ACL SETUSER default -function");
+    Operator::of(&shards).must_fail(&format!("{BACKUP} b"), "cannot read the functions");
+}

@@ -102,3 +102,41 @@ fn a_target_that_has_lost_its_keys_does_not_empty_the_source() {
     scene.operator.must_run(&format!("{BACK} --accept deletions"));
     scene.weft.client().must_int("DBSIZE", 0);
 }
+
+#[test]
+fn a_server_that_restarts_without_its_keys_does_not_take_their_copies_along() {
+    let [mut source, target] = [0, 1].map(|_| Shards::fixed(Flavor::Redis, 1));
+    directly(&source, "SET k v");
+    let operator = Operator::of(&source);
+    let mut mover = operator.until(&to(&target), FOLLOWS);
+    source.server(0).process().kill();
+    source.server(0).restart();
+    assert!(!mover.must_exit().success() && mover.log().contains("`s0` has restarted"), "{}", mover.log());
+    assert_eq!(directly(&target, "GET k"), "v".into());
+}
+
+#[test]
+fn a_library_that_was_deleted_without_a_mover_stays_deleted() {
+    let mut scene = Scene::start(Mode::Static);
+    let mut client = scene.weft.client();
+    let library = |name: &str| format!("#!lua name={name}\nredis.register_function('f', function() return '{name}' end)");
+    client.must_bulk(&["FUNCTION", "LOAD", &library("old")], "old");
+    scene.operator.must_run(SWITCH);
+    scene.mover.kill();
+    client.must_ok("FUNCTION DELETE old");
+    client.must_bulk(&["FUNCTION", "LOAD", &library("new")], "new");
+    scene.operator.must_run(BACK);
+    client.must_bulk("FCALL f 0", "new");
+}
+
+#[test]
+fn the_file_of_a_cluster_serves_and_finishes_when_a_source_with_rules_is_lost() {
+    let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::cluster(Flavor::Redis, 3));
+    directly(&source, "SET k v");
+    let operator = Operator::with(&format!("topology: {}\naffinity: [bullmq]", source.topology()));
+    operator.must_run(&format!("{} --accept affinity --switch --hold-ms 5000", to(&target)));
+    drop(source);
+    Weft::start(&target).client().must_bulk("GET k", "v");
+    Operator::of(&target).must_fail(BACK, "other `affinity` rules");
+    assert!(Operator::of(&target).must_run("migrate --finish").contains("No migration is under way"));
+}

@@ -53,6 +53,8 @@ pub struct Migration {
     pub asked: u64,
     /// How many keys of a static standby were written past weft.
     pub bypassed: u64,
+    /// When the standby last had all keys, and the run IDs of both sides' servers then. After a restart it may have the only copies.
+    pub whole: Option<(u64, Vec<String>)>,
     /// What the mover has reported last.
     pub standing: Standing,
 }
@@ -98,9 +100,12 @@ impl Side {
 
     /// Its servers for an operator.
     pub fn text(&self) -> String {
+        let server = |member: &Member| {
+            member.sentinel.iter().map(|(master, _)| format!("{master}@")).collect::<String>() + &member.address.to_string()
+        };
         match &self.cluster {
             Some(cluster) => cluster.seeds.iter().take(1).map(|seed| format!("the cluster at {seed}")).collect(),
-            None => Vec::from_iter(self.members.iter().map(|member| member.address.to_string())).join(", "),
+            None => Vec::from_iter(self.members.iter().map(server)).join(", "),
         }
     }
 }
