@@ -10,7 +10,7 @@ use crate::affinity::Affinity;
 use crate::command::{self, Access, ScriptReply};
 use crate::resp::Proto;
 use crate::route::{Place, Reach, Routed};
-use crate::topology::SlotMap;
+use crate::topology::{Mode, SlotMap};
 
 /// One participant's share of a transaction.
 #[derive(Clone, Debug, Default)]
@@ -74,6 +74,8 @@ pub fn participant(map: &SlotMap, place: Place) -> Option<Participant> {
 /// The place of `participant` now; `None` while no shard serves it.
 pub fn place(map: &SlotMap, participant: &Participant) -> Option<Place> {
     match participant {
+        // A chore may have begun at the cluster that a migration has left.
+        Participant::Slot(..) if map.mode() == Mode::Static => None,
         Participant::Slot(slot, db) => Some(Place { slot: Some(*slot), shard: map.owner(*slot)?, db: *db }),
         Participant::Shard { name, db } => Some(Place { slot: None, shard: map.shard_named(name)?, db: *db }),
     }
@@ -186,7 +188,7 @@ mod tests {
     ) -> Vec<(String, LockMode)> {
         let affinity = Affinity::new(vec!["app:{user}:*".parse().unwrap()]);
         let shard = Shard { name: "a".into(), address: "h:1".parse().unwrap(), replicas: vec![] };
-        let map = SlotMap::new(crate::topology::Mode::Static, vec![(shard, vec![0..=16383])]).with_affinity(affinity.clone());
+        let map = SlotMap::new(Mode::Static, vec![(shard, vec![0..=16383])]).with_affinity(affinity.clone());
         let routed = commands.iter().map(|words| {
             let request = crate::resp::Request::new(words);
             match route(&map, 0, command::lookup(&request).unwrap(), &request) {
@@ -204,6 +206,13 @@ mod tests {
 
     fn expected(locks: &[(&str, LockMode)]) -> Vec<(String, LockMode)> {
         locks.iter().map(|(name, mode)| ((*name).to_owned(), *mode)).collect()
+    }
+
+    #[test]
+    fn static_shards_have_no_place_for_a_slot_of_a_cluster() {
+        let shard = crate::topology::Shard { name: "a".into(), address: "h:1".parse().unwrap(), replicas: Vec::new() };
+        let has_place = |mode| place(&SlotMap::new(mode, vec![(shard.clone(), vec![0..=9])]), &"s5".parse().unwrap()).is_some();
+        assert_eq!([Mode::Static, Mode::Cluster].map(has_place), [false, true]);
     }
 
     #[test]
