@@ -10,6 +10,7 @@ mod pending;
 mod replay;
 mod restore;
 mod seal;
+mod shift;
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -21,9 +21,7 @@ mod servers;
 mod streams;
 mod trial;
 
-use std::time::Duration;
-
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use bytes::Bytes;
 
 pub(crate) use self::code::Code;
@@ -33,7 +31,7 @@ pub(crate) use self::server::Server;
 pub(crate) use self::servers::{BATCH, Servers, Wanted, clients_keys};
 use self::streams::Streams;
 pub(crate) use self::trial::Trial;
-use crate::job::{Lasting, Progress, say};
+use crate::job::Progress;
 use crate::slot::Slot;
 
 /// Where copies go.
@@ -127,36 +125,9 @@ impl Copier {
         self.streams.count_at(&self.source);
     }
 
-    /// Returns when `target` has the copies in a snapshot, if it relies on these. Otherwise a crash would take keys that were safe before.
+    /// [Saves](Server::save) `target`, and goes on listening meanwhile.
     pub(crate) async fn save(&mut self, target: &mut Server) -> Result<()> {
-        // Managed services refuse CONFIG, and have replicas instead.
-        let points = target.call(&["CONFIG", "GET", "save"]).await.ok().and_then(|save| save.pairs()?.first()?.1.text().cloned());
-        if points.is_none_or(|points| points.is_empty()) || target.number("aof_enabled") > 0 {
-            return Ok(());
-        }
-        self.await_snapshot(target).await?;
-        // The server may have begun one by itself just now.
-        if let Err(error) = target.call(&["BGSAVE"]).await
-            && !error.to_string().contains("already in progress")
-        {
-            say(&format!("warning: the copies are in no snapshot yet: {error}"));
-            return Ok(());
-        }
-        self.await_snapshot(target).await?;
-        ensure!(target.field("rdb_last_bgsave_status") == "ok", Lasting(format!("`{}` cannot save a snapshot", target.name)));
-        Ok(())
-    }
-
-    /// Returns when `target` writes no snapshot.
-    async fn await_snapshot(&mut self, target: &mut Server) -> Result<()> {
-        loop {
-            target.look().await?;
-            if target.number("rdb_bgsave_in_progress") == 0 {
-                return Ok(());
-            }
-            self.source.listen().await?;
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        target.save(async || self.source.listen().await).await
     }
 
     /// Copies the keys that trackers have heard of. Returns their number.

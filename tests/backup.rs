@@ -101,3 +101,31 @@ fn a_transaction_of_many_slots_is_there_whole_or_not_at_all() {
         assert_eq!(Vec::from_iter(values.items().unwrap().iter().filter_map(Reply::text)), vec!["1"; count], "{failpoint}");
     }
 }
+
+#[test]
+fn the_expiries_of_a_prepared_transaction_count_from_the_cut() {
+    let (shards, target) = (Shards::fixed(Flavor::Valkey, 2), Shards::fixed(Flavor::Valkey, 1));
+    let before = ["SET a 1 EX 100", "SET b 1 EX 100", "HSET h f 5 g 5"];
+    let commands = ["EXPIRE a 500 GT", "EXPIRE b 500 LT", "HINCRBY h f 1", "SET c 5 PX 50", "INCR c"];
+    abandon(&shards, "before-commit", &before.map(str::to_owned), &commands.map(str::to_owned));
+    let (operator, mut server) = (Operator::of(&shards), shards.servers()[shards.shard_of("h")].client());
+    server.must_reply("HEXPIRE h 5 FIELDS 1 f", Reply::array([1]));
+    operator.must_run(&format!("{BACKUP} b"));
+    eventually(PATIENCE, "it expires", || server.call("HEXISTS h f") == 0.into());
+    let weft = restored(&operator.path("b"), &target);
+    let mut client = weft.client();
+    let left = ["TTL a", "TTL b", "TTL c"].map(|command| client.call(command));
+    assert!(matches!(left, [Reply::Integer(400..500), Reply::Integer(1..100), Reply::Integer(-2)]), "{left:?}");
+    client.must_reply("HGETALL h", Reply::array(["g", "5"]));
+}
+
+#[test]
+fn a_server_that_relies_on_snapshots_has_the_restore_in_one() {
+    let (shards, mut target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed_with(Flavor::Redis, 1, &["--save", "3600 1"]));
+    shards.servers()[0].client().must_ok("SET k v");
+    let operator = Operator::of(&shards);
+    operator.must_run(&format!("{BACKUP} b"));
+    drop(restored(&operator.path("b"), &target));
+    target.server(0).restart();
+    target.servers()[0].client().must_bulk("GET k", "v");
+}

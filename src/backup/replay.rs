@@ -1,7 +1,7 @@
 //! Finishes the pending transactions of a backup.
 //!
 //! The keys of one of their commands may be on several shards now. So the commands go through a proxy inside this process, which only the
-//! same user can reach. A key that has expired since the cut is revived for them: INCR would otherwise make one that never expires.
+//! same user can reach. They run under a [`Shift`]: INCR of a key that has expired since the cut would otherwise make one that never expires.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::Permissions;
@@ -14,19 +14,20 @@ use bytes::Bytes;
 use redis::aio::MultiplexedConnection;
 use tokio::sync::Notify;
 
+use super::shift::Shift;
 use crate::command::{self, Handling};
 use crate::config::{Config, Endpoint, UpstreamConfig};
 use crate::copier::{Entry, Servers, Sink as _, Trial};
 use crate::job::{say, unix_ms};
 use crate::node_addr::NodeAddr;
-use crate::resp::Value;
+use crate::resp::{Request, Value};
 use crate::topology::introduce;
 
 /// The pending commands of a backup, and their keys.
 #[derive(Default)]
 pub(super) struct Replay {
     commands: Vec<(u32, Vec<Bytes>)>,
-    /// With its state at the cut, if it expires.
+    /// With its state at the cut, if it or a field of it expires.
     keys: HashMap<(u32, Bytes), Option<Entry>>,
 }
 
@@ -49,7 +50,7 @@ impl Replay {
     /// Notes the state of a key of the backup.
     pub(super) fn note(&mut self, db: u32, entry: &Entry) {
         if let Some(state) = self.keys.get_mut(&(db, entry.key.clone())) {
-            *state = (entry.expiry > 0).then(|| entry.clone());
+            *state = (entry.expiry > 0 || has_expiring_fields(entry)).then(|| entry.clone());
         }
     }
 
@@ -68,36 +69,37 @@ impl Replay {
         if self.commands.is_empty() {
             return Ok(());
         }
-        let (soon, mut revived) = (unix_ms() + MARGIN_MS, HashMap::new());
-        for ((db, _), entry) in &self.keys {
-            if let Some(entry) = entry.as_ref().filter(|entry| (time..soon).contains(&entry.expiry)) {
-                let expiry = entry.expiry - time + soon;
-                revived.insert(expiry as i64, entry.expiry.to_string());
-                target.put(*db, vec![Entry { expiry, ..entry.clone() }]).await?;
-            }
+        let mut shift = Shift::new(time, unix_ms() + MARGIN_MS);
+        for ((db, _), entry) in self.keys.iter().filter_map(|(name, entry)| Some((name, entry.clone()?))) {
+            put_shifted(target, *db, entry, &mut shift).await?;
         }
-        through_proxy(config, async |proxy| self.send(proxy, target, time).await).await?;
+        through_proxy(config, async |proxy| self.send(proxy, target, &mut shift).await).await?;
         // An expiry may have moved with its value, as by RENAME.
-        for (db, key) in self.keys.keys().filter(|_| !revived.is_empty()) {
-            if let Some(expiry) = target.call(*db, &[b"PEXPIRETIME", key]).await?.integer().and_then(|expiry| revived.get(&expiry)) {
-                target.call(*db, &[b"PEXPIREAT", key, expiry.as_bytes()]).await?;
-            }
+        for (db, key) in self.keys.keys() {
+            let entry = target.read(*db, &mut vec![key.clone()]).await?.pop().unwrap_or_default();
+            let of_fields = if has_expiring_fields(&entry) { entry.commands(true) } else { Vec::new() };
+            let of_key = vec!["PEXPIREAT".into(), key.clone(), entry.expiry.to_string().into()];
+            let back = of_fields.into_iter().filter(|words| words[0] == "HPEXPIREAT").chain([of_key]).filter_map(|mut words| {
+                words[2] = shift.back(str::from_utf8(&words[2]).ok()?.parse().ok()?)?;
+                Some(Request::new(&words))
+            });
+            target.ask(*db, vec![(target.owner(key)?, back.collect())]).await?;
         }
         Ok(())
     }
 
-    async fn send(&self, proxy: &mut MultiplexedConnection, target: &mut Servers, time: u64) -> Result<()> {
+    async fn send(&self, proxy: &mut MultiplexedConnection, target: &mut Servers, shift: &mut Shift) -> Result<()> {
         for (db, words) in &self.commands {
             redis::cmd("SELECT").arg(db).exec_async(proxy).await?;
-            if let Some((entry, replaces)) = restored(words, time) {
+            if let Some((entry, replaces)) = restored(words, shift.cut) {
                 // This also waits for the commands before.
                 if !redis::cmd("EXISTS").arg(&entry.key[..]).query_async::<bool>(proxy).await? || replaces {
-                    target.put(*db, vec![entry]).await?;
+                    put_shifted(target, *db, entry, shift).await?;
                 }
                 continue;
             }
             let mut command = redis::Cmd::new();
-            words.iter().for_each(|word| _ = command.arg(&word[..]));
+            shift.command(words).iter().for_each(|word| _ = command.arg(&word[..]));
             let may_block = command::named(&words[0].to_ascii_lowercase()).is_some_and(|spec| spec.handling == Handling::Blocking);
             if may_block {
                 redis::cmd("MULTI").exec_async(proxy).await?;
@@ -111,6 +113,19 @@ impl Replay {
         }
         Ok(())
     }
+}
+
+/// Writes `entry` with its expiries moved forward.
+async fn put_shifted(target: &mut Servers, db: u32, entry: Entry, shift: &mut Shift) -> Result<()> {
+    if !has_expiring_fields(&entry) {
+        return target.put(db, vec![Entry { expiry: shift.forward(entry.expiry), ..entry }]).await;
+    }
+    let commands = entry.commands(true).iter().map(|words| Request::new(&shift.command(words))).collect();
+    target.ask(db, vec![(target.owner(&entry.key)?, commands)]).await.map(drop)
+}
+
+fn has_expiring_fields(entry: &Entry) -> bool {
+    entry.format().is_some_and(|format| format.has_expiring_fields())
 }
 
 /// What `words` writes at `time` if it is a RESTORE, and whether it replaces a key. The target may need commands for its DUMP.

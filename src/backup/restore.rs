@@ -38,6 +38,7 @@ pub fn restore(config: &Config, from: &Path, rate: Option<u64>) -> Result<()> {
         } else {
             seal::remove(&mut target).await?;
         }
+        target.save().await.context("the restore is complete, but a crash would lose it")?;
         say(&format!("{} is restored, after {:.1} s", from.display(), start.elapsed().as_secs_f64()));
         Ok(())
     })

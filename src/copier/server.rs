@@ -1,11 +1,12 @@
 //! The copier's one connection to a primary, and what that has said about itself.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context as _, Error, Result, anyhow, ensure};
 use bytes::Bytes;
 
-use crate::job::Lasting;
+use crate::job::{Lasting, say};
 use crate::resp::{Request, Value};
 use crate::topology::ShardId;
 use crate::upstream::Leased;
@@ -122,6 +123,37 @@ impl Server {
     /// The names of its modules. Valkey's engine for scripts has no values.
     pub(crate) fn modules(&self) -> impl Iterator<Item = &str> {
         self.info.lines().filter_map(|line| line.strip_prefix("module:name=")?.split(',').next()).filter(|name| *name != "lua")
+    }
+
+    /// The value of a setting. Managed services refuse CONFIG.
+    pub(crate) async fn setting(&mut self, name: &str) -> Option<Bytes> {
+        self.call(&["CONFIG", "GET", name]).await.ok()?.pairs()?.first()?.1.text().cloned()
+    }
+
+    /// Returns when it has its keys in a snapshot, if it relies on these. Otherwise a crash would take keys that were safe elsewhere.
+    pub(crate) async fn save(&mut self, mut meanwhile: impl AsyncFnMut() -> Result<()>) -> Result<()> {
+        if self.setting("save").await.is_none_or(|points| points.is_empty()) || self.number("aof_enabled") > 0 {
+            return Ok(());
+        }
+        self.await_snapshot(&mut meanwhile).await?;
+        match self.call(&["BGSAVE"]).await {
+            // The server has begun one by itself just now.
+            Err(error) if error.to_string().contains("already in progress") => {}
+            Err(error) if error.is::<Lasting>() => say(&format!("warning: there is no new snapshot: {error}")),
+            begun => _ = begun?,
+        }
+        self.await_snapshot(&mut meanwhile).await?;
+        ensure!(self.field("rdb_last_bgsave_status") == "ok", Lasting(format!("`{}` cannot save a snapshot", self.name)));
+        Ok(())
+    }
+
+    /// Returns when it writes no snapshot.
+    async fn await_snapshot(&mut self, meanwhile: &mut impl AsyncFnMut() -> Result<()>) -> Result<()> {
+        while self.look().await.map(|()| self.number("rdb_bgsave_in_progress") > 0)? {
+            meanwhile().await?;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
     }
 
     /// Returns when its replicas have what it has. `trace` is a key of weft's own that it may write.

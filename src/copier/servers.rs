@@ -169,6 +169,11 @@ impl Servers {
         self.each(replicate).await.map(drop)
     }
 
+    /// See [`Server::save`].
+    pub(crate) async fn save(&mut self) -> Result<()> {
+        self.each(async |_, server| server.save(async || Ok(())).await).await.map(drop)
+    }
+
     /// Takes some of `keys` off, and reads them in database `db`: about a megabyte from each server, or one larger value.
     pub(crate) async fn read(&mut self, db: u32, keys: &mut Vec<Bytes>) -> Result<Vec<Entry>> {
         if self.lacks(db) {
