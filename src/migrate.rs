@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use tokio::time::sleep;
 
 pub use self::checks::{ACCEPTABLE, Target};
-use crate::config::Config;
+use crate::config::{Config, StaticConfig};
 use crate::doctor::find_shards;
 use crate::fleet::{Fleet, proxies};
 use crate::job::{self, Lasting, Retries, say, unix_ms};
@@ -208,7 +208,13 @@ async fn status(fleet: &Fleet) -> Result<()> {
         None => {
             let kind = if layout.cluster.is_some() { "  cluster:" } else { "  static:" };
             let head = ["# No migration is under way. Clients work at these servers:", "topology:", kind].map(str::to_owned);
-            head.into_iter().chain(layout.serving().yaml().iter().map(|line| format!("    {line}"))).collect()
+            let StaticConfig { databases, default_database, .. } = fleet.register.file;
+            let mut keys = layout.serving().yaml();
+            if layout.cluster.is_none() {
+                keys.extend((databases != StaticConfig::DATABASES).then(|| format!("databases: {databases}")));
+                keys.extend((default_database != 0).then(|| format!("default_database: {default_database}")));
+            }
+            head.into_iter().chain(keys.iter().map(|line| format!("    {line}"))).collect()
         }
     };
     lines.iter().for_each(|line| say(&line.replace(char::is_control, " ")));

@@ -28,6 +28,15 @@ pub(crate) struct Connection {
     pub(crate) db: u32,
 }
 
+impl Connection {
+    /// Fails if it is of a proxy that cannot follow a migration.
+    pub(crate) fn ensure_recent(&self) -> Result<()> {
+        let refusal = || Lasting(format!("the weft at {} is of a version that cannot follow a migration; upgrade it first", self.address));
+        ensure!(self.process.as_ref().is_none_or(|process| process.starts_with(Register::NAME_PREFIX)), refusal());
+        Ok(())
+    }
+}
+
 pub(crate) async fn connections(server: &mut MultiplexedConnection) -> Result<Vec<Connection>> {
     let list: Vec<u8> = redis::cmd("CLIENT").arg("LIST").query_async(server).await?;
     Ok(parse(&String::from_utf8_lossy(&list)))
@@ -61,8 +70,8 @@ fn parse(list: &str) -> Vec<Connection> {
 /// If one of these would look for keys in the wrong place afterwards.
 async fn others(fleet: &Fleet, shard: &str) -> Result<Vec<(String, Connection)>> {
     let (own, mut others) = (fleet.register.name(), Vec::new());
-    for mut connection in connections(&mut fleet.control(shard).await?).await? {
-        let Some(process) = connection.process.take().filter(|process| process != own) else { continue };
+    for connection in connections(&mut fleet.control(shard).await?).await? {
+        let Some(process) = connection.process.clone().filter(|process| process != own) else { continue };
         let unfit = |why| Lasting(format!("the weft at {} {why}", connection.address));
         ensure!(process != "weft", unfit("is of a version that knows no layout; upgrade it first"));
         ensure!(process.rsplit('-').next() == own.rsplit('-').next(), unfit("has other `affinity` rules than this file"));
@@ -83,10 +92,7 @@ pub(crate) async fn all(fleet: &Fleet) -> Result<Proxies> {
 /// Fails if a proxy is of a version that cannot follow a migration.
 pub(crate) async fn ensure_recent(fleet: &Fleet) -> Result<()> {
     for shard in fleet.shards() {
-        for (process, Connection { address, .. }) in others(fleet, &shard).await? {
-            let refusal = || Lasting(format!("the weft at {address} is of a version that cannot follow a migration; upgrade it first"));
-            ensure!(process.starts_with(Register::NAME_PREFIX), refusal());
-        }
+        others(fleet, &shard).await?.iter().try_for_each(|(_, connection)| connection.ensure_recent())?;
     }
     Ok(())
 }

@@ -9,7 +9,8 @@ use crate::config::{ClusterConfig, Config, StaticConfig, StaticShard, TopologyCo
 use crate::copier::{Copier, Server, Servers, Trial};
 use crate::doctor::Severity::{Fatal, Warning};
 use crate::doctor::{self, Finding, find_shards};
-use crate::fleet::{Fleet, proxies};
+use crate::fleet::Fleet;
+use crate::fleet::proxies::{self, Connection};
 use crate::job::{Lasting, Progress, say};
 use crate::route::is_internal;
 use crate::slot::Slot;
@@ -58,6 +59,12 @@ pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
 pub(super) async fn before_switch(fleet: &Fleet, terms: &Terms) -> Result<()> {
     proxies::ensure_recent(fleet).await?;
     let (layout, report) = (fleet.layout(), doctor::report(fleet.config, &fleet.topology).await);
+    // Before a cluster, such a weft reads no layout.
+    proxies::at(&mut fleet.connect(&migration(&layout)?.standby, NAME).await?)
+        .await?
+        .iter()
+        .flatten()
+        .try_for_each(Connection::ensure_recent)?;
     let writers = report.findings.into_iter().filter(|finding| finding.check == "writers");
     let writers = writers.map(|finding| Finding {
         severity: Fatal,
@@ -65,7 +72,7 @@ pub(super) async fn before_switch(fleet: &Fleet, terms: &Terms) -> Result<()> {
         remedy: "point them at weft, or pass --accept writers",
         ..finding
     });
-    let selected = selected(fleet, &mut fleet.connect(&layout.serving(), NAME).await?, &migration(&layout)?.standby).await?;
+    let selected = selected(&mut fleet.connect(&layout.serving(), NAME).await?, &migration(&layout)?.standby).await?;
     judge(writers.chain(selected), terms).context("clients stay where they are")
 }
 
@@ -90,9 +97,8 @@ async fn check(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Side> {
     findings.extend(of_source.filter(|finding| finding.severity == Fatal || ["writers", "strays", "clock"].contains(&finding.check)));
     let modules = modules(&source, &target);
     let needs_trial = modules.is_some() || !is_upwards(&fleet.topology, &topology);
-    findings.extend(
-        [selected(fleet, &mut source, &side).await?, affinity(fleet, &side), room(&source, &target), modules].into_iter().flatten(),
-    );
+    findings.extend([selected(&mut source, &side).await?, affinity(fleet, &side), room(&source, &target), modules].into_iter().flatten());
+    findings.extend(offered(&fleet.register.file, &side, databases).into_iter().chain(notifications(&mut source, &mut target).await));
     judge(findings, terms)?;
     if needs_trial {
         let (mut trial, progress) = (Trial::default(), Progress::new("keys checked for their types", source.sum(Server::size), terms.rate));
@@ -170,13 +176,36 @@ async fn vacate(source: &Servers, target: &mut Servers) -> Result<()> {
 }
 
 /// Whether wefts work in a database of `serving` that `next` lacks.
-async fn selected(fleet: &Fleet, serving: &mut Servers, next: &Side) -> Result<Option<Finding>> {
+async fn selected(serving: &mut Servers, next: &Side) -> Result<Option<Finding>> {
     let Some(Cluster { databases, .. }) = next.cluster else { return Ok(None) };
     let used = proxies::at(serving).await?.into_iter().flatten().filter(|connection| connection.process.is_some());
-    let db = used.map(|connection| connection.db).fold(fleet.register.file.default_database, u32::max);
+    let db = used.map(|connection| connection.db).max().unwrap_or(0);
     let remedy = "move them to database 0, use Valkey 9 with `cluster-databases`, or pass --accept databases";
     Ok((db >= databases.into())
         .then(|| Fatal.of("databases", format!("clients use database {db}, which the target lacks"), "their commands would fail", remedy)))
+}
+
+/// Whether a `target` with so many `databases` cannot offer them as `file` does.
+fn offered(file: &StaticConfig, target: &Side, databases: u16) -> Option<Finding> {
+    let (problem, meaning) = match target.cluster {
+        None if databases < file.databases => {
+            (format!("the file offers {} databases, and the target has {databases}", file.databases), "commands in the others would fail")
+        }
+        Some(_) if file.default_database > 0 => {
+            ("the file of a cluster has no `default_database`".into(), "clients would have to SELECT it")
+        }
+        _ => return None,
+    };
+    Some(Fatal.of("databases", problem, meaning, "make the two agree, or pass --accept databases"))
+}
+
+/// Of the servers' settings, this one fails without an error.
+async fn notifications(source: &mut Servers, target: &mut Servers) -> Option<Finding> {
+    let ask = async |_, server: &mut Server| Ok(server.setting("notify-keyspace-events").await);
+    let wanted = source.each(ask).await.ok()?.pop()?.filter(|events| !events.is_empty())?;
+    let problem = format!("`notify-keyspace-events` is `{}` at the source, and not at the target", wanted.escape_ascii());
+    let differs = target.each(ask).await.ok()?.iter().flatten().any(|events| *events != wanted);
+    differs.then(|| Warning.of("notifications", problem, "subscribers would miss events after the switch", "set it there too"))
 }
 
 fn affinity(fleet: &Fleet, target: &Side) -> Option<Finding> {

@@ -68,7 +68,7 @@ impl Attempt<'_> {
     /// Makes the standby of `layout` whole. Returns it with the run IDs of all servers.
     async fn copy_all(&self, layout: &Layout) -> Result<(Mirror, Vec<String>)> {
         let (Migration { standby, whole, .. }, terms) = (migration(layout)?, self.terms);
-        let (serving, mut other) = (self.connect(&layout.serving()).await?, self.connect(standby).await?);
+        let (mut serving, mut other) = (self.connect(&layout.serving()).await?, self.connect(standby).await?);
         let [count, copies] = [&serving, &other].map(|servers| servers.sum(Server::size));
         let runs = serving.all.iter().chain(&other.all).map(run_of).collect();
         // A side that has lost keys must not take their only copies along.
@@ -76,6 +76,10 @@ impl Attempt<'_> {
         let loss = |why: String| Lasting(format!("{why}. Save what you need from {}, then pass --accept deletions", standby.text()));
         if let Some(server) = guarded.and_then(|(at_ms, runs)| serving.all.iter().find(|server| has_forgotten(server, *at_ms, runs))) {
             bail!(loss(format!("`{}` has restarted without an append-only file, and may have lost keys", server.name)));
+        }
+        if whole.is_none() {
+            // After a crash, the layout in the source's snapshot has to lead proxies to the target.
+            self.reporting(&Progress::new("keys copied", count, None), serving.save()).await?;
         }
         let code = if whole.is_some() { Code::left_at(&mut other).await? } else { Code::default() };
         let (mut mirror, gone_max) = (Mirror::new(serving, other, code, terms.accepts("room")).await?, count / 10 + GONE_MAX);

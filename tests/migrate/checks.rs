@@ -22,6 +22,7 @@ fn it_does_not_begin_if_the_target_cannot_take_the_keys() {
     }
     Operator::with(&format!("topology: {}\naffinity: [bullmq]", source.topology())).must_fail(&to(&cluster), "failed: affinity");
     operator.must_fail(&to(&source), "is a server of the source");
+    operator.must_fail(&to(&Shards::fixed_with(Flavor::Redis8, 1, &["--databases", "2"])), "failed: databases");
     client.must_int("SETRANGE large 30000000 x", 30_000_001);
     operator.must_fail(&to(&Shards::fixed_with(Flavor::Redis8, 2, &["--maxmemory", "8mb"])), "failed: room");
     directly(&cluster, "SET theirs v");
@@ -35,6 +36,10 @@ fn a_weft_of_an_earlier_version_makes_it_refuse() {
     let mut earlier = source.servers()[0].client();
     earlier.must_ok("CLIENT SETNAME weft-0123456789abcdef-da39a3ee5e6b");
     Operator::of(&source).must_fail(&to(&target), &format!("the weft at {} is of a version", earlier.local_address()));
+    let scene = Scene::start(Mode::Cluster);
+    let mut earlier = scene.target.servers()[1].client();
+    earlier.must_ok("CLIENT SETNAME weft");
+    scene.operator.must_fail(SWITCH, &format!("the weft at {} is of a version", earlier.local_address()));
 }
 
 #[test]

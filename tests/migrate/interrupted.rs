@@ -140,3 +140,14 @@ fn the_file_of_a_cluster_serves_and_finishes_when_a_source_with_rules_is_lost() 
     Operator::of(&target).must_fail(BACK, "other `affinity` rules");
     assert!(Operator::of(&target).must_run("migrate --finish").contains("No migration is under way"));
 }
+
+#[test]
+fn a_source_that_restarts_from_its_snapshot_still_leads_to_the_target() {
+    let (mut source, target) = (Shards::fixed_with(Flavor::Redis, 1, &["--save", "3600 1"]), Shards::fixed(Flavor::Redis, 1));
+    let operator = Operator::with(&format!("topology: {}", source.topology().replace("{shards:", "{default_database: 2, shards:")));
+    operator.must_run(&format!("{} --switch --hold-ms 5000", to(&target)));
+    assert!(operator.must_run("migrate --finish").ends_with("    default_database: 2\n"));
+    source.server(0).restart();
+    Weft::start(&source).client().must_ok("SET k v");
+    assert_eq!([&source, &target].map(|side| directly(side, "GET k")), [Reply::Nil, "v".into()]);
+}
