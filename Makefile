@@ -78,9 +78,9 @@ versions: ## Run this weft beside each release, and let each finish what the oth
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier f361f85) && export WEFT_EARLIER && \
 	cargo test --test main versions -- --ignored --test-threads 1 --skip second_release $(ARGS)
 
-model: ## Explore the larger worlds of the models of the commit protocol; prints how many states each has
+model: ## Explore the larger worlds of the models of the commit protocol and the switch; prints how many states each has
 	@deploy/need.sh cargo cc
-	cargo test --release --lib model -- --ignored --nocapture --test-threads 1
+	cargo test --release --lib --test main model -- --ignored --nocapture --test-threads 1
 
 soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is the first, GO_ON=1 lists all findings
 	@deploy/need.sh cargo cc redis-server redis-cli git
@@ -153,8 +153,15 @@ lint: ## Check formatting, clippy, the documentation's links, the shell scripts 
 	cargo clippy --all-targets -- --deny warnings
 	RUSTDOCFLAGS='--deny warnings' cargo doc --no-deps --document-private-items
 	shellcheck $(SCRIPTS)
-	@$(MAKE) --silent $(RUFF)
+	@$(MAKE) --silent $(RUFF) $(TARGET_DIR)/mypy/bin/mypy
 	$(RUFF) check
+	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/migrate
+
+$(TARGET_DIR)/mypy/bin/mypy:
+	@deploy/need.sh python3 python3-venv
+	@echo installing mypy
+	python3 -m venv --clear $(TARGET_DIR)/mypy
+	$(TARGET_DIR)/mypy/bin/pip install --quiet --disable-pip-version-check --constraint tests/requirements.txt mypy redis
 
 $(TARGET_DIR)/ruff/bin/ruff:
 	@deploy/need.sh python3 python3-venv
