@@ -10,7 +10,8 @@
 //! | every request is answered within its time-outs | [`stage`] |
 //! | weft stays within its memory, and no assertion fires | [`rig`] |
 //! | no lock outlasts a round, and none of weft's keys outlasts the world | [`rig`] |
-//! | a move of a slot or a shard can finish | [`events`] |
+//! | a move of a slot or a shard can finish, and so can a backup and a migration | [`events`] |
+//! | a restored backup is one instant of the order | [`histories`] |
 //!
 //! A seed repeats the world, the programs and the choice of events, but not the timing of threads. So a repetition runs until it fails.
 
@@ -71,6 +72,17 @@ fn transactions_over_static_shards_stay_whole_when_failovers_lose_writes() {
 fn transactions_over_a_cluster_stay_whole_when_failovers_lose_writes() {
     let tally = must_hold(&World::named(2, "Cluster,SeveralWefts,LossyFailover"), Length::Usual);
     assert!(tally.of(Count::AcrossShards) >= 20, "hardly any transaction succeeds\n{tally}");
+}
+
+#[test]
+fn a_backup_is_one_instant_of_a_history() {
+    let tally = must_hold(&World::named(1, "Histories,SeveralWefts,WeftKilled,Backup"), Length::Usual);
+    assert!(tally.of(Count::Restored) > 0, "no backup is judged\n{tally}");
+}
+
+#[test]
+fn a_history_goes_through_a_migration_without_an_error() {
+    must_hold(&World::named(1, "Histories,SeveralWefts,Migration"), Length::Usual);
 }
 
 /// Checks the test itself: its failovers lose what weft does not wait for.

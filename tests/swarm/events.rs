@@ -3,8 +3,11 @@
 //! An event has several parts, and each may wait for a [cue](cue): a step of the protocol on a wire, or a client between WATCH and EXEC.
 //! That step or client stands still while the part happens. Between two parts, a whole other event may happen.
 
+mod backup;
+mod command;
 mod cue;
 mod failover;
+mod migration;
 mod moves;
 
 use std::sync::atomic::Ordering;
@@ -20,6 +23,7 @@ use crate::stage::Stage;
 use crate::support::{Fault, PATIENCE, Way, eventually};
 use crate::world::Event::{self, *};
 use crate::world::Feature;
+pub(crate) use backup::Saved;
 use cue::Hold;
 
 /// Makes the events of one round happen.
@@ -86,6 +90,8 @@ impl<'a, 'w> Conductor<'a, 'w> {
             LossyFailover => self.fail_over_with_loss(shard, door)?,
             MoveByKeys | MoveAtOnce => self.move_slot(event)?,
             Reshard => self.reshard()?,
+            Backup => self.back_up()?,
+            Migration => self.migrate()?,
             Flush => {
                 self.stage.wants_flush.store(true, Ordering::Relaxed);
                 self.linger();
@@ -112,12 +118,19 @@ impl<'a, 'w> Conductor<'a, 'w> {
             }
             _ => self.cue(),
         }
-        let mut possible = self.stage.world.events();
-        possible.retain(|inner| matches!(self.open[..], [outer] if may_contain(outer, *inner)));
-        match self.rng.choice(possible) {
+        match self.pick_inner() {
             Some(inner) if self.rng.u8(..4) == 0 => self.happen(inner),
             _ => Ok(()),
         }
+    }
+
+    /// One of the world's events that can happen within the open one.
+    fn pick_inner(&mut self) -> Option<Event> {
+        let mut possible = self.stage.world.events();
+        possible.retain(|inner| matches!(self.open[..], [outer] if may_contain(outer, *inner)));
+        // With a sentinel, each failover needs a pause of writes that the backup would end.
+        possible.retain(|inner| !(*inner == Failover && self.open == [Backup] && self.stage.world.has(Feature::Sentinel)));
+        self.rng.choice(possible)
     }
 
     /// Lets between 3 and 800 ms pass, short times as often as long ones.
@@ -194,7 +207,11 @@ impl<'a, 'w> Conductor<'a, 'w> {
 fn may_contain(outer: Event, inner: Event) -> bool {
     let is_of_weft = |event| matches!(event, WeftKilled | WeftDies | WeftStopped | WeftPaused);
     match outer {
-        _ if outer == inner || matches!(inner, Reshard | LossyFailover) => false,
+        _ if outer == inner || matches!(inner, Migration | LossyFailover) => false,
+        Backup => true,
+        _ if inner == Reshard => false,
+        Migration => inner != FullMemory,
+        MoveByKeys if inner == Backup => true,
         _ if is_of_weft(outer) => !is_of_weft(inner) && inner != ScriptFlush,
         MoveByKeys | Reshard if is_of_weft(inner) => true,
         Reshard if matches!(inner, ShardRestarted | ShardPaused) => true,

@@ -20,7 +20,9 @@ pub(crate) enum Kind {
     Assertion,
     Ended,
     StuckMove,
+    Command,
     Late,
+    Unprovoked,
     Unexplained,
     LeftOver,
     /// The test itself has failed, for example because its servers did not form a cluster.
@@ -39,6 +41,8 @@ impl Finding {
             Kind::Assertion => "an assertion has failed",
             Kind::Ended => "weft does not serve",
             Kind::StuckMove => "a move cannot finish",
+            Kind::Command => "an operator's command fails",
+            Kind::Unprovoked => "a client gets an error although nothing is broken",
             Kind::Late => "a request is not answered in time",
             Kind::Unexplained => "no order explains the replies",
             Kind::LeftOver => "something is left at the shards",

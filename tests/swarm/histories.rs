@@ -4,6 +4,7 @@
 //! that expire. They record a [`history`], which [`flushes`] cuts into parts. In these, [`checker`] looks for replies that no strictly
 //! serializable store could have given. [`queues`], [`expiry`] and [`nils`] check what appends and reads cannot show.
 
+mod backups;
 mod checker;
 mod client;
 mod expiry;
@@ -21,7 +22,7 @@ use std::time::Duration;
 use crate::finding::{Finding, Kind};
 use crate::rig::Rig;
 use crate::stage::Stage;
-use crate::tally::Tally;
+use crate::tally::{Count, Tally};
 use client::{Notes, Scene};
 use flushes::Flush;
 use judge::Judge;
@@ -54,8 +55,13 @@ pub(crate) fn play(stage: &Stage<'_>) -> Record {
 }
 
 /// Reads the final data when weft has released its locks, and checks `record`.
-pub(crate) fn judge(record: Record, rig: &Rig<'_>, tally: &mut Tally) -> Result<(), Finding> {
+pub(crate) fn judge(record: Record, rig: &mut Rig<'_>, tally: &mut Tally) -> Result<(), Finding> {
     rig.settle()?;
-    let wrong = Judge::new(&rig.servers, &record.keys, record.end, record.notes.len()).judge(record.notes, &record.flushes, tally);
+    let mut saved = Vec::new();
+    for backup in std::mem::take(&mut rig.backups) {
+        tally.count(Count::Restored, usize::from(!record.flushes.iter().any(|flush| flush.overlaps(backup.from, backup.until))));
+        saved.push(backups::read(backup, &record)?);
+    }
+    let wrong = Judge::new(&rig.servers, &record.keys, record.end, record.notes.len()).judge(record.notes, saved, &record.flushes, tally);
     if wrong.is_empty() { Ok(()) } else { Err(Finding::new(Kind::Unexplained, "a history", wrong[..wrong.len().min(10)].join("\n"))) }
 }

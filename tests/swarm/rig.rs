@@ -6,6 +6,7 @@ mod servers;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use crate::events::Saved;
 use crate::finding::{Finding, Kind};
 use crate::support::{PATIENCE, Reply};
 use crate::world::World;
@@ -16,12 +17,14 @@ pub(crate) use servers::{Servers, ask, covers, info, insist};
 pub(crate) struct Rig<'a> {
     pub(crate) proxies: Proxies<'a>,
     pub(crate) servers: Servers<'a>,
+    /// The backups of this round.
+    pub(crate) backups: Vec<Saved>,
 }
 
 impl<'a> Rig<'a> {
     pub(crate) fn start(world: &'a World) -> Result<Self, Finding> {
         let servers = Servers::start(world);
-        Ok(Self { proxies: Proxies::start(world, &servers)?, servers })
+        Ok(Self { proxies: Proxies::start(world, &servers)?, servers, backups: Vec::new() })
     }
 
     /// Waits until the wefts have released all locks. A participant has its gate exactly while it has a lock.

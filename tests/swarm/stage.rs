@@ -13,6 +13,7 @@ use weft::slot::Slot;
 
 use crate::finding::{Finding, Kind, catching};
 use crate::support::{Args, Client, Reply, encode};
+use crate::told;
 use crate::world::{Feature, World};
 
 /// The state of a round.
@@ -34,6 +35,8 @@ pub(crate) struct Stage<'a> {
     pub(crate) longest_ms: AtomicU64,
     /// How many transactions with marks have succeeded.
     pub(crate) marked: AtomicU64,
+    /// How many replies were no errors.
+    pub(crate) served: AtomicU64,
     began: Instant,
     over: AtomicBool,
     findings: Mutex<Vec<Finding>>,
@@ -52,6 +55,7 @@ impl<'a> Stage<'a> {
             paused_until: Mutex::default(),
             longest_ms: AtomicU64::new(0),
             marked: AtomicU64::new(0),
+            served: AtomicU64::new(0),
             began: Instant::now(),
             over: AtomicBool::new(false),
             findings: Mutex::default(),
@@ -118,6 +122,17 @@ impl<'a> Stage<'a> {
         line
     }
 
+    /// Counts `reply`, or reports an error for which only a backup or a migration can be the reason.
+    fn note_reply(&self, reply: &Reply, request: impl Fn() -> String) {
+        match reply {
+            Reply::Error(text) if told::outcome(text).is_some() && self.world.is_faultless() && !self.world.is_calm() => {
+                self.report(Finding::new(Kind::Unprovoked, told::code(text), format!("{}: {text}", request())));
+            }
+            Reply::Error(_) => {}
+            _ => _ = self.served.fetch_add(1, Ordering::Relaxed),
+        }
+    }
+
     /// The longest time that a request may take. By `docs/running.md` it may wait for a lock, for a frozen shard and for an outcome.
     fn answer_time(&self) -> Duration {
         let [lock_wait, patience, reply] = crate::rig::time_outs(self.world);
@@ -149,6 +164,7 @@ impl Line<'_> {
                 Ok(Ok(reply)) => {
                     let now = stage.now();
                     stage.longest_ms.fetch_max((now - since).as_millis() as u64, Ordering::Relaxed);
+                    stage.note_reply(&reply, || format!("{name}, {}", evidence()));
                     return Some((reply, now));
                 }
                 Ok(Err(error)) if error.kind() == ErrorKind::Interrupted => {}

@@ -34,6 +34,8 @@ pub(crate) enum Count {
     Unprovoked,
     /// Transactions of histories that committed on several shards.
     AcrossShards,
+    /// Backups that were restored and judged. Like any read, one that overlaps a flush has no verdict.
+    Restored,
 }
 
 impl Tally {

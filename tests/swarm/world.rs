@@ -118,6 +118,10 @@ pub(crate) enum Event {
     Flush,
     FullMemory,
     ScriptFlush,
+    /// `weft backup`. What it has saved is restored, and is one more read in the history.
+    Backup,
+    /// `weft migrate` to other servers, and back.
+    Migration,
 }
 
 impl World {
@@ -145,16 +149,20 @@ impl World {
     }
 
     fn fitted(seed: u64, mut features: BTreeSet<Feature>) -> Self {
-        for (feature, excluded) in EXCLUDES {
-            if features.contains(feature) {
-                features.retain(|other| !excluded.contains(other));
+        let exclude = |features: &mut BTreeSet<Feature>, rules: &[(Feature, &[Feature])]| {
+            for (feature, excluded) in rules {
+                if features.contains(feature) {
+                    features.retain(|other| !excluded.contains(other));
+                }
             }
-        }
+        };
+        exclude(&mut features, EXCLUDES);
         for (feature, any_of) in NEEDS {
             if !any_of.iter().any(|needed| features.contains(needed)) {
                 features.remove(feature);
             }
         }
+        exclude(&mut features, EXCLUDES_LAST);
         Self { seed, features }
     }
 
@@ -182,6 +190,11 @@ impl World {
 
     pub(crate) fn mode(&self) -> Mode {
         if self.has(Cluster) { Mode::Cluster } else { Mode::Static }
+    }
+
+    /// Whether clients may work at a cluster at some time.
+    pub(crate) fn may_use_cluster(&self) -> bool {
+        self.has_any(&[Cluster, With(Migration)])
     }
 
     pub(crate) fn shards(&self) -> usize {
@@ -237,12 +250,17 @@ impl World {
 
     /// Whether keys may change their shard.
     pub(crate) fn moves_keys(&self) -> bool {
-        self.has_any(&[With(MoveByKeys), With(MoveAtOnce), With(Reshard)])
+        self.has_any(&[With(MoveByKeys), With(MoveAtOnce), With(Reshard), With(Migration)])
     }
 
     /// Whether nothing gives weft a reason for an error of its own.
     pub(crate) fn is_calm(&self) -> bool {
-        self.events().is_empty() && !self.has_any(&[TinyTimeouts, TinyLimits, WaitReplicas])
+        self.events().is_empty() && self.is_faultless()
+    }
+
+    /// Whether it is calm but for backups and migrations, which may only make clients wait.
+    pub(crate) fn is_faultless(&self) -> bool {
+        self.events().iter().all(|event| matches!(event, Backup | Migration)) && !self.has_any(&[TinyTimeouts, TinyLimits, WaitReplicas])
     }
 
     /// The command that runs this world again.
@@ -283,6 +301,7 @@ const CHANCES: &[(Feature, u8)] = &[
     (With(Delay), 25), (With(Cut), 12), (With(WeftKilled), 10), (With(WeftDies), 10), (With(WeftStopped), 6), (With(WeftPaused), 10),
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
     (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
+    (With(Backup), 75), (With(Migration), 30),
 ];
 
 /// Some ways need several features at once, which chance seldom gives. So the first seeds of each period get those on the left, and none
@@ -309,9 +328,9 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     (With(LossyFailover), &[
         OneShard, Replicas, Eviction, MissingRight, Earlier, TinyLimits, TinyTimeouts, Histories, Teams, Crowd, Resp3, SecondDatabase,
         Pipelines, Transactions, Watches, Scripts, Blocking, ShortLives, LargeValues, Congestion, ManyKeys, OddBytes, SharedSlots, Keyspace,
-        Keyless, NewCommands, Mixed, With(MoveByKeys), With(MoveAtOnce), With(Reshard), With(Flush), With(FullMemory),
+        Keyless, NewCommands, Mixed, With(MoveByKeys), With(MoveAtOnce), With(Reshard), With(Flush), With(FullMemory), With(Migration),
     ]),
-    (Cluster, &[OneShard, Sentinel, Name, SecondDatabase, With(Reshard)]),
+    (Cluster, &[OneShard, Sentinel, Name, SecondDatabase, With(Reshard), With(Migration)]),
     (OneShard, &[Mixed, Histories]),
     (Valkey, &[Redis8]),
     (Sentinel, &[Name]),
@@ -329,16 +348,17 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     (TinyLimits, &[Congestion]),
     (Histories, &[Congestion]),
     // An older server cannot read what a newer one sends it.
-    (Mixed, &[With(MoveAtOnce), With(Reshard)]),
+    (Mixed, &[With(MoveAtOnce), With(Reshard), With(Migration)]),
     // The new shard has no replica, and `weft reshard` needs all rights and has no file of hosts.
     (Replicas, &[With(Reshard)]),
-    (MissingRight, &[With(Reshard)]),
+    (MissingRight, &[With(Reshard), With(Migration)]),
 ];
 
 /// Each feature on the left needs one of those on its right.
 const NEEDS: &[(Feature, &[Feature])] = &[
     (Earlier, &[SeveralWefts]),
     (Eager, &[Forced]),
+    (With(Backup), &[Histories]),
     (EagerMap, &[Cluster]),
     (WaitReplicas, &[Replicas]),
     (With(Failover), &[Replicas]),
@@ -347,6 +367,16 @@ const NEEDS: &[(Feature, &[Feature])] = &[
     (With(MoveByKeys), &[Cluster]),
     (With(MoveAtOnce), &[Cluster]),
     (With(MoveAtOnce), &[Redis8, Valkey]),
+];
+
+/// Like [`EXCLUDES`], for the features that are left after [`NEEDS`].
+const EXCLUDES_LAST: &[(Feature, &[Feature])] = &[
+    // `weft migrate` refuses the release and servers that evict, and its target has no replica.
+    (Earlier, &[With(Migration)]),
+    (Eviction, &[With(Migration)]),
+    (WaitReplicas, &[With(Migration)]),
+    // These commands have no file of hosts either.
+    (Name, &[With(Backup), With(Migration)]),
 ];
 
 #[test]

@@ -8,7 +8,7 @@ use super::Conductor;
 use crate::finding::{Finding, Kind, catching};
 use crate::rig::{ask, info, insist};
 use crate::support::{PATIENCE, Reply, Server, eventually};
-use crate::world::Event::WeftKilled;
+use crate::world::Event::{Backup, WeftKilled};
 use crate::world::Feature::{Cluster, Name, NoWait, Sentinel, With};
 
 impl Conductor<'_, '_> {
@@ -16,8 +16,8 @@ impl Conductor<'_, '_> {
     pub(super) fn fail_over(&mut self, shard: usize) -> Result<(), Finding> {
         let world = self.stage.world;
         let shard = if world.has_any(&[Sentinel, Name]) { 0 } else { shard };
-        // `docs/running.md` asks that a server is demoted before its name moves.
-        if world.has(Name) || !world.has(Sentinel) && self.rng.bool() {
+        // `docs/running.md` asks that a server is demoted before its name moves. A backup would end the pause in `take_over`.
+        if world.has(Name) || self.open.contains(&Backup) || !world.has(Sentinel) && self.rng.bool() {
             self.hand_over(shard);
         } else {
             self.take_over(shard)?;

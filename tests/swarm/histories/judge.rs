@@ -37,9 +37,9 @@ impl<'a> Judge<'a> {
         Self { servers, keys, slots: (0..shards.len()).map(|index| servers.slots(index)).collect(), shards, end, number }
     }
 
-    /// Describes everything that is wrong. `flushes` are in order of time.
-    pub(super) fn judge(mut self, clients: Vec<Notes>, flushes: &[Flush], tally: &mut Tally) -> Vec<String> {
-        let (mut history, mut deeds, mut accesses, mut nils, mut wrong) = (Vec::new(), Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    /// Describes everything that is wrong. `flushes` are in order of time. `history` begins with the reads of backups.
+    pub(super) fn judge(mut self, clients: Vec<Notes>, mut history: Vec<Operation>, flushes: &[Flush], tally: &mut Tally) -> Vec<String> {
+        let (mut deeds, mut accesses, mut nils, mut wrong) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for notes in clients {
             wrong.extend(notes.surprises);
             let forgetful =

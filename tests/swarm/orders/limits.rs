@@ -11,7 +11,7 @@ use super::program::Program;
 use crate::histories::history::Outcome;
 use crate::support::Reply;
 use crate::told;
-use crate::world::Event::{Failover, FullMemory, ShardRestarted};
+use crate::world::Event::{Failover, FullMemory, Migration, ShardRestarted};
 use crate::world::Feature::{Cluster, Eviction, Mixed, TinyLimits, TinyTimeouts, With};
 use crate::world::World;
 
@@ -90,9 +90,11 @@ impl Circumstances<'_> {
     /// "WATCH": whether `exec` may answer nil although a plain server would not. `all` are the requests of its program.
     pub(super) fn may_answer_nil(&self, exec: &Request, watches: &[Watch], program: &Program, all: &[Request]) -> bool {
         let watched = watches.iter().fold(0, |keys, watch| keys | watch.keys);
-        // A watch can be lost with its connection, its server or its slot.
+        // A watch can be lost with its connection, its server or its slot, and at the switch of a migration.
         // The counter of a weft that has ended is gone.
-        let has_reason = self.world.breaks_connections() || each(watched).any(|key| self.moved.contains(&Slot::of(&program.keys[key])));
+        let has_reason = self.world.breaks_connections()
+            || self.world.has(With(Migration))
+            || each(watched).any(|key| self.moved.contains(&Slot::of(&program.keys[key])));
         if has_reason && (self.has_lost_watches[exec.door] || self.world.ends_wefts()) {
             return true;
         }

@@ -232,7 +232,7 @@ impl<'a> Author<'a> {
                 Place::InScript => {
                     let is_special = command.is_script() || command.wait().is_some() || template.contains(" * ") || template.contains('%');
                     // The nodes of a cluster refuse that in a script.
-                    let is_special = is_special || world.has(Cluster) && template.contains(" GET #");
+                    let is_special = is_special || world.may_use_cluster() && template.contains(" GET #");
                     command.keys() != 0 && !is_special && !self.menu.is_refusable(template)
                 }
             };

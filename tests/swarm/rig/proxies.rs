@@ -109,10 +109,10 @@ impl<'a> Proxies<'a> {
     fn setup_of(&self, door: usize) -> Setup {
         let (world, mut setup) = (self.world, self.setup.clone());
         let [lock_wait, patience, reply] = time_outs(world);
-        // Leases end while events last. Without events, a slow machine must not end them.
+        // Leases end while events last. Without faults, a slow machine must not end them.
         let lease = if world.has(TinyTimeouts) {
             100
-        } else if world.is_calm() {
+        } else if world.is_faultless() {
             2_000
         } else {
             400
