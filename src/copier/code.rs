@@ -91,7 +91,8 @@ impl Code {
             loaded.with_context(|| format!("cannot load the library `{}`", name.escape_ascii()))?;
         }
         for (_, text) in news(&self.loaded, &before.loaded) {
-            server.call(&[&b"SCRIPT"[..], b"LOAD", text]).await?;
+            // The store may have texts that no server takes. A proxy loads the others by itself if a server lacks them.
+            server.exchange(&[Request::new(&[&b"SCRIPT"[..], b"LOAD", text])]).await?;
         }
         Ok(())
     }

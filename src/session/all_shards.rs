@@ -96,7 +96,9 @@ impl Session {
                 });
             }
             Ok(replies) => {
-                context.note_script(spec.name, &request).await;
+                if replies.iter().all(|reply| super::script::is_loaded_by(reply)) {
+                    context.note_script(spec.name, &request).await;
+                }
                 if spec.name == "config|resetstat" {
                     context.metrics.reset();
                 }

@@ -18,6 +18,9 @@ pub(crate) fn fill(client: &mut Client, expiring_fields: bool) -> Values {
     let reads = reads.split(',').chain(expiring_fields.then_some("HPEXPIRETIME small FIELDS 2 a b"));
     let library = "#!lua name=lib\nredis.register_function('len', function(keys) return redis.call('STRLEN', keys[1]) end)";
     client.must_bulk(&["FUNCTION", "LOAD", "REPLACE", library], "lib");
+    client.must_err("SCRIPT LOAD (", "ERR");
+    client.must_err(&["SCRIPT", "LOAD", "#!none\nreturn 1"], "ERR");
+    client.must_reply(&format!("SCRIPT EXISTS {}", sha1_smol::Sha1::from("(").digest()), Reply::array([0]));
     let digest = client.call(&["SCRIPT", "LOAD", "return redis.call('GET', KEYS[1])"]).text().unwrap();
     let mut call = |command: String| match client.call(&command) {
         Reply::Error(error) => panic!("{command}: {error:?}"),
