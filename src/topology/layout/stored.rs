@@ -104,6 +104,7 @@ impl Layout {
         let layout: Self = serde_json::from_slice(behind_format(text)?.splitn(6, |byte| *byte == b' ').nth(5)?).ok()?;
         let is_sound = layout.standby().into_iter().chain([&layout.serving()]).all(is_sound)
             && layout.step().is_none_or(|step| step.slots.iter().all(|range| *range.end() < SLOT_COUNT))
+            && (text.starts_with(SEAL.as_bytes()) || text[0] == b'0' + layout.format())
             && (1..1 << 48).contains(&layout.epoch)
             && layout.hold_max().as_millis() <= u32::MAX.into()
             && layout.reshard.as_ref().is_none_or(|reshard| reshard.rate != Some(0) && layout.format() == 1)
