@@ -31,19 +31,20 @@ fn commands_are_logged_as_their_clients_sent_them() {
         client.must_ok("SLOWLOG RESET");
         client.must_ok(&format!("SET {one} 1"));
         client.must_bulk(&format!("GET {one}"), "1");
-        client.must_ok(&format!("MSET {one} 2 {other} 2"));
         client.must_ok("MULTI");
         client.must_queue(&format!("INCR {one}"));
         client.must_queue(&format!("INCR {other}"));
-        client.must_reply("EXEC", Reply::Array(vec![3.into(), 3.into()]));
+        client.must_reply("EXEC", Reply::Array(vec![2.into(), 1.into()]));
         client.must_int(&["EVAL", "return 7", "1", &one], 7);
+        // It is answered before its commit, so a transaction behind it could wait for its locks.
+        client.must_ok(&format!("MSET {one} 2 {other} 2"));
         let (took, logged): (Vec<i64>, Vec<Vec<String>>) = entries(&mut client).into_iter().unzip();
         assert!(took.iter().all(|took| *took > 0));
         let commands: Vec<String> = logged.iter().map(|args| args[..args.len() - 1].join(" ")).collect();
         let expected = [
+            format!("MSET {one} 2 {other} 2"),
             format!("EVAL return 7 1 {one}"),
             format!("MULTI INCR {one} INCR {other} EXEC"),
-            format!("MSET {one} 2 {other} 2"),
             format!("GET {one}"),
             format!("SET {one} 1"),
         ];
