@@ -87,8 +87,8 @@ impl Copier {
     /// Copies changed keys again, as long as that makes them fewer.
     pub(crate) async fn catch_up(&mut self, sink: &mut impl Sink) -> Result<()> {
         self.source.look().await?;
-        if self.streams.begin_search(&self.source) {
-            self.copy_listed(&["TYPE", "stream"], sink, &Progress::new("streams copied again", 0, None)).await?;
+        if let Some(count) = self.streams.begin_search(&self.source) {
+            self.copy_listed(&["TYPE", "stream"], sink, &Progress::new("streams copied again", count, None)).await?;
         }
         self.copy_streams(sink).await?;
         let mut before = usize::MAX;

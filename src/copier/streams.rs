@@ -4,6 +4,9 @@
 //! |---|---|
 //! | a consumer's command | the streams that have groups; all their names are kept |
 //! | XGROUP CREATE, XSETID and the like | all streams; if there are too many to keep their names, SCAN has to find them |
+//!
+//! A script over shards builds its copies of streams with the same commands, so such a search would never end. Proxies follow each of those
+//! by XGROUP HELP, whose count is subtracted.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -16,8 +19,8 @@ use crate::dump;
 pub(super) struct Streams {
     /// By database and name: the checksum of the last copy, and whether that has groups.
     known: BTreeMap<u32, HashMap<Bytes, ([u8; 8], bool)>>,
-    /// Whether some without groups are not among them.
-    has_others: bool,
+    /// How many copies without groups are not among them.
+    others: u64,
     /// The counts of [`CONSUMING`] and [`SHAPING`] commands that the copies reflect.
     consumed: u64,
     shaped: u64,
@@ -26,7 +29,7 @@ pub(super) struct Streams {
 impl Streams {
     pub(super) fn new(source: &Servers) -> Self {
         let (consumed, shaped) = counts(source);
-        Self { known: BTreeMap::new(), has_others: false, consumed, shaped }
+        Self { known: BTreeMap::new(), others: 0, consumed, shaped }
     }
 
     /// Notes that the copies are those of `source` at its last look.
@@ -40,7 +43,7 @@ impl Streams {
         let before = known.remove(&entry.key);
         if entry.is_stream {
             match dump::has_groups(&entry.dump) {
-                false if known.len() >= NAMES_MAX => self.has_others = true,
+                false if known.len() >= NAMES_MAX => self.others += 1,
                 has_groups => _ = known.insert(Bytes::copy_from_slice(&entry.key), (entry.checksum(), has_groups)),
             }
         }
@@ -58,18 +61,21 @@ impl Streams {
 
     /// Whether a stream may have changed whose name is not kept.
     pub(super) fn need_search(&self, source: &Servers) -> bool {
-        self.has_others && self.shaped != counts(source).1
+        self.others > 0 && self.shaped != counts(source).1
     }
 
-    /// Whether the caller has to copy all streams now.
-    pub(super) fn begin_search(&mut self, source: &Servers) -> bool {
-        self.need_search(source).then(|| self.count_at(source)).is_some()
+    /// About how many streams there are, if the caller has to copy all now.
+    pub(super) fn begin_search(&mut self, source: &Servers) -> Option<u64> {
+        self.need_search(source).then(|| {
+            self.count_at(source);
+            std::mem::take(&mut self.others) + self.known.values().map(|known| known.len() as u64).sum::<u64>()
+        })
     }
 
     /// The known streams that the caller has to read again, by database.
     pub(super) fn take_suspects(&mut self, source: &Servers) -> Vec<(u32, Vec<Bytes>)> {
         let (consumed, shaped) = counts(source);
-        let are_all = self.shaped != shaped && !self.has_others;
+        let are_all = self.shaped != shaped && self.others == 0;
         if self.consumed == consumed && !are_all {
             return Vec::new();
         }
@@ -82,7 +88,9 @@ impl Streams {
 }
 
 fn counts(source: &Servers) -> (u64, u64) {
-    (source.sum(|server| server.calls(&CONSUMING)), source.sum(|server| server.calls(&SHAPING)))
+    let calls = |commands: &[&str]| source.sum(|server| server.calls(commands));
+    let of_proxies = calls(&["xgroup|help"]);
+    (calls(&CONSUMING).wrapping_sub(of_proxies), calls(&SHAPING).wrapping_sub(of_proxies))
 }
 
 /// The beginnings of the names of commands that change only streams with groups.

@@ -101,6 +101,21 @@ fn what_trackers_do_not_hear_is_in_the_backup() {
 }
 
 #[test]
+fn a_script_over_shards_with_a_long_stream_causes_no_search_for_streams() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let (weft, [stream, other]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
+    let fill = "for i = 1, 11000 do redis.call('XADD', '{' .. KEYS[1] .. '}' .. i, 1, 'a', 1) redis.call('XADD', KEYS[1], i, 'a', i) end";
+    shards.servers()[0].client().must_nil(&["EVAL", fill, "1", &stream]);
+    let (wire, _operator, mut run) = held_before_cut(&shards);
+    weft.client()
+        .must_int(&["EVAL", "redis.call('XADD', KEYS[1], '*', 'a', 1) return redis.call('INCR', KEYS[2])", "2", &stream, &other], 1);
+    assert!(shards.servers().iter().any(|server| server.calls("xsetid") > 0));
+    wire.release();
+    run.must_succeed(5 * PATIENCE);
+    assert!(!run.log().contains("streams copied again") && shards.servers()[0].calls("dump") < 20_000, "{}", run.log());
+}
+
+#[test]
 fn swapped_databases_make_it_begin_again() {
     let (shards, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 1));
     shards.servers()[0].client().must_ok("SET k v");
@@ -142,6 +157,6 @@ fn held_before_cut(shards: &Shards) -> (FaultProxy, Operator, Process) {
 
 fn behind_wire(shards: &Shards) -> (FaultProxy, Operator) {
     let wire = FaultProxy::start(shards.servers()[0].address());
-    let file = format!("topology: {{static: {{shards: [{{name: s0, address: '{}'}}]}}}}", wire.address());
+    let file = format!("topology: {}", shards.topology().replace(&shards.servers()[0].address().to_string(), &wire.address().to_string()));
     (wire, Operator::with(&file))
 }

@@ -170,6 +170,7 @@ impl<'a> Script<'a> {
             let (Some(copy), name) = (&item.copy, script.name(&item.key)) else { continue };
             script.select(item.place.db);
             copy.requests(&name).into_iter().for_each(|request| script.push(Role::Copy(index), request));
+            copy.tally().for_each(|request| script.push(Role::Scaffold, request));
             if item.write && item.excerpt.is_none() && copy.dump().is_none() {
                 script.add(item.place.db, Role::Before(index), &[b"DUMP", &name[..]]);
                 script.add(item.place.db, Role::Expiry, &[b"PEXPIRETIME", &name[..]]);

@@ -17,6 +17,8 @@ local function ask(...)
   local reply = real.pcall(...)
   if type(reply) ~= 'table' or not reply.err then return reply end
 end
+-- XGROUP HELP tells a backup or a migration that this XSETID is weft's own (`copier/streams.rs`).
+local function set_id(...) return ask('xSETID', ...) and ask('xGROUP', 'HELP') end
 local function step(...) steps[#steps + 1] = { ... } end
 
 -- Whether the server has and allows a command. Without its commands, a way gives place to the whole value.
@@ -258,10 +260,10 @@ local function put_back(name, entries, before)
   while lost[1] do all[#all + 1] = table.remove(lost) end
   local last, deleted = facts['last-generated-id'], before['max-deleted-entry-id']
   ask('xTRIM', name, 'MAXLEN', 0)
-  if facts['max-deleted-entry-id'] ~= '0-0' then ask('xSETID', name, last, 'MAXDELETEDID', '0-1') end
-  ask('xSETID', name, '0-1')
+  if facts['max-deleted-entry-id'] ~= '0-0' then set_id(name, last, 'MAXDELETEDID', '0-1') end
+  set_id(name, '0-1')
   for _, entry in ipairs(all) do ask('xADD', name, entry[1], unpack(entry[2])) end
-  ask('xSETID', name, last, 'ENTRIESADDED', facts['entries-added'], 'MAXDELETEDID', deleted)
+  set_id(name, last, 'ENTRIESADDED', facts['entries-added'], 'MAXDELETEDID', deleted)
 end
 
 -- Notes the entries that a command may remove from a stream. Returns false if only the whole value serves. A script that is likely to be
@@ -342,8 +344,8 @@ local function keep_counters(name)
     local now = facts_of('xINFO', 'STREAM', name)['last-generated-id']
     if now == last then return end
     -- A server takes no last ID below the last deleted one, so that goes back first. No command resets it to none: that trace stays.
-    ask('xSETID', name, now, 'ENTRIESADDED', facts['entries-added'], 'MAXDELETEDID', deleted == '0-0' and '0-1' or deleted)
-    ask('xSETID', name, last)
+    set_id(name, now, 'ENTRIESADDED', facts['entries-added'], 'MAXDELETEDID', deleted == '0-0' and '0-1' or deleted)
+    set_id(name, last)
   end
   return true
 end

@@ -154,6 +154,7 @@ local function spell(key, kind, length, part)
       add('XSETID', facts['last-generated-id'], 'ENTRIESADDED', digits(facts['entries-added']), 'MAXDELETEDID', facts['max-deleted-entry-id'])
     end
     assert(facts['entries-added'] >= #ids, 'XSETID would fail')
+    assert(redis.acl_check_cmd('XGROUP', 'HELP'), 'the tally of a copy would fail')
     set_counters()
     for _, group in ipairs(groups) do
       add('XGROUP', 'CREATE', group.name, group['last-delivered-id'], 'ENTRIESREAD', digits(group['entries-read'] or -1))
