@@ -48,6 +48,23 @@ fn a_read_that_waits_for_a_handshake_opens_no_second_connection() {
 }
 
 #[test]
+fn long_pipelines_go_on_when_the_pause_of_a_valkey_ends() {
+    let shards = Shards::fixed(Flavor::Valkey, 1);
+    let (weft, long) = (Weft::start(&shards), "x".repeat(100_000));
+    let mut client = weft.client();
+    // The first goes on a leased connection, and the second on a shared one. Both follow a check that the pause holds back.
+    for (command, reply) in [("WATCH", Reply::ok()), ("STRLEN", 0.into())] {
+        let mut servers = pause(&shards);
+        client.send(&[command, &long]);
+        until_held(&mut servers[0], 1);
+        client.must_stay_silent(Duration::from_millis(30));
+        servers[0].must_ok("CLIENT UNPAUSE");
+        assert_eq!(client.receive(), reply);
+        client.must_ok("UNWATCH");
+    }
+}
+
+#[test]
 fn reads_pass_the_writes_that_paused_shards_hold_back() {
     for (mode, flavor) in [(Mode::Static, Flavor::Redis), (Mode::Static, Flavor::Valkey), (Mode::Cluster, Flavor::Redis)] {
         let shards = Shards::start(mode, flavor, 3);

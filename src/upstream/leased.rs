@@ -30,7 +30,7 @@ use super::link::{Connected, Link, connect, is_left};
 use super::node::Node;
 use super::reply_room;
 use super::server_run::ServerRun;
-use super::shared::{DOUBT, IDLE};
+use super::shared::{DOUBT, IDLE, PING};
 use crate::config::Renewal;
 use crate::resp::{Frame, MULTI, Proto, ReplyError, Request, read_buffer};
 use crate::topology::Pass;
@@ -151,8 +151,12 @@ impl LeasedConn {
         match connect(&link).await {
             Ok(Connected { stream, run, pass, renewal }) => Ok(Self {
                 link,
+                wire: FramedStream {
+                    renewal: Some(renewal),
+                    may_stall: run.as_ref().is_some_and(ServerRun::may_stall),
+                    ..FramedStream::new(stream)
+                },
                 run,
-                wire: FramedStream { renewal: Some(renewal), ..FramedStream::new(stream) },
                 _pass: pass,
                 clean: true,
                 watching: false,
@@ -311,6 +315,9 @@ impl LeasedConn {
 /// How often a long call checks whether to wait on.
 const LOOK: Duration = Duration::from_millis(100);
 
+/// The replies to one pipeline seldom come so far apart.
+const STALL: Duration = Duration::from_millis(20);
+
 const READONLY: &[u8] = b"-READONLY ";
 const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";
 
@@ -329,6 +336,10 @@ pub(super) struct FramedStream {
     renewal: Option<Box<Renewal>>,
     /// While an AUTH is in flight: how many ignored replies come before its own.
     before_login: Option<usize>,
+    /// See [`ServerRun::may_stall`].
+    may_stall: bool,
+    /// While a call may nudge the server: how often it has, and whether the replies have begun.
+    nudges: Option<(usize, bool)>,
 }
 
 impl FramedStream {
@@ -342,6 +353,8 @@ impl FramedStream {
             unwatches: None,
             renewal: None,
             before_login: None,
+            may_stall: false,
+            nudges: None,
         }
     }
 
@@ -383,6 +396,7 @@ impl FramedStream {
         self.send(&out).await?;
         // Freed now, the next call gets the same memory while it is in the processor's cache.
         drop(out);
+        self.nudges = self.may_stall.then_some((0, false));
         let mut ignored = ignored;
         while ignored > 0 {
             let reply = self.reply(&mut Room::default()).await?;
@@ -414,6 +428,9 @@ impl FramedStream {
             replies.push(reply);
         }
         assert!(plan.cuts.is_empty() && !self.scanner.has_cut(), "every delimiter was answered with the requests");
+        for _ in 0..self.nudges.take().map_or(0, |(count, _)| count) {
+            self.reply(&mut room).await?;
+        }
         if self.input.is_empty() && replies.iter().any(|reply| reply.len() >= LARGE_BYTES) {
             // Otherwise the reply's memory would stay as long as the connection.
             self.input = BytesMut::new();
@@ -495,14 +512,30 @@ impl FramedStream {
                     read_buffer::make_room(&mut self.input, needed);
                 }
             }
-            if self.stream.read_buf(&mut self.input).await? == 0 {
+            let received = match self.nudges {
+                // Rare: boxed, so that not every call reserves room for a timer.
+                Some((count, true)) => Box::pin(self.read_or_nudge(count)).await?,
+                _ => self.stream.read_buf(&mut self.input).await?,
+            };
+            if received == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+            self.nudges.iter_mut().for_each(|(_, has_begun)| *has_begun = true);
             self.moved.set(self.moved.get() + u64::from(!self.input.starts_with(b">")));
         }
     }
 
-    /// The same, if it is in the buffer.
+    /// Reads more. If nothing comes soon, it first nudges the server, as `count` times before.
+    async fn read_or_nudge(&mut self, count: usize) -> io::Result<usize> {
+        if let Ok(received) = tokio::time::timeout(STALL, self.stream.read_buf(&mut self.input)).await {
+            return received;
+        }
+        self.nudges = Some((count + 1, true));
+        self.stream.write_all(PING).await?;
+        self.stream.read_buf(&mut self.input).await
+    }
+
+    /// The next frame that is no push, if it is in the buffer.
     #[inline(always)]
     fn arrived(&mut self) -> io::Result<Option<Bytes>> {
         while !self.input.is_empty()

@@ -16,6 +16,7 @@ pub struct ServerRun(Rc<Life>);
 struct Life {
     address: NodeAddr,
     id: String,
+    may_stall: bool,
 }
 
 impl ServerRun {
@@ -24,7 +25,14 @@ impl ServerRun {
         let info = Value::parse(info).ok()?;
         let text = String::from_utf8_lossy(info.text()?);
         let id = text.lines().find_map(|line| line.strip_prefix("run_id:")).filter(|id| !id.is_empty())?;
-        Some(Self(Rc::new(Life { address: address.clone(), id: id.to_owned() })))
+        let major = text.lines().find_map(|line| line.strip_prefix("valkey_version:")?.split('.').next()?.parse::<u32>().ok());
+        Some(Self(Rc::new(Life { address: address.clone(), id: id.to_owned(), may_stall: major >= Some(9) })))
+    }
+
+    /// Whether it may stop in the middle of a pipeline, until more bytes come. Valkey 9.1 does after a pause, if it had read only a part of
+    /// a request by then. So a connection whose replies have stopped *nudges* it with a PING.
+    pub(super) fn may_stall(&self) -> bool {
+        self.0.may_stall
     }
 
     /// The ID that the server gave itself when it started.

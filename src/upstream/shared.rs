@@ -38,7 +38,7 @@ pub use self::runs::{Coding, RunScript};
 pub use self::sink::ReplySink;
 use self::tracked::TrackedSlots;
 use self::trust::Trust;
-pub(super) use self::trust::{DOUBT, IDLE};
+pub(super) use self::trust::{DOUBT, IDLE, PING};
 use super::batch::Batch;
 use super::error::UpstreamError;
 use super::flush_delay::FlushDelay;
@@ -121,6 +121,8 @@ struct State {
     /// that check found it changed. So the time-out needs no clock reading for each request.
     answered: u64,
     seen: (u64, Option<Instant>),
+    /// That number when the server was nudged last.
+    nudged: Option<u64>,
     /// The reply of which only a part has arrived.
     partial: Option<Partial>,
     trust: Trust,
@@ -198,6 +200,7 @@ impl SharedConn {
                 room: Vec::new(),
                 answered: 0,
                 seen: (0, None),
+                nudged: None,
                 partial: None,
                 trust: Trust::Fresh,
                 idle: None,
@@ -347,6 +350,7 @@ impl SharedConn {
         state.tracked.tick(now);
         state.look_at_partial(now, self.overdue);
         let ((answered, since), mut late, mut stuck) = (state.seen, Vec::new(), Vec::new());
+        let has_nudged = since.is_some() && answered == state.answered && state.nudge();
         match since {
             _ if state.pending.is_empty() => {
                 state.seen = (state.answered, None);
@@ -360,7 +364,7 @@ impl SharedConn {
             _ => state.seen = (state.answered, Some(now)),
         }
         let has_renewed = state.renew(now);
-        let waker = if state.doubts(now) || state.stalled || has_renewed { state.waker.take() } else { None };
+        let waker = if state.doubts(now) || state.stalled || has_renewed || has_nudged { state.waker.take() } else { None };
         drop(state);
         waker.into_iter().for_each(Waker::wake);
         late.iter().for_each(|(sink, ticket)| sink.is_late(*ticket, since.unwrap_or(now)));

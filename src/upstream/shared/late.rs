@@ -9,7 +9,7 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::{Due, ReplySink, State};
+use super::{Due, PING, ReplySink, ServerRun, State, Trust};
 
 /// A reply that has begun to arrive.
 #[derive(Clone, Copy)]
@@ -54,6 +54,19 @@ impl State {
     #[inline]
     pub(super) fn holds_requests(&self) -> bool {
         matches!(self.partial, Some(Partial::Overdue)) && self.pending.get(1).is_some_and(|next| next.start <= self.written)
+    }
+
+    /// Appends a PING if the server [may have stalled](ServerRun::may_stall), once for each silence. Returns whether it has.
+    pub(super) fn nudge(&mut self) -> bool {
+        let is_due = self.run.as_ref().is_some_and(ServerRun::may_stall)
+            && self.trust == Trust::Fresh
+            && self.pending.iter().any(|pending| !matches!(pending.due, Due::Life))
+            && self.nudged.replace(self.answered) != Some(self.answered);
+        if is_due {
+            self.gathered += 1;
+            self.append(Due::Life, 1, |out| out.extend_from_slice(PING));
+        }
+        is_due
     }
 
     /// Those that wait for a frame of their own, with their tickets.

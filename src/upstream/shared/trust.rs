@@ -182,7 +182,7 @@ pub(super) async fn serve(conn: &SharedConn, link: &Link, mut stream: ShardStrea
     }
 }
 
-const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+pub(in crate::upstream) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 /// How long a connection may be idle and still be relied on.
 pub(in crate::upstream) const IDLE: Duration = Duration::from_secs(2);
