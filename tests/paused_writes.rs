@@ -50,7 +50,7 @@ fn a_read_that_waits_for_a_handshake_opens_no_second_connection() {
 #[test]
 fn long_pipelines_go_on_when_the_pause_of_a_valkey_ends() {
     let shards = Shards::fixed(Flavor::Valkey, 1);
-    let (weft, long) = (Weft::start(&shards), "x".repeat(100_000));
+    let (weft, long) = (patient(&shards), "x".repeat(100_000));
     let mut client = weft.client();
     // The first goes on a leased connection, and the second on a shared one. Both follow a check that the pause holds back.
     for (command, reply) in [("WATCH", Reply::ok()), ("STRLEN", 0.into())] {
