@@ -27,8 +27,7 @@ impl Administered {
     pub(crate) fn with(setup: Setup) -> Self {
         let (port, reservation) = reserved_port();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let setup = setup.set("admin", port);
-        Self { weft: setup.set("upstream.connect_timeout_ms", 200).start(), address, _reservation: reservation }
+        Self { weft: setup.set("admin", port).start(), address, _reservation: reservation }
     }
 
     /// The answer to `request`: its status, and what is behind the head.

@@ -132,6 +132,8 @@ struct Asking {
     line: Option<Line>,
     /// The task that has the line meanwhile.
     question: JoinSet<Result<(Line, Answer), AskError>>,
+    /// Whether the last question that has ended got no answer.
+    has_failed: bool,
 }
 
 impl Asking {
@@ -152,7 +154,9 @@ impl Asking {
     }
 
     async fn answer(&mut self) -> Option<Result<Answer, AskError>> {
-        Some(self.question.join_next().await?.ok()?.map(|(line, answer)| {
+        let ended = self.question.join_next().await?.ok()?;
+        self.has_failed = ended.is_err();
+        Some(ended.map(|(line, answer)| {
             self.line = Some(line);
             answer
         }))
@@ -182,7 +186,8 @@ impl Inquiry {
     }
 
     /// Asks all nodes at once. After the first answer the others get `grace` more, so that a dead node does not delay the answers of the
-    /// others. The result lacks nodes that did not answer by then. Only the primaries of `map` are probed.
+    /// others. The result lacks nodes that did not answer by then, unless their last question has failed too. Only the primaries of `map`
+    /// are probed.
     pub(super) async fn ask(
         &mut self,
         map: &SlotMap,
@@ -204,6 +209,10 @@ impl Inquiry {
             }
             answers.push((node, answer));
         }
+        drop(pending);
+        let is_silent = |node: &NodeAddr| self.connections[node].has_failed && answers.iter().all(|(other, _)| other != node);
+        let silent = Vec::from_iter(nodes.into_keys().filter(is_silent));
+        answers.extend(silent.into_iter().map(|node| (node, Err(AskError::TimedOut(limit)))));
         answers
     }
 }
