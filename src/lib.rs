@@ -88,6 +88,7 @@
 //! | how do all proxies change over at once? | `fleet/switch.rs`, `topology/follower.rs`, `session/admission/barrier.rs` |
 //! | why is a backup one instant? | `backup/cut.rs`, `backup/pending.rs` |
 //! | when does a replica answer a read? | `session/forward/replica_reads.rs`, `upstream/replicas.rs` |
+//! | what keeps writes from a server that the keys have left? | `topology/register.rs`; while it loads, `upstream/screen.rs` |
 //! | what happens when a proxy dies? | `txn/recovery/resolve.rs`, `txn/recovery/sweeper.rs`, `txn/state/resolver.rs` |
 //! | what do operators see? | `txn/recovery/overview.rs`, `session/operator.rs`, `server/admin/console.rs` |
 //! | why does FLUSHDB never delete only part of a transaction? | `txn/keyspace/flush.rs` |

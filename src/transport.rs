@@ -102,6 +102,20 @@ pub enum ShardStream {
     Plain(TcpStream),
     /// With TLS.
     Tls(Secured),
+    /// Either of them, behind a filter for the time being.
+    Filtered(Box<dyn Filter>),
+}
+
+/// Stands between a connection and its user. Like TLS, it may keep what was written until the user reads.
+pub trait Filter: Send {
+    /// As [`AsyncRead::poll_read`].
+    fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>>;
+
+    /// As [`AsyncWrite::poll_write`].
+    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>>;
+
+    /// The connection itself, as soon as it needs no filter any more.
+    fn lift(&mut self) -> Option<ShardStream>;
 }
 
 /// A connection with TLS. When it is dropped, it tells the server that this is the end.
@@ -121,7 +135,7 @@ impl ShardStream {
     pub fn try_read_buf(&mut self, buf: &mut BytesMut) -> io::Result<usize> {
         match self {
             Self::Plain(stream) => stream.try_read_buf(buf),
-            Self::Tls(_) => now(|cx| std::pin::pin!(self.read_buf(buf)).poll(cx)),
+            Self::Tls(_) | Self::Filtered(_) => now(|cx| std::pin::pin!(self.read_buf(buf)).poll(cx)),
         }
     }
 
@@ -133,7 +147,17 @@ impl ShardStream {
         match self {
             Self::Plain(stream) => stream.try_write(bytes),
             Self::Tls(Secured(stream)) => now(|cx| Pin::new(stream).poll_write(cx, bytes)),
+            Self::Filtered(filter) => now(|cx| filter.poll_write(cx, bytes)),
         }
+    }
+
+    #[cold]
+    fn poll_read_filtered(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if let Self::Filtered(filter) = self {
+            let Some(bare) = filter.lift() else { return filter.poll_read(cx, buf) };
+            *self = bare;
+        }
+        Pin::new(self).poll_read(cx, buf)
     }
 }
 
@@ -156,6 +180,7 @@ impl AsyncRead for ShardStream {
                 }
                 Pin::new(stream).poll_read(cx, buf)
             }
+            filtered @ Self::Filtered(_) => filtered.poll_read_filtered(cx, buf),
         }
     }
 }
@@ -166,6 +191,7 @@ impl AsyncWrite for ShardStream {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
             Self::Tls(Secured(stream)) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Filtered(filter) => filter.poll_write(cx, bytes),
         }
     }
 
@@ -173,6 +199,7 @@ impl AsyncWrite for ShardStream {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_flush(cx),
             Self::Tls(Secured(stream)) => Pin::new(stream).poll_flush(cx),
+            Self::Filtered(_) => Poll::Ready(Ok(())),
         }
     }
 
@@ -180,6 +207,7 @@ impl AsyncWrite for ShardStream {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
             Self::Tls(Secured(stream)) => Pin::new(stream).poll_shutdown(cx),
+            Self::Filtered(_) => Poll::Ready(Ok(())),
         }
     }
 }

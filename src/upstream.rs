@@ -44,6 +44,7 @@ mod pulse;
 mod replica_wait_conn;
 mod replicas;
 pub mod reply_room;
+mod screen;
 mod server_run;
 mod set;
 mod shared;

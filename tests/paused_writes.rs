@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
+use crate::admin::Administered;
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, eventually};
 
 #[test]
 fn scripts_without_writes_pass_a_pause_of_weft() {
@@ -50,8 +51,8 @@ fn a_read_that_waits_for_a_handshake_opens_no_second_connection() {
 #[test]
 fn long_pipelines_go_on_when_the_pause_of_a_valkey_ends() {
     let shards = Shards::fixed(Flavor::Valkey, 1);
-    let (weft, long) = (patient(&shards), "x".repeat(100_000));
-    let mut client = weft.client();
+    let (administered, long) = (Administered::with(patience(&shards)), "x".repeat(100_000));
+    let mut client = administered.weft.client();
     // The first goes on a leased connection, and the second on a shared one. Both follow a check that the pause holds back.
     for (command, reply) in [("WATCH", Reply::ok()), ("STRLEN", 0.into())] {
         let mut servers = pause(&shards);
@@ -62,6 +63,7 @@ fn long_pipelines_go_on_when_the_pause_of_a_valkey_ends() {
         assert_eq!(client.receive(), reply);
         client.must_ok("UNWATCH");
     }
+    assert!(administered.metric("weft_upstream_nudges_total") > 0.0);
 }
 
 #[test]
@@ -121,7 +123,11 @@ fn at_a_paused_shard_locked_keys_and_scripts_that_write_still_wait() {
 
 /// A weft whose clients share their connections, and which gives none up during a test.
 fn patient(shards: &Shards) -> Weft {
-    Weft::setup(shards).set("workers", 1).set("upstream.reply_timeout_ms", 60_000).start()
+    patience(shards).start()
+}
+
+fn patience(shards: &Shards) -> Setup {
+    Weft::setup(shards).set("workers", 1).set("upstream.reply_timeout_ms", 60_000)
 }
 
 fn pause(shards: &Shards) -> Vec<Client> {

@@ -4,7 +4,7 @@
 //! One key moves, and clients send any number of commands. A stall or a crash needs no action of its own. It is a schedule in which a
 //! process takes no step, and every prefix of a schedule is checked.
 //!
-//! The model leaves out failovers, the inventory of a reshard, and the unchecked connections to a server that is loading or busy.
+//! The model leaves out failovers and restarts, and the inventory of a reshard.
 
 mod layouts;
 mod mover;

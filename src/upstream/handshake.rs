@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::screen::is_unready;
 use crate::config::Credentials;
 use crate::resp::{Proto, Request, Value};
 use crate::topology::layout::Head;
@@ -97,11 +98,16 @@ impl Handshake {
         self.scripts.as_ref().filter(|_| !has_scripts).map(|scripts| &scripts.loads[..])
     }
 
+    /// The register, if the server was not ready to name the connection or to show its layout, by its `replies` to the `requests`.
+    pub(super) fn unasked(&self, requests: &[Request], replies: &[Bytes]) -> Option<&Arc<Register>> {
+        let is_open = |(request, reply): (&Request, &Bytes)| matches!(request.arg(0), b"CLIENT" | b"GETRANGE") && is_unready(reply);
+        self.register.as_ref().filter(|_| !self.is_clustered && requests.iter().zip(replies).any(is_open))
+    }
+
     /// Why the connection must not be used, if `request` of the handshake has got `reply`.
     pub(super) fn refusal(&self, request: &Request, reply: &Bytes) -> Option<String> {
         match request.arg(0) {
             b"AUTH" | b"HELLO" | b"SELECT" => error_text(reply),
-            b"GETRANGE" if reply.starts_with(b"-LOADING") && self.register.as_ref()?.layout().migration.is_some() => error_text(reply),
             b"GETRANGE" if !self.register.as_ref()?.admits(&self.shard, Value::parse(reply).ok()?.text()?) => {
                 Some("the server has another layout than this proxy".to_owned())
             }

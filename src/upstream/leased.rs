@@ -32,6 +32,7 @@ use super::reply_room;
 use super::server_run::ServerRun;
 use super::shared::{DOUBT, IDLE, PING};
 use crate::config::Renewal;
+use crate::metrics::Counter;
 use crate::resp::{Frame, MULTI, Proto, ReplyError, Request, read_buffer};
 use crate::topology::Pass;
 use crate::transport::ShardStream;
@@ -290,6 +291,7 @@ impl LeasedConn {
             }
         };
         (self.ignored, self.clean, self.used) = (0, true, since);
+        self.link.counts.add(Counter::UpstreamNudged, self.wire.nudged as u64);
         if is_timed {
             node.meter.time(start);
         }
@@ -340,6 +342,8 @@ pub(super) struct FramedStream {
     may_stall: bool,
     /// While a call may nudge the server: how often it has, and whether the replies have begun.
     nudges: Option<(usize, bool)>,
+    /// How often the last call has.
+    nudged: usize,
 }
 
 impl FramedStream {
@@ -355,6 +359,7 @@ impl FramedStream {
             before_login: None,
             may_stall: false,
             nudges: None,
+            nudged: 0,
         }
     }
 
@@ -428,7 +433,8 @@ impl FramedStream {
             replies.push(reply);
         }
         assert!(plan.cuts.is_empty() && !self.scanner.has_cut(), "every delimiter was answered with the requests");
-        for _ in 0..self.nudges.take().map_or(0, |(count, _)| count) {
+        self.nudged = self.nudges.take().map_or(0, |(count, _)| count);
+        for _ in 0..self.nudged {
             self.reply(&mut room).await?;
         }
         if self.input.is_empty() && replies.iter().any(|reply| reply.len() >= LARGE_BYTES) {

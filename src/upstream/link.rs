@@ -14,12 +14,13 @@ use super::handshake::Handshake;
 use super::leased::FramedStream;
 use super::meter::Meter;
 use super::pulse::Pulse;
+use super::screen::screened;
 use super::server_run::{self, ServerRun};
 use crate::config::{Renewal, UpstreamConfig};
 use crate::metrics::{Counter, Failure, Seldom, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::Proto;
-use crate::topology::{Pass, Tenure};
+use crate::topology::{Pass, Register, Tenure};
 use crate::transport::{Dialled, ShardStream, dial, dial_server};
 
 /// All that is needed to make one connection.
@@ -47,6 +48,9 @@ pub(super) struct Connected {
     pub(super) pass: Option<Pass>,
     pub(super) renewal: Box<Renewal>,
 }
+
+/// See [`Handshake::unasked`].
+type Unasked<'a> = Option<&'a Arc<Register>>;
 
 /// The shard has no server that may be connected to. It will have one after a failover.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -97,8 +101,22 @@ async fn before_end<T>(pass: Option<&mut Pass>, making: impl Future<Output = io:
     }
 }
 
-/// Connects and sends the handshake.
+/// Connects and sends the handshake, for requests that may be about keys.
 pub(super) async fn connect(link: &Link) -> io::Result<Connected> {
+    let (mut connected, unasked) = open(link).await?;
+    if let Some(register) = unasked {
+        link.counts.count(Counter::UpstreamScreened);
+        connected.stream = screened(connected.stream, link, register);
+    }
+    Ok(connected)
+}
+
+/// The same for a connection that only listens.
+pub(super) async fn connect_listener(link: &Link) -> io::Result<Connected> {
+    open(link).await.map(|(connected, _)| connected)
+}
+
+async fn open(link: &Link) -> io::Result<(Connected, Unasked<'_>)> {
     let connected = introduce(link).await;
     link.counts.count(if connected.is_ok() { Counter::UpstreamOpened } else { Counter::UpstreamFailed });
     tracing::debug!(shard = %link.address, db = link.db, opened = connected.is_ok(), "a new connection to a shard");
@@ -106,17 +124,16 @@ pub(super) async fn connect(link: &Link) -> io::Result<Connected> {
 }
 
 /// The kernel accepts connections even while the server runs a long command. The server answers the handshake after that command.
-async fn introduce(link: &Link) -> io::Result<Connected> {
+async fn introduce(link: &Link) -> io::Result<(Connected, Unasked<'_>)> {
     let (dialled, mut pass) = link.dial().await?;
     let renewal = Box::new(Renewal::new(&link.handshake.credentials));
     let greeting = async {
         let mut wire = FramedStream::new(dialled.secure().await?);
-        let run = greet(&mut wire, link).await?;
-        Ok::<_, io::Error>((wire, run))
+        greet(&mut wire, link).await.map(|greeted| (wire, greeted))
     };
-    let (wire, run) = before_end(pass.as_mut(), link.pulse.await_handshake(link.config.reply_timeout, greeting)).await?;
+    let (wire, (run, unasked)) = before_end(pass.as_mut(), link.pulse.await_handshake(link.config.reply_timeout, greeting)).await?;
     let stream = wire.into_stream().ok_or_else(|| io::Error::other("more replies than requests"))?;
-    Ok(Connected { stream, run, pass, renewal })
+    Ok((Connected { stream, run, pass, renewal }, unasked))
 }
 
 /// Whether connecting has failed because the shard has no primary, or another one.
@@ -133,7 +150,7 @@ pub(super) fn is_passing(error: &io::Error) -> bool {
 }
 
 /// Sends the handshake of a new connection. Returns which run of the server answered.
-pub(super) async fn greet(wire: &mut FramedStream, link: &Link) -> io::Result<Option<ServerRun>> {
+pub(super) async fn greet<'a>(wire: &mut FramedStream, link: &'a Link) -> io::Result<(Option<ServerRun>, Unasked<'a>)> {
     let requests = link.handshake.requests(link.proto, link.db);
     let replies = wire.exchange(&requests).await?;
     if let Some(text) = requests.iter().zip(&replies).find_map(|(request, reply)| link.handshake.refusal(request, reply)) {
@@ -145,7 +162,7 @@ pub(super) async fn greet(wire: &mut FramedStream, link: &Link) -> io::Result<Op
     {
         return Err(io::Error::other("the cluster has another layout than this proxy, or does not tell"));
     }
-    let Some(info) = replies.last() else { return Ok(None) };
+    let Some(info) = replies.last() else { return Ok((None, None)) };
     let run = ServerRun::read(&link.address, info);
     if let Some(tenure) = &link.tenure
         && (server_run::is_replica(info) || run.as_ref().is_some_and(|run| !tenure.is_of(run.id())))
@@ -157,5 +174,5 @@ pub(super) async fn greet(wire: &mut FramedStream, link: &Link) -> io::Result<Op
     if let Some(loads) = link.handshake.loads(&replies) {
         wire.exchange(loads).await?;
     }
-    Ok(run)
+    Ok((run, link.handshake.unasked(&requests, &replies)))
 }

@@ -17,7 +17,7 @@ use futures::future::OptionFuture;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
 use super::contain::{CONNECTION, contained};
-use super::link::{Connected, Link, connect};
+use super::link::{Connected, Link, connect_listener};
 use crate::config::Renewal;
 use crate::resp::{ReplyScanner, Request};
 use crate::topology::Pass;
@@ -242,7 +242,7 @@ pub(super) async fn run(listener: Rc<impl Listens>, link: Link) {
         if wire.is_closed() {
             return;
         }
-        match connect(&link).await {
+        match connect_listener(&link).await {
             Ok(Connected { mut stream, mut pass, renewal, .. }) => {
                 wire.begin(renewal);
                 listener.begin();

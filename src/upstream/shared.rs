@@ -363,6 +363,7 @@ impl SharedConn {
             }
             _ => state.seen = (state.answered, Some(now)),
         }
+        self.counts.add(Counter::UpstreamNudged, has_nudged.into());
         let has_renewed = state.renew(now);
         let waker = if state.doubts(now) || state.stalled || has_renewed || has_nudged { state.waker.take() } else { None };
         drop(state);

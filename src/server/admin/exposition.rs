@@ -190,7 +190,10 @@ fn help(metric: &str) -> &'static str {
         "weft_client_moves_total" => "Clients that moved to another worker.",
         "weft_client_connections_rejected_total" => "Clients that were refused, by the reason.",
         "weft_client_bytes_total" => "Bytes read from clients and written to them.",
-        "weft_upstream_connections_total" => "Connections to shards that were opened, failed or were lost.",
+        "weft_upstream_connections_total" => {
+            "Connections to shards that were opened, failed, were lost, or were screened at an unready server."
+        }
+        "weft_upstream_nudges_total" => "PINGs to a Valkey 9 whose replies had stopped within a pipeline.",
         "weft_compute_retries_total" => "Commands over several shards that were computed again because a key had changed.",
         "weft_redirects_total" => "Redirections by nodes of a cluster.",
         "weft_txn_total" => "Transactions by their kind and outcome.",
