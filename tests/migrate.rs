@@ -2,6 +2,7 @@
 
 mod checks;
 mod interrupted;
+mod restarts;
 
 use crate::admin::Administered;
 use crate::backup::values;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
+use super::mover::run_of;
 use super::{Terms, migration};
 use crate::config::{ClusterConfig, Config, StaticConfig, StaticShard, TopologyConfig};
 use crate::copier::{Copier, Server, Servers, Trial};
@@ -48,9 +49,10 @@ pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
         ensure!(!layout.is_shared(), "several pools share these servers, and a migration cannot tell their keys apart");
         proxies::ensure_recent(fleet).await?;
         let side = check(fleet, &layout, terms).await?;
-        proxies::ensure_recent(fleet).await.map(|()| side)
+        let runs = fleet.connect(&layout.serving(), NAME).await?.all.iter().map(run_of).collect();
+        proxies::ensure_recent(fleet).await.map(|()| layout.migrating(side, fleet.register.rules, runs))
     };
-    let next = layout.migrating(checked.await.context("the migration has not begun")?, fleet.register.rules);
+    let next = checked.await.context("the migration has not begun")?;
     fleet.decide(&layout, &next).await?;
     fleet.spread(&next).await
 }

@@ -70,7 +70,8 @@ impl Attempt<'_> {
         let (Migration { standby, whole, .. }, terms) = (migration(layout)?, self.terms);
         let (mut serving, mut other) = (self.connect(&layout.serving()).await?, self.connect(standby).await?);
         let [count, copies] = [&serving, &other].map(|servers| servers.sum(Server::size));
-        let runs = serving.all.iter().chain(&other.all).map(run_of).collect();
+        let runs = Vec::from_iter(serving.all.iter().chain(&other.all).map(run_of));
+        self.report(|it| it.runs.clone_from(&runs)).await?;
         // A side that has lost keys must not take their only copies along.
         let guarded = whole.as_ref().filter(|_| !terms.accepts("deletions"));
         let loss = |why: String| Lasting(format!("{why}. Save what you need from {}, then pass --accept deletions", standby.text()));
@@ -190,7 +191,7 @@ impl Attempt<'_> {
 }
 
 /// Enough of the run ID of `server`.
-fn run_of(server: &Server) -> String {
+pub(super) fn run_of(server: &Server) -> String {
     format!("{:.12}", server.field("run_id"))
 }
 

@@ -2,11 +2,14 @@
 //!
 //! A file agrees with a layout that was never resharded if it gives each server the same keys. After a reshard the file only says where the
 //! servers are. So a proxy that restarts with the file of before serves. It must not list a shard that the layout has never had.
+//!
+//! A server may have restarted from a snapshot of before a migration's switch. So a process that first meets a layout with a migration
+//! needs a *witness* for it: a server that has not restarted since, or the other side.
 
 mod strays;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redis::aio::MultiplexedConnection;
@@ -30,6 +33,8 @@ pub struct Register {
     pub(super) known: watch::Sender<Arc<Layout>>,
     /// No command runs that was routed by an older layout, or that the layout of this epoch forbids.
     pub(super) obeyed: watch::Sender<u64>,
+    /// The epoch that the process knew when it heard its first witness; `u64::MAX` before.
+    witnessed: AtomicU64,
     /// Whether the process may write the layout to servers that lack it.
     pub(super) spreads: AtomicBool,
     /// The shards that have not been seen ready for a first layout. It is empty too once any shard has confirmed the known layout.
@@ -71,6 +76,7 @@ impl Register {
             upstream: upstream.clone(),
             known: watch::Sender::new(Arc::new(Layout::of(file))),
             obeyed: watch::Sender::new(0),
+            witnessed: AtomicU64::new(u64::MAX),
             spreads: AtomicBool::new(false),
             unconfirmed: Mutex::new(listed.map(str::to_owned).collect()),
             verdicts: Mutex::default(),
@@ -106,8 +112,26 @@ impl Register {
 
     /// Whether a new connection to `shard` may be used, whose server has a layout that begins with `stored`.
     pub fn admits(&self, shard: &str, stored: &[u8]) -> bool {
-        let is_obeyed = |head: Head| head.fence <= *self.obeyed.borrow() && fits(&self.layout(), shard, head);
+        let least = |head: Head| if head.may_migrate { head.fence.max(self.witnessed.load(Ordering::Relaxed)) } else { head.fence };
+        let is_obeyed = |head: Head| least(head) <= *self.obeyed.borrow() && fits(&self.layout(), shard, head);
         stored.is_empty() || !self.is_sealed(stored) && Head::parse(stored).is_some_and(is_obeyed)
+    }
+
+    /// Whether the layout has a migration, which may have switched without the knowledge of any server that has answered.
+    pub fn lacks_witness(&self) -> bool {
+        self.layout().migration.is_some() && self.witnessed.load(Ordering::Relaxed) == u64::MAX
+    }
+
+    /// Notes that the server of `shard`, whose run ID is `run`, has no newer layout than this process.
+    fn hear(&self, shard: &str, run: &str) {
+        let layout = self.layout();
+        let is_witness = match &layout.migration {
+            Some(migration) => layout.member(shard).is_none() || migration.runs.iter().any(|known| run.starts_with(known)),
+            None => self.is_confirmed(),
+        };
+        if is_witness {
+            self.witnessed.fetch_min(layout.epoch, Ordering::Relaxed);
+        }
     }
 
     fn is_sealed(&self, stored: &[u8]) -> bool {
@@ -137,8 +161,9 @@ impl Register {
             self.confirm(shard);
         } else {
             let stored: Option<Vec<u8>> = query(shard, redis::cmd("GET").arg(key(shard)), server).await?;
-            return stored.map_or(Ok(()), |stored| self.learn(shard, &stored));
+            return stored.map_or(Ok(()), |stored| self.learn(shard, &stored).map(|()| self.hear(shard, run)));
         }
+        self.hear(shard, run);
         let is_behind = head.is_none_or(|head| head.epoch < known.epoch);
         if is_behind && self.spreads.load(Ordering::Relaxed) && self.is_confirmed() {
             match self.store(shard, known.epoch - 1, &known, server).await {
@@ -217,7 +242,7 @@ impl Register {
 }
 
 /// The key of the layout at `shard`.
-fn key(shard: &str) -> String {
+pub(super) fn key(shard: &str) -> String {
     if shard == CLUSTER { key_in(Slot::FIRST) } else { KEY.to_owned() }
 }
 

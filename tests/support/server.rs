@@ -124,10 +124,22 @@ impl Server {
     /// The same with `more` options, for this start only.
     #[track_caller]
     pub(crate) fn restart_with(&mut self, more: &[&str]) {
+        self.respawn(more);
+        assert!(self.comes_up(), "it does not start again:\n{}", self.process().log());
+    }
+
+    /// The same, but returns while it loads its data.
+    #[track_caller]
+    pub(crate) fn restart_loading(&mut self, more: &[&str]) {
+        self.respawn(more);
+        let is_loading = |mut client: Client| client.call("INFO persistence").text().is_some_and(|info| info.contains("\nloading:1"));
+        super::eventually(PATIENCE, "the server loads", || Client::try_connect(self.address()).is_ok_and(is_loading));
+    }
+
+    fn respawn(&mut self, more: &[&str]) {
         self.process().kill();
         let options: Vec<String> = self.options.iter().cloned().chain(more.iter().map(|&option| option.to_owned())).collect();
         self.process = Some(spawn(self.flavor, &options, self.clock.as_ref(), self.port, self.folder.path()));
-        assert!(self.comes_up(), "it does not start again:\n{}", self.process().log());
     }
 
     /// Checks that it answers on a new connection.

@@ -59,10 +59,12 @@ impl Move {
                 let change = Change { add: vec![shard("target")], weights: vec![("source".into(), 15)], ..Change::default() };
                 first.planned(&change).unwrap().stepped()
             }
-            Self::ToShard | Self::FromTwoShards => first.migrating(of(&["target"]).serving(), 0),
-            Self::ToCluster => {
-                first.migrating(Side { cluster: Some(Cluster { seeds: vec![address("target")], databases: 1 }), ..Side::default() }, 0)
-            }
+            Self::ToShard | Self::FromTwoShards => first.migrating(of(&["target"]).serving(), 0, Vec::new()),
+            Self::ToCluster => first.migrating(
+                Side { cluster: Some(Cluster { seeds: vec![address("target")], databases: 1 }), ..Side::default() },
+                0,
+                Vec::new(),
+            ),
         };
         (Version::of(first), Version::of(begun).after(Turn::FirstMover))
     }

@@ -55,6 +55,9 @@ pub struct Migration {
     pub bypassed: u64,
     /// When the standby last had all keys, and the run IDs of both sides' servers then. After a restart it may have the only copies.
     pub whole: Option<(u64, Vec<String>)>,
+    /// How the run IDs of the servers begin, as the mover has met them last. Any other server may have come back with an old layout.
+    #[serde(default)]
+    pub runs: Vec<String>,
     /// What the mover has reported last.
     pub standing: Standing,
 }
@@ -161,13 +164,13 @@ impl Layout {
         next
     }
 
-    /// The next epoch, in which a migration to `target` begins.
+    /// The next epoch, in which a migration to `target` begins at the servers with these `runs`.
     #[must_use]
-    pub fn migrating(&self, mut target: Side, rules: u64) -> Self {
+    pub fn migrating(&self, mut target: Side, rules: u64, runs: Vec<String>) -> Self {
         let mut next = self.with(|_| {});
         (0..).zip(&mut target.members).for_each(|(number, member)| member.id = next.new_id(number));
         next.removed.retain(|name| target.keepers().all(|new| new != name));
-        Self { migration: Some(Migration { standby: target, rules, ..Migration::default() }), ..next }
+        Self { migration: Some(Migration { standby: target, rules, runs, ..Migration::default() }), ..next }
     }
 
     /// Lets the standby serve, if there is one.

@@ -71,6 +71,8 @@ pub struct Head {
     pub origin: u64,
     /// The [`id`](super::Member::id) of the member that this server is.
     pub member: u64,
+    /// Whether it has the format that can hold a migration.
+    pub may_migrate: bool,
 }
 
 impl Head {
@@ -83,7 +85,8 @@ impl Head {
     /// `None` for another format.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut numbers = behind_format(text)?.split(|byte| *byte == b' ').map(|word| str::from_utf8(word).ok()?.parse().ok());
-        Some(Self { epoch: numbers.next()??, fence: numbers.nth(1)??, origin: numbers.next()??, member: numbers.next()?? })
+        let may_migrate = text.starts_with(b"2");
+        Some(Self { epoch: numbers.next()??, fence: numbers.nth(1)??, origin: numbers.next()??, member: numbers.next()??, may_migrate })
     }
 }
 
