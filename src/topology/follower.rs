@@ -1,8 +1,8 @@
 //! Makes this process obey the newest [layout](super::layout).
 //!
 //! A command is routed once, and relies on that until it ends. So keys get other shards only while no command runs: the workers hold new
-//! ones back and report when they have drained. While a switch may come, a task asks the deciding shard often. The name of its connection
-//! tells the mover, a `weft reshard` or `weft migrate`, which epoch this process obeys.
+//! ones back and report when they have drained. While a switch may come, the deciding shard tells a task of each change (CLIENT TRACKING).
+//! The name of that task's connection tells the mover, a `weft reshard` or `weft migrate`, which epoch this process obeys.
 //!
 //! | during a switch | then |
 //! |---|---|
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
@@ -22,14 +23,15 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster::{Control, Failures};
 use super::facts::Unfit;
-use super::inquiry::{AskError, connect_primary, renew_login};
+use super::inquiry::{AskError, connect_primary, renew_login, tracker};
 use super::layout::{CLUSTER, Cluster, Layout, Mark, Phase};
 use super::primaries::Primary;
 use super::published::Published;
-use super::register::Register;
+use super::register::{Register, key};
 use super::slot_map::{Hold, Moves, SlotMap};
 use crate::config::{ClusterConfig, Renewal};
 use crate::node_addr::NodeAddr;
+use crate::slot::Slot;
 
 /// The control plane of shards that have a layout.
 pub(super) struct Follower {
@@ -98,9 +100,26 @@ impl Follower {
         loop {
             self.spawn_searches();
             let layout = Arc::clone(&known.borrow_and_update());
+            let (end, is_same) = (Instant::now() + 2 * layout.hold_max(), self.places_as(&layout));
+            if layout.is_switching() || !is_same {
+                tokio::select! {
+                    _ = known.changed() => continue,
+                    () = self.drain() => {}
+                }
+            }
+            if !is_same {
+                tracing::info!(epoch = layout.epoch, shards = layout.members.len(), "the shards have a new layout");
+                // Each report of a mover is a new epoch, and must not begin the search for the servers again.
+                let mut later = known.clone();
+                tokio::select! {
+                    _ = later.wait_for(|now| now.switches != layout.switches) => continue,
+                    () = self.arrive(&layout) => {}
+                }
+            }
             tokio::select! {
+                biased;
                 _ = known.changed() => {}
-                () = self.obey(&layout) => {}
+                () = self.obey(&layout, end) => {}
             }
         }
     }
@@ -110,17 +129,8 @@ impl Follower {
         self.running.extend(self.new.drain().map(|(name, primary)| (name, self.tasks.spawn(primary.follow()))));
     }
 
-    /// Obeys `layout`, for ever.
-    async fn obey(&mut self, layout: &Layout) {
-        let end = Instant::now() + 2 * layout.hold_max();
-        let is_same = self.places_as(layout);
-        if layout.is_switching() || !is_same {
-            self.drain().await;
-        }
-        if !is_same {
-            tracing::info!(epoch = layout.epoch, shards = layout.members.len(), "the shards have a new layout");
-            self.arrive(layout).await;
-        }
+    /// Obeys `layout`, for ever. A switch holds clients back until `end` at the latest.
+    async fn obey(&mut self, layout: &Layout, end: Instant) {
         self.apply(layout, layout.is_switching().then_some(Hold::All));
         self.spawn_searches();
         if layout.is_switching() {
@@ -160,7 +170,8 @@ impl Follower {
         let mut control = Control::new(&ClusterConfig::of(cluster.seeds.clone()), upstream, Mark::Layout);
         {
             let mut search = pin!(control.find_map());
-            match timeout(2 * upstream.connect_timeout, &mut search).await {
+            // All proxies ask the nodes at the same moment.
+            match timeout(2 * upstream.connect_timeout.max(layout.hold_max()), &mut search).await {
                 Ok(found) => found?,
                 Err(_) => {
                     self.doubt_all();
@@ -257,6 +268,9 @@ async fn report_to_decider(register: &Register, published: &Published) -> Result
     let mut server =
         if decider == CLUSTER { register.connect(CLUSTER).await? } else { connect_primary(&register.upstream, &map, &decider).await? };
     let (mut obeyed, mut reported, mut switching_since) = (register.obeyed.subscribe(), String::new(), None);
+    let (shard, heard) = (if decider == CLUSTER { map.owner(Slot::FIRST) } else { map.shard_named(&decider) }, Arc::new(Notify::new()));
+    let tracking = async { tracker(&register.upstream, &map.shard(shard?)?.address, &key(&decider), Arc::clone(&heard)).await.ok() };
+    let (mut tracking, mut notices) = (pin!(tracking.fuse()), None);
     loop {
         renew_login(&mut server, &mut renewal).await?;
         // Only a sample needs the run ID, and none is taken during a reshard.
@@ -273,12 +287,24 @@ async fn report_to_decider(register: &Register, published: &Published) -> Result
         if switching_since.is_some_and(|since| since.elapsed() > layout.hold_max()) {
             register.store(&decider, layout.epoch, &layout.in_phase(Phase::Copying), &mut server).await?;
         }
-        let _ = timeout(if layout.is_switching() { POLL / 10 } else { POLL }, obeyed.changed()).await;
+        let pause = match notices {
+            Some(_) => POLL_BESIDE_NOTICES,
+            None if layout.is_switching() => POLL / 10,
+            None => POLL,
+        };
+        tokio::select! {
+            _ = timeout(pause, obeyed.changed()) => {}
+            () = heard.notified() => {}
+            tracker = &mut tracking => notices = tracker,
+        }
     }
 }
 
-/// How often the deciding shard is asked. The first proxy that drains waits so long for the last.
+/// How often a deciding shard is asked that sends no notices. The first proxy that drains waits so long for the last.
 const POLL: Duration = Duration::from_millis(10);
+
+/// How often one is asked that does, because they may cease. Hundreds of proxies that asked every millisecond would fill its core.
+const POLL_BESIDE_NOTICES: Duration = Duration::from_millis(250);
 
 /// How long [`Hold::New`] lasts at most.
 const COURTESY: Duration = Duration::from_millis(200);

@@ -3,13 +3,15 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::{OptionFuture, join, join3};
 use futures::stream::FuturesUnordered;
 use redis::aio::{MultiplexedConnection, PubSub};
-use redis::{AsyncConnectionConfig, ErrorKind, FromRedisValue, RedisConnectionInfo, RedisError, Value};
+use redis::{AsyncConnectionConfig, ErrorKind, FromRedisValue, ProtocolVersion, RedisConnectionInfo, RedisError, Value};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -378,10 +380,35 @@ pub(super) async fn connect(upstream: &UpstreamConfig, node: &NodeAddr) -> Resul
     begin(upstream, dial(node, upstream).await).await
 }
 
+/// A connection to `node` that notifies `heard` whenever `key` changes, as long as it is kept.
+pub(super) async fn tracker(
+    upstream: &UpstreamConfig,
+    node: &NodeAddr,
+    key: &str,
+    heard: Arc<Notify>,
+) -> Result<MultiplexedConnection, AskError> {
+    let config = AsyncConnectionConfig::new().set_push_sender(move |_| {
+        heard.notify_one();
+        Ok::<_, ()>(())
+    });
+    let mut connection = open(upstream, dial(node, upstream).await, ProtocolVersion::RESP3, config).await?;
+    redis::cmd("CLIENT").arg(&["TRACKING", "ON", "BCAST", "PREFIX", key]).exec_async(&mut connection).await?;
+    Ok(connection)
+}
+
 async fn begin(upstream: &UpstreamConfig, dialled: io::Result<Dialled<'_>>) -> Result<MultiplexedConnection, AskError> {
+    open(upstream, dialled, ProtocolVersion::RESP2, AsyncConnectionConfig::new()).await
+}
+
+async fn open(
+    upstream: &UpstreamConfig,
+    dialled: io::Result<Dialled<'_>>,
+    protocol: ProtocolVersion,
+    config: AsyncConnectionConfig,
+) -> Result<MultiplexedConnection, AskError> {
     let stream = async { dialled?.secure().await }.await.map_err(RedisError::from)?;
-    let config = AsyncConnectionConfig::new().set_response_timeout(Some(upstream.reply_timeout));
-    let (connection, driver) = MultiplexedConnection::new_with_config(&login(upstream), stream, config).await?;
+    let config = config.set_response_timeout(Some(upstream.reply_timeout));
+    let (connection, driver) = MultiplexedConnection::new_with_config(&login(upstream).set_protocol(protocol), stream, config).await?;
     // It ends with the last clone of the connection.
     tokio::spawn(driver);
     Ok(connection)
