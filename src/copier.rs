@@ -27,12 +27,13 @@ use bytes::Bytes;
 pub(crate) use self::code::Code;
 pub(crate) use self::entry::{Entry, is_refusal_of_dump};
 pub(crate) use self::scan::Scan;
-pub(crate) use self::server::Server;
+pub(crate) use self::server::{Lagging, Server};
 pub(crate) use self::servers::{BATCH, Servers, Wanted, clients_keys};
 use self::streams::Streams;
 pub(crate) use self::trial::Trial;
 use crate::job::Progress;
 use crate::slot::Slot;
+use crate::topology::layout::key_text;
 
 /// Where copies go.
 pub(crate) trait Sink {
@@ -44,13 +45,15 @@ pub(crate) trait Sink {
 pub(crate) struct Copier {
     pub(crate) source: Servers,
     streams: Streams,
+    /// The size of the largest DUMP that was copied again since the last [`catch_up`](Self::catch_up) began, its database and its key.
+    largest: (usize, u32, Bytes),
 }
 
 impl Copier {
     /// Begins to hear of the changes at `source`.
     pub(crate) async fn new(mut source: Servers) -> Result<Self> {
         source.track().await?;
-        Ok(Self { streams: Streams::new(&source), source })
+        Ok(Self { streams: Streams::new(&source), source, largest: Default::default() })
     }
 
     /// Copies every key once. Returns their number.
@@ -86,6 +89,7 @@ impl Copier {
 
     /// Copies changed keys again, as long as that makes them fewer.
     pub(crate) async fn catch_up(&mut self, sink: &mut impl Sink) -> Result<()> {
+        self.largest = Default::default();
         self.source.look().await?;
         if let Some(count) = self.streams.begin_search(&self.source) {
             self.copy_listed(&["TYPE", "stream"], sink, &Progress::new("streams copied again", count, None)).await?;
@@ -111,6 +115,15 @@ impl Copier {
     pub(crate) async fn is_exact(&mut self) -> Result<bool> {
         self.source.hear().await?;
         Ok(self.source.changed.is_empty() && self.streams.are_current(&self.source))
+    }
+
+    /// What to add to a complaint that the last round took too long: the large key that clients keep changing, if there is one.
+    pub(crate) fn burden(&self) -> String {
+        let (bytes, db, key) = &self.largest;
+        if *bytes < BURDEN_BYTES {
+            return String::new();
+        }
+        format!(". Clients keep changing {}, whose {bytes} bytes are copied each time", key_text(*db, key))
     }
 
     /// The names of the streams that have groups.
@@ -155,7 +168,12 @@ impl Copier {
     async fn copy(&mut self, db: u32, mut keys: Vec<Bytes>, sink: &mut impl Sink) -> Result<()> {
         while !keys.is_empty() {
             let entries = self.source.read(db, &mut keys).await?;
-            entries.iter().for_each(|entry| _ = self.streams.note(db, entry));
+            for entry in &entries {
+                self.streams.note(db, entry);
+                if entry.dump.len() > self.largest.0 {
+                    self.largest = (entry.dump.len(), db, entry.key.clone());
+                }
+            }
             sink.put(db, entries).await?;
         }
         Ok(())
@@ -164,3 +182,6 @@ impl Copier {
 
 /// The first pass pauses for the changed keys when it knows of more, so that their names take a bounded memory.
 pub(crate) const CHANGES_MAX: usize = 100_000;
+
+/// A DUMP of this size takes a server about ten milliseconds.
+const BURDEN_BYTES: usize = 256 * 1024;

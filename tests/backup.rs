@@ -129,3 +129,17 @@ fn a_server_that_relies_on_snapshots_has_the_restore_in_one() {
     target.server(0).restart();
     target.servers()[0].client().must_bulk("GET k", "v");
 }
+
+#[test]
+fn a_restore_waits_for_a_replica_that_lags() {
+    let (shards, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 1));
+    let (operator, mut replica) = (Operator::of(&shards), target.follower_of(0));
+    shards.servers()[0].client().must_ok("SET k v");
+    operator.must_run(&format!("{BACKUP} b"));
+    replica.process().pause();
+    let restoring = Operator::of(&target);
+    let mut restore = restoring.until(&format!("restore --from {}", operator.path("b")), "is behind or gone; waiting for it");
+    replica.process().resume();
+    restore.must_succeed(PATIENCE);
+    replica.client().must_bulk("GET k", "v");
+}

@@ -118,7 +118,9 @@ impl<'a> Backup<'a> {
             match cut {
                 Ok(pending) => return Ok((pending, if resumed.is_ok() { longest } else { hold })),
                 Err(error) if !error.is::<Dropped>() => return Err(error),
-                Err(why) if tries == CUTS_TRIED => bail!(Lasting(format!("{CUTS_TRIED} cuts were dropped, the last because {why}"))),
+                Err(why) if tries == CUTS_TRIED => {
+                    bail!(Lasting(format!("{CUTS_TRIED} cuts were dropped, the last because {why}{}", self.copier.burden())))
+                }
                 Err(why) => say(&format!("a cut is dropped, because {why}")),
             }
             // Clients have most of the time, and two backups do not stay in step.

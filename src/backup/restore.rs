@@ -162,7 +162,7 @@ async fn write(config: &Config, target: &mut Servers, reader: &mut Reader, conte
     }
     batch.write(target, &progress).await?;
     replay.run(config, target, time).await?;
-    target.replicate().await?;
+    target.await_replicas().await?;
     target.look().await?;
     ensure!(target.sum(|server| server.number("evicted_keys")) == evicted, "the servers lack memory, and have evicted keys");
     Ok(())

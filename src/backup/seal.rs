@@ -31,7 +31,7 @@ pub(super) async fn set(target: &mut Servers, layout: Option<&Layout>) -> Result
     };
     let seals = places(target).into_iter().map(seal).collect();
     target.ask(0, seals).await?;
-    target.replicate().await
+    target.await_replicas().await
 }
 
 /// Returns when all wefts have seen the seal, and have closed their connections. One of a cluster looks once in `interval`.
@@ -59,7 +59,7 @@ pub(super) async fn remove(target: &mut Servers) -> Result<()> {
         }
     };
     target.ask(0, places.into_iter().map(|(at, key)| (at, vec![Request::new(&["EVAL", REMOVE, "1", &key, format])])).collect()).await?;
-    target.replicate().await
+    target.await_replicas().await
 }
 
 /// The key of the seal at each server.

@@ -11,6 +11,11 @@ use crate::resp::{Request, Value};
 use crate::topology::ShardId;
 use crate::upstream::Leased;
 
+/// A replica of this primary has not confirmed in time. The copies are as good as before.
+#[derive(Debug, thiserror::Error)]
+#[error("a replica of `{0}` is behind or gone")]
+pub(crate) struct Lagging(String);
+
 /// A primary. It is never connected to again, so all of its replies are from one run of one server.
 pub(crate) struct Server {
     pub(crate) shard: ShardId,
@@ -163,7 +168,7 @@ impl Server {
             // While the key's slot moves, WAIT covers only the copier's own writes.
             self.exchange(&[Request::new(&[b"EVAL", TRACE.as_bytes(), b"1", trace])]).await?;
             let confirmed = self.call(&["WAIT", &replicas.to_string(), "2000"]).await?.integer();
-            ensure!(confirmed >= Some(replicas as i64), "a replica of `{}` is behind or gone", self.name);
+            ensure!(confirmed >= Some(replicas as i64), Lagging(self.name.clone()));
         }
         Ok(())
     }

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::{Entry, Server, Sink, is_refusal_of_dump};
+use super::{Entry, Lagging, Server, Sink, is_refusal_of_dump};
 use crate::config::UpstreamConfig;
 use crate::dump::Format;
-use crate::job::Lasting;
+use crate::job::{Lasting, PATIENCE, say};
 use crate::metrics::Metrics;
 use crate::resp::{Proto, Request, Value};
 use crate::route::is_internal;
@@ -167,6 +167,18 @@ impl Servers {
             None => Ok(()),
         };
         self.each(replicate).await.map(drop)
+    }
+
+    /// Like [`replicate`](Self::replicate), and waits for replicas that lag until they catch up or their primaries drop them.
+    pub(crate) async fn await_replicas(&mut self) -> Result<()> {
+        let start = Instant::now();
+        loop {
+            match self.replicate().await {
+                Err(error) if error.is::<Lagging>() && start.elapsed() < PATIENCE => say(&format!("{error}; waiting for it")),
+                replicated => return replicated,
+            }
+            self.look().await?;
+        }
     }
 
     /// See [`Server::save`].

@@ -10,11 +10,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Fleet;
 use super::proxies::{self, Proxies};
-use crate::job::{Lasting, say};
+use crate::copier::Copier;
+use crate::job::{Lasting, say, unix_ms};
 use crate::topology::layout::{Layout, Phase};
 
 /// The copies that proxies are to change over to.
 pub(crate) trait Copies {
+    /// What makes them.
+    fn copier(&self) -> &Copier;
+
     /// Makes them nearly exact, while clients work.
     async fn catch_up(&mut self) -> Result<()>;
 
@@ -34,7 +38,9 @@ pub(crate) async fn change_over(fleet: &Fleet, mover: u64, copies: &mut impl Cop
         // A new epoch shows which proxies have stopped since the last one.
         let before = fleet.own(mover)?;
         ensure!(before.switches == switches, "the reply to the switch was lost");
-        let layout = before.in_phase(Phase::Copying);
+        let mut layout = before.in_phase(Phase::Copying);
+        // The mover makes no report between the tries, and another command must not take it for dead.
+        layout.migration.iter_mut().for_each(|migration| migration.standing.at_ms = unix_ms());
         fleet.decide(&before, &layout).await?;
         fleet.spread(&layout).await?;
         let expected = proxies::attentive(fleet, &layout).await?;
@@ -59,7 +65,7 @@ pub(crate) async fn change_over(fleet: &Fleet, mover: u64, copies: &mut impl Cop
         say(&format!("{error:#}; clients go on, and the switch is tried again"));
         sleep(2 * start.elapsed()).await;
     }
-    Err(Lasting(format!("{SWITCHES_TRIED} switches took too long; raise --hold-ms")).into())
+    Err(Lasting(format!("{SWITCHES_TRIED} switches took too long; raise --hold-ms{}", copies.copier().burden())).into())
 }
 
 async fn switch(fleet: &Fleet, layout: &Layout, expected: &Proxies, copies: &mut impl Copies) -> Result<Layout> {

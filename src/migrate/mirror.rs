@@ -94,7 +94,8 @@ impl Mirror {
         self.copier.reverse(&mut self.standby);
         (self.expired, self.evicted) = (self.expired_before_switch, self.evicted.map(|_| evicted(&self.standby)));
         self.consumed = consumed(&self.standby);
-        self.replicate().await
+        let (serving, standby) = tokio::join!(self.copier.source.await_replicas(), self.standby.await_replicas());
+        serving.and(standby)
     }
 
     pub(super) fn has_bypasses(&self) -> bool {
@@ -152,6 +153,10 @@ impl Mirror {
 }
 
 impl Copies for Mirror {
+    fn copier(&self) -> &Copier {
+        &self.copier
+    }
+
     async fn catch_up(&mut self) -> Result<()> {
         self.copy_code().await?;
         self.replicate().await?;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::mirror::Mirror;
 use super::{POLL, Terms, migration};
-use crate::copier::{Code, Server, Servers};
+use crate::copier::{Code, Lagging, Server, Servers};
 use crate::fleet::switch::{Spoilt, change_over};
 use crate::fleet::{Fleet, proxies};
 use crate::job::{Lasting, Progress, Retries, new_attempt, say, unix_ms};
@@ -151,12 +151,12 @@ impl Attempt<'_> {
         let outcome = match change_over(self.fleet, self.mover, mirror).await {
             Ok((switched, held)) => {
                 self.fleet.spread(&switched).await?;
-                mirror.reverse().await?;
+                self.reporting(None, mirror.reverse()).await?;
                 say(&format!("switched to {}; changes flow the other way now", switched.serving().text()));
                 Ok(held.as_millis() as u64)
             }
             Err(error) if error.is::<Lasting>() && !error.is::<Spoilt>() => Err(format!("{error:#}")),
-            Err(error) => return Err(error),
+            Err(error) => Err(format!("{}; order it again when that has caught up", error.downcast::<Lagging>()?)),
         };
         let layout = self.report(|it| (it.switch, it.standing.outcome) = (None, Some(outcome.clone()))).await?;
         ensure!(outcome.is_ok() == (layout.switches != switches), "the reply to the switch was lost");

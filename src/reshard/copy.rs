@@ -193,6 +193,10 @@ impl Sink for StepCopy {
 }
 
 impl Copies for Following<'_> {
+    fn copier(&self) -> &Copier {
+        &self.copier
+    }
+
     async fn catch_up(&mut self) -> Result<()> {
         self.copy.replicate().await?;
         self.copier.catch_up(self.copy).await

@@ -1,5 +1,9 @@
 //! A migration whose command, wefts or servers stall or die.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
 use super::*;
 use crate::faults::moves::Move;
 use crate::support::{Fault, FaultProxy, Way};
@@ -150,4 +154,56 @@ fn a_source_that_restarts_from_its_snapshot_still_leads_to_the_target() {
     source.server(0).restart();
     Weft::start(&source).client().must_ok("SET k v");
     assert_eq!([&source, &target].map(|side| directly(side, "GET k")), [Reply::Nil, "v".into()]);
+}
+
+#[test]
+fn a_replica_that_lags_stops_the_switch_and_not_the_copy() {
+    let scene = Scene::start(Mode::Static);
+    let mut replica = scene.target.follower_of(1);
+    replica.process().pause();
+    scene.operator.must_fail(SWITCH, "is behind or gone; order it again");
+    scene.weft.client().must_int("INCR n", 1);
+    replica.process().resume();
+    scene.operator.must_run(SWITCH);
+    assert_eq!(directly(&scene.target, "GET n"), "1".into());
+    assert!(!scene.mover.log().contains("beginning again"), "{}", scene.mover.log());
+}
+
+#[test]
+fn a_switch_that_a_large_busy_key_prevents_names_that_key() {
+    let scene = Scene::start(Mode::Static);
+    let mut client = scene.weft.client();
+    client.must_int(&["EVAL", "for i = 1, 200000 do redis.call('HSET', KEYS[1], i, i) end return 1", "1", "large"], 1);
+    let (mut order, mut count) = (scene.operator.begin("migrate --switch --hold-ms 50"), 0);
+    while order.exit_status().is_none() {
+        count += 1;
+        eventually(PATIENCE, "it is written", || matches!(client.call(&format!("HSET large n {count}")), Reply::Integer(_)));
+    }
+    assert!(order.log().contains("raise --hold-ms. Clients keep changing `large` in database 0"), "{}", order.log());
+    scene.operator.must_run(SWITCH);
+    assert_eq!(directly(&scene.target, "HGET large n"), count.to_string().as_str().into());
+}
+
+#[test]
+fn wefts_hear_of_each_step_of_a_switch_and_do_not_poll_for_it() {
+    let scene = Scene::start(Mode::Static);
+    let (server, wire) = (&scene.source.servers()[0], FaultProxy::start(scene.source.servers()[0].address()));
+    let behind = Weft::setup(&scene.source).through(&wire, server).start();
+    let looks = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&looks);
+    wire.mangle(move |bytes| {
+        counted.fetch_add(String::from_utf8_lossy(bytes).matches("\r\n2 ").count(), Ordering::Relaxed);
+        bytes.to_vec()
+    });
+    // The switch waits for a replica until it is refused, and all that time the wefts have to be ready for it.
+    let mut replica = scene.target.follower_of(1);
+    replica.process().pause();
+    let start = Instant::now();
+    scene.operator.must_fail(SWITCH, "is behind or gone");
+    let looks = looks.load(Ordering::Relaxed) as u128;
+    assert!(looks > 0 && looks < 20 + start.elapsed().as_millis() / 100, "{looks} looks in {:?}", start.elapsed());
+    replica.process().resume();
+    scene.operator.must_run(SWITCH);
+    behind.client().must_int("INCR n", 1);
+    assert_eq!(directly(&scene.target, "GET n"), "1".into());
 }

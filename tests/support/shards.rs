@@ -163,6 +163,16 @@ impl Shards {
         removed
     }
 
+    /// Adds a replica of the static shard at `index`, and waits until it confirms writes.
+    #[track_caller]
+    pub(crate) fn follower_of(&self, index: usize) -> Server {
+        let mut primary = self.servers[index].client();
+        primary.must_ok("CONFIG SET repl-diskless-sync-delay 0");
+        let replica = Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &self.servers[index].address().port().to_string()]);
+        eventually(PATIENCE, "the replica is online", || primary.call("WAIT 1 100") == 1.into());
+        replica
+    }
+
     /// Adds a replica of the node at `index`, and waits until it has all data.
     #[track_caller]
     pub(crate) fn replica_of(&self, index: usize, flavor: Flavor) -> Server {
