@@ -8,7 +8,8 @@ single servers; `cluster`, two wefts before a Redis Cluster of three nodes. The 
 of weft.
 
 Each application has a *driver*, which gets two ports as its last arguments, checks results and states, and exits with 0 if they are right.
-Each run has servers and wefts of its own, and a folder under FOLDER/log with the logs of all. Any failure makes this exit with 1.
+It finds the servers' ports in the file `shards`, and may leave a file `figures` to be printed. Each run has servers and wefts of its own,
+and a folder under FOLDER/log with the logs of all. Any failure makes this exit with 1.
 
 Then `aged.py` compares the cost of a job in fresh and aged queues. `--only aged` selects all of those, `--only aged-bullmq` one.
 
@@ -63,6 +64,7 @@ def applications(packages):
         "symfony-cache": Application(["php", HERE / "with_symfony.php"], ["dpkg-query", "-Wf", "${Version}", "php-symfony-cache"]),
         "sidekiq": Application(["ruby", HERE / "with_sidekiq.rb"], of_ruby("sidekiq", "Sidekiq")),
         "sidekiq-queues": Application(["ruby", HERE / "with_sidekiq_queues.rb"], of_ruby("sidekiq", "Sidekiq")),
+        "sidekiq-cost": Application(["ruby", HERE / "with_sidekiq_cost.rb"], of_ruby("sidekiq", "Sidekiq")),
         "message_bus": Application(["ruby", HERE / "with_message_bus.rb"], of_ruby("message_bus", "MessageBus"), "RUBYLIB"),
         "redisson": Application(redisson, [*redisson, "--version"], "CLASSPATH"),
     }
@@ -91,6 +93,9 @@ def main():
             if problem:
                 failures.append(described(problem, folder))
         print(line(name, version or "?", cells), flush=True)
+        for target in options.targets:
+            if (figures := options.packages / "log" / name / target / "figures").exists():
+                print(line("", target, [figures.read_text()]), flush=True)
     if options.aged:
         aged.print_head()
     for name in options.aged:
@@ -142,7 +147,8 @@ def line(name, version, cells):
 def run(options, application, target, folder):
     """Runs the driver in `folder`. Answers what went wrong, if anything, and how many seconds the driver took."""
     with contextlib.ExitStack() as running:
-        ports = start(options, target, emptied(folder), running).ports
+        ports, shards, _ = start(options, target, emptied(folder), running)
+        (folder / "shards").write_text(" ".join(map(str, shards)))
         began = time.monotonic()
         return drive(options, [*application.driver, *map(str, ports)], folder), time.monotonic() - began
 
