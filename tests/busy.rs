@@ -23,6 +23,20 @@ fn with_endless_script(key: Option<usize>, test: impl FnOnce(&Shards, &mut Clien
 }
 
 #[test]
+fn a_weft_that_starts_meanwhile_can_kill_it() {
+    let library = "#!lua name=endless\nredis.register_function('endless', function() while true do end end)";
+    for (call, kill) in [([ENDLESS[0], ENDLESS[1], "0"], "SCRIPT KILL"), (["FCALL", "endless", "0"], "FUNCTION KILL")] {
+        let shards = Shards::fixed_with(Flavor::Redis, 2, &["--busy-reply-threshold", "10"]);
+        Weft::start(&shards).client().must_bulk(&["FUNCTION", "LOAD", library], "endless");
+        let [mut stuck, mut other] = [0, 0].map(|shard| shards.servers()[shard].client());
+        stuck.send(&call);
+        eventually(PATIENCE, "PING tells", || matches!(other.call("PING"), Reply::Error(error) if error.starts_with("BUSY")));
+        Weft::start(&shards).client().must_ok(kill);
+        assert!(matches!(stuck.receive(), Reply::Error(error) if error.contains("Script killed by user")));
+    }
+}
+
+#[test]
 fn other_shards_work_on() {
     with_endless_script(Some(1), |shards, client| {
         let (free, taken) = (shards.key_on(0, "k"), shards.key_on(1, "k"));

@@ -159,7 +159,11 @@ impl Line {
 /// Whether `request` may reach a server that the keys have left, and has exactly one frame for its reply.
 fn is_harmless(request: &Request) -> bool {
     match command::lookup(request) {
-        Ok(spec) => spec.flags.intersects(Flags::LOADING | Flags::ALLOW_BUSY) && !spec.may_break_lines_of(request),
+        // None of these runs a script, so a line break in its error can only come from an argument.
+        Ok(spec) => {
+            spec.flags.intersects(Flags::LOADING | Flags::ALLOW_BUSY)
+                && request.args_from(1).all(|arg| memchr::memchr2(b'\r', b'\n', arg).is_none())
+        }
         // Such are the delimiters, whose words the server has to repeat.
         Err(_) => request.argc() == 1,
     }
