@@ -92,6 +92,16 @@ impl Handshake {
         requests
     }
 
+    /// Changes `requests` to name the connection by HELLO, which every user may send, if `replies` refuse CLIENT SETNAME to this one.
+    /// Returns whether they are to be sent again. A switch would not find a connection without a name.
+    pub(super) fn names_by_hello(&self, proto: Proto, requests: &mut [Request], replies: &[Bytes]) -> bool {
+        let refused =
+            requests.iter_mut().zip(replies).find(|(request, reply)| request.arg(0) == b"CLIENT" && reply.starts_with(b"-NOPERM "));
+        let Some(((naming, _), register)) = refused.zip(self.register.as_ref()) else { return false };
+        *naming = Request::new(&["HELLO", if proto == Proto::Resp3 { "3" } else { "2" }, "SETNAME", register.name()]);
+        true
+    }
+
     /// The loads of the scripts that the server lacks, by its `replies` to the [`requests`](Self::requests).
     pub(super) fn loads(&self, replies: &[Bytes]) -> Option<&[Request]> {
         let has_scripts = matches!(replies, [.., exists, _] if exists == "*1\r\n:1\r\n");
@@ -107,6 +117,7 @@ impl Handshake {
     /// Why the connection must not be used, if `request` of the handshake has got `reply`.
     pub(super) fn refusal(&self, request: &Request, reply: &Bytes) -> Option<String> {
         match request.arg(0) {
+            b"HELLO" if request.argc() > 2 => None,
             b"AUTH" | b"HELLO" | b"SELECT" => error_text(reply),
             b"GETRANGE" if !self.register.as_ref()?.admits(&self.shard, Value::parse(reply).ok()?.text()?) => {
                 Some("the server has another layout than this proxy".to_owned())

@@ -151,8 +151,11 @@ pub(super) fn is_passing(error: &io::Error) -> bool {
 
 /// Sends the handshake of a new connection. Returns which run of the server answered.
 pub(super) async fn greet<'a>(wire: &mut FramedStream, link: &'a Link) -> io::Result<(Option<ServerRun>, Unasked<'a>)> {
-    let requests = link.handshake.requests(link.proto, link.db);
-    let replies = wire.exchange(&requests).await?;
+    let mut requests = link.handshake.requests(link.proto, link.db);
+    let mut replies = wire.exchange(&requests).await?;
+    if link.handshake.names_by_hello(link.proto, &mut requests, &replies) {
+        replies = wire.exchange(&requests).await?;
+    }
     if let Some(text) = requests.iter().zip(&replies).find_map(|(request, reply)| link.handshake.refusal(request, reply)) {
         link.tenure.iter().for_each(Tenure::doubt);
         return Err(io::Error::other(text));

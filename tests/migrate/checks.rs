@@ -60,3 +60,22 @@ fn it_does_not_switch_while_a_weft_cannot_reach_the_target() {
     scene.operator.must_fail(SWITCH, "does not reach the servers that are to take over");
     weft.client().must_int("INCR n", 2);
 }
+
+#[test]
+fn a_switch_finds_a_weft_whose_user_may_not_name_its_connections() {
+    let user = ["--user", "app", "on", ">secret", "~*", "&*", "+@all", "-client|setname"];
+    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+        let [source, target] = [0, 1].map(|_| Shards::fixed_with(flavor, 1, &user));
+        let mut weft = Weft::setup(&source).set("upstream.username", "app").set("upstream.password", "secret").start();
+        let mut client = weft.client();
+        client.must_int("INCR n", 1);
+        client.must_bulk("GET n", "1");
+        // Only its names show this weft to the mover, and its next request comes before its next look at the layout.
+        weft.process().pause();
+        Operator::of(&source).must_run(&format!("{} --switch --hold-ms 5000", to(&target)));
+        client.send("INCR n");
+        weft.process().resume();
+        let expected = if client.receive() == 2.into() { "2" } else { "1" };
+        assert_eq!([&source, &target].map(|side| directly(side, "GET n")), ["1".into(), expected.into()]);
+    }
+}
