@@ -73,6 +73,7 @@ async fn connect(config: &Config, topology: &Topology, name: &str) -> Result<Ser
                 !register.layout().is_shared(),
                 Lasting("several pools share these servers, and weft cannot tell their keys apart".into())
             );
+            register.ensure_witness()?;
             register.map_of(&register.layout().serving()).await?
         }
         None => {

@@ -71,12 +71,8 @@ pub fn run(config: &'static Config, orders: &[Order], terms: &Terms) -> Result<(
             return Ok(());
         };
         let layout = fleet.ask().await?;
-        if fleet.register.lacks_witness() && !(orders == [Order::Cancel] && terms.accepts("deletions")) {
-            let (serving, standby) = (layout.serving().text(), migration(&layout)?.standby.text());
-            bail!(
-                "clients may work at {standby}, which does not answer: {serving} has restarted, and may have forgotten a switch. \
-                 If those servers are lost for good, run --cancel --accept deletions"
-            );
+        if !(orders == [Order::Cancel] && terms.accepts("deletions")) {
+            fleet.register.ensure_witness()?;
         }
         match orders {
             [Order::Status] => return status(&fleet).await,

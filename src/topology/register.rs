@@ -4,7 +4,7 @@
 //! servers are. So a proxy that restarts with the file of before serves. It must not list a shard that the layout has never had.
 //!
 //! A server may have restarted from a snapshot of before a migration's switch. So a process that first meets a layout with a migration
-//! needs a *witness* for it: a server that has not restarted since, or the other side.
+//! needs a *witness* for it: a server that has not restarted since, or all servers of the other side.
 
 mod strays;
 
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use self::strays::Verdict;
 use super::facts::Unfit;
 use super::inquiry::AskError;
-use super::layout::{self, CLUSTER, Head, KEY, Layout, Member, SEAL, STORE, key_in, ranges_text};
+use super::layout::{self, CLUSTER, Head, KEY, Layout, Member, Migration, SEAL, STORE, key_in, ranges_text};
 use super::sides::Look;
 use crate::config::{StaticConfig, StaticShard, UpstreamConfig};
 use crate::slot::Slot;
@@ -35,6 +35,8 @@ pub struct Register {
     pub(super) obeyed: watch::Sender<u64>,
     /// The epoch that the process knew when it heard its first witness; `u64::MAX` before.
     witnessed: AtomicU64,
+    /// The keepers that have shown their layouts.
+    heard: Mutex<HashSet<String>>,
     /// Whether the process may write the layout to servers that lack it.
     pub(super) spreads: AtomicBool,
     /// The shards that have not been seen ready for a first layout. It is empty too once any shard has confirmed the known layout.
@@ -77,6 +79,7 @@ impl Register {
             known: watch::Sender::new(Arc::new(Layout::of(file))),
             obeyed: watch::Sender::new(0),
             witnessed: AtomicU64::new(u64::MAX),
+            heard: Mutex::default(),
             spreads: AtomicBool::new(false),
             unconfirmed: Mutex::new(listed.map(str::to_owned).collect()),
             verdicts: Mutex::default(),
@@ -117,16 +120,29 @@ impl Register {
         stored.is_empty() || !self.is_sealed(stored) && Head::parse(stored).is_some_and(is_obeyed)
     }
 
-    /// Whether the layout has a migration, which may have switched without the knowledge of any server that has answered.
-    pub fn lacks_witness(&self) -> bool {
-        self.layout().migration.is_some() && self.witnessed.load(Ordering::Relaxed) == u64::MAX
+    /// Makes sure that the keys are where the layout has them.
+    ///
+    /// # Errors
+    /// It has a migration, which may have switched without the knowledge of any server that has answered.
+    pub fn ensure_witness(&self) -> anyhow::Result<()> {
+        let layout = self.layout();
+        let Some(standby) = layout.standby().filter(|_| self.witnessed.load(Ordering::Relaxed) == u64::MAX) else { return Ok(()) };
+        anyhow::bail!(
+            "clients may work at {}, which does not answer: {} has restarted, and may have forgotten a switch. \
+             If those servers are lost for good, run `weft migrate --cancel --accept deletions`",
+            standby.text(),
+            layout.serving().text()
+        )
     }
 
     /// Notes that the server of `shard`, whose run ID is `run`, has no newer layout than this process.
     fn hear(&self, shard: &str, run: &str) {
-        let layout = self.layout();
+        let (layout, mut heard) = (self.layout(), self.heard.lock().unwrap_or_else(PoisonError::into_inner));
+        heard.insert(shard.to_owned());
         let is_witness = match &layout.migration {
-            Some(migration) => layout.member(shard).is_none() || migration.runs.iter().any(|known| run.starts_with(known)),
+            Some(Migration { standby, runs, .. }) => {
+                standby.keepers().all(|keeper| heard.contains(keeper)) || runs.iter().any(|known| run.starts_with(known))
+            }
             None => self.is_confirmed(),
         };
         if is_witness {

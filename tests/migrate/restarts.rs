@@ -108,7 +108,24 @@ fn a_source_that_has_forgotten_the_switch_is_not_served_before_the_target_tells(
     for order in ["--status", "--resume", "--cancel", "--resume --accept deletions"] {
         operator.must_fail(&format!("migrate {order}"), "may have forgotten a switch");
     }
+    let folder = tempfile::tempdir().unwrap();
+    operator.must_fail(&format!("backup --to {}", folder.path().display()), "may have forgotten a switch");
     finish_loading(&target.servers()[0]);
+    count_once(&mut client);
+    assert_eq!([&source, &target].map(|side| directly(side, "GET n")), [Reply::Nil, "1".into()]);
+}
+
+#[test]
+fn a_server_of_the_target_that_has_forgotten_the_switch_too_does_not_tell_for_the_others() {
+    let (mut source, mut target) = (filled(), Shards::fixed_with(Flavor::Redis, 2, &SAVING));
+    Operator::of(&source).must_run(&format!("{} --switch --hold-ms 5000", to(&target)));
+    begin_loading(target.server(1));
+    target.servers()[0].client().must_ok("FLUSHALL");
+    source.server(0).restart();
+    let weft = Weft::start(&source);
+    let mut client = weft.client();
+    client.must_err("INCR n", "UNAVAILABLE");
+    finish_loading(&target.servers()[1]);
     count_once(&mut client);
     assert_eq!([&source, &target].map(|side| directly(side, "GET n")), [Reply::Nil, "1".into()]);
 }
