@@ -17,7 +17,7 @@
 //!   hold is refused.
 //! - A client that neither sends nor reads for [`PATIENCE`] while the budget is used up is disconnected, which frees what it holds.
 //! - Some data cannot be held back, such as messages for subscribers, and may exceed the budget. Then the clients that hold most are
-//!   disconnected first, after [`HASTE`].
+//!   disconnected first, after [`HASTE`]. One that is [overdrawn](Claim::is_overdrawn) gets no such time.
 
 mod kept;
 
@@ -64,6 +64,11 @@ struct Holder {
 }
 
 impl State {
+    /// What the client that may exceed the budget holds.
+    fn held_beyond(&self) -> usize {
+        self.beyond.and_then(|id| self.holders.get(&id)).map_or(0, |holder| holder.bytes)
+    }
+
     /// Notes that `client` holds `bytes` now, and `before` until now.
     fn hold(&mut self, client: &Arc<ClientShared>, before: usize, bytes: usize, bytes_max: usize) {
         let id = client.id;
@@ -111,8 +116,7 @@ impl Budget {
             return;
         }
         // What the client beyond the budget holds is allowed.
-        let allowed = state.beyond.and_then(|id| state.holders.get(&id)).map_or(0, |holder| holder.bytes);
-        let mut excess = state.used.saturating_sub(self.bytes_max + allowed);
+        let mut excess = state.used.saturating_sub(self.bytes_max + state.held_beyond());
         let mut holders: Vec<&Holder> = state.holders.values().collect();
         holders.sort_unstable_by_key(|holder| Reverse(holder.bytes));
         for Holder { client, bytes, since } in holders {
@@ -238,6 +242,14 @@ impl Claim {
     /// Whether there can be room for `bytes` of one client.
     pub(crate) fn may_ever_hold(&self, bytes: usize) -> bool {
         counted(bytes) <= self.budget.room_beyond()
+    }
+
+    /// Whether what exceeds the budget unasked is about to fill the memory of the process, and this client has its share in that or more.
+    /// A growing buffer takes up to twice its length.
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        let state = self.budget.lock();
+        let used = state.used - state.held_beyond();
+        used > self.budget.bytes_max.max(self.budget.kept_max()) && self.bytes.get().saturating_mul(state.holders.len()) >= used
     }
 
     /// Notes that the client no longer waits for room.

@@ -62,6 +62,8 @@ struct Inner {
     again: bool,
     /// The client does not read what it is sent.
     overrun: bool,
+    /// A message has come since the session last asked.
+    messaged: bool,
     /// A request waits behind large replies, and the session has not heard of it.
     held_up: bool,
     /// The window is in its worker's [`IdleBuffers`].
@@ -205,6 +207,7 @@ impl Window {
                 withheld: None,
                 upstreams,
                 overrun: false,
+                messaged: false,
                 held_up: false,
                 held_up_by: 0,
                 turns: 0,

@@ -4,6 +4,7 @@
 use std::io::{ErrorKind, Read};
 use std::net::TcpStream;
 use std::thread;
+use std::time::Instant;
 
 use super::MIB;
 use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
@@ -170,12 +171,20 @@ fn large_values_are_written_one_after_the_other() {
 
 #[test]
 fn messages_for_silent_subscribers_do_not_fill_the_memory() {
-    let mut scene = Scene::new(Mode::Static);
-    let _silent = scene.ask(8, "SUBSCRIBE news");
-    let (mut publisher, message) = (scene.weft.client(), encode(&["PUBLISH", "news", &"m".repeat(256 * 1024)]));
-    eventually(3 * PATIENCE, "those that hold most are sent away", || {
-        publisher.send_raw(&message);
-        publisher.receive() == Reply::Integer(0)
-    });
-    scene.must_live();
+    // The copies for the many would fill it within a few messages.
+    for subscribers in [8, 64] {
+        let mut scene = Scene::new(Mode::Static);
+        let mut silent = scene.ask(subscribers, "SUBSCRIBE news");
+        silent.iter_mut().for_each(|client| assert_eq!(client.receive(), Reply::Array(vec!["subscribe".into(), "news".into(), 1.into()])));
+        let (mut publisher, message) = (scene.weft.client(), encode(&["PUBLISH", "news", &"m".repeat(256 * 1024)]));
+        let deadline = Instant::now() + 3 * PATIENCE;
+        loop {
+            publisher.send_raw(&message);
+            if publisher.receive() == Reply::Integer(0) {
+                break;
+            }
+            assert!(Instant::now() < deadline, "those that hold most are not sent away");
+        }
+        scene.must_live();
+    }
 }

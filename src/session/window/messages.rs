@@ -19,6 +19,7 @@ impl Window {
             out[start] = b'>';
         }
         inner.overrun |= inner.out.len() + inner.withheld.as_ref().map_or(0, Vec::len) > bytes_max;
+        inner.messaged = true;
         inner.wake();
     }
 
@@ -38,7 +39,13 @@ impl Window {
         }
         let waiting = inner.out.len() + inner.held + inner.withheld.as_ref().map_or(0, Vec::len);
         inner.overrun |= waiting > bytes_max;
+        inner.messaged = true;
         inner.wake();
+    }
+
+    /// Whether a message has come since the last call.
+    pub(in crate::session) fn take_messaged(&self) -> bool {
+        std::mem::take(&mut self.inner.borrow_mut().messaged)
     }
 
     /// Holds messages back until the returned guard is dropped, because a reply is written in several steps.
