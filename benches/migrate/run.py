@@ -47,6 +47,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--weft", type=Path, required=True, help="the binary to measure")
     parser.add_argument("--keys", type=int, default=5_000_000, help="the number of small keys")
+    parser.add_argument("--wefts", type=int, default=2, help="the number of wefts; transfers use all, and BullMQ the first two")
     parser.add_argument("--out", type=Path, help="a file that gets the table too")
     options = parser.parse_args()
     for number in (signal.SIGTERM, signal.SIGHUP):
@@ -54,7 +55,7 @@ def main() -> None:
     run = Run(options.weft.resolve(), Path(tempfile.mkdtemp(prefix="weft-bench-migrate-")))
     print(f"The logs are in {run.folder}", flush=True)
     try:
-        run.measure(options.keys)
+        run.measure(options.keys, max(options.wefts, 2))
     except BaseException as error:
         run.fault(f"the run ends early: {type(error).__name__}")
         raise
@@ -80,14 +81,14 @@ class Run:
         self.keys = 0
         self.jobs = "jobs not checked"
 
-    def measure(self, keys: int) -> None:
+    def measure(self, keys: int, wefts: int) -> None:
         with ExitStack() as running:
             source = start_server(REDIS, self.folder / "source", running)
             nodes = [start_server(VALKEY, self.folder / f"node-{number}", running, clustered=True) for number in range(3)]
             form_cluster(nodes)
             with self.phase("fill"):
                 self.keys = fill(source.port, keys) + bank.KEYS
-            ports = [self.start_weft(self.folder / f"weft-{number}.yaml", [source], running) for number in range(2)]
+            ports = [self.start_weft(self.folder / f"weft-{number}.yaml", [source], running) for number in range(wefts)]
             with self.load(ports):
                 self.steady("baseline")
                 least, most = self.migrate(nodes[0], ports[0])
@@ -143,7 +144,7 @@ class Run:
     @contextmanager
     def load(self, ports: list[int]) -> Iterator[None]:
         log = self.folder / "queues.log"
-        with logged(["node", HERE / "queues.mjs", *map(str, ports)], log) as queues:
+        with logged(["node", HERE / "queues.mjs", *map(str, ports[:2])], log) as queues:
             wait_for("ready\n", queues, log)
             self.counted = self.bank.counts()
             with self.bank.working(ports):
