@@ -284,6 +284,8 @@ fn begin(
     let window = Window::new(Arc::clone(&context.counts), Rc::downgrade(&context.upstreams));
     context.barrier.add(&window);
     window.log_slow_requests(&context.slow_log, client.shared());
+    let claim = Rc::new(Claim::new(Arc::clone(&context.budget), Arc::clone(client.shared())));
+    window.charge_messages_to(&claim);
     let subscriptions = Subscriptions::new(Rc::clone(&context.hub), Rc::clone(&window), &context.budget);
     subscriptions.set_proto(client.proto());
     let seen = context.active_clients.turn();
@@ -291,7 +293,7 @@ fn begin(
         tracked: CacheTracking::new(Rc::clone(&context.tracker), client.id(), Rc::clone(subscriptions.listener()), &context.budget),
         subscriptions,
         replica_reads: (context.config.replicas.read_from != ReadFrom::Primary).then(|| ReplicaReads::new(has_past)),
-        claim: Rc::new(Claim::new(Arc::clone(&context.budget), Arc::clone(client.shared()))),
+        claim,
         weight: Weight::default(),
         watch_kept: Kept::new(&context.budget),
         context,
@@ -390,7 +392,9 @@ impl Session {
     /// Whether the session is to end now: the client was killed, or does not read what it is sent.
     fn is_doomed(&mut self, cx: &TaskContext<'_>) -> bool {
         if self.window.is_overrun() && !self.client.is_killed() {
-            self.give_up("disconnected: more messages wait for it than limits.client_output_bytes_max allows");
+            self.give_up(
+                "disconnected: more messages wait for it than limits.client_output_bytes_max allows, or the memory of the process",
+            );
         }
         self.client.is_called() && self.attend(cx)
     }

@@ -17,7 +17,7 @@
 //!   hold is refused.
 //! - A client that neither sends nor reads for [`PATIENCE`] while the budget is used up is disconnected, which frees what it holds.
 //! - Some data cannot be held back, such as messages for subscribers, and may exceed the budget. Then the clients that hold most are
-//!   disconnected first, after [`HASTE`]. One that is [overdrawn](Claim::is_overdrawn) gets no such time.
+//!   disconnected first, after [`HASTE`]. One whose next message [does not fit](Claim::take_unasked) gets no such time.
 
 mod kept;
 
@@ -244,12 +244,25 @@ impl Claim {
         counted(bytes) <= self.budget.room_beyond()
     }
 
-    /// Whether what exceeds the budget unasked is about to fill the memory of the process, and this client has its share in that or more.
-    /// A growing buffer takes up to twice its length.
-    pub(crate) fn is_overdrawn(&self) -> bool {
-        let state = self.budget.lock();
-        let used = state.used - state.held_beyond();
-        used > self.budget.bytes_max.max(self.budget.kept_max()) && self.bytes.get().saturating_mul(state.holders.len()) >= used
+    /// Claims `bytes` in all for output that cannot be held back. Returns whether the process has memory for them.
+    ///
+    /// A growing buffer takes up to twice its length. The last of the room is for clients that hold less than others, since those read.
+    pub(crate) fn take_unasked(&self, bytes: usize) -> bool {
+        let (bytes, before) = (counted(bytes + self.arriving.get()), self.bytes.get());
+        if bytes <= before {
+            return true;
+        }
+        let mut state = self.budget.lock();
+        let all = state.used - before + bytes;
+        let used = if state.beyond == Some(self.client.id) { all } else { all - state.held_beyond() };
+        let most = self.budget.bytes_max.max(self.budget.kept_max());
+        let is_modest = bytes.saturating_mul(2 * state.holders.len()) < used;
+        let fits = used <= if is_modest { most.saturating_add(most / 8) } else { most };
+        if fits {
+            state.hold(&self.client, before, bytes, self.budget.bytes_max);
+            self.bytes.set(bytes);
+        }
+        fits
     }
 
     /// Notes that the client no longer waits for room.

@@ -187,9 +187,6 @@ impl Downstream {
                 // Input that was not granted is not read, and so not held.
                 let wanted = present + self.decoder.held();
                 session.claim.set(wanted.min(session.claim.bytes()).max(present));
-                if present > FREE_BYTES && session.window.take_messaged() && session.claim.is_overdrawn() && !session.client.is_killed() {
-                    session.give_up("disconnected: its unread messages need more memory than the process has");
-                }
                 let acted = self.reads.wrapping_add(session.window.taken());
                 session.claim.rests(session.context.engine.now(), acted, session.window.out_len() > 0);
             }

@@ -18,7 +18,7 @@ mod output;
 mod timing;
 mod traffic;
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(super) use self::traffic::RequestClass;
 use self::traffic::Traffic;
 use super::multi::Queue;
 use super::rescue;
-use crate::clients::budget::Running;
+use crate::clients::budget::{Claim, Running};
 use crate::clients::pause;
 use crate::command;
 use crate::metrics::{ONE_IN, WorkerMetrics, is_sampled};
@@ -49,8 +49,11 @@ use crate::txn::path::{InFlight, Path, Reader};
 use crate::upstream::Upstreams;
 
 /// What is in flight for one session, and what can be written to its client. The session and the connections share it.
+#[repr(C)]
 pub(super) struct Window {
     inner: RefCell<Inner>,
+    /// Where messages take their memory from, which arrive while the session does not run.
+    claim: OnceCell<Weak<Claim>>,
 }
 
 /// The order of the fields matters: what every request needs comes first.
@@ -62,8 +65,6 @@ struct Inner {
     again: bool,
     /// The client does not read what it is sent.
     overrun: bool,
-    /// A message has come since the session last asked.
-    messaged: bool,
     /// A request waits behind large replies, and the session has not heard of it.
     held_up: bool,
     /// The window is in its worker's [`IdleBuffers`].
@@ -207,7 +208,6 @@ impl Window {
                 withheld: None,
                 upstreams,
                 overrun: false,
-                messaged: false,
                 held_up: false,
                 held_up_by: 0,
                 turns: 0,
@@ -216,6 +216,7 @@ impl Window {
                 waker: None,
                 counts,
             }),
+            claim: OnceCell::new(),
         })
     }
 

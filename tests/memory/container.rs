@@ -170,13 +170,30 @@ fn large_values_are_written_one_after_the_other() {
 }
 
 #[test]
+fn a_subscriber_that_reads_outlasts_those_that_fill_the_memory() {
+    let mut scene = Scene::new(Mode::Static);
+    let mut subscribers = scene.ask(21, "SUBSCRIBE news");
+    subscribers.iter_mut().for_each(|client| assert!(matches!(client.receive(), Reply::Array(_))));
+    let (mut publisher, text) = (scene.weft.client(), "m".repeat(1 << 20));
+    let message = Reply::Array(vec!["message".into(), "news".into(), text.as_str().into()]);
+    for _ in 0..200 {
+        let receivers = publisher.call(&["PUBLISH", "news", &text]);
+        assert!(subscribers[0].receive() == message);
+        if receivers == Reply::Integer(1) {
+            return scene.must_live();
+        }
+    }
+    panic!("a silent subscriber has got 200 MiB");
+}
+
+#[test]
 fn messages_for_silent_subscribers_do_not_fill_the_memory() {
-    // The copies for the many would fill it within a few messages.
-    for subscribers in [8, 64] {
+    // The copies of a single message would fill it in the last case.
+    for (subscribers, kib) in [(1, 1000), (8, 256), (64, 256), (100, 4000)] {
         let mut scene = Scene::new(Mode::Static);
         let mut silent = scene.ask(subscribers, "SUBSCRIBE news");
         silent.iter_mut().for_each(|client| assert_eq!(client.receive(), Reply::Array(vec!["subscribe".into(), "news".into(), 1.into()])));
-        let (mut publisher, message) = (scene.weft.client(), encode(&["PUBLISH", "news", &"m".repeat(256 * 1024)]));
+        let (mut publisher, message) = (scene.weft.client(), encode(&["PUBLISH", "news", &"m".repeat(kib * 1024)]));
         let deadline = Instant::now() + 3 * PATIENCE;
         loop {
             publisher.send_raw(&message);

@@ -1,16 +1,34 @@
 //! Messages that a client gets without a request, and their place among the replies.
 
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 
 use super::{Entry, Inner, RequestClass, State, Window};
+use crate::clients::budget::Claim;
 use crate::resp::Proto;
 
 impl Window {
+    /// Lets messages take their memory from `claim`.
+    pub(in crate::session) fn charge_messages_to(&self, claim: &Rc<Claim>) {
+        self.claim.get_or_init(|| Rc::downgrade(claim));
+    }
+
+    /// Whether the client gets a message, with which `waiting` bytes wait for it. If not, it gets none again, and is disconnected.
+    fn admits(&self, inner: &mut Inner, waiting: usize, bytes_max: usize) -> bool {
+        let has_memory = || self.claim.get().and_then(Weak::upgrade).is_none_or(|claim| claim.take_unasked(waiting));
+        inner.overrun = inner.overrun || waiting > bytes_max || !has_memory();
+        inner.wake();
+        !inner.overrun
+    }
+
     /// Appends a message of a subscription, behind the last whole reply. A client with more than `bytes_max` bytes to read is disconnected.
     pub(in crate::session) fn message(&self, proto: Proto, frame: &[u8], bytes_max: usize) {
         let mut inner = self.inner.borrow_mut();
+        let waiting = inner.out.len() + inner.withheld.as_ref().map_or(0, Vec::len) + frame.len();
+        if !self.admits(&mut inner, waiting, bytes_max) {
+            return;
+        }
         let Inner { out, withheld, .. } = &mut *inner;
         let out = withheld.as_mut().unwrap_or_else(|| out.end());
         let start = out.len();
@@ -18,15 +36,16 @@ impl Window {
         if proto == Proto::Resp3 {
             out[start] = b'>';
         }
-        inner.overrun |= inner.out.len() + inner.withheld.as_ref().map_or(0, Vec::len) > bytes_max;
-        inner.messaged = true;
-        inner.wake();
     }
 
     /// Appends a message that must not overtake the replies to requests in flight. It goes behind them. A client with more than `bytes_max`
     /// bytes to read is disconnected.
     pub(in crate::session) fn message_behind(&self, frame: Bytes, bytes_max: usize) {
         let mut inner = self.inner.borrow_mut();
+        let waiting = inner.out.len() + inner.held + inner.withheld.as_ref().map_or(0, Vec::len) + frame.len();
+        if !self.admits(&mut inner, waiting, bytes_max) {
+            return;
+        }
         let Inner { out, held, entries, behind, withheld, .. } = &mut *inner;
         let queue = if behind.is_empty() { entries } else { behind };
         match withheld {
@@ -37,15 +56,6 @@ impl Window {
                 queue.push_back(Entry { state: State::Done(frame.into()), class: RequestClass::Read, place: None, sent: None });
             }
         }
-        let waiting = inner.out.len() + inner.held + inner.withheld.as_ref().map_or(0, Vec::len);
-        inner.overrun |= waiting > bytes_max;
-        inner.messaged = true;
-        inner.wake();
-    }
-
-    /// Whether a message has come since the last call.
-    pub(in crate::session) fn take_messaged(&self) -> bool {
-        std::mem::take(&mut self.inner.borrow_mut().messaged)
     }
 
     /// Holds messages back until the returned guard is dropped, because a reply is written in several steps.
