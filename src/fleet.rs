@@ -18,7 +18,7 @@ use crate::copier::{Server, Servers};
 use crate::metrics::Metrics;
 use crate::resp::Proto;
 use crate::topology::layout::{CLUSTER, Layout, Side};
-use crate::topology::{AskError, Register, Tenure, Topology, connect_primary, introduce, renew_login};
+use crate::topology::{AskError, Register, Tenure, Topology, connect_primary, introduce, renew_login, set_name};
 use crate::txn::{Engine, TxnIds, gate};
 use crate::upstream::{Handshake, Upstreams};
 
@@ -77,7 +77,7 @@ impl Fleet {
             None => self.register.connect(shard).await,
         };
         let mut server = server.map_err(|error| anyhow!("shard `{shard}`: {error}"))?;
-        redis::cmd("CLIENT").arg("SETNAME").arg(self.register.name()).exec_async(&mut server).await?;
+        set_name(&mut server, self.register.name()).await?;
         self.controls.borrow_mut().insert(shard.to_owned(), (server.clone(), tenure));
         Ok(server)
     }

@@ -31,7 +31,7 @@ pub use crate::node_addr::NodeAddr;
 pub use abilities::Abilities;
 pub use discovery::DiscoveryError;
 pub use facts::{OLDEST_VERSION, ServerFacts, Unfit, Version};
-pub use inquiry::{AskError, connect_primary, connect_shard, introduce, is_promotable, renew_login, replication_info};
+pub use inquiry::{AskError, connect_primary, connect_shard, introduce, is_promotable, renew_login, replication_info, set_name};
 pub use numbering::Order;
 pub use placement::{place, share};
 pub use probe::{Probed, ServerKind};

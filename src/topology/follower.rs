@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster::{Control, Failures};
 use super::facts::Unfit;
-use super::inquiry::{AskError, connect_primary, renew_login, tracker};
+use super::inquiry::{AskError, connect_primary, renew_login, set_name, tracker};
 use super::layout::{CLUSTER, Cluster, Layout, Mark, Phase};
 use super::primaries::Primary;
 use super::published::Published;
@@ -281,7 +281,7 @@ async fn report_to_decider(register: &Register, published: &Published) -> Result
         }
         let name = format!("{}-{epoch}{}", register.name(), if register.reaches_standby() { "" } else { Register::UNREADY });
         if std::mem::replace(&mut reported, name) != reported {
-            redis::cmd("CLIENT").arg("SETNAME").arg(&reported).exec_async(&mut server).await?;
+            set_name(&mut server, &reported).await?;
         }
         switching_since = layout.is_switching().then(|| switching_since.unwrap_or_else(Instant::now));
         if switching_since.is_some_and(|since| since.elapsed() > layout.hold_max()) {

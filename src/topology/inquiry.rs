@@ -429,6 +429,17 @@ pub async fn renew_login(connection: &mut MultiplexedConnection, renewal: &mut R
     Ok(())
 }
 
+/// Names `connection`, by which a switch finds this process. A user that lacks CLIENT SETNAME may still send HELLO.
+///
+/// # Errors
+/// The server refuses, or gives no answer.
+pub async fn set_name(connection: &mut MultiplexedConnection, name: &str) -> Result<(), RedisError> {
+    match redis::cmd("CLIENT").arg("SETNAME").arg(name).exec_async(connection).await {
+        Err(error) if error.code() == Some("NOPERM") => redis::cmd("HELLO").arg(&["2", "SETNAME", name]).exec_async(connection).await,
+        named => named,
+    }
+}
+
 /// A connection that hears what `node` publishes.
 pub(super) async fn subscriber(upstream: &UpstreamConfig, node: &NodeAddr) -> Result<PubSub, AskError> {
     let stream = async { dial(node, upstream).await?.secure().await }.await.map_err(RedisError::from)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
 
-use super::inquiry::{AskError, ask_view, connect, connect_shard, patience, primary_of, renew_login};
+use super::inquiry::{AskError, ask_view, connect, connect_shard, patience, primary_of, renew_login, set_name};
 use super::layout::{CLUSTER, Side, key_in};
 use super::register::Register;
 use super::slot_map::SlotMap;
@@ -119,7 +119,7 @@ impl Register {
                 None => {
                     let (renewal, mut server) = (Renewal::new(&self.upstream.credentials), self.connect(keeper).await?);
                     // A switch then waits for this proxy although no client uses it.
-                    redis::cmd("CLIENT").arg("SETNAME").arg(self.name()).exec_async(&mut server).await?;
+                    set_name(&mut server, self.name()).await?;
                     (server, renewal)
                 }
             };

@@ -79,3 +79,18 @@ fn a_switch_finds_a_weft_whose_user_may_not_name_its_connections() {
         assert_eq!([&source, &target].map(|side| directly(side, "GET n")), ["1".into(), expected.into()]);
     }
 }
+
+#[test]
+fn a_weft_whose_user_may_not_name_its_connections_follows_to_a_cluster_and_back() {
+    let user = ["--user", "app", "on", ">secret", "~*", "&*", "+@all", "-client|setname"];
+    let (source, target) = (Shards::fixed_with(Flavor::Redis, 1, &user), Shards::start_with(Mode::Cluster, Flavor::Redis, 3, &user));
+    let weft = Weft::setup(&source).set("upstream.username", "app").set("upstream.password", "secret").start();
+    let (mut client, operator) = (weft.client(), Operator::of(&source));
+    let _mover = operator.until(&to(&target), FOLLOWS);
+    for (order, side, count) in [(SWITCH, &target, 1), (BACK, &source, 2)] {
+        operator.must_run(order);
+        eventually(PATIENCE, "the weft serves", || !matches!(client.call("GET n"), Reply::Error(_)));
+        client.must_int("INCR n", count);
+        assert_eq!(directly(side, "GET n"), count.to_string().as_str().into());
+    }
+}
