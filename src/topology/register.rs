@@ -4,7 +4,7 @@
 //! servers are. So a proxy that restarts with the file of before serves. It must not list a shard that the layout has never had.
 //!
 //! A server may have restarted from a snapshot of before a migration's switch. So a process that first meets a layout with a migration
-//! needs a *witness* for it: a server that has not restarted since, or all servers of the other side.
+//! needs a *witness* for it: a server that has not restarted since, or all servers of both sides.
 
 mod strays;
 
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use self::strays::Verdict;
 use super::facts::Unfit;
 use super::inquiry::AskError;
-use super::layout::{self, CLUSTER, Head, KEY, Layout, Member, Migration, SEAL, STORE, key_in, ranges_text};
+use super::layout::{self, CLUSTER, Head, KEY, Layout, Member, SEAL, STORE, key_in, ranges_text};
 use super::sides::Look;
 use crate::config::{StaticConfig, StaticShard, UpstreamConfig};
 use crate::slot::Slot;
@@ -35,6 +35,8 @@ pub struct Register {
     pub(super) obeyed: watch::Sender<u64>,
     /// The epoch that the process knew when it heard its first witness; `u64::MAX` before.
     witnessed: AtomicU64,
+    /// Whether any server has told of a migration. Then those need a witness too that have forgotten it.
+    has_met_migration: AtomicBool,
     /// The keepers that have shown their layouts.
     heard: Mutex<HashSet<String>>,
     /// Whether the process may write the layout to servers that lack it.
@@ -79,6 +81,7 @@ impl Register {
             known: watch::Sender::new(Arc::new(Layout::of(file))),
             obeyed: watch::Sender::new(0),
             witnessed: AtomicU64::new(u64::MAX),
+            has_met_migration: AtomicBool::new(false),
             heard: Mutex::default(),
             spreads: AtomicBool::new(false),
             unconfirmed: Mutex::new(listed.map(str::to_owned).collect()),
@@ -115,9 +118,11 @@ impl Register {
 
     /// Whether a new connection to `shard` may be used, whose server has a layout that begins with `stored`.
     pub fn admits(&self, shard: &str, stored: &[u8]) -> bool {
-        let least = |head: Head| if head.may_migrate { head.fence.max(self.witnessed.load(Ordering::Relaxed)) } else { head.fence };
-        let is_obeyed = |head: Head| least(head) <= *self.obeyed.borrow() && fits(&self.layout(), shard, head);
-        stored.is_empty() || !self.is_sealed(stored) && Head::parse(stored).is_some_and(is_obeyed)
+        let (head, obeyed) = (Head::parse(stored), *self.obeyed.borrow());
+        let needs_witness = head.is_some_and(|head| head.may_migrate) || self.has_met_migration.load(Ordering::Relaxed);
+        let is_obeyed = |head: Head| head.fence <= obeyed && fits(&self.layout(), shard, head);
+        (!needs_witness || self.witnessed.load(Ordering::Relaxed) <= obeyed)
+            && (stored.is_empty() || !self.is_sealed(stored) && head.is_some_and(is_obeyed))
     }
 
     /// Makes sure that the keys are where the layout has them.
@@ -128,10 +133,9 @@ impl Register {
         let layout = self.layout();
         let Some(standby) = layout.standby().filter(|_| self.witnessed.load(Ordering::Relaxed) == u64::MAX) else { return Ok(()) };
         anyhow::bail!(
-            "clients may work at {}, which does not answer: {} has restarted, and may have forgotten a switch. \
-             If those servers are lost for good, run `weft migrate --cancel --accept deletions`",
-            standby.text(),
-            layout.serving().text()
+            "not all servers of the migration answer. Those that do have restarted, and may have forgotten a switch to {}. \
+             If that side is lost for good, run `weft migrate --cancel --accept deletions`",
+            standby.text()
         )
     }
 
@@ -140,8 +144,8 @@ impl Register {
         let (layout, mut heard) = (self.layout(), self.heard.lock().unwrap_or_else(PoisonError::into_inner));
         heard.insert(shard.to_owned());
         let is_witness = match &layout.migration {
-            Some(Migration { standby, runs, .. }) => {
-                standby.keepers().all(|keeper| heard.contains(keeper)) || runs.iter().any(|known| run.starts_with(known))
+            Some(migration) => {
+                layout.keepers().iter().all(|keeper| heard.contains(keeper)) || migration.runs.iter().any(|known| run.starts_with(known))
             }
             None => self.is_confirmed(),
         };
@@ -237,6 +241,7 @@ impl Register {
         }
         self.confirm(shard);
         if is_news {
+            self.has_met_migration.fetch_or(theirs.migration.is_some(), Ordering::Relaxed);
             self.known.send_replace(Arc::new(theirs));
         }
         Ok(())

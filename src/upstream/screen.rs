@@ -161,8 +161,8 @@ fn is_harmless(request: &Request) -> bool {
     match command::lookup(request) {
         // None of these runs a script, so a line break in its error can only come from an argument.
         Ok(spec) => {
-            spec.flags.intersects(Flags::LOADING | Flags::ALLOW_BUSY)
-                && request.args_from(1).all(|arg| memchr::memchr2(b'\r', b'\n', arg).is_none())
+            let has_line_break = request.args_from(1).any(|arg| memchr::memchr2(b'\r', b'\n', arg).is_some());
+            spec.flags.intersects(Flags::LOADING | Flags::ALLOW_BUSY) && !(has_line_break && spec.may_break_lines_of(request))
         }
         // Such are the delimiters, whose words the server has to repeat.
         Err(_) => request.argc() == 1,
