@@ -37,8 +37,8 @@ pub struct Register {
     witnessed: AtomicU64,
     /// Whether any server has told of a migration. Then those need a witness too that have forgotten it.
     has_met_migration: AtomicBool,
-    /// The keepers that have shown their layouts.
-    heard: Mutex<HashSet<String>>,
+    /// The keepers that have shown their layouts, with their last known run IDs.
+    heard: Mutex<HashMap<String, String>>,
     /// Whether the process may write the layout to servers that lack it.
     pub(super) spreads: AtomicBool,
     /// The shards that have not been seen ready for a first layout. It is empty too once any shard has confirmed the known layout.
@@ -142,13 +142,20 @@ impl Register {
     /// Notes that the server of `shard`, whose run ID is `run`, has no newer layout than this process.
     fn hear(&self, shard: &str, run: &str) {
         let (layout, mut heard) = (self.layout(), self.heard.lock().unwrap_or_else(PoisonError::into_inner));
-        heard.insert(shard.to_owned());
+        if !run.is_empty() || !heard.contains_key(shard) {
+            heard.insert(shard.to_owned(), run.to_owned());
+        }
         let is_witness = match &layout.migration {
             Some(migration) => {
-                layout.keepers().iter().all(|keeper| heard.contains(keeper)) || migration.runs.iter().any(|known| run.starts_with(known))
+                let has_run_on = |run: &String| migration.runs.iter().any(|known| run.starts_with(known));
+                heard.values().any(has_run_on) || layout.keepers().iter().all(|keeper| heard.contains_key(keeper))
             }
             None => self.is_confirmed(),
         };
+        // A server that has answered earlier, with a layout of before the migration, was no witness.
+        if layout.migration.is_some() && !self.has_met_migration.swap(true, Ordering::Relaxed) && !is_witness {
+            self.witnessed.store(u64::MAX, Ordering::Relaxed);
+        }
         if is_witness {
             self.witnessed.fetch_min(layout.epoch, Ordering::Relaxed);
         }
@@ -241,7 +248,6 @@ impl Register {
         }
         self.confirm(shard);
         if is_news {
-            self.has_met_migration.fetch_or(theirs.migration.is_some(), Ordering::Relaxed);
             self.known.send_replace(Arc::new(theirs));
         }
         Ok(())

@@ -132,22 +132,25 @@ fn a_server_of_the_target_that_has_forgotten_the_switch_too_does_not_tell_for_th
 
 #[test]
 fn no_shard_of_the_source_serves_while_one_that_may_know_of_the_switch_is_loading() {
-    // First only the target knows of the switch, and one shard has no layout at all. Then only the other shard of the source knows.
+    // First only the target knows of the switch, and one shard has the layout of before the migration.
+    // Then only the other shard of the source knows.
     for source_knows in [false, true] {
         let [mut source, mut target] = [2, 1].map(|count| Shards::fixed_with(Flavor::Redis, count, &SAVING));
         let (operator, key) = (Operator::of(&source), source.key_on(0, "n"));
         let filler = (0..5000).fold("MSET".to_owned(), |words, number| format!("{words} {{{}}}{number} v", source.key_on(1, "k")));
         Weft::start(&source).client().must_ok(&filler);
+        let before = source.servers()[0].client().call("GET __weft:m").text().unwrap();
         operator.must_run(&format!("{} --switch --hold-ms 5000", to(&target)));
         begin_loading(if source_knows { source.server(1) } else { target.server(0) });
         if source_knows { target.server(0) } else { source.server(1) }.restart();
         source.server(0).restart();
         if !source_knows {
-            source.servers()[0].client().must_ok("FLUSHALL");
+            source.servers()[0].client().must_ok(&["SET", "__weft:m", &before]);
         }
-        let weft = Weft::start(&source);
-        let mut client = weft.client();
-        client.must_err(&format!("INCR {key}"), "UNAVAILABLE");
+        // The shards answer them in either order.
+        let wefts = [(); 6].map(|()| Weft::start(&source));
+        wefts.iter().for_each(|weft| _ = weft.client().must_err(&format!("INCR {key}"), "UNAVAILABLE"));
+        let mut client = wefts[0].client();
         finish_loading(if source_knows { &source.servers()[1] } else { &target.servers()[0] });
         eventually(PATIENCE, "the weft serves", || client.call(&format!("SET {key} 1")) == Reply::ok());
         assert_eq!([&source, &target].map(|side| directly(side, &format!("GET {key}"))), [Reply::Nil, "1".into()]);
