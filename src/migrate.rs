@@ -71,7 +71,7 @@ pub fn run(config: &'static Config, orders: &[Order], terms: &Terms) -> Result<(
             return Ok(());
         };
         let layout = fleet.ask().await?;
-        if !(orders == [Order::Cancel] && terms.accepts("deletions")) {
+        if !(matches!(orders, [Order::Cancel | Order::Finish]) && terms.accepts("deletions")) {
             fleet.register.ensure_witness()?;
         }
         match orders {

@@ -131,11 +131,14 @@ impl Register {
     /// It has a migration, which may have switched without the knowledge of any server that has answered.
     pub fn ensure_witness(&self) -> anyhow::Result<()> {
         let layout = self.layout();
-        let Some(standby) = layout.standby().filter(|_| self.witnessed.load(Ordering::Relaxed) == u64::MAX) else { return Ok(()) };
+        let Some(migration) = layout.migration.as_ref().filter(|_| self.witnessed.load(Ordering::Relaxed) == u64::MAX) else {
+            return Ok(());
+        };
         anyhow::bail!(
             "not all servers of the migration answer. Those that do have restarted, and may have forgotten a switch to {}. \
-             If that side is lost for good, run `weft migrate --cancel --accept deletions`",
-            standby.text()
+             If that side is lost for good, run `weft migrate {} --accept deletions`",
+            migration.standby.text(),
+            if migration.is_switched { "--finish" } else { "--cancel" }
         )
     }
 
@@ -146,6 +149,8 @@ impl Register {
             heard.insert(shard.to_owned(), run.to_owned());
         }
         let is_witness = match &layout.migration {
+            // No look at a cluster tells of all its nodes' runs, and it must serve when the source is lost.
+            Some(_) if shard == CLUSTER && layout.cluster.is_some() => true,
             Some(migration) => {
                 let has_run_on = |run: &String| migration.runs.iter().any(|known| run.starts_with(known));
                 heard.values().any(has_run_on) || layout.keepers().iter().all(|keeper| heard.contains_key(keeper))

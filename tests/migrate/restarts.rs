@@ -171,3 +171,19 @@ fn without_the_target_a_source_serves_until_it_restarts_and_again_after_the_oper
     count_once(&mut weft.client());
     weft.client().must_bulk("GET before", "1");
 }
+
+#[test]
+fn without_the_source_a_target_that_has_restarted_serves_after_the_operator_says_so() {
+    let (source, mut target, _) = switched();
+    drop(source);
+    target.servers()[0].client().must_ok("SAVE");
+    target.server(0).restart();
+    let address = target.servers()[0].address().to_string();
+    let topology = format!("{{static: {{shards: [{{name: {:?}, address: {address:?}}}]}}}}", address.replace(':', "-"));
+    let (weft, operator) = (Weft::setup(&target).before(&topology).start(), Operator::with(&format!("topology: {topology}")));
+    weft.client().must_err("INCR n", "UNAVAILABLE");
+    operator.must_fail("migrate --finish", "run `weft migrate --finish --accept deletions`");
+    operator.must_run("migrate --finish --accept deletions");
+    count_once(&mut weft.client());
+    weft.client().must_bulk("GET filler:7", "7777");
+}
