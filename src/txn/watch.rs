@@ -66,6 +66,8 @@ pub struct Watch {
     is_in_doubt: bool,
     /// The [placement](crate::topology::Moves::placement) by which the keys were routed.
     placement: u64,
+    /// The last [version](Upstreams::version) at which each slot was where its keys are watched, and had never left.
+    version: u64,
     /// How many keys the client has watched.
     len: usize,
     /// No watched key expires before this.
@@ -115,7 +117,12 @@ impl Watch {
             let node = upstreams.primary(watching.shard);
             node.is_none_or(|node| !Rc::ptr_eq(&node, watching.leased.node()))
         };
-        self.connections.iter().any(replaced) || self.places().any(|(place, _)| moved(place))
+        self.connections.iter().any(replaced) || self.places().any(|(place, _)| moved(place)) || self.has_slot_left(upstreams)
+    }
+
+    /// Whether a slot has been at another node. Even if it is back, its connection has heard of no write there.
+    fn has_slot_left(&self, upstreams: &Upstreams) -> bool {
+        self.places().any(|(place, _)| place.slot.is_some_and(|slot| upstreams.has_moved_since(slot, self.version)))
     }
 
     /// Gives the watch up if a reshard has moved one of its keys.
@@ -277,8 +284,12 @@ impl Watches {
             Some(ticket) => self.queue_for_more(ticket, &keys, contention_hint),
             None => held.ticket = self.queue_to_watch(&keys, contention_hint).await,
         }
-        let asked = Instant::now();
+        let (asked, has_slot_left) = (Instant::now(), held.has_slot_left(&self.shards.upstreams));
         let outcome = self.watch_all(&mut held.connections, keys, proto).await;
+        // The new keys may have followed their slots just now.
+        if !has_slot_left {
+            held.version = self.shards.upstreams.version();
+        }
         let left = held.connections.iter_mut().filter_map(|watching| watching.time_left.take()).min();
         held.note_expiry(asked, left);
         held.connections.iter_mut().for_each(|watching| held.expiring.append(&mut watching.expiring));

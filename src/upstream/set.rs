@@ -1,6 +1,7 @@
 //! All nodes of the topology, as one worker sees them.
 
 use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,6 +12,7 @@ use crate::config::UpstreamConfig;
 use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::Request;
+use crate::slot::Slot;
 use crate::topology::{Mode, ShardId, SlotMap, Tenure};
 
 /// The worker's nodes and the slot map that names them. Both change together, between two polls of the event loop.
@@ -27,6 +29,8 @@ pub struct Upstreams {
     by_id: RefCell<Vec<Rc<Node>>>,
     /// The version at which each of `primaries` became one.
     since: RefCell<Vec<u64>>,
+    /// The last version at which a slot of a cluster went to another node.
+    handovers: RefCell<HashMap<Slot, u64>>,
     /// Grows with every change, for callers that cache something derived from the map.
     version: Cell<u64>,
     /// The count of clients' commands at the last look for idle connections.
@@ -44,6 +48,7 @@ impl Upstreams {
             primaries: RefCell::default(),
             by_id: RefCell::default(),
             since: RefCell::default(),
+            handovers: RefCell::default(),
             version: Cell::new(0),
             commands: Cell::new(0),
         };
@@ -70,6 +75,11 @@ impl Upstreams {
     /// The [`version`](Self::version) at which the primary of `shard` replaced another.
     pub fn primary_since(&self, shard: ShardId) -> u64 {
         self.map.borrow().position(shard).and_then(|position| self.since.borrow().get(position).copied()).unwrap_or_default()
+    }
+
+    /// Whether `slot` has gone to another node after `version`. It may be back by now.
+    pub fn has_moved_since(&self, slot: Slot, version: u64) -> bool {
+        version != self.version() && self.handovers.borrow().get(&slot).is_some_and(|at| *at > version)
     }
 
     /// Every shard's primary.
@@ -124,6 +134,10 @@ impl Upstreams {
             after.iter().map(|node| place(node).and_then(|at| known.get(at).copied()).unwrap_or(version)).collect()
         };
         self.since.replace(since);
+        if map.mode() == Mode::Cluster && !are_all_left {
+            let has_moved = |slot: &Slot| former.owner(*slot).zip(map.owner(*slot)).is_some_and(|(old, new)| old != new);
+            self.handovers.borrow_mut().extend(Slot::all().filter(has_moved).map(|slot| (slot, version)));
+        }
         self.counts.set_shards(map.shards().iter().map(|shard| &*shard.name));
         let gone = before.iter().filter(|node| !after.iter().any(|other| Rc::ptr_eq(node, other)));
         gone.for_each(|node| if are_all_left { node.leave() } else { node.close() });

@@ -264,6 +264,36 @@ fn a_watch_on_a_slot_that_has_moved_is_broken() {
     must_have_no_locks(&shards);
 }
 
+#[test]
+fn a_watch_whose_slot_has_left_and_come_back_counts_as_lost() {
+    let (shards, weft, _) = settled();
+    let (mut other, [absent, present]) = (weft.client(), ["absent", "present"].map(|name| shards.key_on(1, name)));
+    other.must_ok(&format!("SET {present} 1"));
+    for (key, lost) in [(absent, 1), (present, 2)] {
+        let (mut client, passing) = (weft.client(), format!("{{{key}}}passing"));
+        client.must_ok(&format!("WATCH {key}"));
+        for (from, to) in [(1, 0), (0, 1)] {
+            let moving = Move::begin(&shards, &key, from, to);
+            moving.move_keys();
+            moving.finish();
+            // Every worker has followed when its commands need no redirect.
+            eventually(PATIENCE, "the weft has followed", || {
+                let redirects = || shards.servers()[from].client().call("INFO errorstats");
+                let before = redirects();
+                [&mut other, &mut client].into_iter().for_each(|client| client.must_nil(&format!("GET {passing}")));
+                redirects() == before
+            });
+            if to == 0 && lost == 1 {
+                other.must_ok(&format!("SET {key} 5"));
+                other.must_int(&format!("DEL {key}"), 1);
+            }
+        }
+        send_transaction(&mut client, [format!("INCR {key}")]);
+        assert_eq!(client.receive(), Reply::NilArray);
+        assert_eq!(super::semi_sync::counted(&weft, "watches_lost"), lost);
+    }
+}
+
 /// Two slots of one node are watched, and only the one that stays has a command. So the node does not redirect EXEC, but breaks the watch.
 #[test]
 fn a_watch_that_is_broken_by_a_move_counts_as_lost() {
