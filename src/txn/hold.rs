@@ -325,6 +325,10 @@ impl Hold {
             return Err(refusal);
         }
         let mut watch = given.as_deref_mut().map(std::mem::take).unwrap_or_default();
+        if watch.has_slot_left(&self.waits.shards.upstreams) {
+            self.release().await;
+            return Ok(None);
+        }
         // A participant without watched keys may refuse its prepare, which must not cost the client its watch.
         let keeps_watch = !watch.is_empty() && !watch.covers(parts.keys());
         let mut members = Vec::with_capacity(parts.len());

@@ -121,7 +121,7 @@ impl Watch {
     }
 
     /// Whether a slot has been at another node. Even if it is back, its connection has heard of no write there.
-    fn has_slot_left(&self, upstreams: &Upstreams) -> bool {
+    pub(super) fn has_slot_left(&self, upstreams: &Upstreams) -> bool {
         self.places().any(|(place, _)| place.slot.is_some_and(|slot| upstreams.has_moved_since(slot, self.version)))
     }
 

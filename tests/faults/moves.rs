@@ -269,11 +269,12 @@ fn a_watch_whose_slot_has_left_and_come_back_counts_as_lost() {
     let (shards, weft, _) = settled();
     let (mut other, [absent, present]) = (weft.client(), ["absent", "present"].map(|name| shards.key_on(1, name)));
     other.must_ok(&format!("SET {present} 1"));
-    for (key, lost) in [(absent, 1), (present, 2)] {
+    let computed = format!("SUNION {} {}", shards.key_on(0, "set"), shards.key_on(2, "set"));
+    for ((key, command), lost) in [&absent, &present].into_iter().flat_map(|key| [(key, "PING"), (key, &computed)]).zip(1..) {
         let (mut client, passing) = (weft.client(), format!("{{{key}}}passing"));
         client.must_ok(&format!("WATCH {key}"));
         for (from, to) in [(1, 0), (0, 1)] {
-            let moving = Move::begin(&shards, &key, from, to);
+            let moving = Move::begin(&shards, key, from, to);
             moving.move_keys();
             moving.finish();
             // Every worker has followed when its commands need no redirect.
@@ -283,12 +284,12 @@ fn a_watch_whose_slot_has_left_and_come_back_counts_as_lost() {
                 [&mut other, &mut client].into_iter().for_each(|client| client.must_nil(&format!("GET {passing}")));
                 redirects() == before
             });
-            if to == 0 && lost == 1 {
+            if to == 0 && *key == absent {
                 other.must_ok(&format!("SET {key} 5"));
                 other.must_int(&format!("DEL {key}"), 1);
             }
         }
-        send_transaction(&mut client, [format!("INCR {key}")]);
+        send_transaction(&mut client, [format!("INCR {key}"), command.to_owned()]);
         assert_eq!(client.receive(), Reply::NilArray);
         assert_eq!(super::semi_sync::counted(&weft, "watches_lost"), lost);
     }
