@@ -133,27 +133,56 @@ fn a_transaction_that_was_queued_before_is_carried_out_if_it_needs_no_memory() {
     });
 }
 
-#[test]
-fn nulls_inside_a_reply_keep_their_kind() {
-    on_each_isolation(|stage| {
-        let (mut client, [x, y, _]) = (stage.client(), stage.keys());
-        for command in ["XADD X 1-0 f 1", "XGROUP CREATE X g 0", "XGROUP CREATE X idle 0", "XREADGROUP GROUP g c STREAMS X >", "XDEL X 1-0"]
-        {
-            client.call(&command.replace(" X ", &format!(" {x} ")));
+/// Keys of one shard, named behind `K`, with replies that have nulls, maps, sets and doubles.
+const FILLING: &str = "XADD Ks 1-0 f 1; XADD Ks 2-0 f 2; XGROUP CREATE Ks g 0; XGROUP CREATE Ks unused 0; \
+    XREADGROUP GROUP g c STREAMS Ks >; XDEL Ks 1-0; XADD Kt 1-0 f 1; XADD Ku 1-0 groups consumers; XADD Kv 1-0 f 1; \
+    XGROUP CREATE Ke g 0 MKSTREAM; HSET Kh z 1 a 2 y 3 b 4 x 5; SADD Km 5 1 4 2 3 9 8; SADD Kn 9 1 2 4; ZADD Kz 0.1 a 1e30 b inf c; \
+    GEOADD Kg 13.361389 38.115556 a 15.087269 37.502669 b; MSET Ka ohmytext Kb mynewtext; RPUSH Kl 2 1";
+
+const NATIVE: &str = "XINFO GROUPS Ks; XINFO GROUPS Kt; XINFO GROUPS K0; XINFO CONSUMERS Ks g; XINFO STREAM Ks; XINFO STREAM Ke; \
+    XINFO STREAM Ku; XINFO STREAM Ks FULL; XINFO STREAM Ke FULL; XPENDING Ks unused; XPENDING Ks g; XREAD STREAMS Kv Ks Ku Kt 0 0 0 0; \
+    XREAD STREAMS Kt Kt 0 0; XREAD STREAMS K0 0; XREADGROUP GROUP g c STREAMS Ks Ke 0 0; XREADGROUP GROUP g c STREAMS Ks >; \
+    HGETALL Kh; HGETALL K0; HGETALL Km; HMGET Kh q a; SMEMBERS Km; SMEMBERS K0; SINTER Km Kn; SUNION Kn Km; SDIFF Km Kn; SPOP K0 2; \
+    ZMSCORE Kz a q b c; ZSCORE Kz a; ZSCORE Kz q; ZRANGE Kz 0 -1 WITHSCORES; ZPOPMIN K0; ZMPOP 1 K0 MIN; LPOP K0 2; \
+    GEOPOS Kg a q b; GEOPOS K0 a; GEOHASH Kg q a; GEOSEARCH Kg FROMLONLAT 15 37 BYRADIUS 200 km ASC; \
+    GEOSEARCH Kg FROMLONLAT 15 37 BYRADIUS 200 km ASC WITHCOORD WITHDIST WITHHASH; GEORADIUS_RO Kg 15 37 200 km ASC WITHCOORD; \
+    GEORADIUSBYMEMBER_RO Kg a 200 km ASC WITHDIST; LCS Ka Kb IDX WITHMATCHLEN; MGET K0 Ka; SORT_RO Kl GET # LIMIT 0 2; \
+    BITFIELD_RO Ka GET u8 0; TTL Ka";
+
+/// `reply` without the idle times of consumers.
+fn timeless(reply: Reply) -> Reply {
+    let value =
+        |name: &Reply, value| if matches!(name.text().as_deref(), Some("idle" | "inactive")) { Reply::Nil } else { timeless(value) };
+    match reply {
+        Reply::Map(pairs) => Reply::Map(pairs.into_iter().map(|(name, other)| (name.clone(), value(&name, other))).collect()),
+        Reply::Array(items) => {
+            Reply::array(std::iter::once(&Reply::Nil).chain(&items).zip(&items).map(|(before, item)| value(before, item.clone())))
         }
-        for connect in [Stage::client, Stage::client_resp3] {
-            let mut client = connect(stage);
-            for command in [format!("GEOPOS {y} a b"), format!("XPENDING {x} idle"), format!("XREADGROUP GROUP g c STREAMS {x} 0")] {
+        other => other,
+    }
+}
+
+#[test]
+fn a_reply_that_lua_would_change_is_the_usual_one() {
+    on_each_isolation(|stage| {
+        let (mut client, [here, there, _]) = (stage.client(), stage.keys());
+        let named = |command: &str| command.trim().replace(" K", &format!(" {{{here}}}"));
+        for command in FILLING.split(';').map(named) {
+            assert!(!matches!(client.call(&command), Reply::Error(_)), "{command}");
+        }
+        for mut client in [stage.client(), stage.client_resp3()] {
+            // In one step, and by the commit of a transaction over shards.
+            for (command, other) in NATIVE.split(';').map(named).flat_map(|command| [(command.clone(), &here), (command, &there)]) {
                 let [usual, when_full] = [0, 1].map(|bytes| {
                     client.must_ok("MULTI");
                     client.must_queue(&command);
-                    client.must_queue(&format!("PERSIST {x}"));
+                    client.must_queue(&format!("PERSIST {other}"));
                     limit(stage.shards(), bytes);
-                    client.call("EXEC")
+                    timeless(client.call("EXEC"))
                 });
                 limit(stage.shards(), 0);
                 assert!(usual.items().is_some(), "{command}: {usual:?}");
-                assert_eq!(when_full, usual, "{command}");
+                assert_eq!(when_full, usual, "{command}; PERSIST {other}");
             }
         }
     });

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use weft::command;
-use weft::resp::{Request, Value};
+use weft::resp::{Proto, Request, Value};
 use weft::txn::{
     Command, Kind, ReRead, TxnId, abort, commit, fence, forget, guarded, internal_keys, parse_participants, participants_text, prepare,
     reapply,
@@ -14,8 +14,8 @@ use weft::txn::{
 
 fuzz_target!(|bytes: &[u8]| {
     let frame = Bytes::copy_from_slice(bytes);
-    let commands =
-        [Kind::Plain, Kind::WideInteger(ReRead::String), Kind::Native].map(|kind| Command { request: Request::new(&["INCR", "k"]), kind });
+    let commands = [Kind::Plain, Kind::WideInteger(ReRead::String), Kind::Native(Proto::Resp2), Kind::Native(Proto::Resp3)]
+        .map(|kind| Command { request: Request::new(&["INCR", "k"]), kind });
     let _ = prepare::answer(&frame);
     let _ = commit::answer(&frame, &commands);
     let _ = reapply::answer(&frame, &commands);

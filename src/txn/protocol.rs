@@ -21,6 +21,7 @@ mod batch;
 pub(super) mod bundle;
 pub(super) mod denial;
 mod id;
+mod native_reply;
 mod participant;
 pub mod record;
 pub(super) mod script;

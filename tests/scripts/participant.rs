@@ -260,7 +260,7 @@ pub(crate) fn command<A: AsRef<[u8]>>(words: &[A]) -> Command {
     let kind = match words[0].as_ref() {
         b"INCRBY" => Kind::WideInteger(ReRead::String),
         b"HINCRBY" => Kind::WideInteger(ReRead::HashField),
-        b"EVAL" => Kind::Native,
+        b"EVAL" => Kind::Native(Proto::Resp2),
         b"SET" if words.len() == 3 => Kind::Set,
         _ => Kind::Plain,
     };

@@ -5,8 +5,7 @@
 //! or the other. So weft first sends a request as always. If a server refuses it for its memory, and no command has DENYOOM, weft sends it
 //! again. Then it uses a twin of the script that has the flag. While memory is not full that costs nothing.
 //!
-//! Commands that normally run natively use the script, too. `txn/protocol/lua/run.lua` restores most of what Lua changes in their replies.
-//! In RESP3, the entries of a map may still have another order, and the coordinates of GEOPOS other last digits.
+//! Commands that normally run natively use the script, too. `txn/protocol/native_reply.rs` restores what Lua changes in their replies.
 //!
 //! A script cannot call a user's script. That one runs by itself, after a check of the locks ([`Guard`]), and the server decides about it.
 

@@ -5,10 +5,9 @@ use std::hash::{Hash, Hasher};
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
-use super::Participant;
-use crate::command::{self, Handling};
+use super::{Participant, native_reply};
 use crate::metrics::Joined;
-use crate::resp::{FrameWriter, Proto, Request, elements};
+use crate::resp::{FrameWriter, Proto, Request};
 
 /// How a transaction holds a key between prepare and commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -94,8 +93,8 @@ pub enum Kind {
     Set,
     /// It runs, and answers an integer that may lie beyond ±2^53.
     WideInteger(ReRead),
-    /// It cannot run in a script, or its reply would differ: the proxy that commits runs it natively.
-    Native,
+    /// It cannot run in a script, or its reply would differ: the proxy that commits runs it natively, in the client's protocol.
+    Native(Proto),
 }
 
 /// A command of a batch.
@@ -114,7 +113,7 @@ impl Kind {
             Self::Plain | Self::Lean | Self::Set => b".",
             Self::WideInteger(ReRead::String) => b"s",
             Self::WideInteger(ReRead::HashField) => b"h",
-            Self::Native => b"n",
+            Self::Native(_) => b"n",
         }
     }
 }
@@ -122,7 +121,7 @@ impl Kind {
 impl Command {
     /// `commands` as they are staged. If one of them must run natively, no neighbours are joined.
     fn staged(commands: &[Self]) -> impl Iterator<Item = StagedCommand<'_>> {
-        let is_native = commands.iter().any(|command| command.kind == Kind::Native);
+        let is_native = commands.iter().any(|command| matches!(command.kind, Kind::Native(_)));
         let mut left = commands;
         std::iter::from_fn(move || {
             let (first, others) = left.split_first()?;
@@ -185,30 +184,10 @@ impl Command {
         replies.next().is_none().then_some(restored)
     }
 
-    /// Whether its null is a null array. Of the commands that run natively, only those of modules answer another null.
-    fn answers_null_array(&self) -> bool {
-        command::lookup(&self.request).is_ok_and(|spec| !matches!(spec.handling, Handling::Learnt(_)))
-    }
-
-    /// Restores the null arrays inside the array `reply`.
-    fn restore_inner_nulls(&self, reply: Bytes) -> Bytes {
-        let first = match command::lookup(&self.request).map(|spec| spec.name) {
-            Ok("geopos" | "xreadgroup") => 0,
-            // The summary of an empty list has two null IDs before its consumers.
-            Ok("xpending") => 3,
-            _ => return reply,
-        };
-        with_null_arrays(reply, first)
-    }
-
-    /// The client's reply for the one that a script returned. An integer that Lua could not hold came as a string, and a null array as a
-    /// null.
+    /// The client's reply for the one that a script returned. An integer that Lua could not hold came as a string.
     pub(in crate::txn) fn restore(&self, reply: Bytes) -> Bytes {
-        if self.kind == Kind::Native && reply == "$-1\r\n" && self.answers_null_array() {
-            return Bytes::from_static(b"*-1\r\n");
-        }
-        if self.kind == Kind::Native && reply.starts_with(b"*") {
-            return self.restore_inner_nulls(reply);
+        if let Kind::Native(proto) = self.kind {
+            return native_reply::restore(&self.request, proto, reply);
         }
         if !matches!(self.kind, Kind::WideInteger(_)) || !reply.starts_with(b"$") {
             return reply;
@@ -220,21 +199,6 @@ impl Command {
         integer.put_u8(b'\n');
         integer.freeze()
     }
-}
-
-/// `reply` with a null array for each null of RESP2 in it, from its element number `first` on and at any depth.
-fn with_null_arrays(reply: Bytes, first: usize) -> Bytes {
-    const NULL: &[u8] = b"$-1\r\n";
-    if reply == NULL {
-        return Bytes::from_static(b"*-1\r\n");
-    }
-    let may_have_nulls = reply.starts_with(b"*") && reply.windows(NULL.len()).any(|window| window == NULL);
-    let Some(Ok(Some(items))) = may_have_nulls.then(|| elements(&reply)) else { return reply };
-    let mut restored = format!("*{}\r\n", items.len()).into_bytes();
-    for (at, item) in items.into_iter().enumerate() {
-        restored.extend_from_slice(&if at < first { item } else { with_null_arrays(item, 0) });
-    }
-    restored.into()
 }
 
 impl PartialEq for Command {
@@ -265,7 +229,7 @@ pub struct Batch {
 impl Batch {
     /// Whether a command must run natively.
     pub(in crate::txn) fn is_native(&self) -> bool {
-        self.commands.iter().any(|command| command.kind == Kind::Native)
+        self.commands.iter().any(|command| matches!(command.kind, Kind::Native(_)))
     }
 
     /// Whether all commands are SETs without options, or MSETs.
@@ -389,7 +353,7 @@ mod tests {
     fn a_batch_is_packed_as_msgpack() {
         let participant = Participant::Shard { name: "a".into(), db: 0 };
         let command = Command { request: Request::new(&["GET", "k"]), kind: Kind::Plain };
-        let long = Command { request: Request::new(&["GET", &"k".repeat(32)]), kind: Kind::Native };
+        let long = Command { request: Request::new(&["GET", &"k".repeat(32)]), kind: Kind::Native(Proto::Resp2) };
         let batch = Batch { participant, keys: vec![], commands: vec![command, long] };
         let mut out = FrameWriter::new(1, 0);
         out.arg_of(batch.packed_len(), |arg| batch.write(arg));

@@ -151,7 +151,7 @@ pub fn reply_survives_lua(routed: &Routed, proto: Proto) -> bool {
 
 pub(super) fn kind(routed: &Routed, proto: Proto) -> Kind {
     match routed.spec.script_reply {
-        _ if !reply_survives_lua(routed, proto) => Kind::Native,
+        _ if !reply_survives_lua(routed, proto) => Kind::Native(proto),
         ScriptReply::WideInteger(command::ReRead::String) => Kind::WideInteger(ReRead::String),
         ScriptReply::WideInteger(command::ReRead::HashField) => Kind::WideInteger(ReRead::HashField),
         _ if command::is_mset(routed.spec, &routed.request) => Kind::Set,

@@ -17,6 +17,8 @@ local prefix = #commands > 1 and string.match(KEYS[1], '^__weft:{%w+}')
 if prefix and type(redis.pcall('EXISTS', KEYS[1], prefix)) == 'table' then return { err = 'TRYAGAIN the slot moves' } end
 local about = string.sub(text, 3, at)
 close(KEYS[1], about)
-local replies = carry_out(commands, string.sub(text, 16, 16))
+local proto = string.sub(text, 16, 16)
+local replies = carry_out(commands, proto)
 release(tid, 1 + exclusive, 2 + exclusive, 1 + count)
-return finish(KEYS[1], about, replies, ARGV[3], KEYS[#KEYS])
+-- A native commit keeps no replies either. These lack their RESP3 types, which a coordinator of the release would not restore.
+return finish(KEYS[1], about, replies, is_native and proto == '3' and 0 or ARGV[3], KEYS[#KEYS])

@@ -1,24 +1,9 @@
 -- Commands that should run natively ('n') run here only when a full memory allows no other way.
--- Its helpers stand inside it, because Lua makes each outer function anew at each call of the script.
+-- Its helper stands inside it, because Lua makes each outer function anew at each call of the script.
 local function run_native(args, first, last, proto)
-  -- In RESP3 a null would end the array in their reply that contains it. So commands that answer nulls run in RESP2, and their other
-  -- RESP3 types are restored.
-  local with_nulls = ' bitfield geohash geopos hgetdel hgetex hmget mget sort sort_ro xpending xread xreadgroup zmscore '
-  local function doubles(value)
-    if type(value) == 'string' then return { double = tonumber(value) } end
-    for i, item in ipairs(type(value) == 'table' and value or {}) do value[i] = doubles(item) end
-    return value
-  end
-  local function run_in_resp2(name)
-    redis.setresp(2)
-    local reply, streams = redis.pcall(unpack(args, first, last)), {}
-    redis.setresp(3)
-    if type(reply) ~= 'table' or reply.err then return reply end
-    if name == 'zmscore' or name == 'geopos' then return doubles(reply) end
-    if string.sub(name, 1, 5) ~= 'xread' then return reply end
-    for _, stream in ipairs(reply) do streams[stream[1]] = stream[2] end
-    return { map = streams }
-  end
+  -- In RESP3 Lua would lose the nulls, the order or some digits of these commands' replies. native_reply.rs restores their types.
+  local in_resp2 = ' bitfield geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch hgetall hgetdel'
+    .. ' hgetex hmget lcs mget sdiff sinter smembers sort sort_ro sunion xinfo xpending xread xreadgroup zmscore '
   -- Deletes more keys, or elements of one key, than Lua can pass on at once.
   local function delete_many(name)
     local sum, fixed = 0, (name == 'del' or name == 'unlink') and first or first + 1
@@ -47,8 +32,10 @@ local function run_native(args, first, last, proto)
     end
     first, last = 1, #args
   end
-  if proto == '3' and string.find(with_nulls, ' ' .. name .. ' ', 1, true) then return run_in_resp2(name) end
-  return redis.pcall(unpack(args, first, last))
+  if string.find(in_resp2, ' ' .. name .. ' ', 1, true) then redis.setresp(2) end
+  local reply = redis.pcall(unpack(args, first, last))
+  if proto == '3' then redis.setresp(3) end
+  return reply
 end
 
 -- Runs one command, args[first..last], and returns its reply; an error is a reply like any other.
