@@ -2,14 +2,12 @@
 //!
 //! A file agrees with a layout that was never resharded if it gives each server the same keys. After a reshard the file only says where the
 //! servers are. So a proxy that restarts with the file of before serves. It must not list a shard that the layout has never had.
-//!
-//! A server may have restarted from a snapshot of before a migration's switch. So a process that first meets a layout with a migration
-//! needs a *witness* for it: a server that has not restarted since, or all servers of both sides.
 
 mod strays;
+mod witness;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redis::aio::MultiplexedConnection;
@@ -17,6 +15,7 @@ use redis::{Cmd, FromRedisValue, RedisResult};
 use tokio::sync::watch;
 
 use self::strays::Verdict;
+use self::witness::Testimony;
 use super::facts::Unfit;
 use super::inquiry::AskError;
 use super::layout::{self, CLUSTER, Head, KEY, Layout, Member, SEAL, STORE, key_in, ranges_text};
@@ -33,12 +32,7 @@ pub struct Register {
     pub(super) known: watch::Sender<Arc<Layout>>,
     /// No command runs that was routed by an older layout, or that the layout of this epoch forbids.
     pub(super) obeyed: watch::Sender<u64>,
-    /// The epoch that the process knew when it heard its first witness; `u64::MAX` before.
-    witnessed: AtomicU64,
-    /// Whether any server has told of a migration. Then those need a witness too that have forgotten it.
-    has_met_migration: AtomicBool,
-    /// The keepers that have shown their layouts, with their last known run IDs.
-    heard: Mutex<HashMap<String, String>>,
+    testimony: Mutex<Testimony>,
     /// Whether the process may write the layout to servers that lack it.
     pub(super) spreads: AtomicBool,
     /// The shards that have not been seen ready for a first layout. It is empty too once any shard has confirmed the known layout.
@@ -80,9 +74,7 @@ impl Register {
             upstream: upstream.clone(),
             known: watch::Sender::new(Arc::new(Layout::of(file))),
             obeyed: watch::Sender::new(0),
-            witnessed: AtomicU64::new(u64::MAX),
-            has_met_migration: AtomicBool::new(false),
-            heard: Mutex::default(),
+            testimony: Mutex::default(),
             spreads: AtomicBool::new(false),
             unconfirmed: Mutex::new(listed.map(str::to_owned).collect()),
             verdicts: Mutex::default(),
@@ -119,9 +111,8 @@ impl Register {
     /// Whether a new connection to `shard` may be used, whose server has a layout that begins with `stored`.
     pub fn admits(&self, shard: &str, stored: &[u8]) -> bool {
         let (head, obeyed) = (Head::parse(stored), *self.obeyed.borrow());
-        let needs_witness = head.is_some_and(|head| head.may_migrate) || self.has_met_migration.load(Ordering::Relaxed);
         let is_obeyed = |head: Head| head.fence <= obeyed && fits(&self.layout(), shard, head);
-        (!needs_witness || self.witnessed.load(Ordering::Relaxed) <= obeyed)
+        self.testimony().suffices(head.is_some_and(|head| head.may_migrate), obeyed)
             && (stored.is_empty() || !self.is_sealed(stored) && head.is_some_and(is_obeyed))
     }
 
@@ -131,7 +122,7 @@ impl Register {
     /// It has a migration, which may have switched without the knowledge of any server that has answered.
     pub fn ensure_witness(&self) -> anyhow::Result<()> {
         let layout = self.layout();
-        let Some(migration) = layout.migration.as_ref().filter(|_| self.witnessed.load(Ordering::Relaxed) == u64::MAX) else {
+        let Some(migration) = layout.migration.as_ref().filter(|_| !self.testimony().has_witness()) else {
             return Ok(());
         };
         anyhow::bail!(
@@ -144,26 +135,9 @@ impl Register {
 
     /// Notes that the server of `shard`, whose run ID is `run`, has no newer layout than this process.
     fn hear(&self, shard: &str, run: &str) {
-        let (layout, mut heard) = (self.layout(), self.heard.lock().unwrap_or_else(PoisonError::into_inner));
-        if !run.is_empty() || !heard.contains_key(shard) {
-            heard.insert(shard.to_owned(), run.to_owned());
-        }
-        let is_witness = match &layout.migration {
-            // No look at a cluster tells of all its nodes' runs, and it must serve when the source is lost.
-            Some(_) if shard == CLUSTER && layout.cluster.is_some() => true,
-            Some(migration) => {
-                let has_run_on = |run: &String| migration.runs.iter().any(|known| run.starts_with(known));
-                heard.values().any(has_run_on) || layout.keepers().iter().all(|keeper| heard.contains_key(keeper))
-            }
-            None => self.is_confirmed(),
-        };
-        // A server that has answered earlier, with a layout of before the migration, was no witness.
-        if layout.migration.is_some() && !self.has_met_migration.swap(true, Ordering::Relaxed) && !is_witness {
-            self.witnessed.store(u64::MAX, Ordering::Relaxed);
-        }
-        if is_witness {
-            self.witnessed.fetch_min(layout.epoch, Ordering::Relaxed);
-        }
+        // The layout is read under the lock, so that the testimony meets layouts in their order.
+        let mut testimony = self.testimony();
+        testimony.hear(shard, run, &self.layout(), self.is_confirmed());
     }
 
     fn is_sealed(&self, stored: &[u8]) -> bool {
@@ -262,6 +236,10 @@ impl Register {
     fn confirm(&self, shard: &str) {
         self.unconfirmed().clear();
         self.verdicts().remove(shard);
+    }
+
+    fn testimony(&self) -> MutexGuard<'_, Testimony> {
+        self.testimony.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn verdicts(&self) -> MutexGuard<'_, HashMap<String, Verdict>> {
