@@ -44,6 +44,21 @@ fn the_connections_of_a_burst_are_given_back_and_made_again() {
 }
 
 #[test]
+fn the_sweeper_opens_no_connection_for_each_database() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let (server, mut observer) = (&shards.servers()[0], shards.servers()[0].client());
+    let _weft = Weft::setup(&shards).set("workers", 1).set("sweep.interval_ms", 100).start();
+    for db in (1..8).rev() {
+        observer.must_ok(&format!("SELECT {db}"));
+        observer.must_ok("SET k 1");
+    }
+    let scans = server.calls("scan");
+    eventually(PATIENCE, "three rounds have scanned all databases", || server.calls("scan") >= scans + 24);
+    let clients = observer.call("CLIENT LIST").text().unwrap();
+    assert_eq!(clients.lines().filter(|client| !client.contains(" db=0 ")).count(), 1, "only the observer's:\n{clients}");
+}
+
+#[test]
 fn scripts_are_sent_only_to_a_server_that_lacks_them() {
     let shards = Shards::fixed(Flavor::Redis, 1);
     let server = &shards.servers()[0];

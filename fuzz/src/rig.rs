@@ -203,9 +203,9 @@ fn answer(name: &[u8], request: &Request, queued: &mut Option<usize>, out: &mut 
 fn step(request: &Request) -> String {
     let script = Script::ALL.into_iter().find(|script| script.sha1().as_bytes() == request.arg(1));
     match script {
-        Some(Script::Runs | Script::Migrating | Script::Guarded | Script::GuardedFull | Script::Watching | Script::WatchingFull) => {
-            "*1\r\n+OK\r\n"
-        }
+        Some(Script::Runs | Script::Guarded | Script::GuardedFull | Script::Watching | Script::WatchingFull) => "*1\r\n+OK\r\n",
+        Some(Script::Migrating | Script::MigratingFull) => "*1\r\n+OK\r\n",
+        Some(Script::Page) => "*2\r\n$1\r\n0\r\n*0\r\n",
         Some(Script::Hold) => "*1\r\n$4\r\nheld\r\n",
         Some(Script::Prepare | Script::PrepareFull | Script::PrepareWatched | Script::PrepareWatchedFull) => "*1\r\n$8\r\nprepared\r\n",
         Some(Script::Commit | Script::Reapply) => "*2\r\n$9\r\ncommitted\r\n*1\r\n:1\r\n",

@@ -21,21 +21,23 @@ impl Shards {
     /// Carries out `batch`, which consists of `write`.
     pub(in crate::txn) async fn write_migrating(&self, write: &Routed, batch: &Batch, proto: Proto) -> Attempt<Vec<Bytes>> {
         let (at, keys) = (&batch.participant, write.key_names().collect::<Vec<_>>());
-        let request = |mark: &[u8]| guarded::migrating(at, &keys, &batch.commands[0], mark, proto);
-        let mark = match self.call_where_keys_are(at, &request(b""), proto).await {
+        let (script, ask_for_mark) = guarded::migrating(batch, &keys, b"", proto);
+        let call = async |request: &Request| self.call_where_keys_are(at, script, request, proto).await;
+        let mark = match call(&ask_for_mark).await {
             Ok(mark) if mark.starts_with(b"+") => mark,
             Ok(other) => return refused(other),
             Err(error) => return lost(error, false),
         };
         for exists in LockKeys::against(batch).each() {
-            match self.call_where_keys_are(at, &exists, proto).await {
+            match call(&exists).await {
                 Ok(found) if found == ":0\r\n" => {}
                 Ok(found) if found == ":1\r\n" => return Attempt::Locked(None),
                 Ok(other) => return refused(other),
                 Err(error) => return lost(error, false),
             }
         }
-        match self.call_where_keys_are(at, &request(mark[1..].trim_ascii_end()), proto).await {
+        let (_, request) = guarded::migrating(batch, &keys, mark[1..].trim_ascii_end(), proto);
+        match call(&request).await {
             Ok(mark) if mark.starts_with(b"+") => Attempt::Redirected(Redirect::TryAgain),
             Ok(reply) => guarded_answer(&reply, batch),
             Err(error) => lost(error, true),
@@ -43,8 +45,8 @@ impl Shards {
     }
 
     /// Sends `request` to the owner of the slot `at`, and then to the node that an ASK names.
-    async fn call_where_keys_are(&self, at: &Participant, request: &Request, proto: Proto) -> Result<Bytes, UpstreamError> {
-        let call = async |ask| self.target(at, ask).ok_or(UpstreamError::NotSent)?.eval(proto, Script::Migrating, request).await;
+    async fn call_where_keys_are(&self, at: &Participant, script: Script, request: &Request, proto: Proto) -> Result<Bytes, UpstreamError> {
+        let call = async |ask| self.target(at, ask).ok_or(UpstreamError::NotSent)?.eval(proto, script, request).await;
         let reply = call(None).await?;
         match &Redirect::parse(&reply) {
             Some(Redirect::Ask(address)) if let Some(node) = self.upstreams.known(address) => call(Some(node)).await,

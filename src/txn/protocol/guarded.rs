@@ -41,12 +41,15 @@ fn request_by(script: Script, participant: &Participant, keys: &[KeyLock], comma
     script.call(&declared, &args)
 }
 
-/// The request that runs `command`, over `keys`, if its slot is in the move that `mark` names; see `txn/one_phase/migrating.rs`.
-pub(in crate::txn) fn migrating(at: &Participant, keys: &[&[u8]], command: &Command, mark: &[u8], proto: Proto) -> Request {
+/// The script, and its call, that runs the one command of `batch` over `keys`, if its slot is in the move that `mark` names; see
+/// `txn/one_phase/migrating.rs`.
+pub(in crate::txn) fn migrating(batch: &Batch, keys: &[&[u8]], mark: &[u8], proto: Proto) -> (Script, Request) {
+    let (at, command) = (&batch.participant, &batch.commands[0]);
+    let script = if memory::needs_no_memory(batch) { Script::MigratingFull } else { Script::Migrating };
     let absent = [internal_keys::replication_probe(at), internal_keys::shared_lock(at, internal_keys::PREFIX)];
     let mut args = vec![mark, &absent[0], &absent[1], batch::proto(proto), command.kind.letter()];
     args.extend(command.request.args_from(0));
-    Script::Migrating.call(keys, &args)
+    (script, script.call(keys, &args))
 }
 
 /// The locks that must be free for commands over `keys`: readers check the exclusive one only, writers check both.

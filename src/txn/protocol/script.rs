@@ -105,11 +105,15 @@ pub enum Script {
     Own,
     /// Asks whether a flush still has its doors.
     Closed,
+    /// Migrating, also when memory is full.
+    MigratingFull,
+    /// A step of a scan in any database.
+    Page,
 }
 
 impl Script {
     /// Every script. A new connection loads them if its server lacks them.
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 46] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -154,6 +158,8 @@ impl Script {
         Self::Lists,
         Self::Own,
         Self::Closed,
+        Self::MigratingFull,
+        Self::Page,
     ];
 
     /// The whole text.
@@ -206,6 +212,8 @@ impl Script {
             Self::Peek => source!("#!lua flags=no-writes\n", "clock", "turns", "peek"),
             Self::Lists => source!("#!lua flags=no-writes,allow-cross-slot-keys\n", "participants", "lists"),
             Self::Migrating => source!("#!lua\n", "run", "denial", "migrating"),
+            Self::MigratingFull => source!("#!lua flags=allow-oom\n", "run", "denial", "migrating"),
+            Self::Page => source!("#!lua flags=no-writes\n", "page"),
             Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
             Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),
             Self::Fence => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "frequent", "fence"),

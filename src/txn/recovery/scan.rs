@@ -72,12 +72,12 @@ impl Recovery {
         position: &Cell<Position>,
         mut visit: impl AsyncFnMut(Vec<FoundKey>) -> Walk,
     ) -> Option<()> {
-        let (node, map, from) = (self.shards.upstreams.primary(shard)?, self.shards.upstreams.map(), position.get());
+        let (map, from) = (self.shards.upstreams.map(), position.get());
         for (db, _) in self.databases(shard).await?.into_iter().filter(|(db, _)| *db >= from.db) {
             let mut cursor = if db == from.db { from.cursor } else { 0 };
             loop {
-                let scan = Request::new(&["SCAN", &cursor.to_string(), "MATCH", pattern, "COUNT", PAGE_KEYS]);
-                let page = self.unless_silent(shard, ask(&node, db, &scan)).await?;
+                let scan = ["SCAN", &cursor.to_string(), "MATCH", pattern, "COUNT", PAGE_KEYS];
+                let page = self.unless_silent(shard, self.page(shard, db, &scan)).await?;
                 let [next, keys] = page.items()? else { return None };
                 let walk = visit(keys.items()?.iter().filter_map(|key| FoundKey::at(&map, shard, db, key)).collect()).await;
                 cursor = std::str::from_utf8(next.text()?).ok()?.parse().ok()?;
@@ -91,6 +91,20 @@ impl Recovery {
         }
         position.take();
         Some(())
+    }
+
+    /// The reply to `scan` in database `db`. An idle proxy keeps a connection for database 0 only, so a script takes it to the others.
+    async fn page(&self, shard: ShardId, db: u32, scan: &[&str]) -> Option<Value> {
+        let target = self.shards.target_at(Place { slot: None, shard, db: 0 })?;
+        if db != 0 {
+            let request = Script::Page.call(&[""; 0], &[&[db.to_string().as_str()], scan].concat());
+            let page = Value::parse(&target.eval(Proto::Resp2, Script::Page, &request).await.ok()?).ok()?;
+            // A server may refuse scripts.
+            if page.error().is_none() {
+                return Some(page);
+            }
+        }
+        ask(target.node(), db, &Request::new(scan)).await
     }
 
     /// The databases of `shard` that have keys, each with their number; `None` if it does not answer.

@@ -150,7 +150,7 @@ impl Shards {
     }
 
     /// The primary of `place`'s shard, even if its slot has gone to another shard since.
-    pub(super) fn target_at(&self, place: Place) -> Option<Target> {
+    pub(in crate::txn) fn target_at(&self, place: Place) -> Option<Target> {
         Some(Target { place, node: self.upstreams.primary(place.shard)?, asking: false, run: RefCell::default() })
     }
 
