@@ -139,6 +139,7 @@ const FILLING: &str = "XADD Ks 1-0 f 1; XADD Ks 2-0 f 2; XGROUP CREATE Ks g 0; X
     XGROUP CREATE Ke g 0 MKSTREAM; HSET Kh z 1 a 2 y 3 b 4 x 5; SADD Km 5 1 4 2 3 9 8; SADD Kn 9 1 2 4; ZADD Kz 0.1 a 1e30 b inf c; \
     GEOADD Kg 13.361389 38.115556 a 15.087269 37.502669 b; MSET Ka ohmytext Kb mynewtext; RPUSH Kl 2 1";
 
+/// `~` is a line break, with which more commands run natively.
 const NATIVE: &str = "XINFO GROUPS Ks; XINFO GROUPS Kt; XINFO GROUPS K0; XINFO CONSUMERS Ks g; XINFO STREAM Ks; XINFO STREAM Ke; \
     XINFO STREAM Ku; XINFO STREAM Ks FULL; XINFO STREAM Ke FULL; XPENDING Ks unused; XPENDING Ks g; XREAD STREAMS Kv Ks Ku Kt 0 0 0 0; \
     XREAD STREAMS Kt Kt 0 0; XREAD STREAMS K0 0; XREADGROUP GROUP g c STREAMS Ks Ke 0 0; XREADGROUP GROUP g c STREAMS Ks >; \
@@ -147,7 +148,8 @@ const NATIVE: &str = "XINFO GROUPS Ks; XINFO GROUPS Kt; XINFO GROUPS K0; XINFO C
     GEOPOS Kg a q b; GEOPOS K0 a; GEOHASH Kg q a; GEOSEARCH Kg FROMLONLAT 15 37 BYRADIUS 200 km ASC; \
     GEOSEARCH Kg FROMLONLAT 15 37 BYRADIUS 200 km ASC WITHCOORD WITHDIST WITHHASH; GEORADIUS_RO Kg 15 37 200 km ASC WITHCOORD; \
     GEORADIUSBYMEMBER_RO Kg a 200 km ASC WITHDIST; LCS Ka Kb IDX WITHMATCHLEN; MGET K0 Ka; SORT_RO Kl GET # LIMIT 0 2; \
-    BITFIELD_RO Ka GET u8 0; TTL Ka";
+    BITFIELD_RO Ka GET u8 0; TTL Ka; OBJECT ENCODING K0~; GEODIST Kg a q~q; ZPOPMIN K0 2; LMPOP 1 K0 LEFT; BLPOP K0 K1 1; \
+    BRPOP Kh 1; BLPOP Kl x; BZPOPMAX K0 0; BZPOPMIN Kz -1; BLMPOP 1 1 K0 LEFT; BZMPOP 1 1 K0 MIN";
 
 /// `reply` without the idle times of consumers.
 fn timeless(reply: Reply) -> Reply {
@@ -175,7 +177,7 @@ fn a_reply_that_lua_would_change_is_the_usual_one() {
             for (command, other) in NATIVE.split(';').map(named).flat_map(|command| [(command.clone(), &here), (command, &there)]) {
                 let [usual, when_full] = [0, 1].map(|bytes| {
                     client.must_ok("MULTI");
-                    client.must_queue(&command);
+                    client.must_queue(&Vec::from_iter(command.split(' ').map(|word| word.replace('~', "\n")))[..]);
                     client.must_queue(&format!("PERSIST {other}"));
                     limit(stage.shards(), bytes);
                     timeless(client.call("EXEC"))
@@ -186,6 +188,24 @@ fn a_reply_that_lua_would_change_is_the_usual_one() {
             }
         }
     });
+}
+
+#[test]
+fn a_slot_that_moves_key_by_key_can_be_drained() {
+    let shards = Shards::cluster(Flavor::Redis, 2);
+    let (weft, list) = (Weft::start(&shards), shards.key_on(0, "l"));
+    let mut client = weft.client();
+    client.must_int(&format!("RPUSH {list} a b c"), 3);
+    let [mut source, mut target] = [0, 1].map(|shard| shards.servers()[shard].client());
+    let [from, to] = [&mut source, &mut target].map(|node| node.call("CLUSTER MYID").text().unwrap());
+    let Reply::Integer(slot) = source.call(&format!("CLUSTER KEYSLOT {list}")) else { panic!("no slot") };
+    target.must_ok(&format!("CLUSTER SETSLOT {slot} IMPORTING {from}"));
+    source.must_ok(&format!("CLUSTER SETSLOT {slot} MIGRATING {to}"));
+    limit(&shards, 1);
+    client.must_bulk(&format!("LPOP {list}"), "a");
+    client.must_err(&format!("RPUSH {list} d"), "OOM");
+    client.must_reply(&format!("LRANGE {list} 0 -1"), Reply::array(["b", "c"]));
+    client.must_int(&format!("DEL {list}"), 1);
 }
 
 #[test]

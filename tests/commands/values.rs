@@ -24,6 +24,7 @@ fn nulls_are_of_the_kind_that_redis_gives() {
              LMOVE X X LEFT RIGHT; ZADD X NX 1 a; GEODIST missing a b; OBJECT ENCODING missing; RPOPLPUSH missing missing; \
              ZPOPMIN missing; SRANDMEMBER missing; HRANDFIELD missing; ZRANDMEMBER missing; XREAD STREAMS missing 0",
         );
+        stage.must_agree("XADD X 1-0 f 1; MULTI; XRANGE X - + COUNT 0; XREVRANGE X + - COUNT 0; LPOP missing; DEL Y; EXEC");
     });
 }
 

@@ -4,7 +4,7 @@ use weft::txn::Script;
 
 use super::wire::Wire;
 use super::*;
-use crate::support::{Fault, FaultProxy, PATIENCE, Way, encode, eventually};
+use crate::support::{Fault, FaultProxy, PATIENCE, Server, Way, encode, eventually};
 
 /// A way for the second shard to refuse: the code of its error, the modes in which it exists, and how it begins.
 struct Refusal {
@@ -273,6 +273,40 @@ fn a_commit_runs_although_the_memory_is_full() {
         wire.proxy.release();
         assert_eq!(client.receive(), integers([1, 1]));
         must_have_no_locks(&wire.shards);
+    }
+}
+
+#[test]
+fn blocking_pops_commit_although_the_memory_has_filled_since_prepare() {
+    const FILLING: &str = "RPUSH Kl a b c d e f; ZADD Kz 1 a 2.5 b 3 c";
+    const POPS: &str = "BLPOP K0 Kl 1; BRPOP Kl 0; BZPOPMIN Kz 1; BZPOPMAX K0 Kz 0.5; BLMOVE Kl Km LEFT RIGHT 1; BRPOPLPUSH Kl Km 1; \
+        BLMOVE Kl Km LEFT LEFT -1; BRPOPLPUSH Kz Km 1; BRPOPLPUSH K0 Km 1; BLMOVE K0 Km UP LEFT 1; XREAD BLOCK 01 STREAMS K0 0; \
+        LRANGE Kl 0 -1; LRANGE Km 0 -1; ZRANGE Kz 0 -1";
+    for (flavor, protocol) in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey].into_iter().flat_map(|flavor| [(flavor, 2), (flavor, 3)]) {
+        let (shards, alone) = (Shards::fixed(flavor, 2), Server::start(flavor, &[]));
+        let (keys, proxy) = (keys(&shards, 2, "k"), FaultProxy::start(shards.servers()[1].address()));
+        let weft = setup(&shards).through(&proxy, &shards.servers()[1]).start();
+        let named = |commands: &str| Vec::from_iter(commands.split(';').map(|one| one.trim().replace(" K", &format!(" {{{}}}", keys[1]))));
+        let [mut client, mut control] = [weft.client(), alone.client()].map(|mut client| {
+            client.call(&format!("HELLO {protocol}"));
+            named(FILLING).iter().for_each(|command| drop(client.call(command)));
+            client.must_ok("MULTI");
+            named(POPS).iter().chain([&format!("INCR {}", keys[0])]).for_each(|command| client.must_queue(command));
+            client
+        });
+        // The closing step of the native commit.
+        proxy.set(Way::Requests, "\r\nSREM\r\n", Fault::Hold);
+        client.send("EXEC");
+        proxy.must_spring();
+        second(&shards).must_ok("CONFIG SET maxmemory 1");
+        proxy.release();
+        // Redis 7.0 has other words for a BLOCK that a script calls.
+        let codes = |reply: Reply| {
+            let code = |item: &Reply| if let Reply::Error(text) = item { text.split(' ').next().unwrap().into() } else { item.clone() };
+            Vec::from_iter(reply.items().unwrap_or_else(|| panic!("{reply:?}")).iter().map(code))
+        };
+        assert_eq!(codes(client.receive()), codes(control.call("EXEC")), "{flavor:?}, RESP{protocol}");
+        must_have_no_locks(&shards);
     }
 }
 

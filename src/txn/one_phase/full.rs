@@ -1,6 +1,6 @@
 //! What a server carries out although its memory is full.
 //!
-//! At `maxmemory` a server refuses the commands that have the flag DENYOOM and carries out the others, because some free memory. Redis then
+//! At `maxmemory` a server refuses the commands that have the flag DENYOOM and carries out the others, because some free memory. Redis 7.0
 //! also refuses all commands behind MULTI, and every server refuses scripts without the flag `allow-oom`. Most of weft's requests are one
 //! or the other. So weft first sends a request as always. If a server refuses it for its memory, and no command has DENYOOM, weft sends it
 //! again. Then it uses a twin of the script that has the flag. While memory is not full that costs nothing.

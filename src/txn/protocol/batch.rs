@@ -190,7 +190,7 @@ impl Command {
             return native_reply::restore(&self.request, proto, reply);
         }
         if !matches!(self.kind, Kind::WideInteger(_)) || !reply.starts_with(b"$") {
-            return reply;
+            return native_reply::with_own_null(&self.request, reply);
         }
         let digits = reply.split(|byte| *byte == b'\n').nth(1).unwrap_or_default();
         let mut integer = BytesMut::with_capacity(digits.len() + 2);

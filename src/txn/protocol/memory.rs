@@ -19,9 +19,15 @@ pub(in crate::txn) fn needs_no_memory(batch: &Batch) -> bool {
 /// Whether a script can carry out all of `commands`, and `suits` holds for each.
 pub(in crate::txn) fn can_run<'a>(mut commands: impl Iterator<Item = &'a Request>, suits: impl Fn(&CommandSpec) -> bool) -> bool {
     commands.all(|request| {
-        let runs = |spec: &CommandSpec| !spec.flags.contains(Flags::NOSCRIPT) && spec.handling != Handling::Script;
-        command::lookup(request).is_ok_and(|spec| runs(spec) && suits(spec) && (fits_script(request) || DIVISIBLE.contains(&spec.name)))
+        command::lookup(request)
+            .is_ok_and(|spec| is_callable(spec) && suits(spec) && (fits_script(request) || DIVISIBLE.contains(&spec.name)))
     })
+}
+
+/// Whether a script can call the command. Redis 7.0 forbids the blocking pops there, and `lua/run.lua` has stand-ins for them.
+fn is_callable(spec: &CommandSpec) -> bool {
+    let is_pop = spec.flags.contains(Flags::BLOCKING) && spec.is_write();
+    (is_pop || !spec.flags.contains(Flags::NOSCRIPT)) && spec.handling != Handling::Script
 }
 
 /// The commands that `lua/run.lua` splits if they are too long for a script: each deletes what it names.

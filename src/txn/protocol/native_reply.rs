@@ -5,20 +5,17 @@
 
 use bytes::Bytes;
 
-use crate::command::{self, Handling};
+use crate::command;
 use crate::resp::{Proto, Request, elements};
 
 /// The client's reply to `request`, from the one that a script has returned. A reply that has the client's form already stays.
 pub(super) fn restore(request: &Request, proto: Proto, reply: Bytes) -> Bytes {
     let Ok(spec) = command::lookup(request) else { return reply };
     match (proto, spec.name) {
-        // Of the commands that run natively, only those of modules answer a plain null.
-        _ if matches!(spec.handling, Handling::Learnt(_)) => reply,
         (Proto::Resp2, "geopos" | "xreadgroup") => with_null_arrays(reply, 0),
         // The summary of an empty list has two null IDs before its consumers.
         (Proto::Resp2, "xpending") => with_null_arrays(reply, 3),
-        (Proto::Resp2, _) if reply == NULL => Bytes::from_static(NULL_ARRAY),
-        (Proto::Resp2, _) => reply,
+        (Proto::Resp2, _) => with_own_null(request, reply),
         (Proto::Resp3, "hgetall" | "lcs") => recast(reply, b'%', |items| items),
         (Proto::Resp3, "sdiff" | "sinter" | "smembers" | "sunion") => recast(reply, b'~', |items| items),
         (Proto::Resp3, "xread" | "xreadgroup") => recast(reply, b'%', |streams| streams.iter().filter_map(items_of).flatten().collect()),
@@ -29,6 +26,17 @@ pub(super) fn restore(request: &Request, proto: Proto, reply: Bytes) -> Bytes {
         (Proto::Resp3, name) if name.starts_with("georadius") || name == "geosearch" => each(reply, |place| each(place, coordinates)),
         (Proto::Resp3, _) => reply,
     }
+}
+
+/// `reply`, or a null array if it is a null of RESP2 and the command's own is that. This holds for any command that a script has run.
+pub(super) fn with_own_null(request: &Request, reply: Bytes) -> Bytes {
+    let is_array = |name| match name {
+        "blpop" | "brpop" | "bzpopmin" | "bzpopmax" | "lmpop" | "blmpop" | "zmpop" | "bzmpop" | "xread" | "xrange" | "xrevrange" => true,
+        "lpop" | "rpop" => request.argc() > 2,
+        "zrank" | "zrevrank" => request.argc() > 3,
+        _ => false,
+    };
+    if reply == NULL && command::lookup(request).is_ok_and(|spec| is_array(spec.name)) { Bytes::from_static(NULL_ARRAY) } else { reply }
 }
 
 const NULL: &[u8] = b"$-1\r\n";
