@@ -106,9 +106,9 @@ fn a_slot_that_moves_between_the_answers_of_two_nodes_counts_once() {
 }
 
 #[test]
-fn keys_count_at_a_node_that_had_no_slot_before() {
+fn keys_count_and_are_flushed_at_a_node_that_had_no_slot_before() {
     let shards = Shards::cluster(Flavor::Valkey, 2);
-    let wefts = [(); 3].map(|()| Weft::setup(&shards).believing_its_map().start());
+    let wefts = [(); 4].map(|()| Weft::setup(&shards).believing_its_map().start());
     let (keys, slot) = fill(&shards, &mut wefts[0].client());
     let new = Shards::removed_node(Flavor::Valkey);
     let (mut source, mut target) = (shards.servers()[0].client(), new.client());
@@ -122,6 +122,27 @@ fn keys_count_at_a_node_that_had_no_slot_before() {
     wefts[0].client().must_int("DBSIZE", 52);
     assert_eq!(set(names(&wefts[1].client().call("KEYS *"))), keys);
     assert_eq!(set(scan(&mut wefts[2].client(), "")), keys);
+    wefts[3].client().must_ok("FLUSHALL");
+    wefts[0].client().must_int("DBSIZE", 0);
+}
+
+#[test]
+fn a_flush_by_an_old_map_keeps_transactions_out_of_a_slot_that_has_moved() {
+    let mut shards = Shards::cluster(Flavor::Valkey, 2);
+    let wires: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
+    shards.announce(&wires);
+    let stale = Weft::setup(&shards).believing_its_map().start();
+    let (mut flushing, [mut source, mut target]) = (stale.client(), [0, 1].map(|index| shards.servers()[index].client()));
+    let (_, slot) = fill(&shards, &mut flushing);
+    move_slot(Flavor::Valkey, slot, &mut source, &mut target);
+    wires[1].set(Way::Requests, Script::Flush.sha1(), Fault::Hold);
+    flushing.send("FLUSHDB");
+    wires[1].must_spring();
+    // A prepare would find it.
+    target.must_int(&format!("EXISTS __weft:{{{0}}}x:__weft:{{{0}}}", slot.tag()), 1);
+    wires[1].release();
+    assert_eq!(flushing.receive(), Reply::ok());
+    flushing.must_int("DBSIZE", 0);
 }
 
 #[test]

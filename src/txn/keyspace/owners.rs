@@ -3,8 +3,10 @@
 //! A node hides the keys of a slot that moves atomically, unless it owns the slot. But at the handover both nodes own it for a moment. And a
 //! slot may move between the answers of two nodes, or to a node that the map lacks. Its keys would then count twice, or not at all.
 //!
-//! So each node tells which slots it owns, before and after the question. If those differ or do not add up, the question is asked again.
+//! So each node tells which slots it owns, before and after the question. If those differ from each other or from the map, the question is
+//! asked again. A flush needs the same: by an old map it would leave a moved slot's door open, or miss that slot's node.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +14,7 @@ use tokio::time::Instant;
 
 use super::Keyspace;
 use crate::resp::{Proto, Request, Value};
-use crate::topology::Mode;
+use crate::topology::{Mode, SlotMap};
 use crate::txn::outcome::ExecError;
 
 impl Keyspace {
@@ -28,7 +30,7 @@ impl Keyspace {
         let deadline = Instant::now() + WAIT_MAX;
         let (mut claims, mut tries) = (self.claims().await?, 0);
         while Instant::now() < deadline {
-            if slots(&claims).is_none_or(|slots| slots == self.shards.upstreams.map().covered()) {
+            if is_current(&self.shards.upstreams.map(), &claims) != Some(false) {
                 let answer = ask().await?;
                 let before = std::mem::replace(&mut claims, self.claims().await?);
                 if before == claims || Instant::now() >= deadline {
@@ -49,16 +51,17 @@ impl Keyspace {
     }
 }
 
-/// How many slots the nodes claim together. `None` if one of them does not tell.
-fn slots(claims: &[Bytes]) -> Option<usize> {
-    let length = |range: &str| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        Some(usize::from(last.parse::<u16>().ok()?.checked_sub(first.parse().ok()?)?) + 1)
+/// Whether `map` gives each node the slots that it claims. `None` if one of them does not tell.
+fn is_current(map: &SlotMap, claims: &[Bytes]) -> Option<bool> {
+    let range = |text: &str| {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        Some(first.parse().ok()?..=last.parse().ok()?)
     };
-    let of_node = |claim: &Bytes| -> Option<usize> {
-        std::str::from_utf8(Value::parse(claim).ok()?.text()?).ok()?.split_whitespace().map(length).sum()
+    let ranges = |claim: &Bytes| -> Option<Vec<RangeInclusive<u16>>> {
+        std::str::from_utf8(Value::parse(claim).ok()?.text()?).ok()?.split_whitespace().map(range).collect()
     };
-    claims.iter().map(of_node).sum()
+    let claimed: Vec<_> = claims.iter().map(ranges).collect::<Option<_>>()?;
+    Some(map.ids().map(|shard| map.ranges(shard)).eq(claimed))
 }
 
 /// The ranges of slots in a node's own line of CLUSTER NODES. The lines of the others stay at the node. The spelling hides the
