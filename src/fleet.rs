@@ -18,7 +18,7 @@ use crate::copier::{Server, Servers};
 use crate::metrics::Metrics;
 use crate::resp::Proto;
 use crate::topology::layout::{CLUSTER, Layout, Side};
-use crate::topology::{AskError, Register, Tenure, Topology, connect_primary, introduce, renew_login, set_name};
+use crate::topology::{AskError, Register, ServerFacts, Tenure, Topology, connect_primary, introduce, renew_login, set_name};
 use crate::txn::{Engine, TxnIds, gate};
 use crate::upstream::{Handshake, Upstreams};
 
@@ -103,6 +103,14 @@ impl Fleet {
     pub(crate) async fn ask(&self) -> Result<Arc<Layout>> {
         let decider = self.layout().decider().to_owned();
         self.at(&decider, async |server| self.register.compare(&decider, "", server).await).await?;
+        if self.register.ensure_witness().is_err() {
+            // The server may have been too slow for the first look, which would have told its run.
+            let with_run = async |server: &mut MultiplexedConnection| {
+                let info: String = redis::cmd("INFO").query_async(server).await?;
+                self.register.compare(&decider, &ServerFacts::from_info(&info).ok_or(AskError::NotRedis)?.run_id, server).await
+            };
+            self.at(&decider, with_run).await?;
+        }
         Ok(self.layout())
     }
 

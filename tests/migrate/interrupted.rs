@@ -185,6 +185,17 @@ fn a_switch_that_a_large_busy_key_prevents_names_that_key() {
 }
 
 #[test]
+fn a_source_that_is_slow_at_first_is_not_taken_for_a_restarted_one() {
+    let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 2));
+    let (server, wire) = (source.servers()[0].address(), FaultProxy::start(source.servers()[0].address()));
+    let operator = Operator::with(&format!("topology: {}", source.topology().replace(&server.to_string(), &wire.address().to_string())));
+    operator.until(&to(&target), FOLLOWS).kill();
+    wire.set(Way::Requests, "GETRANGE", Fault::Hold);
+    let told = operator.must_run("migrate --status");
+    assert!(wire.has_sprung() && told.contains("Clients work at the source"), "{told}");
+}
+
+#[test]
 fn wefts_hear_of_each_step_of_a_switch_and_do_not_poll_for_it() {
     let scene = Scene::start(Mode::Static);
     let (server, wire) = (&scene.source.servers()[0], FaultProxy::start(scene.source.servers()[0].address()));
