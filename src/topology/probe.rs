@@ -68,7 +68,7 @@ impl Probed {
 /// The tries at one server.
 #[derive(Clone, Default)]
 pub(super) struct Probe {
-    /// The run of the server that was found fit, and when.
+    /// The run of the server that was found fit, and until when that counts.
     proven: Option<(String, Instant)>,
     found: Probed,
 }
@@ -76,12 +76,15 @@ pub(super) struct Probe {
 impl Probe {
     /// Tries again on `connection`, unless the run of the server that has these `facts` was found fit of late.
     pub(super) async fn renew(&mut self, connection: &MultiplexedConnection, facts: &ServerFacts) {
-        if self.proven.as_ref().is_some_and(|(run, at)| *run == facts.run_id && at.elapsed() < PROOF_AGE_MAX) {
+        let proof = self.proven.as_ref().filter(|(run, _)| *run == facts.run_id);
+        if proof.is_some_and(|(_, end)| Instant::now() < *end) {
             return;
         }
         // Otherwise the server is busy, loading or gone.
-        if let Some(found) = ask(connection, facts.cluster_enabled).await {
-            *self = Self { proven: (!found.is_unfit()).then(|| (facts.run_id.clone(), Instant::now())), found };
+        if let Some(found) = ask(connection, facts.cluster_enabled, proof.map(|_| &self.found)).await {
+            // Random, so that proxies which have started together do not stay in step.
+            let end = Instant::now() + PROOF_AGE_MAX.mul_f64(1.0 - fastrand::f64() / 10.0);
+            *self = Self { proven: (!found.is_unfit()).then(|| (facts.run_id.clone(), end)), found };
         }
     }
 
@@ -91,11 +94,19 @@ impl Probe {
     }
 }
 
-async fn ask(connection: &MultiplexedConnection, is_clustered: bool) -> Option<Probed> {
+/// The rights to ask a server for, which has so many `replicas`, and was found fit `before`. All of them take it a millisecond, and every
+/// proxy asks every minute. So a repetition leaves out those that were granted and decide nothing.
+fn rights_to_ask(replicas: Option<u64>, before: Option<&Probed>) -> Vec<&'static str> {
+    let before = before.filter(|before| before.replicas == replicas);
+    let is_open = |name: &&str| before.is_none_or(|before| rights::is_decisive(name) || before.missing.contains(name));
+    rights::names(replicas > Some(0)).filter(is_open).collect()
+}
+
+async fn ask(connection: &MultiplexedConnection, is_clustered: bool, before: Option<&Probed>) -> Option<Probed> {
     let (asked, sections) = (SystemTime::now(), ["server", "clients", "persistence", "replication"]);
     let info: String = redis::cmd("INFO").arg(&sections).query_async(&mut connection.clone()).await.unwrap_or_default();
     let mut found = Probed::from_info(&info, [asked, SystemTime::now()]);
-    let names = Vec::from_iter(rights::names(found.replicas > Some(0)));
+    let names = rights_to_ask(found.replicas, before);
     // A static shard has to take keys of any slots in one script.
     let mut answer = run(connection, if is_clustered { &[] } else { &KEYS }, &names).await;
     if is_clustered && answer.as_ref().is_err_and(|error| error.code() == Some("ERR") && !is_for_good(error)) {
@@ -147,3 +158,17 @@ const CONNECTIONS_OF_A_WEFT: u64 = 100;
 
 /// After so long, weft notices that a right was taken away.
 const PROOF_AGE_MAX: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repetition_asks_for_the_rights_that_decide_or_were_missing() {
+        let before = Probed { missing: vec!["xclaim"], replicas: Some(0), ..Probed::default() };
+        let again = "del exec exists get mset multi sadd set smove srem time watch xclaim client|tracking";
+        assert_eq!(rights_to_ask(Some(0), Some(&before)).join(" "), again);
+        assert_eq!(rights_to_ask(Some(0), None), Vec::from_iter(rights::names(false)));
+        assert!(rights_to_ask(Some(1), Some(&before)).contains(&"wait"));
+    }
+}

@@ -19,4 +19,9 @@ pub(super) fn names(has_replicas: bool) -> impl Iterator<Item = &'static str> {
     RIGHTS.split(' ').chain(has_replicas.then_some("wait")).chain([TRACKING])
 }
 
+/// Whether weft acts otherwise once it learns that `name` is missing. The lack of any other right is only logged.
+pub(super) fn is_decisive(name: &str) -> bool {
+    is_essential(name) || name == TRACKING
+}
+
 pub(super) const TRACKING: &str = "client|tracking";
