@@ -66,11 +66,13 @@ impl Claim {
 impl Recovery {
     /// Asks for the turn at `chore`, which `lasts` so long. `None` if `shard` does not answer.
     pub(super) async fn turn(&self, shard: ShardId, chore: Chore, lasts: Duration) -> Option<Turn> {
-        let Some(at) = self.home_of_turns(shard).await? else { return Some(Turn::Common) };
+        let Some(at) = self.shards.first_participant(shard) else { return Some(Turn::Common) };
         let claim = Claim { at, chore, holder: self.shards.terms(Proto::Resp2).tid, lasts };
         let asked = async {
             let peeked = self.shards.target(&claim.at, None)?.eval(Proto::Resp2, Script::Peek, &claim.request(Script::Peek, None)).await;
             match claim.turn(&peeked.ok()?) {
+                // Most proxies find the turn taken, and need not count the keys.
+                Turn::Own(..) if self.home_of_turns(shard).await?.is_none() => Some(Turn::Common),
                 // A server that has no connection left still needs its chores done.
                 Turn::Own(..) => self.claim(&claim, None).await.or(Some(Turn::Common)),
                 turn => Some(turn),
