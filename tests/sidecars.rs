@@ -2,8 +2,13 @@
 
 mod reads;
 
+use weft::txn::Script;
+
 use crate::admin::Administered;
-use crate::support::{Client, FaultProxy, Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, eventually};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Server, Shards, Way, Weft, eventually};
+
+/// weft's scripts, their claim and their marker.
+const ALL_LOADS: usize = Script::ALL.len() + 2;
 
 /// The connections of others to the server of `observer`.
 fn connections(observer: &mut Client) -> usize {
@@ -68,10 +73,31 @@ fn scripts_are_sent_only_to_a_server_that_lacks_them() {
         // The control plane tries one script of its own.
         server.calls("script|load") - before - 1
     };
-    let all = weft::txn::Script::ALL.len() + 1;
-    assert_eq!([loads(), loads()], [all, 0]);
+    assert_eq!([loads(), loads()], [ALL_LOADS, 0]);
     server.client().must_ok("SCRIPT FLUSH");
-    assert_eq!(loads(), all);
+    assert_eq!(loads(), ALL_LOADS);
+}
+
+#[test]
+fn of_wefts_that_come_together_one_sends_the_scripts_and_another_if_that_one_stalls() {
+    for (stalls, reply_timeout_ms) in [(false, 60_000), (true, 2000)] {
+        let shards = Shards::fixed(Flavor::Redis, 1);
+        let (server, wire) = (&shards.servers()[0], FaultProxy::start(shards.servers()[0].address()));
+        let setup = || Weft::setup(&shards).set("workers", 1);
+        wire.set(Way::Requests, Script::ALL[0].text(), Fault::Hold);
+        let first = setup().set("upstream.reply_timeout_ms", 60_000).through(&wire, server).start();
+        wire.must_spring();
+        let questions = server.calls("script|exists");
+        let second = setup().set("upstream.reply_timeout_ms", reply_timeout_ms).start();
+        if !stalls {
+            eventually(PATIENCE, "the second weft waits", || server.calls("script|exists") > questions + 2);
+            wire.release();
+            first.client().must_nil("GET k");
+        }
+        second.client().must_nil("GET k");
+        // Each control plane tries one script, and the second weft has loaded the claim as well.
+        assert_eq!(server.calls("script|load"), ALL_LOADS + 3, "stalls: {stalls}");
+    }
 }
 
 #[test]

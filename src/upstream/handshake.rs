@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::screen::is_unready;
+use super::script_set::ScriptSet;
 use crate::config::Credentials;
 use crate::resp::{Proto, Request, Value};
 use crate::topology::layout::Head;
@@ -36,25 +37,6 @@ pub struct Handshake {
     pub shard: Rc<str>,
     /// In a cluster, that name is the ID of the node. This says how the connection makes sure of it.
     pub id_check: IdCheck,
-}
-
-/// Scripts that are loaded together. A server computes the digest of each text that it gets, so a connection asks before it sends them.
-#[derive(Debug)]
-pub struct ScriptSet {
-    /// The last one loads an empty script with the digest of the others, which stands for all.
-    loads: Vec<Request>,
-    /// Asks for that one.
-    exists: Request,
-}
-
-impl ScriptSet {
-    /// The scripts with these `texts`.
-    pub fn new(texts: &[&str]) -> Self {
-        let digest = |text: &str| sha1_smol::Sha1::from(text).digest().to_string();
-        let marker = format!("-- weft scripts {}\n", digest(&texts.concat()));
-        let loads = texts.iter().chain([&marker.as_str()]).map(|text| Request::new(&["SCRIPT", "LOAD", text])).collect();
-        Self { loads, exists: Request::new(&["SCRIPT", "EXISTS", &digest(&marker)]) }
-    }
 }
 
 impl Handshake {
@@ -87,7 +69,7 @@ impl Handshake {
             requests.push(Request::new(&["SELECT", &db.to_string()]));
         }
         requests.extend(self.preload.iter().cloned());
-        requests.extend(self.scripts.iter().map(|scripts| scripts.exists.clone()));
+        requests.extend(self.scripts.iter().map(|scripts| scripts.question().clone()));
         requests.push(Request::new(&["INFO", "server", "replication"]));
         requests
     }
@@ -102,10 +84,9 @@ impl Handshake {
         true
     }
 
-    /// The loads of the scripts that the server lacks, by its `replies` to the [`requests`](Self::requests).
-    pub(super) fn loads(&self, replies: &[Bytes]) -> Option<&[Request]> {
-        let has_scripts = matches!(replies, [.., exists, _] if exists == "*1\r\n:1\r\n");
-        self.scripts.as_ref().filter(|_| !has_scripts).map(|scripts| &scripts.loads[..])
+    /// The scripts that the server lacks, by its `replies` to the [`requests`](Self::requests).
+    pub(super) fn lacking(&self, replies: &[Bytes]) -> Option<&ScriptSet> {
+        self.scripts.as_deref().filter(|_| !matches!(replies, [.., answer, _] if ScriptSet::is_yes(answer)))
     }
 
     /// The register, if the server was not ready to name the connection or to show its layout, by its `replies` to the `requests`.

@@ -174,8 +174,8 @@ pub(super) async fn greet<'a>(wire: &mut FramedStream, link: &'a Link) -> io::Re
         tenure.doubt();
         return Err(io::Error::other(NoPrimary));
     }
-    if let Some(loads) = link.handshake.loads(&replies) {
-        wire.exchange(loads).await?;
+    if let Some(scripts) = link.handshake.lacking(&replies) {
+        scripts.load(wire, link.config.reply_timeout / 4).await?;
     }
     Ok((run, link.handshake.unasked(&requests, &replies)))
 }
