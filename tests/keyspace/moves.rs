@@ -126,6 +126,41 @@ fn keys_count_and_are_flushed_at_a_node_that_had_no_slot_before() {
     wefts[0].client().must_int("DBSIZE", 0);
 }
 
+/// Sends FLUSHDB to a cluster, and calls `meanwhile` when the first node has flushed and the second has not.
+fn flush_around(meanwhile: impl FnOnce(&mut Shards, Slot)) -> (Reply, Shards) {
+    let mut shards = Shards::cluster(Flavor::Valkey, 2);
+    let wires: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
+    shards.announce(&wires);
+    let weft = Weft::setup(&shards).believing_its_map().set("transactions.lock_wait_timeout_ms", 2000).start();
+    let (mut flushing, moving) = (weft.client(), shards.key_on(1, "k"));
+    flushing.must_ok(&["MSET", &shards.key_on(0, "k"), "1", &moving, "1"]);
+    wires[1].set(Way::Requests, Script::Flush.sha1(), Fault::Hold);
+    flushing.send("FLUSHDB");
+    wires[1].must_spring();
+    eventually(PATIENCE, "the first node has flushed", || shards.servers()[0].calls("flushdb") == 1);
+    meanwhile(&mut shards, Slot::of(moving.as_bytes()));
+    wires[1].release();
+    (flushing.receive(), shards)
+}
+
+#[test]
+fn a_slot_that_moves_to_a_node_which_has_flushed_is_flushed_too() {
+    let (reply, shards) = flush_around(|shards, slot| {
+        move_slot(Flavor::Valkey, slot, &mut shards.servers()[1].client(), &mut shards.servers()[0].client());
+    });
+    assert_eq!(reply, Reply::ok());
+    shards.servers().iter().for_each(|server| server.client().must_int("DBSIZE", 0));
+}
+
+#[test]
+fn a_flush_neither_repeats_nor_fails_because_a_node_does_not_tell_its_slots_afterwards() {
+    let refuse = |shards: &mut Shards, _| shards.servers()[0].client().must_ok("ACL SETUSER default -eval");
+    let kill = |shards: &mut Shards, _| shards.server(0).process().kill();
+    for (reply, shards) in [flush_around(refuse), flush_around(kill)] {
+        assert_eq!((reply, shards.servers()[1].calls("flushdb")), (Reply::ok(), 1));
+    }
+}
+
 #[test]
 fn a_flush_by_an_old_map_keeps_transactions_out_of_a_slot_that_has_moved() {
     let mut shards = Shards::cluster(Flavor::Valkey, 2);

@@ -21,7 +21,7 @@ impl Keyspace {
     /// What `ask` learns from all shards while no slot changes its node. If slots keep changing for two seconds, its last answer.
     ///
     /// # Errors
-    /// That of `ask`, or of a shard that does not answer.
+    /// That of `ask`, or of a shard that does not answer before it.
     pub async fn between_handovers<T>(&self, ask: impl AsyncFn() -> Result<T, ExecError>) -> Result<T, ExecError> {
         // An endpoint does not tell how slots move behind it.
         if self.shards.upstreams.map().mode() != Mode::Cluster || self.shards.abilities().keep_to_one_slot() {
@@ -32,8 +32,9 @@ impl Keyspace {
         while Instant::now() < deadline {
             if is_current(&self.shards.upstreams.map(), &claims) != Some(false) {
                 let answer = ask().await?;
-                let before = std::mem::replace(&mut claims, self.claims().await?);
-                if before == claims || Instant::now() >= deadline {
+                // A flush has happened by now. So only a move that a node tells of is a reason to repeat it, and silence is no failure.
+                let before = std::mem::replace(&mut claims, self.claims().await.unwrap_or_default());
+                if !has_moved(&before, &claims) || Instant::now() >= deadline {
                     return Ok(answer);
                 }
             } else {
@@ -49,6 +50,12 @@ impl Keyspace {
     async fn claims(&self) -> Result<Vec<Bytes>, ExecError> {
         self.shards.every_shard(&Request::new(&["EVAL", OWN_SLOTS, "0"]), 0, Proto::Resp2).await
     }
+}
+
+/// Whether the nodes, or the slots of one that has told both times, differ between the claims `before` and `after`.
+fn has_moved(before: &[Bytes], after: &[Bytes]) -> bool {
+    let differ = |(before, after): (&Bytes, &Bytes)| before != after && !before.starts_with(b"-") && !after.starts_with(b"-");
+    !after.is_empty() && (before.len() != after.len() || before.iter().zip(after).any(differ))
 }
 
 /// Whether `map` gives each node the slots that it claims. `None` if one of them does not tell.
