@@ -311,6 +311,41 @@ fn blocking_pops_commit_although_the_memory_has_filled_since_prepare() {
 }
 
 #[test]
+fn a_blocking_pop_waits_for_memory_if_the_shard_forbids_its_stand_in() {
+    let pops = [("BLPOP K 1", "blmpop"), ("BRPOPLPUSH K K 1", "rpoplpush"), ("BLMOVE K K LEFT LEFT 1", "bzmpop")];
+    for (pop, stand_in) in pops {
+        let shards = static_shards(2);
+        let (keys, proxy) = (keys(&shards, 2, "k"), FaultProxy::start(shards.servers()[1].address()));
+        second(&shards).must_ok(&format!("ACL SETUSER default -{stand_in}"));
+        let weft = setup(&shards).through(&proxy, &shards.servers()[1]).start();
+        let (mut client, pop) = (weft.client(), pop.replace(" K", &format!(" {}", keys[1])));
+        let send = |client: &mut Client, other: &str| {
+            client.must_ok("MULTI");
+            client.must_queue(&pop);
+            client.must_queue(other);
+            client.send("EXEC");
+        };
+        client.must_int(&format!("RPUSH {} a a a", keys[1]), 3);
+        // The closing step of the native commit.
+        proxy.set(Way::Requests, "\r\nSREM\r\n", Fault::Hold);
+        send(&mut client, &format!("INCR {}", keys[0]));
+        proxy.must_spring();
+        second(&shards).must_ok("CONFIG SET maxmemory 1");
+        let scripts = shards.servers()[1].calls("evalsha");
+        proxy.release();
+        eventually(PATIENCE, "the commit was tried by a script", || shards.servers()[1].calls("evalsha") > scripts);
+        second(&shards).must_ok("CONFIG SET maxmemory 0");
+        let popped = if stand_in == "blmpop" { Reply::array([keys[1].as_str(), "a"]) } else { "a".into() };
+        assert_eq!(client.receive(), Reply::array([popped, Reply::Integer(1)]), "{pop}");
+
+        second(&shards).must_ok("CONFIG SET maxmemory 1");
+        send(&mut client, &format!("DEL {}", keys[1]));
+        assert!(matches!(client.receive(), Reply::Error(text) if text.contains("OOM ")), "{pop}");
+        client.must_int(&format!("EXISTS {}", keys[1]), 1);
+    }
+}
+
+#[test]
 fn a_decided_transaction_whose_shard_stays_away_is_pending_and_applied_when_it_is_back() {
     let shards = static_shards(2);
     let keys = keys(&shards, 2, "k");

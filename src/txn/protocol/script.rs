@@ -211,8 +211,8 @@ impl Script {
             Self::Turn => source!("#!lua flags=allow-oom\n", "clock", "turns", "turn"),
             Self::Peek => source!("#!lua flags=no-writes\n", "clock", "turns", "peek"),
             Self::Lists => source!("#!lua flags=no-writes,allow-cross-slot-keys\n", "participants", "lists"),
-            Self::Migrating => source!("#!lua\n", "run", "denial", "migrating"),
-            Self::MigratingFull => source!("#!lua flags=allow-oom\n", "run", "denial", "migrating"),
+            Self::Migrating => source!("#!lua\n", "run", "denial", "stand_in", "migrating"),
+            Self::MigratingFull => source!("#!lua flags=allow-oom\n", "run", "denial", "stand_in", "migrating"),
             Self::Page => source!("#!lua flags=no-writes\n", "page"),
             Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
             Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),
@@ -358,7 +358,8 @@ static SHORT_TEXTS: LazyLock<[String; Script::ALL.len()]> = LazyLock::new(|| {
 
 const HOLD: &str =
     source!("#!lua flags=allow-oom\n", "frequent", "clock", "held", "many", "record", "state", "take", "owned", "obstacle", "hold");
-const COMMIT: &str = source!("#!lua flags=allow-oom\n", "ledger", "finish", "record", "run", "many", "release", "batch", "commit");
+const COMMIT: &str =
+    source!("#!lua flags=allow-oom\n", "ledger", "finish", "record", "run", "many", "release", "batch", "stand_in", "commit");
 const REAPPLY: &str = source!(
     "#!lua flags=allow-oom\n",
     "frequent",
@@ -385,14 +386,14 @@ use source;
 
 macro_rules! guarded {
     ($flags:literal) => {
-        source!($flags, "clock", "held", "run", "denial", "plainly", "guarded")
+        source!($flags, "clock", "held", "run", "denial", "stand_in", "plainly", "guarded")
     };
 }
 use guarded;
 
 macro_rules! watching {
     ($flags:literal) => {
-        source!($flags, "denial", "clock", "held", "run", "share", "watching", "guarded")
+        source!($flags, "denial", "clock", "held", "run", "share", "stand_in", "watching", "guarded")
     };
 }
 use watching;

@@ -12,6 +12,10 @@ local count, at = tonumber(string.sub(text, 17, 24)), 32 + string.sub(text, 25, 
 if #KEYS ~= 2 + 2 * count then return { err = 'ERR weft commit: these are not the keys of the record' } end
 local commands, is_native = unpacked(text, at)
 if is_native and not ARGV[4] then return { 'native', commands, string.sub(text, 16, at) } end
+for i = 1, is_native and #commands or 0 do
+  local refusal = stand_in_denial(commands[i], 2)
+  if refusal then return refusal end
+end
 -- While a slot moves key by key, its server refuses a command whose key an earlier command has deleted. It also refuses this EXISTS.
 local prefix = #commands > 1 and string.match(KEYS[1], '^__weft:{%w+}')
 if prefix and type(redis.pcall('EXISTS', KEYS[1], prefix)) == 'table' then return { err = 'TRYAGAIN the slot moves' } end

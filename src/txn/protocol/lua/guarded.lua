@@ -16,7 +16,7 @@ end
 local replies, at = {}, first + 3
 while at < #ARGV do
   local behind = at + 2 + ARGV[at]
-  local refusal = denial(ARGV, at + 2, behind - 1)
+  local refusal = denial(ARGV, at + 2, behind - 1) or ARGV[at + 1] == 'n' and stand_in_denial(ARGV, at + 2)
   if refusal then return refusal end
   at = behind
 end

@@ -6,7 +6,7 @@ local info = type(redis.pcall('EXISTS', ARGV[2], ARGV[3])) == 'table' and redis.
 local node, changes = string.match(tostring(info), 'run_id:(%x+).*cmdstat_cluster|setslot:(calls=%d+,usec=%d+)')
 if not node then return { err = 'TRYAGAIN the slot is not known to move' } end
 if ARGV[1] ~= node .. changes then return { ok = node .. changes } end
-local refusal = denial(ARGV, 6, #ARGV)
+local refusal = denial(ARGV, 6, #ARGV) or ARGV[5] == 'n' and stand_in_denial(ARGV, 6)
 if refusal then return refusal end
 if ARGV[4] == '3' then redis.setresp(3) end
 local reply = run(ARGV[5], ARGV, 6, #ARGV, ARGV[4])
