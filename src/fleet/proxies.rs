@@ -143,5 +143,5 @@ pub(super) async fn cut_off(fleet: &Fleet, shard: &str, drained: &Proxies) -> Re
     Ok(kills.exec_async(&mut server).await?)
 }
 
-/// A proxy that runs reads the layout at least once a second.
-const ATTENTION: Duration = Duration::from_secs(3);
+/// A proxy reads the layout every second, and every five while no client uses it.
+const ATTENTION: Duration = Duration::from_secs(6);

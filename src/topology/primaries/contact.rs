@@ -7,6 +7,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use futures::future::{OptionFuture, join};
 use redis::aio::MultiplexedConnection;
 
 use crate::config::Renewal;
@@ -53,16 +54,20 @@ impl Contact {
     /// `None` if a new connection has to tell.
     pub(super) async fn confirmed(mut self, register: &Register, shard: &str, is_used: bool) -> Option<Self> {
         renew_login(&mut self.connection, &mut self.renewal).await.ok()?;
-        if is_used || Instant::now() >= self.due {
+        if !is_used && self.compared.elapsed() < IDLE_LAYOUT_AGE {
+            return Some(self);
+        }
+        // The questions leave together, because waking up costs an idle server more than answering.
+        let mut connection = self.connection.clone();
+        let facts = OptionFuture::from((is_used || Instant::now() >= self.due).then(|| ask_facts(&mut connection, Mode::Static)));
+        let (facts, compared) = join(facts, register.compare(shard, &self.facts.run_id, &mut self.connection)).await;
+        compared.ok()?;
+        self.compared = Instant::now();
+        if let Some(facts) = facts.transpose().ok()? {
             self.questions_left = self.questions_left.checked_sub(1)?;
-            let facts = ask_facts(&mut self.connection, Mode::Static).await.ok()?;
             let accepted = facts.connections?.checked_sub(self.facts.connections?)?;
             (accepted >= ACCEPTED_MIN).then_some(())?;
             (self.facts, self.due) = (facts, Instant::now() + IDLE_INTERVAL);
-        }
-        if is_used || self.compared.elapsed() >= IDLE_LAYOUT_AGE {
-            register.compare(shard, &self.facts.run_id, &mut self.connection).await.ok()?;
-            self.compared = Instant::now();
         }
         Some(self)
     }
@@ -76,5 +81,5 @@ const QUESTIONS_MAX: u32 = 60;
 /// How often a server is asked about itself while no client uses it.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Then each third search reads the layout. `weft reshard` waits four seconds for a proxy before it cuts that off.
-const IDLE_LAYOUT_AGE: Duration = Duration::from_millis(2500);
+/// Then each fifth search reads the layout. A mover and a restore wait longer than that for a proxy.
+const IDLE_LAYOUT_AGE: Duration = Duration::from_millis(4500);
