@@ -60,6 +60,8 @@ impl Conductor<'_, '_> {
         servers.lags[&old].set(FOR_EVER);
         if ends_weft {
             self.rig.proxies.kill(door);
+            // No further event begins within two. One that pauses this weft would report its death as a finding.
+            self.open.push(WeftKilled);
         }
         self.note(&format!("its primary is gone, {lag:?} ahead; frozen: {is_frozen}, with the weft: {ends_weft}"));
         self.meanwhile()?;
@@ -79,6 +81,7 @@ impl Conductor<'_, '_> {
         if ends_weft {
             servers.heal();
             self.replace_weft(door, None)?;
+            self.open.pop();
         }
         Ok(())
     }
