@@ -82,6 +82,22 @@ fn a_lone_command_over_shards_and_a_snapshot_are_aborted_too() {
 }
 
 #[test]
+fn a_read_of_a_large_value_that_its_shard_refuses_is_no_error_within_a_computed_transaction() {
+    let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis8, &[]), (Flavor::Redis, &[])]);
+    shards.servers()[1].client().must_ok("ACL SETUSER default -hvals");
+    let (weft, [counter, hash]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
+    let (mut client, large) = (weft.client(), "v".repeat(100_000));
+    client.must_int(&["HSET", &hash, "f", &large], 1);
+    let reads = [(format!("HTTL {hash} FIELDS 1 f"), Reply::array([-1])), (format!("HVALS {hash}"), Reply::array([large.as_str()]))];
+    for (count, (read, reply)) in (1..).zip(reads) {
+        client.must_ok("MULTI");
+        client.must_queue(&["EVAL", "return redis.call('INCR', KEYS[1])", "2", &counter, &hash]);
+        client.must_queue(&read);
+        client.must_reply("EXEC", Reply::array([Reply::Integer(count), reply]));
+    }
+}
+
+#[test]
 fn a_right_counts_from_the_moment_at_which_it_changes() {
     let shards = Shards::fixed(Flavor::Redis, 2);
     let (weft, mut shard) = (Weft::start(&shards), shards.servers()[1].client());

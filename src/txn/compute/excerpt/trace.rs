@@ -14,6 +14,7 @@ use crate::command::{self, Effect};
 use crate::resp::{Request, Value};
 use crate::txn::compute::home::Worked;
 use crate::txn::compute::image::{Item, Words, with_key};
+use crate::txn::protocol::denial;
 
 /// A key with an excerpt, after some of the calls.
 pub(super) struct Trace<'a> {
@@ -136,7 +137,9 @@ impl<'a> Trace<'a> {
             .answer(Question { words: call.args(0).map(Bytes::copy_from_slice).collect(), number: if is_random { self.calls } else { 0 } });
         let deleted = HashSet::from_iter(self.effects.commands.iter().flat_map(|effect| effect.args_from(2)));
         let is_stale = |answer: &Bytes| !deleted.is_empty() && Value::parse(answer).is_ok_and(|answer| has_any(&answer, &deleted));
-        (!answer.as_ref().is_some_and(is_stale)).then(|| Hint { answer, more: Some(0), ..Hint::default() })
+        // The shard may lack or forbid the command. Its refusal is no reply: the home decides then, as for a small value.
+        let is_unusable = |answer: &Bytes| is_stale(answer) || answer.starts_with(b"-") && denial::is_denial(answer);
+        (!answer.as_ref().is_some_and(is_unusable)).then(|| Hint { answer, more: Some(0), ..Hint::default() })
     }
 
     /// The reply of the value before all calls to the read `words`. Null until it is fetched.
