@@ -85,13 +85,16 @@ fn a_lone_command_over_shards_and_a_snapshot_are_aborted_too() {
 fn a_read_of_a_large_value_that_its_shard_refuses_is_no_error_within_a_computed_transaction() {
     let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis8, &[]), (Flavor::Redis, &[])]);
     shards.servers()[1].client().must_ok("ACL SETUSER default -hvals");
-    let (weft, [counter, hash]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
-    let (mut client, large) = (weft.client(), "v".repeat(100_000));
-    client.must_int(&["HSET", &hash, "f", &large], 1);
-    let reads = [(format!("HTTL {hash} FIELDS 1 f"), Reply::array([-1])), (format!("HVALS {hash}"), Reply::array([large.as_str()]))];
+    let (weft, counter) = (Weft::start(&shards), shards.key_on(0, "counter"));
+    let (mut client, [hash, list]) = (weft.client(), ["hash", "list"].map(|name| shards.key_on(1, name)));
+    let pairs = String::from_iter((0..3000).map(|field| format!(" {field} value")));
+    client.must_int(&format!("HSET {hash}{pairs}"), 3000);
+    client.must_int(&format!("RPUSH {list}{pairs}"), 6000);
+    let wrong_type = Reply::Error("WRONGTYPE Operation against a key holding the wrong kind of value".into());
+    let reads = [(format!("HTTL {list} FIELDS 1 f"), wrong_type), (format!("HVALS {hash}"), Reply::array(["value"; 3000]))];
     for (count, (read, reply)) in (1..).zip(reads) {
         client.must_ok("MULTI");
-        client.must_queue(&["EVAL", "return redis.call('INCR', KEYS[1])", "2", &counter, &hash]);
+        client.must_queue(&["EVAL", "return redis.call('INCR', KEYS[1])", "3", &counter, &hash, &list]);
         client.must_queue(&read);
         client.must_reply("EXEC", Reply::array([Reply::Integer(count), reply]));
     }
