@@ -143,5 +143,5 @@ pub(super) async fn cut_off(fleet: &Fleet, shard: &str, drained: &Proxies) -> Re
     Ok(kills.exec_async(&mut server).await?)
 }
 
-/// A proxy reads the layout every second, and every five while no client uses it.
-const ATTENTION: Duration = Duration::from_secs(6);
+/// Within this time each running proxy has read the layout. It does so every second, and every five while no client uses it.
+pub(crate) const ATTENTION: Duration = Duration::from_secs(6);

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use crate::config::{Config, StaticConfig, TopologyConfig};
 use crate::fleet;
+use crate::fleet::proxies::ATTENTION;
 use crate::job::{self, say};
 use crate::resp::{Proto, Request, Value};
 use crate::topology::layout::{Layout, key_text};
@@ -122,8 +123,7 @@ async fn disown(config: &Config, register: &Arc<Register>, lost: &[String]) -> R
             connect_shard(&config.upstream, &register.shard(member)).await.with_context(|| format!("shard `{}`", member.name))?;
         ensure!(register.store(&member.name, base.epoch, &next, &mut server).await?, "the layout has changed meanwhile; run this again");
     }
-    // An idle proxy reads the layout every three seconds.
-    sleep(Duration::from_millis(3300)).await;
+    sleep(ATTENTION).await;
     Ok(())
 }
 
