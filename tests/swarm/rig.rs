@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::events::Saved;
 use crate::finding::{Finding, Kind};
-use crate::support::{PATIENCE, Reply};
+use crate::support::{PATIENCE, Reply, Server};
 use crate::world::World;
 pub(crate) use proxies::{Proxies, time_outs};
 pub(crate) use servers::{Servers, ask, covers, info, insist};
@@ -57,11 +57,22 @@ impl<'a> Rig<'a> {
             }
             if since.elapsed() > 2 * PATIENCE {
                 let left = self.servers.keys(pattern).into_iter().take(40);
-                let lines: Vec<String> = left.map(|(shard, name)| format!("  {} at shard {shard}", name.escape_ascii())).collect();
+                let mut lines: Vec<String> = left.map(|(shard, name)| self.describe(shard, &name)).collect();
+                let replication = |server: &Server| ask(server.address(), &["INFO", "replication"]).and_then(|reply| reply.text());
+                lines.extend(self.servers.shards.servers().iter().filter_map(replication));
                 return Err(Finding::new(Kind::LeftOver, what, lines.join("\n")));
             }
             sleep(pause);
             pause = (2 * pause).min(Duration::from_millis(200));
         }
+    }
+
+    /// The key `name` at `shard`, and the start of its value if it is a string of database 0: a record begins with its state.
+    fn describe(&self, shard: usize, name: &[u8]) -> String {
+        let start = match ask(self.servers.shards.servers()[shard].address(), &[b"GETRANGE", name, b"0", b"120"][..]) {
+            Some(Reply::Bulk(start)) => start,
+            _ => Vec::new(),
+        };
+        format!("  {} at shard {shard} {}", name.escape_ascii(), start.escape_ascii())
     }
 }

@@ -53,7 +53,10 @@ fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>
             return Ok(findings);
         }
     }
-    rig.sweep()?;
+    rig.sweep().map_err(|mut finding| {
+        finding.evidence += &format!("\nthe logs:\n{}", rig.proxies.logs());
+        finding
+    })?;
     rig.proxies.check()?;
     tally.ways = std::mem::take(&mut rig.proxies.ways);
     Ok(Vec::new())
