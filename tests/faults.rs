@@ -20,6 +20,7 @@ mod endpoints;
 mod expiry;
 mod failover;
 mod forgotten;
+mod half_forgotten;
 mod lagging;
 mod locks;
 mod lost;

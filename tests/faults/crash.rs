@@ -200,7 +200,7 @@ fn records_are_forgotten_by_the_coordinator_or_left_to_the_sweepers() {
         let keys = keys(&shards, 2, "k");
         let kinds = |shards: &Shards| left(shards, &[]).len();
         // The transactions run one after the other. The coordinator that stays alive leaves no records.
-        for (failpoint, records) in [("before-forget", 2), ("after-forget:1", 3), ("after-forget:2", 3)] {
+        for (failpoint, records) in [("before-forget", 2), ("after-forget:2", 2)] {
             let mut doomed = setup(&shards).env("WEFT_FAILPOINT", failpoint).start();
             let mut client = doomed.client();
             send_transaction(&mut client, increments(&keys));
@@ -212,8 +212,8 @@ fn records_are_forgotten_by_the_coordinator_or_left_to_the_sweepers() {
         let living = setup(&shards).start();
         let mut client = living.client();
         send_transaction(&mut client, increments(&keys));
-        assert_eq!(client.receive(), integers([4, 4]));
-        eventually(PATIENCE, "the coordinator forgets", || kinds(&shards) == 3);
+        assert_eq!(client.receive(), integers([3, 3]));
+        eventually(PATIENCE, "the coordinator forgets", || kinds(&shards) == 2);
         must_have_no_locks(&shards);
     }
 }

@@ -202,7 +202,13 @@ const MATRIX: &[(&str, Cells)] = &[
     ),
     (
         "a shard is BUSY, LOADING, READONLY or down, or refuses with MISCONF, NOREPLICAS, NOPERM",
-        [REFUSED_PREPARE, REFUSED_PREPARE, REFUSED_COMMIT, REFUSED_COMMIT, &["- forgetting is left to the sweeper"]],
+        [
+            REFUSED_PREPARE,
+            REFUSED_PREPARE,
+            REFUSED_COMMIT,
+            REFUSED_COMMIT,
+            &["half_forgotten::a_shard_that_refuses_to_forget_is_no_witness_of_a_loss"],
+        ],
     ),
     (
         "several resolve it at once, some late",

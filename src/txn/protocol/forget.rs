@@ -36,7 +36,7 @@ pub fn request(tids: &[TxnId], participant: &Participant, age: Age) -> Pieces {
     call.finish()
 }
 
-/// Reads the answer: how many records were deleted.
+/// Reads the answer: how many records were deleted. The script for many slots answers how many it has left.
 pub fn answer(frame: &Bytes) -> Result<u64, Refusal> {
     answer::error_or_lock(frame)?;
     let count = Value::parse(frame)?.integer();

@@ -41,18 +41,7 @@ impl Recovery {
     /// The numbers of those `participants` whose history has `changed`, and that lack a part which another one has committed. `None` if
     /// that cannot be told yet.
     pub(super) async fn find_losses(&self, tid: TxnId, participants: &[&Participant], changed: &[bool]) -> Option<Vec<usize>> {
-        let doubtful = participants.iter().zip(changed).enumerate().filter(|(_, (_, changed))| **changed);
-        let mut lost = Vec::new();
-        for (index, record) in join_all(doubtful.map(async |(index, (at, _))| (index, self.inspect(tid, at).await))).await {
-            match record?.state {
-                State::Committed(_) => {}
-                State::Gone | State::Aborted => lost.push(index),
-                State::Prepared => {
-                    self.resolve(tid, participants[index], Vec::new()).await;
-                    return None;
-                }
-            }
-        }
+        let lost = self.find_missing(tid, participants, changed).await?;
         if !lost.is_empty() {
             for at in participants.iter().filter(|at| !self.shards.is_removed(at)) {
                 if self.is_witness(tid, at).await? {
@@ -61,6 +50,24 @@ impl Recovery {
             }
         }
         Some(Vec::new())
+    }
+
+    /// The numbers of those `participants` whose history has `changed`, and that have no committed record. `None` if one does not answer, or
+    /// is prepared: this then resolves the transaction.
+    pub(super) async fn find_missing(&self, tid: TxnId, participants: &[&Participant], changed: &[bool]) -> Option<Vec<usize>> {
+        let doubtful = participants.iter().zip(changed).enumerate().filter(|(_, (_, changed))| **changed);
+        let mut missing = Vec::new();
+        for (index, record) in join_all(doubtful.map(async |(index, (at, _))| (index, self.inspect(tid, at).await))).await {
+            match record?.state {
+                State::Committed(_) => {}
+                State::Gone | State::Aborted => missing.push(index),
+                State::Prepared => {
+                    self.resolve(tid, participants[index], Vec::new()).await;
+                    return None;
+                }
+            }
+        }
+        Some(missing)
     }
 
     /// Whether `at` has the effects of `tid`. A flush keeps the records that resolvers have committed, so these prove nothing.
@@ -182,7 +189,7 @@ impl Recovery {
 
     /// The transaction of the committed `record`, if one of its shards has lost it with its history.
     ///
-    /// An older one may lack a record for another reason: its coordinator was stopped while it forgot it.
+    /// An older one may lack a record for another reason: its coordinator has died while it forgot it.
     pub(super) async fn suspect(&self, tid: TxnId, record: &Record) -> Option<Suspect> {
         let (begun, participants) = (self.moment(tid.start_ms)?, record.staged.as_ref()?.participants.clone());
         let since = |at| self.shards.topology.replication().with(self.primary_of(at)?.address(), |server| server.since);
@@ -190,11 +197,18 @@ impl Recovery {
         let may_lack = |since: Instant| self.shards.topology.replication().may_lack(since, &during);
         let changed = participants.iter().map(|at| since(at).is_some_and(may_lack)).collect();
         let suspect = Suspect { tid, participants, changed };
-        self.losses_of(&suspect).await.is_some_and(|lost| !lost.is_empty()).then_some(suspect)
+        (!self.unnoted_losses(&suspect).await.is_empty()).then_some(suspect)
     }
 
-    async fn losses_of(&self, suspect: &Suspect) -> Option<Vec<usize>> {
-        self.find_losses(suspect.tid, &suspect.participants.iter().collect::<Vec<_>>(), &suspect.changed).await
+    async fn unnoted_losses(&self, suspect: &Suspect) -> Vec<Batch> {
+        let losses = self.find_losses(suspect.tid, &suspect.participants.iter().collect::<Vec<_>>(), &suspect.changed).await;
+        let mut unnoted = Vec::new();
+        for at in losses.unwrap_or_default().into_iter().map(|index| &suspect.participants[index]) {
+            if self.inspect(suspect.tid, at).await.is_some_and(|record| !record.is_torn()) {
+                unnoted.push(Batch { participant: at.clone(), keys: Vec::new(), commands: Vec::new() });
+            }
+        }
+        unnoted
     }
 
     /// Notes the losses of `suspects` that last. A coordinator that forgets, and a flush, reach one shard after the other.
@@ -204,13 +218,7 @@ impl Recovery {
         }
         for suspect in suspects {
             let terms = Terms { participants: participants_text(suspect.participants.iter()).into(), ..foreign_terms(suspect.tid, 0) };
-            let mut lost = Vec::new();
-            for at in self.losses_of(&suspect).await.unwrap_or_default().into_iter().map(|index| &suspect.participants[index]) {
-                if self.inspect(suspect.tid, at).await.is_some_and(|record| !record.is_torn()) {
-                    lost.push(Batch { participant: at.clone(), keys: Vec::new(), commands: Vec::new() });
-                }
-            }
-            self.note_torn(&terms, &lost).await;
+            self.note_torn(&terms, &self.unnoted_losses(&suspect).await).await;
         }
     }
 }
@@ -221,4 +229,5 @@ const TRIES_MAX: u32 = 6;
 /// A shard refuses a last agent five minutes after the start anyway.
 const AGENT_AGE_MAX: Duration = Duration::from_secs(120);
 
-const SECOND_LOOK: Duration = Duration::from_secs(2);
+/// Long enough for a coordinator to connect to a shard that has come back, and to forget there.
+const SECOND_LOOK: Duration = Duration::from_secs(5);

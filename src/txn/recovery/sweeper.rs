@@ -118,13 +118,23 @@ impl Recovery {
     async fn examine(&self, tid: TxnId, at: &Participant) -> Option<Suspect> {
         let has_settled =
             |node: Rc<Node>| self.shards.topology.replication().with(node.address(), |server| server.since.elapsed() >= REPAIR_TIME);
-        if !self.is_from_break(tid) {
+        // Sweepers delete old records one shard after the other.
+        if !self.is_from_break(tid) || self.is_older(tid, self.committed_age) {
             return None;
         }
         let record = self.inspect(tid, at).await.filter(|record| matches!(record.state, State::Committed(_)))?;
         let have_settled =
             record.staged.iter().flat_map(|staged| &staged.participants).all(|at| self.primary_of(at).and_then(has_settled) != Some(false));
-        if have_settled { self.suspect(tid, &record).await } else { None }
+        have_settled.then_some(())?;
+        let suspect = self.suspect(tid, &record).await?;
+        // A shard that pauses or refuses writes also has the records that their coordinator has deleted everywhere else.
+        self.enlist(tid, at).await.map(|()| suspect)
+    }
+
+    /// Enters the record of `tid` in the ledger; `None` unless the shard takes that write.
+    async fn enlist(&self, tid: TxnId, at: &Participant) -> Option<()> {
+        let reply = self.shards.target(at, None)?.eval(Proto::Resp2, Script::Enlist, &commit::late_listing(tid, at)).await.ok()?;
+        Value::parse(&reply).ok()?.integer().map(drop)
     }
 
     /// Resolves the owner of a lock that should be gone by now. That deletes the lock if the owner has no record.
@@ -238,9 +248,7 @@ impl Recovery {
                 self.forget_old(tid, at, Age::OldTombstone(config.aborted_age)).await
             }
             // A weft version without a ledger may have closed this record.
-            State::Committed(_) | State::Aborted => {
-                self.shards.target(at, None)?.eval(Proto::Resp2, Script::Enlist, &commit::late_listing(tid, at)).await.ok()?;
-            }
+            State::Committed(_) | State::Aborted => self.enlist(tid, at).await?,
             State::Prepared | State::Gone => {}
         }
         Some(())

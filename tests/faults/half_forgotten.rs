@@ -1,0 +1,119 @@
+//! A transaction whose record is gone at one shard, and stays at another. After a failover, a sweeper must not take it for a torn one.
+
+use std::path::PathBuf;
+
+use weft::txn::Script;
+
+use super::moves::Move;
+use super::semi_sync::{counted, torn_keys};
+use super::wire::{Wire, call_of};
+use super::*;
+use crate::support::{Fault, PATIENCE, Way, eventually};
+
+fn with_files(mode: Mode) -> Shards {
+    Shards::start_with(mode, Flavor::Redis, 2, &["--appendonly", "yes", "--appendfsync", "always"])
+}
+
+/// Commits a transaction over the first `count` shards, and returns its keys. The records stay for five seconds.
+fn commit(weft: &Weft, shards: &Shards, count: usize) -> Vec<String> {
+    let (keys, mut client) = (keys(shards, count, "k"), weft.client());
+    send_transaction(&mut client, increments(&keys));
+    assert_eq!(client.receive(), integers(vec![1; count]));
+    eventually(PATIENCE, "all shards have committed", || left(shards, &[]).iter().all(|(_, kind)| *kind == 't'));
+    keys
+}
+
+fn restart(shards: &mut Shards, index: usize) {
+    shards.server(index).process().kill();
+    shards.server(index).restart();
+}
+
+fn file_of(shards: &Shards, index: usize) -> PathBuf {
+    let folder = shards.servers()[index].client().call("CONFIG GET dir").items().unwrap()[1].text().unwrap();
+    format!("{folder}/appendonlydir/appendonly.aof.1.incr.aof").into()
+}
+
+/// Waits until a sweeper has made whole rounds at the second shard, at a time when it believes what the first one lacks.
+fn await_rounds(shards: &Shards) {
+    let uptime = || {
+        let info = shards.servers()[0].client().call("INFO server").text().unwrap();
+        info.lines().find_map(|line| line.strip_prefix("uptime_in_seconds:")?.parse::<u32>().ok()).unwrap()
+    };
+    eventually(PATIENCE, "coordinators have had their time", || uptime() > 11);
+    let before = shards.servers()[1].calls("scan");
+    eventually(PATIENCE, "three rounds have passed", || shards.servers()[1].calls("scan") >= before + 3);
+}
+
+#[test]
+fn a_shard_that_refuses_to_forget_is_no_witness_of_a_loss() {
+    for mode in Mode::ALL {
+        let mut shards = with_files(mode);
+        let weft = setup(&shards).set("sweep.interval_ms", 100).start();
+        commit(&weft, &shards, 2);
+        shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 1");
+        restart(&mut shards, 0);
+        eventually(PATIENCE, "the first shard has forgotten", || left(&shards, &[]) == [(1, 't')]);
+        await_rounds(&shards);
+        assert_eq!(left(&shards, &[]), [(1, 't')]);
+        shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 0");
+        eventually(PATIENCE, "the coordinator forgets again", || shards.internal_keys().is_empty());
+        assert_eq!((counted(&weft, "txn_torn"), torn_keys(&weft).len()), (0, 0));
+    }
+}
+
+#[test]
+fn a_shard_that_hangs_keeps_no_other_from_forgetting() {
+    for (mode, script) in [(Mode::Static, Script::Forget), (Mode::Cluster, Script::Forgets)] {
+        let wire = Wire::before(Shards::start(mode, Flavor::Redis, 3), |setup| setup.set("upstream.reply_timeout_ms", 60_000));
+        wire.proxy.set(Way::Requests, call_of(script), Fault::Hold);
+        commit(&wire.weft, &wire.shards, 3);
+        eventually(PATIENCE, "the others have forgotten", || left(&wire.shards, &[]) == [(1, 't')]);
+        wire.proxy.release();
+        eventually(PATIENCE, "all have forgotten", || wire.shards.internal_keys().is_empty());
+    }
+}
+
+#[test]
+fn a_record_that_has_moved_with_its_slot_is_forgotten_there() {
+    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 2);
+    let weft = setup(&shards).start();
+    let keys = commit(&weft, &shards, 2);
+    let moving = Move::begin(&shards, &keys[1], 1, 0);
+    moving.move_keys();
+    eventually(PATIENCE, "the other record is forgotten", || left(&shards, &[]) == [(0, 't')]);
+    moving.finish();
+    eventually(PATIENCE, "the coordinator forgets again", || shards.internal_keys().is_empty());
+}
+
+#[test]
+fn a_record_that_a_restart_brings_back_is_forgotten_again() {
+    for mode in Mode::ALL {
+        let mut shards = with_files(mode);
+        let weft = setup(&shards).start();
+        let (keys, file) = (commit(&weft, &shards, 2), file_of(&shards, 1));
+        let with_record = std::fs::read(&file).unwrap();
+        eventually(PATIENCE, "the coordinator forgets", || shards.internal_keys().is_empty());
+        shards.server(1).process().kill();
+        std::fs::write(&file, with_record).unwrap();
+        shards.server(1).restart();
+        assert_eq!(left(&shards, &[]), [(1, 't')]);
+        eventually(PATIENCE, "the coordinator forgets again", || shards.internal_keys().is_empty());
+        keys.iter().for_each(|key| weft.client().must_bulk(&format!("GET {key}"), "1"));
+    }
+}
+
+#[test]
+fn a_record_that_a_sweeper_has_deleted_by_its_age_is_no_loss() {
+    let mut shards = with_files(Mode::Static);
+    let sweeper = setup(&shards).set("sweep.interval_ms", 100).set("sweep.committed_age_ms", 5_000).start();
+    let mut doomed = setup(&shards).start();
+    commit(&doomed, &shards, 2);
+    doomed.process().kill();
+    // As if the second shard had committed much later. The record's time is its 3rd to 15th byte.
+    let (_, record) = shards.internal_keys().pop().unwrap();
+    assert!(matches!(shards.servers()[1].client().call(&["SETRANGE", &record, "2", "9"]), Reply::Integer(_)));
+    restart(&mut shards, 0);
+    eventually(PATIENCE, "the first record is swept", || left(&shards, &[]) == [(1, 't')]);
+    await_rounds(&shards);
+    assert_eq!((left(&shards, &[]), counted(&sweeper, "txn_torn")), (vec![(1, 't')], 0));
+}
