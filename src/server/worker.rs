@@ -58,6 +58,7 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
         () = lasting(|| context.tracker.deliver()) => {}
         () = lasting(|| housekeeping(index, &context, &shared.pulses[index])) => {}
         () = lasting(|| forget(&context)) => {}
+        () = lasting(|| context.engine.recovery.forget_again()) => {}
         () = lasting(|| follow_topology(index, &context)) => {}
         () = lasting(|| follow_config(&context)) => {}
         () = session::answer_questions(&context, questions) => {}

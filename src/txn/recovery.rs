@@ -39,12 +39,19 @@ pub struct Recovery {
     /// The transactions of other proxies that this worker is resolving.
     resolving: Rc<RefCell<HashSet<TxnId>>>,
     journal: RefCell<journal::Journal>,
+    deletions: RefCell<forget::Deletions>,
     /// The age from which sweepers delete committed records.
     committed_age: std::time::Duration,
 }
 
 impl Recovery {
     pub(super) fn new(shards: Rc<Shards>, sweep: &crate::config::SweepConfig) -> Self {
-        Self { shards, resolving: Rc::default(), journal: RefCell::default(), committed_age: sweep.committed_age }
+        Self {
+            shards,
+            resolving: Rc::default(),
+            journal: RefCell::default(),
+            deletions: RefCell::default(),
+            committed_age: sweep.committed_age,
+        }
     }
 }

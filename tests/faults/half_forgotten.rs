@@ -62,6 +62,23 @@ fn a_shard_that_refuses_to_forget_is_no_witness_of_a_loss() {
 }
 
 #[test]
+fn a_missed_deletion_is_repeated_at_its_shard_alone_while_another_is_down() {
+    for mode in Mode::ALL {
+        let mut shards = Shards::start_with(mode, Flavor::Redis, 3, &["--cluster-require-full-coverage", "no"]);
+        let weft = setup(&shards).set("sweep.interval_ms", 600_000).start();
+        commit(&weft, &shards, 3);
+        shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 1");
+        eventually(PATIENCE, "the others have forgotten", || left(&shards, &[]) == [(1, 't')]);
+        let before = shards.servers()[0].calls("getrange");
+        shards.server(2).process().kill();
+        let mut refusing = shards.servers()[1].client();
+        refusing.must_ok("CONFIG SET min-replicas-to-write 0");
+        eventually(PATIENCE, "the coordinator forgets again", || refusing.call("KEYS __weft:*t:*") == Reply::Array(Vec::new()));
+        assert_eq!(shards.servers()[0].calls("getrange"), before);
+    }
+}
+
+#[test]
 fn a_shard_that_hangs_keeps_no_other_from_forgetting() {
     for (mode, script) in [(Mode::Static, Script::Forget), (Mode::Cluster, Script::Forgets)] {
         let wire = Wire::before(Shards::start(mode, Flavor::Redis, 3), |setup| setup.set("upstream.reply_timeout_ms", 60_000));
@@ -96,8 +113,8 @@ fn a_record_that_a_restart_brings_back_is_forgotten_again() {
         shards.server(1).process().kill();
         std::fs::write(&file, with_record).unwrap();
         shards.server(1).restart();
-        assert_eq!(left(&shards, &[]), [(1, 't')]);
         eventually(PATIENCE, "the coordinator forgets again", || shards.internal_keys().is_empty());
+        assert_eq!(shards.servers()[1].calls("del"), 1);
         keys.iter().for_each(|key| weft.client().must_bulk(&format!("GET {key}"), "1"));
     }
 }

@@ -1,71 +1,152 @@
 //! Deletes the records of committed transactions, many at once.
 //!
-//! All shards are asked at once. While a transaction has records at only some of them, it looks like one that is [torn](super::repair).
+//! A transaction that has its record at only some shards looks like one that is [torn](super::repair). So all shards are asked at once. A
+//! deletion is repeated if its shard has missed it, or gets another history, which may have the records again. It waits for no other shard.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 
 use super::Recovery;
+use super::journal::FORGET_AFTER;
+use crate::node_addr::NodeAddr;
 use crate::resp::{Pieces, Proto};
 use crate::route::Site;
+use crate::topology::{Need, Server};
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::protocol::forget::{self, Age};
-use crate::txn::protocol::{Participant, Refusal, Script, TxnId, bundle, part};
+use crate::txn::protocol::{Participant, Refusal, Refused, Script, TxnId, bundle, part};
+
+/// The record of a transaction at one participant.
+type Record = (Participant, TxnId);
+
+/// The deletions that may have to be repeated, the oldest first.
+#[derive(Default)]
+pub(super) struct Deletions {
+    all: VecDeque<Deletion>,
+    /// How many records they have together.
+    records: usize,
+}
+
+struct Deletion {
+    records: Vec<Record>,
+    sent: Instant,
+    answered: Instant,
+    /// The primary that has deleted them; none if they are still there.
+    done_by: Option<NodeAddr>,
+}
+
+/// What is to become of a deletion.
+enum Fate {
+    Again,
+    /// A failover or a restart could still undo it.
+    Open,
+    Final,
+}
+
+impl Deletion {
+    /// By what the process has last heard of the `server` that did it.
+    fn fate_at(&self, server: &Server) -> Fate {
+        if server.since > self.sent {
+            return Fate::Again;
+        }
+        let is_in_file = server.heard >= Some(self.answered + FORGET_AFTER);
+        if is_in_file && server.replicas.need(self.sent, self.answered) == Need::None { Fate::Final } else { Fate::Open }
+    }
+}
+
+impl Deletions {
+    /// Beyond the limit, the oldest ones are left to the sweeper.
+    fn push(&mut self, deletion: Deletion) {
+        if !deletion.records.is_empty() {
+            self.records += deletion.records.len();
+            self.all.push_back(deletion);
+        }
+        while self.records > RECORDS_MAX {
+            self.records -= self.all.pop_front().map_or(self.records, |oldest| oldest.records.len());
+        }
+    }
+}
 
 impl Recovery {
-    /// Deletes `records`, many with each request. Returns the participants that may still have some.
-    pub(super) async fn forget<'a>(&self, records: impl Iterator<Item = (&'a Participant, TxnId)>) -> BTreeSet<Participant> {
-        let mut participants: BTreeMap<&Participant, Vec<TxnId>> = BTreeMap::new();
-        records.for_each(|(participant, tid)| participants.entry(participant).or_default().push(tid));
-        let mut missed = BTreeSet::new();
-        if self.shards.abilities().allow_undeclared_slots() {
-            missed = self.forget_at_slots(&mut participants).await;
+    /// Deletes `records`, many with each request.
+    pub(super) async fn forget(&self, records: impl Iterator<Item = Record>) {
+        let (map, mut sites) = (self.shards.upstreams.map(), BTreeMap::<Site, Vec<Record>>::new());
+        for (place, record) in records.filter_map(|record| Some((part::place(&map, &record.0)?, record))) {
+            sites.entry(place.site()).or_default().push(record);
         }
-        let forget_at = async |(participant, tids): (&'a Participant, Vec<TxnId>)| {
-            for tids in tids.chunks(FORGET_BATCH) {
-                let request = forget::request(tids, participant, Age::CommittedEverywhere);
-                if !matches!(self.send_forget(participant, Script::Forget, &request).await, Some(Ok(_))) {
-                    return Some(participant).filter(|at| !self.shards.is_removed(at));
-                }
-            }
-            None
-        };
-        // With a round trip for each slot, records would come faster than they go.
-        let answers: Vec<_> = stream::iter(participants).map(&forget_at).buffer_unordered(FORGET_SLOTS).collect().await;
-        missed.extend(answers.into_iter().flatten().cloned());
-        missed
+        join_all(sites.into_iter().map(async |((shard, _), mut records)| {
+            records.sort_by(|(one, _), (other, _)| one.cmp(other));
+            let primary = self.shards.upstreams.primary(shard).map(|node| node.address().clone());
+            let sent = Instant::now();
+            let missed = self.forget_at_site(&records).await;
+            let left = records.extract_if(.., |(at, _)| missed.binary_search(at).is_ok()).collect();
+            let (mut deletions, answered) = (self.deletions.borrow_mut(), Instant::now());
+            deletions.push(Deletion { records, sent, answered, done_by: primary });
+            deletions.push(Deletion { records: left, sent, answered, done_by: None });
+        }))
+        .await;
     }
 
-    /// Deletes the records at the slots among `participants`, many with each request. Returns the slots whose node has not answered.
-    ///
-    /// A slot stays in `participants` only if its request was refused, or has met a slot that moves. It then needs a request of its own.
-    async fn forget_at_slots(&self, participants: &mut BTreeMap<&Participant, Vec<TxnId>>) -> BTreeSet<Participant> {
-        let (map, mut shards) = (self.shards.upstreams.map(), BTreeMap::<Site, Vec<(&Participant, TxnId)>>::new());
-        for (slot, tids) in participants.iter().filter(|(participant, _)| matches!(participant, Participant::Slot(..))) {
-            if let Some(place) = part::place(&map, slot) {
-                shards.entry(place.site()).or_default().extend(tids.iter().map(|tid| (*slot, *tid)));
-            }
-        }
-        let answers = join_all(shards.values().map(async |records| {
-            let mut refused = Vec::new();
-            for records in records.chunks(FORGET_SLOTS) {
-                if !matches!(self.send_forget(records.first()?.0, Script::Forgets, &bundle::forgets(records)).await?, Ok(0)) {
-                    refused.extend(records.iter().map(|(slot, _)| *slot));
+    /// Repeats the deletions that a shard has missed or may have lost, for ever. It asks no shard about the others.
+    pub async fn forget_again(&self) {
+        loop {
+            tokio::time::sleep(AGAIN_PAUSE).await;
+            let mut again = Vec::new();
+            for deletion in self.deletions.take().all {
+                let fate = |primary| self.shards.topology.replication().with(primary, |server| deletion.fate_at(server));
+                match deletion.done_by.as_ref().and_then(fate).unwrap_or(Fate::Again) {
+                    Fate::Again => again.extend(deletion.records),
+                    Fate::Open if deletion.sent.elapsed() < self.committed_age => self.deletions.borrow_mut().push(deletion),
+                    Fate::Open | Fate::Final => {}
                 }
             }
-            Some(refused)
-        }));
-        let (mut missed, mut refused) = (BTreeSet::new(), BTreeSet::new());
-        for (records, answer) in shards.values().zip(answers.await) {
-            match answer {
-                Some(slots) => refused.extend(slots),
-                None => missed.extend(records.iter().map(|(slot, _)| (*slot).clone())),
-            }
+            self.forget(again.into_iter().filter(|(_, tid)| !self.is_older(*tid, self.committed_age))).await;
         }
-        shards.values().flatten().filter(|(slot, _)| !refused.contains(slot)).for_each(|(slot, _)| drop(participants.remove(slot)));
-        missed
+    }
+
+    /// Deletes `records`, which are of one database of one shard, and sorted. Returns the participants that may still have some, sorted.
+    async fn forget_at_site(&self, records: &[Record]) -> Vec<Participant> {
+        let (mut missed, mut singly) = (Vec::new(), Vec::new());
+        if self.shards.abilities().allow_undeclared_slots() && matches!(records.first(), Some((Participant::Slot(..), _))) {
+            for bundle in records.chunks(FORGET_SLOTS) {
+                let slots: Vec<_> = bundle.iter().map(|(slot, tid)| (slot, *tid)).collect();
+                let answer = match bundle.first() {
+                    Some((slot, _)) if missed.is_empty() => self.send_forget(slot, Script::Forgets, &bundle::forgets(&slots)).await,
+                    _ => None,
+                };
+                match answer {
+                    Some(Ok(0)) => {}
+                    // The script names no keys, so these are about the whole node.
+                    None | Some(Err(Refusal { kind: Refused::Later | Refused::Moving, .. })) => missed.extend(bundle),
+                    Some(_) => singly.extend(bundle),
+                }
+            }
+        } else {
+            singly.extend(records);
+        }
+        // With a round trip for each slot, records would come faster than they go.
+        let participants = stream::iter(singly.chunk_by(|one, other| one.0 == other.0)).map(|records| self.forget_at(records));
+        missed.extend(participants.buffer_unordered(FORGET_SLOTS).collect::<Vec<_>>().await.into_iter().flatten());
+        missed.sort_by_key(|(at, _)| at);
+        missed.into_iter().map(|(at, _)| at.clone()).collect()
+    }
+
+    /// Deletes `records`, which are of one participant. Returns the first one that may be left.
+    async fn forget_at<'a>(&self, records: &[&'a Record]) -> Option<&'a Record> {
+        for batch in records.chunks(FORGET_BATCH) {
+            let (first, tids) = (*batch.first()?, batch.iter().map(|(_, tid)| *tid).collect::<Vec<_>>());
+            let request = forget::request(&tids, &first.0, Age::CommittedEverywhere);
+            match self.send_forget(&first.0, Script::Forget, &request).await {
+                Some(Ok(_)) => continue,
+                Some(Err(Refusal { kind: Refused::Moved, .. })) => self.shards.topology.request_refresh(),
+                Some(Err(_)) | None => {}
+            }
+            return Some(first);
+        }
+        None
     }
 
     /// The number that `script` answers at `participant`; `None` if its shard does not answer.
@@ -81,5 +162,11 @@ impl Recovery {
 /// How many records one script deletes, so that it does not block the shard for other clients.
 const FORGET_BATCH: usize = 500;
 
-/// The same where each record is at another slot, and how many participants are asked at once.
+/// The same where each record is at another slot, and how many participants of a shard are asked at once.
 const FORGET_SLOTS: usize = 100;
+
+/// Well within the time that a sweeper lets pass before it notes a loss.
+const AGAIN_PAUSE: Duration = Duration::from_secs(1);
+
+/// A worker keeps so many in about 32 MiB.
+const RECORDS_MAX: usize = 32 * 1024 * 1024 / size_of::<Record>();

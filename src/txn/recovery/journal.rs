@@ -8,9 +8,6 @@
 //! | a shard has another history | is [checked](super::repair), and begins its five seconds again |
 //! | a replica that could be promoted lacks the commit | stays |
 //! | otherwise | is [forgotten](super::forget) |
-//!
-//! A transaction that keeps its record at only some shards would look torn to a sweeper. So it stays for the same five seconds and
-//! questions once more. It is forgotten again if a participant has not answered, or has another history, which may have the record.
 
 mod parts;
 
@@ -55,18 +52,6 @@ pub(super) struct Entry {
     /// A part was sent again. That request may still arrive, and only the record keeps it from being applied twice.
     pub(super) is_repaired: bool,
     parts: PackedParts,
-    records: Records,
-}
-
-/// What has become of a transaction's records.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Records {
-    /// None was deleted, so a missing one is a lost part.
-    Kept,
-    /// Some were deleted, and others may be left.
-    Left,
-    /// All were deleted. The entry's `begun` and `ended` are those of that deletion.
-    Deleted,
 }
 
 impl Entry {
@@ -107,7 +92,6 @@ impl Recovery {
             switches: self.shards.upstreams.map().moves().switches,
             is_repaired: false,
             parts,
-            records: Records::Kept,
         });
     }
 
@@ -124,52 +108,28 @@ impl Recovery {
         }
         let (mut safe, mut kept, mut doubtful) = (Vec::new(), Vec::new(), Vec::new());
         for entry in due {
-            match (self.fate(&entry, &answering), entry.records) {
-                (Fate::Needed(Need::None), Records::Deleted) => {}
-                (Fate::Needed(Need::None), _) => safe.push(entry),
-                (Fate::Needed(need), _) => kept.push((need, entry)),
-                (Fate::Doubtful(changed), _) => doubtful.push((entry, changed)),
+            match self.fate(&entry, &answering) {
+                Fate::Needed(Need::None) => safe.push(entry),
+                Fate::Needed(need) => kept.push((need, entry)),
+                Fate::Doubtful(changed) => doubtful.push((entry, changed)),
             }
         }
         let mut bytes: usize = kept.iter().map(|(_, entry)| entry.size()).sum();
-        // Those that still have their records are worth more.
-        kept.sort_by_key(|(_, entry)| entry.records == Records::Kept);
         for (need, entry) in kept {
             let size = entry.size();
-            match (bytes > JOURNAL_BYTES_MAX, need, entry.records) {
-                (false, ..) => self.journal.borrow_mut().kept.push_back(entry),
-                (true, Need::Evidence, Records::Kept) => {
+            match (bytes > JOURNAL_BYTES_MAX, need) {
+                (false, _) => self.journal.borrow_mut().kept.push_back(entry),
+                // Its records stay at the shards, for the sweeper.
+                (true, Need::Decision) => bytes -= size,
+                (true, Need::Evidence | Need::None) => {
                     bytes -= size;
                     safe.push(entry);
                 }
-                // Its records stay at the shards, for the sweeper.
-                (true, ..) => bytes -= size,
             }
         }
         self.check_all(doubtful).await;
         safe.retain(|entry| !entry.is_repaired);
-        self.forget_all(safe).await;
-    }
-
-    /// Deletes the records of `entries`, and keeps these until that is certain.
-    async fn forget_all(&self, entries: Vec<Entry>) {
-        let begun = Instant::now();
-        let missed = self.forget(entries.iter().flat_map(|entry| entry.participants().map(|at| (at, entry.tid)))).await;
-        if !missed.is_empty() {
-            self.shards.topology.request_refresh();
-        }
-        let (mut journal, ended) = (self.journal.borrow_mut(), Instant::now());
-        let mut room = JOURNAL_BYTES_MAX;
-        for mut entry in entries {
-            entry.parts = PackedParts::default();
-            entry.participants.iter_mut().for_each(|(_, reached)| *reached = None);
-            if entry.participants().all(|at| !missed.contains(at)) {
-                journal.recent.push_back(Entry { begun, ended, records: Records::Deleted, ..entry });
-            } else if entry.ended.elapsed() < self.committed_age && entry.size() <= room {
-                room -= entry.size();
-                journal.kept.push_back(Entry { records: Records::Left, ..entry });
-            }
-        }
+        self.forget(safe.into_iter().flat_map(|entry| entry.participants.into_iter().map(move |(at, _)| (at, entry.tid)))).await;
     }
 
     /// The primaries of `entries` that answer now, each with whether the replicas and files that the configuration requires have everything.
@@ -230,13 +190,8 @@ impl Recovery {
     /// Looks at many transactions at once, and repairs them in the order of their commits.
     async fn check_all(&self, doubtful: Vec<(Entry, Vec<bool>)>) {
         let looks = futures::stream::iter(doubtful).map(async |(entry, changed)| {
-            let (begun, participants) = (Instant::now(), entry.participants().collect::<Vec<_>>());
-            let losses = match entry.records {
-                Records::Kept => self.find_losses(entry.tid, &participants, &changed).await,
-                // A shard that is back at *prepared* needs the records that are left.
-                Records::Left | Records::Deleted => self.find_missing(entry.tid, &participants, &changed).await.map(|_| Vec::new()),
-            };
-            (begun, losses, entry)
+            let begun = Instant::now();
+            (begun, self.find_losses(entry.tid, &entry.participants().collect::<Vec<_>>(), &changed).await, entry)
         });
         let looks: Vec<_> = looks.buffered(CHECKED_AT_ONCE).collect().await;
         for (begun, losses, mut entry) in looks {
@@ -248,9 +203,6 @@ impl Recovery {
             match checked {
                 Checked::Whole => {
                     (entry.begun, entry.ended) = (begun, Instant::now());
-                    if entry.records == Records::Deleted {
-                        entry.records = Records::Left;
-                    }
                     entry.participants.iter_mut().for_each(|(_, reached)| *reached = None);
                     journal.bytes += entry.parts.len();
                     journal.recent.push_back(entry);

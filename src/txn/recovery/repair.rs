@@ -41,7 +41,18 @@ impl Recovery {
     /// The numbers of those `participants` whose history has `changed`, and that lack a part which another one has committed. `None` if
     /// that cannot be told yet.
     pub(super) async fn find_losses(&self, tid: TxnId, participants: &[&Participant], changed: &[bool]) -> Option<Vec<usize>> {
-        let lost = self.find_missing(tid, participants, changed).await?;
+        let doubtful = participants.iter().zip(changed).enumerate().filter(|(_, (_, changed))| **changed);
+        let mut lost = Vec::new();
+        for (index, record) in join_all(doubtful.map(async |(index, (at, _))| (index, self.inspect(tid, at).await))).await {
+            match record?.state {
+                State::Committed(_) => {}
+                State::Gone | State::Aborted => lost.push(index),
+                State::Prepared => {
+                    self.resolve(tid, participants[index], Vec::new()).await;
+                    return None;
+                }
+            }
+        }
         if !lost.is_empty() {
             for at in participants.iter().filter(|at| !self.shards.is_removed(at)) {
                 if self.is_witness(tid, at).await? {
@@ -50,24 +61,6 @@ impl Recovery {
             }
         }
         Some(Vec::new())
-    }
-
-    /// The numbers of those `participants` whose history has `changed`, and that have no committed record. `None` if one does not answer, or
-    /// is prepared: this then resolves the transaction.
-    pub(super) async fn find_missing(&self, tid: TxnId, participants: &[&Participant], changed: &[bool]) -> Option<Vec<usize>> {
-        let doubtful = participants.iter().zip(changed).enumerate().filter(|(_, (_, changed))| **changed);
-        let mut missing = Vec::new();
-        for (index, record) in join_all(doubtful.map(async |(index, (at, _))| (index, self.inspect(tid, at).await))).await {
-            match record?.state {
-                State::Committed(_) => {}
-                State::Gone | State::Aborted => missing.push(index),
-                State::Prepared => {
-                    self.resolve(tid, participants[index], Vec::new()).await;
-                    return None;
-                }
-            }
-        }
-        Some(missing)
     }
 
     /// Whether `at` has the effects of `tid`. A flush keeps the records that resolvers have committed, so these prove nothing.
