@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::{Fault, FaultProxy, Flavor, Mode, Reply, Shards, Way, Weft};
+use crate::support::{Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
 #[test]
 fn no_flush_takes_a_part_of_a_transaction_or_fails_one() {
@@ -208,4 +208,37 @@ fn a_flush_that_is_late_by_several_leases_keeps_transactions_out() {
     wire.release();
     assert_eq!(flushing.receive(), Reply::ok());
     client.must_int(&["DEL", &here, &there], 0);
+}
+
+#[test]
+fn no_shard_flushes_while_another_has_lost_its_door() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let weft = Weft::setup(&shards).through(&wire, &shards.servers()[1]).start();
+    let mut client = weft.client();
+    client.must_ok(&["MSET", &shards.key_on(0, "k"), "1", &shards.key_on(1, "k"), "1"]);
+    wire.set(Way::Requests, weft::txn::Script::Close.sha1(), Fault::Hold);
+    client.send("FLUSHDB");
+    wire.must_spring();
+    // As after a restart without a file.
+    shards.servers()[0].client().must_int("DEL __weft:x:__weft:", 1);
+    wire.release();
+    assert_eq!(client.receive(), Reply::ok());
+    assert_eq!([0, 1].map(|shard| shards.servers()[shard].calls("flushdb")), [1, 1]);
+    client.must_int("DBSIZE", 0);
+}
+
+/// A primary that has restarted takes scripts at once, but refuses all keys for two seconds.
+#[test]
+fn no_node_flushes_while_the_cluster_is_down_for_another() {
+    for flavor in Flavor::ALL {
+        let mut shards = Shards::cluster(flavor, 2);
+        let weft = Weft::start(&shards);
+        weft.client().must_ok(&["SET", &shards.key_on(0, "k"), "1"]);
+        shards.server(1).process().kill();
+        shards.server(1).restart();
+        eventually(PATIENCE, "the flush succeeds", || weft.client().call("FLUSHDB") == Reply::ok());
+        assert_eq!([0, 1].map(|shard| shards.servers()[shard].calls("flushdb")), [1, 1], "{flavor:?}");
+        weft.client().must_int("DBSIZE", 0);
+    }
 }

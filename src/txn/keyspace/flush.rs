@@ -9,7 +9,7 @@
 //! 2. **drain**: transactions that are already prepared are finished, as [`settle`](crate::txn::keyspace::settle) describes. The flush also
 //!    waits for transactions that [hold](crate::txn::hold) keys, for half a lease at most. A longer hold finds its locks gone, and starts
 //!    again.
-//! 3. **flush**: each shard deletes all keys, the doors among them.
+//! 3. **flush**: if all shards still have their doors closed, each deletes all keys, the doors among them.
 //!
 //! A transaction that was answered before the flush began was prepared by then: it is applied, and then deleted. A transaction that
 //! prepares anywhere after the flush of one shard waits for the doors of the others, and stays.
@@ -22,6 +22,7 @@
 //! | a coordinator stalls, and its transaction is resolved | the flush keeps those records, so that the coordinator repairs nothing |
 //! | this proxy dies | the doors do not count when their lease is over; the next prepare deletes them |
 //! | a shard is unreachable, or refuses | the flush opens the doors of the others, and the client is told |
+//! | a shard lacks its doors: it has restarted, or its cluster was down | no shard flushes, and the flush begins again |
 //! | the lease was over when a shard was to flush | the flush repeats everything until all shards have flushed |
 //! | a slot has moved, before the flush or during it | the flush waits for the new map, or [repeats everything](Keyspace::between_handovers) |
 //!
@@ -71,10 +72,10 @@ impl Keyspace {
 
     async fn flush_closed(&self, db: Option<u32>, tid: &[u8], request: &Request) -> Result<Vec<Bytes>, ExecError> {
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
-        let (mut begun, mut with_holds) = (false, true);
+        let (mut begun, mut with_holds, mut lacks_doors) = (false, true, false);
         // At an endpoint, closing takes a request for each slot.
         let least = if self.shards.abilities().keep_to_one_slot() { 8 * DOOR_LEASE_MIN } else { DOOR_LEASE_MIN };
-        let (config, lease) = (&self.shards.config, self.shards.config.lease.max(least));
+        let (config, lease, own) = (&self.shards.config, self.shards.config.lease.max(least), [tid]);
         while Instant::now() < deadline {
             // Slots may have moved since the last attempt.
             let (closing, grounds) = (Instant::now(), &self.grounds(db)[..]);
@@ -91,6 +92,13 @@ impl Keyspace {
                 Err(ExecError::LockWait) => continue,
                 Err(error) => return Err(error),
             }
+            // Each repetition after a flush deletes what clients have written since.
+            let looks = try_join_all(grounds.iter().map(|ground| self.shards.call_ground(ground, Script::Closed, &own)));
+            lacks_doors = looks.await?.iter().any(|reply| reply == NOT_CLOSED);
+            if lacks_doors {
+                tokio::time::sleep(CLOSING_INTERVAL).await;
+                continue;
+            }
             let replies = join_all(grounds.iter().map(|ground| self.flush_ground(ground, tid, request, patience))).await;
             let replies: Vec<Bytes> = replies.into_iter().collect::<Result<_, _>>()?;
             if replies.iter().all(|reply| reply != NOT_CLOSED) {
@@ -103,7 +111,7 @@ impl Keyspace {
             }
         }
         self.shards.counts.count(Counter::LockTimeouts);
-        Err(if begun { ExecError::Unreachable } else { ExecError::LockWait })
+        Err(if begun || lacks_doors { ExecError::Unreachable } else { ExecError::LockWait })
     }
 
     /// Flushes one shard. Until `patience` it waits for shared locks, which an EXEC takes in place of its watch when it meets the door.

@@ -231,7 +231,7 @@ impl Script {
             }
             Self::Open => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "participants", "open"),
             Self::Flush => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "participants", "is_closed", "flush"),
-            Self::Closed => source!("#!lua flags=no-writes\n", "clock", "participants", "is_closed", "closed"),
+            Self::Closed => source!("#!lua flags=no-writes,allow-cross-slot-keys\n", "clock", "participants", "is_closed", "closed"),
             Self::Own => source!("#!lua flags=no-writes\n", "record", "state", "own", "own_count"),
             Self::Keyspace => {
                 source!("#!lua flags=no-writes,allow-cross-slot-keys\n", "record", "state", "participants", "own", "keyspace")

@@ -24,6 +24,7 @@ impl Shards {
         let all = Vec::from_iter(slots.map(|slot| Participant::Slot(slot, 0)));
         let slots = match script {
             Script::Flush => return self.flush_plainly(ground, args).await,
+            Script::Closed => return self.look_at_door(ground, args).await,
             Script::Keyspace => return self.count_by_slot(ground.shard, &self.occupied(ground.shard, all).await?).await,
             Script::Close | Script::Open => all,
             _ => self.occupied(ground.shard, all).await?,
@@ -95,11 +96,15 @@ impl Shards {
     /// The answer of `flush.lua` to `args`. No script reaches all servers, so the command goes as it is, and spares no record.
     async fn flush_plainly(&self, ground: &Ground, args: &[&[u8]]) -> Result<Bytes, ExecError> {
         let [tid, _, command @ ..] = args else { unreachable!("a flush has an id and a command") };
-        // The first door is the oldest.
-        match self.call_each(std::slice::from_ref(&ground.first), Script::Closed, &[tid]).await?.remove(0) {
+        match self.look_at_door(ground, &[tid]).await? {
             closed if closed == ":1\r\n" => self.one_shard(ground.shard, &Request::new(command), 0, Proto::Resp2).await,
             open => Ok(open),
         }
+    }
+
+    /// The answer of `closed.lua` to `args`. The first door is the oldest.
+    async fn look_at_door(&self, ground: &Ground, args: &[&[u8]]) -> Result<Bytes, ExecError> {
+        Ok(self.call_each(std::slice::from_ref(&ground.first), Script::Closed, args).await?.remove(0))
     }
 
     async fn call_each(&self, slots: &[Participant], script: Script, args: &[&[u8]]) -> Result<Vec<Bytes>, ExecError> {
