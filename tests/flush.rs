@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::support::{Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
@@ -241,4 +242,23 @@ fn no_node_flushes_while_the_cluster_is_down_for_another() {
         assert_eq!([0, 1].map(|shard| shards.servers()[shard].calls("flushdb")), [1, 1], "{flavor:?}");
         weft.client().must_int("DBSIZE", 0);
     }
+}
+
+#[test]
+fn a_flush_outlasts_a_shard_that_stalls_for_longer_than_a_door_and_the_wait_for_locks() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let setup = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 1_000).set("upstream.reply_timeout_ms", 30_000);
+    let weft = setup.through(&wire, &shards.servers()[1]).start();
+    let (mut client, mut first) = (weft.client(), shards.servers()[0].client());
+    client.must_ok(&["MSET", &shards.key_on(0, "k"), "1", &shards.key_on(1, "k"), "1"]);
+    wire.set(Way::Requests, weft::txn::Script::Close.sha1(), Fault::Hold);
+    client.send("FLUSHDB");
+    wire.must_spring();
+    let door = first.call("GET __weft:x:__weft:").text().unwrap();
+    let lease_end = UNIX_EPOCH + Duration::from_millis(door.split_once(' ').unwrap().1.parse().unwrap());
+    eventually(PATIENCE, "the first door lapses", || SystemTime::now() > lease_end);
+    wire.release();
+    assert_eq!(client.receive(), Reply::ok());
+    client.must_int("DBSIZE", 0);
 }

@@ -72,7 +72,9 @@ impl Keyspace {
 
     async fn flush_closed(&self, db: Option<u32>, tid: &[u8], request: &Request) -> Result<Vec<Bytes>, ExecError> {
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
-        let (mut begun, mut with_holds, mut lacks_doors) = (false, true, false);
+        // Once a shard has lacked its doors, there is more time to finish.
+        let extended = deadline + self.shards.config.patience;
+        let (mut begun, mut with_holds) = (false, true);
         // At an endpoint, closing takes a request for each slot.
         let least = if self.shards.abilities().keep_to_one_slot() { 8 * DOOR_LEASE_MIN } else { DOOR_LEASE_MIN };
         let (config, lease, own) = (&self.shards.config, self.shards.config.lease.max(least), [tid]);
@@ -94,8 +96,8 @@ impl Keyspace {
             }
             // Each repetition after a flush deletes what clients have written since.
             let looks = try_join_all(grounds.iter().map(|ground| self.shards.call_ground(ground, Script::Closed, &own)));
-            lacks_doors = looks.await?.iter().any(|reply| reply == NOT_CLOSED);
-            if lacks_doors {
+            if looks.await?.iter().any(|reply| reply == NOT_CLOSED) {
+                deadline = extended;
                 tokio::time::sleep(CLOSING_INTERVAL).await;
                 continue;
             }
@@ -104,14 +106,11 @@ impl Keyspace {
             if replies.iter().all(|reply| reply != NOT_CLOSED) {
                 return try_join_all(grounds.iter().map(|ground| self.confirm(ground))).await.map(|_| replies);
             }
-            if !begun && replies.iter().any(|reply| reply != NOT_CLOSED) {
-                // Some shards have flushed and others have not: allow more time to finish.
-                begun = true;
-                deadline += self.shards.config.patience;
-            }
+            begun |= replies.iter().any(|reply| reply != NOT_CLOSED);
+            deadline = extended;
         }
         self.shards.counts.count(Counter::LockTimeouts);
-        Err(if begun || lacks_doors { ExecError::Unreachable } else { ExecError::LockWait })
+        Err(if begun { ExecError::Unreachable } else { ExecError::LockWait })
     }
 
     /// Flushes one shard. Until `patience` it waits for shared locks, which an EXEC takes in place of its watch when it meets the door.
