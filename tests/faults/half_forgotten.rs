@@ -69,12 +69,12 @@ fn a_missed_deletion_is_repeated_at_its_shard_alone_while_another_is_down() {
         commit(&weft, &shards, 3);
         shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 1");
         eventually(PATIENCE, "the others have forgotten", || left(&shards, &[]) == [(1, 't')]);
-        let before = shards.servers()[0].calls("getrange");
+        let before = shards.servers()[0].calls("srem");
         shards.server(2).process().kill();
         let mut refusing = shards.servers()[1].client();
         refusing.must_ok("CONFIG SET min-replicas-to-write 0");
         eventually(PATIENCE, "the coordinator forgets again", || refusing.call("KEYS __weft:*t:*") == Reply::Array(Vec::new()));
-        assert_eq!(shards.servers()[0].calls("getrange"), before);
+        assert_eq!(shards.servers()[0].calls("srem"), before);
     }
 }
 
@@ -117,6 +117,29 @@ fn a_record_that_a_restart_brings_back_is_forgotten_again() {
         assert_eq!(shards.servers()[1].calls("del"), 1);
         keys.iter().for_each(|key| weft.client().must_bulk(&format!("GET {key}"), "1"));
     }
+}
+
+#[test]
+fn a_record_that_comes_back_stays_for_a_shard_that_is_back_at_prepared() {
+    let wire = Wire::before(with_files(Mode::Static), |setup| setup);
+    let Wire { weft, proxy, mut shards, keys, .. } = wire;
+    let (mut client, files) = (weft.client(), [0, 1].map(|shard| file_of(&shards, shard)));
+    proxy.set(Way::Requests, call_of(Script::Commit), Fault::Hold);
+    send_transaction(&mut client, increments(&keys));
+    proxy.must_spring();
+    let prepared = std::fs::read(&files[1]).unwrap();
+    proxy.release();
+    assert_eq!(client.receive(), integers([1, 1]));
+    let committed = std::fs::read(&files[0]).unwrap();
+    eventually(PATIENCE, "the coordinator forgets", || shards.internal_keys().is_empty());
+    for (shard, content) in [committed, prepared].into_iter().enumerate() {
+        shards.server(shard).process().kill();
+        std::fs::write(&files[shard], content).unwrap();
+    }
+    // No client meets the lock, so only the coordinator can finish the transaction in time.
+    [0, 1].into_iter().for_each(|shard| shards.server(shard).restart());
+    eventually(PATIENCE, "the coordinator forgets again", || shards.internal_keys().is_empty());
+    assert_eq!(client.call(&["MGET", &keys[0], &keys[1]]), Reply::array(["1", "1"]));
 }
 
 #[test]

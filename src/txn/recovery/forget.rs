@@ -1,7 +1,7 @@
 //! Deletes the records of committed transactions, many at once.
 //!
 //! A transaction that has its record at only some shards looks like one that is [torn](super::repair). So all shards are asked at once. A
-//! deletion is repeated if its shard has missed it, or gets another history, which may have the records again. It waits for no other shard.
+//! deletion is repeated if its shard has missed it, or gets another history, which may have the records again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -10,14 +10,14 @@ use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 
 use super::Recovery;
-use super::journal::FORGET_AFTER;
+use super::journal::{CHECKED_AT_ONCE, FORGET_AFTER};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Pieces, Proto};
 use crate::route::Site;
 use crate::topology::{Need, Server};
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::protocol::forget::{self, Age};
-use crate::txn::protocol::{Participant, Refusal, Refused, Script, TxnId, bundle, part};
+use crate::txn::protocol::{Participant, Refusal, Refused, Script, State, TxnId, bundle, part};
 
 /// The record of a transaction at one participant.
 type Record = (Participant, TxnId);
@@ -26,8 +26,7 @@ type Record = (Participant, TxnId);
 #[derive(Default)]
 pub(super) struct Deletions {
     all: VecDeque<Deletion>,
-    /// How many records they have together.
-    records: usize,
+    bytes: usize,
 }
 
 struct Deletion {
@@ -40,17 +39,22 @@ struct Deletion {
 
 /// What is to become of a deletion.
 enum Fate {
-    Again,
+    /// Its shard has another history.
+    Undone,
     /// A failover or a restart could still undo it.
     Open,
     Final,
 }
 
 impl Deletion {
+    fn size(&self) -> usize {
+        size_of::<Self>() + size_of_val(&*self.records)
+    }
+
     /// By what the process has last heard of the `server` that did it.
     fn fate_at(&self, server: &Server) -> Fate {
         if server.since > self.sent {
-            return Fate::Again;
+            return Fate::Undone;
         }
         let is_in_file = server.heard >= Some(self.answered + FORGET_AFTER);
         if is_in_file && server.replicas.need(self.sent, self.answered) == Need::None { Fate::Final } else { Fate::Open }
@@ -59,13 +63,14 @@ impl Deletion {
 
 impl Deletions {
     /// Beyond the limit, the oldest ones are left to the sweeper.
-    fn push(&mut self, deletion: Deletion) {
+    fn push(&mut self, mut deletion: Deletion) {
         if !deletion.records.is_empty() {
-            self.records += deletion.records.len();
+            deletion.records.shrink_to_fit();
+            self.bytes += deletion.size();
             self.all.push_back(deletion);
         }
-        while self.records > RECORDS_MAX {
-            self.records -= self.all.pop_front().map_or(self.records, |oldest| oldest.records.len());
+        while self.bytes > BYTES_MAX {
+            self.bytes -= self.all.pop_front().map_or(self.bytes, |oldest| oldest.size());
         }
     }
 }
@@ -94,17 +99,49 @@ impl Recovery {
     pub async fn forget_again(&self) {
         loop {
             tokio::time::sleep(AGAIN_PAUSE).await;
-            let mut again = Vec::new();
-            for deletion in self.deletions.take().all {
-                let fate = |primary| self.shards.topology.replication().with(primary, |server| deletion.fate_at(server));
-                match deletion.done_by.as_ref().and_then(fate).unwrap_or(Fate::Again) {
-                    Fate::Again => again.extend(deletion.records),
-                    Fate::Open if deletion.sent.elapsed() < self.committed_age => self.deletions.borrow_mut().push(deletion),
-                    Fate::Open | Fate::Final => {}
+            let (mut again, mut undone) = (Vec::new(), Vec::new());
+            for deletion in self.deletions.take().all.into_iter().filter(|deletion| deletion.sent.elapsed() < self.committed_age) {
+                let Some(primary) = &deletion.done_by else {
+                    again.extend(deletion.records);
+                    continue;
+                };
+                match self.shards.topology.replication().with(primary, |server| deletion.fate_at(server)) {
+                    None | Some(Fate::Undone) => undone.push(deletion),
+                    Some(Fate::Open) => self.deletions.borrow_mut().push(deletion),
+                    Some(Fate::Final) => {}
+                }
+            }
+            let mut checked = stream::iter(undone).map(|deletion| self.check(deletion)).buffer_unordered(CHECKED_AT_ONCE);
+            while let Some(deletion) = checked.next().await {
+                match deletion {
+                    Ok(spare) => again.extend(spare),
+                    Err(deletion) => self.deletions.borrow_mut().push(deletion),
                 }
             }
             self.forget(again.into_iter().filter(|(_, tid)| !self.is_older(*tid, self.committed_age))).await;
         }
+    }
+
+    /// The records of a `deletion` that a shard may have undone, if all can go again. Otherwise it has to wait.
+    async fn check(&self, deletion: Deletion) -> Result<Vec<Record>, Deletion> {
+        for (at, tid) in deletion.records.iter().filter(|(at, _)| self.primary_of(at).is_some()) {
+            if self.is_spare(*tid, at).await != Some(true) {
+                return Err(deletion);
+            }
+        }
+        Ok(deletion.records)
+    }
+
+    /// Whether no participant needs the record of `tid` at `home`. One that is back at *prepared* does, and is resolved.
+    async fn is_spare(&self, tid: TxnId, home: &Participant) -> Option<bool> {
+        let record = self.inspect(tid, home).await?;
+        for at in record.staged.iter().flat_map(|staged| &staged.participants).filter(|at| !self.shards.is_removed(at)) {
+            if self.inspect(tid, at).await?.state == State::Prepared {
+                self.resolve(tid, at, Vec::new()).await;
+                return Some(false);
+            }
+        }
+        Some(true)
     }
 
     /// Deletes `records`, which are of one database of one shard, and sorted. Returns the participants that may still have some, sorted.
@@ -168,5 +205,5 @@ const FORGET_SLOTS: usize = 100;
 /// Well within the time that a sweeper lets pass before it notes a loss.
 const AGAIN_PAUSE: Duration = Duration::from_secs(1);
 
-/// A worker keeps so many in about 32 MiB.
-const RECORDS_MAX: usize = 32 * 1024 * 1024 / size_of::<Record>();
+/// How much a worker keeps of its deletions.
+const BYTES_MAX: usize = 32 * 1024 * 1024;

@@ -240,4 +240,4 @@ const JOURNAL_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The same for one transaction.
 const PARTS_BYTES_MAX: usize = 1024 * 1024;
 
-const CHECKED_AT_ONCE: usize = 64;
+pub(super) const CHECKED_AT_ONCE: usize = 64;
