@@ -212,3 +212,50 @@ fn writes_behind_a_script_move_with_their_slot() {
     client.must_reply(&["MGET", &one, &two, &watched], Reply::array(["1", "1", "1"]));
     client.must_int("DBSIZE", 56);
 }
+
+/// Writes a key at each of two nodes, by a weft that dies before it forgets the records.
+fn leave_records(shards: &Shards) {
+    let mut doomed = Weft::start(shards);
+    let mut client = doomed.client();
+    client.must_ok("MULTI");
+    (0..2).for_each(|shard| drop(client.call(&["INCR", &shards.key_on(shard, "k")])));
+    assert_eq!(client.call("EXEC"), Reply::Array(vec![Reply::Integer(1); 2]));
+    doomed.process().kill();
+}
+
+#[test]
+fn a_node_that_a_failover_replaces_during_a_count_does_not_count() {
+    for flavor in Flavor::ALL {
+        let mut shards = Shards::cluster(flavor, 2);
+        let wires: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
+        shards.announce(&wires);
+        let replica = shards.replica_of(0, flavor);
+        leave_records(&shards);
+        let weft = Weft::setup(&shards).believing_its_map().set("upstream.reply_timeout_ms", 60_000).start();
+        let (mut client, mut old, mut new) = (weft.client(), shards.servers()[0].client(), replica.client());
+        client.must_int("DBSIZE", 2);
+        wires[0].set(Way::Requests, Script::Keyspace.sha1(), Fault::Hold);
+        client.send("DBSIZE");
+        wires[0].must_spring();
+        eventually(PATIENCE, "the replica has all keys", || new.call("DBSIZE") == old.call("DBSIZE"));
+        new.must_ok("CLUSTER FAILOVER TAKEOVER");
+        eventually(PATIENCE, "the primary steps down", || old.call("INFO replication").text().unwrap().contains("master_link_status:up"));
+        wires[0].release();
+        assert_eq!(client.receive(), Reply::Integer(2), "{flavor:?}");
+    }
+}
+
+#[test]
+fn a_count_waits_for_a_node_that_is_down_after_its_start() {
+    let mut shards = Shards::cluster_with(Flavor::Redis, 2, &["--appendonly", "yes"]);
+    leave_records(&shards);
+    let weft = Weft::start(&shards);
+    shards.server(1).process().kill();
+    shards.server(1).restart();
+    let mut count = Reply::Nil;
+    eventually(PATIENCE, "weft reaches the node", || {
+        count = weft.client().call("DBSIZE");
+        matches!(count, Reply::Integer(_))
+    });
+    assert_eq!(count, Reply::Integer(2));
+}

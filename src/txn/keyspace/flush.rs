@@ -24,7 +24,7 @@
 //! | a shard is unreachable, or refuses | the flush opens the doors of the others, and the client is told |
 //! | a shard lacks its doors: it has restarted, or its cluster was down | no shard flushes, and the flush begins again |
 //! | the lease was over when a shard was to flush | the flush repeats everything until all shards have flushed |
-//! | a slot has moved, before the flush or during it | the flush waits for the new map, or [repeats everything](Keyspace::between_handovers) |
+//! | a slot has moved, before the flush or during it | the flush waits for the new map, or [repeats everything](Keyspace::again_after_moves) |
 //!
 //! Plain commands and snapshots check no door: between the flushes of two shards they may see one of them empty and the other not. A weft
 //! version that knows no doors prepares all the same. While such a proxy serves the shards, a flush may still delete a part of its
@@ -55,7 +55,7 @@ impl Keyspace {
         tokio::time::sleep_until(self.next_flush.get()).await;
         let start = Instant::now();
         let tid = self.shards.terms(Proto::Resp2).tid.to_string();
-        let flushed = self.between_handovers(|| self.flush_closed(db, tid.as_bytes(), request)).await;
+        let flushed = self.again_after_moves(|| self.flush_closed(db, tid.as_bytes(), request)).await;
         if !matches!(&flushed, Ok(replies) if replies.iter().all(|reply| reply.first() == Some(&b'+'))) {
             // A shard that does not answer keeps its doors closed until their lease is over.
             let grounds = self.grounds(db);

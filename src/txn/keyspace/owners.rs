@@ -3,7 +3,10 @@
 //! A node hides the keys of a slot that moves atomically, unless it owns the slot. But at the handover both nodes own it for a moment. And a
 //! slot may move between the answers of two nodes, or to a node that the map lacks. Its keys would then count twice, or not at all.
 //!
-//! So each node tells which slots it owns, before and after the question. If those differ from each other or from the map, the question is
+//! A node that a failover has replaced still answers, and so does one that has restarted and may not know of its successor yet. Their keys
+//! are out of date, and no script can tell weft's own among them.
+//!
+//! So each node tells its ID and its slots, before and after the question. If those differ from each other or from the map, the question is
 //! asked again. A flush needs the same: by an old map it would leave a moved slot's door open, or miss that slot's node.
 
 use std::ops::RangeInclusive;
@@ -18,11 +21,25 @@ use crate::topology::{Mode, SlotMap};
 use crate::txn::outcome::ExecError;
 
 impl Keyspace {
-    /// What `ask` learns from all shards while no slot changes its node. If slots keep changing for two seconds, its last answer.
+    /// What `ask` learns from all shards while no slot changes its node. If slots keep changing for three seconds, its last answer.
     ///
     /// # Errors
-    /// That of `ask`, or of a shard that does not answer before it.
+    /// That of `ask`, or of a shard that does not answer.
     pub async fn between_handovers<T>(&self, ask: impl AsyncFn() -> Result<T, ExecError>) -> Result<T, ExecError> {
+        self.repeat_if(|before, after| before != after, ask).await
+    }
+
+    /// The same for a `flush`. Each repetition deletes what was written since, so only a move that a node tells of is a reason for one.
+    pub(super) async fn again_after_moves<T>(&self, flush: impl AsyncFn() -> Result<T, ExecError>) -> Result<T, ExecError> {
+        self.repeat_if(has_moved, flush).await
+    }
+
+    /// Calls `ask` when the nodes agree with the map, and again while their claims before and after it `differ`.
+    async fn repeat_if<T>(
+        &self,
+        differ: fn(&[Bytes], &[Bytes]) -> bool,
+        ask: impl AsyncFn() -> Result<T, ExecError>,
+    ) -> Result<T, ExecError> {
         // An endpoint does not tell how slots move behind it.
         if self.shards.upstreams.map().mode() != Mode::Cluster || self.shards.abilities().keep_to_one_slot() {
             return ask().await;
@@ -32,9 +49,8 @@ impl Keyspace {
         while Instant::now() < deadline {
             if is_current(&self.shards.upstreams.map(), &claims) != Some(false) {
                 let answer = ask().await?;
-                // A flush has happened by now. So only a move that a node tells of is a reason to repeat it, and silence is no failure.
                 let before = std::mem::replace(&mut claims, self.claims().await.unwrap_or_default());
-                if !has_moved(&before, &claims) || Instant::now() >= deadline {
+                if !differ(&before, &claims) || Instant::now() >= deadline {
                     return Ok(answer);
                 }
             } else {
@@ -54,27 +70,38 @@ impl Keyspace {
 
 /// Whether the nodes, or the slots of one that has told both times, differ between the claims `before` and `after`.
 fn has_moved(before: &[Bytes], after: &[Bytes]) -> bool {
-    let differ = |(before, after): (&Bytes, &Bytes)| before != after && !before.starts_with(b"-") && !after.starts_with(b"-");
+    let differ = |(before, after)| slots(before).zip(slots(after)).is_some_and(|(before, after)| before != after);
     !after.is_empty() && (before.len() != after.len() || before.iter().zip(after).any(differ))
 }
 
-/// Whether `map` gives each node the slots that it claims. `None` if one of them does not tell.
+/// Whether each node is fit, and `map` gives it the slots that it claims. `None` if one of them does not tell.
 fn is_current(map: &SlotMap, claims: &[Bytes]) -> Option<bool> {
+    if claims.iter().any(|claim| claim == UNFIT) {
+        return Some(false);
+    }
+    let claimed: Vec<_> = claims.iter().map(slots).collect::<Option<_>>()?;
+    Some(map.ids().map(|shard| map.ranges(shard)).eq(claimed))
+}
+
+/// The slots in a node's `claim`, if it has told them as a primary.
+fn slots(claim: &Bytes) -> Option<Vec<RangeInclusive<u16>>> {
     let range = |text: &str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         Some(first.parse().ok()?..=last.parse().ok()?)
     };
-    let ranges = |claim: &Bytes| -> Option<Vec<RangeInclusive<u16>>> {
-        std::str::from_utf8(Value::parse(claim).ok()?.text()?).ok()?.split_whitespace().map(range).collect()
-    };
-    let claimed: Vec<_> = claims.iter().map(ranges).collect::<Option<_>>()?;
-    Some(map.ids().map(|shard| map.ranges(shard)).eq(claimed))
+    std::str::from_utf8(Value::parse(claim).ok()?.text()?).ok()?.split_whitespace().skip(1).map(range).collect()
 }
 
-/// The ranges of slots in a node's own line of CLUSTER NODES. The lines of the others stay at the node. The spelling hides the
-/// call from MONITOR.
+/// The ID and the ranges of slots in a node's own line of CLUSTER NODES, or [`UNFIT`]. The lines of the others stay at the node.
+/// The spelling hides the calls from MONITOR.
 const OWN_SLOTS: &str = "#!lua flags=no-writes\n\
-    return string.match(redis.call('cLUSTER', 'NODES'), ' myself,[^\\n]-connected([%d %-]*)')";
+    local id, role, slots = string.match(redis.call('cLUSTER', 'NODES'), '%f[%x](%x+) %S+ myself,(%a+)[^\\n]-connected([%d %-]*)')\n\
+    if role ~= 'master' or string.find(tostring(redis.pcall('cLUSTER', 'INFO')), 'cluster_state:fail') then return 0 end\n\
+    return id .. slots";
 
-/// A handover takes a round trip between nodes. A cluster whose nodes disagree for good must still get answers.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+/// The claim of a replica, and of a node for which the cluster is down.
+const UNFIT: &str = ":0\r\n";
+
+/// A handover takes a round trip between nodes, and a primary is down for two seconds after its start. A cluster whose nodes disagree for
+/// good must still get answers.
+const WAIT_MAX: Duration = Duration::from_secs(3);
