@@ -247,15 +247,34 @@ fn a_node_that_a_failover_replaces_during_a_count_does_not_count() {
 
 #[test]
 fn a_count_waits_for_a_node_that_is_down_after_its_start() {
-    let mut shards = Shards::cluster_with(Flavor::Redis, 2, &["--appendonly", "yes"]);
-    leave_records(&shards);
-    let weft = Weft::start(&shards);
-    shards.server(1).process().kill();
-    shards.server(1).restart();
-    let mut count = Reply::Nil;
-    eventually(PATIENCE, "weft reaches the node", || {
-        count = weft.client().call("DBSIZE");
-        matches!(count, Reply::Integer(_))
-    });
-    assert_eq!(count, Reply::Integer(2));
+    for flavor in Flavor::ALL {
+        let mut shards = Shards::cluster_with(flavor, 2, &["--appendonly", "yes"]);
+        leave_records(&shards);
+        let weft = Weft::start(&shards);
+        shards.server(1).process().kill();
+        shards.server(1).restart();
+        let mut count = Reply::Nil;
+        eventually(PATIENCE, "weft reaches the node", || {
+            count = weft.client().call("DBSIZE");
+            matches!(count, Reply::Integer(_))
+        });
+        assert_eq!(count, Reply::Integer(2), "{flavor:?}");
+    }
+}
+
+#[test]
+fn a_count_does_not_wait_for_a_node_that_serves_reads_while_it_is_down() {
+    for flavor in Flavor::ALL {
+        let shards = Shards::cluster_with(flavor, 2, &["--cluster-allow-reads-when-down", "yes"]);
+        leave_records(&shards);
+        for server in shards.servers() {
+            server.client().must_ok("CLUSTER DELSLOTS 0");
+        }
+        let mut node = shards.servers()[0].client();
+        eventually(PATIENCE, "the cluster is down", || node.call("CLUSTER INFO").text().unwrap().contains("cluster_state:fail"));
+        let (weft, before) = (Weft::start(&shards), shards.servers()[0].calls("eval"));
+        weft.client().must_int("DBSIZE", 2);
+        let looks = shards.servers()[0].calls("eval") - before;
+        assert!(looks <= 4, "{flavor:?}: {looks} looks");
+    }
 }

@@ -96,10 +96,12 @@ fn slots(claim: &Bytes) -> Option<Vec<RangeInclusive<u16>>> {
 /// The spelling hides the calls from MONITOR.
 const OWN_SLOTS: &str = "#!lua flags=no-writes\n\
     local id, role, slots = string.match(redis.call('cLUSTER', 'NODES'), '%f[%x](%x+) %S+ myself,(%a+)[^\\n]-connected([%d %-]*)')\n\
-    if role ~= 'master' or string.find(tostring(redis.pcall('cLUSTER', 'INFO')), 'cluster_state:fail') then return 0 end\n\
+    local is_down = string.find(slots, '%d') and string.find(tostring(redis.pcall('cLUSTER', 'INFO')), 'cluster_state:fail')\n\
+    local read = is_down and redis.pcall('eXISTS', '__weft:g')\n\
+    if role ~= 'master' or type(read) == 'table' and string.find(read.err, 'is down') then return 0 end\n\
     return id .. slots";
 
-/// The claim of a replica, and of a node for which the cluster is down.
+/// The claim of a replica, and of a node that has slots but refuses reads because the cluster is down.
 const UNFIT: &str = ":0\r\n";
 
 /// A handover takes a round trip between nodes, and a primary is down for two seconds after its start. A cluster whose nodes disagree for
