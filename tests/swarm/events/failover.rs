@@ -17,8 +17,13 @@ impl Conductor<'_, '_> {
         let world = self.stage.world;
         let shard = if world.has_any(&[Sentinel, Name]) { 0 } else { shard };
         // `docs/running.md` asks that a server is demoted before its name moves. A backup would end the pause in `take_over`.
-        if world.has(Name) || self.open.contains(&Backup) || !world.has(Sentinel) && self.rng.bool() {
+        let must_agree = world.has(Name) || self.open.contains(&Backup);
+        let would_agree = must_agree || !world.has(Sentinel) && self.rng.bool();
+        if would_agree && !has_stood_for_election(&self.rig.servers.replicas[shard]) {
             self.hand_over(shard);
+        } else if must_agree {
+            self.note("its replica cannot be elected again");
+            return Ok(());
         } else {
             self.take_over(shard)?;
         }
@@ -153,6 +158,11 @@ impl Conductor<'_, '_> {
         servers.shards.server(shard).restart_with(&["--replicaof", "127.0.0.1", &port]);
         Ok(())
     }
+}
+
+/// Redis counts the votes of such a node again. It then serves for a moment with its old epoch, and loses what it takes.
+fn has_stood_for_election(node: &Server) -> bool {
+    ask(node.address(), "CLUSTER INFO").and_then(|reply| reply.text()).is_some_and(|info| info.contains("auth-req_sent"))
 }
 
 fn role(server: &Server) -> String {
