@@ -191,6 +191,14 @@ fn with_noloop_and_prefixes_a_client_hears_of_its_own_values_when_they_are_repla
         keeper.must_ok(&["SET", &x, "2"]);
         keeper.must_ok(&["MSET", &x, "3", &y, "3", &z, "3"]);
         keeper.must_ok(&["EVAL", "return redis.call('set', KEYS[1], ARGV[1])", "1", &y, "4"]);
+        // A report of these writes that came after the next ones would bring an invalidation too many, which is allowed. So the shards
+        // must have applied them, and weft must have looked at the values: it does so before it reads a key that is reported later.
+        assert_eq!(writer.call(&["MGET", &x, &y, &z]), Reply::array(["3", "4", "3"]));
+        for later in [0, 1, 2].map(|shard| shards.key_on(shard, "later")) {
+            writer.must_ok(&["SET", &later, "1"]);
+            assert_eq!(keeper.receive(), invalidation(&[&later]));
+            keeper.must_bulk(&["GET", &later], "1");
+        }
         writer.must_ok(&["SET", &x, "5"]);
         writer.must_int(&["DEL", &y], 1);
         writer.must_int(&["APPEND", &z, "6"], 2);
