@@ -44,12 +44,15 @@ fn no_flush_takes_a_part_of_a_transaction_or_fails_one() {
             writers.into_iter().map(|writer| writer.join().unwrap()).sum()
         });
         assert!(written > 0);
+        // An MSET may be answered before its commit. DBSIZE waits for that, and the shards' own KEYS does not.
+        let size = wefts[0].client().call("DBSIZE");
         let sizes = [0, 1].map(|shard| {
             let names =
                 shards.servers()[shard].client().call("KEYS *-*").items().unwrap().iter().filter_map(Reply::text).collect::<Vec<_>>();
             names.into_iter().filter(|name| !name.starts_with("__weft:")).count()
         });
         assert_eq!(sizes[0], sizes[1], "{mode:?}: each transaction has written a key on either shard");
+        assert_eq!(size, Reply::Integer(2 * sizes[0] as i64));
     }
 }
 
