@@ -200,20 +200,24 @@ fn records_are_forgotten_by_the_coordinator_or_left_to_the_sweepers() {
         let keys = keys(&shards, 2, "k");
         let kinds = |shards: &Shards| left(shards, &[]).len();
         // The transactions run one after the other. The coordinator that stays alive leaves no records.
-        for (failpoint, records) in [("before-forget", 2), ("after-forget:2", 2)] {
+        // It forgets at both shards at once, so one has to refuse if a single record is to stay.
+        for (failpoint, refuses, records) in [("before-forget", 0, 2), ("after-forget:2", 1, 3), ("after-forget:2", 0, 3)] {
             let mut doomed = setup(&shards).env("WEFT_FAILPOINT", failpoint).start();
             let mut client = doomed.client();
             send_transaction(&mut client, increments(&keys));
             assert!(matches!(client.receive(), Reply::Array(_)));
+            let mut second = shards.servers()[1].client();
+            second.must_ok(&format!("CONFIG SET min-replicas-to-write {refuses}"));
             doomed.process().must_exit();
+            second.must_ok("CONFIG SET min-replicas-to-write 0");
             client.must_be_closed();
             assert_eq!(kinds(&shards), records, "{failpoint}");
         }
         let living = setup(&shards).start();
         let mut client = living.client();
         send_transaction(&mut client, increments(&keys));
-        assert_eq!(client.receive(), integers([3, 3]));
-        eventually(PATIENCE, "the coordinator forgets", || kinds(&shards) == 2);
+        assert_eq!(client.receive(), integers([4, 4]));
+        eventually(PATIENCE, "the coordinator forgets", || kinds(&shards) == 3);
         must_have_no_locks(&shards);
     }
 }
