@@ -409,7 +409,7 @@ counters! {
     PrepareHeld = "weft_ways_total" r#"way="prepare_held""#;
     /// It was prepared under both.
     PrepareHeldWatched = "weft_ways_total" r#"way="prepare_held_watched""#;
-    /// It was asked last, to commit at once.
+    /// Always 0. Dashboards for weft 0.2.0 may ask for it.
     PrepareLastAgent = "weft_ways_total" r#"way="prepare_last_agent""#;
     /// A participant was committed by the script.
     CommitScript = "weft_ways_total" r#"way="commit_script""#;
@@ -421,7 +421,7 @@ counters! {
     CommitBundled = "weft_ways_total" r#"way="commit_bundled""#;
     /// Its commands ran as they are, in a MULTI.
     CommitNative = "weft_ways_total" r#"way="commit_native""#;
-    /// Its prepare has committed it.
+    /// Always 0. Dashboards for weft 0.2.0 may ask for it.
     CommitWithPrepare = "weft_ways_total" r#"way="commit_with_prepare""#;
     /// An EXEC after WATCH began as one step at its only participant.
     ExecAtOne = "weft_ways_total" r#"way="watch_at_one""#;

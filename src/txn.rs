@@ -31,8 +31,8 @@
 //! the decision. Every proxy can read the decision off the records, so every proxy can finish what a dead one began.
 //!
 //! A transaction takes two round trips. *Prepare* goes to all participants and carries the locks and the commands. *Commit* goes to all,
-//! runs the commands, answers the replies and unlocks. More than 64 participants need a third round trip between the two (`anchor`). So does
-//! a large group in a cluster, where one node commits without preparing (`last_agent`). A client whose replies are known before commit is
+//! runs the commands, answers the replies and unlocks. More than 64 participants need a third round trip between the two (`anchor`).
+//! A client whose replies are known before commit is
 //! answered after the first round trip (`early_ack`). A transaction with a single participant takes one round trip and no record
 //! ([`guarded`]).
 //!

@@ -54,8 +54,6 @@ optimizations! {
     Bundles = "bundles";
     /// Only a few records of a large transaction name all participants.
     Anchors = "anchors";
-    /// One node commits its share of a group without preparing.
-    LastAgent = "last_agent";
     /// Clients that break each other's watches take turns.
     WatchTurns = "watch_turns";
     /// Idle watches share a connection at a server that runs out of them.
@@ -95,7 +93,8 @@ pub fn force(text: &str) -> Result<(), &str> {
 fn parse(text: &str) -> Result<(u32, u32), &str> {
     text.split(',').filter(|entry| !entry.is_empty()).try_fold((0, 0), |(on, off), entry| {
         let (name, setting) = entry.split_once('=').ok_or(entry)?;
-        let bit = Optimization::ALL.iter().find(|known| known.name() == name).ok_or(entry)?.bit();
+        let known = Optimization::ALL.iter().find(|known| known.name() == name);
+        let bit = known.map(|known| known.bit()).or(RETIRED.contains(&name).then_some(0)).ok_or(entry)?;
         match setting {
             "on" => Ok((on | bit, off)),
             "off" => Ok((on, off | bit)),
@@ -103,6 +102,9 @@ fn parse(text: &str) -> Result<(u32, u32), &str> {
         }
     })
 }
+
+/// Optimizations of earlier versions. Their switches are accepted, and do nothing.
+const RETIRED: &[&str] = &["last_agent"];
 
 static ON: AtomicU32 = AtomicU32::new(0);
 static OFF: AtomicU32 = AtomicU32::new(0);
@@ -115,6 +117,7 @@ mod tests {
     fn a_list_names_optimizations_and_their_settings() {
         assert_eq!(parse(""), Ok((0, 0)));
         assert_eq!(parse("groups=on,gate=off"), Ok((Optimization::Groups.bit(), Optimization::Gate.bit())));
+        assert_eq!(parse("last_agent=on"), Ok((0, 0)));
         for wrong in ["groups", "groups=yes", "turbo=on"] {
             assert_eq!(parse(&format!("gate=off,{wrong}")), Err(wrong));
         }

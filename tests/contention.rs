@@ -2,7 +2,6 @@
 //! is lost.
 
 mod lanes;
-mod last_agent;
 mod watching;
 
 use std::collections::BTreeSet;

@@ -25,7 +25,6 @@ use self::anchor::Anchors;
 use self::early_ack::{Early, PendingAcks};
 use crate::metrics::Counter;
 use crate::resp::{Proto, error_reply};
-use crate::route::Site;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::part::{Parts, in_order};
 use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, eviction, participants_text};
@@ -81,7 +80,7 @@ pub(super) async fn exec(
         }
         turn.iter_mut().for_each(Admission::give_back_permit);
         let is_over = Instant::now() >= deadline;
-        let reason = match result_of(parts, None, outcome, confirmed) {
+        let reason = match result_of(parts, outcome, confirmed) {
             ControlFlow::Break(result) => return result,
             ControlFlow::Continue(reason) => reason,
         };
@@ -110,7 +109,7 @@ pub(super) async fn exec(
 /// Makes one attempt at `parts` by `members`, while `turn` admits them. `None`: another transaction has one of the keys, or a slot is moving,
 /// and nothing was applied. A `client` may be answered [early](self::early_ack).
 ///
-/// `members` are in the order of `parts`, but a [last agent](crate::txn::step::last_agent) comes last, for all parts at its site.
+/// `members` are in the order of `parts`.
 pub(super) async fn exec_once(
     waits: &Rc<Waits>,
     tid: TxnId,
@@ -121,16 +120,13 @@ pub(super) async fn exec_once(
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Option<Executed>, ExecError> {
     waits.shards.refuse_unconfirmable(parts.keys()).await?;
-    let (early, agent) = (
-        client.and_then(|client| Early::of(client, &members, waits.shards.abilities())),
-        members.last().and_then(ParticipantDriver::agent_of),
-    );
+    let early = client.and_then(|client| Early::of(client, &members, waits.shards.abilities()));
     let (outcome, confirmed) = within_lease(waits, turn, attempt(waits, tid, members, Order::Parallel, proto, None, early.clone())).await;
     if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
         waits.shards.counts.count(Counter::WayEarlyReply);
         return Ok(Some(early.tell(turn.take(), parts.values().map(|part| part.commands.len()).sum())));
     }
-    match result_of(parts, agent, outcome, confirmed) {
+    match result_of(parts, outcome, confirmed) {
         ControlFlow::Break(result) => result.map(Some),
         ControlFlow::Continue(Reason::WatchBroken) => Ok(Some(Executed::WatchBroken)),
         // The caller holds the keys again when they have arrived.
@@ -157,10 +153,10 @@ pub(super) async fn exec_alone(
 }
 
 /// The client's result after an attempt, or why it was aborted. The only refusal among these reasons is [`Refused::Moving`].
-fn result_of(parts: &Parts, agent: Option<Site>, outcome: Outcome, confirmed: bool) -> ControlFlow<Result<Executed, ExecError>, Reason> {
+fn result_of(parts: &Parts, outcome: Outcome, confirmed: bool) -> ControlFlow<Result<Executed, ExecError>, Reason> {
     ControlFlow::Break(match outcome {
         Outcome::Committed(_) | Outcome::Decided if !confirmed => Err(ExecError::Unconfirmed),
-        Outcome::Committed(replies) => replies_of(parts, agent, replies),
+        Outcome::Committed(replies) => replies_of(parts, replies),
         Outcome::Pending | Outcome::Decided => Err(ExecError::TxnPending),
         Outcome::Unknown => Err(ExecError::TxnUnknown),
         Outcome::Torn { is_certain } => Err(ExecError::TxnTorn { is_certain }),
@@ -208,9 +204,6 @@ fn attempt(
     let (tell, told) = oneshot::channel();
     let anchors = Anchors::of(&members, order, &waits.shards.upstreams.map());
     waits.shards.counts.add(Counter::WayAnchors, u64::from(anchors.is_some()));
-    let agent = members.iter().position(ParticipantDriver::is_last_agent);
-    let is_usual = order == Order::Parallel && anchors.is_none();
-    assert!(agent.is_none_or(|at| is_usual && at + 1 == members.len()), "a last agent decides, so nothing may come after it");
     let driver = Driver {
         waits: Rc::clone(waits),
         terms,
@@ -272,10 +265,9 @@ impl Driver {
     /// Runs the state machine to its end. `early` is dropped when the client's patience ends, at the latest.
     async fn run(self, tell: oneshot::Sender<ClientOutcome>, mut early: Option<Rc<Early>>) {
         let mut tell = Some(tell);
-        let (mut machine, mut actions) = match (&self.anchors, self.members.iter().position(ParticipantDriver::is_last_agent)) {
-            (_, Some(at)) => Coordinator::with_last_agent(self.terms.tid, self.members.len(), at),
-            (Some(anchors), None) => Coordinator::anchored(self.terms.tid, anchors.are(), self.order),
-            (None, None) => Coordinator::new(self.terms.tid, self.members.len(), self.order),
+        let (mut machine, mut actions) = match &self.anchors {
+            Some(anchors) => Coordinator::anchored(self.terms.tid, anchors.are(), self.order),
+            None => Coordinator::new(self.terms.tid, self.members.len(), self.order),
         };
         machine.set_early(early.is_some());
         let (mut queue, mut steps, mut under_way) = (VecDeque::new(), FuturesUnordered::new(), 0);
@@ -462,15 +454,13 @@ impl Driver {
     }
 }
 
-/// Puts the `replies` of the participants' batches into the order of the client's commands. Those of the last `agent` come last.
-fn replies_of(parts: &Parts, agent: Option<Site>, replies: Vec<Option<Vec<Bytes>>>) -> Result<Executed, ExecError> {
-    let at = |is_agent: bool| parts.iter().filter(move |(place, _)| (agent == Some(place.site())) == is_agent);
-    let counts = |is_agent| at(is_agent).map(|(_, part)| part.commands.len());
-    let expected = || counts(false).chain(agent.map(|_| counts(true).sum()));
+/// Puts the `replies` of the participants' batches into the order of the client's commands.
+fn replies_of(parts: &Parts, replies: Vec<Option<Vec<Bytes>>>) -> Result<Executed, ExecError> {
+    let expected = || parts.values().map(|part| part.commands.len());
     if !expected().eq(replies.iter().map(|replies| replies.as_ref().map_or(0, Vec::len))) {
         return Err(ExecError::TxnPending);
     }
-    let positions = at(false).chain(at(true)).flat_map(|(_, part)| part.commands.iter().map(|(position, _)| *position));
+    let positions = parts.values().flat_map(|part| part.commands.iter().map(|(position, _)| *position));
     Ok(Executed::Replies(in_order(expected().sum(), positions.zip(replies.into_iter().flatten().flatten()))))
 }
 
@@ -505,11 +495,8 @@ mod tests {
         let command = |at| Routed::new(lookup(&request).unwrap(), request.clone(), place(at), Keys::new());
         let parts = divide([(3, 0), (2, 1), (1, 0)].map(command).into());
         let texts = |letters: &'static str| Vec::from_iter(letters.as_bytes().chunks(1).map(Bytes::from_static));
-        let of = |agent, replies: &[&'static str]| replies_of(&parts, agent, replies.iter().map(|some| Some(texts(some))).collect());
-        let (agent, in_order) = (Some(place((1, 0)).site()), Ok(Executed::Replies(texts("abc"))));
-        assert_eq!(of(None, &["c", "b", "a"]), in_order);
-        assert_eq!(of(agent, &["b", "ca"]), in_order);
-        assert_eq!(of(None, &["cb", "", "a"]), Err(ExecError::TxnPending));
-        assert_eq!(of(agent, &["bc", "a"]), Err(ExecError::TxnPending));
+        let of = |replies: &[&'static str]| replies_of(&parts, replies.iter().map(|some| Some(texts(some))).collect());
+        assert_eq!(of(&["c", "b", "a"]), Ok(Executed::Replies(texts("abc"))));
+        assert_eq!(of(&["cb", "", "a"]), Err(ExecError::TxnPending));
     }
 }

@@ -18,9 +18,6 @@
 //! While another proxy wants the same keys, a parallel attempt would mostly be aborted. So groups that have found that ([`Policy`]) begin
 //! with an ordered one, and a transaction joins those of such a latch even if the latch is free.
 //!
-//! In a cluster, one node of a large group that waited for a permit is its [last agent](crate::txn::step::last_agent), which needs
-//! neither locks nor prepare.
-//!
 //! A group stays strictly serializable. All its members are waiting when it starts, and none is answered before it ends, so any order
 //! between them respects real time. Every shard carries out the same order, because a batch runs as a whole. The outcome is the same for
 //! all members: applied, not applied, or not known. An error of a single command stays the reply of that command.

@@ -73,8 +73,6 @@ struct Spec {
     ordered: bool,
     /// How many participants are [anchors](super::coordinator::anchor). With 0, each record names all participants.
     anchors: usize,
-    /// Whether the last participant is a [last agent](super::step::last_agent), whose prepare also commits.
-    last_agent: bool,
     /// Whether resolvers are of a version without anchors, which uses only the record that it met first.
     older: bool,
     /// Whether batches run natively. A lost part is then prepared again before it is applied again.
@@ -121,7 +119,7 @@ enum Mutant {
     OldFenceBelieved,
     /// Deleting a tombstone leaves the tombstone marker alone.
     NoBroom,
-    /// Anchors, or a last agent, are prepared together with the others.
+    /// Anchors are prepared together with the others.
     AnchorsFirst,
     /// A participant without a record is applied to again, even if a commit to it went unanswered.
     ReapplyAfterLostCommit,
@@ -147,7 +145,6 @@ const SMALL: Spec = Spec {
     lone_locks: false,
     ordered: false,
     anchors: 0,
-    last_agent: false,
     older: false,
     native: false,
     early: false,
@@ -178,7 +175,7 @@ impl Model for Spec {
     fn next_state(&self, world: &World, act: Act) -> Option<World> {
         let mut next = world.clone();
         next.perform(self, act);
-        Some(next.in_order(!self.ordered && self.anchors == 0 && !self.last_agent))
+        Some(next.in_order(!self.ordered && self.anchors == 0))
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -274,18 +271,6 @@ fn the_last_participants_are_anchors() {
 }
 
 #[test]
-fn the_last_participant_commits_without_preparing() {
-    let agent = Spec { last_agent: true, ..SMALL };
-    must_hold(Spec { participants: 3, ..agent.clone() });
-    must_hold(Spec { transactions: 2, ..agent.clone() });
-    must_hold(Spec { resolvers: 2, losses: 2, ..agent.clone() });
-    must_hold(Spec { losses: 2, ages: true, ..agent.clone() });
-    must_hold(Spec { wipes: 1, ..agent.clone() });
-    must_break(Spec { participants: 3, ..agent.clone() }, Mutant::AnchorsFirst);
-    must_break(agent, Mutant::ResolveWithoutFencing);
-}
-
-#[test]
 fn clients_are_told_when_it_is_decided() {
     must_hold(Spec { early: true, transactions: 2, ..SMALL });
     must_hold(Spec { early: true, resolvers: 2, losses: 2, ..SMALL });
@@ -359,7 +344,6 @@ fn a_cache_evicts_any_key_at_any_moment() {
     let cache = Spec { evicts: true, ..SMALL };
     must_hold(cache.clone());
     must_hold(Spec { plain: true, resolvers: 0, losses: 2, ..cache.clone() });
-    must_hold(Spec { last_agent: true, ..cache.clone() });
     must_hold(Spec { transactions: 2, resolvers: 0, losses: 0, ..cache.clone() });
     must_break(cache, Mutant::EarlyAtCache);
 }

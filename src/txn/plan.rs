@@ -2,7 +2,6 @@
 //!
 //! | a participant prepares | if |
 //! |---|---|
-//! | [`LastAgent`](Prepare::LastAgent) | it stands for many slots of a group, and is asked last |
 //! | [`Watched`](Prepare::Watched) | its client watches keys there |
 //! | [`HeldWatched`](Prepare::HeldWatched) | the same, and the transaction holds the keys |
 //! | [`Bundled`](Prepare::Bundled) | it fits a bundle, and no key must be absent |
@@ -12,7 +11,6 @@
 //!
 //! | it commits | if |
 //! |---|---|
-//! | [`WithPrepare`](Commit::WithPrepare) | it is a last agent |
 //! | [`Native`](Commit::Native) | no script can run its commands |
 //! | [`Bundled`](Commit::Bundled) | it fits a bundle |
 //! | [`Plain`](Commit::Plain) | it has prepared that way |
@@ -40,8 +38,6 @@ pub(super) enum Footing {
     Held,
     /// The locks and its client's watch.
     HeldWatched,
-    /// The participant is its last agent.
-    LastAgent,
 }
 
 /// Which ways the commands of a participant allow.
@@ -74,8 +70,6 @@ pub(super) enum Prepare {
     Held,
     /// The same inside `MULTI … EXEC` on the watching connection.
     HeldWatched,
-    /// One script checks the slots of a node and runs their commands.
-    LastAgent,
 }
 
 /// A way to commit.
@@ -91,8 +85,6 @@ pub(super) enum Commit {
     Bundled,
     /// A MULTI runs them as they are, on a connection of its own.
     Native,
-    /// Prepare has run them.
-    WithPrepare,
 }
 
 /// The ways of one participant.
@@ -108,7 +100,6 @@ impl Plan {
     /// The cheapest ways that `facts` allow.
     pub(super) fn choose(footing: Footing, facts: Facts) -> Self {
         let prepare = match footing {
-            Footing::LastAgent => Prepare::LastAgent,
             Footing::Watched => Prepare::Watched,
             Footing::HeldWatched => Prepare::HeldWatched,
             _ if facts.fits_bundle && !facts.has_condition => Prepare::Bundled,
@@ -117,14 +108,13 @@ impl Plan {
             Footing::Free | Footing::Contended => Prepare::Script,
         };
         let commit = match prepare {
-            Prepare::LastAgent => Commit::WithPrepare,
             _ if facts.is_native => Commit::Native,
             _ if facts.fits_bundle => Commit::Bundled,
             Prepare::Plain => Commit::Plain,
             Prepare::Watched if facts.fits_plain && facts.adoption_pays => Commit::Adopted,
             _ => Commit::Script,
         };
-        Self { prepare, commit, bundles_abort: facts.fits_bundle && !matches!(prepare, Prepare::Watched | Prepare::LastAgent) }
+        Self { prepare, commit, bundles_abort: facts.fits_bundle && prepare != Prepare::Watched }
     }
 }
 
@@ -198,8 +188,6 @@ mod tests {
             (Footing::Held, slot, P::Bundled, C::Bundled, true),
             (Footing::HeldWatched, busy, P::HeldWatched, C::Script, false),
             (Footing::HeldWatched, slot, P::HeldWatched, C::Bundled, true),
-            (Footing::LastAgent, any, P::LastAgent, C::WithPrepare, false),
-            (Footing::LastAgent, slot, P::LastAgent, C::WithPrepare, false),
         ];
         for (footing, facts, prepare, commit, bundles_abort) in cases {
             assert_eq!(Plan::choose(footing, facts), Plan { prepare, commit, bundles_abort }, "{footing:?} {facts:?}");

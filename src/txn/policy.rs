@@ -77,11 +77,6 @@ impl Policy {
         }
     }
 
-    /// Whether a node with so many `slots` of a group becomes its last agent.
-    pub(super) fn has_last_agent(slots: usize) -> bool {
-        slots > 0 && Optimization::LastAgent.is_taken(slots >= LAST_AGENT_SLOTS_MIN)
-    }
-
     /// Whether a transaction with so many `participants` sends its steps in bundles.
     pub(super) fn bundles(participants: usize) -> bool {
         Optimization::Bundles.is_taken(participants >= BUNDLED_MIN)
@@ -191,11 +186,8 @@ const OVERTAKING_BYTES_MAX: usize = 1024 * 1024;
 
 const LARGE_GROUP_MIN: usize = 4;
 
-/// A single abort may be chance, and an ordered attempt takes more round trips and has no last agent.
+/// A single abort may be chance, and an ordered attempt takes more round trips.
 const ABORTED_MAX: u8 = 2;
-
-/// From so many slots on, their locks and records take a node longer than a round trip in a data centre takes.
-const LAST_AGENT_SLOTS_MIN: usize = 4;
 
 /// With fewer participants, a node seldom has two of them.
 const BUNDLED_MIN: usize = 4;

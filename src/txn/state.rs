@@ -109,7 +109,7 @@ pub enum Outcome {
     Pending,
     /// Applied at some participants, while another has lost its part for good: `TXNTORN`.
     Torn {
-        /// False if the participant may have lost only its record: a commit there went unanswered, or it is a last agent.
+        /// False if the participant may have lost only its record: a commit there went unanswered.
         is_certain: bool,
     },
     /// Not known: `TXNUNKNOWN`.

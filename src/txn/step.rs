@@ -33,7 +33,6 @@ use crate::upstream::{Confirmation, Node, ServerRun, UpstreamError};
 use crate::ways::Optimization;
 
 pub(super) mod bundle;
-pub(super) mod last_agent;
 mod native;
 mod plain;
 
@@ -74,8 +73,6 @@ pub(super) enum Role {
     Held,
     /// The same, and the connection that watches keys here, until prepare is sent on it.
     HeldWatched(Cell<Option<Box<Watching>>>),
-    /// The slots of a [last agent](last_agent).
-    LastAgent(Box<last_agent::LastAgent>),
     /// The transaction is another coordinator's, and its commands are not known.
     Foreign,
 }
@@ -88,7 +85,6 @@ impl Role {
             Self::Watched(_) => Footing::Watched,
             Self::Held => Footing::Held,
             Self::HeldWatched(_) => Footing::HeldWatched,
-            Self::LastAgent(_) => Footing::LastAgent,
         }
     }
 
@@ -130,6 +126,11 @@ impl ParticipantDriver {
             run: RefCell::default(),
             unanswered: RefCell::default(),
         }
+    }
+
+    /// The keys of its part.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &KeyLock> {
+        self.batch.keys.iter()
     }
 
     /// Whether every reply to its commands can only be `OK`.
@@ -294,10 +295,6 @@ impl ParticipantDriver {
         let plan = self.plan.get();
         // Rare ways are boxed, so that not every step reserves room for them.
         match (plan.prepare, &self.role) {
-            (Prepare::LastAgent, Role::LastAgent(agent)) => {
-                shards.counts.count(Counter::PrepareLastAgent);
-                return Box::pin(self.decide(shards, terms, at, agent)).await;
-            }
             (Prepare::Watched, Role::Watched(renewable)) => {
                 shards.counts.count(Counter::PrepareWatched);
                 return Box::pin(self.prepare_watched(shards, terms, at, renewable)).await;
@@ -429,7 +426,7 @@ impl ParticipantDriver {
                 return Box::pin(self.commit_natively(shards, terms, at, left)).await;
             }
             // A bundle has left this participant out, or a reply was lost. The script answers what the record says.
-            Commit::Script | Commit::Adopted | Commit::Bundled | Commit::WithPrepare => None,
+            Commit::Script | Commit::Adopted | Commit::Bundled => None,
         };
         if let Some((staged, way)) = plain {
             assert!(self.answers_ok(), "one MSET commits nothing but SETs");

@@ -139,7 +139,6 @@ fn transactions_over_different_slots_of_the_same_nodes_go_together() {
 #[test]
 fn another_proxy_finishes_a_group_that_one_node_has_committed() {
     let mut held = Held::in_cluster(&one_worker());
-    // Too few for a last agent.
     let all: Vec<Vec<String>> = (0..4).map(|index| held.own(&format!("own{index}:"))).collect();
     let _clients = held.many(&all);
     held.proxies[0].release();

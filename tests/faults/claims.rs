@@ -25,13 +25,11 @@ fn takes(node: &mut Client, script: Script, is_exclusive: bool, names: &[&str]) 
         node.must_int(&if *name == "g" { format!("SADD {PREFIX}g other") } else { format!("HSET {PREFIX}{name} other 1") }, 1);
     }
     let now = now();
-    let fourth = if script == Script::Decide { "100" } else { "free" };
-    let words = ["EVAL", script.text(), "0", TID, &now, "1000", fourth, PREFIX, "1", if is_exclusive { "1" } else { "0" }, "{a}"];
+    let words = ["EVAL", script.text(), "0", TID, &now, "1000", "free", PREFIX, "1", if is_exclusive { "1" } else { "0" }, "{a}"];
     let words = Vec::from_iter(words.map(str::as_bytes).into_iter().chain((script != Script::Holds).then_some(TEXT)));
     let before = node.call("INFO persistence").text().map(changes);
     let is_taken = match node.call(&words[..]) {
         Reply::Array(answers) => answers.first().is_some_and(|first| *first != Reply::Integer(0)),
-        Reply::Integer(0) => false,
         other => panic!("{other:?}"),
     };
     assert_eq!(node.call("INFO persistence").text().map(changes) != before, is_taken, "{script:?} beside {names:?}");
@@ -65,7 +63,7 @@ fn a_bundle_respects_locks_doors_and_records_and_nothing_else() {
     for flavor in Flavor::ALL {
         let shards = Shards::start(Mode::Cluster, flavor, 3);
         let mut node = shards.servers()[shards.shard_of("{a}")].client();
-        for script in [Script::Prepares, Script::Holds, Script::Decide] {
+        for script in [Script::Prepares, Script::Holds] {
             for (names, to_write, to_read) in [
                 (&[][..], true, true),
                 (&["g", "x:{a}b", "s:{a}c"], true, true),

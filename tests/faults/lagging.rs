@@ -263,27 +263,3 @@ fn the_loss_of_a_dead_coordinator_is_listed() {
 fn versions_like_the_second_release_serve_beside_the_note_of_a_loss() {
     lose_with_the_coordinator(|setup| setup.of(earlier()));
 }
-
-#[test]
-fn the_lost_part_of_a_last_agent_is_applied_again() {
-    let mut shards = Shards::start_with(Mode::Cluster, Flavor::Redis, 2, &["--appendonly", "yes"]);
-    let mut admin = Administered::with(Weft::setup(&shards).set("workers", 1).env("WEFT_WAYS", "groups=on,last_agent=on"));
-    // The shard of the last command is the agent.
-    let mut clients: Vec<Client> = (0..16).map(|_| admin.weft.client()).collect();
-    let mut written: Vec<String> = Vec::new();
-    eventually(PATIENCE, "a last agent has committed", || {
-        for client in &mut clients {
-            let keys = [1, 0].map(|shard| shards.key_on(shard, &format!("k{}-", written.len())));
-            send_transaction(client, increments(&keys));
-            written.extend(keys);
-        }
-        clients.iter_mut().for_each(|client| assert_eq!(client.receive(), integers([1, 1])));
-        admin.metric("weft_ways_total{way=\"commit_with_prepare\"}") > 0.0
-    });
-    let folder = shards.servers()[0].client().call("CONFIG GET dir").items().unwrap()[1].text().unwrap();
-    shards.server(0).process().kill();
-    std::fs::write(format!("{folder}/appendonlydir/appendonly.aof.1.incr.aof"), "").unwrap();
-    shards.server(0).restart();
-    eventually(PATIENCE, "every part is back", || written.iter().all(|key| clients[0].call(&format!("GET {key}")) == Reply::from("1")));
-    assert!(!admin.weft.process().log().contains("for good"));
-}

@@ -308,7 +308,7 @@ const CHANCES: &[(Feature, u8)] = &[
 /// of those on the right.
 #[rustfmt::skip]
 const RECIPES: [(&[Feature], &[Feature]); 5] = [
-    // Groups, last agents and tracked reads.
+    // Groups and tracked reads.
     (&[Cluster, Forced, Eager, OneWorker, Teams, Crowd, Transactions], &[Histories, Earlier, Replicas, Eviction, With(LossyFailover)]),
     // Adopted commits, parked watches and turns.
     (&[Forced, Eager, Teams, Watches], &[Cluster, OneShard, Histories, Earlier, SecondDatabase, Eviction, With(LossyFailover)]),

@@ -73,7 +73,6 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         "adoption" => vec![watch_loop()],
         "bundles" => vec![many("MULTI of 100 SETs", 100)],
         "anchors" => vec![Work { kind: Kind::Long, ..many("MULTI of 1,000 SETs", 1000) }],
-        "last_agent" => vec![two_sets().in_cluster()],
         "watch_turns" => vec![work("WATCH loop on the same two keys", WATCH_LOOP, Draw::HotPair)],
         "parking" => {
             let sizes = [(1, WATCHERS), (FLEET, WATCHERS)];
@@ -104,7 +103,6 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "adoption" => &["commit_adopted"],
         "bundles" => &["prepare_bundled", "commit_bundled"],
         "anchors" => &["anchors"],
-        "last_agent" => &["prepare_last_agent"],
         "watch_turns" => &["watch_turn"],
         "parking" => &["parked_watch"],
         _ => &[],

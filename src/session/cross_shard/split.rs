@@ -48,7 +48,7 @@ pub(in crate::session) fn divide(kind: SplitKind, spec: &'static CommandSpec, re
     by_place.sort_by_key(|at| keys[*at].1);
     let same_place = by_place.chunk_by(|one, next| keys[*one].1 == keys[*next].1);
     let mut shares = Vec::from_iter(same_place.flat_map(|same| same.chunks(KEYS_PER_CONNECTION)));
-    // The last command of a group picks its last agent. In the order of slots, that would always be the same node.
+    // The parts keep the order of the client's keys.
     shares.sort_unstable_by_key(|share| share[0]);
     let (mut commands, mut origin, mut args) = (Vec::with_capacity(shares.len()), vec![0; keys.len()], vec![name]);
     for share in shares {

@@ -10,7 +10,7 @@ use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::policy::Databases;
 use crate::txn::protocol::part::Parts;
 use crate::txn::state::Order;
-use crate::txn::step::{ParticipantDriver, Role, last_agent};
+use crate::txn::step::{ParticipantDriver, Role};
 use crate::txn::wait::Admission;
 use crate::txn::wait::latch::Want;
 
@@ -58,17 +58,11 @@ impl Groups {
 
     /// Makes one parallel attempt of a group. [`ExecError::LockWait`] says that something stood in its way.
     async fn attempt_as_group(&self, parts: &Parts, proto: Proto, turn: &mut Option<Admission>) -> Result<Executed, ExecError> {
-        let agent = last_agent::choose(&self.shards, parts);
-        let (mut members, mut joined) = (Vec::with_capacity(parts.len()), Vec::with_capacity(agent.map_or(0, |_| parts.len())));
+        let mut members = Vec::with_capacity(parts.len());
         for (place, part) in parts {
             let batch = self.shards.batch_of_part(*place, part, proto)?;
-            if agent == Some(place.site()) {
-                joined.push(batch)
-            } else {
-                members.push(ParticipantDriver::new(batch, Role::Free, parts.len(), self.shards.abilities()))
-            }
+            members.push(ParticipantDriver::new(batch, Role::Free, parts.len(), self.shards.abilities()));
         }
-        members.extend(agent.and_then(|site| ParticipantDriver::last_agent(site, joined)));
         coordinator::exec_once(&self.waits, self.shards.terms(proto).tid, parts, members, proto, turn, None)
             .await?
             .ok_or(ExecError::LockWait)

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Mutant;
 use super::world::tid;
-use crate::txn::protocol::{Locked, Refusal, State, Step, prepare, reapply};
-use crate::txn::state::Event;
+use crate::txn::protocol::{Locked, State, prepare, reapply};
 
 /// A participant: one key, its lock, and a record for each transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -89,15 +88,6 @@ impl Shard {
         }
         self.stage(transaction);
         prepare::Answer::Found(State::Prepared)
-    }
-
-    /// The step of a last agent (`txn/protocol/lua/decide.lua`), which is number `at` for its coordinator.
-    pub(super) fn decide(&mut self, mutant: Option<Mutant>, transaction: usize, age: u8, at: usize) -> Event {
-        if self.prepare(mutant, transaction, age, false) != prepare::Answer::Found(State::Prepared) {
-            return Event::Refused(at, Step::Prepare, Refusal::moving());
-        }
-        self.finish(transaction);
-        Event::Prepare(at, prepare::Answer::Found(State::Committed(Some(Vec::new()))))
     }
 
     pub(super) fn reapply(&mut self, native: bool, transaction: usize, age: u8) -> reapply::Answer {

@@ -149,10 +149,7 @@ impl World {
         let order = if spec.ordered && transaction > 0 { Order::Ordered } else { Order::Parallel };
         let all_at_once = spec.anchors == 0 || spec.mutant == Some(Mutant::AnchorsFirst);
         let anchors: Vec<bool> = (0..spec.participants).map(|at| all_at_once || spec.is_anchor(at)).collect();
-        let (mut coordinator, actions) = match spec.last_agent && spec.mutant != Some(Mutant::AnchorsFirst) {
-            true => Coordinator::with_last_agent(tid(transaction), spec.participants, spec.participants - 1),
-            false => Coordinator::anchored(tid(transaction), &anchors, order),
-        };
+        let (mut coordinator, actions) = Coordinator::anchored(tid(transaction), &anchors, order);
         coordinator.set_early(spec.early && !is_held || spec.mutant == Some(Mutant::EarlyAtCache));
         let is_plain = spec.plain && order == Order::Parallel && !is_held;
         self.plain.extend((0..spec.participants).filter(|_| is_plain).map(|at| (transaction, at)));
@@ -415,7 +412,6 @@ impl World {
         let shard = &mut self.shards[sent.to];
         let (cell, applied) = (shard.records[transaction], shard.log.len());
         let event = match sent.step {
-            Step::Prepare if spec.last_agent && sent.to + 1 == spec.participants => shard.decide(mutant, transaction, age, at),
             Step::Prepare => Event::Prepare(at, shard.prepare(mutant, transaction, age, transaction < spec.held)),
             Step::Commit => {
                 let again = mutant == Some(Mutant::CommitNotIdempotent) && cell == Cell::Committed;

@@ -52,17 +52,6 @@ pub(in crate::txn) fn prepares(script: Script, batches: &[&Batch], terms: &[&Ter
     call.finish()
 }
 
-/// The one step of a last agent, which runs the commands of `batch` if the keys of all `slots` are free. `run_id` is the shard's.
-pub(in crate::txn) fn decide(terms: &Terms, slots: &[Batch], batch: &Batch, run_id: &str) -> Pieces {
-    let (slots, about) = (Vec::from_iter(slots), record::about(terms, batch, run_id));
-    let mut call = begin(Script::Decide, 5, &slots, about.len() + batch.packed_len());
-    write_terms(&mut call, terms);
-    call.number(terms.kept_reply_bytes_max.into());
-    slots.iter().for_each(|slot| write_keys(&mut call, slot));
-    prepare::write_text(&mut call, &about, batch);
-    call.finish()
-}
-
 /// The hold of the keys of several batches at one shard, in their order.
 pub(in crate::txn) fn holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
     let mut call = begin(Script::Holds, 4, batches, 0);
@@ -124,9 +113,6 @@ fn write_keys(call: &mut FrameWriter, Batch { participant, keys, .. }: &Batch) {
 
 /// A script's answer for a participant where it has done its step.
 pub(in crate::txn) const DONE: &[u8] = b":1\r\n";
-
-/// The answer of a last agent that has changed nothing.
-pub(in crate::txn) const IN_THE_WAY: &[u8] = b":0\r\n";
 
 /// The maximum number of steps in a bundle. Other clients of the shard wait until its script has ended.
 pub(in crate::txn) const STEPS_MAX: usize = 32;

@@ -83,8 +83,6 @@ pub enum Script {
     Holds,
     /// Unlock for many participants.
     Unlocks,
-    /// Absent to committed, for many slots with one record.
-    Decide,
     /// Asks whether the server would queue commands.
     Vet,
     /// Copies watched keys that expire soon.
@@ -113,7 +111,7 @@ pub enum Script {
 
 impl Script {
     /// Every script. A new connection loads them if its server lacks them.
-    pub const ALL: [Self; 46] = [
+    pub const ALL: [Self; 45] = [
         Self::Guarded,
         Self::Watching,
         Self::Prepare,
@@ -147,7 +145,6 @@ impl Script {
         Self::Resolving,
         Self::Holds,
         Self::Unlocks,
-        Self::Decide,
         Self::Vet,
         Self::Expiring,
         Self::Tear,
@@ -189,20 +186,6 @@ impl Script {
             Self::Forgets => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "forgets"),
             Self::Holds => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "number", "claims", "holds"),
             Self::Unlocks => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "number", "unlocks"),
-            Self::Decide => {
-                source!(
-                    "#!lua flags=allow-cross-slot-keys\n",
-                    "clock",
-                    "number",
-                    "run",
-                    "ledger",
-                    "finish",
-                    "batch",
-                    "claims",
-                    "denial",
-                    "decide"
-                )
-            }
             Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "usual_runs", "run", "denial", "runs"),
             Self::Vet => source!("#!lua flags=no-writes\n", "denial", "vet"),
             Self::Expiring => source!("#!lua flags=no-writes\n", "clock", "denial", "expiring"),

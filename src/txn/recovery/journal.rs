@@ -45,8 +45,6 @@ pub(super) struct Entry {
     pub(super) ended: Instant,
     /// Each participant, and the node that has answered its commit.
     participants: Box<[(Participant, Option<Rc<Node>>)]>,
-    /// Whether the last participant stands for all slots of a last agent.
-    pub(super) has_last_agent: bool,
     /// How often static shards had given keys to each other.
     pub(super) switches: u64,
     /// A part was sent again. That request may still arrive, and only the record keeps it from being applied twice.
@@ -88,7 +86,6 @@ impl Recovery {
             begun,
             ended: Instant::now(),
             participants: members.iter().map(|member| (member.batch.participant.clone(), member.reached())).collect(),
-            has_last_agent: members.last().is_some_and(ParticipantDriver::is_last_agent),
             switches: self.shards.upstreams.map().moves().switches,
             is_repaired: false,
             parts,

@@ -11,10 +11,9 @@ use super::journal::{Entry, FORGET_AFTER};
 use super::{Recovery, tally};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request};
-use crate::slot::Slot;
 use crate::txn::protocol::fence::Record;
 use crate::txn::protocol::{
-    Batch, KeyLock, Participant, Script, State, Step, Terms, TxnId, internal_keys, part, participants_text, prepare, reapply, tear,
+    Batch, KeyLock, Participant, Script, State, Step, Terms, TxnId, internal_keys, participants_text, reapply, tear,
 };
 use crate::txn::state::Event;
 use crate::txn::step::{ParticipantDriver, Role, foreign_terms};
@@ -83,14 +82,13 @@ impl Recovery {
         let is_proven = entry.ended.elapsed() < self.committed_age && entry.switches == map.moves().switches;
         let Some(is_untouched) = self.is_untouched(&batches, lost).await else { return Checked::Later };
         let mut torn = Vec::new();
-        for (index, (batch, _)) in batches.iter().enumerate().filter(|(index, _)| lost.contains(index)) {
+        for (_, (batch, _)) in batches.iter().enumerate().filter(|(index, _)| lost.contains(index)) {
             let facts = self.primary_of(&batch.participant).and_then(|node| self.shards.topology.facts().get(node.address()).cloned());
             let is_safe = is_proven && is_untouched && facts.is_none_or(|facts| !facts.may_evict_records());
             // A part that wrote nothing only gets its record back, so that no sweeper takes it for lost.
             let is_safe = is_safe || !batch.keys.is_empty() && !batch.keys.iter().any(KeyLock::is_exclusive);
             entry.is_repaired |= is_safe;
-            let is_agent = entry.has_last_agent && index + 1 == batches.len();
-            match if is_safe { self.apply_again(&terms, batch, is_agent).await } else { Checked::Torn } {
+            match if is_safe { self.apply_again(&terms, batch).await } else { Checked::Torn } {
                 Checked::Whole => {
                     self.shards.counts.count(Counter::Reapplied);
                     tracing::warn!(tid = %entry.tid, participant = %batch.participant, "a shard lost its part of a committed transaction; it is applied again");
@@ -120,16 +118,11 @@ impl Recovery {
         Some(true)
     }
 
-    async fn apply_again(&self, terms: &Terms, batch: &Batch, is_agent: bool) -> Checked {
-        let (member, step) = match is_agent {
-            true => (self.as_last_agent(batch), Step::Prepare),
-            false => (Some(ParticipantDriver::new(batch.clone(), Role::Contended, 1, self.shards.abilities())), Step::Reapply),
-        };
-        let Some(member) = member else { return Checked::Torn };
+    async fn apply_again(&self, terms: &Terms, batch: &Batch) -> Checked {
+        let member = ParticipantDriver::new(batch.clone(), Role::Contended, 1, self.shards.abilities());
         for tries in 0..TRIES_MAX {
-            match member.send(&self.shards, terms, 0, step).await {
-                Event::Reapply(_, reapply::Answer::Found(State::Committed(_)))
-                | Event::Prepare(_, prepare::Answer::Found(State::Committed(_))) => return Checked::Whole,
+            match member.send(&self.shards, terms, 0, Step::Reapply).await {
+                Event::Reapply(_, reapply::Answer::Found(State::Committed(_))) => return Checked::Whole,
                 Event::Reapply(_, reapply::Answer::TooLate) => return Checked::Torn,
                 Event::Reapply(_, reapply::Answer::Locked(locked)) if locked.lease_left_ms <= 0 => {
                     self.resolve(locked.owner, &batch.participant, batch.keys.clone()).await;
@@ -138,21 +131,7 @@ impl Recovery {
                 _ => self.shards.pause(tries).await,
             }
         }
-        // A last agent does not say what is in its way, and some things stay.
-        if is_agent && self.is_older(terms.tid, AGENT_AGE_MAX) { Checked::Torn } else { Checked::Later }
-    }
-
-    /// The last agent that has the keys and commands of `batch`.
-    fn as_last_agent(&self, batch: &Batch) -> Option<ParticipantDriver> {
-        let Participant::Slot(_, db) = batch.participant else { return None };
-        let slot = |lock: &KeyLock| Batch {
-            participant: Participant::Slot(Slot::of(&lock.key), db),
-            keys: vec![lock.clone()],
-            commands: Vec::new(),
-        };
-        let mut slots: Vec<Batch> = batch.keys.iter().map(slot).collect();
-        slots.first_mut().filter(|first| first.participant == batch.participant)?.commands.clone_from(&batch.commands);
-        ParticipantDriver::last_agent(part::place(&self.shards.upstreams.map(), &batch.participant)?.site(), slots)
+        Checked::Later
     }
 
     /// Notes at the participants of `lost` that these parts are lost for good. Counts and logs it, unless another proxy has.
@@ -218,9 +197,6 @@ impl Recovery {
 
 /// How often a part is sent before the journal goes on with the others.
 const TRIES_MAX: u32 = 6;
-
-/// A shard refuses a last agent five minutes after the start anyway.
-const AGENT_AGE_MAX: Duration = Duration::from_secs(120);
 
 /// Long enough for a coordinator to connect to a shard that has come back, and to forget there.
 const SECOND_LOOK: Duration = Duration::from_secs(5);

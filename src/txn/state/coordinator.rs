@@ -8,7 +8,7 @@ mod participant;
 
 use smallvec::smallvec;
 
-use self::participant::{ParticipantState, Role, Stand};
+use self::participant::{ParticipantState, Stand};
 use super::{Action, Actions, BELIEVED_MS, Event, Outcome, Reason, Refused, State};
 use crate::txn::protocol::{Locked, Refusal, Step, TxnId, prepare, reapply};
 
@@ -69,17 +69,8 @@ impl Coordinator {
 
     /// Begins an attempt with one participant for each element of `anchors`. The anchors among them prepare last.
     pub fn anchored(tid: TxnId, anchors: &[bool], order: Order) -> (Self, Actions) {
-        Self::begin(tid, anchors.iter().map(|is_anchor| if *is_anchor { Role::Anchor } else { Role::First }), order)
-    }
-
-    /// Begins a parallel attempt whose participant number `agent` is its last agent.
-    pub fn with_last_agent(tid: TxnId, participants: usize, agent: usize) -> (Self, Actions) {
-        Self::begin(tid, (0..participants).map(|at| if at == agent { Role::LastAgent } else { Role::First }), Order::Parallel)
-    }
-
-    fn begin(tid: TxnId, roles: impl Iterator<Item = Role>, order: Order) -> (Self, Actions) {
-        let member = |role| ParticipantState { stand: Stand::Idle, role, unanswered: false, refusal: None };
-        let (start_ms, members) = (tid.start_ms, roles.map(member).collect());
+        let member = |&is_anchor| ParticipantState { stand: Stand::Idle, is_anchor, unanswered: false, refusal: None };
+        let (start_ms, members) = (tid.start_ms, anchors.iter().map(member).collect());
         let mut attempt = Self { start_ms, order, phase: Phase::Voting, members, under_way: 0, early: false, told: false, repaired: false };
         let mut actions = smallvec![];
         attempt.proceed(&mut actions);
@@ -289,12 +280,11 @@ impl Coordinator {
         }
         match self.order {
             Order::Parallel => {
-                let is_open = |member: &ParticipantState| {
-                    member.role == Role::First && !matches!(member.stand, Stand::Prepared | Stand::Committed(_))
-                };
+                let is_open =
+                    |member: &ParticipantState| !member.is_anchor && !matches!(member.stand, Stand::Prepared | Stand::Committed(_));
                 let anchors_too = !self.members.iter().any(is_open);
                 for at in 0..self.members.len() {
-                    if self.members[at].stand == Stand::Idle && (anchors_too || self.members[at].role == Role::First) {
+                    if self.members[at].stand == Stand::Idle && (anchors_too || !self.members[at].is_anchor) {
                         self.send(at, Step::Prepare, actions);
                     }
                 }
@@ -322,8 +312,7 @@ impl Coordinator {
             if self.members[at].stand != Stand::Lost {
                 continue;
             }
-            // A last agent that has lost its record was committed, and has no locks under which to do that again.
-            if self.members[at].unanswered || self.members[at].role == Role::LastAgent {
+            if self.members[at].unanswered {
                 self.tear(at, actions);
             } else {
                 self.repaired = true;
@@ -339,8 +328,7 @@ impl Coordinator {
     /// Ends the attempt: every participant has committed, or has lost its part for good.
     fn finish(&mut self, actions: &mut Actions) {
         let torn = self.any(|stand| *stand == Stand::Torn);
-        let is_certain =
-            self.members.iter().any(|member| member.stand == Stand::Torn && !member.unanswered && member.role != Role::LastAgent);
+        let is_certain = self.members.iter().any(|member| member.stand == Stand::Torn && !member.unanswered);
         let replies = self.members.iter_mut().map(|member| match &mut member.stand {
             Stand::Committed(replies) => replies.take(),
             _ => None,

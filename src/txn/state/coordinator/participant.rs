@@ -8,21 +8,12 @@ use crate::txn::protocol::{Locked, Refusal, Step};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ParticipantState {
     pub(super) stand: Stand,
-    pub(super) role: Role,
+    /// An [anchor](crate::txn::coordinator::anchor) is prepared after all others.
+    pub(super) is_anchor: bool,
     /// A commit or reapply went unanswered, so a missing record does not prove a missing effect.
     pub(super) unanswered: bool,
     /// Why its prepare is in doubt, if a server gave an error.
     pub(super) refusal: Option<Box<Refusal>>,
-}
-
-/// When a participant is prepared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Role {
-    First,
-    /// After all first ones: see [`anchor`](crate::txn::coordinator::anchor).
-    Anchor,
-    /// After all others, and the same step commits it: see [`last_agent`](crate::txn::step::last_agent).
-    LastAgent,
 }
 
 /// The state of a participant, or the step that is under way to it.
