@@ -17,12 +17,14 @@ pub struct Report {
     pub offset: u64,
     /// The replicas that have got their first copy.
     pub(super) online: Vec<Listed>,
+    /// How many bytes each tool has acknowledged that only reads the stream. Such a tool announces no port.
+    readers: Vec<u64>,
 }
 
 /// A replica that is online.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Listed {
-    /// The address that it announces. A program that only reads the stream may announce none.
+    /// The address that it announces.
     pub(super) address: Option<NodeAddr>,
     /// How many bytes it has acknowledged.
     pub(super) offset: u64,
@@ -33,7 +35,7 @@ pub(super) struct Listed {
 impl Report {
     /// Reads the text of `INFO`; `None` unless it is a primary's.
     pub fn read(info: &str, asked: Instant) -> Option<Self> {
-        let mut report = Self { asked, history: String::new(), predecessor: None, offset: 0, online: Vec::new() };
+        let mut report = Self { asked, history: String::new(), predecessor: None, offset: 0, online: Vec::new(), readers: Vec::new() };
         let mut is_primary = false;
         for (name, value) in info.lines().filter_map(|line| line.split_once(':')) {
             match name {
@@ -41,6 +43,9 @@ impl Report {
                 "master_replid" => value.clone_into(&mut report.history),
                 "master_replid2" => report.predecessor = value.bytes().any(|digit| digit != b'0').then(|| value.to_owned()),
                 "master_repl_offset" => report.offset = value.parse().unwrap_or(0),
+                _ if name.starts_with("slave") && value.contains(",port=0,") => {
+                    report.readers.extend(listed(value).map(|tool| tool.offset))
+                }
                 _ if name.starts_with("slave") => report.online.extend(listed(value)),
                 _ => {}
             }
@@ -48,9 +53,19 @@ impl Report {
         is_primary.then_some(report)
     }
 
-    /// How many replicas WAIT can count.
+    /// How many replicas have got their first copy.
     pub fn online(&self) -> usize {
         self.online.len()
+    }
+
+    /// How many tools read the stream. WAIT counts them like replicas, but no failover promotes one.
+    pub fn readers(&self) -> usize {
+        self.readers.len()
+    }
+
+    /// What WAIT counts for `offset`: the replicas and the tools that have acknowledged it.
+    pub fn acknowledging(&self, offset: u64) -> usize {
+        self.having(offset) + self.readers.iter().filter(|read| **read >= offset).count()
     }
 
     /// How many replicas have everything up to `offset`.

@@ -100,7 +100,7 @@ impl Primary {
         let mut needed = None;
         while wanted > 0 {
             let (report, count) = self.count(send, at, wanted, lag.saturating_sub(begun.elapsed())).await?;
-            if count >= report.online() {
+            if count >= report.online() + report.readers() {
                 self.with(|server| server.replicas.all_have(begun));
                 break;
             }
@@ -111,14 +111,14 @@ impl Primary {
             if count < wanted || begun.elapsed() >= lag {
                 return Ok(Some(offset));
             }
-            wanted = report.having(offset) + 1;
+            wanted = report.acknowledging(offset) + 1;
         }
         Ok(None)
     }
 
     /// Admits the replicas that acknowledge a write within `limit`.
     async fn probe(&self, send: &mut impl Sender, at: &Participant, limit: Duration) -> Result<(), Uncounted> {
-        let online = self.look(send).await?.online();
+        let online = self.look(send).await?.acknowledging(0);
         let (report, count) = self.count(send, at, online, limit).await?;
         self.look(send).await?;
         self.with(|server| server.replicas.admit(if count >= online { 0 } else { report.offset }));
