@@ -65,6 +65,7 @@ mod tidy;
 mod tls;
 mod tokens;
 mod tracking;
+mod troubled_servers;
 mod twemproxy;
 mod users;
 mod without_file;

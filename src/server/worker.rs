@@ -31,7 +31,7 @@ use crate::session::{
 use crate::topology::{Mode, SlotMap};
 use crate::transport::keep_alive;
 use crate::txn::{Engine, Script, TRACE, TxnIds, gate};
-use crate::upstream::{Handshake, Replicas, ScriptSet, Upstreams, contained_task, reply_room, trust_scripts};
+use crate::upstream::{Handshake, Replicas, ScriptSet, Upstreams, contained_task, delimit_by_echo, reply_room, trust_scripts};
 
 /// Runs worker `index` until the process stops. If it gets `questions`, it answers them.
 ///
@@ -49,6 +49,7 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
     let mut stop = shared.stop.clone();
     shared.topology.report_drained(index, 0);
     let context = context(index, &shared);
+    follow_abilities(&context);
     context.barrier.follow(context.upstreams.map().moves());
     context.scripts.follow(&context.upstreams.map());
     let handshakes = Rc::new(Handshakes::new(shared.config, Arc::clone(&shared.counts[index]), shared.stop.clone()));
@@ -315,6 +316,7 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
         let now = Instant::now();
         let load = meter.read(now);
         context.engine.tick(now);
+        follow_abilities(context);
         pulse.beat();
         context.placement.review(index, load, &context.active_clients);
         context.resting.look();
@@ -336,6 +338,11 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
         context.tracker.check_timeouts(now, context.config.upstream.reply_timeout);
         context.alarm.check_timeouts(now, context.config.upstream.reply_timeout);
     }
+}
+
+/// Tells the connections what the servers allow.
+fn follow_abilities(context: &Context) {
+    delimit_by_echo(context.engine.shards.abilities().allow_echo);
 }
 
 /// Measures how busy this thread is.

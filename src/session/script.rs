@@ -42,6 +42,7 @@ use crate::txn::compute::notes::Notes;
 use crate::txn::compute::shim::{self, Conduct, Remedy, SandboxedScript, Setting, Token};
 use crate::txn::compute::source::{self, Source};
 use crate::txn::{ExecError, part};
+use crate::upstream;
 
 /// How a script has ended at the participant of its declared keys.
 enum Ended {
@@ -85,8 +86,11 @@ impl Session {
         let _running = self.context.scripts.running.begin(routed.place.shard, !routed.keys.is_empty(), None);
         let result = context.single_script(&routed, proto, strict).await;
         match &result {
-            Ok(reply) if reply.starts_with(b"-NOSCRIPT") && self.reload_script(&routed).await => {
-                context.single_script(&routed, proto, strict).await
+            Ok(reply)
+                if reply.starts_with(b"-NOSCRIPT")
+                    && let Some(reloaded) = self.reload_script(&routed).await =>
+            {
+                context.single_script(&reloaded.call(&routed)?, proto, strict).await
             }
             Ok(reply) if is_loaded_by(reply) => {
                 context.note_script_unless_paused(&routed).await;
@@ -228,12 +232,19 @@ impl Session {
         }
         reloaded.sort_by(|one, other| (one.place, one.request.arg(1)).cmp(&(other.place, other.request.arg(1))));
         reloaded.dedup_by(|one, other| (one.place, one.request.arg(1)) == (other.place, other.request.arg(1)));
-        join_all(reloaded.iter().map(|command| self.reload_script(command))).await;
+        let mut results = join_all(reloaded.iter().map(|command| self.reload_script(command))).await;
         let mut by_digest: Vec<_> = brought.iter().filter(|(command, _)| command.spec.name.starts_with("evalsha")).collect();
         by_digest.sort_by_key(|(command, held)| (command.place, held.digest()));
         by_digest.dedup_by_key(|(command, held)| (command.place, held.digest()));
         let loads = by_digest.iter().map(|(command, held)| self.load_script(command.place, held.digest().as_bytes(), held.text()));
-        join_all(loads).await;
+        results.extend(join_all(loads).await);
+        for (call, result) in reloaded.iter().chain(by_digest.iter().map(|(command, _)| command)).zip(results) {
+            let Some(result) = result else { continue };
+            let is_alike = |other: &Routed| other.spec.name.starts_with("evalsha") && other.request.arg(1) == call.request.arg(1);
+            for command in commands.iter_mut().filter(|command| is_alike(command)) {
+                *command = result.call(command)?;
+            }
+        }
         let count = commands.len();
         let publishing = brought
             .iter()
@@ -401,24 +412,44 @@ pub(super) fn is_function(spec: &CommandSpec) -> bool {
     matches!(spec.name, "fcall" | "fcall_ro")
 }
 
+/// What has become of a script that a shard had lost.
+enum Reloaded {
+    /// The shard has it again.
+    Cached,
+    /// The shard is too full to load this text, so each call has to bring it.
+    Refused(Bytes),
+}
+
+impl Reloaded {
+    /// `routed`, a call of the script by its digest, in the form that its shard can run.
+    fn call(&self, routed: &Routed) -> Result<Routed, ExecError> {
+        let Self::Refused(text) = self else { return Ok(routed.clone()) };
+        let call = rerouted(routed.place, upstream::by_text(&routed.request, text)).ok_or(ExecError::Unreachable)?;
+        Ok(Routed { keys: routed.keys.clone(), reach: routed.reach, ..call })
+    }
+}
+
 impl Session {
-    /// Loads the script that `routed` calls into the shards, if its shard has lost it and weft has the text. Returns whether it did.
-    pub(super) async fn reload_script(&self, routed: &Routed) -> bool {
+    /// Loads the script that `routed` calls into the shards, if its shard has lost it and weft has the text.
+    async fn reload_script(&self, routed: &Routed) -> Option<Reloaded> {
         let digest = routed.request.arg(1);
         match self.context.scripts.body(digest) {
             Some(body) if self.context.knows_script(digest).await => self.load_script(routed.place, digest, &body).await,
-            _ => false,
+            _ => None,
         }
     }
 
-    /// Loads `text`, whose digest is `digest`, into all shards, if the shard of `place` lacks it. Returns whether it did.
-    async fn load_script(&self, place: Place, digest: &[u8], text: &[u8]) -> bool {
+    /// Loads `text`, whose digest is `digest`, into all shards, if the shard of `place` lacks it.
+    async fn load_script(&self, place: Place, digest: &[u8], text: &[u8]) -> Option<Reloaded> {
         let exists = Request::new(&[&b"SCRIPT"[..], b"EXISTS", digest]);
         let known = self.context.engine.shards.one_shard(place.shard, &exists, 0, Proto::Resp2).await;
-        if known.ok().as_deref() != Some(b"*1\r\n:0\r\n") {
-            return false;
-        }
+        known.ok().filter(|known| known == "*1\r\n:0\r\n")?;
         let load = Request::new(&[&b"SCRIPT"[..], b"LOAD", text]);
-        self.context.engine.shards.every_shard(&load, 0, Proto::Resp2).await.is_ok()
+        let loaded = self.context.engine.shards.every_shard(&load, 0, Proto::Resp2).await.ok()?;
+        Some(if loaded.iter().any(|reply| is_out_of_memory(reply)) {
+            Reloaded::Refused(Bytes::copy_from_slice(text))
+        } else {
+            Reloaded::Cached
+        })
     }
 }

@@ -2,7 +2,7 @@
 
 use super::probe::ServerKind;
 use super::published::Facts;
-use super::rights::TRACKING;
+use super::rights::{ECHO, TRACKING};
 use super::slot_map::Mode;
 
 /// What the [`Facts`] of all primaries have in common.
@@ -11,6 +11,8 @@ pub struct Abilities {
     /// `None` until a cluster's primary has run the probe.
     kind: Option<ServerKind>,
     lacks_tracking: bool,
+    /// The probe has found ECHO allowed, and nowhere forbidden.
+    pub allow_echo: bool,
     /// Some server may evict records and locks.
     pub evicts: bool,
     /// Some server does that by frequency of use, so fresh keys go first.
@@ -20,15 +22,23 @@ pub struct Abilities {
 impl Abilities {
     /// Before any server of a topology in `mode` has answered.
     pub fn unproven(mode: Mode) -> Self {
-        Self { kind: (mode == Mode::Static).then_some(ServerKind::Node), lacks_tracking: false, evicts: false, evicts_fresh_keys: false }
+        Self {
+            kind: (mode == Mode::Static).then_some(ServerKind::Node),
+            lacks_tracking: false,
+            allow_echo: false,
+            evicts: false,
+            evicts_fresh_keys: false,
+        }
     }
 
     /// After the servers have told these `facts`. A new primary is of its cluster's kind until it has run the probe.
     #[must_use]
     pub fn after(self, facts: &Facts) -> Self {
+        let lacks = |right| facts.values().any(|facts| facts.probed.missing.contains(&right));
         Self {
             kind: facts.values().filter_map(|facts| facts.probed.kind).max().or(self.kind),
-            lacks_tracking: facts.values().any(|facts| facts.probed.missing.contains(&TRACKING)),
+            lacks_tracking: lacks(TRACKING),
+            allow_echo: facts.values().any(|facts| facts.probed.kind.is_some()) && !lacks(ECHO),
             evicts: facts.values().any(|facts| facts.may_evict_records()),
             evicts_fresh_keys: facts.values().any(|facts| facts.maxmemory_policy == "allkeys-lfu"),
         }

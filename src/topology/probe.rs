@@ -135,9 +135,14 @@ async fn ask(connection: &MultiplexedConnection, is_clustered: bool, before: Opt
 async fn run(connection: &MultiplexedConnection, keys: &[&str], names: &[&str]) -> RedisResult<(bool, Vec<usize>)> {
     let digest = sha1_smol::Sha1::from(SCRIPT).digest().to_string();
     let load = async { redis::cmd("SCRIPT").arg(&["LOAD", SCRIPT]).query_async::<Value>(&mut connection.clone()).await };
-    let call = async { redis::cmd("EVALSHA").arg(digest).arg(keys.len()).arg(keys).arg(names).query_async(&mut connection.clone()).await };
-    let (loaded, answer) = join(load, call).await;
-    loaded.and(answer)
+    let call = |verb: &str, script: &str| {
+        let call = redis::cmd(verb).arg(script).arg(keys.len()).arg(keys).arg(names).clone();
+        async move { call.query_async(&mut connection.clone()).await }
+    };
+    match join(load, call("EVALSHA", &digest)).await {
+        (Err(error), _) if error.code() == Some("OOM") => call("EVAL", SCRIPT).await,
+        (loaded, answer) => loaded.and(answer),
+    }
 }
 
 /// Whether `error` says that the command is forbidden or missing, or that Valkey has no engine for Lua.
@@ -166,7 +171,7 @@ mod tests {
     #[test]
     fn a_repetition_asks_for_the_rights_that_decide_or_were_missing() {
         let before = Probed { missing: vec!["xclaim"], replicas: Some(0), ..Probed::default() };
-        let again = "del exec exists get mset multi sadd set smove srem time watch xclaim client|tracking";
+        let again = "del echo exec exists get mset multi sadd set smove srem time watch xclaim client|tracking";
         assert_eq!(rights_to_ask(Some(0), Some(&before)).join(" "), again);
         assert_eq!(rights_to_ask(Some(0), None), Vec::from_iter(rights::names(false)));
         assert!(rights_to_ask(Some(1), Some(&before)).contains(&"wait"));

@@ -1,7 +1,7 @@
 //! The commands that weft needs at a server. The probe asks for them in a script, so none runs, and ACL LOG stays empty.
 
 /// The rights of `docs/running.md`. One subcommand stands for its container.
-pub const RIGHTS: &str = "asking bgsave client|setname cluster|slots command|info config|get dbsize del discard dump eval evalsha \
+pub const RIGHTS: &str = "asking bgsave client|setname cluster|slots command|info config|get dbsize del discard dump echo eval evalsha \
     exec exists flushall flushdb get getdel getrange hdel hexists hget hgetall hkeys hlen hrandfield hset \
     info keys lindex linsert llen lmpop lpop lpos lpush lrange lrem lset memory|usage mset msetnx multi \
     object|encoding persist pexpireat pexpiretime ping pttl pubsub|numsub randomkey restore rpop rpush sadd \
@@ -21,7 +21,8 @@ pub(super) fn names(has_replicas: bool) -> impl Iterator<Item = &'static str> {
 
 /// Whether weft acts otherwise once it learns that `name` is missing. The lack of any other right is only logged.
 pub(super) fn is_decisive(name: &str) -> bool {
-    is_essential(name) || name == TRACKING
+    is_essential(name) || [TRACKING, ECHO].contains(&name)
 }
 
+pub(super) const ECHO: &str = "echo";
 pub(super) const TRACKING: &str = "client|tracking";

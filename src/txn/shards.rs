@@ -27,7 +27,7 @@ use crate::topology::{Abilities, ShardId, Topology};
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::part::{self, Part};
 use crate::txn::protocol::{Batch, Participant, Script, Terms, TxnIds, denial, internal_keys};
-use crate::upstream::{UpstreamError, Upstreams};
+use crate::upstream::{UpstreamError, Upstreams, by_text};
 
 /// What all transactions of a worker need to send a request.
 pub struct Shards {
@@ -158,11 +158,10 @@ impl Shards {
     /// [`ExecError::Refused`] if it would not. A shard that does not tell gives its error to the command itself.
     pub async fn vet(&self, shard: ShardId, commands: &[&Request]) -> Result<(), ExecError> {
         let request = denial::request(commands);
-        let ask = async |request| self.one_shard(shard, request, 0, Proto::Resp2).await.unwrap_or_default();
-        let (mut reply, load) = (ask(&request).await, Script::Vet.load());
+        let ask = async |request: &Request| self.one_shard(shard, request, 0, Proto::Resp2).await.unwrap_or_default();
+        let mut reply = ask(&request).await;
         if reply.starts_with(b"-NOSCRIPT") {
-            ask(&load).await;
-            reply = ask(&request).await;
+            reply = ask(&by_text(&request, Script::Vet.text().as_bytes())).await;
         }
         if denial::is_denial(&reply) { Err(ExecError::Refused(reply)) } else { Ok(()) }
     }

@@ -8,7 +8,8 @@
 //! | the request stands | its delimiter | because |
 //! |---|---|---|
 //! | alone | an unknown command | a server that is busy, loads its data or denies PING still repeats the word |
-//! | in a MULTI | `PING word`, and another one before EXEC | an unknown command would abort the transaction |
+//! | in a MULTI | `ECHO word`, and another one before EXEC | an unknown command would abort the transaction |
+//! | the same, where ECHO is forbidden | `PING word` | only a server that cannot save refuses it (`MISCONF`) |
 //!
 //! Each delimiter has a new word, and MONITOR shows it only after the request before it has run. Senders do not see delimiters.
 
@@ -123,7 +124,11 @@ impl Delimiter {
 
     fn request(&self, is_queued: bool) -> Vec<u8> {
         let mut out = Vec::with_capacity(2 * WORD_BYTES);
-        out.extend_from_slice(if is_queued { b"*2\r\n$4\r\nPING\r\n" } else { b"*1\r\n" });
+        out.extend_from_slice(match is_queued {
+            true if ECHOES.get() => b"*2\r\n$4\r\nECHO\r\n",
+            true => b"*2\r\n$4\r\nPING\r\n",
+            false => b"*1\r\n",
+        });
         write_head(&mut out, b'$', WORD_BYTES);
         out.extend_from_slice(&self.0);
         out.extend_from_slice(b"\r\n");
@@ -135,6 +140,11 @@ impl Delimiter {
 /// Each is named as its calls do, by its digest or by its text.
 pub fn trust_scripts(scripts: impl IntoIterator<Item = &'static str>) {
     TRUSTED.set(scripts.into_iter().map(str::as_bytes).collect());
+}
+
+/// Says whether ECHO `is_allowed` at the servers of this thread.
+pub fn delimit_by_echo(is_allowed: bool) {
+    ECHOES.set(is_allowed);
 }
 
 /// Whether one of `requests` needs a delimiter.
@@ -231,6 +241,7 @@ impl<'a> Iterator for Words<'a> {
 thread_local! {
     static KEY: RandomState = RandomState::new();
     static COUNT: Cell<u64> = const { Cell::new(0) };
+    static ECHOES: Cell<bool> = const { Cell::new(false) };
     static TRUSTED: RefCell<HashSet<&'static [u8]>> = RefCell::default();
 }
 

@@ -64,7 +64,7 @@ impl InvalidationConn {
                 self.armed.set(true);
                 self.sink.armed();
             }
-            (true, Ok(Value::Simple(_))) => {}
+            (true, _) if listener_conn::answers_ping(frame) => {}
             (true, Ok(Value::Push(parts))) => match &parts[..] {
                 [word, Value::Array(keys)] if is_invalidation(word) => {
                     self.sink.changed(keys.iter().filter_map(Value::text).cloned().collect());

@@ -146,6 +146,7 @@ impl Listens for KeyTrackingConn {
 
     fn frame(&self, frame: &Bytes) -> bool {
         match Value::parse(frame) {
+            _ if listener_conn::answers_ping(frame) => true,
             Ok(Value::Simple(word)) => {
                 self.tracking.set(self.tracking.get() || word == "OK");
                 true

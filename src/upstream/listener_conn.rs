@@ -273,6 +273,11 @@ pub(super) async fn run(listener: Rc<impl Listens>, link: Link) {
     }
 }
 
+/// Whether `frame` answers the PING of a connection that sends no write. A server that cannot save refuses PING, but goes on reporting.
+pub(super) fn answers_ping(frame: &[u8]) -> bool {
+    frame == b"+PONG\r\n" || frame.starts_with(b"-MISCONF ")
+}
+
 /// Never returns.
 async fn stay_authenticated(listener: &impl Listens) {
     loop {

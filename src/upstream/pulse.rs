@@ -124,7 +124,8 @@ async fn ask(link: &Link) -> State {
     let answer = async {
         let mut wire = FramedStream::new(dialled.secure().await?);
         greet(&mut wire, link).await?;
-        wire.exchange(&[Request::new(&["PING"])]).await
+        // A server that cannot save answers PING with `MISCONF`, also while it is busy.
+        wire.exchange(&[Request::new(&["TIME"])]).await
     };
     match timeout(link.config.reply_timeout, answer).await {
         Err(_) => State::Mute,

@@ -91,7 +91,7 @@ fn waits_and_watched_steps_need_no_delimiters() {
     client.must_ok(&format!("WATCH {}", keys[0]));
     transfer(&mut client, &keys);
     let mut lines = std::iter::repeat_with(|| monitor.receive().text().unwrap()).take_while(|line| !line.contains("\"WAIT\""));
-    assert_eq!(lines.find(|line| line.contains("\"PING\" \"__weft:")), None);
+    assert_eq!(lines.find(|line| line.contains("\"ECHO\" \"__weft:")), None);
     let errors = || shards.servers()[0].client().call("INFO errorstats").text().unwrap();
     let count = |text: String| text.lines().find_map(|line| line.strip_prefix("errorstat_ERR:count=")?.parse().ok()).unwrap_or(0);
     (0..200).for_each(|_| transfer(&mut client, &keys));

@@ -8,7 +8,7 @@
 //! - **Transactions.** Redis refuses commands that are queued or run meanwhile, so that no half of a transaction is queued. weft does so
 //!   for transactions with keys on the script's shard. If the script names no keys it may use any, so weft does so for all transactions.
 //!
-//! The shard decides whether a script is overdue. weft sends it a PING, which it answers late or with `BUSY`, as it answers any command. A
+//! The shard decides whether a script is overdue. weft sends it a TIME, which it answers late or with `BUSY`, as it answers any command. A
 //! client's PING does not wait for a late answer: until then the shard's last one stands. While no script has run for longer than
 //! [`LONG`](crate::clients::scripts::running::LONG), all this costs the reading of one number.
 
@@ -92,11 +92,12 @@ impl Session {
         }
         let shards: Vec<ShardId> = shards.into_iter().collect();
         for shard in running.concerning(&shards) {
-            let ping =
-                Box::pin(async { self.context.engine.shards.one_shard(shard, &Request::new(&["PING"]), 0, Proto::Resp2).await.ok() });
-            // A script that a pause holds back is not running, and the PING may wait behind a write.
+            // A server that cannot save answers PING with `MISCONF`, also while it is busy.
+            let asked =
+                Box::pin(async { self.context.engine.shards.one_shard(shard, &Request::new(&["TIME"]), 0, Proto::Resp2).await.ok() });
+            // A script that a pause holds back is not running, and the question may wait behind a write.
             let is_paused = async || self.context.is_paused(Place { slot: None, shard, db: 0 }, Proto::Resp2).await.then_some(None);
-            let reply = Box::pin(or_detour(ping, is_paused)).await;
+            let reply = Box::pin(or_detour(asked, is_paused)).await;
             let busy = reply.filter(|reply| reply.starts_with(b"-BUSY"));
             running.note(shard, busy.as_ref());
             if busy.is_some() {

@@ -12,9 +12,9 @@ use crate::resp::{Frame, Proto};
 use crate::route::Place;
 use crate::txn::outcome::ExecError;
 pub use crate::txn::protocol::path::Redirect;
-use crate::txn::protocol::{Locked, Participant, Script, gate, part, scriptless};
+use crate::txn::protocol::{Locked, Participant, Script, gate, memory, part, scriptless};
 use crate::upstream::{
-    ConnIndex, Leased, Node, ServerRun, StepBatcher, UpstreamError, WriteBatcher, call_dedicated, call_noting, needs_own_conn,
+    ConnIndex, Leased, Node, ServerRun, StepBatcher, UpstreamError, WriteBatcher, by_text, call_dedicated, call_noting, needs_own_conn,
 };
 
 /// The result of one attempt at a step that was not carried out yet.
@@ -88,7 +88,7 @@ impl Target {
     }
 
     /// Like [`call`](Self::call) for one EVALSHA of `script`. If the shard does not know the script, nothing ran, so this loads it and
-    /// calls again.
+    /// calls again. A server that is too full to load it gets the text with the call.
     ///
     /// # Errors
     /// As [`call`](crate::upstream::call).
@@ -101,6 +101,9 @@ impl Target {
         let again = Box::pin(async {
             loop {
                 let loaded = self.call(proto, &[script.load()]).await.map_err(|_| UpstreamError::NotSent)?.remove(0);
+                if memory::is_refusal(&loaded) {
+                    return Ok(self.call(proto, &[by_text(request, script.text().as_bytes())]).await?.remove(0));
+                }
                 let reply = self.call(proto, std::slice::from_ref(request)).await?.remove(0);
                 // Another SCRIPT FLUSH may come between the two.
                 if !reply.starts_with(b"-NOSCRIPT") {

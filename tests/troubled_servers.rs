@@ -1,0 +1,4 @@
+//! Servers that run, but refuse or limit something. Clients keep what they would have at such a server itself.
+
+mod full_disk;
+mod script_load;
