@@ -13,6 +13,7 @@ mod fault_proxy;
 mod fleet;
 mod lag;
 mod lagging;
+mod network;
 mod operator;
 mod ports;
 mod process;
@@ -34,13 +35,14 @@ pub(crate) use fault_proxy::{Fault, FaultProxy, Way};
 pub(crate) use fleet::{Fleet, Stage, on_each, on_each_alone, on_each_isolation};
 pub(crate) use lag::Lag;
 pub(crate) use lagging::Lagging;
+pub(crate) use network::{Cut, Cuts, Network};
 pub(crate) use operator::Operator;
 pub(crate) use ports::{Reservation, free_port, reserved_port};
 pub(crate) use process::Process;
 pub(crate) use programs::{in_tests, venv};
 pub(crate) use reply::{Reply, decode};
 pub(crate) use server::{Flavor, Server};
-pub(crate) use shards::{Mode, Shards};
+pub(crate) use shards::{Mode, Shards, bus_port};
 pub(crate) use weft::{Setup, Weft, binary, earlier};
 
 /// The time limit for operations that take milliseconds on an idle machine. Two cores run many tests at once.

@@ -2,11 +2,12 @@
 //! time of day; the clock for measuring time spans stays correct, as on a machine that was set wrong. (libfaketime does the same, but not
 //! for servers that are linked with jemalloc.)
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
 use tempfile::TempDir;
+
+use super::programs::library;
 
 /// A clock that a test can set. Clones share one clock.
 #[derive(Clone)]
@@ -41,13 +42,4 @@ impl Clock {
 }
 
 /// The library, which the first test that needs it builds.
-static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
-    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clock.so");
-    // The rename is atomic, since another run of the tests may load the library at this moment.
-    let new = path.with_extension(std::process::id().to_string());
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/clock.c");
-    let built = Command::new("cc").args(["-shared", "-fPIC", "-O2", "-o"]).arg(&new).arg(source).status().expect("cc; run `make test`");
-    assert!(built.success());
-    std::fs::rename(new, &path).unwrap();
-    path
-});
+static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| library("clock"));

@@ -15,3 +15,15 @@ pub(crate) fn venv(program: &str) -> Command {
     command.env("PYTHONDONTWRITEBYTECODE", "1");
     command
 }
+
+/// Builds `tests/support/NAME.c` as a library that a process can preload.
+pub(super) fn library(name: &str) -> PathBuf {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.so"));
+    // The rename is atomic, since another run of the tests may load the library at this moment.
+    let new = path.with_extension(std::process::id().to_string());
+    let source = in_tests(&format!("support/{name}.c"));
+    let built = Command::new("cc").args(["-shared", "-fPIC", "-O2", "-o"]).arg(&new).arg(source).status().expect("cc; run `make test`");
+    assert!(built.success());
+    std::fs::rename(new, &path).unwrap();
+    path
+}

@@ -44,6 +44,7 @@ pub(crate) struct Server {
     flavor: Flavor,
     options: Vec<String>,
     clock: Option<Clock>,
+    environment: Vec<(String, String)>,
     port: u16,
     /// Kept as long as the server may restart.
     _reservation: Option<Reservation>,
@@ -63,9 +64,18 @@ impl Server {
         let options: Vec<String> = options.iter().map(|&option| option.to_owned()).collect();
         for _ in 0..PORTS_TRIED {
             let ((port, reservation), folder) = (reserved_port(), tempfile::tempdir().unwrap());
-            let process = Some(spawn(flavor, &options, clock.as_ref(), port, folder.path()));
-            let mut server =
-                Self { process, flavor, options: options.clone(), clock: clock.clone(), port, _reservation: Some(reservation), folder };
+            let environment: Vec<_> = clock.iter().flat_map(Clock::environment).collect();
+            let process = Some(spawn(flavor, &options, &environment, port, folder.path()));
+            let mut server = Self {
+                process,
+                flavor,
+                options: options.clone(),
+                clock: clock.clone(),
+                environment,
+                port,
+                _reservation: Some(reservation),
+                folder,
+            };
             if server.comes_up() {
                 return server;
             }
@@ -78,7 +88,16 @@ impl Server {
     /// The server of a container, which is published at `address` on loopback.
     pub(super) fn at(address: SocketAddr) -> Self {
         let (port, folder) = (address.port(), tempfile::tempdir().unwrap());
-        Self { process: None, flavor: Flavor::Redis, options: Vec::new(), clock: None, port, _reservation: None, folder }
+        Self {
+            process: None,
+            flavor: Flavor::Redis,
+            options: Vec::new(),
+            clock: None,
+            environment: Vec::new(),
+            port,
+            _reservation: None,
+            folder,
+        }
     }
 
     /// The address that it listens on.
@@ -115,6 +134,11 @@ impl Server {
         self.options.extend([format!("--{name}"), value.to_owned()]);
     }
 
+    /// Sets variables of its environment for every later start.
+    pub(crate) fn set_environment(&mut self, variables: impl IntoIterator<Item = (String, String)>) {
+        self.environment.extend(variables);
+    }
+
     /// Kills and restarts it on the same port. It keeps only what its options make it store.
     #[track_caller]
     pub(crate) fn restart(&mut self) {
@@ -139,7 +163,7 @@ impl Server {
     fn respawn(&mut self, more: &[&str]) {
         self.process().kill();
         let options: Vec<String> = self.options.iter().cloned().chain(more.iter().map(|&option| option.to_owned())).collect();
-        self.process = Some(spawn(self.flavor, &options, self.clock.as_ref(), self.port, self.folder.path()));
+        self.process = Some(spawn(self.flavor, &options, &self.environment, self.port, self.folder.path()));
     }
 
     /// Checks that it answers on a new connection.
@@ -159,11 +183,11 @@ impl Server {
     }
 }
 
-fn spawn(flavor: Flavor, options: &[String], clock: Option<&Clock>, port: u16, folder: &Path) -> Process {
+fn spawn(flavor: Flavor, options: &[String], environment: &[(String, String)], port: u16, folder: &Path) -> Process {
     let mut command = Command::new(flavor.program());
     command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
     command.args(["--enable-debug-command", "yes"]).arg("--dir").arg(folder).args(options);
-    command.envs(clock.into_iter().flat_map(Clock::environment));
+    command.envs(environment.iter().cloned());
     Process::start(&format!("{flavor:?} on port {port}"), command, folder.join("log"))
 }
 

@@ -344,7 +344,8 @@ fn node(flavor: Flavor, options: &[&str], clock: Option<Clock>) -> Server {
     Server::start_with(flavor, &[&cluster[..], &["--repl-diskless-sync-delay", "0"], options].concat(), clock)
 }
 
-fn bus_port(server: &Server) -> String {
+/// The port on which a node of a cluster listens for the others.
+pub(crate) fn bus_port(server: &Server) -> String {
     let nodes = server.client().call("CLUSTER MYID").text().expect("a node has an id");
     let line = server.client().call("CLUSTER NODES").text().expect("a node knows itself");
     let (_, rest) = line.lines().find(|line| line.starts_with(&nodes)).and_then(|line| line.split_once('@')).expect("the bus port");
