@@ -65,6 +65,8 @@ struct Spec {
     wipes: usize,
     /// How often a participant may be replaced by its replica, which has what it had at some earlier moment.
     failovers: usize,
+    /// Whether the participant that is replaced may first lose its replica, and go on answering.
+    partitions: bool,
     /// Whether any record or lock may be evicted, at any moment and however often.
     evicts: bool,
     /// Whether a prepared participant loses only its record and keeps its lock.
@@ -127,6 +129,12 @@ enum Mutant {
     HoldTakenForGranted,
     /// A vote counts before the replica has it.
     VoteUnreplicated,
+    /// A vote counts without a silent replica, whatever the deciders have heard.
+    SilentReplicaGivenUp,
+    /// Only coordinators need evidence for that.
+    ResolverNeedsNoEvidence,
+    /// It is evidence that the deciders heard from the primary before its replica fell silent.
+    OldEvidence,
     /// Records are forgotten before the replicas have the commits.
     ForgetUnreplicated,
     /// A cache's client is answered as soon as the transaction is decided.
@@ -141,6 +149,7 @@ const SMALL: Spec = Spec {
     ages: false,
     wipes: 0,
     failovers: 0,
+    partitions: false,
     evicts: false,
     lone_locks: false,
     ordered: false,
@@ -201,6 +210,9 @@ impl Model for Spec {
                 spec.failovers > 0 || world.torn || !world.is_quiet() || world.is_whole()
             }),
             Property::sometimes("what was lost is made good", |spec: &Self, world: &World| spec.wipes == 0 || world.is_repaired()),
+            Property::sometimes("a transaction commits without a failed replica", |spec: &Self, world: &World| {
+                !spec.partitions || world.has_committed_unprotected()
+            }),
             // A part that is applied again comes after transactions that found its key unlocked meanwhile.
             Property::always("all participants see one order", |spec: &Self, world: &World| spec.wipes > 0 || world.is_serial()),
             Property::always("invariant 7: what a client is told is what happened", |spec: &Self, world: &World| {
@@ -337,6 +349,17 @@ fn a_failover_takes_a_transaction_whole_or_not_at_all() {
     must_hold(lagging.clone());
     must_break(Spec { losses: 0, ..lagging.clone() }, Mutant::VoteUnreplicated);
     must_break(Spec { losses: 0, ..lagging }, Mutant::ForgetUnreplicated);
+}
+
+/// To a proxy, a replica that has failed looks like one that a partition hides. Only the deciders tell the two apart.
+#[test]
+fn a_partition_tears_nothing() {
+    let cut = Spec { failovers: 1, partitions: true, losses: 0, ..SMALL };
+    must_hold(cut.clone());
+    must_hold(Spec { early: true, resolvers: 0, losses: 1, ..cut.clone() });
+    for mutant in [Mutant::SilentReplicaGivenUp, Mutant::ResolverNeedsNoEvidence, Mutant::OldEvidence] {
+        must_break(cut.clone(), mutant);
+    }
 }
 
 #[test]

@@ -38,6 +38,13 @@ impl World {
         self.wipes > 0 && !self.torn && self.is_applied() && self.is_whole() && self.told.iter().any(told)
     }
 
+    /// A client has its replies, although some replica knows nothing of its transaction.
+    pub(super) fn has_committed_unprotected(&self) -> bool {
+        let mut replicas = self.shards.iter().filter_map(|shard| shard.replica.as_deref());
+        matches!(self.told[0], Told::Committed | Told::Decided)
+            && replicas.any(|replica| replica.records[0] == Cell::Absent && replica.log.is_empty())
+    }
+
     pub(super) fn is_applied(&self) -> bool {
         self.shards.iter().any(|shard| shard.applied(0) > 0)
     }

@@ -23,6 +23,20 @@ pub(super) struct Shard {
     pub(super) overtaken: bool,
     /// What its replica has, in worlds with failovers.
     pub(super) replica: Option<Box<Shard>>,
+    pub(super) link: Link,
+    /// The proxies have evidence that the deciders hear from it.
+    pub(super) is_vouched: bool,
+}
+
+/// Whom a primary reaches, besides the proxies. A second fault is left out: it tears what an unprotected shard has taken.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum Link {
+    #[default]
+    All,
+    /// Its replica has failed, and nobody promotes it.
+    Deciders,
+    /// The deciders may promote its replica at any moment.
+    Nobody,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -38,7 +52,7 @@ impl Shard {
     /// The replica catches up.
     pub(super) fn replicate(&mut self) {
         self.replica = None;
-        self.replica = Some(Box::new(self.clone()));
+        self.replica = Some(Box::new(Self { is_vouched: false, ..self.clone() }));
     }
 
     /// The replica takes over, and gets a replica of its own.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::shard::{Cell, Shard};
+use super::shard::{Cell, Link, Shard};
 use super::{Mutant, Spec};
 use crate::txn::protocol::fence::{Record, Staged};
 use crate::txn::protocol::{KeyLock, LockMode, Participant, State, Step, TxnId, prepare, reapply};
@@ -103,6 +103,10 @@ pub(super) enum Act {
     Wipe(usize),
     Replicate(usize),
     FailOver(usize),
+    /// A primary's replica falls silent, or is back.
+    Relink(usize, Link),
+    /// The deciders tell that they hear from a primary, or that evidence expires.
+    Vouch(usize, bool),
     LoseRecord(usize, usize),
     Evict(usize, usize),
     EvictLock(usize),
@@ -163,7 +167,7 @@ impl World {
             acts.extend(self.sent.iter().copied().map(Act::GiveUp));
         }
         if self.failovers < spec.failovers {
-            acts.extend((0..spec.participants).flat_map(|at| [Act::Replicate(at), Act::FailOver(at)]));
+            (0..spec.participants).for_each(|at| self.possible_with_replica(spec, at, acts));
         }
         acts.extend(self.orphans.keys().copied().map(Act::Straggle));
         for &(transaction, at) in &self.waiting {
@@ -183,6 +187,19 @@ impl World {
             if spec.ages && self.ages[transaction] < 2 {
                 acts.push(Act::GrowOld(transaction));
             }
+        }
+    }
+
+    fn possible_with_replica(&self, spec: &Spec, at: usize, acts: &mut Vec<Act>) {
+        let Shard { link, is_vouched, .. } = self.shards[at];
+        match link {
+            Link::All if self.shards.iter().any(|shard| shard.link != Link::All) => acts.push(Act::Replicate(at)),
+            Link::All => {
+                acts.extend([Act::Replicate(at), Act::FailOver(at)]);
+                acts.extend([Link::Deciders, Link::Nobody].map(|link| Act::Relink(at, link)).into_iter().filter(|_| spec.partitions));
+            }
+            Link::Deciders => acts.extend([Act::Relink(at, Link::All), Act::Vouch(at, !is_vouched)]),
+            Link::Nobody => acts.extend([Act::Relink(at, Link::All), Act::FailOver(at)]),
         }
     }
 
@@ -289,6 +306,14 @@ impl World {
                 self.failovers += 1;
                 self.shards[at].fail_over();
             }
+            Act::Relink(at, link) => {
+                let shard = &mut self.shards[at];
+                (shard.link, shard.is_vouched) = (link, spec.mutant == Some(Mutant::OldEvidence));
+                if link == Link::All {
+                    shard.replicate();
+                }
+            }
+            Act::Vouch(at, is_vouched) => self.shards[at].is_vouched = is_vouched,
             Act::GrowOld(transaction) => self.ages[transaction] += 1,
             Act::Wipe(at) => {
                 self.wipes += 1;
@@ -307,7 +332,15 @@ impl World {
         };
         // txn/shards/durable.rs. A vote whose primary dies before that is a step whose sender gives up.
         if spec.failovers > 0 && matches!(sent.step, Step::Prepare | Step::Fence) && spec.mutant != Some(Mutant::VoteUnreplicated) {
-            self.shards[sent.to].replicate();
+            let shard = &mut self.shards[sent.to];
+            let is_careless = spec.mutant == Some(Mutant::SilentReplicaGivenUp)
+                || spec.mutant == Some(Mutant::ResolverNeedsNoEvidence) && sent.from != From::Coordinator;
+            if shard.link == Link::All {
+                shard.replicate();
+            } else if !shard.is_vouched && !is_careless {
+                // txn/shards/semi_sync.rs
+                return self.hear(spec, sent, Event::Lost(sent.at, sent.step));
+            }
         }
         if let Event::Reapply(_, reapply::Answer::Found(State::Prepared)) = event {
             // txn/step.rs: the batch has to run natively, so commit follows.
