@@ -80,6 +80,7 @@
 //! | how does it reach its shard, with which lock check? | `txn/protocol/path.rs` |
 //! | why is a transaction atomic? | [`txn`], the header |
 //! | what happens when a primary dies? | `txn/shards/durable.rs` |
+//! | what happens when a primary is cut off from its replica? | `txn/shards/semi_sync.rs`, `topology/replication/evidence.rs` |
 //! | what happens when a static shard has another server? | `topology/primaries.rs` |
 //! | which sentinels are believed? | `topology/sentinels.rs` |
 //! | which nodes are those of the cluster, and where are they? | `topology/census.rs`, `topology/cluster.rs` |

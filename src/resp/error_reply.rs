@@ -392,6 +392,11 @@ pub fn without_scripts(shard: &str, refusal: &str) -> String {
     format!("TXNREFUSED shard '{shard}' runs no scripts, which a transaction over several shards needs: {refusal}")
 }
 
+/// A transaction over a shard whose absent replica may be promoted. Safe to retry.
+pub fn may_fail_over(shard: &str) -> String {
+    format!("NOREPLICAS shard '{shard}' has lost contact with a replica, and a failover may be under way; nothing was applied")
+}
+
 /// A transaction that must wait for replicas or a file, although they do not confirm in time. Safe to retry.
 pub fn unconfirmable(shard: &str) -> String {
     format!(

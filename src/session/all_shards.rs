@@ -104,7 +104,7 @@ impl Session {
                 }
                 self.window.reply(|out| route::merge(persistence::response_policy(spec), &replies, out, proto));
             }
-            Err(error @ (ExecError::Refused(_) | ExecError::LockWait)) => self.deliver(Err(error)),
+            Err(error @ (ExecError::Refused(_) | ExecError::Rejected(_) | ExecError::LockWait)) => self.deliver(Err(error)),
             Err(_) => self.reply(|reply| reply.error(&super::rescue::naming(error_reply::NOT_EVERYWHERE, &context.upstreams.failing()))),
         }
     }

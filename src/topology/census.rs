@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::discovery::Report;
 use super::inquiry::{Answer, View};
+use super::replication::Roll;
 use super::slot_map::{IdCheck, SlotMap};
 use crate::node_addr::NodeAddr;
 
@@ -146,6 +147,14 @@ impl Census {
             Some(member) if member.is_displaced => IdCheck::Required,
             _ if self.tells_ids => IdCheck::Asked,
             _ => IdCheck::None,
+        })
+    }
+
+    /// Each primary, and the replicas that the cluster knows for it.
+    pub(super) fn rolls(&self) -> impl Iterator<Item = (&NodeAddr, Roll)> {
+        self.report.shards.iter().filter_map(|group| {
+            let addresses = group.followers().filter_map(|id| Some(self.members.get(id)?.address.clone())).collect();
+            Some((&self.members.get(&group.primary)?.address, Roll { replicas: group.followers().count(), addresses, ..Roll::default() }))
         })
     }
 

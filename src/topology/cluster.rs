@@ -87,6 +87,11 @@ impl Control {
         before.shards().iter().for_each(|shard| published.forget(&shard.address));
         published.change_map(|before| SlotMap::clone(&self.published.map.borrow()).with_moves(before.moves()));
         self.published = Arc::clone(published);
+        self.publish_rolls();
+    }
+
+    fn publish_rolls(&self) {
+        self.census.rolls().for_each(|(primary, roll)| self.published.replication.enrol(primary, roll));
     }
 
     /// The greatest mark of a primary, and that primary.
@@ -150,6 +155,7 @@ impl Control {
         }
         self.judge(&round, &failed);
         self.publish_map();
+        self.publish_rolls();
         self.publish_health(&round, &failed);
         let is_marked = self.mark().is_some_and(|(mark, _)| mark > self.passes);
         if is_marked != self.published.map.borrow().moves().is_marked {

@@ -9,7 +9,7 @@
 //! - A node whose address another one has taken is reported without any.
 //! - A primary stays the owner of its slots while it fails, because no other node may serve them.
 //! - CLUSTER SHARDS names a node's port for TLS beside the other one, and CLUSTER SLOTS the port of the kind that it was asked on.
-//! - Replicas that are not online are left out.
+//! - Replicas that are not online are left out of the map.
 //! - Primaries without slots are kept, because an ASK may lead there, unless they have failed or have no address. A failed one whose
 //!   replica took over stays in the cluster's memory until it comes back. It must not block commands for every shard.
 
@@ -43,7 +43,16 @@ pub(super) struct Report {
 pub(super) struct Group {
     pub(super) primary: String,
     replicas: Vec<String>,
+    /// The replicas that are not online. A node that is cut off may think so of the one that is about to replace it.
+    offline: Vec<String>,
     ranges: Vec<RangeInclusive<u16>>,
+}
+
+impl Group {
+    /// Its replicas, whatever their health.
+    pub(super) fn followers(&self) -> impl Iterator<Item = &String> {
+        self.replicas.iter().chain(&self.offline)
+    }
 }
 
 impl Report {
@@ -75,7 +84,7 @@ impl Report {
     }
 
     fn sorted(mut self) -> Self {
-        self.shards.iter_mut().for_each(|group| group.replicas.sort_unstable());
+        self.shards.iter_mut().flat_map(|group| [&mut group.replicas, &mut group.offline]).for_each(|ids| ids.sort_unstable());
         let first = |group: &Group| group.ranges.iter().map(|range| *range.start()).min().unwrap_or(u16::MAX);
         self.shards.sort_by(|a, b| (first(a), &a.primary).cmp(&(first(b), &b.primary)));
         self
@@ -113,7 +122,12 @@ pub(super) fn from_slots(reply: &Value, asked: &NodeAddr) -> Result<Report, Disc
         }
         let replicas: Vec<_> = replicas.iter().map(|node| node_of_slots(node, asked)).collect::<Option<_>>().ok_or(fail("not a node"))?;
         report.nodes.insert(primary.clone(), address);
-        report.shards.push(Group { primary, replicas: replicas.iter().map(|(id, _)| id.clone()).collect(), ranges: vec![range] });
+        report.shards.push(Group {
+            primary,
+            replicas: replicas.iter().map(|(id, _)| id.clone()).collect(),
+            offline: Vec::new(),
+            ranges: vec![range],
+        });
         report.nodes.extend(replicas);
     }
     Ok(report.sorted())
@@ -162,8 +176,11 @@ impl Node {
 fn group(nodes: &[Node], ranges: Vec<RangeInclusive<u16>>) -> Option<Group> {
     let is_gone = |node: &Node| ranges.is_empty() && (node.health == Health::Failed || node.address.is_none());
     let primary = nodes.iter().filter(|node| node.primary && !is_gone(node)).min_by_key(|node| node.health)?;
-    let replicas = nodes.iter().filter(|node| !node.primary && node.health == Health::Online && node.address.is_some());
-    Some(Group { primary: primary.id.clone(), replicas: replicas.map(|node| node.id.clone()).collect(), ranges })
+    let ids = |online: bool| {
+        let replicas = nodes.iter().filter(|node| !node.primary && online == (node.health == Health::Online && node.address.is_some()));
+        replicas.map(|node| node.id.clone()).collect()
+    };
+    Some(Group { primary: primary.id.clone(), replicas: ids(true), offline: ids(false), ranges })
 }
 
 /// One node of `CLUSTER SLOTS`: endpoint, port, id, metadata.

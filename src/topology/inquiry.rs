@@ -342,24 +342,6 @@ pub(super) async fn ask_facts(connection: &mut MultiplexedConnection, mode: Mode
     Ok(ServerFacts { replication: super::Report::read(&info, asked), ..facts })
 }
 
-/// Whether a failover could promote the replica at `address`. Only its own answer can deny that.
-pub async fn is_promotable(upstream: &UpstreamConfig, address: &NodeAddr, mode: Mode) -> bool {
-    let declines = async {
-        let mut connection = connect(upstream, address).await.ok()?;
-        let [command, subject] = if mode == Mode::Cluster { ["CLUSTER", "NODES"] } else { ["INFO", "replication"] };
-        let text: String = redis::cmd(command).arg(subject).query_async(&mut connection).await.ok()?;
-        let has_flags = |line: &str| line.split(' ').nth(2).is_some_and(|flags| flags.contains("myself") && flags.contains("nofailover"));
-        Some(text.lines().any(|line| line == "slave_priority:0" || has_flags(line)))
-    };
-    !matches!(timeout(upstream.connect_timeout, declines).await, Ok(Some(true)))
-}
-
-/// The `INFO replication` of the server at `address`, if it answers within `limit`.
-pub async fn replication_info(upstream: &UpstreamConfig, address: &NodeAddr, limit: Duration) -> Option<String> {
-    let info = async { redis::cmd("INFO").arg("replication").query_async(&mut connect(upstream, address).await.ok()?).await.ok() };
-    timeout(limit, info).await.ok()?
-}
-
 pub(super) async fn ask_view(upstream: &UpstreamConfig, connection: MultiplexedConnection, node: &NodeAddr) -> Result<View, AskError> {
     let (shards, info) = join(ask_cluster::<Value>(&connection, "SHARDS"), ask_cluster::<String>(&connection, "INFO")).await;
     let report = match shards {

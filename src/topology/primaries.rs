@@ -157,6 +157,9 @@ impl Primary {
             }
         }
         self.succeed(next).await;
+        if let Some(roll) = self.sentinels.as_ref().and_then(Sentinels::roll) {
+            self.published.replication.enrol(&self.address, roll);
+        }
         match found {
             Ok((_, facts)) => {
                 self.published.answers(&self.address);

@@ -17,7 +17,7 @@ use super::layout::{CLUSTER, Mark};
 use super::placement;
 use super::published::{Facts, Published};
 use super::register::{Disagreement, Register};
-use super::replication::Replication;
+use super::replication::{Replication, hold_inquests};
 use super::sides::connect_cluster;
 use super::slot_map::{Mode, SlotMap};
 use super::tenure::Tenure;
@@ -90,6 +90,7 @@ impl Topology {
         published.begin();
         let mut tasks = JoinSet::new();
         tasks.spawn(follower.run());
+        tasks.spawn(hold_inquests(Arc::clone(&published), register.upstream.clone()));
         Ok(Self { register: Some(register), ..Self::of(&published, wake, tasks) })
     }
 
@@ -111,6 +112,7 @@ impl Topology {
         }
         let (published, wake, mut tasks) = (Arc::clone(&control.published), Arc::new(Notify::new()), JoinSet::new());
         tasks.spawn(control.run(Arc::clone(&wake)));
+        tasks.spawn(hold_inquests(Arc::clone(&published), upstream.clone()));
         Ok(Self::of(&published, wake, tasks))
     }
 

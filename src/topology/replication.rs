@@ -2,18 +2,29 @@
 //!
 //! All of it comes from the primaries' `INFO replication`, which lists a replica before any slot map does. The control plane and the workers
 //! hand in each [`Report`] that they get, so a busy weft knows more recent ones than an idle one.
+//!
+//! While a replica is [absent](absence), an [`inquest`] also asks those who could promote it for [`evidence`] that they will not.
 
+mod absence;
+mod evidence;
+mod identity;
+mod inquest;
 mod replicas;
 mod report;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
+use self::absence::Absence;
+pub use self::absence::Clearance;
+pub use self::evidence::Roll;
+pub(super) use self::inquest::hold_inquests;
 use self::replicas::Replicas;
 pub use self::replicas::{Need, Standing};
 pub use self::report::Report;
@@ -25,6 +36,9 @@ use crate::node_addr::NodeAddr;
 pub struct Replication {
     known: Mutex<Known>,
     broke: Notify,
+    /// Whether any server has an [`Absence`], so that the usual transaction takes no lock to find out.
+    has_absence: AtomicBool,
+    evidence_wanted: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -48,6 +62,11 @@ pub struct Server {
     asked: Option<Instant>,
     /// Its replicas.
     pub replicas: Replicas,
+    /// `None` if nothing that weft knows of decides its failovers.
+    pub roll: Option<Roll>,
+    absence: Option<Absence>,
+    /// Whether the last wait there was met by the replicas and files that the configuration requires; `None` if it had no answer.
+    pub has_enough: Option<bool>,
 }
 
 impl Server {
@@ -58,12 +77,6 @@ impl Server {
             self.asked = Some(now);
         }
         is_due
-    }
-
-    /// Takes in the `report` of its former replica at `address`. There is none if that is silent, or still a replica.
-    pub fn hear_departed(&mut self, address: &NodeAddr, report: Option<&Report>) {
-        let is_promoted = report.is_some_and(|report| report.predecessor.is_some() && report.predecessor == self.history);
-        self.replicas.set_promoted(address, is_promoted);
     }
 
     /// The time in which it has taken writes that a successor may lack, if it ends `now`.
@@ -80,7 +93,19 @@ impl Replication {
         let mut known = self.lock();
         let server = known.servers.get_mut(address)?;
         let before = server.replicas.is_unprotected();
+        let (was_absent, was_wanted, was_refused) = (server.absence.is_some(), server.wants_evidence(), server.is_refused());
         let result = visit(server);
+        server.take_attendance();
+        if server.wants_evidence() && !was_wanted {
+            self.evidence_wanted.notify_one();
+        }
+        match (was_refused, server.is_refused()) {
+            (false, true) => {
+                warn!(shard = server.shard, %address, "the shard refuses transactions: a replica is absent, and may be promoted")
+            }
+            (true, false) => info!(shard = server.shard, %address, "the shard takes transactions again"),
+            _ => {}
+        }
         match (before, server.replicas.is_unprotected()) {
             (false, true) => {
                 warn!(shard = server.shard, %address, "the shard is unprotected: no replica is in step, so a failover may tear transactions")
@@ -88,7 +113,33 @@ impl Replication {
             (true, false) => info!(shard = server.shard, %address, "the shard is protected again: a replica is in step"),
             _ => {}
         }
+        if server.absence.is_some() != was_absent {
+            self.note_absences(&known);
+        }
         Some(result)
+    }
+
+    /// Whether some shard with deciders misses a replica. Otherwise every [`Clearance`] is given.
+    pub fn has_absence(&self) -> bool {
+        self.has_absence.load(Ordering::Relaxed)
+    }
+
+    fn note_absences(&self, known: &Known) {
+        self.has_absence.store(known.servers.values().any(|server| server.absence.is_some()), Ordering::Relaxed);
+    }
+
+    fn wanting_evidence(&self) -> Vec<NodeAddr> {
+        self.lock().servers.iter().filter(|(_, server)| server.wants_evidence()).map(|(address, _)| address.clone()).collect()
+    }
+
+    /// False while votes at the primary at `address` are known not to be confirmed. Probes make it true again, without a client's help.
+    pub fn can_confirm(&self, address: &NodeAddr) -> bool {
+        self.lock().servers.get(address).is_none_or(|server| !server.is_refused() && server.has_enough != Some(false))
+    }
+
+    /// Takes in what the deciders of the primary at `address` know.
+    pub(super) fn enrol(&self, address: &NodeAddr, roll: Roll) {
+        self.with(address, |server| server.enrol(roll, Instant::now()));
     }
 
     /// Whether the shard of the primary at `address` has or had replicas, and none is in step.
@@ -122,9 +173,19 @@ impl Replication {
         let left = known.servers.extract_if(.., |address, _| !map.is_serving(address));
         let broken: Vec<_> = left.filter_map(|(_, server)| server.doubtful(now)).collect();
         self.note_breaks(&mut known, broken);
+        self.note_absences(&known);
         for shard in map.shards().iter().filter(|shard| map.is_serving(&shard.address)) {
-            let new =
-                || Server { shard: String::new(), history: None, since: now, heard: None, asked: None, replicas: Replicas::default() };
+            let new = || Server {
+                shard: String::new(),
+                history: None,
+                since: now,
+                heard: None,
+                asked: None,
+                replicas: Replicas::default(),
+                roll: None,
+                absence: None,
+                has_enough: None,
+            };
             known.servers.entry(shard.address.clone()).or_insert_with(new).shard.clone_from(&shard.name);
         }
     }

@@ -33,6 +33,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use super::inquiry::{AskError, ask_primary, connect, subscriber};
+use super::replication::Roll;
 use crate::config::{SentinelConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 
@@ -49,6 +50,11 @@ pub(super) struct Sentinels {
     /// What the stale sentinels name, by their places in the configuration.
     stale: HashMap<usize, NodeAddr>,
     is_silent: bool,
+    /// What they have last told of the replicas.
+    roll: Option<Roll>,
+    /// When they have last named another primary, and since when no majority answers.
+    elected: Option<Instant>,
+    lost: Option<Instant>,
     /// The listeners note here which primary a sentinel is about to replace. Every other event marks it as changed.
     replaced: watch::Receiver<Replaced>,
     /// A task for each sentinel, which hears of failovers.
@@ -64,6 +70,15 @@ struct Vote {
     sentinel: usize,
     address: NodeAddr,
     epoch: u64,
+    /// `None` if weft's user may not ask for it.
+    roll: Option<Roll>,
+}
+
+/// A server or another sentinel, as a sentinel describes it.
+pub(super) type Instance = HashMap<String, String>;
+
+pub(super) fn address_of(instance: &Instance) -> Option<NodeAddr> {
+    NodeAddr::new(instance.get("ip")?, instance.get("port")?.parse().ok()?)
 }
 
 impl Sentinels {
@@ -82,6 +97,9 @@ impl Sentinels {
             due: Instant::now(),
             stale: HashMap::new(),
             is_silent: false,
+            roll: None,
+            elected: None,
+            lost: None,
             replaced,
             _listeners: listeners,
         }
@@ -97,6 +115,7 @@ impl Sentinels {
         }
         let (votes, failure) = self.ask().await;
         self.due = Instant::now() + ANSWER_AGE_MAX;
+        self.lost = (2 * votes.len() <= self.config.sentinels.len()).then(|| self.lost.unwrap_or_else(Instant::now));
         let (master, was_silent) = (&self.config.master, std::mem::replace(&mut self.is_silent, votes.is_empty()));
         let Some(first) = votes.first() else {
             let error = AskError::Sentinels(master.clone(), Box::new(failure));
@@ -114,7 +133,18 @@ impl Sentinels {
             self.due = Instant::now();
             self.known.as_ref().unwrap_or(&first.address).clone()
         });
+        if self.known.as_ref().is_some_and(|known| *known != address) {
+            self.elected = Some(Instant::now());
+        }
+        let rolls = votes.into_iter().filter(|vote| vote.address == address).filter_map(|vote| vote.roll);
+        self.roll = rolls.max_by_key(|roll| (roll.replicas, Reverse(roll.unreached))).or(self.roll.take());
         Ok(self.known.insert(address).clone())
+    }
+
+    /// These sentinels as the deciders of their shard.
+    pub(super) fn roll(&self) -> Option<Roll> {
+        let is_elected = self.elected.is_some_and(|at| at.elapsed() < PROMOTION_MAX);
+        Some(Roll { sentinels: Some(self.config.clone()), is_elected, lost: self.lost.map(Instant::into_std), ..self.roll.clone()? })
     }
 
     /// Whether a failover of the primary at `address` has just begun. That ends after [`PROMOTION_MAX`], because the failover may fail.
@@ -211,7 +241,13 @@ impl Sentinels {
         let named = named.or_else(|error| state.get("ip").cloned().zip(state.get("port").cloned()).map(Some).ok_or(error))?;
         let address = named.and_then(|(host, port)| NodeAddr::new(&host, port.parse().ok()?));
         let address = address.ok_or_else(|| AskError::NoMaster(self.config.master.clone()))?;
-        Ok(Vote { sentinel, address, epoch: state.get("config-epoch").and_then(|epoch| epoch.parse().ok()).unwrap_or(0) })
+        let mut roll = state.get("num-slaves").and_then(|count| Some(Roll { replicas: count.parse().ok()?, ..Roll::default() }));
+        if let Some(roll) = roll.as_mut().filter(|roll| roll.replicas > 0) {
+            let replicas: Vec<Instance> = question("REPLICAS").query_async(&mut connection).await.unwrap_or_default();
+            roll.addresses = replicas.iter().filter_map(address_of).collect();
+            roll.unreached = replicas.iter().filter(|replica| replica.get("runid").is_some_and(String::is_empty)).count();
+        }
+        Ok(Vote { sentinel, address, roll, epoch: state.get("config-epoch").and_then(|epoch| epoch.parse().ok()).unwrap_or(0) })
     }
 }
 
@@ -227,10 +263,10 @@ pub async fn monitored(config: &SentinelConfig, servers: &UpstreamConfig) -> BTr
     };
     let answers = join_all(config.sentinels.iter().map(|sentinel| timeout(upstream.connect_timeout, ask(sentinel)))).await;
     let known = answers.into_iter().filter_map(|answer| answer.ok()?).flatten();
-    known.filter_map(|server| NodeAddr::new(server.get("ip")?, server.get("port")?.parse().ok()?)).collect()
+    known.filter_map(|server| address_of(&server)).collect()
 }
 
-/// Notifies `wake` when `sentinel` reports a failover of `master`, and when it can be heard again.
+/// Notifies `wake` when `sentinel` reports a failover of `master`, and when it is lost or can be heard again.
 async fn listen(sentinel: NodeAddr, master: String, upstream: UpstreamConfig, wake: Arc<Notify>, replaced: watch::Sender<Replaced>) {
     loop {
         let subscribed = async {
@@ -258,6 +294,7 @@ async fn listen(sentinel: NodeAddr, master: String, upstream: UpstreamConfig, wa
                     wake.notify_one();
                 }
             }
+            wake.notify_one();
         }
         sleep(LISTEN_PAUSE).await;
     }

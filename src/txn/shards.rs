@@ -8,7 +8,6 @@ mod semi_sync;
 pub(super) mod target;
 
 use std::cell::{Cell, LazyCell, RefCell};
-use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -19,7 +18,6 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::config::{Current, TransactionConfig};
 use crate::metrics::{Counter, WorkerMetrics};
-use crate::node_addr::NodeAddr;
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed};
 use crate::topology::layout::Side;
@@ -39,8 +37,6 @@ pub struct Shards {
     ids: RefCell<TxnIds>,
     /// Tasks that finish transactions although no client waits for them.
     tasks: RefCell<JoinSet<()>>,
-    /// The nodes whose replicas confirmed everything when the node was last asked.
-    confirming: RefCell<HashSet<NodeAddr>>,
 }
 
 impl Shards {
@@ -53,7 +49,7 @@ impl Shards {
     ) -> Self {
         let (config, ids) = (Current::new(config), RefCell::new(ids));
         let abilities = Cell::new(Abilities::unproven(upstreams.map().mode()).after(&topology.facts()));
-        Self { upstreams, topology, config, counts, abilities, ids, tasks: RefCell::default(), confirming: RefCell::default() }
+        Self { upstreams, topology, config, counts, abilities, ids, tasks: RefCell::default() }
     }
 
     /// Runs `task` until it ends, or the worker does.

@@ -299,6 +299,8 @@ impl Subscriber {
         let heard = |kind| Topic { kind, name: name.clone() };
         match &word[..] {
             b"message" => self.sink.message(self, &heard(TopicKind::Channel), frame),
+            // A beacon of the control plane.
+            b"pmessage" if parts.get(2).and_then(text).is_some_and(|name| Topic { kind: TopicKind::Channel, name }.is_marker()) => {}
             b"pmessage" => self.sink.message(self, &heard(TopicKind::Pattern), frame),
             b"smessage" => self.sink.message(self, &heard(TopicKind::Shard), frame),
             b"subscribe" | b"unsubscribe" => return self.confirm(&heard(TopicKind::Channel), word == "subscribe"),

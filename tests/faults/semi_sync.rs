@@ -25,7 +25,7 @@ fn is_unprotected(admin: &Administered) -> bool {
 }
 
 #[track_caller]
-fn transfer(client: &mut Client, keys: &[String]) {
+pub(super) fn transfer(client: &mut Client, keys: &[String]) {
     send_transaction(client, increments(keys));
     let reply = client.receive();
     assert!(matches!(reply, Reply::Array(_)), "{reply:?}");
@@ -33,7 +33,7 @@ fn transfer(client: &mut Client, keys: &[String]) {
 
 /// A transaction over `keys` is answered only when `lag` lets the replica have it.
 #[track_caller]
-fn must_wait_for(lag: &Lag, client: &mut Client, keys: &[String]) {
+pub(super) fn must_wait_for(lag: &Lag, client: &mut Client, keys: &[String]) {
     lag.set(FOR_EVER);
     send_transaction(client, increments(keys));
     client.must_stay_silent(Duration::from_millis(300));
@@ -42,7 +42,7 @@ fn must_wait_for(lag: &Lag, client: &mut Client, keys: &[String]) {
 }
 
 /// A replica of the first static shard, behind a relay of its own.
-fn replica(shards: &Shards, options: &[&str]) -> (Lag, Server) {
+pub(super) fn replica(shards: &Shards, options: &[&str]) -> (Lag, Server) {
     let primary = &shards.servers()[0];
     let (lag, mut direct) = (Lag::start(primary.address()), primary.client());
     let before = direct.call("ROLE").items().unwrap()[2].items().unwrap().len();
@@ -55,12 +55,12 @@ fn replica(shards: &Shards, options: &[&str]) -> (Lag, Server) {
     (lag, replica)
 }
 
-fn unreplicated() -> Shards {
+pub(super) fn unreplicated() -> Shards {
     Shards::fixed_with(Flavor::Redis, 2, &["--repl-diskless-sync-delay", "0"])
 }
 
 /// No replica falls behind during a test.
-fn patient(setup: Setup) -> Setup {
+pub(super) fn patient(setup: Setup) -> Setup {
     setup.set("transactions.wait_lag_ms", 20_000).set("upstream.reply_timeout_ms", 40_000)
 }
 
@@ -271,14 +271,16 @@ fn a_lost_part_that_only_read_is_no_loss() {
 
 #[test]
 fn a_flush_is_answered_when_the_replicas_have_it() {
-    let servers = Lagging::start(Mode::Static, Flavor::Redis);
-    let weft = patient(servers.setup()).start();
+    // With deciders, the flush would wait before it begins.
+    let shards = unreplicated();
+    let (lag, replica) = replica(&shards, &[]);
+    let weft = patient(Weft::setup(&shards)).start();
     let mut client = weft.client();
-    transfer(&mut client, &keys(&servers.shards, 2, "k"));
-    servers.lag.set(FOR_EVER);
+    transfer(&mut client, &keys(&shards, 2, "k"));
+    lag.set(FOR_EVER);
     client.send("FLUSHALL");
     client.must_stay_silent(Duration::from_millis(300));
-    servers.lag.set(Duration::ZERO);
+    lag.set(Duration::ZERO);
     assert_eq!(client.receive(), Reply::ok());
-    servers.replica.client().must_reply("KEYS k*", Reply::Array(Vec::new()));
+    replica.client().must_reply("KEYS k*", Reply::Array(Vec::new()));
 }

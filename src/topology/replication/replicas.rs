@@ -10,6 +10,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::identity::Identity;
 use super::report::{Listed, Report};
 use crate::node_addr::NodeAddr;
 
@@ -20,6 +21,13 @@ pub struct Replicas {
     /// The primary was a replica itself, so its shard is meant to have one.
     is_successor: bool,
     departures: Vec<Departure>,
+    /// How many the shard's deciders know, if it has any; and how many of those `all` lacks.
+    enrolled: Option<usize>,
+    unseen: usize,
+    missed: Option<Instant>,
+    all_seen: Option<Instant>,
+    /// Programs without a port read the stream.
+    has_readers: bool,
 }
 
 /// A replica that was waited for until just now, and may have taken its primary's place.
@@ -63,8 +71,12 @@ pub enum Need {
 struct Replica {
     address: Option<NodeAddr>,
     standing: Standing,
-    /// False only if the replica itself has said so.
+    /// False only if the replica itself has said so, or if it is a tool.
     is_promotable: bool,
+    /// Who has last answered at its address.
+    identity: Identity,
+    /// It is away, and its shard's deciders would not promote it.
+    is_written_off: bool,
     offset: u64,
     /// It has all that its primary had at this moment.
     has_until: Option<Instant>,
@@ -79,6 +91,10 @@ impl Replica {
         self.is_promotable && self.standing == Standing::InStep
     }
 
+    fn is_absent(&self) -> bool {
+        self.is_promotable && self.standing != Standing::InStep && !self.is_written_off
+    }
+
     fn step_out(&mut self, standing: Standing, now: Instant) {
         if std::mem::replace(&mut self.standing, standing) == Standing::InStep {
             self.stepped_out = Some(now);
@@ -86,7 +102,7 @@ impl Replica {
     }
 
     fn advance(&mut self, listed: &Listed, report: &Report, now: Instant) {
-        self.offset = listed.offset;
+        (self.offset, self.is_written_off) = (listed.offset, false);
         if self.standing == Standing::Away || listed.silence >= SILENCE_MAX.as_secs() {
             self.step_out(Standing::Behind, now);
         }
@@ -111,8 +127,13 @@ impl Replicas {
         self.awaited() > 0 || !self.departures.is_empty()
     }
 
+    /// Whether a possible successor was not asked yet.
+    pub fn has_unasked(&self) -> bool {
+        self.departures.iter().any(|departure| !departure.is_promoted)
+    }
+
     /// The possible successors that were not asked yet.
-    pub fn unasked(&self) -> Vec<NodeAddr> {
+    pub(super) fn unasked(&self) -> Vec<NodeAddr> {
         self.departures.iter().filter(|departure| !departure.is_promoted).map(|departure| departure.address.clone()).collect()
     }
 
@@ -155,7 +176,6 @@ impl Replicas {
     pub fn admit(&mut self, offset: u64) {
         let timely = self.all.iter_mut().filter(|replica| replica.standing == Standing::Behind && replica.offset >= offset);
         timely.for_each(|replica| replica.standing = Standing::InStep);
-        self.forget_replaced();
     }
 
     /// Notes that the replicas that are online have all that the primary had at `moment`.
@@ -169,10 +189,67 @@ impl Replicas {
         self.all.iter().filter(|replica| replica.standing != Standing::Away).filter_map(|replica| replica.address.clone()).collect()
     }
 
-    /// Notes whether a failover could promote the replica at `address`.
-    pub fn set_promotable(&mut self, address: &NodeAddr, is_promotable: bool) {
-        let named = self.all.iter_mut().filter(|replica| replica.address.as_ref() == Some(address));
-        named.for_each(|replica| replica.is_promotable = is_promotable);
+    /// Notes who answers at `address`. If several replicas announce it, the answer speaks for none of them.
+    pub(super) fn identify(&mut self, address: &NodeAddr, identity: Identity) {
+        let named = Vec::from_iter(self.all.iter_mut().filter(|replica| replica.address.as_ref() == Some(address)));
+        let is_shared = named.len() > 1;
+        for replica in named {
+            replica.identity = match (replica.identity, identity) {
+                (_, Identity::Replica { .. }) if is_shared => Identity::Unknown,
+                // It has died just now.
+                (known @ Identity::Replica { .. }, Identity::Nobody | Identity::Tool) => known,
+                _ => identity,
+            };
+            replica.is_promotable = !matches!(replica.identity, Identity::Tool | Identity::Replica { is_promotable: false });
+        }
+    }
+
+    /// Whether WAIT may count a program that only reads the stream.
+    pub fn include_tools(&self) -> bool {
+        self.has_readers || self.all.iter().any(|replica| replica.identity == Identity::Tool && replica.standing != Standing::Away)
+    }
+
+    /// How many of those that are online, and no tools, have everything up to `offset`.
+    pub fn having(&self, offset: u64) -> usize {
+        let real = self.all.iter().filter(|replica| replica.identity != Identity::Tool && replica.standing != Standing::Away);
+        real.filter(|replica| replica.offset >= offset).count()
+    }
+
+    /// Notes that the deciders know `count` replicas. One that the primary has not listed is `missed` from then on.
+    pub(super) fn expect(&mut self, count: usize, missed: Option<Instant>) {
+        if self.enrolled.replace(count) < Some(count) && count > self.all.len().saturating_add(self.unseen) {
+            (self.unseen, self.missed) = (count - self.all.len(), self.missed.max(missed));
+        }
+    }
+
+    /// When one that could be promoted was last found absent.
+    pub(super) fn missed(&self) -> Option<Instant> {
+        self.missed
+    }
+
+    /// When all were last found in step.
+    pub(super) fn all_seen(&self) -> Option<Instant> {
+        self.all_seen
+    }
+
+    /// Whether each that could be promoted is in step, or has left one of the `closed` addresses.
+    pub(super) fn are_absent_only_at(&self, closed: &[NodeAddr]) -> bool {
+        let has_left =
+            |replica: &Replica| replica.standing == Standing::Away && replica.address.as_ref().is_some_and(|at| closed.contains(at));
+        self.unseen == 0 && self.all.iter().filter(|replica| replica.is_absent()).all(has_left)
+    }
+
+    /// Where the absent replicas have answered before they went away.
+    pub(super) fn last_addresses(&self) -> Vec<NodeAddr> {
+        let away = self.all.iter().filter(|replica| replica.is_absent() && replica.standing == Standing::Away);
+        away.filter(|replica| matches!(replica.identity, Identity::Replica { .. })).filter_map(|replica| replica.address.clone()).collect()
+    }
+
+    /// Stops missing the replicas that are not connected.
+    pub(super) fn write_off(&mut self, now: Instant) {
+        self.unseen = 0;
+        self.all.iter_mut().for_each(|replica| replica.is_written_off = replica.standing == Standing::Away);
+        self.forget_replaced(now);
     }
 
     /// What the replicas need of a transaction that has `begun` and `ended` at these moments.
@@ -203,42 +280,70 @@ impl Replicas {
     }
 
     pub(super) fn observe(&mut self, report: &Report, now: Instant) {
-        self.is_successor = report.predecessor.is_some();
+        (self.is_successor, self.has_readers) = (report.predecessor.is_some(), report.readers() > 0);
         // Behind a NAT, several replicas may announce one address. They are listed in a fixed order.
         let mut unmatched: Vec<&Listed> = report.online.iter().collect();
         for replica in &mut self.all {
             match unmatched.iter().position(|listed| listed.address == replica.address) {
-                Some(at) => replica.advance(unmatched.remove(at), report, now),
+                Some(at) => {
+                    // It may have come back long ago, and have fallen silent again just now.
+                    if replica.is_promotable && replica.standing == Standing::Away {
+                        self.missed = Some(now);
+                    }
+                    replica.advance(unmatched.remove(at), report, now);
+                }
                 None => replica.step_out(Standing::Away, now),
             }
         }
         for listed in unmatched {
             // A failover could promote it at once. If it is slow, one wait finds that out.
             let (address, standing, goal) = (listed.address.clone(), Standing::InStep, (report.asked, report.offset));
-            let mut replica = Replica { address, standing, is_promotable: true, offset: 0, has_until: None, goal, stepped_out: None };
+            let mut replica = Replica {
+                address,
+                standing,
+                is_promotable: true,
+                identity: Identity::Unknown,
+                is_written_off: false,
+                offset: 0,
+                has_until: None,
+                goal,
+                stepped_out: None,
+            };
             replica.advance(listed, report, now);
             self.all.push(replica);
+            self.unseen = self.unseen.saturating_sub(1);
         }
         self.note_departures(now);
-        self.forget_replaced();
+        self.forget_replaced(now);
+        if self.are_absent_only_at(&[]) {
+            self.all_seen = Some(report.asked);
+        }
     }
 
     fn note_departures(&mut self, now: Instant) {
         self.departures.retain(|departure| departure.is_recent(now));
         let departed = self.all.iter().filter(|replica| replica.is_promotable && replica.stepped_out == Some(now));
+        self.missed = self.missed.max(departed.clone().next().map(|_| now));
         let addresses = departed.filter_map(|replica| replica.address.clone());
         // Replicas that are detached one after the other must not add up to more than a client waits for a lock.
         let at = self.departures.iter().find(|departure| departure.is_promoted).map_or(now, |first| first.at);
         self.departures.extend(addresses.map(|address| Departure { address, at, is_promoted: false }));
     }
 
-    /// A failover prefers a replica that is in step to any that is away.
-    fn forget_replaced(&mut self) {
-        if self.awaited() > 0 || self.all.len() > REMEMBERED_MAX {
-            self.all.retain(|replica| replica.standing != Standing::Away);
+    /// A failover prefers a replica that is in step to any that is away, unless a partition hides that one from the deciders.
+    fn forget_replaced(&mut self, now: Instant) {
+        let (is_crowded, has_deciders) = (self.all.len() > REMEMBERED_MAX, self.enrolled.is_some());
+        if self.awaited() > 0 || is_crowded {
+            let may_win =
+                |replica: &Replica| has_deciders && replica.is_absent() && replica.stepped_out.is_some_and(|at| now < at + ELECTION_MAX);
+            let forgotten = self.all.extract_if(.., |replica| replica.standing == Standing::Away && (is_crowded || !may_win(replica)));
+            self.unseen = self.unseen.saturating_add(forgotten.filter(|replica| has_deciders && replica.is_absent()).count());
         }
     }
 }
+
+/// So long, records are kept for a replica that has left while another is in step, unless the deciders write it off.
+const ELECTION_MAX: Duration = Duration::from_secs(3600);
 
 /// A replica acknowledges once a second, even if there is nothing new.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -295,6 +400,7 @@ mod tests {
         scene.0.admit(11);
         assert!(scene.0.is_unprotected());
         scene.0.admit(10);
+        scene.hear(4, 10, &[(2, 10)]);
         assert_eq!((scene.0.awaited(), scene.0.count(Standing::Away)), (1, 0));
     }
 
@@ -328,6 +434,21 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_that_leaves_is_missed_beside_one_in_step_until_it_is_written_off() {
+        let mut scene = Scene::new();
+        scene.0.expect(2, None);
+        scene.hear(1, 10, &[(1, 10)]);
+        assert!(!scene.0.are_absent_only_at(&[]));
+        scene.hear(2, 10, &[(1, 10), (2, 10)]);
+        assert!(scene.0.are_absent_only_at(&[]));
+        scene.hear(4, 20, &[(1, 20), (3, 20)]);
+        assert_eq!((scene.0.are_absent_only_at(&[]), scene.0.missed(), scene.need(3, 3)), (false, Some(scene.at(4)), Need::Decision));
+        scene.0.write_off(scene.at(5));
+        scene.0.expect(2, None);
+        assert_eq!((scene.0.are_absent_only_at(&[]), scene.need(3, 3)), (true, Need::None));
+    }
+
+    #[test]
     fn a_second_replica_that_is_detached_does_not_prolong_the_delay() {
         let mut scene = Scene::new();
         scene.hear(1, 10, &[(1, 10), (2, 10)]);
@@ -342,7 +463,7 @@ mod tests {
     fn a_replica_that_is_never_promoted_neither_protects_nor_needs_anything() {
         let mut scene = Scene::new();
         scene.hear(1, 10, &[(1, 5)]);
-        scene.0.set_promotable(&"h:1".parse().unwrap(), false);
+        scene.0.identify(&"h:1".parse().unwrap(), Identity::Replica { is_promotable: false });
         assert_eq!((scene.0.awaited(), scene.0.is_unprotected(), scene.need(2, 2)), (0, false, Need::None));
     }
 }

@@ -21,6 +21,7 @@
 //! | draining takes long | the doors get a new lease |
 //! | a coordinator stalls, and its transaction is resolved | the flush keeps those records, so that the coordinator repairs nothing |
 //! | this proxy dies | the doors do not count when their lease is over; the next prepare deletes them |
+//! | a primary is cut off from its replica, which may replace it | the flush is refused before it closes a door |
 //! | a shard is unreachable, or refuses | the flush opens the doors of the others, and the client is told |
 //! | a shard lacks its doors: it has restarted, or its cluster was down | no shard flushes, and the flush begins again |
 //! | the lease was over when a shard was to flush | the flush repeats everything until all shards have flushed |
@@ -49,10 +50,11 @@ impl Keyspace {
     /// Carries out `request`, a FLUSHDB of database `db`, or a FLUSHALL if `db` is `None`. Returns the reply of each shard.
     ///
     /// # Errors
-    /// See [`ExecError`]. Unless it is [`ExecError::LockWait`], some shards may have carried it out.
+    /// See [`ExecError`]. Unless it is [`ExecError::LockWait`] or [`ExecError::Rejected`], some shards may have carried it out.
     pub async fn flush(&self, request: &Request, db: Option<u32>) -> Result<Vec<Bytes>, ExecError> {
         // Leave the doors open for as long as the last flush kept them closed.
         tokio::time::sleep_until(self.next_flush.get()).await;
+        try_join_all(self.grounds(db).iter().map(|ground| self.shards.refuse_cut_off(ground.first()))).await?;
         let start = Instant::now();
         let tid = self.shards.terms(Proto::Resp2).tid.to_string();
         let flushed = self.again_after_moves(|| self.flush_closed(db, tid.as_bytes(), request)).await;

@@ -1,7 +1,8 @@
 //! Waits until replicas, and append-only files, have what a shard was told (`transactions.wait_replicas`, `wait_fsync`).
 //!
 //! This page is about a number of replicas. With `auto`, votes are confirmed in the same way, by the replicas that
-//! [`semi_sync`](super::semi_sync) finds in step, and there are never too few.
+//! [`semi_sync`](super::semi_sync) finds in step, and there are never too few. But a vote that an absent replica lacks is in doubt
+//! until there is evidence that no failover is coming. So is one that too few have.
 //!
 //! # Guarantee
 //!
@@ -41,19 +42,22 @@
 //! ([`ReplicaWaitConn`](crate::upstream::ReplicaWaitConn)). PUBLISH would be shorter, but a cluster does not replicate it.
 
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::try_join_all;
 
 use super::Shards;
+use super::semi_sync::{Primary, Sender, info};
 use crate::config::{WaitConfig, WaitFsync};
 use crate::metrics::Counter;
 use crate::resp::{Request, Value, error_reply};
 use crate::route::Place;
+use crate::topology::Clearance;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Participant, internal_keys, part};
-use crate::upstream::{Confirmation, Node, call};
+use crate::upstream::{Confirmation, Node, UpstreamError};
 
 impl Shards {
     /// Whether a vote at `node` has anything to wait for.
@@ -74,57 +78,114 @@ impl Shards {
             let (primary, participant) = (self.primary_at(node), participant.clone());
             async move {
                 let required =
-                    if wait.is_required() { read(wait, &call(&conn, &requests(wait, &participant)).await?) } else { Confirmation::Enough };
-                match required {
-                    Confirmation::Enough if wait.is_auto() => primary.wait(&mut conn, &participant, wait.lag).await,
-                    _ => Ok(required),
-                }
+                    if wait.is_required() { primary.require(&mut conn, &participant, wait).await? } else { Confirmation::Enough };
+                let lag = match required {
+                    Confirmation::Enough | Confirmation::TooFew if wait.is_auto() => wait.lag,
+                    // The replicas have had their time. This only finds out which are absent.
+                    Confirmation::TooFew if wait.replicas > Some(0) && primary.has_deciders() => wait.lag.min(ROLL_CALL),
+                    _ => return Ok(required),
+                };
+                let counts = primary.wait(&mut conn, &participant, lag).await? == Confirmation::Enough;
+                Ok(if counts { required } else { Confirmation::Lost })
             }
         };
         let confirmation = rounds.join(begin).await;
-        let mut confirming = self.confirming.borrow_mut();
-        match confirmation {
-            Confirmation::Enough if confirming.contains(node.address()) => {}
-            Confirmation::Enough => drop(confirming.insert(node.address().clone())),
-            Confirmation::TooFew | Confirmation::Lost => {
-                self.counts.count(Counter::WaitTimeouts);
-                if confirming.remove(node.address()) {
-                    tracing::warn!(shard = %node.address(), ?confirmation, "replicas do not confirm what the shard was told");
-                }
-            }
-        }
+        self.counts.add(Counter::WaitTimeouts, u64::from(confirmation != Confirmation::Enough));
         failpoint::hit(Moment::After(Deed::Wait));
         confirmation
     }
 
-    /// Refuses a transaction at `places` whose replicas did not confirm the last time, and do not now.
+    /// False while votes at `node` are known not to be confirmed. With `auto`, a transaction of one participant needs no vote.
+    pub(in crate::txn) fn can_confirm(&self, node: &Node) -> bool {
+        !self.may_be_unconfirmable() || self.topology.replication().can_confirm(node.address())
+    }
+
+    fn may_be_unconfirmable(&self) -> bool {
+        self.config.wait.is_required() || self.config.wait.is_auto() && self.topology.replication().has_absence()
+    }
+
+    /// Refuses a transaction at `places` that could not be confirmed there. Where that is in doubt, it first waits as a vote would.
     pub(in crate::txn) async fn refuse_unconfirmable(&self, places: impl Iterator<Item = &Place>) -> Result<(), ExecError> {
-        if !self.config.wait.is_required() {
+        if !self.may_be_unconfirmable() {
             return Ok(());
         }
-        let map = self.upstreams.map();
-        let doubtful = places.filter_map(|place| {
-            // The slot may have another shard by now.
-            let participant = part::participant(&map, *place)?;
-            let place = part::place(&map, &participant)?;
-            let node = self.upstreams.primary(place.shard)?;
-            let known = self.confirming.borrow().contains(node.address());
-            (!known).then_some((place, node, participant))
+        let (map, wait) = (self.upstreams.map(), self.config.wait);
+        let participants = Vec::from_iter(places.filter_map(|place| part::participant(&map, *place)));
+        let needs_clearance = wait.is_auto() && participants.len() > 1;
+        let doubtful = participants.iter().filter_map(|at| {
+            let node = self.node_of(at)?;
+            let is_sure = self.topology.replication().with(node.address(), |server| {
+                (!wait.is_required() || server.has_enough == Some(true))
+                    && (!needs_clearance || server.clearance(Instant::now()) == Clearance::Given)
+            });
+            (!is_sure.unwrap_or(!wait.is_required())).then_some((node, at))
         });
-        let asked = doubtful.map(async |(place, node, participant)| (place, self.confirm(&node, &participant).await));
-        for (place, confirmation) in join_all(asked).await {
-            match confirmation {
-                Confirmation::Enough => {}
-                Confirmation::Lost => return Err(ExecError::Unreachable),
-                Confirmation::TooFew => {
-                    let name = map.shard(place.shard).map_or("?", |shard| &shard.name);
-                    return Err(ExecError::Rejected(error_reply::unconfirmable(name)));
-                }
-            }
+        let asked = doubtful.map(async |(node, at)| match self.confirm_unless_refused(&node, at).await? {
+            Confirmation::TooFew => Err(self.refusal(&node, error_reply::unconfirmable)),
+            Confirmation::Lost if wait.is_required() => Err(ExecError::Unreachable),
+            // The transaction itself finds out what has become of the server.
+            Confirmation::Enough | Confirmation::Lost => Ok(()),
+        });
+        // Rare: boxed, so that not every transaction reserves room for it.
+        Box::pin(try_join_all(asked)).await.map(drop)
+    }
+
+    /// Refuses a step without a prepare if the primary of `at` may be replaced. Only a wait shows that a replica has fallen silent.
+    pub(in crate::txn) async fn refuse_cut_off(&self, at: &Participant) -> Result<(), ExecError> {
+        match self.node_of(at).filter(|node| self.primary_at(node).has_deciders()) {
+            Some(node) => self.confirm_unless_refused(&node, at).await.map(drop),
+            None => Ok(()),
         }
-        Ok(())
+    }
+
+    async fn confirm_unless_refused(&self, node: &Rc<Node>, at: &Participant) -> Result<Confirmation, ExecError> {
+        let is_refused = || self.topology.replication().with(node.address(), |server| server.is_refused()) == Some(true);
+        let confirmation = if is_refused() && self.confirms_at(node) { Confirmation::Lost } else { self.confirm(node, at).await };
+        if confirmation == Confirmation::Lost && is_refused() {
+            Err(self.refusal(node, error_reply::may_fail_over))
+        } else {
+            Ok(confirmation)
+        }
+    }
+
+    pub(super) fn node_of(&self, at: &Participant) -> Option<Rc<Node>> {
+        self.upstreams.primary(part::place(&self.upstreams.map(), at)?.shard)
+    }
+
+    fn refusal(&self, node: &Node, text: fn(&str) -> String) -> ExecError {
+        let map = self.upstreams.map();
+        ExecError::Rejected(text(map.find(node.address()).and_then(|shard| map.shard(shard)).map_or("?", |shard| &shard.name)))
     }
 }
+
+impl Primary {
+    /// Waits for the replicas and files that `wait` requires, and notes the result for the next transaction.
+    pub(super) async fn require(&self, send: &mut impl Sender, at: &Participant, wait: WaitConfig) -> Result<Confirmation, UpstreamError> {
+        let result = self.count_required(send, at, wait).await;
+        let has_enough = result.as_ref().ok().filter(|told| **told != Confirmation::Lost).map(|told| *told == Confirmation::Enough);
+        if self.with(|server| std::mem::replace(&mut server.has_enough, has_enough)) == Some(Some(true)) && has_enough != Some(true) {
+            tracing::warn!(shard = %self.address, ?result, "replicas do not confirm what the shard was told");
+        }
+        result
+    }
+
+    async fn count_required(&self, send: &mut impl Sender, at: &Participant, wait: WaitConfig) -> Result<Confirmation, UpstreamError> {
+        let (begun, wanted, mut requests) = (Instant::now(), usize::from(wait.replicas.unwrap_or(0)), requests(wait, at));
+        let looks = wanted > 0 && self.claim_look(begun);
+        requests.extend(looks.then(info));
+        let mut replies = send.send(&requests).await?;
+        replies.pop_if(|_| looks).and_then(|report| self.observe(&report, begun));
+        match read(wait, &replies) {
+            Confirmation::Enough if wanted > 0 && self.with(|server| server.replicas.include_tools()) == Some(true) => {
+                self.wait_beside_tools(send, at, wanted, begun + wait.timeout).await
+            }
+            confirmation => Ok(confirmation),
+        }
+    }
+}
+
+/// How long replicas get for a second wait, after too few have met the first.
+const ROLL_CALL: Duration = Duration::from_millis(100);
 
 /// The requests of one wait: a write, and the question which replicas have it.
 fn requests(wait: WaitConfig, participant: &Participant) -> Vec<Request> {
@@ -192,8 +253,6 @@ pub(super) fn is_unable(text: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn wait(replicas: u16, fsync: WaitFsync) -> WaitConfig {

@@ -8,9 +8,11 @@
 //!
 //! WAIT counts replicas, and cannot name them. So unless all that are online have answered, their offsets tell which ones have.
 //!
-//! A primary that was replaced without knowing it reports its successor as away, and would go on unprotected. All that it takes then is
-//! lost. So a wait asks a replica that has just left whether it was promoted. If so, it lasts until the failover is known, and
-//! the vote is void. Without one, the replica was only detached.
+//! A primary that is cut off, or was replaced without knowing it, reports its successor as slow or away. All that it takes then is lost. So a
+//! wait that leaves a replica out lasts until the shard has a [`Clearance`]. Without one the vote stays in doubt.
+//!
+//! An operator may promote a replica without any decider. So a wait also asks a replica that has just left whether it was promoted. If so,
+//! it lasts until the failover is known, and the vote is void. Without one, the replica was only detached.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -26,13 +28,13 @@ use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Frame as _, Proto, Request, Value};
 use crate::slot::Slot;
-use crate::topology::{Mode, Report, Server, ShardId, SlotMap, Standing, Topology, is_promotable, replication_info};
-use crate::txn::protocol::{Participant, part};
+use crate::topology::{Clearance, Mode, Report, Server, ShardId, SlotMap, Standing, Topology};
+use crate::txn::protocol::Participant;
 use crate::upstream::{Confirmation, Leased, Node, SharedConn, UpstreamError, Upstreams, call, call_written};
 
 /// One primary, as a wait or a probe sees it.
 pub(super) struct Primary {
-    address: NodeAddr,
+    pub(super) address: NodeAddr,
     topology: Topology,
     counts: Arc<WorkerMetrics>,
     map: Rc<SlotMap>,
@@ -49,71 +51,111 @@ enum Uncounted {
     Failed(UpstreamError),
 }
 
+impl Uncounted {
+    fn into_confirmation(self) -> Result<Confirmation, UpstreamError> {
+        match self {
+            Self::Unable => Ok(Confirmation::TooFew),
+            Self::Lost => Ok(Confirmation::Lost),
+            Self::Failed(error) => Err(error),
+        }
+    }
+}
+
 impl Primary {
-    /// Returns when the replicas that are in step have all that the primary has answered, or are behind after `lag`. `send` reaches it.
+    /// Returns when the replicas that are in step have all that the primary has answered, or are behind after `lag`, and no other one is
+    /// about to replace it. `send` reaches it.
     pub(super) async fn wait(&self, send: &mut impl Sender, at: &Participant, lag: Duration) -> Result<Confirmation, UpstreamError> {
-        let begun = Instant::now();
-        let lacked = match self.wait_for_offset(send, at, begun, lag).await {
-            Ok(lacked) => lacked,
-            Err(Uncounted::Unable) => Some(u64::MAX),
-            Err(Uncounted::Lost) => return Ok(Confirmation::Lost),
-            Err(Uncounted::Failed(error)) => return Err(error),
+        // Only the pauses count as waiting for evidence. While the primary is busy, no decider can hear from it.
+        let (begun, mut waited) = (Instant::now(), Duration::ZERO);
+        loop {
+            if let Err(uncounted) = self.wait_in_step(send, at, lag, !waited.is_zero()).await {
+                return uncounted.into_confirmation();
+            }
+            let now = Instant::now();
+            let found = self.with(|server| {
+                (server.since > begun, server.clearance(now), server.replicas.has_unasked(), server.replicas.have_taken_over(now))
+            });
+            let Some((has_other_history, clearance, has_unasked, is_taken_over)) = found else {
+                return Ok(if is_former(&self.map, &self.address) { Confirmation::Lost } else { Confirmation::Enough });
+            };
+            match clearance {
+                _ if has_other_history => return Ok(Confirmation::Lost),
+                _ if has_unasked => {
+                    self.topology.replication().ask_departed(&self.address, self.upstreams.config(), lag).await;
+                    continue;
+                }
+                _ if is_taken_over => self.topology.request_refresh(),
+                Clearance::Given => return Ok(Confirmation::Enough),
+                Clearance::Pending(limit) if waited >= limit => drop(self.with(Server::refuse)),
+                // The caller asks again at once, so the pause is here.
+                Clearance::Refused if waited >= PROBE_PAUSE => return Ok(Confirmation::Lost),
+                Clearance::Pending(_) | Clearance::Refused => {}
+            }
+            let pause = (waited / 4).clamp(LOOK_AGE / 10, LOOK_AGE);
+            tokio::time::sleep(pause).await;
+            waited += pause;
+        }
+    }
+
+    /// Waits for the replicas that are in step, and gives up those that take more than `lag`. Without any, it asks only if it `insists`.
+    async fn wait_in_step(&self, send: &mut impl Sender, at: &Participant, lag: Duration, insists: bool) -> Result<(), Uncounted> {
+        let wanted = self.with(|server| server.replicas.awaited()).unwrap_or(0);
+        if wanted == 0 && !insists {
+            return Ok(());
+        }
+        let lacked = match self.wait_for_offset(send, at, wanted, Instant::now() + lag, |server, offset| server.replicas.lack(offset)).await
+        {
+            Err(Uncounted::Unable) => Some(u64::MAX).filter(|_| wanted > 0),
+            lacked => lacked?,
         };
         if let Some(offset) = lacked {
             self.counts.count(Counter::WaitTimeouts);
             self.with(|server| server.replicas.give_up(offset, Instant::now()));
         }
-        Ok(if self.is_replaced(send, begun, lag).await { Confirmation::Lost } else { Confirmation::Enough })
+        Ok(())
     }
 
-    /// Whether another server has taken this one's place since the wait has `begun`. A possible successor has so long a `limit` to answer.
-    async fn is_replaced(&self, send: &mut impl Sender, begun: Instant, limit: Duration) -> bool {
-        let unasked = self.with(|server| server.replicas.unasked()).unwrap_or_default();
-        join_all(unasked.iter().map(async |replica| {
-            let info = replication_info(self.upstreams.config(), replica, limit).await;
-            let report = info.and_then(|info| Report::read(&info, Instant::now()));
-            self.with(|server| server.hear_departed(replica, report.as_ref()));
-        }))
-        .await;
-        loop {
-            match self.with(|server| (server.since > begun, server.replicas.have_taken_over(Instant::now()))) {
-                None => return is_former(&self.map, &self.address),
-                Some((has_other_history, false)) => return has_other_history,
-                Some((_, true)) => self.topology.request_refresh(),
-            }
-            tokio::time::sleep(LOOK_AGE).await;
-            if self.look(send).await.is_err() {
-                return true;
-            }
+    /// Waits until `wanted` replicas have all that the primary has answered, where WAIT also counts tools.
+    pub(super) async fn wait_beside_tools(
+        &self,
+        send: &mut impl Sender,
+        at: &Participant,
+        wanted: usize,
+        deadline: Instant,
+    ) -> Result<Confirmation, UpstreamError> {
+        let is_short = |server: &Server, offset| server.replicas.having(offset) < wanted;
+        match self.wait_for_offset(send, at, wanted, deadline, is_short).await {
+            Ok(None) if self.with(|server| is_short(server, 0)) == Some(false) => Ok(Confirmation::Enough),
+            Ok(_) => Ok(Confirmation::TooFew),
+            Err(uncounted) => uncounted.into_confirmation(),
         }
     }
 
-    /// Returns the offset that an awaited replica lacks after `lag`, if one does.
+    /// Waits for `wanted` replicas, and for more while the server `is_short` of the right ones. Returns the offset that these lack at `deadline`.
     async fn wait_for_offset(
         &self,
         send: &mut impl Sender,
         at: &Participant,
-        begun: Instant,
-        lag: Duration,
+        mut wanted: usize,
+        deadline: Instant,
+        is_short: impl Fn(&Server, u64) -> bool,
     ) -> Result<Option<u64>, Uncounted> {
-        let mut wanted = self.with(|server| server.replicas.awaited()).unwrap_or(0);
-        let mut needed = None;
-        while wanted > 0 {
-            let (report, count) = self.count(send, at, wanted, lag.saturating_sub(begun.elapsed())).await?;
+        let (begun, mut needed) = (Instant::now(), None);
+        loop {
+            let (report, count) = self.count(send, at, wanted, deadline.saturating_duration_since(Instant::now())).await?;
             if count >= report.online() + report.readers() {
                 self.with(|server| server.replicas.all_have(begun));
-                break;
+                return Ok(None);
             }
             let (offset, report) = (*needed.get_or_insert(report.offset), self.look(send).await?);
-            if self.with(|server| server.replicas.lack(offset)) != Some(true) {
-                break;
+            if self.with(|server| is_short(server, offset)) != Some(true) {
+                return Ok(None);
             }
-            if count < wanted || begun.elapsed() >= lag {
+            if count < wanted || Instant::now() >= deadline {
                 return Ok(Some(offset));
             }
             wanted = report.acknowledging(offset) + 1;
         }
-        Ok(None)
     }
 
     /// Admits the replicas that acknowledge a write within `limit`.
@@ -153,11 +195,19 @@ impl Primary {
         replies.first().and_then(|reply| self.observe(reply, asked)).ok_or(Uncounted::Lost)
     }
 
-    fn with<T>(&self, visit: impl FnOnce(&mut Server) -> T) -> Option<T> {
+    pub(super) fn has_deciders(&self) -> bool {
+        self.with(|server| server.roll.is_some()) == Some(true)
+    }
+
+    pub(super) fn claim_look(&self, now: Instant) -> bool {
+        self.with(|server| server.claim_look(now, LOOK_AGE)) == Some(true)
+    }
+
+    pub(super) fn with<T>(&self, visit: impl FnOnce(&mut Server) -> T) -> Option<T> {
         self.topology.replication().with(&self.address, visit)
     }
 
-    fn observe(&self, reply: &Bytes, asked: Instant) -> Option<Report> {
+    pub(super) fn observe(&self, reply: &Bytes, asked: Instant) -> Option<Report> {
         let report = Report::read(&String::from_utf8_lossy(Value::parse(reply).ok()?.text()?), asked)?;
         self.topology.replication().observe(&self.address, &report);
         Some(report)
@@ -185,8 +235,11 @@ impl Sender for Leased {
 #[derive(Default)]
 struct Due {
     probe: Option<Instant>,
-    promotion: Option<(Instant, Vec<NodeAddr>)>,
+    promotion: Option<(Instant, Listing)>,
 }
+
+/// Where a primary's replicas are; how many its deciders have reached, and how many addresses they tell.
+type Listing = (Vec<NodeAddr>, Option<(usize, usize)>);
 
 impl Shards {
     pub(super) fn primary_at(&self, node: &Node) -> Primary {
@@ -194,15 +247,15 @@ impl Shards {
         Primary { address: node.address().clone(), topology, counts, map: self.upstreams.map(), upstreams: Rc::clone(&self.upstreams) }
     }
 
-    /// Whether a transaction over shards waits for a replica of `node` because that one is in step, or was until just now.
+    /// Whether a transaction over shards waits for a replica of `node` because that one is in step, or may be about to replace it.
     pub(in crate::txn) fn awaits_replicas(&self, node: &Node) -> bool {
-        let awaits = || self.topology.replication().with(node.address(), |server| server.replicas.delay_votes());
+        let awaits = || self.topology.replication().with(node.address(), Server::delays_votes);
         self.config.wait.is_auto() && awaits().unwrap_or_else(|| is_former(&self.upstreams.map(), node.address()))
     }
 
     /// Asks the primary of `participant` for its replicas, unless that was done just now. The answer comes before that of a later step.
     pub(in crate::txn) fn look_beside(&self, participant: &Participant) {
-        let Some(node) = part::place(&self.upstreams.map(), participant).and_then(|place| self.upstreams.primary(place.shard)) else {
+        let Some(node) = self.node_of(participant) else {
             return;
         };
         let asked = Instant::now();
@@ -227,8 +280,8 @@ impl Shards {
             let nodes = map.ids().filter_map(|shard| Some((shard, self.upstreams.primary(shard)?)));
             let tended = nodes.map(|(shard, node)| (shard, dues.remove(node.address()).unwrap_or_default(), node));
             let tended = join_all(tended.map(async |(shard, mut due, node)| {
-                self.probe_if_due(shard, &node, &mut due).await;
                 self.ask_promotion_if_due(&node, &mut due);
+                self.probe_if_due(shard, &node, &mut due).await;
                 (node.address().clone(), due)
             }));
             dues = tended.await.into_iter().collect();
@@ -241,38 +294,47 @@ impl Shards {
             .replication()
             .with(node.address(), |server| (server.replicas.count(Standing::Behind), server.replicas.is_unprotected()));
         let Some((behind, is_unprotected)) = counts.filter(|_| due.probe.is_none_or(|at| at <= Instant::now())) else { return };
-        if behind == 0 && !is_unprotected {
+        if behind == 0 && !is_unprotected && self.can_confirm(node) {
             return;
         }
-        let (primary, lag) = (self.primary_at(node), self.config.wait.lag);
+        let (primary, wait) = (self.primary_at(node), self.config.wait);
+        let (lag, is_short) = (wait.lag, primary.with(|server| server.has_enough) == Some(Some(false)));
         let probe = async {
-            if behind == 0 {
+            if behind == 0 && !is_short {
                 // The control plane of a cluster would take seconds to see that a replica is back.
                 return primary.look(&mut node.shared(0, Proto::Resp2)).await.map(drop);
             }
             let at = any_participant(&primary.map, shard).ok_or(Uncounted::Lost)?;
             let mut leased = node.lease(0, Proto::Resp2, lag).await.map_err(Uncounted::Failed)?;
             // Half of the time, so that a replica near the bound does not stall clients again and again.
-            primary.probe(&mut leased, &at, lag / 2).await
+            if behind > 0 {
+                primary.probe(&mut leased, &at, lag / 2).await?;
+            }
+            if is_short {
+                primary.require(&mut leased, &at, wait).await.map_err(Uncounted::Failed)?;
+            }
+            Ok(())
         };
         // A primary that hangs must not keep the other shards waiting for long.
-        let is_unable = matches!(tokio::time::timeout(lag + PROBE_PAUSE, probe).await, Ok(Err(Uncounted::Unable)));
+        let limit = lag + PROBE_PAUSE + if is_short { 2 * wait.timeout } else { Duration::ZERO };
+        let is_unable = matches!(tokio::time::timeout(limit, probe).await, Ok(Err(Uncounted::Unable)));
         due.probe = Some(Instant::now() + if is_unable { UNABLE_PAUSE } else { PROBE_PAUSE });
     }
 
     fn ask_promotion_if_due(&self, node: &Node, due: &mut Due) {
-        let addresses = self.topology.replication().with(node.address(), |server| server.replicas.addresses()).unwrap_or_default();
-        if !self.config.wait.is_auto() || due.promotion.as_ref().is_some_and(|(at, asked)| *at > Instant::now() && *asked == addresses) {
+        let listing = self.topology.replication().with(node.address(), |server| {
+            (
+                server.replicas.addresses(),
+                server.roll.as_ref().map(|roll| (roll.replicas.saturating_sub(roll.unreached), roll.addresses.len())),
+            )
+        });
+        let Some(listing) = listing.filter(|_| self.config.wait.replicas != Some(0)) else { return };
+        if due.promotion.as_ref().is_some_and(|(at, asked)| *at > Instant::now() && *asked == listing) {
             return;
         }
-        for replica in addresses.clone() {
-            let primary = self.primary_at(node);
-            self.spawn(async move {
-                let is_promotable = is_promotable(primary.upstreams.config(), &replica, primary.map.mode()).await;
-                primary.with(|server| server.replicas.set_promotable(&replica, is_promotable));
-            });
-        }
-        due.promotion = Some((Instant::now() + PROMOTION_PAUSE, addresses));
+        let Primary { address, topology, upstreams, .. } = self.primary_at(node);
+        self.spawn(async move { topology.replication().identify_replicas(&address, upstreams.config()).await });
+        due.promotion = Some((Instant::now() + PROMOTION_PAUSE, listing));
     }
 }
 
@@ -282,7 +344,7 @@ fn is_former(map: &SlotMap, address: &NodeAddr) -> bool {
     map.is_serving(address) || map.find(address).is_none()
 }
 
-fn info() -> Request {
+pub(super) fn info() -> Request {
     Request::new(&["INFO", "replication"])
 }
 

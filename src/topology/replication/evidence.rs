@@ -1,0 +1,147 @@
+//! What shows that no failover is coming. Nothing here asks or waits.
+//!
+//! The *deciders* of a shard are its sentinels, or the primaries of its cluster. A replica that falls silent may be on their side of a
+//! partition, and about to be promoted. So a vote counts without it only on one of two grounds:
+//!
+//! - A majority of the deciders has heard from the primary since then, and none is replacing it.
+//! - The replica is dead: its primary has lost the connection, its port refuses new ones, and no decider has one.
+//!
+//! Either holds for a [`LEASE`].
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use crate::config::SentinelConfig;
+use crate::node_addr::NodeAddr;
+
+/// Who decides a shard's failovers, and which replicas they know. A primary that is cut off lists none of these.
+#[derive(Clone, Debug, Default)]
+pub struct Roll {
+    /// `None` in a cluster.
+    pub sentinels: Option<SentinelConfig>,
+    /// How many replicas they know, whatever their health.
+    pub replicas: usize,
+    /// How many of these have never answered them.
+    pub unreached: usize,
+    /// Where the replicas are, as far as they tell.
+    pub addresses: BTreeSet<NodeAddr>,
+    /// They have just chosen this primary, so they have heard from it.
+    pub is_elected: bool,
+    /// Since when no majority of them answers.
+    pub lost: Option<Instant>,
+}
+
+/// The last word of one decider.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Word {
+    Silent,
+    /// It refuses or closes connections.
+    Closed,
+    Given(Testimony),
+}
+
+/// What a decider knows of the shard.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Testimony {
+    pub(super) stance: Stance,
+    /// `None` if it does not tell.
+    pub(super) candidates: Option<Candidates>,
+}
+
+/// What a decider thinks of the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stance {
+    /// It has `heard` from it then or later, which counts `until` then.
+    Vouches { heard: Instant, until: Instant },
+    /// It has no news, or watches another server.
+    Abstains,
+    /// It waits for an answer in vain.
+    Misses,
+    /// A failover is due, under way or over.
+    Replaces,
+}
+
+impl Stance {
+    pub(super) fn heard_at(heard: Instant) -> Self {
+        Self::Vouches { heard, until: heard + LEASE }
+    }
+}
+
+/// The replicas that a decider might promote.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidates {
+    pub(super) known: usize,
+    /// Those to which it is connected.
+    pub(super) linked: usize,
+}
+
+/// All that an [inquest](super::inquest) has found so far.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    /// One for each decider; `None` before its first.
+    pub(super) words: Vec<Option<Word>>,
+    /// So many sentinels begin a failover when they miss the primary, whatever the others hear.
+    pub(super) quorum: Option<usize>,
+    /// When the ports of the absent replicas were tried, and which have refused.
+    pub(super) closed: Option<(Instant, Vec<NodeAddr>)>,
+    /// The cluster's nodes refuse beacons, so news of the primary takes seconds.
+    pub(super) is_slow: bool,
+}
+
+impl Findings {
+    fn testimonies(&self) -> impl Iterator<Item = &Testimony> {
+        self.words.iter().filter_map(|word| if let Some(Word::Given(testimony)) = word { Some(testimony) } else { None })
+    }
+
+    /// Until when a majority vouches for the primary that has heard from it `since` then.
+    pub(super) fn vouched_until(&self, since: Option<Instant>) -> Option<Instant> {
+        let count = |stance| self.testimonies().filter(|testimony| testimony.stance == stance).count();
+        if count(Stance::Replaces) > 0 || self.quorum.is_some_and(|quorum| count(Stance::Misses) >= quorum) {
+            return None;
+        }
+        let mut ends = Vec::from_iter(self.testimonies().filter_map(|testimony| match testimony.stance {
+            Stance::Vouches { heard, until } if Some(heard) >= since => Some(until),
+            _ => None,
+        }));
+        ends.sort_unstable();
+        ends.into_iter().nth_back(self.words.len() / 2)
+    }
+
+    /// Whether each decider that answers tells its candidates, and `holds` is true of them.
+    pub(super) fn all_have(&self, holds: impl Fn(Candidates) -> bool) -> bool {
+        self.testimonies().all(|testimony| testimony.candidates.is_some_and(&holds))
+    }
+
+    /// Whether so many deciders refuse connections that a firewall is as likely a cause as their death.
+    pub(super) fn is_walled(&self) -> bool {
+        2 * self.words.iter().filter(|word| matches!(word, Some(Word::Closed))).count() >= self.words.len()
+    }
+}
+
+/// Longer than the second between two PINGs of a sentinel, and far shorter than the time-outs after which deciders act by default.
+pub(super) const LEASE: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use super::Stance::{Abstains, Misses, Replaces};
+    use super::*;
+
+    #[test]
+    fn a_majority_vouches_unless_enough_others_object() {
+        let start = Instant::now();
+        let at = |second| start + Duration::from_secs(second);
+        let heard = |second| Stance::heard_at(at(second));
+        for (stances, quorum, until) in [
+            (&[heard(5), heard(7), heard(6)][..], 2, Some(8)),
+            (&[heard(5), heard(7), Misses], 2, Some(7)),
+            (&[heard(5), heard(7), Misses], 1, None),
+            (&[heard(5), heard(7), Replaces], 2, None),
+            (&[heard(4), heard(7), heard(4)], 2, None),
+            (&[heard(7), Abstains], 2, None),
+        ] {
+            let words = stances.iter().map(|&stance| Some(Word::Given(Testimony { stance, candidates: None }))).collect();
+            let findings = Findings { words, quorum: Some(quorum), ..Findings::default() };
+            assert_eq!(findings.vouched_until(Some(at(5))), until.map(at), "{stances:?}");
+        }
+    }
+}

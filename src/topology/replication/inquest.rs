@@ -1,0 +1,161 @@
+//! Gathers [evidence](super::evidence) for the shards that miss a replica, as long as transactions need it.
+//!
+//! Each decider is asked again and again on a connection of its own, so that a silent one delays no other. A decider that forbids weft's
+//! questions counts as having heard: such a shard is no worse off than one without deciders.
+
+mod peers;
+mod sentinels;
+
+use std::collections::HashMap;
+use std::io::ErrorKind;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use redis::RedisResult;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+
+use super::Server;
+use super::evidence::{Findings, Testimony, Word};
+use crate::config::UpstreamConfig;
+use crate::node_addr::NodeAddr;
+use crate::topology::inquiry::{AskError, patience};
+use crate::topology::published::Published;
+use crate::transport::dial;
+
+/// Holds an inquest for each primary that wants evidence, until the task is aborted.
+pub(in crate::topology) async fn hold_inquests(published: Arc<Published>, upstream: UpstreamConfig) {
+    let (mut tasks, mut open) = (JoinSet::new(), HashMap::<NodeAddr, AbortHandle>::new());
+    loop {
+        open.retain(|_, task| !task.is_finished());
+        for primary in published.replication.wanting_evidence() {
+            let (published, upstream) = (Arc::clone(&published), upstream.clone());
+            let inquest = Inquest { primary: primary.clone(), published, upstream, begun: Instant::now(), findings: Mutex::default() };
+            open.entry(primary).or_insert_with(|| tasks.spawn(inquest.hold()));
+        }
+        tokio::select! {
+            () = published.replication.evidence_wanted.notified() => {}
+            Some(_) = tasks.join_next() => {}
+        }
+    }
+}
+
+/// The questions about one primary.
+struct Inquest {
+    primary: NodeAddr,
+    published: Arc<Published>,
+    upstream: UpstreamConfig,
+    begun: Instant,
+    findings: Mutex<Findings>,
+}
+
+/// A decider, and the way to ask it.
+trait Decider {
+    type Line;
+
+    async fn connect(&self) -> Result<Self::Line, AskError>;
+
+    async fn testify(&self, line: &mut Self::Line) -> Result<Testimony, AskError>;
+}
+
+impl Inquest {
+    /// Ends when no evidence is wanted any more, or the deciders may be others.
+    async fn hold(self) {
+        let mut maps = self.published.map.subscribe();
+        let map = Arc::clone(&maps.borrow_and_update());
+        let ask = async {
+            match self.with(|server| server.roll.as_ref()?.sentinels.clone()).flatten() {
+                Some(config) => sentinels::ask(&self, &config).await,
+                None => peers::ask(&self, &map).await,
+            }
+        };
+        tokio::select! {
+            () = ask => {}
+            () = self.try_ports() => {}
+            () = self.judge() => {}
+            _ = maps.changed() => {}
+        }
+    }
+
+    async fn judge(&self) {
+        let mut first = None;
+        while self.with(|server| server.wants_evidence()) == Some(true) {
+            sleep(HASTE / 2).await;
+            let (findings, now) = (self.findings(), Instant::now());
+            // An objection must not lose to faster answers.
+            if !findings.words.is_empty() && (findings.words.iter().all(Option::is_some) || now > *first.get_or_insert(now) + PAUSE) {
+                self.with(|server| server.weigh(&findings, now));
+            }
+        }
+    }
+
+    /// Keeps the word of `decider`, which has the place `seat` in the findings, up to date.
+    async fn question<D: Decider>(&self, seat: usize, decider: D) {
+        let (mut kept, limit) = (None, patience(&self.upstream));
+        loop {
+            let asked = async {
+                let mut line = match kept.take() {
+                    Some(line) => line,
+                    None => decider.connect().await?,
+                };
+                decider.testify(&mut line).await.inspect(|_| kept = Some(line))
+            };
+            let word = match timeout(limit, asked).await {
+                Ok(Ok(testimony)) => Word::Given(testimony),
+                Ok(Err(AskError::Redis(error))) if error.is_io_error() && !error.is_timeout() => Word::Closed,
+                _ => Word::Silent,
+            };
+            self.findings().words[seat] = Some(word);
+            self.pause().await;
+        }
+    }
+
+    /// Finds the absent replicas whose ports refuse connections. It sends nothing.
+    async fn try_ports(&self) {
+        loop {
+            let (tried, away) = (Instant::now(), self.with(|server| server.replicas.last_addresses()).unwrap_or_default());
+            let closed = join_all(away.into_iter().map(|address| async move {
+                let is_closed = dial(&address, &self.upstream).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
+                is_closed.then_some(address)
+            }));
+            let closed = closed.await.into_iter().flatten().collect();
+            self.findings().closed = Some((tried, closed));
+            self.pause().await;
+        }
+    }
+
+    /// The time between two questions. It is short while transactions wait for the answer.
+    async fn pause(&self) {
+        let end = Instant::now() + PAUSE;
+        loop {
+            sleep(HASTE).await;
+            let now = Instant::now();
+            if now >= end || self.with(|server| server.has_evidence(now) || server.is_refused()) != Some(true) {
+                return;
+            }
+        }
+    }
+
+    fn with<T>(&self, visit: impl FnOnce(&mut Server) -> T) -> Option<T> {
+        self.published.replication.with(&self.primary, visit)
+    }
+
+    fn findings(&self) -> MutexGuard<'_, Findings> {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// `None` if the server lacks or forbids the command.
+fn allowed<T>(reply: RedisResult<T>) -> RedisResult<Option<T>> {
+    match reply {
+        Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) && !error.to_string().contains("max number of clients") => Ok(None),
+        reply => reply.map(Some),
+    }
+}
+
+const PAUSE: Duration = Duration::from_millis(500);
+const HASTE: Duration = Duration::from_millis(50);
+
+/// A decider that has waited so many milliseconds for the answer to a PING misses the primary.
+const OVERDUE_MS: u64 = 500;

@@ -1,0 +1,88 @@
+//! What a primary lists as a replica may be a tool, and the address that it announces may be another server's.
+
+use std::io::Read as _;
+use std::net::TcpListener;
+
+use super::semi_sync::{counted, must_wait_for, patient, replica, transfer, unreplicated};
+use super::*;
+use crate::support::{PATIENCE, Server, eventually, reserved_port};
+
+/// A program that gets the stream of `primary`, announces `port`, and acknowledges `offset` once.
+fn tool(primary: &Server, port: u16, offset: u64) -> Client {
+    let mut tool = primary.client();
+    tool.must_ok(&format!("REPLCONF listening-port {port}"));
+    tool.send("PSYNC ? -1");
+    let is_listed = |text: String| primary.client().call("INFO replication").text().unwrap().contains(&text);
+    eventually(PATIENCE, "the tool is online", || is_listed(format!("port={port},state=online")));
+    tool.send(&format!("REPLCONF ACK {offset}"));
+    eventually(PATIENCE, "it has acknowledged", || is_listed(format!("port={port},state=online,offset={offset},")));
+    tool
+}
+
+const EVERYTHING: u64 = 1 << 40;
+
+#[test]
+fn no_transaction_waits_for_a_tool() {
+    let shards = unreplicated();
+    let _tool = tool(&shards.servers()[0], 0, 1);
+    let weft = Weft::start(&shards);
+    transfer(&mut weft.client(), &keys(&shards, 2, "k"));
+    assert_eq!(counted(&weft, "replica_waits"), 0);
+}
+
+#[test]
+fn a_tool_with_a_port_is_no_node_of_its_cluster() {
+    let (shards, (port, _reserved)) = (Shards::cluster(Flavor::Redis, 2), reserved_port());
+    let mut tool = tool(&shards.servers()[0], port, EVERYTHING);
+    let weft = Weft::start(&shards);
+    eventually(PATIENCE, "a transaction does not wait", || {
+        tool.send(&format!("REPLCONF ACK {EVERYTHING}"));
+        let waits = counted(&weft, "replica_waits");
+        transfer(&mut weft.client(), &keys(&shards, 2, "k"));
+        counted(&weft, "replica_waits") == waits
+    });
+}
+
+#[test]
+fn a_tool_stands_in_for_no_replica() {
+    let shards = unreplicated();
+    let ((lag, mut replica), _other) = (replica(&shards, &[]), shards.follower_of(1));
+    let (_tool, keys) = (tool(&shards.servers()[0], 0, EVERYTHING), keys(&shards, 2, "k"));
+    let numbered = Weft::setup(&shards).set("transactions.wait_replicas", 1);
+    for setup in [Weft::setup(&shards), numbered.clone().set("transactions.wait_timeout_ms", 20_000)] {
+        must_wait_for(&lag, &mut patient(setup).start().client(), &keys);
+    }
+    replica.process().kill();
+    let reply = numbered.start().client().call(&format!("MSET {} 0 {} 0", keys[0], keys[1]));
+    assert!(matches!(&reply, Reply::Error(text) if text.starts_with("NOREPLICAS ")), "{reply:?}");
+}
+
+#[test]
+fn the_priority_of_another_shards_replica_does_not_count() {
+    let shards = unreplicated();
+    let other = shards.follower_of(1);
+    other.client().must_ok("CONFIG SET replica-priority 0");
+    let (lag, _replica) = replica(&shards, &["--replica-announce-port", &other.address().port().to_string()]);
+    let weft = patient(Weft::setup(&shards)).start();
+    let (keys, mut client) = (keys(&shards, 2, "k"), weft.client());
+    eventually(PATIENCE, "weft has asked at that address", || {
+        let waits = shards.servers()[1].calls("wait");
+        transfer(&mut client, &keys);
+        shards.servers()[1].calls("wait") == waits
+    });
+    must_wait_for(&lag, &mut client, &keys);
+}
+
+#[test]
+fn an_address_that_only_a_replica_names_gets_no_password() {
+    let (shards, elsewhere) = (static_shards(1), TcpListener::bind("127.0.0.1:0").unwrap());
+    let _tool = tool(&shards.servers()[0], elsewhere.local_addr().unwrap().port(), 1);
+    shards.servers()[0].client().must_ok("ACL SETUSER weft on >sesame ~* &* +@all");
+    let _weft = Weft::setup(&shards).set("upstream.username", "weft").set("upstream.password", "sesame").start();
+    elsewhere.set_nonblocking(true).unwrap();
+    let mut sent = String::new();
+    eventually(PATIENCE, "weft asks, and gives up", || {
+        elsewhere.accept().is_ok_and(|(mut caller, _)| caller.read_to_string(&mut sent).is_ok())
+    });
+    assert!(!sent.contains("sesame"), "{sent}");
+}
