@@ -99,6 +99,7 @@
 //! | what wakes a blocked client? | `session/blocking/wake.rs`; after writes of other proxies, `session/blocking/alarm.rs` |
 //! | how do writes reach a cluster's node? | `txn/protocol/runs.rs`; while their slot moves, `txn/one_phase/migrating.rs` |
 //! | what works while a shard's memory is full? | `txn/one_phase/full.rs` |
+//! | what if a shard closes connections for their large replies? | `upstream/overflow.rs` |
 //! | which keys are kept on one shard? | [`affinity`] |
 //! | how does a script find keys of other shards? | `txn/compute/shim.rs`, `txn/compute/lua/copies.lua` |
 //! | what keeps a script to its keys? | `session/script.rs`, `txn/compute/shim.rs`, `txn/compute/lua/declared.lua` |

@@ -85,7 +85,7 @@ use crate::command::{CommandSpec, Handling, MultiKeyClass};
 use crate::config::{self, Config, Current, Isolation, MultiKey, ReadFrom};
 use crate::metrics::{Metrics, Seldom, WorkerMetrics};
 use crate::resp::{Limits, ReplyWriter, Request, error_reply};
-use crate::topology::Topology;
+use crate::topology::{OutputLimit, Topology};
 use crate::txn::watch::Watch;
 use crate::txn::{ContentionHint, Engine, PendingAcks};
 use crate::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
@@ -213,6 +213,8 @@ struct Session {
     seen: u32,
     /// Which write batcher sends the session's writes while any of them is in flight.
     conn_index: ConnIndex,
+    /// The limit by which the requests in flight have got their connections.
+    output_limit: OutputLimit,
     /// The session reads no more, and ends when all replies are written.
     closing: bool,
     /// Writes that were dispatched but not sent yet.
@@ -309,6 +311,7 @@ fn begin(
         full_conn: None,
         runs: WriteRuns::default(),
         conn_index: ConnIndex::default(),
+        output_limit: OutputLimit::None,
         writes,
         closing: false,
         seen,

@@ -40,6 +40,7 @@ mod listener_conn;
 mod meter;
 mod monitor_conn;
 mod node;
+pub mod overflow;
 mod pulse;
 mod replica_wait_conn;
 mod replicas;
@@ -53,7 +54,7 @@ mod step_batcher;
 mod subscriber;
 mod write_batcher;
 
-pub use call::{SentCall, call, call_armed, call_by, call_dedicated, call_noting, call_written, needs_own_conn, read_node};
+pub use call::{SentCall, call, call_armed, call_by, call_dedicated, call_node, call_noting, call_written, needs_own_conn, read_node};
 pub use catalogue::learn_catalogue;
 pub use contain::contained_task;
 pub use delimiter::{delimit_by_echo, trust_scripts};

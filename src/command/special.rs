@@ -36,6 +36,16 @@ pub fn with_least_wait(spec: &CommandSpec, request: &Request) -> Request {
     Request::new(&args)
 }
 
+/// Whether the reply to `request` may hold stored data, and so be of any size.
+pub fn returns_data(spec: &CommandSpec, request: &Request) -> bool {
+    match spec.name {
+        "set" => request.args_from(3).any(|option| option.eq_ignore_ascii_case(b"GET")),
+        "sort" | "xreadgroup" | "xclaim" | "xautoclaim" | "lmove" | "blmove" | "georadius" | "georadiusbymember" => true,
+        // Such as GETDEL, HGETEX, LPOP, ZMPOP and JSON.ARRPOP.
+        name => !spec.is_write() || name.contains("get") || name.contains("pop"),
+    }
+}
+
 /// Whether `request` is a SET without options, which does what MSET does with each of its pairs.
 pub fn is_plain_set(spec: &CommandSpec, request: &Request) -> bool {
     request.argc() == 3 && spec.name == "set"

@@ -3,13 +3,13 @@
 use super::Finding;
 use super::Severity::{Fatal, Warning};
 use crate::config::Config;
-use crate::topology::{Probed, ServerFacts, ServerKind, rights};
+use crate::topology::{OutputLimit, Probed, ServerFacts, ServerKind, rights};
 
 /// The findings at the server that has these `facts`.
 pub(super) fn of(config: &Config, facts: &ServerFacts) -> impl Iterator<Item = Finding> + use<> {
     let found = &facts.probed;
     let able = [scripts(found), endpoint(facts), missing(found, true), missing(found, false), eviction(config, facts)];
-    able.into_iter().chain([clock(found), connections(found), replicas(config, found), persistence(found)]).flatten()
+    able.into_iter().chain([clock(found), connections(found), output(found), replicas(config, found), persistence(found)]).flatten()
 }
 
 fn scripts(found: &Probed) -> Option<Finding> {
@@ -57,6 +57,13 @@ fn connections(found: &Probed) -> Option<Finding> {
     let (open, max) = found.scarce_connections?;
     let (meaning, remedy) = ("each client that watches needs one more, and may get UNAVAILABLE", "raise maxclients; see docs/sizing.md");
     Some(Warning.of("maxclients", format!("{open} of {max} connections are in use"), meaning, remedy))
+}
+
+fn output(found: &Probed) -> Option<Finding> {
+    let problem = "maxmemory-clients, or client-output-buffer-limit for normal clients, is below 256 MiB";
+    let meaning = "weft keeps large replies apart from writes, which takes more connections and round trips";
+    let remedy = "set both to 0; `limits.client_output_bytes_max` limits each client of weft";
+    (found.output_limit == OutputLimit::Tight).then(|| Warning.of("output", problem, meaning, remedy))
 }
 
 fn replicas(config: &Config, found: &Probed) -> Option<Finding> {

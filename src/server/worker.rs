@@ -31,7 +31,7 @@ use crate::session::{
 use crate::topology::{Mode, SlotMap};
 use crate::transport::keep_alive;
 use crate::txn::{Engine, Script, TRACE, TxnIds, gate};
-use crate::upstream::{Handshake, Replicas, ScriptSet, Upstreams, contained_task, delimit_by_echo, reply_room, trust_scripts};
+use crate::upstream::{Handshake, Replicas, ScriptSet, Upstreams, contained_task, delimit_by_echo, overflow, reply_room, trust_scripts};
 
 /// Runs worker `index` until the process stops. If it gets `questions`, it answers them.
 ///
@@ -342,7 +342,9 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
 
 /// Tells the connections what the servers allow.
 fn follow_abilities(context: &Context) {
-    delimit_by_echo(context.engine.shards.abilities().allow_echo);
+    let abilities = context.engine.shards.abilities();
+    delimit_by_echo(abilities.allow_echo);
+    overflow::follow(abilities.output_limit, Instant::now());
 }
 
 /// Measures how busy this thread is.

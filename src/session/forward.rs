@@ -5,6 +5,7 @@
 //! Writes that the client pipelines to one participant go as one run. All or nothing of a run takes effect. So the order
 //! of these writes needs no waiting between them.
 
+mod apart;
 mod overtake;
 pub(super) mod replica_reads;
 
@@ -19,11 +20,11 @@ use super::window::{RequestClass, Shape, Window};
 use super::{Pending, Session, rescue};
 use crate::command::{self, KeyError};
 use crate::route::{self, Located, Place, RouteError, Routed};
-use crate::topology::SlotMap;
+use crate::topology::{OutputLimit, SlotMap};
 use crate::txn::path::{Connections, Duty, Path};
 use crate::txn::policy::Policy;
 use crate::txn::{gate, runs};
-use crate::upstream::{ConnIndex, ReplySink, SharedConn, UpstreamError, WriteBatcher, needs_own_conn};
+use crate::upstream::{ConnIndex, ReplySink, SharedConn, UpstreamError, WriteBatcher, needs_own_conn, overflow};
 use crate::ways::Optimization;
 
 /// Writes that were dispatched since the session's task woke up. They are sent before it pauses, as one run for each participant.
@@ -84,6 +85,11 @@ impl Session {
         {
             return step;
         }
+        if (self.output_limit != OutputLimit::None || overflow::limit() != OutputLimit::None)
+            && let Some(step) = self.keep_apart(&routed)
+        {
+            return step(routed.into());
+        }
         let (duty, proto, in_flight) = (self.duty(), self.client.proto(), self.window.in_flight(place));
         let mut to = Towards { session: self, place, batcher: None, shared: None };
         let path = Path::choose(std::iter::once(&routed), duty, proto, in_flight, &mut to).or_else(|| to.choose_exactly(&routed));
@@ -97,7 +103,7 @@ impl Session {
             (Some(path), _, conn) => {
                 let read = if path.is_tracked() { RequestClass::TrackedRead } else { RequestClass::Read };
                 // In a cluster, choosing has looked up only the connection for tracked reads.
-                match conn.filter(|_| place.slot.is_none() || path.is_tracked()).or_else(|| self.shared(place)) {
+                match conn.filter(|_| place.slot.is_none() || path.is_tracked()).or_else(|| self.shared(place, write)) {
                     Some(conn) => self.transmit(&conn, path, routed, if write { RequestClass::Write } else { read }, map),
                     None => self.reply(|reply| rescue::upstream(reply, UpstreamError::NotSent, false, None)),
                 }
@@ -111,9 +117,12 @@ impl Session {
         if self.context.is_strict() { Duty::Strict } else { Duty::Relaxed }
     }
 
-    /// The shared connection to `place`.
+    /// The shared connection to `place`, for a `write` or a read.
     #[inline(always)]
-    fn shared(&self, place: Place) -> Option<Rc<SharedConn>> {
+    fn shared(&self, place: Place, write: bool) -> Option<Rc<SharedConn>> {
+        if self.output_limit != OutputLimit::None && !write && self.reads_apart(place) {
+            return self.context.upstreams.with_primary(place.shard, |node| node.reads(place.db, self.client.proto()));
+        }
         self.context.upstreams.with_primary(place.shard, |node| node.shared(place.db, self.client.proto()))
     }
 
@@ -258,7 +267,7 @@ impl Connections for Towards<'_> {
 
     #[inline(always)]
     fn trusts_gate(&mut self) -> bool {
-        self.shared = self.session.shared(self.place);
+        self.shared = self.session.shared(self.place, false);
         self.shared.as_ref().is_some_and(|conn| conn.trusts_gate())
     }
 

@@ -32,7 +32,7 @@ use crate::topology::ShardId;
 use crate::txn::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::watch::Watch;
 use crate::txn::{ExecError, Executed, PendingAcks};
-use crate::upstream::{ReplySink, WriteBatcher};
+use crate::upstream::{ReplySink, WriteBatcher, overflow};
 
 impl Session {
     /// MULTI, DISCARD, EXEC, WATCH, UNWATCH.
@@ -91,7 +91,9 @@ impl Session {
         let Mode::Multi(queue) = &self.mode else { return false };
         let alone =
             self.window.len() == 0 && self.watch.is_none() && self.client.profile.tracking.is_none() && !self.client.reply_mode.mutes();
-        let alone = alone && queue.placement == self.context.barrier.placement();
+        let alone = alone
+            && queue.placement == self.context.barrier.placement()
+            && !overflow::writes_alone(queue.singles().map(|one| (one.spec, &one.request)));
         let Some(place) = queue.only_place().filter(|_| alone && self.context.is_undisturbed()) else { return false };
         let Mode::Multi(queue) = std::mem::replace(&mut self.mode, Mode::Plain) else { return false };
         let (proto, mut batcher) = (self.client.proto(), None);

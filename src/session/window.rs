@@ -293,8 +293,9 @@ impl Window {
     /// Like [`reply`](Self::reply), for whole frames that exist already. Large ones are not copied.
     pub(super) fn reply_with(&self, pieces: impl IntoIterator<Item = Bytes>) {
         let mut inner = self.inner.borrow_mut();
-        let Inner { out, held, entries, counts, .. } = &mut *inner;
+        let Inner { out, held, entries, counts, flow, .. } = &mut *inner;
         for piece in pieces {
+            flow.note_exclusive(piece.len());
             rescue::count(counts, &piece);
             if entries.is_empty() {
                 out.append(piece);

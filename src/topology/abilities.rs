@@ -1,5 +1,6 @@
 //! Which ways the servers allow. Slots move between them, so a way is taken only if every server allows it.
 
+use super::output_limit::OutputLimit;
 use super::probe::ServerKind;
 use super::published::Facts;
 use super::rights::{ECHO, TRACKING};
@@ -13,6 +14,8 @@ pub struct Abilities {
     lacks_tracking: bool,
     /// The probe has found ECHO allowed, and nowhere forbidden.
     pub allow_echo: bool,
+    /// The tightest of all.
+    pub output_limit: OutputLimit,
     /// Some server may evict records and locks.
     pub evicts: bool,
     /// Some server does that by frequency of use, so fresh keys go first.
@@ -26,6 +29,7 @@ impl Abilities {
             kind: (mode == Mode::Static).then_some(ServerKind::Node),
             lacks_tracking: false,
             allow_echo: false,
+            output_limit: OutputLimit::None,
             evicts: false,
             evicts_fresh_keys: false,
         }
@@ -39,6 +43,7 @@ impl Abilities {
             kind: facts.values().filter_map(|facts| facts.probed.kind).max().or(self.kind),
             lacks_tracking: lacks(TRACKING),
             allow_echo: facts.values().any(|facts| facts.probed.kind.is_some()) && !lacks(ECHO),
+            output_limit: facts.values().map(|facts| facts.probed.output_limit).max().unwrap_or(self.output_limit),
             evicts: facts.values().any(|facts| facts.may_evict_records()),
             evicts_fresh_keys: facts.values().any(|facts| facts.maxmemory_policy == "allkeys-lfu"),
         }

@@ -7,6 +7,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{RedisError, RedisResult, Value};
 
 use super::facts::ServerFacts;
+use super::output_limit::OutputLimit;
 use super::rights;
 
 /// What the last try at a server has shown.
@@ -26,6 +27,8 @@ pub struct Probed {
     pub replicas: Option<u64>,
     /// Whether it says that it has no append-only file.
     pub lacks_aof: bool,
+    /// How much it lets a connection leave unread.
+    pub output_limit: OutputLimit,
 }
 
 /// What answers at a shard's address. Of several, the greatest allows the least.
@@ -128,7 +131,14 @@ async fn ask(connection: &MultiplexedConnection, is_clustered: bool, before: Opt
         Err(_) if found.kind.is_some() => {}
         Err(_) => return None,
     }
+    // A refused question would fill ACL LOG.
+    found.output_limit = if found.missing.contains(&"config|get") { OutputLimit::Possible } else { output_limit(connection).await };
     Some(found)
+}
+
+async fn output_limit(connection: &MultiplexedConnection) -> OutputLimit {
+    let answer = redis::Cmd::new().arg(&OutputLimit::QUESTION).query_async::<Vec<(String, String)>>(&mut connection.clone()).await;
+    OutputLimit::read(&Vec::from_iter(answer.into_iter().flatten().flat_map(<[String; 2]>::from)))
 }
 
 /// The answer of the script, with these `keys`, for the rights of these `names`.

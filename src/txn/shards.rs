@@ -200,7 +200,7 @@ impl Shards {
         let (deadline, mut tries) = (Instant::now() + self.config.lock_wait_timeout, 0);
         loop {
             let node = self.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
-            match crate::upstream::call(&node.shared(db, proto), std::slice::from_ref(request)).await {
+            match crate::upstream::call_node(&node, db, proto, std::slice::from_ref(request), &mut None).await {
                 // A node that has become a replica redirects no command without keys.
                 Ok(replies) if replies.iter().any(|reply| reply.starts_with(b"-READONLY ")) && Instant::now() < deadline => {
                     self.follow(target::Redirect::Refresh, tries).await;

@@ -16,7 +16,7 @@ use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::protocol::{LockKeys, Participant, denial, part};
 use crate::txn::shards::target::{Attempt, Redirect};
 use crate::txn::wait::Waits;
-use crate::upstream::{Confirmation, Node};
+use crate::upstream::{Confirmation, Node, overflow};
 
 /// Carries out one command at its participant, respecting locks if `strict`. Users' scripts always respect them: they need a connection
 /// of their own anyway, and an error that a script makes up must not be taken for a redirect.
@@ -27,7 +27,7 @@ pub(super) async fn command(waits: &Waits, command: Routed, proto: Proto, strict
     let write = command.writes();
     let duty = if strict { Duty::Strict } else { Duty::Relaxed };
     let path = Path::choose([&command].into_iter(), duty, proto, InFlight::default(), &mut Batcher(|| false));
-    if !matches!(path, Some(Path::Plain | Path::Checked)) {
+    if !matches!(path, Some(Path::Plain | Path::Checked)) || overflow::writes_alone([(command.spec, &command.request)].into_iter()) {
         return batch(waits, &[command], proto).await.map(|mut replies| replies.pop().unwrap_or_default());
     }
     let batch = waits.shards.batch_of(command.place, std::iter::once(&command), &[], proto)?;
@@ -64,6 +64,7 @@ async fn batch_at(waits: &Waits, commands: &[Routed], proto: Proto, confirms: bo
             };
             let done = |attempt: Attempt<_>| attempt.map(|replies| (replies, Some(Rc::clone(target.node()))));
             let path = match choose(true) {
+                _ if overflow::writes_alone(commands.iter().map(|one| (one.spec, &one.request))) => Some(Path::Native),
                 Some(Path::Batched) if let Some(attempt) = one_phase::batched(&target, proto, &batch).await => return done(attempt),
                 Some(Path::Batched) => choose(false),
                 path => path,

@@ -11,11 +11,13 @@ use futures::future::LocalBoxFuture;
 use super::delimiter;
 use super::error::UpstreamError;
 use super::node::Node;
+use super::overflow;
 use super::reply_room::{self, ReplyRoom};
 use super::server_run::ServerRun;
 use super::shared::{ReplySink, SharedConn};
 use super::write_batcher::WriteBatcher;
 use crate::resp::{Frame, Proto, to_owned_frame};
+use crate::topology::OutputLimit;
 
 /// Sends `requests` adjacent to each other on `conn` and returns the reply frame of each.
 ///
@@ -127,13 +129,30 @@ pub async fn call_dedicated(
     leased.call(requests).await
 }
 
+/// Like [`call_noting`], on the shared connection to `node`, or on a leased one if the requests or their replies may be too large for that.
+///
+/// # Errors
+/// As [`call_dedicated`].
+pub async fn call_node(
+    node: &Rc<Node>,
+    db: u32,
+    proto: Proto,
+    requests: &[impl Frame],
+    run: &mut Option<ServerRun>,
+) -> Result<Vec<Bytes>, UpstreamError> {
+    if needs_own_conn(requests) || overflow::reads_alone() {
+        return Box::pin(call_dedicated(node, db, proto, requests, run)).await;
+    }
+    call_noting(&node.shared(db, proto), requests, run).await
+}
+
 /// Like [`call`], on the shared connection to `node`, or on a leased one if the requests [need that](needs_own_conn). They must
 /// leave no change behind: they are repeated if there was no room for their replies.
 ///
 /// # Errors
 /// As [`call_dedicated`].
 pub async fn read_node(node: &Rc<Node>, db: u32, proto: Proto, requests: &[impl Frame]) -> Result<Vec<Bytes>, UpstreamError> {
-    if needs_own_conn(requests) {
+    if needs_own_conn(requests) || overflow::limit() == OutputLimit::Tight {
         Box::pin(call_dedicated(node, db, proto, requests, &mut None)).await
     } else {
         exchange(&node.shared(db, proto), requests, &mut None, true).await

@@ -168,6 +168,12 @@ impl Node {
         known.unwrap_or_else(|| self.open(db, proto, Role::Common))
     }
 
+    /// The shared connection that has only reads, so that its [overflow](super::overflow) costs no write.
+    pub fn reads(&self, db: u32, proto: Proto) -> Rc<SharedConn> {
+        let known = self.shared.find(db, proto, |entry| matches!(entry.role, Role::Reads).then_some(&entry.conn));
+        known.unwrap_or_else(|| self.open(db, proto, Role::Reads))
+    }
+
     /// A second shared connection, for small reads while large replies congest the first. `None` once the node is closed.
     pub fn bypass(&self, db: u32, proto: Proto) -> Option<Rc<SharedConn>> {
         let known = self.shared.find(db, proto, |entry| matches!(entry.role, Role::Bypass).then_some(&entry.conn));

@@ -374,6 +374,12 @@ impl SharedConn {
 
     /// Fails all expected replies and empties the buffers.
     fn fail_all(&self) {
+        let closed = self.state.borrow().closed;
+        self.end_all(closed);
+    }
+
+    /// The same. If it `gives_back`, the requests that have not left go back to their senders.
+    fn end_all(&self, gives_back: bool) {
         let (pending, written, room) = {
             let mut state = self.state.borrow_mut();
             state.join_sets();
@@ -393,7 +399,6 @@ impl SharedConn {
             state.tracked.forget();
             (std::mem::take(&mut state.pending), written, std::mem::take(&mut state.room))
         };
-        let closed = self.state.borrow().closed;
         if pending.front().is_some_and(|next| next.is_asked(written)) {
             self.meter.fail(Failure::Lost);
         }
@@ -403,9 +408,9 @@ impl SharedConn {
                 Due::Gate | Due::Life | Due::Login => {}
                 Due::Doubtful { is_told: true, .. } => {}
                 Due::Doubtful { sink, ticket, .. } => sink.failed(ticket, error),
-                // The shard may have another server.
-                Due::Frame { sink, ticket, .. } if closed && error == UpstreamError::NotSent => sink.gated(ticket),
-                Due::Sets(sets) if closed && error == UpstreamError::NotSent => sets.give_back(),
+                // The shard may have another server, or take another connection.
+                Due::Frame { sink, ticket, .. } if gives_back && error == UpstreamError::NotSent => sink.gated(ticket),
+                Due::Sets(sets) if gives_back && error == UpstreamError::NotSent => sets.give_back(),
                 Due::Frame { sink, ticket, .. } => sink.failed(ticket, error),
                 Due::Sets(sets) => sets.fail(error),
             }

@@ -13,7 +13,9 @@ use std::rc::Rc;
 
 use super::{Entry, Inner, Window};
 use crate::clients::budget::Claim;
+use crate::topology::OutputLimit;
 use crate::upstream::reply_room::ReplyRoom;
+use crate::upstream::{LARGE_FRAME_BYTES, overflow};
 
 /// Whether weft may take one more request from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +95,15 @@ impl Flow {
     pub(super) fn note_small(&mut self) {
         if self.expected > 0 {
             self.expected /= 2;
+        }
+    }
+
+    /// Notes a reply of `len` bytes to a request that ran exclusively. Under a tight limit, reads run so while large replies are expected.
+    pub(super) fn note_exclusive(&mut self, len: usize) {
+        match overflow::limit() {
+            OutputLimit::Tight if len >= LARGE_FRAME_BYTES => self.expect(len),
+            OutputLimit::Tight => self.note_small(),
+            OutputLimit::None | OutputLimit::Possible => {}
         }
     }
 

@@ -13,9 +13,7 @@ use crate::route::Place;
 use crate::txn::outcome::ExecError;
 pub use crate::txn::protocol::path::Redirect;
 use crate::txn::protocol::{Locked, Participant, Script, gate, memory, part, scriptless};
-use crate::upstream::{
-    ConnIndex, Leased, Node, ServerRun, StepBatcher, UpstreamError, WriteBatcher, by_text, call_dedicated, call_noting, needs_own_conn,
-};
+use crate::upstream::{ConnIndex, Leased, Node, ServerRun, StepBatcher, UpstreamError, WriteBatcher, by_text, call_node};
 
 /// The result of one attempt at a step that was not carried out yet.
 pub(in crate::txn) enum Attempt<T> {
@@ -72,19 +70,12 @@ impl Target {
         let mut run = None;
         let result = if self.asking {
             let all: Vec<&dyn Frame> = std::iter::once(&ASKING as &dyn Frame).chain(requests.iter().map(|request| request as _)).collect();
-            self.call_noting(proto, &all, &mut run).await.map(|mut replies| replies.split_off(1))
+            call_node(&self.node, self.place.db, proto, &all, &mut run).await.map(|mut replies| replies.split_off(1))
         } else {
-            self.call_noting(proto, requests, &mut run).await
+            call_node(&self.node, self.place.db, proto, requests, &mut run).await
         };
         self.run.replace(run);
         result
-    }
-
-    async fn call_noting(&self, proto: Proto, requests: &[impl Frame], run: &mut Option<ServerRun>) -> Result<Vec<Bytes>, UpstreamError> {
-        if needs_own_conn(requests) {
-            return Box::pin(call_dedicated(&self.node, self.place.db, proto, requests, run)).await;
-        }
-        call_noting(&self.node.shared(self.place.db, proto), requests, run).await
     }
 
     /// Like [`call`](Self::call) for one EVALSHA of `script`. If the shard does not know the script, nothing ran, so this loads it and

@@ -16,7 +16,7 @@ use crate::txn::protocol::path::{Connections, Duty, InFlight, Path, Verdict};
 use crate::txn::protocol::{gate, runs};
 use crate::txn::shards::Shards;
 use crate::txn::wait::Waits;
-use crate::upstream::{ConnIndex, Node, SentCall, SharedConn, UpstreamError, WriteBatcher, call_by, give_way, needs_own_conn};
+use crate::upstream::{ConnIndex, Node, SentCall, SharedConn, UpstreamError, WriteBatcher, call_by, give_way, needs_own_conn, overflow};
 
 /// Sends each command to its participant, all at once.
 ///
@@ -51,7 +51,7 @@ pub(in crate::txn) async fn scatter(waits: &Waits, commands: Vec<Routed>, proto:
 fn send(shards: &Shards, command: &Routed, proto: Proto) -> Option<(Path, SentCall)> {
     let (upstreams, abilities) = (&shards.upstreams, shards.abilities());
     let (place, map) = (command.place, upstreams.map());
-    let node = upstreams.primary(place.shard).filter(|_| !needs_own_conn([&command.request]))?;
+    let node = upstreams.primary(place.shard).filter(|_| !needs_own_conn([&command.request]) && !overflow::reads_alone())?;
     let mut to = Towards { node: &node, place, proto, shards, batcher: None, tracked: None };
     let path = Path::choose([command].into_iter(), Duty::Strict, proto, InFlight::default(), &mut to)?;
     let conn = to.tracked.filter(|_| path.is_tracked()).unwrap_or_else(|| node.shared(place.db, proto));

@@ -26,6 +26,8 @@ pub(super) struct Entry {
 pub(super) enum Role {
     /// The requests of all sessions.
     Common,
+    /// Reads, at a server that may close a connection for its replies.
+    Reads,
     /// Small reads, while large replies congest the common one.
     Bypass,
     /// Reads in a cluster, beside the node's reports of its locks.
@@ -55,7 +57,7 @@ impl SharedConns {
         let (mut tracked, mut in_flight) = (None, 0);
         for Entry { role, conn, .. } in &*self.0.borrow() {
             match role {
-                Role::Common => {}
+                Role::Common | Role::Reads => {}
                 Role::Tracked => tracked = Some(Rc::clone(conn)),
                 Role::Bypass | Role::Writes(..) | Role::Steps(_) | Role::Rounds(_) => continue,
             }
@@ -73,7 +75,7 @@ impl SharedConns {
     pub(super) fn close(&self) -> Vec<Rc<SharedConn>> {
         let close = |Entry { role, conn, .. }| {
             match role {
-                Role::Common | Role::Bypass | Role::Tracked | Role::Rounds(_) => conn.close(),
+                Role::Common | Role::Reads | Role::Bypass | Role::Tracked | Role::Rounds(_) => conn.close(),
                 Role::Writes(_, batcher) => batcher.close(),
                 Role::Steps(batcher) => batcher.conn().close(),
             }

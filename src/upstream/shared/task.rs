@@ -4,10 +4,11 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::SharedConn;
 use super::trust::{self, Trust};
+use super::{ServerRun, SharedConn};
 use crate::metrics::Counter;
 use crate::upstream::link::{Connected, Link, connect, is_passing};
+use crate::upstream::overflow;
 
 /// The pause after a failed attempt to connect, doubled up to the second value.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
@@ -27,7 +28,13 @@ pub(super) async fn run(conn: Rc<SharedConn>, link: Link) {
                 conn.begins(run, renewal);
                 trust::serve(&conn, &link, stream, pass).await;
                 link.counts.add(Counter::UpstreamLost, u64::from(conn.state.borrow().trust != Trust::Spare));
-                conn.fail_all();
+                match conn.dropped_by() {
+                    Some(run) => {
+                        overflow::suspect(&link, run);
+                        conn.end_all(true);
+                    }
+                    None => conn.fail_all(),
+                }
             }
             Err(error) => {
                 link.complain(&error);
@@ -43,5 +50,13 @@ pub(super) async fn run(conn: Rc<SharedConn>, link: Link) {
                 pause = (pause * 2).min(BACKOFF.1);
             }
         }
+    }
+}
+
+impl SharedConn {
+    /// The server, if it has ended the connection itself while it owed replies to requests.
+    fn dropped_by(&self) -> Option<ServerRun> {
+        let state = self.state.borrow();
+        state.run.clone().filter(|_| !state.stalled && !state.closed && !state.is_answered())
     }
 }
