@@ -71,6 +71,8 @@ pub struct Config {
     pub limits: LimitsConfig,
     /// What is logged, and how.
     pub log: LogConfig,
+    /// The shards end with this process, so nobody needs their data to last. No file sets this.
+    pub has_temporary_shards: bool,
 }
 
 impl Config {
@@ -88,6 +90,7 @@ impl Config {
             sweep: SweepConfig::default(),
             limits: LimitsConfig::default(),
             log: LogConfig::default(),
+            has_temporary_shards: false,
         }
     }
 

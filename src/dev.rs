@@ -45,7 +45,7 @@ pub fn run(options: &DevOptions) -> anyhow::Result<()> {
     let shards = runtime.block_on(Shards::start(&shard_options))?;
     println!("{} is serving on {}", shards.server().display(), list(&shards));
     let endpoints = ListenConfig { endpoints: vec![Endpoint::Ip(listen)], workers: options.workers, ..ListenConfig::default() };
-    let config = Config { listen: endpoints, ..Config::with_topology(shards.topology()) };
+    let config = Config { listen: endpoints, has_temporary_shards: true, ..Config::with_topology(shards.topology()) };
     let set_log_level = crate::telemetry::init(&config.log);
     let companion = {
         let accounts = options.demo.then(|| demo::accounts(&shards));

@@ -1,8 +1,10 @@
 //! `weft doctor`: what stands between the shards and weft's guarantees. It writes no key.
 //!
-//! `described` judges what the control plane knows anyway, so a weft that serves logs the same. `checkup` asks each primary for more.
+//! `described` judges what the control plane knows anyway, so a weft that serves logs the same. `checkup` and `commits` ask each
+//! primary for more.
 
 mod checkup;
+mod commits;
 mod described;
 mod finding;
 
@@ -25,7 +27,11 @@ use crate::topology::{Mode, ServerFacts, ServerKind, SlotMap, Topology, introduc
 pub fn examine(config: &Config) -> std::io::Result<Report> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         match find_shards(config).await {
-            Ok(topology) => report(config, &topology).await,
+            Ok(topology) => {
+                let (report, map, facts) = (report(config, &topology).await, topology.current(), topology.facts());
+                let asked = join_all(map.shards().iter().map(|shard| commits::of(config, shard, facts.get(&shard.address)))).await;
+                report.with(asked.concat())
+            }
             Err(problem) => Report::unreachable(problem.to_string()),
         }
     }))
@@ -63,7 +69,8 @@ pub fn fatal(config: &Config, topology: &Topology) -> Option<Finding> {
 pub async fn log_findings(config: &Config, topology: &Topology) {
     let (mut changes, mut logged) = (topology.subscribe_to_facts(), Vec::<Finding>::new());
     loop {
-        let findings = known(config, topology);
+        let mut findings = known(config, topology);
+        findings.retain(|finding| !(config.has_temporary_shards && ["replicas", "persistence"].contains(&finding.check)));
         // The figures in a problem change all the time.
         let is_news =
             |new: &&Finding| !logged.iter().any(|old| (old.check, old.severity, &old.servers) == (new.check, new.severity, &new.servers));

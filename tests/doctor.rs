@@ -5,17 +5,26 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 use crate::admin::Administered;
-use crate::support::{Clock, Flavor, Mode, PATIENCE, Shards, Weft, binary, eventually, in_tests};
+use crate::support::{Clock, Flavor, Mode, PATIENCE, Server, Shards, Weft, binary, eventually, in_tests};
+use crate::troubled_servers::full_disk::fill_disk;
 
 fn run(shards: &Shards, args: &[&str]) -> Output {
+    run_with(shards, "", args)
+}
+
+fn run_with(shards: &Shards, settings: &str, args: &[&str]) -> Output {
     let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, format!("topology: {}", shards.topology())).unwrap();
+    std::fs::write(&file, format!("topology: {}\n{settings}", shards.topology())).unwrap();
     Command::new(binary()).args(args).arg("--config").arg(file.path()).output().unwrap()
 }
 
 /// Each finding as `severity check: problem`. The servers of the tests have no replica and no file, which is left out.
 fn findings(shards: &Shards) -> Vec<String> {
-    let output = run(shards, &["doctor", "--json"]);
+    findings_with(shards, "")
+}
+
+fn findings_with(shards: &Shards, settings: &str) -> Vec<String> {
+    let output = run_with(shards, settings, &["doctor", "--json"]);
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
     let all =
         report["findings"].as_array().unwrap().iter().map(|one| ["severity", "check", "problem"].map(|key| one[key].as_str().unwrap()));
@@ -85,6 +94,57 @@ fn each_fault_of_a_shard_is_found() {
     must_find(&shards, "fatal strays: ");
     shards.server(0).process().kill();
     must_find(&shards, "fatal access: ");
+}
+
+#[track_caller]
+fn must_name(shards: &Shards, settings: &str, check: &str, cause: &str) {
+    let found = findings_with(shards, settings);
+    assert!(found.iter().any(|one| one.starts_with(check) && one.contains(cause)), "{check}, {cause}: {found:?}");
+}
+
+#[test]
+fn a_shard_that_takes_no_writes_is_fatal() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let mut client = shards.servers()[1].client();
+        for (fault, cause) in [
+            ("CONFIG SET maxmemory 1", "OOM"),
+            ("CONFIG SET min-replicas-to-write 1", "NOREPLICAS"),
+            ("CLIENT PAUSE 60000 WRITE", "no answer"),
+        ] {
+            client.must_ok(fault);
+            must_name(&shards, "upstream: {reply_timeout_ms: 2000}", "fatal writes", cause);
+            client.must_ok("CONFIG SET maxmemory 0 min-replicas-to-write 0");
+        }
+        client.must_ok("CLIENT UNPAUSE");
+        fill_disk(&shards.servers()[1]);
+        must_name(&shards, "", "fatal writes", "MISCONF");
+    }
+}
+
+#[test]
+fn what_stops_or_slows_a_wait_is_named() {
+    let synced = "transactions: {wait_fsync: primary}";
+    must_name(&Shards::fixed_with(Flavor::Redis, 1, &["--appendonly", "yes"]), synced, "fatal wait", "WAITAOF");
+    must_name(&Shards::fixed(Flavor::Redis8, 1), synced, "fatal wait", "appendonly");
+    for mode in Mode::ALL {
+        let shards = Shards::start_with(mode, Flavor::Redis8, 1, &["--appendonly", "yes", "--appendfsync", "always", "--io-threads", "2"]);
+        assert_eq!(findings_with(&shards, synced), [""; 0]);
+        let port = shards.servers()[0].address().port().to_string();
+        shards.servers()[0].client().must_ok("CONFIG SET repl-diskless-sync-delay 0");
+        let _replica = match mode {
+            Mode::Cluster => shards.replica_of(0, Flavor::Redis8),
+            Mode::Static => Server::start(Flavor::Redis8, &["--replicaof", "127.0.0.1", &port]),
+        };
+        eventually(PATIENCE, "the replica is found without a file", || {
+            findings_with(&shards, "transactions: {wait_fsync: all, wait_replicas: 1}").iter().any(|one| one.starts_with("fatal wait"))
+        });
+        shards.servers()[0].client().must_ok("CONFIG SET repl-disable-tcp-nodelay yes appendfsync no");
+        must_name(&shards, synced, "fatal wait", "appendfsync is no");
+        must_name(&shards, "", "warning wait", "io-threads");
+        must_name(&shards, "", "warning wait", "repl-disable-tcp-nodelay");
+        assert_eq!(findings_with(&shards, "transactions: {wait_replicas: 0}"), [""; 0]);
+    }
 }
 
 #[test]

@@ -35,6 +35,7 @@ pub(super) fn config(text: &str, file: &str) -> Result<Config, ConfigError> {
         sweep: read.sweep(&raw.sweep.unwrap_or_default())?,
         limits: read.limits(&raw.limits.unwrap_or_default())?,
         log: log(&raw.log.unwrap_or_default()),
+        has_temporary_shards: false,
     })
 }
 

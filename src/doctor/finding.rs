@@ -81,6 +81,10 @@ impl Report {
         Self::new(0, BTreeSet::new(), [Finding::unreachable(problem)])
     }
 
+    pub(super) fn with(self, more: Vec<Finding>) -> Self {
+        Self::new(self.shards, self.versions, self.findings.into_iter().chain(more))
+    }
+
     pub(super) fn new(shards: usize, versions: BTreeSet<String>, all: impl IntoIterator<Item = Finding>) -> Self {
         let findings = merged(all);
         Self { ok: findings.iter().all(|finding| finding.severity != Severity::Fatal), shards, versions, findings }
