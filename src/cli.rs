@@ -2,6 +2,7 @@
 
 mod backup;
 mod migrate;
+mod passwords;
 mod reshard;
 mod source;
 
@@ -11,9 +12,9 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use clap::error::{ContextKind, ContextValue};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+pub use self::passwords::{hide_passwords, without_passwords};
 use self::source::{Source, discover};
 use crate::config::{Config, ConfigError, LogConfig, LogFormat, LogLevel, Running, Sidecar, TopologyConfig, UPSTREAM_VARIABLE};
 use crate::dev::DevOptions;
@@ -258,17 +259,6 @@ impl From<DevArgs> for DevOptions {
             ModeArg::Cluster => Mode::Cluster,
         };
         Self { count: args.shards, mode, listen: args.listen, workers: args.workers, server: args.server, demo: args.demo }
-    }
-}
-
-/// Takes the user and the password out of a URL that `error` repeats.
-pub fn hide_passwords(error: &mut clap::Error) {
-    for kind in [ContextKind::InvalidArg, ContextKind::InvalidSubcommand, ContextKind::InvalidValue] {
-        if let Some(ContextValue::String(word)) = error.get(kind)
-            && let Some((_, server)) = word.rsplit_once('@').filter(|_| word.contains("://"))
-        {
-            error.insert(kind, ContextValue::String(format!("***@{server}")));
-        }
     }
 }
 

@@ -18,7 +18,7 @@ fn main() -> ExitCode {
     match cli.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            weft::telemetry::fatal(&error);
+            weft::telemetry::fatal(&cli::without_passwords(&format!("{error:#}")));
             ExitCode::from(cli::exit_code(&error))
         }
     }

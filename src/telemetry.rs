@@ -35,8 +35,8 @@ pub fn init(config: &LogConfig) -> impl Fn(LogLevel) + Send + Sync + use<> {
 }
 
 /// Writes the `error` with which the process ends. A collector of JSON would drop a line of text.
-pub fn fatal(error: &anyhow::Error) {
-    if IS_JSON.load(Ordering::Relaxed) { tracing::error!("{error:#}") } else { eprintln!("weft: {error:#}") }
+pub fn fatal(error: &str) {
+    if IS_JSON.load(Ordering::Relaxed) { tracing::error!("{error}") } else { eprintln!("weft: {error}") }
 }
 
 static IS_JSON: AtomicBool = AtomicBool::new(false);

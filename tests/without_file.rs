@@ -108,3 +108,24 @@ fn the_sidecar_of_the_manifest_serves_with_one_worker() {
     probe.send_raw("GET /readyz HTTP/1.1\r\n\r\n");
     probe.must_receive("HTTP/1.1 200");
 }
+
+#[test]
+fn no_error_repeats_a_password_of_the_command_line() {
+    let (shards, file) = (Shards::fixed(Flavor::Redis, 2), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, format!("topology: {}", shards.topology())).unwrap();
+    let (_weft, at) = (Weft::start(&shards), shards.servers()[0].address());
+    for url in [
+        format!("redis://:Sesame@{at}"),
+        format!("me:Sesame@{at}"),
+        format!("rediss://me:Sesame,@7@{at}"),
+        format!("redis://{at}?password=Sesame"),
+    ] {
+        for command in
+            ["reshard --add n=", "reshard --add ", "reshard --remove ", "migrate --to ", "declare-lost ", "restore --from ", "doctor "]
+        {
+            let words = format!("{command}{url}");
+            let output = Command::new(binary()).args(words.split(' ')).arg("--config").arg(file.path()).output().unwrap();
+            assert!(!output.status.success() && !format!("{output:?}").contains("Sesame"), "{words}: {output:?}");
+        }
+    }
+}

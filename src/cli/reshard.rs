@@ -75,6 +75,10 @@ impl ReshardArgs {
 pub(super) fn shard(text: &str) -> Result<StaticShard, &'static str> {
     let wrong = "write it as d=10.0.0.4:6379, with a name of letters, digits, `_`, `.` or `-`";
     let (name, server) = text.split_once('=').filter(|(name, _)| StaticShard::is_name(name)).ok_or(wrong)?;
+    // The login of a URL would pass for the name of a master, and be sent to the server as that.
+    if server.contains("://") || server.starts_with(':') {
+        return Err("write it as d=10.0.0.4:6379; wefts log in at each shard as `upstream` of their file says");
+    }
     let (master, addresses) = server.split_once('@').map_or((None, server), |(master, sentinels)| (Some(master.to_owned()), sentinels));
     let sentinels: Vec<NodeAddr> = addresses.split(',').map(str::parse).collect::<Result<_, _>>().map_err(|_| wrong)?;
     let address = sentinels.first().filter(|_| master.is_some() || sentinels.len() == 1).ok_or(wrong)?.clone();

@@ -99,7 +99,9 @@ impl Handshake {
     pub(super) fn refusal(&self, request: &Request, reply: &Bytes) -> Option<String> {
         match request.arg(0) {
             b"HELLO" if request.argc() > 2 => None,
-            b"AUTH" | b"HELLO" | b"SELECT" => error_text(reply),
+            // A server that lacks a command repeats its arguments.
+            b"AUTH" => error_text(reply)?.split(", with args").next().map(str::to_owned),
+            b"HELLO" | b"SELECT" => error_text(reply),
             b"GETRANGE" if !self.register.as_ref()?.admits(&self.shard, Value::parse(reply).ok()?.text()?) => {
                 Some("the server has another layout than this proxy".to_owned())
             }
