@@ -305,3 +305,14 @@ fn a_shard_that_is_gone_is_an_error_and_not_a_smaller_keyspace() {
     client.must_err("FLUSHALL", "UNAVAILABLE a shard cannot be reached; other shards may have carried the command out");
     client.must_err("SCRIPT LOAD return", "UNAVAILABLE");
 }
+
+#[test]
+fn one_scan_with_a_large_count_finds_a_few_keys() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let (weft, keys) = (Weft::start(&shards), [0, 2].map(|shard| shards.key_on(shard, "k")));
+        let mut client = weft.client();
+        keys.iter().for_each(|key| client.must_ok(&["SET", key, "v"]));
+        client.must_reply("SCAN 0 MATCH k* count 1000", Reply::Array(vec!["0".into(), Reply::array(keys.iter().map(String::as_str))]));
+    }
+}

@@ -392,3 +392,15 @@ fn when_there_are_too_many_keys_some_are_invalidated() {
     let Reply::Verbatim(_, info) = keeper.call("INFO stats") else { panic!("a text") };
     assert!(String::from_utf8_lossy(&info).contains("\r\ntracking_total_keys:9\r\ntracking_total_items:9\r\n"));
 }
+
+#[test]
+fn a_client_that_has_read_nothing_hears_once_of_each_flush() {
+    everywhere(|_, proxies| {
+        let mut client = keeper(&proxies[0], "");
+        for (weft, flush) in proxies.iter().zip(["FLUSHALL", "FLUSHDB"]) {
+            weft.client().must_ok(flush);
+            assert_eq!(client.receive(), of_all());
+            client.must_bulk("ECHO once", "once");
+        }
+    });
+}

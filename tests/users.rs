@@ -452,3 +452,10 @@ fn a_blocked_client_takes_nothing_from_a_key_to_which_it_has_lost_the_right() {
     admin.send("ACL LOG 1");
     assert!(String::from_utf8_lossy(&admin.receive_frame()).contains(" cmd=get "));
 }
+
+#[test]
+fn exec_without_authentication_is_aborted() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let weft = Weft::setup(&shards).set("password", "secret").start();
+    weft.client().must_err("EXEC", "EXECABORT Transaction discarded because of: NOAUTH");
+}

@@ -64,7 +64,7 @@ impl Session {
     #[cold]
     pub(super) fn is_refused(&mut self, spec: &'static CommandSpec, request: &Request) -> bool {
         if local::needs_auth(&self.client, spec) {
-            self.refuse_outright(|reply| reply.error(error_reply::NOAUTH));
+            self.refuse_in_transaction(spec, error_reply::NOAUTH);
             return true;
         }
         let db = self.next_db();

@@ -30,12 +30,13 @@ pub struct InvalidationConn {
     sink: Rc<dyn InvalidationSink>,
     wire: ListenerConn,
     armed: Cell<bool>,
+    flushes: Cell<u64>,
 }
 
 impl InvalidationConn {
     /// A connection along `link`, which speaks RESP3. Its task ends after [`close`](Self::close).
     pub fn open(link: Link, sink: Rc<dyn InvalidationSink>) -> Rc<Self> {
-        let this = Rc::new(Self { sink, wire: ListenerConn::default(), armed: Cell::new(false) });
+        let this = Rc::new(Self { sink, wire: ListenerConn::default(), armed: Cell::new(false), flushes: Cell::new(0) });
         tokio::task::spawn_local(listener_conn::run(Rc::clone(&this), link));
         this
     }
@@ -43,6 +44,11 @@ impl InvalidationConn {
     /// Whether the sink hears of every change from now on, until it is told otherwise.
     pub fn is_armed(&self) -> bool {
         self.armed.get()
+    }
+
+    /// How many flushes the server has reported.
+    pub fn flushes(&self) -> u64 {
+        self.flushes.get()
     }
 
     /// Ends the connection for good. The sink hears nothing more.
@@ -69,7 +75,10 @@ impl InvalidationConn {
                 [word, Value::Array(keys)] if is_invalidation(word) => {
                     self.sink.changed(keys.iter().filter_map(Value::text).cloned().collect());
                 }
-                [word, Value::Null] if is_invalidation(word) => self.sink.flushed(),
+                [word, Value::Null] if is_invalidation(word) => {
+                    self.flushes.update(|count| count + 1);
+                    self.sink.flushed();
+                }
                 _ => return false,
             },
             _ => return false,

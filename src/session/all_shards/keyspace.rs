@@ -2,7 +2,8 @@
 //!
 //! **KEYS and SCAN** remove weft's keys from what the shards answer. So a page of SCAN may be shorter than COUNT, or empty, which also
 //! happens with Redis. SCAN keeps Redis's promise: it returns every key that exists from the start of the scan to its end. Each shard keeps
-//! that promise, and the scan visits every shard.
+//! that promise, and the scan visits every shard. A page that ends a shard with fewer than COUNT keys goes on at the next one, because
+//! clients expect a large COUNT to bring all keys of a small database.
 //!
 //! **DBSIZE and INFO** subtract weft's own keys. Each shard counts these in the same step, by the gates and ledgers of its participants
 //! ([`Keyspace::keyspaces`](crate::txn::Keyspace::keyspaces)). The result may include a few of weft's keys in three cases:
@@ -101,22 +102,44 @@ impl Session {
             self.context.topology.request_refresh();
         }
         let shards: Vec<ShardId> = order.map_or_else(|| map.ids().collect(), |order| order.shards.to_vec());
-        let Some(&shard) = shards.get(cursor.shard) else { return Ok(self.page(Cursor::default(), &[])) };
-        let position = cursor.position.to_string();
+        if cursor.shard >= shards.len() {
+            return Ok(self.page(Cursor::default(), &[]));
+        }
+        let (mut next, mut pages, mut names) = (cursor, Vec::new(), Vec::new());
+        loop {
+            let shard = shards[next.shard];
+            let (position, page) = match self.scan_at(shard, next.position, request).await {
+                Ok(found) => found,
+                // The client gets the keys of the earlier shards, and this error with its next call.
+                Err(_) if next != cursor => break,
+                Err(ExecError::Refused(reply)) => return Ok(reply),
+                Err(error) => return Err(error),
+            };
+            pages.push(page.clone());
+            room::afford(room::of_elements(&pages)).await?;
+            names.extend(users_own(&map, shard, &page));
+            next = next.advance(position, shards.len());
+            if position != 0 || next == Cursor::default() || names.len() >= count(request) {
+                break;
+            }
+        }
+        let next = order.map_or_else(|| next.marked(map.moves().switches), |order| next.marked_by(order));
+        if next.number().is_none() { error(error_reply::CURSOR_TOO_WIDE) } else { Ok(self.page(next, &names)) }
+    }
+
+    /// The next position and the array of names that `shard` answers to the SCAN `request` at `position`.
+    async fn scan_at(&self, shard: ShardId, position: u64, request: &Request) -> Result<(u64, Bytes), ExecError> {
+        let position = position.to_string();
         let mut words: Vec<&[u8]> = vec![b"SCAN", position.as_bytes()];
         words.extend(request.args_from(2));
         let reply = self.context.engine.shards.one_shard(shard, &Request::new(&words), self.client.profile.db, self.client.proto()).await?;
         if route::is_error(&reply) {
-            return Ok(reply);
+            return Err(ExecError::Refused(reply));
         }
         let parts = elements(&reply).ok().flatten().unwrap_or_default();
         let [next, names] = &parts[..] else { return Err(ExecError::Unreachable) };
         let next = Value::parse(next).ok().and_then(|next| std::str::from_utf8(next.text()?).ok()?.parse().ok());
-        let next = cursor.advance(next.ok_or(ExecError::Unreachable)?, shards.len());
-        let next = order.map_or_else(|| next.marked(map.moves().switches), |order| next.marked_by(order));
-        room::afford(room::of_elements(std::slice::from_ref(names))).await?;
-        let names: Vec<Bytes> = users_own(&map, shard, names).collect();
-        if next.number().is_none() { error(error_reply::CURSOR_TOO_WIDE) } else { Ok(self.page(next, &names)) }
+        Ok((next.ok_or(ExecError::Unreachable)?, names.clone()))
     }
 
     /// SCAN's reply.
@@ -140,6 +163,12 @@ impl Session {
         write(&mut ReplyWriter::new(&mut out, self.client.proto()));
         out.into()
     }
+}
+
+/// The COUNT of a SCAN that a server has accepted.
+fn count(request: &Request) -> usize {
+    let at = (3..request.argc()).step_by(2).rfind(|at| request.arg(at - 1).eq_ignore_ascii_case(b"COUNT"));
+    at.and_then(|at| std::str::from_utf8(request.arg(at)).ok()?.parse().ok()).unwrap_or(10)
 }
 
 /// How many keys database `db` has, according to INFO's keyspace section.

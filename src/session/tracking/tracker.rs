@@ -7,7 +7,7 @@
 
 mod own;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::future::poll_fn;
 use std::rc::{Rc, Weak};
@@ -38,6 +38,8 @@ pub struct Tracker {
     /// A client is disconnected when more than this waits for it.
     output_bytes_max: usize,
     feeds: RefCell<Vec<(Rc<Node>, Rc<InvalidationConn>)>>,
+    /// The most flushes that one of them has reported.
+    flushes: Cell<u64>,
     /// Sessions that wait until all connections report changes.
     waiting: RefCell<Vec<Waker>>,
     state: RefCell<State>,
@@ -107,6 +109,7 @@ impl Tracker {
             mailbox,
             output_bytes_max,
             feeds: RefCell::default(),
+            flushes: Cell::new(0),
             waiting: RefCell::default(),
             state: RefCell::default(),
         })
@@ -335,6 +338,7 @@ impl Tracker {
             stays
         });
         let left = feeds.len();
+        self.flushes.set(most_flushes(&feeds));
         for node in wanted {
             if !feeds.iter().any(|(other, _)| Rc::ptr_eq(other, &node)) {
                 let sink: Rc<dyn InvalidationSink> = Rc::<Self>::clone(&me);
@@ -454,12 +458,21 @@ impl InvalidationSink for Tracker {
     }
 
     fn flushed(&self) {
+        // A server tells even the clients that have read nothing. Every shard reports the same flush, so they hear only of the first report.
+        let flushes = most_flushes(&self.feeds.borrow());
+        if self.flushes.replace(flushes) < flushes {
+            self.state.borrow_mut().clients.values_mut().for_each(|client| client.owed = true);
+        }
         self.forget_all();
     }
 
     fn armed(&self) {
         self.waiting.take().into_iter().for_each(Waker::wake);
     }
+}
+
+fn most_flushes(feeds: &[(Rc<Node>, Rc<InvalidationConn>)]) -> u64 {
+    feeds.iter().map(|(_, feed)| feed.flushes()).max().unwrap_or(0)
 }
 
 /// For each of `prefixes`, those of `keys` that begin with it, if there are any.
