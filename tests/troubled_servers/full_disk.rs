@@ -24,6 +24,7 @@ fn what_only_reads_is_answered() {
         fill_disk(&shards.servers()[0]);
         client.must_bulk(&["EVAL_RO", READ, "1", &key], "v");
         client.must_bulk(&["EVAL", READ, "1", &key], "v");
+        client.must_bulk(&["EVAL_RO", READ, "2", &key, &shards.key_on(1, "k")], "v");
         client.must_ok("MULTI");
         client.must_queue(&["EVAL_RO", READ, "1", &key]);
         client.must_queue(&["GET", &key]);

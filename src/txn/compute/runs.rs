@@ -152,6 +152,10 @@ impl Computations {
             // Whatever was applied was applied to copies.
             Err(_) => return Ok(Round::Again),
         };
+        // A shard that takes no writes cannot have the copies, but another one can.
+        if tries + 1 < places.len() && replies.iter().any(|reply| reply.starts_with(b"-MISCONF ") || reply.starts_with(b"-NOREPLICAS ")) {
+            return Ok(Round::Again);
+        }
         if let Some(requests) = script.apart(&replies) {
             let leased = node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await;
             let replies = leased.map_err(|_| ExecError::Unreachable)?.call(&requests).await;
