@@ -83,8 +83,13 @@ impl Selector {
         self.all_channels || self.channels.iter().any(admits)
     }
 
+    /// Whether it allows reading `key` in database `db`, or in every database.
+    pub fn reads_key(&self, key: &[u8], db: Option<u32>) -> bool {
+        self.admits_key(key, Needs::READ) && self.databases.as_ref().is_none_or(|allowed| db.is_some_and(|db| allowed.contains(&db)))
+    }
+
     /// Whether it allows reading any key.
-    pub(super) fn reads_all_keys(&self) -> bool {
+    pub fn reads_all_keys(&self) -> bool {
         self.all_keys || self.keys.iter().any(|(rights, pattern)| rights.contains(Needs::READ) && pattern.as_ref() == b"*")
     }
 

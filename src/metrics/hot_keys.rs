@@ -51,6 +51,13 @@ pub struct HotKeySample {
     pub keys: Vec<(Box<[u8]>, u64)>,
 }
 
+impl HotKeySample {
+    /// Whether `key` may be only the beginning of a name.
+    pub fn may_be_cut(key: &[u8]) -> bool {
+        key.len() >= KEY_BYTES_MAX
+    }
+}
+
 /// When the samples of all workers were read and halved last.
 #[derive(Debug, Default)]
 pub(super) struct Readings {

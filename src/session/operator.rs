@@ -1,25 +1,25 @@
 //! The replies to WEFT RELOAD, WEFT SCRIPTS and WEFT TXN, for people and scripts. They are maps like those of CLUSTER SHARDS.
 //!
-//! They show names of settings, commands and keys, but never values.
+//! They show names of settings and commands, and of the keys in the user's [`sight`], but never values.
 
 pub(super) mod console;
+pub(super) mod sight;
 mod slow_log;
 
 use std::rc::Rc;
 use std::sync::Arc;
 
+use self::sight::Sight;
 use super::Session;
 use super::local::weft::Inquiry;
-use crate::acl::User;
-use crate::command;
 use crate::config::Reloaded;
-use crate::resp::{ReplyWriter, Request, error_reply};
-use crate::txn::{Decision, Engine, LockMode, Overview, ParticipantView, Resolution, State, TxnView};
+use crate::resp::{ReplyWriter, error_reply};
+use crate::txn::{Decision, Engine, KeyLock, LockMode, Overview, ParticipantView, Resolution, State, TxnView};
 
 impl Session {
     /// Answers an operator's command.
     pub(super) async fn inquire(&mut self, inquiry: Inquiry) {
-        let engine = Rc::clone(&self.context.engine);
+        let (engine, sight) = (Rc::clone(&self.context.engine), Sight(self.client.account().cloned()));
         match inquiry {
             Inquiry::Reload => {
                 let running = Arc::clone(&self.context.running);
@@ -31,13 +31,13 @@ impl Session {
                 });
             }
             Inquiry::Scripts => {
-                let shows_keys = self.client.is_free || self.client.account().is_some_and(|account| sees_keys_of_scripts(account));
+                let shows_keys = self.client.is_free || sight.has_keys_of_scripts();
                 self.reply(|reply| self.context.scripts.usages.write(reply, self.context.upstreams.map().mode(), shows_keys));
             }
             Inquiry::LoadUsers | Inquiry::SaveUsers => self.file_users(inquiry).await,
             Inquiry::List { .. } | Inquiry::Show(_) | Inquiry::Resolve(_) => {
                 let mut out = Vec::new();
-                transactions(&engine, inquiry, &mut ReplyWriter::new(&mut out, self.client.proto())).await;
+                transactions(&engine, inquiry, &sight, &mut ReplyWriter::new(&mut out, self.client.proto())).await;
                 self.window.reply_with([out.into()]);
             }
         }
@@ -61,20 +61,12 @@ impl Session {
     }
 }
 
-/// Whether WEFT SCRIPTS shows names of keys to `user`. Any client may have called a script, so that takes the right to read all keys.
-fn sees_keys_of_scripts(user: &User) -> bool {
-    let request = Request::new(&["WEFT", "SCRIPTS"]);
-    command::lookup(&request).is_ok_and(|spec| {
-        user.may_read_all_keys_by(spec, &request, 0) && user.selectors().iter().all(|selector| selector.database_rule().is_none())
-    })
-}
-
 /// Writes the reply to a WEFT TXN.
-pub(super) async fn transactions(engine: &Engine, inquiry: Inquiry, reply: &mut ReplyWriter<'_>) {
+pub(super) async fn transactions(engine: &Engine, inquiry: Inquiry, sight: &Sight, reply: &mut ReplyWriter<'_>) {
     match inquiry {
-        Inquiry::List { scope, count, least_age } => list(reply, &engine.recovery.overview(scope, count, least_age).await),
+        Inquiry::List { scope, count, least_age } => list(reply, &engine.recovery.overview(scope, count, least_age).await, sight),
         Inquiry::Show(tid) => match engine.recovery.sighting(tid).await {
-            Some(sighting) => show(reply, &sighting),
+            Some(sighting) => show(reply, &sighting, sight),
             None => reply.null(),
         },
         Inquiry::Resolve(tid) => reply.simple(outcome(engine.recovery.resolve_on_request(tid).await)),
@@ -92,7 +84,7 @@ fn settings(reply: &mut ReplyWriter<'_>, reloaded: &Reloaded) {
     }
 }
 
-fn list(reply: &mut ReplyWriter<'_>, overview: &Overview) {
+fn list(reply: &mut ReplyWriter<'_>, overview: &Overview, sight: &Sight) {
     reply.map(2);
     reply.bulk(b"complete");
     reply.integer(i64::from(overview.complete));
@@ -100,7 +92,8 @@ fn list(reply: &mut ReplyWriter<'_>, overview: &Overview) {
     reply.array(overview.transactions.len());
     for sighting in &overview.transactions {
         let is_torn = sighting.decision() == Decision::Torn;
-        reply.map(6 + usize::from(is_torn));
+        let (keys, hidden) = visible(sighting.standings.iter().filter(|_| is_torn), KeyLock::is_exclusive, sight);
+        reply.map(6 + usize::from(is_torn) + usize::from(hidden > 0));
         head(reply, sighting);
         reply.bulk(b"participants");
         reply.map(sighting.standings.len());
@@ -110,18 +103,40 @@ fn list(reply: &mut ReplyWriter<'_>, overview: &Overview) {
         }
         if is_torn {
             reply.bulk(b"keys");
-            reply.array(sighting.keys().count());
-            sighting.keys().for_each(|key| reply.bulk(key));
+            reply.array(keys.len());
+            keys.iter().for_each(|lock| reply.bulk(&lock.key));
         }
+        hidden_keys(reply, hidden);
     }
 }
 
-fn show(reply: &mut ReplyWriter<'_>, sighting: &TxnView) {
+/// The `wanted` keys of `standings` that are in `sight`, and how many are not.
+fn visible<'a>(
+    standings: impl IntoIterator<Item = &'a ParticipantView>,
+    wanted: fn(&KeyLock) -> bool,
+    sight: &Sight,
+) -> (Vec<&'a KeyLock>, i64) {
+    let (mut keys, mut hidden) = (Vec::new(), 0);
+    for (lock, db) in standings.into_iter().flat_map(ParticipantView::keys).filter(|(lock, _)| wanted(lock)) {
+        if sight.has_key(&lock.key, Some(db)) { keys.push(lock) } else { hidden += 1 }
+    }
+    (keys, hidden)
+}
+
+/// The field that keeps an operator from taking some keys for all. It is there only if keys are `hidden`.
+fn hidden_keys(reply: &mut ReplyWriter<'_>, hidden: i64) {
+    if hidden > 0 {
+        reply.bulk(b"hidden-keys");
+        reply.integer(hidden);
+    }
+}
+
+fn show(reply: &mut ReplyWriter<'_>, sighting: &TxnView, sight: &Sight) {
     reply.map(6);
     head(reply, sighting);
     reply.bulk(b"participants");
     reply.array(sighting.standings.len());
-    sighting.standings.iter().for_each(|standing| show_standing(reply, standing));
+    sighting.standings.iter().for_each(|standing| show_standing(reply, standing, sight));
 }
 
 /// The fields that a listed transaction and a shown one have in common.
@@ -144,11 +159,12 @@ fn head(reply: &mut ReplyWriter<'_>, sighting: &TxnView) {
     );
 }
 
-fn show_standing(reply: &mut ReplyWriter<'_>, standing: &ParticipantView) {
+fn show_standing(reply: &mut ReplyWriter<'_>, standing: &ParticipantView, sight: &Sight) {
     let found = standing.found.as_ref();
     let record = found.map(|found| &found.record);
     let staged = record.and_then(|record| record.staged.as_ref());
-    reply.map(8);
+    let (keys, hidden) = visible([standing], |_| true, sight);
+    reply.map(8 + usize::from(hidden > 0));
     field(reply, "participant", &standing.participant.to_string());
     field(reply, "address", &standing.address);
     reply.bulk(b"state");
@@ -158,7 +174,6 @@ fn show_standing(reply: &mut ReplyWriter<'_>, standing: &ParticipantView) {
     reply.bulk(b"lease-ms");
     integer_or_null(reply, staged.and_then(|staged| staged.lease_ms.try_into().ok()));
     field(reply, "run-id", staged.map_or("", |staged| &staged.run_id));
-    let keys = staged.map_or(&[][..], |staged| &staged.keys);
     reply.bulk(b"keys");
     reply.array(keys.len());
     for lock in keys {
@@ -174,6 +189,7 @@ fn show_standing(reply: &mut ReplyWriter<'_>, standing: &ParticipantView) {
     reply.bulk(b"commands");
     reply.array(commands.len());
     commands.iter().for_each(|name| reply.bulk(name));
+    hidden_keys(reply, hidden);
 }
 
 /// A participant's state in one word.

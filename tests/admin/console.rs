@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::Administered;
 use crate::operators::leave;
-use crate::support::{Flavor, Mode, PATIENCE, Server, Shards, Weft, eventually, eventually_some};
+use crate::support::{Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, eventually, eventually_some};
 
 /// `default` with the password `sesame`.
 const LOGIN: &str = "Authorization: Basic ZGVmYXVsdDpzZXNhbWU=\r\n";
@@ -205,4 +205,39 @@ fn scripts_are_counted_everywhere_and_their_keys_shown_to_who_may_read_all() {
         client.must_ok("ACL SETUSER default -weft|scripts");
         assert_eq!(administered.overview("")["scripts"], Value::Null);
     }
+}
+
+#[test]
+fn a_user_sees_the_names_of_the_keys_that_it_may_read() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    leave(&shards, &[shards.key_on(0, "cart:"), shards.key_on(1, "wage:")], "before-commit");
+    let administered = Administered::with(Weft::setup(&shards).set("sweep.interval_ms", 600_000));
+    let mut client = administered.weft.client();
+    let tid = client.call("WEFT TXN LIST").items().unwrap()[3].items().unwrap()[0].items().unwrap()[1].text().unwrap();
+    administered.overview("");
+    ["GET cart:hot", "GET wage:hot"].iter().for_each(|get| (0..1000).for_each(|_| client.must_nil(*get)));
+    let named = |text: String| ["cart", "wage"].into_iter().filter(|name| text.contains(name)).collect::<String>();
+    for (rules, hot, locked) in [
+        ("~*", "cartwage", "cartwage"),
+        ("", "", ""),
+        ("%R~cart:* %W~wage:*", "cart", "cart"),
+        ("(+get ~wage:*)", "wage", "wage"),
+        ("~* db=0", "", "cartwage"),
+        ("~* db=1", "", ""),
+    ] {
+        client.must_ok(format!("ACL SETUSER default resetkeys clearselectors alldbs {rules}").trim_end());
+        assert_eq!(named(administered.overview("").to_string()), hot, "{rules}");
+        let shown = [
+            administered.data(&format!("GET /transactions/{tid}"), "").1.to_string(),
+            words(&client.call(&format!("WEFT TXN SHOW {tid}"))),
+        ];
+        for shown in shown {
+            assert_eq!((shown.contains("hidden-keys"), &named(shown)[..]), (locked != "cartwage", locked), "{rules}");
+        }
+    }
+}
+
+/// All texts in `reply`.
+fn words(reply: &Reply) -> String {
+    reply.items().map_or_else(|| reply.text().unwrap_or_default(), |items| items.iter().map(words).collect())
 }

@@ -22,10 +22,10 @@ use tokio::time::timeout;
 
 use super::guard::{Caller, Refusal};
 use super::{exposition, readiness};
-use crate::metrics::{Counter, Timed};
+use crate::metrics::{Counter, HotKeySample, Timed};
 use crate::resp::{Proto, ReplyWriter, Value};
 use crate::server::Shared;
-use crate::session::{self, Inquiry, OperatorRefusal, Question, ShardReport};
+use crate::session::{self, Inquiry, OperatorRefusal, Question, ShardReport, Sight};
 use crate::topology::{Mode, ShardId};
 use crate::txn::Scope;
 
@@ -67,7 +67,7 @@ impl Console {
         let Some(tid) = path.strip_prefix("/transactions/") else {
             return match path {
                 "/console.json" if method != Method::POST => Some(match caller.may_see(shared, SEEN) {
-                    Ok(()) => Ok(self.overview(shared, caller).await),
+                    Ok(sight) => Ok(self.overview(shared, caller, &sight).await),
                     Err(refusal) => Err(refusal),
                 }),
                 _ => None,
@@ -75,11 +75,12 @@ impl Console {
         };
         let changes = method == Method::POST;
         let allowed = if changes { caller.may_change(shared, &["WEFT", "TXN", "RESOLVE", tid]) } else { caller.may_see(shared, SEEN) };
-        if let Err(refusal) = allowed {
-            return Some(Err(refusal));
-        }
+        let sight = match allowed {
+            Ok(sight) => sight,
+            Err(refusal) => return Some(Err(refusal)),
+        };
         let Ok(tid) = tid.parse() else { return Some(Err((StatusCode::BAD_REQUEST, "That is not the id of a transaction.".to_owned()))) };
-        let reply = ask(shared, if changes { Inquiry::Resolve(tid) } else { Inquiry::Show(tid) }).await;
+        let reply = ask(shared, if changes { Inquiry::Resolve(tid) } else { Inquiry::Show(tid) }, sight).await;
         if changes {
             // The next list is to show the result.
             self.look().last = None;
@@ -87,7 +88,7 @@ impl Console {
         Some(reply.ok_or_else(|| (StatusCode::SERVICE_UNAVAILABLE, "The shards have not answered in time.".to_owned())))
     }
 
-    async fn overview(self: &Arc<Self>, shared: &Shared, caller: Caller<'_>) -> Json {
+    async fn overview(self: &Arc<Self>, shared: &Shared, caller: Caller<'_>, sight: &Sight) -> Json {
         let ((), shards) = tokio::join!(self.look_for_transactions(shared), shards(shared));
         let (identity, snapshot, readiness) = (&shared.identity, shared.metrics.snapshot(), readiness(shared));
         let counters = Counter::ALL.iter().map(|counter| (exposition::name(counter.metric(), counter.labels()), json!(snapshot[*counter])));
@@ -97,9 +98,11 @@ impl Console {
             (command.to_owned(), json!({ "count": latency.count(), "buckets": buckets }))
         });
         let hot = shared.metrics.hot_keys(Instant::now());
-        let keys = hot.keys.iter().take(KEYS_SHOWN).map(|(key, count)| json!({ "key": text(key), "count": count }));
+        let keys =
+            hot.keys.iter().filter(|(key, _)| if HotKeySample::may_be_cut(key) { sight.has_all_keys() } else { sight.has_key(key, None) });
+        let keys = keys.take(KEYS_SHOWN).map(|(key, count)| json!({ "key": text(key), "count": count }));
         let transactions = self.look().last.as_ref().map(|(at, _, list)| json!({ "looked_ms_ago": millis(at.elapsed()), "list": list }));
-        let may_resolve = caller.has_rights(shared, &[&["WEFT", "TXN", "RESOLVE", "0"]], true);
+        let may_resolve = caller.has_rights(shared, &[&["WEFT", "TXN", "RESOLVE", "0"]], true).map(drop);
         json!({
             "version": env!("CARGO_PKG_VERSION"),
             "run_id": identity.run_id,
@@ -120,7 +123,7 @@ impl Console {
             "clients": session::clients(&shared.registry, CLIENTS_SHOWN).into_iter().map(|fields| {
                 fields.into_iter().map(|(name, value)| (name, value.into())).collect::<Map<_, _>>()
             }).collect::<Vec<_>>(),
-            "hot_keys": { "noted": hot.noted, "keys": keys.collect::<Vec<_>>() },
+            "hot_keys": { "noted": hot.noted, "keys": keys.collect::<Vec<_>>(), "restricted": !sight.has_all_keys() },
         })
     }
 
@@ -138,7 +141,9 @@ impl Console {
         let (this, shared) = (Arc::clone(self), shared.clone());
         let looking = tokio::spawn(async move {
             let begun = Instant::now();
-            let list = ask(&shared, Inquiry::List { scope: Scope::Prepared, count: TRANSACTIONS_LISTED, least_age: AGE_MIN }).await;
+            let inquiry = Inquiry::List { scope: Scope::Prepared, count: TRANSACTIONS_LISTED, least_age: AGE_MIN };
+            // All users share the list, so it names no key.
+            let list = ask(&shared, inquiry, Sight::default()).await;
             *this.look() = Look { is_running: false, last: list.map(|list| (Instant::now(), begun.elapsed(), list)) };
         });
         let _ = timeout(LOOK_WAIT, looking).await;
@@ -150,9 +155,9 @@ impl Console {
 }
 
 /// The reply to a WEFT TXN. `None` if the worker does not answer in time.
-async fn ask(shared: &Shared, inquiry: Inquiry) -> Option<Json> {
+async fn ask(shared: &Shared, inquiry: Inquiry, sight: Sight) -> Option<Json> {
     let (answer, answered) = oneshot::channel();
-    shared.questions.try_send(Question::Transactions(inquiry, answer)).ok()?;
+    shared.questions.try_send(Question::Transactions(inquiry, sight, answer)).ok()?;
     let reply = timeout(ANSWER_TIME_MAX, answered).await.ok()?.ok()?;
     Value::parse(&reply).ok().map(|reply| of_reply(&reply))
 }
@@ -173,7 +178,11 @@ fn migration(shared: &Shared) -> Option<Json> {
 /// The reply to WEFT SCRIPTS. `None` if `caller` may not run that.
 fn scripts(shared: &Shared, caller: Caller<'_>) -> Option<Json> {
     let (sight, mut out) = (caller.has_rights(shared, &[&["WEFT", "SCRIPTS"]], false).ok()?, Vec::new());
-    shared.scripts.usages.write(&mut ReplyWriter::new(&mut out, Proto::Resp3), shared.topology.current().mode(), sight.keys_of_scripts);
+    shared.scripts.usages.write(
+        &mut ReplyWriter::new(&mut out, Proto::Resp3),
+        shared.topology.current().mode(),
+        sight.has_keys_of_scripts(),
+    );
     Value::parse(&out.into()).ok().map(|reply| of_reply(&reply))
 }
 

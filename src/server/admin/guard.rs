@@ -33,18 +33,18 @@ pub(super) struct Caller<'a> {
 
 impl<'a> Caller<'a> {
     /// Whether the caller may see what `commands` tell a client.
-    pub(super) fn may_see(self, shared: &Shared, commands: &[&[&str]]) -> Result<(), Refusal> {
+    pub(super) fn may_see(self, shared: &Shared, commands: &[&[&str]]) -> Result<Sight, Refusal> {
         self.comes_from_here()?;
-        self.has_rights(shared, commands, false).map(drop).map_err(told)
+        self.has_rights(shared, commands, false).map_err(told)
     }
 
     /// Whether the caller may change what `command` changes.
-    pub(super) fn may_change(self, shared: &Shared, command: &[&str]) -> Result<(), Refusal> {
+    pub(super) fn may_change(self, shared: &Shared, command: &[&str]) -> Result<Sight, Refusal> {
         self.comes_from_here()?;
         if !self.headers.contains_key(CHANGE_HEADER) {
             return Err((StatusCode::FORBIDDEN, format!("A request that changes something needs the header {CHANGE_HEADER}.")));
         }
-        self.has_rights(shared, &[command], true).map(drop).map_err(told)
+        self.has_rights(shared, &[command], true).map_err(told)
     }
 
     /// Whether the caller's user has the rights to `commands`, and a password if they change something.

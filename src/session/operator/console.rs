@@ -12,6 +12,7 @@ use futures::{StreamExt as _, stream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use super::sight::Sight;
 use crate::acl::{self, Entry, Reason};
 use crate::clients::registry::ClientRegistry;
 use crate::clients::users::Users;
@@ -27,7 +28,7 @@ pub enum Question {
     /// What the shards say about themselves, in their order. `None` for one that does not answer soon.
     Shards(oneshot::Sender<Vec<Option<ShardReport>>>),
     /// The reply to a WEFT TXN, in RESP3.
-    Transactions(Inquiry, oneshot::Sender<Bytes>),
+    Transactions(Inquiry, Sight, oneshot::Sender<Bytes>),
 }
 
 /// What a shard says about itself.
@@ -59,9 +60,9 @@ impl Context {
                 let reports = join_all(reports).await.into_iter().map(|report| report.ok().flatten());
                 let _ = answer.send(reports.collect());
             }
-            Question::Transactions(inquiry, answer) => {
+            Question::Transactions(inquiry, sight, answer) => {
                 let mut out = Vec::new();
-                operator::transactions(&self.engine, inquiry, &mut ReplyWriter::new(&mut out, Proto::Resp3)).await;
+                operator::transactions(&self.engine, inquiry, &sight, &mut ReplyWriter::new(&mut out, Proto::Resp3)).await;
                 let _ = answer.send(out.into());
             }
         }
@@ -112,13 +113,6 @@ pub struct Operator<'a> {
     pub address: &'a str,
 }
 
-/// What an operator may see beyond the replies to commands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sight {
-    /// The names of keys in WEFT SCRIPTS.
-    pub keys_of_scripts: bool,
-}
-
 impl Users {
     /// Whether `operator` may see or do at the admin port what `commands` tell or do.
     ///
@@ -145,7 +139,7 @@ impl Users {
             let Ok(spec) = command::lookup(&request) else { continue };
             account.check(spec, &request, 0).map_err(|_| OperatorRefusal::Denied(spec.name))?;
         }
-        Ok(Sight { keys_of_scripts: operator::sees_keys_of_scripts(&account) })
+        Ok(Sight(Some(account)))
     }
 
     fn log_wrong_login(&self, name: &[u8], address: &str) {

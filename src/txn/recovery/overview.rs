@@ -22,7 +22,7 @@ use super::scan::{FoundKey, Walk};
 use crate::resp::{Proto, Value, elements};
 use crate::topology::ShardId;
 use crate::txn::protocol::fence::{self, Record};
-use crate::txn::protocol::{Participant, Refusal, Script, State, TxnId, internal_keys, part};
+use crate::txn::protocol::{KeyLock, Participant, Refusal, Script, State, TxnId, internal_keys, part};
 use crate::txn::state::Verdict;
 
 /// Which transactions to list.
@@ -65,6 +65,14 @@ pub struct ParticipantView {
     pub address: String,
     /// Its record; `None` if its shard did not answer.
     pub found: Option<Found>,
+}
+
+impl ParticipantView {
+    /// The keys that its record names, each with its database.
+    pub fn keys(&self) -> impl Iterator<Item = (&KeyLock, u32)> {
+        let (Participant::Slot(_, db) | Participant::Shard { db, .. }) = self.participant;
+        self.found.iter().flat_map(|found| &found.record.staged).flat_map(|staged| &staged.keys).map(move |lock| (lock, db))
+    }
 }
 
 /// A record, and the commands that it stages.
@@ -114,15 +122,6 @@ impl TxnView {
             () if states().all(|state| state.is_some()) && states().any(|state| state == Some(&State::Aborted)) => Decision::Aborted,
             () => Decision::Open,
         }
-    }
-
-    /// The keys that it writes, as far as its records name them.
-    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.records()
-            .flat_map(|record| &record.staged)
-            .flat_map(|staged| &staged.keys)
-            .filter(|lock| lock.is_exclusive())
-            .map(|lock| &lock.key)
     }
 
     fn records(&self) -> impl Iterator<Item = &Record> {

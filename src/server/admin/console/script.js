@@ -407,6 +407,7 @@ function detail(shown) {
   byId('participants').replaceChildren(...shown.participants.map(participant => {
     const item = make('li', '', `${participant.state} at ${participant.participant}`);
     const keys = participant.keys.map(([key, mode]) => `${plain(key)} (${mode})`);
+    if (participant['hidden-keys']) keys.push(`${count(participant['hidden-keys'], 'key')} that you may not read`);
     item.append(make('small', '', participant.address || 'no server has it'));
     if (participant.commands.length) item.append(make('small', '', `Commands: ${participant.commands.map(plain).join(', ')}`));
     if (keys.length) item.append(make('small', 'name', `Locked keys: ${keys.join(', ')}`));
@@ -454,11 +455,12 @@ function showCommands(sample) {
 }
 
 function showKeys(sample) {
-  const { noted, keys } = sample.hot_keys;
+  const { noted, keys, restricted } = sample.hot_keys;
+  const whose = restricted ? ' Only keys that you may read are shown.' : '';
   byId('keys').hidden = !keys.length;
   write(byId('keys-note'), keys.length
-    ? 'From one request in 32, sampled only while this page is open.'
-    : `No key stands out${noted ? ` among ${count(noted, 'sampled request')}` : ' yet'}.`);
+    ? `From one request in 32, sampled only while this page is open.${whose}`
+    : `No key stands out${noted ? ` among ${count(noted, 'sampled request')}` : ' yet'}.${whose}`);
   rows(byId('keys'), keys, key => key.key, ({ key, count }) => [
     { text: plain(key), name: true },
     { text: `${+(count / noted * 100).toPrecision(2)} %`, parts: [[0, count / noted]] },
