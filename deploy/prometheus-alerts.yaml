@@ -19,6 +19,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A shard has lost its part of a committed transaction; WEFT TXN LIST TORN has its keys"
+      - alert: WeftTransactionsUnvouched
+        expr: increase(weft_txn_unvouched_spans_total[10m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A shard may have lost parts of transactions that weft cannot list; WEFT TXN LIST TORN has the span of time"
       - alert: WeftShardUnprotected
         expr: weft_shard_unprotected == 1
         for: 5m

@@ -353,6 +353,8 @@ counters! {
     WaitTimeouts = "weft_wait_timeouts_total";
     /// A shard lost its part of a committed transaction for good.
     Torn = "weft_txn_torn_total";
+    /// A shard may have lost its parts of the transactions of a span of time, and their records are deleted.
+    Unvouched = "weft_txn_unvouched_spans_total";
     /// A committed record that was not needed any more was deleted for its age.
     SweptCommitted = "weft_txn_swept_total" r#"state="committed""#;
     /// A tombstone was deleted for its age.

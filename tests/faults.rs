@@ -38,6 +38,7 @@ mod semi_sync;
 mod slots;
 mod strangers;
 mod sweep;
+mod torn;
 mod tracked;
 mod versions;
 mod wire;

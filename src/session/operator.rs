@@ -85,7 +85,7 @@ fn settings(reply: &mut ReplyWriter<'_>, reloaded: &Reloaded) {
 }
 
 fn list(reply: &mut ReplyWriter<'_>, overview: &Overview, sight: &Sight) {
-    reply.map(2);
+    reply.map(2 + usize::from(!overview.unvouched.is_empty()));
     reply.bulk(b"complete");
     reply.integer(i64::from(overview.complete));
     reply.bulk(b"transactions");
@@ -107,6 +107,18 @@ fn list(reply: &mut ReplyWriter<'_>, overview: &Overview, sight: &Sight) {
             keys.iter().for_each(|lock| reply.bulk(&lock.key));
         }
         hidden_keys(reply, hidden);
+    }
+    if !overview.unvouched.is_empty() {
+        reply.bulk(b"unvouched");
+        reply.array(overview.unvouched.len());
+    }
+    for (shard, span) in &overview.unvouched {
+        reply.map(3);
+        field(reply, "shard", shard);
+        for (name, unix_ms) in [("from-ms", span.from_ms), ("until-ms", span.until_ms)] {
+            text(reply, name);
+            reply.integer(unix_ms.try_into().unwrap_or(i64::MAX));
+        }
     }
 }
 

@@ -54,6 +54,8 @@ pub struct Server {
     shard: String,
     /// Its replication ID, which a restart and a promotion change.
     history: Option<String>,
+    /// Its offset in that history, by its last report.
+    offset: u64,
     /// Since when it is known as a primary with that history. It may lack what was written to its shard before.
     pub since: Instant,
     /// When its last report was asked for.
@@ -77,6 +79,16 @@ impl Server {
             self.asked = Some(now);
         }
         is_due
+    }
+
+    /// Its replication ID, once it has reported.
+    pub fn history(&self) -> Option<&str> {
+        self.history.as_deref()
+    }
+
+    /// An offset that has all writes up to `moment`, which lies before its last report.
+    pub fn offset_covering(&self, moment: Instant) -> u64 {
+        self.replicas.offset_covering(moment).unwrap_or(self.offset)
     }
 
     /// The time in which it has taken writes that a successor may lack, if it ends `now`.
@@ -161,6 +173,7 @@ impl Replication {
                 server.replicas.lose_all(now);
             }
             (server.history, server.heard) = (Some(report.history.clone()), Some(report.asked));
+            server.offset = report.offset;
             server.replicas.observe(report, now);
             broken
         });
@@ -178,6 +191,7 @@ impl Replication {
             let new = || Server {
                 shard: String::new(),
                 history: None,
+                offset: 0,
                 since: now,
                 heard: None,
                 asked: None,

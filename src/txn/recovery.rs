@@ -4,7 +4,9 @@
 //! |---|---|
 //! | [`resolve`](mod@resolve) | a transaction meets a lock whose lease is over: the owner is committed everywhere or aborted everywhere |
 //! | [`journal`], [`forget`] | a few seconds after this worker has committed a transaction |
-//! | [`repair`] | a shard has another history |
+//! | [`repair`], [`witness`] | a shard has another history |
+//! | [`torn`] | a lost part cannot be applied again |
+//! | [`unvouched`] | a shard may have lost transactions that are forgotten already |
 //! | [`sweeper`] | periodically, for the records that no lock leads to |
 //! | [`doubt`] | periodically, for the gauges of the transactions that hold locks after their lease |
 //! | [`turn`](mod@turn) | before these two, so that one proxy does them for all |
@@ -22,7 +24,10 @@ mod resolve;
 mod scan;
 mod sweeper;
 mod tally;
+mod torn;
 mod turn;
+mod unvouched;
+mod witness;
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -38,7 +43,8 @@ pub struct Recovery {
     shards: Rc<Shards>,
     /// The transactions of other proxies that this worker is resolving.
     resolving: Rc<RefCell<HashSet<TxnId>>>,
-    journal: RefCell<journal::Journal>,
+    journal: Rc<RefCell<journal::Journal>>,
+    trails: RefCell<unvouched::Trails>,
     deletions: RefCell<forget::Deletions>,
     /// The age from which sweepers delete committed records.
     committed_age: std::time::Duration,
@@ -49,7 +55,8 @@ impl Recovery {
         Self {
             shards,
             resolving: Rc::default(),
-            journal: RefCell::default(),
+            journal: Rc::default(),
+            trails: RefCell::default(),
             deletions: RefCell::default(),
             committed_age: sweep.committed_age,
         }

@@ -199,6 +199,7 @@ fn help(metric: &str) -> &'static str {
         "weft_txn_total" => "Transactions by their kind and outcome.",
         "weft_txn_in_doubt_total" => "Attempts of this process to resolve a transaction that began, and that ended.",
         "weft_txn_recovered_total" => "Transactions of other coordinators that this process finished.",
+        "weft_txn_unvouched_spans_total" => "Spans of time in which transactions may be torn without being listed.",
         "weft_txn_reapplied_total" => "Committed batches that were applied again at a shard that had lost them.",
         "weft_wait_rounds_total" => "Times that a shard was asked whether its replicas or its file have all writes.",
         "weft_wait_timeouts_total" => "Times that replicas or files did not confirm in time.",

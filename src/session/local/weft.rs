@@ -131,6 +131,7 @@ const TXN_HELP: &[&str] = &[
     "    <milliseconds> ago. `complete` is 0 if there are more, or if a shard could not be",
     "    looked through within 10 seconds. With PREPARED, only those that still hold locks.",
     "    With TORN, only those of which a shard has lost its part, each with its keys.",
+    "    `unvouched` then has the spans of time in which more may be torn, if there are any.",
     "SHOW <tid>",
     "    Return all that the shards know of a transaction, but for the values. Nil if they",
     "    know nothing.",

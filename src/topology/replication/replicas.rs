@@ -28,6 +28,8 @@ pub struct Replicas {
     all_seen: Option<Instant>,
     /// Programs without a port read the stream.
     has_readers: bool,
+    /// When the last report came.
+    heard: Option<Instant>,
 }
 
 /// A replica that was waited for until just now, and may have taken its primary's place.
@@ -61,7 +63,7 @@ pub enum Standing {
 pub enum Need {
     /// No replica that could be promoted lacks its commit.
     None,
-    /// One does that was behind already. After a failover, the records would show the loss.
+    /// One does that was behind or away already. After a failover, the records would show the loss.
     Evidence,
     /// One does that the transaction has waited for. After a failover, the records would make it commit.
     Decision,
@@ -84,6 +86,8 @@ struct Replica {
     goal: (Instant, u64),
     /// When it has last ceased to be in step.
     stepped_out: Option<Instant>,
+    /// When a report has last had it online.
+    seen: Instant,
 }
 
 impl Replica {
@@ -103,6 +107,7 @@ impl Replica {
 
     fn advance(&mut self, listed: &Listed, report: &Report, now: Instant) {
         (self.offset, self.is_written_off) = (listed.offset, false);
+        self.seen = now;
         if self.standing == Standing::Away || listed.silence >= SILENCE_MAX.as_secs() {
             self.step_out(Standing::Behind, now);
         }
@@ -258,16 +263,26 @@ impl Replicas {
         let need = |replica: &Replica| match replica.standing {
             Standing::InStep => Need::Decision,
             _ if replica.stepped_out >= Some(begun) => Need::Decision,
-            // A program that only reads the stream never acknowledges anything.
-            Standing::Behind if replica.offset > 0 => Need::Evidence,
+            _ if self.may_take_over(replica) => Need::Evidence,
             Standing::Behind | Standing::Away => Need::None,
         };
         lacking.map(need).max().unwrap_or(Need::None)
     }
 
-    /// For each connected replica, the last moment of which it is known to have everything.
+    /// Whether a failover could still choose `replica`. A program that only reads the stream never acknowledges anything.
+    fn may_take_over(&self, replica: &Replica) -> bool {
+        (replica.offset > 0 || replica.has_until.is_some()) && self.heard < Some(replica.seen + ABSENCE_MAX)
+    }
+
+    /// The lowest offset among the connected replicas that have all that the primary had at `moment`.
+    pub(super) fn offset_covering(&self, moment: Instant) -> Option<u64> {
+        let having = self.all.iter().filter(|replica| replica.standing != Standing::Away && replica.has_until >= Some(moment));
+        having.map(|replica| replica.offset).min()
+    }
+
+    /// For each replica that may take over, the last moment of which it is known to have everything.
     pub(super) fn have_until(&self) -> impl Iterator<Item = Option<Instant>> {
-        self.all.iter().filter(|replica| replica.standing != Standing::Away && replica.offset > 0).map(|replica| replica.has_until)
+        self.all.iter().filter(|replica| self.may_take_over(replica)).map(|replica| replica.has_until)
     }
 
     /// The primary has another history, in which the known offsets mean nothing.
@@ -281,6 +296,7 @@ impl Replicas {
 
     pub(super) fn observe(&mut self, report: &Report, now: Instant) {
         (self.is_successor, self.has_readers) = (report.predecessor.is_some(), report.readers() > 0);
+        self.heard = Some(now);
         // Behind a NAT, several replicas may announce one address. They are listed in a fixed order.
         let mut unmatched: Vec<&Listed> = report.online.iter().collect();
         for replica in &mut self.all {
@@ -308,6 +324,7 @@ impl Replicas {
                 has_until: None,
                 goal,
                 stepped_out: None,
+                seen: now,
             };
             replica.advance(listed, report, now);
             self.all.push(replica);
@@ -350,6 +367,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// Sentinels name a promoted replica within two seconds. After that, an operator has only detached it, and its primary stays.
 const SUCCESSION_MAX: Duration = Duration::from_secs(3);
+
+/// With their defaults, neither sentinels nor a cluster promote a replica that has been away for longer.
+const ABSENCE_MAX: Duration = Duration::from_secs(300);
 
 /// Replicas that keep coming back under new addresses must not grow the list.
 const REMEMBERED_MAX: usize = 128;
@@ -413,6 +433,8 @@ mod tests {
         scene.0.give_up(30, scene.at(3));
         scene.hear(5, 50, &[(1, 20)]);
         assert_eq!([scene.need(2, 2), scene.need(4, 4)], [Need::Decision, Need::Evidence]);
+        scene.hear(200, 50, &[]);
+        assert_eq!([scene.need(2, 2), scene.need(100, 100)], [Need::Decision, Need::Evidence]);
         scene.hear(1000, 50, &[]);
         assert_eq!([scene.need(2, 2), scene.need(4, 4)], [Need::Decision, Need::None]);
         scene.hear(1001, 60, &[(1, 30)]);

@@ -1,6 +1,6 @@
 //! Deletes the records of committed transactions, many at once.
 //!
-//! A transaction that has its record at only some shards looks like one that is [torn](super::repair). So all shards are asked at once. A
+//! A transaction that has its record at only some shards looks like one that is [torn](super::torn). So all shards are asked at once. A
 //! deletion is repeated if its shard has missed it, or gets another history, which may have the records again.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -95,8 +95,19 @@ impl Recovery {
         .await;
     }
 
-    /// Repeats the deletions that a shard has missed or may have lost, for ever. It asks no shard about the others.
+    /// Looks after the transactions that this worker has forgotten, for ever.
     pub async fn forget_again(&self) {
+        let report = async {
+            loop {
+                tokio::time::sleep(AGAIN_PAUSE).await;
+                self.report_unvouched().await;
+            }
+        };
+        tokio::join!(self.repeat_deletions(), report);
+    }
+
+    /// Repeats the deletions that a shard has missed or may have lost, for ever. It asks no shard about the others.
+    async fn repeat_deletions(&self) {
         loop {
             tokio::time::sleep(AGAIN_PAUSE).await;
             let (mut again, mut undone) = (Vec::new(), Vec::new());

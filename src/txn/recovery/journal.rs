@@ -1,17 +1,17 @@
-//! The transactions that this worker has committed, until no failover or restart can take a part of them.
+//! The transactions that this worker has committed or resolved, until no failover or restart can take a part of them.
 //!
 //! Five seconds after its commit, the primaries of a transaction are asked for their replicas and their history. Then:
 //!
 //! | what is found | the transaction |
 //! |---|---|
 //! | a primary does not answer | stays |
-//! | a shard has another history | is [checked](super::repair), and begins its five seconds again |
+//! | a shard has another history, or lacks the note of its loss | is [checked](super::repair), and begins its five seconds again |
 //! | a replica that could be promoted lacks the commit | stays |
-//! | otherwise | is [forgotten](super::forget) |
+//! | otherwise | is [forgotten](super::forget) if nothing has happened to it, and leaves a [trail](super::unvouched) |
 
 mod parts;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -21,8 +21,10 @@ use futures::future::join_all;
 use self::parts::PackedParts;
 use super::Recovery;
 use super::repair::Checked;
-use crate::topology::{Need, Server};
-use crate::txn::protocol::{Batch, Participant, TxnId, part};
+use super::torn::Tear;
+use crate::topology::{Need, Server, ShardId};
+use crate::txn::protocol::tear::Span;
+use crate::txn::protocol::{Batch, KeyLock, Participant, TxnId, part};
 use crate::txn::step::ParticipantDriver;
 use crate::upstream::{Confirmation, Node};
 
@@ -47,9 +49,19 @@ pub(super) struct Entry {
     participants: Box<[(Participant, Option<Rc<Node>>)]>,
     /// How often static shards had given keys to each other.
     pub(super) switches: u64,
-    /// A part was sent again. That request may still arrive, and only the record keeps it from being applied twice.
-    pub(super) is_repaired: bool,
+    pub(super) course: Course,
     parts: PackedParts,
+}
+
+/// What has happened to a committed transaction. Unless it is usual, its records are left to the sweeper.
+pub(super) enum Course {
+    Usual,
+    /// A part was sent again. That request may still arrive, and only the record keeps it from being applied twice.
+    Repaired,
+    /// This worker has committed it for another coordinator.
+    Resolved,
+    /// A part is lost for good. The records name the keys of the others.
+    Torn(Box<Tear>),
 }
 
 impl Entry {
@@ -60,6 +72,10 @@ impl Entry {
     /// The part of each participant, with its replies. It has commands only if it may be applied again.
     pub(super) fn batches(&self) -> Vec<(Batch, Vec<i64>)> {
         self.parts.unpack(self.participants())
+    }
+
+    fn lacks_note(&self, at: &Participant) -> bool {
+        matches!(&self.course, Course::Torn(tear) if tear.unnoted.contains(at))
     }
 
     fn size(&self) -> usize {
@@ -79,15 +95,14 @@ impl Recovery {
     /// Enters `tid`, which has `begun` then. Each of `members` has answered commit, with these `replies` if all are integers.
     pub(in crate::txn) fn committed(&self, tid: TxnId, begun: Instant, members: &[ParticipantDriver], replies: &[i64]) {
         let mut journal = self.journal.borrow_mut();
-        let parts = PackedParts::of(members, replies, PARTS_BYTES_MAX.min(JOURNAL_BYTES_MAX.saturating_sub(journal.bytes)));
-        journal.bytes += parts.len();
-        journal.recent.push_back(Entry {
+        let parts = PackedParts::of(members, replies, journal.room());
+        journal.enter(Entry {
             tid,
             begun,
             ended: Instant::now(),
             participants: members.iter().map(|member| (member.batch.participant.clone(), member.reached())).collect(),
             switches: self.shards.upstreams.map().moves().switches,
-            is_repaired: false,
+            course: Course::Usual,
             parts,
         });
     }
@@ -104,7 +119,10 @@ impl Recovery {
             self.journal.borrow_mut().kept_due = Some(Instant::now() + FORGET_AFTER);
         }
         let (mut safe, mut kept, mut doubtful) = (Vec::new(), Vec::new(), Vec::new());
-        for entry in due {
+        for (number, entry) in (1..).zip(due) {
+            if number % JUDGED_AT_ONCE == 0 {
+                tokio::task::yield_now().await;
+            }
             match self.fate(&entry, &answering) {
                 Fate::Needed(Need::None) => safe.push(entry),
                 Fate::Needed(need) => kept.push((need, entry)),
@@ -124,9 +142,24 @@ impl Recovery {
                 }
             }
         }
-        self.check_all(doubtful).await;
-        safe.retain(|entry| !entry.is_repaired);
-        self.forget(safe.into_iter().flat_map(|entry| entry.participants.into_iter().map(move |(at, _)| (at, entry.tid)))).await;
+        safe.retain(|entry| matches!(entry.course, Course::Usual));
+        self.leave_trails(&safe);
+        let records = safe.into_iter().flat_map(|entry| entry.participants.into_iter().map(move |(at, _)| (at, entry.tid)));
+        tokio::join!(self.forget(records), self.check_all(doubtful));
+    }
+
+    /// Leaves one stretch for all of `forgotten` in the trail of each of their shards.
+    fn leave_trails(&self, forgotten: &[Entry]) {
+        let (map, mut shards) = (self.shards.upstreams.map(), BTreeMap::<ShardId, (&Participant, Span, Instant)>::new());
+        for entry in forgotten {
+            for (at, place) in entry.participants().filter_map(|at| Some((at, part::place(&map, at)?))) {
+                let (_, span, ended) = shards.entry(place.shard).or_insert((at, Span::of(entry.tid), entry.ended));
+                (*span, *ended) = (span.union(Span::of(entry.tid)), entry.ended.max(*ended));
+            }
+        }
+        for (at, span, ended) in shards.into_values() {
+            self.leave_trail(at, span, ended);
+        }
     }
 
     /// The primaries of `entries` that answer now, each with whether the replicas and files that the configuration requires have everything.
@@ -175,7 +208,7 @@ impl Recovery {
             });
             let Some((since, needed)) = known else { return Fate::Needed(Need::Decision) };
             // A worker may still use a primary for a moment after the process has learnt of its successor.
-            if since > entry.begun || reached.as_ref().is_some_and(|node| self.is_succeeded(node)) {
+            if since > entry.begun || reached.as_ref().is_some_and(|node| self.is_succeeded(node)) || entry.lacks_note(at) {
                 changed.resize(entry.participants.len(), false);
                 changed[index] = true;
             }
@@ -198,20 +231,44 @@ impl Recovery {
             };
             let mut journal = self.journal.borrow_mut();
             match checked {
-                Checked::Whole => {
+                // Another failover may take the repair or the note.
+                Checked::Whole | Checked::Torn => {
+                    if let Course::Torn(tear) = &mut entry.course {
+                        tear.unnoted.clear();
+                    }
                     (entry.begun, entry.ended) = (begun, Instant::now());
                     entry.participants.iter_mut().for_each(|(_, reached)| *reached = None);
-                    journal.bytes += entry.parts.len();
-                    journal.recent.push_back(entry);
+                    journal.enter(entry);
                 }
                 Checked::Later => journal.kept.push_back(entry),
-                Checked::Torn => {}
             }
         }
     }
 }
 
 impl Journal {
+    /// Enters `tid`, of whose `parts` only the keys are known. This worker has `begun` its work on it then.
+    pub(super) fn enter_keys(&mut self, tid: TxnId, begun: Instant, parts: &[(&Participant, &[KeyLock])], course: Course) {
+        self.enter(Entry {
+            tid,
+            begun,
+            ended: Instant::now(),
+            participants: parts.iter().map(|(at, _)| ((*at).clone(), None)).collect(),
+            switches: 0,
+            course,
+            parts: PackedParts::of_keys(parts.iter().map(|(_, keys)| *keys), self.room()),
+        });
+    }
+
+    fn enter(&mut self, entry: Entry) {
+        self.bytes += entry.parts.len();
+        self.recent.push_back(entry);
+    }
+
+    fn room(&self) -> usize {
+        JOURNAL_BYTES_MAX.saturating_sub(self.bytes)
+    }
+
     fn take_due(&mut self, now: Instant) -> Vec<Entry> {
         let mut due = Vec::new();
         if self.kept_due.is_none_or(|at| at <= now) {
@@ -234,7 +291,7 @@ const KEPT_PAUSE: Duration = Duration::from_millis(500);
 /// How much a worker keeps of the recent transactions' keys and commands, and as much again of those that had to stay.
 const JOURNAL_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The same for one transaction.
-const PARTS_BYTES_MAX: usize = 1024 * 1024;
+/// After so many transactions the worker serves its clients. Very many stay while a replica is away.
+const JUDGED_AT_ONCE: usize = 1024;
 
 pub(super) const CHECKED_AT_ONCE: usize = 64;

@@ -22,6 +22,7 @@ use super::scan::{FoundKey, Walk};
 use crate::resp::{Proto, Value, elements};
 use crate::topology::ShardId;
 use crate::txn::protocol::fence::{self, Record};
+use crate::txn::protocol::tear::Span;
 use crate::txn::protocol::{KeyLock, Participant, Refusal, Script, State, TxnId, internal_keys, part};
 use crate::txn::state::Verdict;
 
@@ -43,6 +44,8 @@ pub struct Overview {
     pub complete: bool,
     /// Sorted by age, the oldest first.
     pub transactions: Vec<TxnView>,
+    /// For [`Scope::Torn`]: the spans of time in which more may be torn, each with the name of the shard that may lack its parts.
+    pub unvouched: Vec<(String, Span)>,
 }
 
 /// One transaction, with what was found at its participants.
@@ -148,13 +151,23 @@ impl Recovery {
                 oldest.borrow_mut().add(tid, at);
             }
         };
+        let (map, spans) = (self.shards.upstreams.map(), RefCell::new(Vec::new()));
+        let is_torn = |shard: ShardId, record: Record| {
+            let span = Span::noted_in(&record);
+            spans.borrow_mut().extend(map.shard(shard).zip(span).map(|(shard, span)| (shard.name.clone(), span)));
+            record.is_torn() && span.is_none()
+        };
         let look = async |shard: ShardId| match scope {
             Scope::Prepared => self.prepared(shard).await.map(|found| found.into_iter().for_each(|(at, tid)| note(at, tid))),
             Scope::All | Scope::Torn => {
                 let visit = async |met: Vec<FoundKey>| {
                     let records = met.into_iter().filter_map(|FoundKey { key, at }| Some((at, internal_keys::tid_of(&key)?)));
                     let is_listed = async |at: &Participant, tid| {
-                        scope == Scope::All || self.inspect(tid, at).await.is_some_and(|record| record.is_torn())
+                        scope == Scope::All || {
+                            let record = self.inspect(tid, at).await;
+                            oldest.borrow_mut().left_out |= record.is_none();
+                            record.is_some_and(|record| is_torn(shard, record))
+                        }
                     };
                     let listed = join_all(records.map(async |(at, tid)| is_listed(&at, tid).await.then_some((at, tid)))).await;
                     listed.into_iter().flatten().for_each(|(at, tid)| note(at, tid));
@@ -163,14 +176,15 @@ impl Recovery {
                 self.walk_records(shard, visit).await
             }
         };
-        let looks = join_all(self.shards.upstreams.map().ids().map(look));
+        let looks = join_all(map.ids().map(look));
         let looked = tokio::time::timeout(LOOK_TIME_MAX, looks).await;
         let Oldest { left_out, found, .. } = oldest.into_inner();
         let complete = !left_out && looked.is_ok_and(|shards| shards.iter().all(Option::is_some));
         let sightings = stream::iter(found.into_iter().map(|((_, tid), homes)| self.sight(tid, homes)));
         let mut transactions: Vec<TxnView> = sightings.buffered(SIGHTED_AT_ONCE).collect().await;
         transactions.retain(|view| scope != Scope::Prepared || view.lease_left_ms().is_some());
-        Overview { complete, transactions }
+        transactions.retain(|view| view.records().all(|record| Span::noted_in(record).is_none()));
+        Overview { complete, transactions, unvouched: merged(spans.take()) }
     }
 
     /// The state of `tid`; `None` if no shard has a record of it.
@@ -222,7 +236,8 @@ impl Recovery {
     /// Asks all participants of `tid`, whose records were found at `homes`.
     async fn sight(&self, tid: TxnId, homes: Vec<Participant>) -> TxnView {
         let mut standings = join_all(homes.iter().map(|at| self.stand(tid, at))).await;
-        let staged = standings.iter().find_map(|standing| standing.found.as_ref()?.record.staged.as_ref());
+        let staged = standings.iter().filter_map(|standing| standing.found.as_ref()?.record.staged.as_ref());
+        let staged = staged.max_by_key(|staged| staged.participants.len());
         let others: Vec<Participant> = staged.map(|staged| staged.participants.clone()).unwrap_or_default();
         let others = others.iter().filter(|at| !homes.contains(at));
         standings.extend(join_all(others.map(|at| self.stand(tid, at))).await);
@@ -244,6 +259,19 @@ impl Recovery {
             found: async { self.unless_silent(id?, found).await }.await,
         }
     }
+}
+
+/// Sorts `spans`, and joins those of a shard that overlap. Each worker of each proxy notes its own.
+fn merged(mut spans: Vec<(String, Span)>) -> Vec<(String, Span)> {
+    spans.sort();
+    spans.dedup_by(|(shard, span), (earlier_shard, earlier)| {
+        let overlaps = shard == earlier_shard && span.from_ms <= earlier.until_ms;
+        if overlaps {
+            *earlier = earlier.union(*span);
+        }
+        overlaps
+    });
+    spans
 }
 
 /// Reads the script's answer.

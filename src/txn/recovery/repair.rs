@@ -1,20 +1,15 @@
 //! Finds the parts of committed transactions that a shard has lost with its history. Applies them again, or notes them as torn.
 //!
 //! Others may have written the keys meanwhile. So a part is applied again only if its [tallies](super::tally) are still as the transaction
-//! found them, and those of the other parts as it left them. Only the coordinator knows them. The sweeper notes the losses of the others.
-
-use std::time::{Duration, Instant};
+//! found them, and those of the other parts as it left them. Only the coordinator knows them. The other losses are [torn](super::torn).
 
 use futures::future::join_all;
 
-use super::journal::{Entry, FORGET_AFTER};
+use super::journal::{Course, Entry};
 use super::{Recovery, tally};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request};
-use crate::txn::protocol::fence::Record;
-use crate::txn::protocol::{
-    Batch, KeyLock, Participant, Script, State, Step, Terms, TxnId, internal_keys, participants_text, reapply, tear,
-};
+use crate::txn::protocol::{Batch, KeyLock, Participant, State, Step, Terms, TxnId, participants_text, reapply};
 use crate::txn::state::Event;
 use crate::txn::step::{ParticipantDriver, Role, foreign_terms};
 
@@ -23,17 +18,10 @@ use crate::txn::step::{ParticipantDriver, Role, foreign_terms};
 pub(super) enum Checked {
     /// All participants have it, or none.
     Whole,
-    /// A participant lacks its part for good.
+    /// A participant lacks its part for good, and has the note of that.
     Torn,
     /// A shard or a lock was in the way.
     Later,
-}
-
-/// A transaction that the sweeper has found committed, and of which a shard may have lost its part.
-pub(super) struct Suspect {
-    tid: TxnId,
-    participants: Vec<Participant>,
-    changed: Vec<bool>,
 }
 
 impl Recovery {
@@ -62,21 +50,18 @@ impl Recovery {
         Some(Vec::new())
     }
 
-    /// Whether `at` has the effects of `tid`. A flush keeps the records that resolvers have committed, so these prove nothing.
-    async fn is_witness(&self, tid: TxnId, at: &Participant) -> Option<bool> {
-        if !matches!(self.inspect(tid, at).await?.state, State::Committed(_)) {
-            return Some(false);
-        }
-        let is_resolved = Request::new(&[&b"SISMEMBER"[..], &internal_keys::resolved(at), tid.name().as_bytes()]);
-        Some(self.shards.target(at, None)?.call(Proto::Resp2, &[is_resolved]).await.ok()?.pop()? != ":1\r\n")
-    }
-
     /// Applies the `lost` parts of `entry` again where that is safe, and notes the others.
     pub(super) async fn repair(&self, entry: &mut Entry, lost: &[usize]) -> Checked {
         if lost.is_empty() {
             return Checked::Whole;
         }
-        let (batches, map) = (entry.batches(), self.shards.upstreams.map());
+        let (batches, map, participants) = (entry.batches(), self.shards.upstreams.map(), Vec::from_iter(entry.participants().cloned()));
+        if matches!(entry.course, Course::Resolved) {
+            let lost = Vec::from_iter(lost.iter().map(|index| batches[*index].0.clone()));
+            let is_over =
+                self.complete_notes(entry.tid, &participants, &lost).await.is_some() || self.is_older(entry.tid, self.committed_age);
+            return if is_over { Checked::Torn } else { Checked::Later };
+        }
         let terms = Terms { participants: participants_text(entry.participants()).into(), ..foreign_terms(entry.tid, 0) };
         // A missing record proves a missing effect only if no sweeper can have deleted it, and no eviction.
         let is_proven = entry.ended.elapsed() < self.committed_age && entry.switches == map.moves().switches;
@@ -87,7 +72,11 @@ impl Recovery {
             let is_safe = is_proven && is_untouched && facts.is_none_or(|facts| !facts.may_evict_records());
             // A part that wrote nothing only gets its record back, so that no sweeper takes it for lost.
             let is_safe = is_safe || !batch.keys.is_empty() && !batch.keys.iter().any(KeyLock::is_exclusive);
-            entry.is_repaired |= is_safe;
+            // An operator may be mending what was reported.
+            let is_safe = is_safe && !matches!(entry.course, Course::Torn(_));
+            if is_safe {
+                entry.course = Course::Repaired;
+            }
             match if is_safe { self.apply_again(&terms, batch).await } else { Checked::Torn } {
                 Checked::Whole => {
                     self.shards.counts.count(Counter::Reapplied);
@@ -100,8 +89,10 @@ impl Recovery {
         if torn.is_empty() {
             return Checked::Whole;
         }
-        self.note_torn(&terms, &torn).await;
-        Checked::Torn
+        let mut tear = if let Course::Torn(tear) = &mut entry.course { std::mem::take(tear) } else { Box::default() };
+        let noted = self.note(entry.tid, &participants, &torn, &mut tear).await;
+        entry.course = Course::Torn(tear);
+        noted.map_or(Checked::Later, |()| Checked::Torn)
     }
 
     /// Whether the `lost` ones of `parts` have the values from before the transaction, and the others those from after it.
@@ -133,70 +124,7 @@ impl Recovery {
         }
         Checked::Later
     }
-
-    /// Notes at the participants of `lost` that these parts are lost for good. Counts and logs it, unless another proxy has.
-    pub(in crate::txn) async fn note_torn(&self, terms: &Terms, lost: &[Batch]) {
-        let note = async |batch: &Batch| {
-            let target = self.shards.target(&batch.participant, None)?;
-            tear::answer(&target.eval(Proto::Resp2, Script::Tear, &tear::request(terms, batch)).await.ok()?)
-        };
-        let answers = join_all(lost.iter().map(note)).await;
-        for (batch, _) in lost.iter().zip(&answers).filter(|(_, answer)| **answer != Some(tear::Answer::Whole)) {
-            tracing::error!(tid = %terms.tid, participant = %batch.participant, "a shard lost its part of a committed transaction for good");
-        }
-        // All proxies ask in the same order, so the first part decides which of them counts.
-        let first = answers.iter().find(|answer| **answer != Some(tear::Answer::Whole));
-        self.shards.counts.add(Counter::Torn, u64::from(matches!(first, Some(None | Some(tear::Answer::Noted)))));
-    }
-
-    /// Whether a record of `tid` may be from a time of which a shard has lost writes.
-    pub(super) fn is_from_break(&self, tid: TxnId) -> bool {
-        self.moment(tid.start_ms).is_some_and(|begun| self.shards.topology.replication().may_have_lost(&(begun..=begun + FORGET_AFTER)))
-    }
-
-    /// The moment at which the clock showed `unix_ms`.
-    pub(super) fn moment(&self, unix_ms: u64) -> Option<Instant> {
-        Instant::now().checked_sub(Duration::from_millis(self.shards.unix_ms().saturating_sub(unix_ms)))
-    }
-
-    /// The transaction of the committed `record`, if one of its shards has lost it with its history.
-    ///
-    /// An older one may lack a record for another reason: its coordinator has died while it forgot it.
-    pub(super) async fn suspect(&self, tid: TxnId, record: &Record) -> Option<Suspect> {
-        let (begun, participants) = (self.moment(tid.start_ms)?, record.staged.as_ref()?.participants.clone());
-        let since = |at| self.shards.topology.replication().with(self.primary_of(at)?.address(), |server| server.since);
-        let during = begun..=begun + FORGET_AFTER;
-        let may_lack = |since: Instant| self.shards.topology.replication().may_lack(since, &during);
-        let changed = participants.iter().map(|at| since(at).is_some_and(may_lack)).collect();
-        let suspect = Suspect { tid, participants, changed };
-        (!self.unnoted_losses(&suspect).await.is_empty()).then_some(suspect)
-    }
-
-    async fn unnoted_losses(&self, suspect: &Suspect) -> Vec<Batch> {
-        let losses = self.find_losses(suspect.tid, &suspect.participants.iter().collect::<Vec<_>>(), &suspect.changed).await;
-        let mut unnoted = Vec::new();
-        for at in losses.unwrap_or_default().into_iter().map(|index| &suspect.participants[index]) {
-            if self.inspect(suspect.tid, at).await.is_some_and(|record| !record.is_torn()) {
-                unnoted.push(Batch { participant: at.clone(), keys: Vec::new(), commands: Vec::new() });
-            }
-        }
-        unnoted
-    }
-
-    /// Notes the losses of `suspects` that last. A coordinator that forgets, and a flush, reach one shard after the other.
-    pub(super) async fn note_suspects(&self, suspects: Vec<Suspect>) {
-        if !suspects.is_empty() {
-            tokio::time::sleep(SECOND_LOOK).await;
-        }
-        for suspect in suspects {
-            let terms = Terms { participants: participants_text(suspect.participants.iter()).into(), ..foreign_terms(suspect.tid, 0) };
-            self.note_torn(&terms, &self.unnoted_losses(&suspect).await).await;
-        }
-    }
 }
 
 /// How often a part is sent before the journal goes on with the others.
 const TRIES_MAX: u32 = 6;
-
-/// Long enough for a coordinator to connect to a shard that has come back, and to forget there.
-const SECOND_LOOK: Duration = Duration::from_secs(5);

@@ -1,20 +1,21 @@
 //! Resolves the transactions of other proxies.
 
 use std::cell::RefCell;
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::future::FutureExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 
-use super::Recovery;
+use super::journal::Course;
+use super::{Recovery, witness};
 use crate::metrics::Counter;
-use crate::txn::protocol::{KeyLock, Participant, TxnId};
+use crate::txn::protocol::{KeyLock, Participant, Step, TxnId};
 use crate::txn::shards::Shards;
-use crate::txn::state::{Action, Resolver, Verdict};
+use crate::txn::state::{Action, Event, Resolver, Verdict};
 use crate::txn::step::{ParticipantDriver, STEPS_AT_ONCE, foreign_terms};
 
 impl Recovery {
@@ -39,10 +40,16 @@ impl Recovery {
         let claim = Claim::new(self, tid)?;
         let (release, released) = oneshot::channel();
         let (end, ended) = oneshot::channel();
-        let home = home.clone();
+        let (home, journal) = (home.clone(), Rc::clone(&self.journal));
         self.shards.spawn(async move {
             let Claim { shards, tid, .. } = &claim;
-            match tokio::time::timeout(shards.config.lock_wait_timeout, run(shards, *tid, &home, met, release)).await {
+            let (begun, mut seen) = (Instant::now(), Seen::default());
+            let ended = tokio::time::timeout(shards.config.lock_wait_timeout, run(shards, *tid, &home, met, release, &mut seen)).await;
+            if seen.has_committed {
+                let parts = Vec::from_iter(seen.keys.iter().map(|(at, keys)| (at, &keys[..])));
+                journal.borrow_mut().enter_keys(*tid, begun, &parts, Course::Resolved);
+            }
+            match ended {
                 Ok(verdict) => {
                     match verdict {
                         Some(Verdict::Committed) => shards.counts.count(Counter::RecoveredCommitted),
@@ -71,6 +78,14 @@ pub(in crate::txn) struct Resolving {
     pub(in crate::txn) ended: oneshot::Receiver<Verdict>,
 }
 
+/// What a resolver has learnt. If the coordinator is dead, no other proxy could name the keys of a part that gets lost.
+#[derive(Default)]
+struct Seen {
+    keys: BTreeMap<Participant, Vec<KeyLock>>,
+    /// A participant has answered its commit.
+    has_committed: bool,
+}
+
 /// The right to resolve a transaction in this worker: one resolver in each worker is enough.
 struct Claim {
     shards: Rc<Shards>,
@@ -95,7 +110,14 @@ impl Drop for Claim {
     }
 }
 
-async fn run(shards: &Shards, tid: TxnId, home: &Participant, met: Vec<KeyLock>, release: oneshot::Sender<()>) -> Option<Verdict> {
+async fn run(
+    shards: &Shards,
+    tid: TxnId,
+    home: &Participant,
+    met: Vec<KeyLock>,
+    release: oneshot::Sender<()>,
+    seen: &mut Seen,
+) -> Option<Verdict> {
     let kept = u32::try_from(shards.config.kept_reply_bytes_max).unwrap_or(u32::MAX);
     let terms = Rc::new(foreign_terms(tid, kept));
     let (mut machine, mut actions) = Resolver::new(home.clone(), met);
@@ -113,11 +135,15 @@ async fn run(shards: &Shards, tid: TxnId, home: &Participant, met: Vec<KeyLock>,
             && let Some((at, step, refused)) = waiting.pop_front()
         {
             let member = ParticipantDriver::unknown(machine.participant(at).clone(), machine.keys(at).to_vec());
+            seen.keys.entry(machine.participant(at).clone()).or_default();
             let terms = Rc::clone(&terms);
             steps.push(
                 async move {
                     if let Some(refused) = refused {
                         member.prepare_again(shards, refused).await;
+                    }
+                    if step == Step::Commit {
+                        witness::seal(shards, tid, &member.batch.participant).await;
                     }
                     member.send(shards, &terms, at, step).await
                 }
@@ -125,6 +151,10 @@ async fn run(shards: &Shards, tid: TxnId, home: &Participant, met: Vec<KeyLock>,
             );
         }
         let event = steps.next().await?;
+        if let Event::Fence(at, record) = &event {
+            seen.keys.extend(record.staged.iter().map(|staged| (machine.participant(*at).clone(), staged.keys.clone())));
+        }
+        seen.has_committed |= matches!(event, Event::Commit(..));
         (machine, actions) = machine.on(event);
         if release.is_some() && machine.has_released(home) {
             // The starter may have stopped waiting.

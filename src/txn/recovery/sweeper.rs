@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | a prepared record | `prepared_age` | resolved: its coordinator has died or has lost track of it |
 //! | a committed one | `committed_age` | deleted, unless a participant is still prepared: then that one is resolved first |
-//! | one whose part a shard has lost with its history | at once | noted as torn ([`repair`](super::repair)) |
+//! | one whose part a shard has lost with its history | at once | noted as [torn](super::torn) |
 //! | an aborted one, a tombstone | `aborted_age` | deleted |
 //! | a lock without a record | `prepared_age` | deleted ([`unlock`]) |
 //! | a transaction without a record in the gate, the list of holds or the ledger | `prepared_age` | removed |
@@ -28,25 +28,30 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::Recovery;
-use super::repair::Suspect;
+use super::journal::FORGET_AFTER;
 use super::scan::{self, FoundKey, Position, Walk};
+use super::torn::{Suspect, is_anchor_of};
 use super::turn::{Chore, Turn};
+use super::witness::{SEAL, seal_of};
 use crate::config::SweepConfig;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value};
 use crate::topology::{Need, ShardId};
 use crate::txn::protocol::fence::{self, Record};
 use crate::txn::protocol::forget::{self, Age};
+use crate::txn::protocol::tear::Span;
 use crate::txn::protocol::{KeyLock, LockMode, Participant, Script, State, TxnId, commit, internal_keys, unlock};
 use crate::upstream::{Confirmation, Node};
 
 impl Recovery {
     /// Sweeps round after round, for ever.
     pub async fn sweep(&self, config: &SweepConfig) {
-        let mut last_break = None;
+        let mut last_break: Option<Instant> = None;
         loop {
+            // A new primary may refuse the note of a loss at first. So rounds follow a break closely, and then less and less so.
+            let interval = last_break.map_or(config.interval, |at| (at.elapsed() / 2).max(REPAIR_TIME / 2).min(config.interval));
             // Random, so that proxies do not sweep in step. A turn is over before its holder comes again.
-            let (pause, mut lasts) = (config.interval.mul_f64(0.5 + fastrand::f64()), config.interval / 2);
+            let (pause, mut lasts) = (interval.mul_f64(0.5 + fastrand::f64()), interval / 2);
             if tokio::time::timeout(pause, self.shards.topology.replication().broken()).await.is_ok() {
                 tokio::time::sleep(REPAIR_TIME).await;
                 (last_break, lasts) = (Some(Instant::now()), lasts.min(REPAIR_TIME / 2));
@@ -132,7 +137,7 @@ impl Recovery {
     }
 
     /// Enters the record of `tid` in the ledger; `None` unless the shard takes that write.
-    async fn enlist(&self, tid: TxnId, at: &Participant) -> Option<()> {
+    pub(super) async fn enlist(&self, tid: TxnId, at: &Participant) -> Option<()> {
         let reply = self.shards.target(at, None)?.eval(Proto::Resp2, Script::Enlist, &commit::late_listing(tid, at)).await.ok()?;
         Value::parse(&reply).ok()?.integer().map(drop)
     }
@@ -214,13 +219,13 @@ impl Recovery {
         }
         for tid in tids {
             if self.inspect(tid, at).await?.state == State::Gone {
-                self.ask(at, &[&b"SREM"[..], ledger, tid.name().as_bytes()]).await?;
+                self.ask(at, &[&b"SREM"[..], ledger, tid.name().as_bytes(), seal_of(tid).as_bytes()]).await?;
             }
         }
         Some(())
     }
 
-    async fn ask(&self, at: &Participant, words: &[impl AsRef<[u8]>]) -> Option<Value> {
+    pub(super) async fn ask(&self, at: &Participant, words: &[impl AsRef<[u8]>]) -> Option<Value> {
         Value::parse(&self.shards.target(at, None)?.call(Proto::Resp2, &[Request::new(words)]).await.ok()?.pop()?).ok()
     }
 
@@ -242,6 +247,10 @@ impl Recovery {
                 self.resolve(tid, at, Vec::new()).await;
             }
             State::Committed(_) if age >= config.committed_age && self.is_over(tid, at, &record).await? => {
+                let ended = self.moment(tid.start_ms).map_or_else(Instant::now, |begun| begun + FORGET_AFTER);
+                for other in record.staged.iter().flat_map(|staged| &staged.participants) {
+                    self.leave_trail(other, Span::of(tid), ended);
+                }
                 self.forget_old(tid, at, Age::OldCommitted(config.committed_age)).await;
             }
             State::Aborted if age >= config.aborted_age && (!record.is_torn() || age >= TORN_AGE) => {
@@ -264,7 +273,7 @@ impl Recovery {
                 return Some(false);
             }
             // The records of a torn transaction name the rest of its keys.
-            if other.is_torn() || !self.is_replicated(tid, participant).await? {
+            if other.is_torn() || is_anchor_of(&other, record) || !self.is_replicated(tid, participant).await? {
                 return Some(false);
             }
         }
@@ -302,7 +311,11 @@ impl Recovery {
 
 /// The transactions among the `members` of a list.
 fn tids(members: &Value) -> impl Iterator<Item = TxnId> {
-    members.items().unwrap_or_default().iter().filter_map(|member| std::str::from_utf8(member.text()?).ok()?.parse().ok())
+    members
+        .items()
+        .unwrap_or_default()
+        .iter()
+        .filter_map(|member| std::str::from_utf8(member.text()?).ok()?.trim_end_matches(SEAL).parse().ok())
 }
 
 /// How many steps of the scan a round takes.

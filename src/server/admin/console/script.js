@@ -360,7 +360,8 @@ function showTransactions(sample, transactions) {
   const age = oldest ? ` The oldest in doubt began ${duration(oldest * 1000)} ago.` : '';
   const tears = sample.metrics.weft_txn_torn_total;
   const torn = tears ? ` This weft has found ${count(tears, 'torn transaction')}; WEFT TXN LIST TORN has the keys.` : '';
-  write(byId('transactions-note'), looked ? `${figures}${age}${all}${torn}` : 'Looking through the shards …');
+  const unvouched = sample.metrics.weft_txn_unvouched_spans_total ? ' This weft cannot vouch for the transactions of a span of time; WEFT TXN LIST TORN names it.' : '';
+  write(byId('transactions-note'), looked ? `${figures}${age}${all}${torn}${unvouched}` : 'Looking through the shards …');
   rows(table, [...inDoubt, ...underWay], transaction => transaction.tid, transaction => {
     const lease = transaction['lease-left-ms'];
     const state = isInDoubt(transaction) ? 'in doubt' : `under way, lease for ${duration(lease)}`;

@@ -219,6 +219,7 @@ const WEFT_COUNTERS: &[(&str, &[Counter])] = &[
     ("replica_waits", &[Counter::WaitRounds]),
     ("replica_wait_timeouts", &[Counter::WaitTimeouts]),
     ("txn_torn", &[Counter::Torn]),
+    ("txn_unvouched_spans", &[Counter::Unvouched]),
     ("txn_swept", &[Counter::SweptCommitted, Counter::SweptAborted]),
     ("locks_orphaned", &[Counter::LocksOrphaned]),
     ("watch_aborts", &[Counter::WatchAborts]),

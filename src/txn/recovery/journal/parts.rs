@@ -11,29 +11,42 @@ use crate::txn::step::ParticipantDriver;
 pub(super) struct PackedParts(Box<[u8]>);
 
 impl PackedParts {
-    /// The parts of `members`, which have answered `replies`; none if they take more than `room` bytes.
+    /// The parts of `members`, which have answered `replies`. The commands are left out first if there is no `room` for all.
     pub(super) fn of(members: &[ParticipantDriver], replies: &[i64], room: usize) -> Self {
         let may_repeat = !replies.is_empty() && members.iter().all(|member| !member.rests_on_reads() && member.batch.only_adds());
+        let parts = members.iter().map(|member| (|| member.keys(), &member.batch.commands[..]));
+        let whole = if may_repeat { Self::pack(parts.clone(), replies, room.min(REPEATED_BYTES_MAX)) } else { None };
+        whole.or_else(|| Self::pack(parts.map(|(keys, _)| (keys, &[][..])), &[], room)).unwrap_or_default()
+    }
+
+    /// The `keys` of each part; none if they take more than `room` bytes.
+    pub(super) fn of_keys<'a>(keys: impl Iterator<Item = &'a [KeyLock]>, room: usize) -> Self {
+        Self::pack(keys.map(|keys| (|| keys.iter(), &[][..])), &[], room).unwrap_or_default()
+    }
+
+    fn pack<'a, K: Iterator<Item = &'a KeyLock>>(
+        parts: impl Iterator<Item = (impl Fn() -> K, &'a [Command])>,
+        replies: &[i64],
+        room: usize,
+    ) -> Option<Self> {
         let mut replies = replies.iter();
         let mut out = Vec::with_capacity(USUAL_BYTES);
-        for member in members {
-            let commands = if may_repeat { &member.batch.commands[..] } else { &[] };
-            let size = member.keys().map(|lock| lock.key.len()).chain(commands.iter().map(|command| command.request.bytes().len()));
+        for (keys, commands) in parts {
+            let size = keys().map(|lock| lock.key.len()).chain(commands.iter().map(|command| command.request.bytes().len()));
             if out.len() + size.sum::<usize>() > room {
-                return Self::default();
+                return None;
             }
             for is_exclusive in [true, false] {
-                let keys = || member.keys().filter(|lock| lock.is_exclusive() == is_exclusive);
+                let keys = || keys().filter(|lock| lock.is_exclusive() == is_exclusive);
                 put_words(&mut out, keys().count(), keys().map(|lock| &lock.key[..]));
             }
             out.put_u32_le(commands.len() as u32);
             for Command { request, .. } in commands {
-                let Some(reply) = replies.next() else { return Self::default() };
                 put_words(&mut out, request.argc(), request.args_from(0));
-                out.put_i64_le(*reply);
+                out.put_i64_le(*replies.next()?);
             }
         }
-        Self(out.into())
+        Some(Self(out.into()))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -80,6 +93,9 @@ fn take_words<'a>(rest: &mut &'a [u8]) -> Vec<&'a [u8]> {
     }
     words
 }
+
+/// The size of the largest transaction whose commands are kept.
+const REPEATED_BYTES_MAX: usize = 1024 * 1024;
 
 /// The size of a transfer.
 const USUAL_BYTES: usize = 160;

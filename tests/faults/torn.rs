@@ -1,0 +1,163 @@
+//! What is torn is counted once and listed with all its keys. Where the records are gone, weft names the span of time.
+
+use std::time::UNIX_EPOCH;
+
+use super::semi_sync::{counted, torn_keys};
+use super::*;
+use crate::support::{Lagging, PATIENCE, earlier, eventually, eventually_some};
+
+const FOR_EVER: Duration = Duration::from_secs(600);
+
+fn unprotected(servers: &Lagging) -> Setup {
+    servers.setup().set("transactions.wait_replicas", 0).set("transactions.lease_ms", LEASE.as_millis())
+}
+
+/// Commits a transaction that cannot be applied again.
+fn pay(weft: &Weft, keys: &[String]) {
+    let mut client = weft.client();
+    send_transaction(&mut client, keys.iter().map(|key| format!("HSET {key} paid 1")));
+    assert_eq!(client.receive(), integers(vec![1; keys.len()]));
+}
+
+fn await_forgetting(shards: &Shards, shard: usize) {
+    eventually(PATIENCE, "the records are deleted", || {
+        shards.servers()[shard].client().call("KEYS __weft:*t:*") == Reply::Array(Vec::new())
+    });
+}
+
+fn lose_primary(servers: &mut Lagging) {
+    servers.primary().kill();
+    servers.fail_over();
+}
+
+#[track_caller]
+fn must_be_listed_once(weft: &Weft, keys: &[String]) {
+    let has_all = |listed: &Vec<String>| listed.len() == keys.len() && keys.iter().all(|key| listed.contains(key));
+    eventually(2 * PATIENCE, "it is listed with all keys", || matches!(&torn_keys(weft)[..], [listed] if has_all(listed)));
+    assert_eq!((counted(weft, "txn_torn"), spans(weft)), (1, None));
+}
+
+/// The ends of the spans that weft cannot vouch for.
+fn spans(weft: &Weft) -> Option<Vec<[i64; 2]>> {
+    let ends = |span: &Reply| match span.items().unwrap() {
+        [_, _, _, Reply::Integer(from), _, Reply::Integer(until)] => [*from, *until],
+        other => panic!("{other:?}"),
+    };
+    Some(weft.client().call("WEFT TXN LIST TORN").items()?.get(5)?.items()?.iter().map(ends).collect())
+}
+
+fn now_ms() -> i64 {
+    UNIX_EPOCH.elapsed().unwrap().as_millis() as i64
+}
+
+#[test]
+fn a_new_primary_that_refuses_writes_gets_the_note_later() {
+    let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
+    let (mut weft, keys) = (unprotected(&servers).start(), keys(&servers.shards, 2, "k"));
+    servers.replica.client().must_ok("CONFIG SET min-replicas-to-write 1");
+    servers.lag.set(FOR_EVER);
+    pay(&weft, &keys);
+    lose_primary(&mut servers);
+    eventually(PATIENCE, "the loss is logged", || weft.process().log().contains("for good"));
+    eventually(PATIENCE, "the note is refused", || servers.replica.client().call("INFO errorstats").text().unwrap().contains("NOREPLICAS"));
+    servers.replica.client().must_ok("CONFIG SET min-replicas-to-write 0");
+    must_be_listed_once(&weft, &keys);
+    weft.client().must_ok(&format!("ACL SETUSER default resetkeys ~{}", keys[1]));
+    assert_eq!(torn_keys(&weft), [&keys[1..]]);
+}
+
+#[test]
+fn a_resolver_names_the_keys_for_a_dead_coordinator() {
+    let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
+    let (weft, keys) = (unprotected(&servers).start(), keys(&servers.shards, 2, "k"));
+    let mut doomed = unprotected(&servers).env("WEFT_FAILPOINT", "before-commit").start();
+    servers.lag.set(FOR_EVER);
+    // Scripts commit natively, so their records have no replies.
+    send_transaction(&mut doomed.client(), keys.iter().map(|key| format!("EVAL redis.call('SET',KEYS[1],1) 1 {key}")));
+    doomed.process().must_exit();
+    keys.iter().for_each(|key| weft.client().must_bulk(&format!("GET {key}"), "1"));
+    lose_primary(&mut servers);
+    must_be_listed_once(&weft, &keys);
+}
+
+#[test]
+fn records_stay_for_a_replica_that_is_away() {
+    let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
+    let (weft, keys) = (unprotected(&servers).start(), keys(&servers.shards, 2, "k"));
+    let mut primary = servers.shards.servers()[0].client();
+    primary.must_ok("ACL SETUSER default -psync -sync");
+    primary.must_int("CLIENT KILL TYPE replica", 1);
+    // By the first transaction, weft learns that the replica is away.
+    let mut client = weft.client();
+    send_transaction(&mut client, [format!("GET {}", keys[0]), format!("INCR {}", servers.shards.key_on(1, "first"))]);
+    client.receive();
+    pay(&weft, &keys);
+    pay(&weft, &[1, 2].map(|shard| servers.shards.key_on(shard, "later")));
+    await_forgetting(&servers.shards, 2);
+    lose_primary(&mut servers);
+    must_be_listed_once(&weft, &keys);
+}
+
+#[test]
+fn further_losses_of_parts_and_notes_count_no_more() {
+    let mut shards = static_shards(3);
+    let (weft, keys) = (setup(&shards).start(), keys(&shards, 3, "k"));
+    pay(&weft, &keys);
+    for shard in [1, 0, 1] {
+        shards.server(shard).process().kill();
+        shards.server(shard).restart();
+        must_be_listed_once(&weft, &keys);
+    }
+}
+
+#[test]
+fn a_span_begins_where_the_promoted_replica_ends() {
+    let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
+    let weft = unprotected(&servers).set("sweep.interval_ms", 200).set("sweep.committed_age_ms", 6_000).start();
+    pay(&weft, &keys(&servers.shards, 2, "safe"));
+    await_forgetting(&servers.shards, 1);
+    servers.lag.set(FOR_EVER);
+    let before = now_ms();
+    pay(&weft, &keys(&servers.shards, 2, "lost"));
+    let during = before..=now_ms();
+    await_forgetting(&servers.shards, 1);
+    lose_primary(&mut servers);
+    let spans = eventually_some(PATIENCE, "the span is listed", || spans(&weft));
+    assert!(matches!(spans[..], [ends] if ends.iter().all(|end| during.contains(end))), "{spans:?}, {during:?}");
+}
+
+/// Of two shards that restart, one has no file. Returns them when the note of its span is there.
+fn restart_after_forgetting() -> Shards {
+    let mut shards = Shards::fixed_with(Flavor::Redis, 2, &["--appendonly", "yes"]);
+    let mut weft = setup(&shards).start();
+    pay(&weft, &keys(&shards, 2, "k"));
+    (0..2).for_each(|shard| await_forgetting(&shards, shard));
+    for (shard, has_file) in ["yes", "no"].into_iter().enumerate() {
+        shards.server(shard).process().kill();
+        shards.server(shard).restart_with(&["--appendonly", has_file]);
+        eventually(PATIENCE, "the shard serves", || matches!(weft.client().call("DBSIZE"), Reply::Integer(_)));
+    }
+    eventually(PATIENCE, "the span is listed", || spans(&weft).is_some());
+    assert_eq!([counted(&weft, "txn_unvouched_spans"), counted(&weft, "txn_torn")], [1, 0]);
+    assert!(weft.process().log().lines().any(|line| line.contains("cannot vouch") && line.contains("s1")));
+    shards
+}
+
+#[test]
+fn every_weft_lists_the_span_of_a_shard_that_has_restarted_empty() {
+    let shards = restart_after_forgetting();
+    let weft = setup(&shards).start();
+    assert_eq!((spans(&weft).unwrap().len(), torn_keys(&weft).len()), (1, 0));
+    weft.client().must_int("DBSIZE", 1);
+    weft.client().must_ok("FLUSHALL");
+    assert_eq!(spans(&weft), None);
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn versions_like_the_third_release_list_a_span_as_a_torn_transaction() {
+    let shards = restart_after_forgetting();
+    let weft = setup(&shards).of(earlier()).start();
+    assert_eq!(torn_keys(&weft), [Vec::<String>::new()]);
+    weft.client().must_int("DBSIZE", 1);
+}
