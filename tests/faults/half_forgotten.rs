@@ -157,3 +157,19 @@ fn a_record_that_a_sweeper_has_deleted_by_its_age_is_no_loss() {
     await_rounds(&shards);
     assert_eq!((left(&shards, &[]), counted(&sweeper, "txn_torn")), (vec![(1, 't')], 0));
 }
+
+#[test]
+fn a_quiet_weft_forgets_many_transactions_at_once() {
+    let shards = static_shards(2);
+    let weft = setup(&shards).start();
+    let (keys, mut client) = (keys(&shards, 2, "k"), weft.client());
+    for count in 1..=15 {
+        send_transaction(&mut client, increments(&keys));
+        assert_eq!(client.receive(), integers([count; 2]));
+        // The client's pace.
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    let before = shards.servers()[0].calls("srem");
+    eventually(PATIENCE, "all are forgotten", || shards.internal_keys().is_empty());
+    assert!(shards.servers()[0].calls("srem") <= before + 2);
+}

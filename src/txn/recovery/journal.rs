@@ -1,6 +1,6 @@
 //! The transactions that this worker has committed or resolved, until no failover or restart can take a part of them.
 //!
-//! Five seconds after its commit, the primaries of a transaction are asked for their replicas and their history. Then:
+//! Five to eight seconds after its commit, the primaries of a transaction are asked for their replicas and their history. Then:
 //!
 //! | what is found | the transaction |
 //! |---|---|
@@ -109,7 +109,10 @@ impl Recovery {
 
     /// Forgets, checks or keeps the transactions that are due. To be called a few times a second.
     pub async fn forget_due(&self) {
-        let due = self.journal.borrow_mut().take_due(Instant::now());
+        let now = Instant::now();
+        // A repair must not wait: its keys may change.
+        let is_urgent = |oldest: &Entry| self.shards.topology.replication().may_have_lost(&(oldest.begun..=now));
+        let due = self.journal.borrow_mut().take_due(now, is_urgent);
         if due.is_empty() {
             return;
         }
@@ -269,13 +272,17 @@ impl Journal {
         JOURNAL_BYTES_MAX.saturating_sub(self.bytes)
     }
 
-    fn take_due(&mut self, now: Instant) -> Vec<Entry> {
+    fn take_due(&mut self, now: Instant, is_urgent: impl FnOnce(&Entry) -> bool) -> Vec<Entry> {
         let mut due = Vec::new();
         if self.kept_due.is_none_or(|at| at <= now) {
             self.kept_due = Some(now + KEPT_PAUSE);
             due.extend(std::mem::take(&mut self.kept));
         }
         let count = self.recent.partition_point(|entry| entry.ended + FORGET_AFTER <= now);
+        let is_few = (1..BATCH_MIN.min(self.recent.len())).contains(&count);
+        if is_few && self.recent.front().is_some_and(|oldest| now < oldest.ended + FORGET_AFTER + LINGER && !is_urgent(oldest)) {
+            return due;
+        }
         self.bytes -= self.recent.range(..count).map(|entry| entry.parts.len()).sum::<usize>();
         due.extend(self.recent.drain(..count));
         due
@@ -284,6 +291,10 @@ impl Journal {
 
 /// Longer than an append-only file with `appendfsync everysec` is behind. No server tells what its file has without being waited for.
 pub(super) const FORGET_AFTER: Duration = Duration::from_secs(5);
+
+/// A look and a deletion cost a shard as much as a transaction. So a few transactions that are due wait so long for the next ones.
+const LINGER: Duration = Duration::from_secs(3);
+const BATCH_MIN: usize = 64;
 
 /// The pause between two looks at the transactions that had to stay.
 const KEPT_PAUSE: Duration = Duration::from_millis(500);
