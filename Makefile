@@ -73,10 +73,12 @@ applications: ## Run queues, caches and locks of five languages through two weft
 versions: ## Run this weft beside each release, and let each finish what the other left
 	@deploy/need.sh cargo cc redis-server redis-cli git
 	@tests/setup.sh --test main versions -- --ignored
+	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851) && export WEFT_EARLIER && \
+	cargo test --test main versions -- --ignored --test-threads 1 --skip first_release --skip second_release --skip early_releases $(ARGS)
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier b484f93) && export WEFT_EARLIER && \
-	cargo test --test main versions -- --ignored --test-threads 1 --skip first_release $(ARGS)
+	cargo test --test main versions -- --ignored --test-threads 1 --skip first_release --skip third_release $(ARGS)
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier f361f85) && export WEFT_EARLIER && \
-	cargo test --test main versions -- --ignored --test-threads 1 --skip second_release $(ARGS)
+	cargo test --test main versions -- --ignored --test-threads 1 --skip second_release --skip third_release --skip later_releases $(ARGS)
 
 model: ## Explore the larger worlds of the models of the commit protocol and the switch; prints how many states each has
 	@deploy/need.sh cargo cc
@@ -85,7 +87,7 @@ model: ## Explore the larger worlds of the models of the commit protocol and the
 soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is the first, GO_ON=1 lists all findings
 	@deploy/need.sh cargo cc redis-server redis-cli git
 	@tests/setup.sh --test swarm
-	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier b484f93)} && export WEFT_EARLIER && \
+	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851)} && export WEFT_EARLIER && \
 	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
 	cargo test --test swarm -- --exact soak --ignored --nocapture
 

@@ -260,6 +260,6 @@ fn the_loss_of_a_dead_coordinator_is_listed() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn versions_like_the_second_release_serve_beside_the_note_of_a_loss() {
+fn versions_like_the_later_releases_serve_beside_the_note_of_a_loss() {
     lose_with_the_coordinator(|setup| setup.of(earlier()));
 }

@@ -1,7 +1,7 @@
 //! A release and this program before the same shards: each reads what the other has left there.
 //!
 //! `make versions` builds each release from the project's history, and passes its path in `WEFT_EARLIER`. A test that is about one release
-//! has `first_release` or `second_release` in its name.
+//! has `first_release`, `second_release` or `third_release` in its name. `early_releases` are the first two, `later_releases` all but the first.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -180,7 +180,7 @@ fn the_earlier_version_brings_back_a_watched_key_that_has_expired_since_prepare(
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn the_second_release_follows_a_reshard_and_leads_one() {
+fn the_later_releases_follow_a_reshard_and_lead_one() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
     let [versions, _] = either_first(&shards);
     let wefts = versions.map(Setup::start);
@@ -219,7 +219,7 @@ fn the_earlier_version_commits_a_script_over_large_values() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn the_second_release_neither_counts_nor_deletes_the_turns_of_sweepers() {
+fn the_later_releases_neither_count_nor_delete_the_turns_of_sweepers() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 2);
         sweep::populate(&shards, 200);
@@ -266,4 +266,117 @@ fn a_backup_finishes_what_a_release_has_prepared() {
         Operator::of(&target).must_run(&format!("restore --from {}", operator.path("b")));
         setup(&target).of(earlier()).start().client().must_reply(&format!("MGET {}", keys.join(" ")), Reply::array(["1"; 3]));
     }
+}
+
+/// Sends a transaction that makes each of the new `keys` 1, in the `way` that its first command names.
+fn send_ones(client: &mut Client, keys: &[String], way: &str) {
+    match way {
+        "MSET" => client.send(&format!("MSET {} 1", keys.join(" 1 "))),
+        "EVAL" => client.send(&["EVAL", "for _, key in ipairs(KEYS) do redis.call('INCR', key) end", "3", &keys[0], &keys[1], &keys[2]]),
+        _ => {
+            if way == "WATCH" {
+                client.must_ok(&format!("WATCH {}", keys.join(" ")));
+            }
+            send_transaction(client, increments(keys));
+        }
+    }
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn beside_the_third_release_a_coordinator_may_die_at_each_step_of_each_way() {
+    let steps = [
+        ("before-prepare", Some(false)),
+        ("after-prepare", None),
+        ("before-commit", Some(true)),
+        ("after-commit", Some(true)),
+        ("after-commit:3", Some(true)),
+    ];
+    let others = [("EVAL", ("after-hold", Some(false))), ("MULTI", ("after-forget", Some(true)))];
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        for (index, [doomed, survivor]) in either_first(&shards).into_iter().enumerate() {
+            let survivor = survivor.start();
+            let deaths = ["MULTI", "WATCH", "MSET", "EVAL"].into_iter().flat_map(|way| steps.map(|step| (way, step)));
+            for (way, (failpoint, is_applied)) in deaths.chain(others) {
+                let context = format!("{index}-{way}-{failpoint}-");
+                let (keys, mut doomed) = (keys(&shards, 3, &context), doomed.clone().env("WEFT_FAILPOINT", failpoint).start());
+                let mut client = doomed.client();
+                send_ones(&mut client, &keys, way);
+                doomed.process().must_exit();
+                crash::must_be_all_or_nothing(&survivor, &keys, is_applied, &context);
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn beside_the_third_release_a_resolver_may_die_at_each_step() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        for (index, [one, other]) in either_first(&shards).into_iter().enumerate() {
+            for failpoint in ["after-fence", "before-commit", "after-commit"] {
+                let keys = keys(&shards, 3, &format!("{index}-{failpoint}-"));
+                let mut coordinator = one.clone().env("WEFT_FAILPOINT", "before-commit").start();
+                send_transaction(&mut coordinator.client(), increments(&keys));
+                coordinator.process().must_exit();
+                let mut resolver = other.clone().env("WEFT_FAILPOINT", failpoint).start();
+                let mut client = resolver.client();
+                client.send(&format!("GET {}", keys[0]));
+                resolver.process().must_exit();
+                crash::must_be_all_or_nothing(&one.clone().start(), &keys, Some(true), failpoint);
+            }
+        }
+        must_have_no_locks(&shards);
+    }
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn a_backup_of_the_third_release_is_restored_whole() {
+    let writes = ["SET text v EXAT 9000000000", "RPUSH list a b", "HSET hash f v", "SADD set 1 2", "ZADD ranks 1.5 m", "XADD log 1-1 f v"];
+    let reads = [
+        "GET text",
+        "EXPIRETIME text",
+        "LRANGE list 0 -1",
+        "HGETALL hash",
+        "SMEMBERS set",
+        "ZSCORE ranks m",
+        "XRANGE log - +",
+        "FCALL one 0",
+    ];
+    for mode in Mode::ALL {
+        let (shards, target) = (Shards::start(mode, Flavor::Redis, 3), Shards::start(mode, Flavor::Redis, 2));
+        let (keys, operator, theirs) = (keys(&shards, 3, "k"), Operator::of(&shards), setup(&shards).of(earlier()));
+        let mut doomed = theirs.env("WEFT_FAILPOINT", "before-commit").start();
+        let mut client = doomed.client();
+        writes.into_iter().for_each(|write| drop(client.call(write)));
+        client.must_bulk(&["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('one', function() return 1 end)"], "lib");
+        let expected = reads.map(|read| client.call(read));
+        send_transaction(&mut client, increments(&keys));
+        doomed.process().must_exit();
+        let made = std::process::Command::new(earlier()).args(["backup", "--to", "b"]).current_dir(operator.path("")).output().unwrap();
+        assert!(made.status.success(), "{made:?}");
+
+        Operator::of(&target).must_run(&format!("restore --from {}", operator.path("b")));
+        let weft = Weft::start(&target);
+        let mut client = weft.client();
+        assert_eq!(reads.map(|read| client.call(read)), expected);
+        client.must_reply(&format!("MGET {}", keys.join(" ")), Reply::array(["1"; 3]));
+        client.must_int("DBSIZE", 9);
+    }
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn the_third_release_follows_a_migration() {
+    let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 2));
+    let theirs = setup(&source).of(earlier()).start();
+    let mut client = theirs.client();
+    client.must_ok("MSET a 1 b 2");
+    Operator::of(&source).must_run(&format!("{} --switch", crate::migrate::to(&target)));
+    client.must_ok("SET c 3");
+    client.must_reply("MGET a b c", Reply::array(["1", "2", "3"]));
+    assert_eq!(target.client_keys().len(), 3);
 }
