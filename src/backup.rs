@@ -2,8 +2,9 @@
 //!
 //! The copier appends keys to the `file` while clients work. A short pause of writes at all primaries is the `cut`. The transactions that
 //! are decided at that instant but not applied everywhere are `pending`, and go into the file as commands. A `restore` writes behind a `seal`,
-//! and `replay`s these commands last.
+//! and `replay`s these commands last. The `baseline` tells whether a shard has lost data during a backup.
 
+mod baseline;
 mod cut;
 mod file;
 mod pending;
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
+use self::baseline::Baseline;
 use self::cut::Backup;
 use self::file::{Folder, Reader};
 use self::restore::Contents;
@@ -31,23 +33,40 @@ use crate::topology::{ServerKind, Topology, cluster_map};
 /// `hold` at a time.
 ///
 /// # Errors
-/// The folder has a backup or cannot take one, or the shards fail for long. It has no new backup then.
+/// The folder has a backup or cannot take one, a shard loses data, or the shards fail for long. The folder has no new backup then.
 pub fn backup(config: &Config, to: &Path, rate: Option<u64>, hold: Duration) -> Result<()> {
     job::run(async {
         let (start, topology) = (Instant::now(), find_shards(config).await?);
-        drop(connect(config, &topology, "weft-backup").await?);
-        let (folder, retries) = (Folder::claim(to)?, Retries::default());
-        loop {
-            let attempt = async { Backup::begin(config, &topology, &folder).await?.complete(rate, hold).await };
-            match attempt.await {
-                Ok(summary) => {
-                    say(&format!("{} has the backup, after {:.1} s: {summary}", to.display(), start.elapsed().as_secs_f64()));
-                    return Ok(());
+        let (servers, folder) = (connect(config, &topology, NAME).await?, Folder::claim(to)?);
+        let (mut baseline, retries, mut is_first) = (Baseline::take(servers).await, Retries::default(), true);
+        let outcome = loop {
+            let reconnect = async |baseline: &Baseline| {
+                let mut servers = connect(config, &topology, NAME).await?;
+                baseline.ensure_kept(&mut servers).await.map(|()| servers)
+            };
+            let attempt = async {
+                if !std::mem::take(&mut is_first) {
+                    baseline = Baseline::take(reconnect(&baseline).await?).await;
                 }
-                Err(error) => retries.pause(error).await.context("there is no backup")?,
+                Backup::begin(reconnect(&baseline), &topology, &folder).await?.complete(rate, hold).await
+            };
+            match attempt.await {
+                Ok(summary) => break Ok(summary),
+                Err(error) => match retries.pause(error).await {
+                    Ok(()) => topology.request_refresh(),
+                    Err(error) => break Err(error),
+                },
             }
-            topology.request_refresh();
+        };
+        if let Ok(servers) = connect(config, &topology, NAME).await {
+            baseline.clear(servers).await;
         }
+        if let Some(kept) = folder.kept() {
+            say(&format!("{} has the keys that were read before the failure; `weft restore --from` takes that file", kept.display()));
+        }
+        let summary = outcome.context("there is no backup")?;
+        say(&format!("{} has the backup, after {:.1} s: {summary}", to.display(), start.elapsed().as_secs_f64()));
+        Ok(())
     })
 }
 
@@ -58,6 +77,7 @@ pub fn backup(config: &Config, to: &Path, rate: Option<u64>, hold: Duration) -> 
 pub fn verify(from: &Path, rate: Option<u64>) -> Result<()> {
     job::run(async {
         let contents = Contents::read(&mut Reader::open(from)?, rate).await?;
+        ensure!(!contents.is_incomplete, "{} {INCOMPLETE}", from.display());
         say(&format!("{} has a whole backup: {contents}", from.display()));
         Ok(())
     })
@@ -82,3 +102,7 @@ async fn connect(config: &Config, topology: &Topology, name: &str) -> Result<Ser
     };
     Servers::connect(&config.upstream, map, name).await
 }
+
+const NAME: &str = "weft-backup";
+
+const INCOMPLETE: &str = "is what a failed backup had read: keys may be missing, and transactions half applied";

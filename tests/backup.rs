@@ -3,6 +3,7 @@
 mod bank;
 mod instant;
 mod refusals;
+mod restarts;
 pub(crate) mod values;
 
 use std::path::Path;

@@ -19,9 +19,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::file::{Folder, Record, Writer};
-use super::{connect, pending};
-use crate::config::Config;
-use crate::copier::{Code, Copier, Entry, Server, Sink, clients_keys};
+use super::pending;
+use crate::copier::{Code, Copier, Entry, Server, Servers, Sink, clients_keys};
 use crate::job::{Lasting, Progress, say, unix_ms};
 use crate::route::is_internal;
 use crate::slot::Slot;
@@ -66,9 +65,10 @@ impl Sink for Log<'_> {
 }
 
 impl<'a> Backup<'a> {
-    pub(super) async fn begin(config: &Config, topology: &'a Topology, folder: &'a Folder) -> Result<Self> {
+    /// An attempt at the servers that `connect` leads to.
+    pub(super) async fn begin(connect: impl Future<Output = Result<Servers>>, topology: &'a Topology, folder: &'a Folder) -> Result<Self> {
         let switches = topology.register().map(|register| register.layout().switches);
-        let (mut source, stray) = (connect(config, topology, "weft-backup").await?, Rc::<RefCell<Option<Vec<u8>>>>::default());
+        let (mut source, stray) = (connect.await?, Rc::<RefCell<Option<Vec<u8>>>>::default());
         // A server that withholds the pause says so before the long part.
         source.each(async |_, server| server.call(&["CLIENT", "PAUSE", "0", "WRITE"]).await).await?;
         let found = Rc::clone(&stray);
@@ -83,16 +83,23 @@ impl<'a> Backup<'a> {
         Ok(Self { topology, switches, copier: Copier::new(source).await?, log, code: Code::default(), stray })
     }
 
-    /// Makes the file whole. Returns what to tell of it.
+    /// Makes the file whole. Returns what to tell of it. After a failure of the shards, the folder keeps what was read.
     pub(super) async fn complete(mut self, rate: Option<u64>, hold: Duration) -> Result<String> {
-        self.code.read(&mut self.copier.source).await?;
-        let progress = Progress::new("keys read", self.copier.source.sum(Server::size), rate);
-        let keys = self.copier.copy_all(&mut self.log, &progress).await?;
-        let (pending, held) = self.find_cut(hold).await?;
+        let read = async {
+            self.code.read(&mut self.copier.source).await?;
+            let progress = Progress::new("keys read", self.copier.source.sum(Server::size), rate);
+            anyhow::Ok((self.copier.copy_all(&mut self.log, &progress).await?, self.find_cut(hold).await?))
+        };
+        let read = read.await;
         let Self { code: Code { libraries, loaded, run, .. }, log: Log { mut file, .. }, .. } = self;
         for (texts, record) in [(libraries, Record::Library as fn(Bytes, Bytes) -> Record), (loaded, Record::Loaded), (run, Record::Run)] {
             texts.into_iter().try_for_each(|(name, text)| file.write(record(name, text)))?;
         }
+        let (keys, (pending, held)) = match read {
+            Ok(read) => read,
+            Err(error) if error.is::<Lasting>() => return Err(error),
+            Err(error) => return file.keep(unix_ms()).and(Err(error)),
+        };
         pending.into_iter().try_for_each(|record| file.write(record))?;
         if let Some(key) = self.stray.take().filter(|_| !self.topology.current().moves().has_copies) {
             let key = key.escape_ascii().to_string();

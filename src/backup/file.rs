@@ -3,6 +3,7 @@
 //! Records lie in blocks of a bounded size. No byte of a block is used before its checksum is right, and each checksum covers the one before.
 //! The file gets its name only when it is whole and on the disk.
 
+use std::cell::Cell;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Seek as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -13,7 +14,7 @@ use bytes::{Buf as _, Bytes};
 use crc::{CRC_64_XZ, Crc, Table};
 
 use crate::copier::Entry;
-use crate::job::Lasting;
+use crate::job::{Lasting, unix_ms};
 
 /// One fact of a backup. A number before the others is a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub(super) enum Record {
     /// A key of a pending transaction, and the words of one of its commands.
     Locked(u32, Bytes),
     Command(u32, Vec<Bytes>),
+    /// The attempt has failed before its cut.
+    Incomplete,
     /// The last record, with the time of the cut in milliseconds since 1970.
     End(u64),
 }
@@ -42,6 +45,7 @@ impl Record {
             Self::Run(digest, text) => (b'R', vec![digest, text]),
             Self::Locked(db, key) => (b'L', vec![text(db.into()), key]),
             Self::Command(db, words) => (b'C', [vec![text(db.into())], words].concat()),
+            Self::Incomplete => (b'I', Vec::new()),
             Self::End(time) => (b'E', vec![text(time)]),
         }
     }
@@ -58,17 +62,21 @@ impl Record {
             (b'R', [digest, text]) => Self::Run(digest.clone(), text.clone()),
             (b'L', [_, key]) => Self::Locked(db()?, key.clone()),
             (b'C', [_, words @ ..]) if !words.is_empty() => Self::Command(db()?, words.to_vec()),
+            (b'I', []) => Self::Incomplete,
             (b'E', [time]) => Self::End(number(time)?),
             _ => return None,
         })
     }
 }
 
-/// The folder of a backup that this process writes. Dropping it deletes what is not whole.
+/// The folder of a backup that this process writes. Dropping it deletes a file that has no end.
 pub(super) struct Folder {
     path: PathBuf,
     /// Has the lock.
     handle: File,
+    /// The file of the failed attempt that has got furthest, and its number of keys. A shard may have lost these since.
+    incomplete: PathBuf,
+    keys_kept: Cell<u64>,
 }
 
 impl Folder {
@@ -78,7 +86,13 @@ impl Folder {
         let handle = opened.with_context(|| format!("cannot use the folder {}", path.display()))?;
         ensure!(!matches!(handle.try_lock(), Err(fs::TryLockError::WouldBlock)), "another backup writes to {}", path.display());
         ensure!(path.join(NAME).symlink_metadata().is_err(), "{} has a backup already; name another folder", path.display());
-        Ok(Self { path: path.to_owned(), handle })
+        let incomplete = path.join(format!("incomplete-{}.weft", unix_ms()));
+        Ok(Self { path: path.to_owned(), handle, incomplete, keys_kept: Cell::new(0) })
+    }
+
+    /// The file that a failed attempt has left.
+    pub(super) fn kept(&self) -> Option<&Path> {
+        (self.keys_kept.get() > 0).then_some(&self.incomplete)
     }
 
     /// Begins the file anew.
@@ -87,7 +101,7 @@ impl Folder {
         let _ = fs::remove_file(&partial);
         let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(partial);
         let file = created.and_then(|mut file| file.write_all(HEAD).map(|()| file)).map_err(|error| self.failure(&error))?;
-        Ok(Writer { folder: self, file, block: Vec::new(), checksum: 0 })
+        Ok(Writer { folder: self, file, block: Vec::new(), checksum: 0, keys: 0 })
     }
 
     fn failure(&self, error: &io::Error) -> Error {
@@ -107,10 +121,12 @@ pub(super) struct Writer<'a> {
     file: File,
     block: Vec<u8>,
     checksum: u64,
+    keys: u64,
 }
 
 impl Writer<'_> {
     pub(super) fn write(&mut self, record: Record) -> Result<()> {
+        self.keys += u64::from(matches!(record, Record::Key(..)));
         let (kind, words) = record.into_words();
         let len = |len: usize| u32::try_from(len).map(u32::to_le_bytes).map_err(|_| io::Error::other("a value has over 4 GiB"));
         let mut write = || {
@@ -123,12 +139,31 @@ impl Writer<'_> {
 
     /// Makes it a whole backup of the cut at `time`. Returns its size.
     pub(super) fn finish(mut self, time: u64) -> Result<u64> {
+        let size = self.end(time, &self.folder.path.join(NAME))?;
+        if self.folder.keys_kept.take() > 0 {
+            let _ = fs::remove_file(&self.folder.incomplete);
+        }
+        Ok(size)
+    }
+
+    /// Keeps what an attempt has read until it failed at `time`, unless an earlier one has read more.
+    pub(super) fn keep(mut self, time: u64) -> Result<()> {
+        if self.keys > self.folder.keys_kept.get() {
+            self.write(Record::Incomplete)?;
+            self.end(time, &self.folder.incomplete)?;
+            self.folder.keys_kept.set(self.keys);
+        }
+        Ok(())
+    }
+
+    /// Ends the file, and gives it its `name` when it is on the disk. Returns its size.
+    fn end(&mut self, time: u64, name: &Path) -> Result<u64> {
         self.write(Record::End(time))?;
-        let Folder { path, handle } = self.folder;
+        let Folder { path, handle, .. } = self.folder;
         let mut finish = || {
             self.end_block()?;
             self.file.sync_all()?;
-            fs::rename(path.join(PARTIAL), path.join(NAME))?;
+            fs::rename(path.join(PARTIAL), name)?;
             handle.sync_all()?;
             self.file.stream_position()
         };
@@ -165,9 +200,9 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Opens the backup in `folder`.
+    /// Opens the backup in `folder`, or that file.
     pub(super) fn open(folder: &Path) -> Result<Self> {
-        let path = folder.join(NAME);
+        let path = if folder.is_file() { folder.to_owned() } else { folder.join(NAME) };
         ensure!(path.is_file() || !folder.join(PARTIAL).exists(), "the backup in {} was not finished", folder.display());
         let about = fs::metadata(&path).with_context(|| format!("{} has no backup", folder.display()))?;
         ensure!(about.is_file(), "{} is no file", path.display());

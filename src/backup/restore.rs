@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::file::{Reader, Record};
 use super::replay::Replay;
-use super::{connect, seal};
+use super::{INCOMPLETE, connect, seal};
 use crate::config::{ClusterConfig, Config, TopologyConfig, UpstreamConfig};
 use crate::copier::{Code, Entry, Server, Servers, Sink as _, Trial};
 use crate::doctor::find_shards;
@@ -29,6 +29,9 @@ pub fn restore(config: &Config, from: &Path, rate: Option<u64>) -> Result<()> {
     job::run(async {
         let (start, mut reader) = (Instant::now(), Reader::open(from)?);
         let contents = Contents::read(&mut reader, None).await?;
+        if contents.is_incomplete {
+            say(&format!("warning: {} {INCOMPLETE}", from.display()));
+        }
         let (mut target, layout) = admit(&config, &contents).await.context("nothing is restored")?;
         let written = write(&config, &mut target, &mut reader, contents, rate).await;
         written.context("the restore is not complete, and no weft serves these shards; run it again")?;
@@ -53,6 +56,7 @@ pub(super) struct Contents {
     code: Code,
     replay: Replay,
     time: u64,
+    pub(super) is_incomplete: bool,
 }
 
 impl Contents {
@@ -80,6 +84,7 @@ impl Contents {
                 Record::Run(digest, text) => _ = this.code.run.insert(digest, text),
                 Record::Locked(db, key) => this.replay.lock(db, key),
                 Record::Command(db, words) => this.replay.add(db, words, &mut this.trial),
+                Record::Incomplete => this.is_incomplete = true,
                 Record::End(time) => return Ok(Self { time, ..this }),
             }
         }
@@ -88,7 +93,7 @@ impl Contents {
 
 impl Display for Contents {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Self { records, trial, code, replay, time } = self;
+        let Self { records, trial, code, replay, time, .. } = self;
         write!(f, "its cut was {} s ago, at {} in Unix time. ", unix_ms().saturating_sub(*time) / 1000, time / 1000)?;
         write!(f, "Records of keys: {records}; databases: {}; libraries: {}; ", trial.databases.len(), code.libraries.len())?;
         write!(f, "scripts: {}; pending commands: {}", code.loaded.len() + code.run.len(), replay.len())
@@ -137,7 +142,7 @@ async fn ensure_empty(target: &mut Servers, sealed: &[bool]) -> Result<()> {
 }
 
 async fn write(config: &Config, target: &mut Servers, reader: &mut Reader, contents: Contents, rate: Option<u64>) -> Result<()> {
-    let Contents { records, trial, code, mut replay, time } = contents;
+    let Contents { records, trial, code, mut replay, time, .. } = contents;
     let is_seal = |key: &Bytes| key == KEY || is_internal(key) && *key == key_in(Slot::of(key));
     let progress = Progress::new("keys of an earlier restore deleted", target.sum(Server::size), rate);
     target.prune(&progress, async |_, _, _, keys| Ok(keys.into_iter().filter(|key| !is_seal(key)).collect())).await?;

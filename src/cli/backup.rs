@@ -43,7 +43,7 @@ pub(super) struct RestoreArgs {
     /// The file with the empty shards: static ones, a cluster, or one server
     #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
     config: PathBuf,
-    /// The folder of the backup
+    /// The folder of the backup, or the file that a failed backup has left
     #[arg(long, value_name = "DIR")]
     from: PathBuf,
     /// Write at most so many keys in a second [default: 0, no limit]

@@ -127,7 +127,8 @@ impl Servers {
 
     /// Notes the changes that the servers have sent by now.
     pub(crate) async fn listen(&mut self) -> Result<()> {
-        self.each(async |_, server| server.call(&["PING"]).await).await?;
+        // A server that cannot save refuses PING.
+        self.each(async |_, server| server.call(&["TIME"]).await).await?;
         self.note_changes()
     }
 

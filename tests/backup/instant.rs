@@ -147,7 +147,7 @@ fn a_pause_ends_by_itself_and_its_cut_is_dropped() {
 }
 
 /// A backup into `b` that has copied all keys, and is about to pause.
-fn held_before_cut(shards: &Shards) -> (FaultProxy, Operator, Process) {
+pub(super) fn held_before_cut(shards: &Shards) -> (FaultProxy, Operator, Process) {
     let (wire, operator) = behind_wire(shards);
     wire.set(Way::Requests, "4000\r\n$5\r\nWRITE", Fault::Hold);
     let run = operator.begin(&format!("{BACKUP} b"));
