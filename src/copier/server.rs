@@ -1,14 +1,14 @@
 //! The copier's one connection to a primary, and what that has said about itself.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Error, Result, anyhow, ensure};
 use bytes::Bytes;
 
 use crate::job::{Lasting, say};
 use crate::resp::{Request, Value};
-use crate::topology::ShardId;
+use crate::topology::{Report, ShardId};
 use crate::upstream::Leased;
 
 /// A replica of this primary has not confirmed in time. The copies are as good as before.
@@ -163,14 +163,27 @@ impl Server {
 
     /// Returns when its replicas have what it has. `trace` is a key of weft's own that it may write.
     pub(super) async fn replicate(&mut self, trace: &[u8]) -> Result<()> {
-        let replicas = self.info.matches(",state=online,").count();
-        if replicas > 0 {
-            // While the key's slot moves, WAIT covers only the copier's own writes.
-            self.exchange(&[Request::new(&[b"EVAL", TRACE.as_bytes(), b"1", trace])]).await?;
-            let confirmed = self.call(&["WAIT", &replicas.to_string(), "2000"]).await?.integer();
-            ensure!(confirmed >= Some(replicas as i64), Lagging(self.name.clone()));
+        let replicas = Report::read(&self.info, Instant::now()).map_or(0, |report| report.online());
+        if replicas == 0 {
+            return Ok(());
+        }
+        // While the key's slot moves, WAIT covers only the copier's own writes.
+        self.exchange(&[Request::new(&[b"EVAL", TRACE.as_bytes(), b"1", trace])]).await?;
+        let written = self.replication().await?;
+        let confirmed = self.call(&["WAIT", &replicas.to_string(), &LAG_MAX.as_millis().to_string()]).await?.integer();
+        ensure!(confirmed >= Some(replicas as i64), Lagging(self.name.clone()));
+        // It also counts the tools that read the stream.
+        while written.readers() > 0 && self.replication().await?.having(written.offset) < replicas {
+            ensure!(written.asked.elapsed() < LAG_MAX, Lagging(self.name.clone()));
+            // Only a WAIT that blocks asks the replicas to acknowledge at once.
+            self.call(&["WAIT", &i32::MAX.to_string(), "1"]).await?;
         }
         Ok(())
+    }
+
+    async fn replication(&mut self) -> Result<Report> {
+        let (asked, info) = (Instant::now(), self.text(&["INFO", "replication"]).await?);
+        Report::read(&info, asked).with_context(|| format!("`{}` is a replica now", self.name))
     }
 }
 
@@ -184,6 +197,9 @@ const EMPTYING: [&str; 3] = ["flush", "swapdb", "config|resetstat"];
 
 /// Errors that an operator has to remedy.
 const LASTING: [&str; 3] = ["ERR", "OOM", "NOPERM"];
+
+/// How long a replica may take to confirm.
+const LAG_MAX: Duration = Duration::from_secs(2);
 
 /// A write for WAIT to wait for.
 const TRACE: &str = "#!lua flags=allow-oom\nredis.call('SET', KEYS[1], '') redis.call('DEL', KEYS[1])";
