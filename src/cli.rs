@@ -173,6 +173,7 @@ impl Cli {
                 let Some(config) = discover(&sidecar, true)? else { return Ok(()) };
                 crate::server::run(Running::new(config, None, set_log_level), self.take_over).map_err(|error| {
                     match error.downcast_ref().and_then(UnfitShards::disagreement) {
+                        Some(copy) if copy.is_about_copy() => sidecar.error(&copy.problem, &copy.remedy).into(),
                         Some(_) => {
                             sidecar.error("the server is a static shard of other wefts", "start with their file, by --config").into()
                         }

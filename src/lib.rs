@@ -87,6 +87,7 @@
 //! | what does a shard keep when slots move? | `topology/numbering.rs`, `session/all_shards/cursor.rs` |
 //! | how are static shards added while clients work? | `reshard/step.rs` |
 //! | how do all proxies change over at once? | `fleet/switch.rs`, `topology/follower.rs`, `session/admission/barrier.rs` |
+//! | what keeps a copy of a shard from the live servers? | `topology/register/copies.rs`, `topology/register/inquest.rs` |
 //! | why is a backup one instant? | `backup/cut.rs`, `backup/pending.rs` |
 //! | when does a replica answer a read? | `session/forward/replica_reads.rs`, `upstream/replicas.rs` |
 //! | what keeps writes from a server that the keys have left? | `topology/register.rs`; while it loads, `upstream/screen.rs` |

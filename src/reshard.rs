@@ -100,6 +100,7 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
     layout.ensure_static().map_err(|why| Lasting(why.into()))?;
     let planned = layout.planned(change).map_err(Lasting)?;
     proxies::all(fleet).await?;
+    fleet.register.ensure_originals().await?;
     let mut runs: Vec<String> = fleet.topology.facts().values().map(|facts| facts.run_id.clone()).collect();
     for shard in &change.add {
         admit(fleet, shard, &mut runs).await.with_context(|| format!("cannot add `{}` at {}", shard.name, shard.address))?;

@@ -1,6 +1,7 @@
 //! All keys go to a cluster or to other servers, and back, while clients work.
 
 mod checks;
+mod copies;
 mod interrupted;
 mod restarts;
 

@@ -48,6 +48,7 @@ pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
         ensure!(layout.reshard.is_none(), "a reshard is under way; see `weft reshard --status`");
         ensure!(!layout.is_shared(), "several pools share these servers, and a migration cannot tell their keys apart");
         proxies::ensure_recent(fleet).await?;
+        fleet.register.ensure_originals().await?;
         let side = check(fleet, &layout, terms).await?;
         let runs = fleet.connect(&layout.serving(), NAME).await?.all.iter().map(run_of).collect();
         proxies::ensure_recent(fleet).await.map(|()| layout.migrating(side, fleet.register.rules, runs))

@@ -12,7 +12,6 @@
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -70,6 +69,11 @@ impl Follower {
             }
             self.apply(&layout, layout.is_switching().then_some(Hold::All));
             let looks = join_all(self.new.values_mut().map(|primary| primary.look(true))).await;
+            match self.register.await_inquests().await {
+                Ok(false) => {}
+                Ok(true) => continue,
+                Err(copy) => return vec![copy],
+            }
             // A server that has only lost the layout may have been sampled by the file, and refused, before another one told the layout.
             let is_refused = |look: &Result<(), (NodeAddr, AskError)>| matches!(look, Err((_, AskError::Unfit(Unfit::Layout(_)))));
             if !was_confirmed && self.register.is_confirmed() && looks.iter().any(is_refused) {
@@ -87,7 +91,8 @@ impl Follower {
 
     /// Writes the layout to the servers that lack it, from now on.
     pub(super) async fn spread(&mut self) {
-        self.register.spreads.store(true, Ordering::Relaxed);
+        self.register.begin_spreading();
+        self.register.stamp_former_members().await;
         if self.published.silent.borrow().is_empty() {
             join_all(self.new.values_mut().map(|primary| primary.look(false))).await;
         }

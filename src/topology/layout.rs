@@ -7,6 +7,7 @@
 //! Pools of twemproxy that share a server have one *shared* layout, whose members are the servers of them all. So every proxy can resolve
 //! each transaction that it meets. Each proxy places keys by the pool of its own file, and no reshard is possible.
 
+mod location;
 mod migration;
 mod plan;
 mod sample;
@@ -17,10 +18,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::location::Location;
 pub use self::migration::{CLUSTER, Cluster, Migration, Side, Standing};
 pub use self::plan::Change;
 pub use self::sample::{Sample, key_text};
-pub use self::stored::{Head, KEY, Mark, SEAL, STORE, key_in};
+pub use self::stored::{Head, KEY, Mark, SEAL, STORE, Stamp, key_in};
 use super::placement::share;
 use super::slot_map::{Mode, Shard, SlotMap};
 use crate::affinity::{Affinity, Rule};

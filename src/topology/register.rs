@@ -3,6 +3,8 @@
 //! A file agrees with a layout that was never resharded if it gives each server the same keys. After a reshard the file only says where the
 //! servers are. So a proxy that restarts with the file of before serves. It must not list a shard that the layout has never had.
 
+mod copies;
+mod inquest;
 mod strays;
 mod witness;
 
@@ -10,15 +12,17 @@ use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures::future::join;
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, FromRedisValue, RedisResult};
 use tokio::sync::watch;
 
+use self::copies::Provenance;
 use self::strays::Verdict;
 use self::witness::Testimony;
 use super::facts::Unfit;
 use super::inquiry::AskError;
-use super::layout::{self, CLUSTER, Head, KEY, Layout, Member, SEAL, STORE, key_in, ranges_text};
+use super::layout::{self, CLUSTER, Head, KEY, Layout, Member, SEAL, STORE, Stamp, key_in, ranges_text};
 use super::sides::Look;
 use crate::config::{StaticConfig, StaticShard, UpstreamConfig};
 use crate::slot::Slot;
@@ -33,8 +37,9 @@ pub struct Register {
     /// No command runs that was routed by an older layout, or that the layout of this epoch forbids.
     pub(super) obeyed: watch::Sender<u64>,
     testimony: Mutex<Testimony>,
+    provenance: Mutex<Provenance>,
     /// Whether the process may write the layout to servers that lack it.
-    pub(super) spreads: AtomicBool,
+    spreads: AtomicBool,
     /// The shards that have not been seen ready for a first layout. It is empty too once any shard has confirmed the known layout.
     unconfirmed: Mutex<HashSet<String>>,
     /// What the samples have shown, for the shards whose servers lack the layout.
@@ -75,6 +80,7 @@ impl Register {
             known: watch::Sender::new(Arc::new(Layout::of(file))),
             obeyed: watch::Sender::new(0),
             testimony: Mutex::default(),
+            provenance: Mutex::default(),
             spreads: AtomicBool::new(false),
             unconfirmed: Mutex::new(listed.map(str::to_owned).collect()),
             verdicts: Mutex::default(),
@@ -103,9 +109,14 @@ impl Register {
 
     /// How to reach `member`.
     pub fn shard(&self, member: &Member) -> StaticShard {
-        let sentinel = member.sentinel.clone().map(|(master, sentinels)| self.file.other_sentinels(master, sentinels));
-        let stored = StaticShard { name: member.name.clone(), address: member.address.clone(), sentinel, slots: Vec::new() };
+        let stored = member.location().shard(&member.name, &self.file);
         self.file.shards.iter().find(|shard| shard.name == member.name).cloned().unwrap_or(stored)
+    }
+
+    /// Lets this process write to the servers that lack the layout or their stamp.
+    pub(super) fn begin_spreading(&self) {
+        self.spreads.store(true, Ordering::Relaxed);
+        self.provenance().read.clear();
     }
 
     /// Whether a new connection to `shard` may be used, whose server has a layout that begins with `stored`.
@@ -151,12 +162,18 @@ impl Register {
     /// # Errors
     /// It does not answer, or has a layout that this process cannot follow.
     pub async fn compare(&self, shard: &str, run: &str, server: &mut MultiplexedConnection) -> Result<(), AskError> {
-        let stored: Vec<u8> = match query(shard, redis::cmd(Head::READ[0]).arg(key(shard)).arg(&Head::READ[2..]), server).await {
+        let is_first = !self.provenance().read.contains(shard);
+        let range = if is_first { &["0", "-1"] } else { &Head::READ[2..] };
+        let stored: Vec<u8> = match query(shard, redis::cmd(Head::READ[0]).arg(key(shard)).arg(range), server).await {
             Err(error) if error.code().is_some() && shard != CLUSTER => return Ok(()),
             stored => stored?,
         };
         if self.is_sealed(&stored) {
             return Err(Unfit::Sealed.into());
+        }
+        if is_first {
+            self.ensure_original(shard, &stored, server, false).await?;
+            self.provenance().read.insert(shard.to_owned());
         }
         let (head, known) = (Head::parse(&stored), self.layout());
         if stored.is_empty() {
@@ -167,12 +184,16 @@ impl Register {
             self.confirm(shard);
         } else {
             let stored: Option<Vec<u8>> = query(shard, redis::cmd("GET").arg(key(shard)), server).await?;
-            return stored.map_or(Ok(()), |stored| self.learn(shard, &stored).map(|()| self.hear(shard, run)));
+            let Some(stored) = stored else { return Ok(()) };
+            return self.learn(shard, &stored, server).await.map(|()| self.hear(shard, run));
         }
         self.hear(shard, run);
         let is_behind = head.is_none_or(|head| head.epoch < known.epoch);
-        if is_behind && self.spreads.load(Ordering::Relaxed) && self.is_confirmed() {
-            match self.store(shard, known.epoch - 1, &known, server).await {
+        let lacks_stamp = is_first
+            && self.stamp(shard, &known).is_some_and(|stamp| Stamp::parse(&stored).is_none_or(|old| !old.location.is(&stamp.location)))
+            && Layout::parse(&stored).as_ref() == Some(&known);
+        if (is_behind || lacks_stamp) && self.spreads.load(Ordering::Relaxed) && self.is_confirmed() {
+            match self.store(shard, known.epoch - u64::from(is_behind), &known, server).await {
                 Err(AskError::Redis(_)) => {}
                 stored => return stored.map(drop),
             }
@@ -182,13 +203,18 @@ impl Register {
 
     /// Stores `layout` at the server of `shard`, unless that has an epoch above `base`. Returns whether the server has `layout` now.
     pub async fn store(&self, shard: &str, base: u64, layout: &Layout, server: &mut MultiplexedConnection) -> Result<bool, AskError> {
-        let text = layout.text(layout.keeper(shard).map_or(Head::REMOVED, |member| member.id));
-        let stored: Vec<u8> = query(shard, redis::cmd("EVAL").arg(STORE).arg(1).arg(key(shard)).arg(base).arg(&text), server).await?;
-        self.learn(shard, &stored).map(|()| stored == text.as_bytes())
+        let member = layout.keeper(shard).map_or(Head::REMOVED, |member| member.id);
+        let (mut store, mut same) = (redis::cmd("EVAL"), server.clone());
+        store.arg(STORE).arg(1).arg(key(shard)).arg(base).arg(layout.stamped_text(member, self.stamp(shard, layout)));
+        // A connection without a name whose last command is a script looks like a client that writes past weft.
+        let stored: Vec<u8> = join(query(shard, &store, server), redis::cmd("TIME").exec_async(&mut same)).await.0?;
+        self.learn(shard, &stored, server).await?;
+        Ok(stored == layout.stamped_text(member, Stamp::parse(&stored)).as_bytes())
     }
 
-    /// Takes in what the server of `shard` has stored.
-    fn learn(&self, shard: &str, stored: &[u8]) -> Result<(), AskError> {
+    /// Takes in what the `server` of `shard` has stored.
+    async fn learn(&self, shard: &str, stored: &[u8], server: &MultiplexedConnection) -> Result<(), AskError> {
+        self.ensure_original(shard, stored, server, false).await?;
         let refuse = |shard: &str, problem: String, remedy: &str| {
             Err(Unfit::Layout(Disagreement { shard: shard.into(), problem, remedy: remedy.into() }).into())
         };
@@ -227,6 +253,7 @@ impl Register {
         }
         self.confirm(shard);
         if is_news {
+            self.provenance().remember(&theirs);
             self.known.send_replace(Arc::new(theirs));
         }
         Ok(())

@@ -151,9 +151,14 @@ impl Layout {
         self.serving().keepers().chain(self.standby().into_iter().flat_map(Side::keepers)).map(str::to_owned).collect()
     }
 
+    /// The members of both sides.
+    pub fn all_members(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().chain(self.standby().into_iter().flat_map(|standby| &standby.members))
+    }
+
     /// The member of either side that is called `name`.
     pub fn keeper(&self, name: &str) -> Option<&Member> {
-        self.member(name).or_else(|| self.standby()?.members.iter().find(|member| member.name == name))
+        self.all_members().find(|member| member.name == name)
     }
 
     /// The next epoch, with the migration changed by `change`.

@@ -4,7 +4,8 @@
 //! <format> <epoch> <mover> <fence> <origin> <member> <the layout as JSON>
 //! ```
 //!
-//! Every new connection reads the numbers. A proxy reads the JSON only when the epoch is new to it.
+//! Every new connection reads the numbers. A proxy reads the JSON at its start, and when the epoch is new to it.
+//! The JSON may end with the [`Stamp`] of its server, which earlier versions skip.
 //!
 //! | format | when |
 //! |---|---|
@@ -12,9 +13,9 @@
 //! | `2` | it has a migration or a cluster; a version that knows neither refuses the shard |
 //! | `R` | the *seal* of a restore that is not complete; every version refuses the shard |
 
-use serde::{Deserialize as _, Deserializer, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{CLUSTER, Layout, Side};
+use super::{CLUSTER, Layout, Location, Side};
 use crate::node_addr::NodeAddr;
 use crate::slot::{SLOT_COUNT, Slot};
 
@@ -54,6 +55,8 @@ impl Mark {
 }
 
 /// Stores `ARGV[2]` unless the shard has an epoch above `ARGV[1]`, and answers what the shard has then.
+///
+/// The text must stay as it is: its digest tells whether a weft of any version has stored a layout since the server started.
 pub const STORE: &str = "#!lua flags=allow-oom
 local stored = redis.call('GET', KEYS[1])
 if stored and (tonumber(string.match(stored, '^[12] (%d+) ')) or math.huge) > tonumber(ARGV[1]) then return stored end
@@ -90,6 +93,31 @@ impl Head {
     }
 }
 
+/// Where a weft has reached the server that stores this, if the layout has its shard elsewhere or no more.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stamp {
+    /// The place.
+    pub location: Location,
+    /// Whether that weft had made sure that the server is no copy.
+    pub is_checked: bool,
+}
+
+/// The JSON of a stored layout.
+#[derive(Serialize, Deserialize)]
+struct Stamped<L> {
+    #[serde(flatten)]
+    layout: L,
+    #[serde(rename = "stamp1", skip_serializing_if = "Option::is_none")]
+    stamp: Option<Stamp>,
+}
+
+impl Stamp {
+    /// The stamp of the stored layout `text`.
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        serde_json::from_slice::<Stamped<()>>(json(text)?).ok()?.stamp
+    }
+}
+
 impl Layout {
     /// The lowest format that can hold it.
     fn format(&self) -> u8 {
@@ -98,13 +126,18 @@ impl Layout {
 
     /// The text for the server of the member with the id `member`.
     pub fn text(&self, member: u64) -> String {
-        let json = serde_json::to_string(self).unwrap_or_default();
+        self.stamped_text(member, None)
+    }
+
+    /// [`text`](Self::text) with the `stamp` of that server.
+    pub fn stamped_text(&self, member: u64, stamp: Option<Stamp>) -> String {
+        let json = serde_json::to_string(&Stamped { layout: self, stamp }).unwrap_or_default();
         format!("{} {} {} {} {} {member} {json}", self.format(), self.epoch, self.mover(), self.fence(), self.origin)
     }
 
     /// `None` for another format, and for a layout that weft cannot have written.
     pub fn parse(text: &[u8]) -> Option<Self> {
-        let layout: Self = serde_json::from_slice(behind_format(text)?.splitn(6, |byte| *byte == b' ').nth(5)?).ok()?;
+        let layout: Self = serde_json::from_slice(json(text)?).ok()?;
         let is_sound = layout.standby().into_iter().chain([&layout.serving()]).all(is_sound)
             && layout.step().is_none_or(|step| step.slots.iter().all(|range| *range.end() < SLOT_COUNT))
             && (text.starts_with(SEAL.as_bytes()) || text[0] == b'0' + layout.format())
@@ -114,6 +147,10 @@ impl Layout {
             && (layout.member(layout.decider()).is_some() || layout.cluster.is_some());
         is_sound.then_some(layout)
     }
+}
+
+fn json(text: &[u8]) -> Option<&[u8]> {
+    behind_format(text)?.splitn(6, |byte| *byte == b' ').nth(5)
 }
 
 fn behind_format(text: &[u8]) -> Option<&[u8]> {
