@@ -7,6 +7,7 @@ mod checkup;
 mod commits;
 mod described;
 mod finding;
+mod writers;
 
 use std::collections::BTreeSet;
 
@@ -14,8 +15,8 @@ use anyhow::{Context as _, anyhow};
 use futures::future::{join_all, select_ok};
 use tokio::time::timeout;
 
-pub(crate) use self::checkup::writers;
 pub use self::finding::{Finding, Report, Severity};
+pub(crate) use self::writers::{writers, writers_at};
 use crate::config::{Config, StaticConfig, TopologyConfig};
 use crate::slot::SLOT_COUNT;
 use crate::topology::{Mode, ServerFacts, ServerKind, SlotMap, Topology, introduce};

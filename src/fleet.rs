@@ -15,6 +15,7 @@ use redis::aio::MultiplexedConnection;
 
 use crate::config::{Config, Renewal};
 use crate::copier::{Server, Servers};
+use crate::doctor::{Finding, writers_at};
 use crate::metrics::Metrics;
 use crate::resp::Proto;
 use crate::topology::layout::{CLUSTER, Layout, Side};
@@ -158,6 +159,15 @@ impl Fleet {
     /// The newest layout, if it names `mover`.
     pub(crate) fn own(&self, mover: u64) -> Result<Layout> {
         Some(Layout::clone(&self.layout())).filter(|layout| layout.mover() == mover).context("the layout has changed meanwhile")
+    }
+
+    /// The shards that serve and get writes past weft; see [`writers_at`].
+    pub(crate) async fn writers(&self, samples: bool) -> Result<Vec<Finding>> {
+        let (map, serving) = (self.topology.current(), self.shards());
+        let asked = map.shards().iter().filter(|shard| serving.contains(&shard.name)).map(async |shard| {
+            writers_at(&self.config.upstream, &shard.address, samples).await.map_err(|error| anyhow!("shard `{}`: {error}", shard.name))
+        });
+        Ok(try_join_all(asked).await?.into_iter().flatten().collect())
     }
 
     /// The names of the shards that serve. A cluster lists a failed primary for some time after its replica has taken over.

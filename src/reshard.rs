@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 
 pub use self::loss::declare_lost;
 use crate::config::{Config, StaticConfig, StaticShard, TopologyConfig};
+use crate::doctor::Finding;
 use crate::fleet::{Fleet, proxies};
 use crate::job::{self, Lasting, PATIENCE, new_attempt, say};
 use crate::topology::layout::{Change, Head, KEY, Layout};
@@ -101,6 +102,9 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
     let planned = layout.planned(change).map_err(Lasting)?;
     proxies::all(fleet).await?;
     fleet.register.ensure_originals().await?;
+    for finding in fleet.writers(false).await.unwrap_or_default() {
+        say(&Finding { meaning: "what they write to a key that has moved is lost", ..finding }.in_full());
+    }
     let mut runs: Vec<String> = fleet.topology.facts().values().map(|facts| facts.run_id.clone()).collect();
     for shard in &change.add {
         admit(fleet, shard, &mut runs).await.with_context(|| format!("cannot add `{}` at {}", shard.name, shard.address))?;

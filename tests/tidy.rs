@@ -59,7 +59,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "tls",
         ],
     ),
-    ("doctor", &["topology", "command", "node_addr", "slot", "config"]),
+    ("doctor", &["topology", "transport", "command", "node_addr", "slot", "config"]),
     (
         "server",
         &[
@@ -80,7 +80,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     ("dev", &["server", "telemetry", "topology", "node_addr", "slot", "config"]),
     ("copier", &["job", "dump", "txn", "upstream", "route", "topology", "slot", "resp", "config", "metrics"]),
-    ("fleet", &["copier", "job", "txn", "upstream", "topology", "resp", "config", "metrics"]),
+    ("fleet", &["copier", "job", "doctor", "txn", "upstream", "topology", "resp", "config", "metrics"]),
     ("reshard", &["fleet", "copier", "job", "doctor", "txn", "transport", "route", "topology", "resp", "config"]),
     ("migrate", &["fleet", "copier", "job", "doctor", "dump", "route", "topology", "slot", "config"]),
     (

@@ -61,14 +61,14 @@ pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
 /// Fails if the standby must not take over now.
 pub(super) async fn before_switch(fleet: &Fleet, terms: &Terms) -> Result<()> {
     proxies::ensure_recent(fleet).await?;
-    let (layout, report) = (fleet.layout(), doctor::report(fleet.config, &fleet.topology).await);
+    let layout = fleet.layout();
     // Before a cluster, such a weft reads no layout.
     proxies::at(&mut fleet.connect(&migration(&layout)?.standby, NAME).await?)
         .await?
         .iter()
         .flatten()
         .try_for_each(Connection::ensure_recent)?;
-    let writers = report.findings.into_iter().filter(|finding| finding.check == "writers");
+    let writers = fleet.writers(!terms.accepts("writers")).await?.into_iter();
     let writers = writers.map(|finding| Finding {
         severity: Fatal,
         meaning: "what they write after the switch is lost",
