@@ -81,6 +81,8 @@
 //! | why is a transaction atomic? | [`txn`], the header |
 //! | what happens when a primary dies? | `txn/shards/durable.rs` |
 //! | what happens when a primary is cut off from its replica? | `txn/shards/semi_sync.rs`, `topology/replication/evidence.rs` |
+//! | what keeps an ill shard from holding up the others? | `upstream/breaker.rs`, `txn/shards/health.rs` |
+//! | what ends an overload? | [`upstream::overload`] |
 //! | what happens when a static shard has another server? | `topology/primaries.rs` |
 //! | which sentinels are believed? | `topology/sentinels.rs` |
 //! | which nodes are those of the cluster, and where are they? | `topology/census.rs`, `topology/cluster.rs` |

@@ -27,7 +27,7 @@ use hot_keys::{HotKeys, Readings};
 pub use latency::{Latency, ONE_IN, Timed, is_sampled};
 pub use process::ProcessUsage;
 pub use seldom::Seldom;
-pub use shards::{Failure, ShardMetrics};
+pub use shards::{Failure, Health, ShardMetrics};
 use throughput::Gauge;
 pub use throughput::Throughput;
 
@@ -40,6 +40,8 @@ pub struct Metrics {
     reset: Mutex<Option<Snapshot>>,
     hot_keys: Mutex<Readings>,
     doubts: Mutex<Doubts>,
+    /// The shards that are not healthy: the worker that has found so, the shard's name, and its state.
+    ill: Mutex<Vec<(usize, String, Health)>>,
 }
 
 impl Metrics {
@@ -373,6 +375,10 @@ counters! {
     LaneWaits = "weft_lane_waits_total";
     /// A command waited for a lock until its time-out.
     LockTimeouts = "weft_lock_timeouts_total";
+    /// A transaction has locked at a shard in doubt before the others.
+    DoubtedFirst = "weft_doubted_first_total";
+    /// An overloaded queue has shed a request.
+    Shed = "weft_requests_shed_total";
     /// Reads shared one check of the gate.
     WayGatedRead = "weft_ways_total" r#"way="gated_read""#;
     /// Writes went as one MULTI under a watch of the gate.

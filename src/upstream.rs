@@ -23,6 +23,7 @@
 //! connect to.
 
 mod batch;
+mod breaker;
 mod call;
 mod catalogue;
 mod contain;
@@ -41,6 +42,7 @@ mod meter;
 mod monitor_conn;
 mod node;
 pub mod overflow;
+pub mod overload;
 mod pulse;
 mod replica_wait_conn;
 mod replicas;

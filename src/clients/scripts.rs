@@ -47,6 +47,8 @@ struct Inner {
     /// The digests, the oldest first.
     order: VecDeque<Bytes>,
     bytes: usize,
+    /// Those of `bodies` that the store of all proxies lacks, each with whether a client has loaded it.
+    owed: HashMap<Bytes, bool>,
     /// The sandboxed form of scripts, by digest. `None` if a script needs no sandbox.
     held: HashMap<String, Option<Arc<SandboxedScript>>>,
     held_bytes: usize,
@@ -228,7 +230,34 @@ impl Scripts {
         let (mut inner, digest) = (self.lock(), digest.to_ascii_lowercase());
         if let Some(body) = inner.bodies.remove(&digest[..]) {
             inner.bytes -= body.len();
+            inner.owed.remove(&digest[..]);
             inner.order.retain(|other| other[..] != digest[..]);
+        }
+    }
+
+    /// Notes that the store lacks the script with this digest.
+    pub(crate) fn owe(&self, digest: Bytes, is_loaded: bool) {
+        let mut inner = self.lock();
+        if inner.bodies.contains_key(&digest) {
+            *inner.owed.entry(digest).or_default() |= is_loaded;
+        }
+    }
+
+    pub(crate) fn owes(&self, digest: &[u8]) -> bool {
+        self.lock().owed.contains_key(&digest.to_ascii_lowercase()[..])
+    }
+
+    /// A script that the store lacks: its digest, its text, and whether a client has loaded it.
+    pub(crate) fn next_owed(&self) -> Option<(Bytes, Bytes, bool)> {
+        let inner = self.lock();
+        inner.owed.iter().find_map(|(digest, is_loaded)| Some((digest.clone(), inner.bodies.get(digest)?.clone(), *is_loaded)))
+    }
+
+    /// Notes that the store has the script now, unless a client has loaded it meanwhile.
+    pub(crate) fn settle(&self, digest: &Bytes, is_loaded: bool) {
+        let mut inner = self.lock();
+        if inner.owed.get(digest) == Some(&is_loaded) {
+            inner.owed.remove(digest);
         }
     }
 
@@ -251,6 +280,7 @@ impl Scripts {
         inner.bodies.insert(digest.clone(), Bytes::copy_from_slice(body));
         while inner.bytes > SCRIPTS_BYTES_MAX || inner.order.len() > SCRIPTS_MAX {
             let Some(oldest) = inner.order.pop_front() else { break };
+            inner.owed.remove(&oldest);
             inner.bytes -= inner.bodies.remove(&oldest).map_or(0, |body| body.len());
         }
         Some(digest)

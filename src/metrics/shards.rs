@@ -1,4 +1,4 @@
-//! Round trips and failures by shard. Only the shards of the present map have an entry, so the labels are bounded.
+//! Round trips, failures and health by shard. Only the shards of the present map have an entry, so the labels are bounded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,49 @@ impl Failure {
     pub const ALL: [(Self, &str); 3] = [(Self::Connect, "connect"), (Self::Lost, "lost"), (Self::Exhausted, "exhausted")];
 }
 
+/// The state of a shard, from the best to the worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Health {
+    /// Nothing is known against it.
+    #[default]
+    Healthy,
+    /// It answers, but cannot commit: it refuses writes or holds them back, or its replicas confirm none.
+    Unable,
+    /// It refuses connections.
+    Refused,
+    /// It does not answer.
+    Silent,
+}
+
+impl Health {
+    /// All states.
+    pub const ALL: [Self; 4] = [Self::Healthy, Self::Unable, Self::Refused, Self::Silent];
+
+    /// Its name in metrics and the console.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Unable => "unable",
+            Self::Refused => "refused",
+            Self::Silent => "silent",
+        }
+    }
+}
+
 impl Metrics {
+    /// Notes the states of the `shards` as `worker` finds them now.
+    pub fn set_health<'a>(&self, worker: usize, shards: impl Iterator<Item = (&'a str, Health)>) {
+        let found = Vec::from_iter(shards.filter(|(_, health)| *health != Health::Healthy));
+        let mut ill = lock(&self.ill);
+        ill.retain(|(other, ..)| *other != worker);
+        ill.extend(found.into_iter().map(|(name, health)| (worker, name.to_owned(), health)));
+    }
+
+    /// The worst state that a worker finds `shard` in.
+    pub fn health(&self, shard: &str) -> Health {
+        lock(&self.ill).iter().filter(|(_, name, _)| name == shard).map(|(.., health)| *health).max().unwrap_or_default()
+    }
+
     /// The sums over all workers, by the names of the shards.
     pub fn shards(&self) -> BTreeMap<String, ShardMetrics> {
         let mut sums: BTreeMap<String, ShardMetrics> = BTreeMap::new();

@@ -38,6 +38,7 @@ use self::console::Console;
 use self::guard::Caller;
 use super::sockets::ListeningSockets;
 use super::{Shared, Stop};
+use crate::metrics::Health;
 use crate::topology::Shard;
 
 /// Binds the admin port.
@@ -142,9 +143,20 @@ fn readiness(shared: &Shared) -> Result<String, String> {
     if let Some(bar) = map.moves().bar() {
         return Err(bar.to_owned());
     }
-    let gone: Vec<&Shard> = map.shards().iter().filter(|shard| silent.contains(&shard.address)).collect();
-    let lines: String = gone.iter().map(|shard| format!("\nshard {} at {} does not answer", shard.name, shard.address)).collect();
-    if gone.len() == map.shards().len() { Err(format!("no shard answers{lines}")) } else { Ok(format!("ready{lines}")) }
+    let lines = |shard: &Shard| {
+        let state = match shared.metrics.health(&shard.name) {
+            Health::Healthy => None,
+            Health::Unable => Some("is unable to commit"),
+            Health::Refused => Some("has refused a connection"),
+            Health::Silent => Some("is silent"),
+        };
+        let states = silent.contains(&shard.address).then_some("does not answer").into_iter().chain(state);
+        states.map(|state| format!("\nshard {} at {} {state}", shard.name, shard.address)).collect::<String>()
+    };
+    let lines: String = map.shards().iter().map(lines).collect();
+    // The breakers would make weft unready during a long command at its only shard.
+    let are_all_gone = map.shards().iter().all(|shard| silent.contains(&shard.address));
+    if are_all_gone { Err(format!("no shard answers{lines}")) } else { Ok(format!("ready{lines}")) }
 }
 
 const TEXT: &str = "text/plain; charset=utf-8";

@@ -24,7 +24,7 @@ use super::pulse::Pulse;
 use super::{Shared, Stop};
 use crate::clients::{ClientState, CommonRoom, Peer, Registration};
 use crate::config::{Current, Endpoint, Isolation, TopologyConfig};
-use crate::metrics::{Counter, Seldom};
+use crate::metrics::{Counter, Health, Seldom};
 use crate::session::{
     self, ActiveClients, Alarm, Barrier, Closing, Context, Databases, Hub, IdleBuffers, LocalSettings, MigratingClient, Question, Tracker,
 };
@@ -52,6 +52,7 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
     follow_abilities(&context);
     context.barrier.follow(context.upstreams.map().moves());
     context.scripts.follow(&context.upstreams.map());
+    check_health(index, &context, Instant::now());
     let handshakes = Rc::new(Handshakes::new(shared.config, Arc::clone(&shared.counts[index]), shared.stop.clone()));
     let mut sessions = JoinSet::new();
     tokio::select! {
@@ -64,6 +65,7 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
         () = lasting(|| follow_config(&context)) => {}
         () = session::answer_questions(&context, questions) => {}
         // One is enough for all workers.
+        () = lasting(|| context.store_owed_texts()), if index == 0 => {}
         () = lasting(|| context.follow_slow_log()), if index == 0 => {}
         () = lasting(|| context.engine.shards.tend_replicas()), if index == 0 => {}
         () = lasting(|| context.engine.recovery.sweep(&context.config.sweep)), if index == 0 => {}
@@ -326,7 +328,7 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
             context.registry.wake_idle(timeout, now);
         }
         context.budget.check_timeouts(now);
-        context.upstreams.check_timeouts(now);
+        check_health(index, context, now);
         // The first worker's chores would connect again and again.
         if context.upstreams.close_idle(now, index == 0) {
             context.topology.note_use(now);
@@ -345,6 +347,21 @@ fn follow_abilities(context: &Context) {
     let abilities = context.engine.shards.abilities();
     delimit_by_echo(abilities.allow_echo);
     overflow::follow(abilities.output_limit, Instant::now());
+}
+
+/// Lets the breakers of worker `index` know what the other workers and the control plane have found, and tells what they find.
+fn check_health(index: usize, context: &Context, now: Instant) {
+    let (map, silent) = (context.upstreams.map(), context.topology.silent());
+    // The lease says how long others may be kept waiting for a lock.
+    context.upstreams.set_patience(context.config.transactions.lease / 2);
+    context.upstreams.distrust(|shard| silent.contains(&shard.address) || context.metrics.health(&shard.name) >= Health::Refused);
+    context.upstreams.check_timeouts(now);
+    if index == 0 {
+        // Without a client, nothing else would find out what ails a server that the control plane misses.
+        silent.iter().filter_map(|address| context.upstreams.primary(map.find(address)?)).for_each(|node| node.examine());
+    }
+    let health = |id| Some((map.shard(id)?.name.as_str(), context.engine.shards.health(id)));
+    context.metrics.set_health(index, map.ids().filter_map(health));
 }
 
 /// Measures how busy this thread is.

@@ -14,7 +14,7 @@
 //! | what goes wrong | what the client is told |
 //! |---|---|
 //! | a shard answers an error | that error; others may have run the command |
-//! | a shard cannot be reached | `UNAVAILABLE … other shards may have carried the command out` |
+//! | a shard cannot be reached | `UNAVAILABLE … other shards may have carried the command out`; SCRIPT LOAD and EXISTS leave it out |
 //! | an earlier transaction does not finish | `LOCKWAIT` |
 //!
 //! All of these commands can be repeated. Between MULTI and EXEC, those that change data or wait are refused. The others are answered when
@@ -73,6 +73,7 @@ impl Session {
                 context.forget_scripts().await;
                 flushed
             }
+            "script|load" | "script|exists" => context.engine.shards.answering_shards(&request, proto).await,
             "script|kill" | "function|kill" => context.kill(spec, proto).await,
             _ => context.engine.shards.every_shard(&request, self.client.profile.db, proto).await,
         };

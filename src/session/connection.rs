@@ -3,6 +3,8 @@
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures::future::join_all;
+
 use super::dispatch::Step;
 use super::local::info::{self, Facts, Memory, Persistence, Sections, ShardsFacts, Statistics, aggregate_keyspace};
 use super::local::{self, Call, LocalContext, LocalOutcome};
@@ -111,15 +113,19 @@ impl Session {
 
     async fn info(&mut self, sections: Sections) {
         let context = Rc::clone(&self.context);
-        let keyspace = if sections.contains(Sections::KEYSPACE) { context.keyspace().await } else { String::new() };
+        let keyspace = async { if sections.contains(Sections::KEYSPACE) { context.keyspace().await } else { String::new() } };
         let told = async |flag, name| if sections.contains(flag) { context.infos(&["INFO", name]).await } else { Vec::new() };
-        let memory = Memory::of_shards(&told(Sections::MEMORY, "memory").await);
-        let persistence = Persistence::of_shards(&told(Sections::PERSISTENCE, "persistence").await);
-        let modules = info::common_modules(&told(Sections::MODULES, "modules").await);
-        let statistics = match sections.intersects(Sections::ASKED_FOR_STATISTICS) {
-            true => context.statistics().await,
-            false => Statistics::default(),
-        };
+        let statistics =
+            async { if sections.intersects(Sections::ASKED_FOR_STATISTICS) { context.statistics().await } else { Statistics::default() } };
+        let (keyspace, memory, persistence, modules, statistics) = tokio::join!(
+            keyspace,
+            told(Sections::MEMORY, "memory"),
+            told(Sections::PERSISTENCE, "persistence"),
+            told(Sections::MODULES, "modules"),
+            statistics
+        );
+        let (memory, persistence, modules) =
+            (Memory::of_shards(&memory), Persistence::of_shards(&persistence), info::common_modules(&modules));
         let facts = Facts {
             server: &context.identity,
             shards: &context.shards(),
@@ -166,16 +172,15 @@ impl Context {
 
     /// The `# Keyspace` section for all shards together. Empty if a shard does not answer.
     async fn keyspace(&self) -> String {
-        aggregate_keyspace(&self.engine.keyspace.keyspaces(self.settings.databases.get().all()).await.unwrap_or_default())
+        let keyspaces = self.engine.shards.unless_outage(self.engine.keyspace.keyspaces(self.settings.databases.get().all())).await;
+        aggregate_keyspace(&keyspaces.and_then(Result::ok).unwrap_or_default())
     }
 
     /// Calls and errors on all shards together, and what weft has counted.
     async fn statistics(&self) -> Statistics {
-        let mut texts = Vec::new();
-        // One section after the other: servers before 7.0 take only one at a time.
-        for section in ["stats", "commandstats", "errorstats"] {
-            texts.extend(self.infos(&["INFO", section]).await);
-        }
+        // Servers before 7.0 take only one section at a time.
+        let texts =
+            join_all(["stats", "commandstats", "errorstats"].map(async |section| self.infos(&["INFO", section]).await)).await.concat();
         let counted = |name: &str| command::all().any(|spec| spec.name == name && is_counted(spec));
         let counters = self.metrics.since_reset();
         let of_shards = Statistics::of_shards(&texts);
@@ -186,7 +191,8 @@ impl Context {
 
     /// Each shard's reply to `info`. Empty if one does not answer.
     async fn infos(&self, info: &[&str]) -> Vec<String> {
-        let replies = self.engine.shards.every_shard(&Request::new(info), 0, Proto::Resp2).await.unwrap_or_default();
+        let (shards, request) = (&self.engine.shards, Request::new(info));
+        let replies = shards.unless_outage(shards.every_shard(&request, 0, Proto::Resp2)).await.and_then(Result::ok).unwrap_or_default();
         let text = |reply| Value::parse(reply).ok()?.text().map(|text| String::from_utf8_lossy(text).into_owned());
         replies.iter().filter_map(text).collect()
     }

@@ -465,7 +465,7 @@ impl Context {
             let shards: Vec<ShardId> = match spec.name {
                 "publish" => map.owner(Slot::FIRST).into_iter().collect(),
                 "spublish" => map.owner(Slot::of(request.arg(1))).into_iter().collect(),
-                _ if spec.handling == Handling::AnyShard => map.ids().take(1).collect(),
+                _ if spec.handling == Handling::AnyShard => self.engine.shards.by_health().into_iter().take(1).collect(),
                 _ => map.ids().collect(),
             };
             shards.into_iter().for_each(|shard| asked.entry(shard).or_default().push(request));

@@ -66,7 +66,7 @@ impl Context {
             "eval" => Some(request.arg_bytes(1)),
             "evalsha" => self.script_text(request.arg(1)).await.ok().flatten(),
             "fcall" => {
-                let Some(shard) = self.upstreams.map().ids().next() else { return false };
+                let Some(&shard) = self.engine.shards.by_health().first() else { return false };
                 self.function(shard, request.arg(1)).await.ok().flatten().map(|source| source.text().clone())
             }
             _ => return spec.handling == Handling::Script && spec.flags.contains(Flags::READONLY),

@@ -174,6 +174,9 @@ impl Session {
     /// Runs a command with keys. What only some commands need is boxed, so that the others do not reserve room for it.
     pub(super) async fn keyed_alone(&mut self, Pending { spec, request }: Pending) {
         let context = Rc::clone(&self.context);
+        if spec.handling == Handling::Script && context.lacks_text(spec, &request) && Box::pin(context.cannot_find(request.arg(1))).await {
+            return self.reply(|reply| reply.error(error_reply::NOSCRIPT));
+        }
         let map = context.upstreams.map();
         let (proto, strict) = (self.client.proto(), context.is_strict());
         let routed = match (route::route(&map, self.client.profile.db, spec, &request), spec.handling) {

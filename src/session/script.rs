@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 
 use super::multi::Queue;
 use super::paused::{as_read_only, or_detour};
@@ -55,6 +55,9 @@ impl Session {
     /// Runs a script.
     pub(super) async fn script_alone(&mut self, mut routed: Routed) {
         let (begun, declared) = (Instant::now(), routed.keys.len());
+        if declared == 0 {
+            routed.place = Box::pin(self.context.engine.shards.place_without_keys(routed.place)).await;
+        }
         let ended = self.context.writing(&mut routed, async |routed| self.script_at_one(routed).await).await;
         if !matches!(&ended, Ok(Ended::Answered(reply)) if reply.starts_with(b"-NOSCRIPT") || reply.starts_with(b"-ERR Function not found"))
         {
@@ -358,8 +361,8 @@ impl Context {
                 loads.push(Request::new(&[&b"SCRIPT"[..], b"LOAD", text]));
             }
         }
-        // If a shard cannot be reached, the transaction meets the same problem.
-        join_all(loads.iter().map(|load| self.engine.shards.every_shard(load, 0, Proto::Resp2))).await;
+        // A shard that is left out gets a script when a call for it is prepared.
+        join_all(loads.iter().map(|load| self.engine.shards.answering_shards(load, Proto::Resp2))).await;
         learnt
     }
 
@@ -439,13 +442,18 @@ impl Session {
         }
     }
 
-    /// Loads `text`, whose digest is `digest`, into all shards, if the shard of `place` lacks it.
+    /// Loads `text`, whose digest is `digest`, into the shards that answer, if the shard of `place` lacks it.
     async fn load_script(&self, place: Place, digest: &[u8], text: &[u8]) -> Option<Reloaded> {
         let exists = Request::new(&[&b"SCRIPT"[..], b"EXISTS", digest]);
         let known = self.context.engine.shards.one_shard(place.shard, &exists, 0, Proto::Resp2).await;
         known.ok().filter(|known| known == "*1\r\n:0\r\n")?;
         let load = Request::new(&[&b"SCRIPT"[..], b"LOAD", text]);
-        let loaded = self.context.engine.shards.every_shard(&load, 0, Proto::Resp2).await.ok()?;
+        let shards = &self.context.engine.shards;
+        let load_at = async |shard| match shards.one_shard(shard, &load, 0, Proto::Resp2) {
+            loading if shard == place.shard => loading.await,
+            loading => Ok(shards.unless_silent(shard, loading).await.unwrap_or_default()),
+        };
+        let loaded = try_join_all(self.context.upstreams.map().ids().map(load_at)).await.ok()?;
         Some(if loaded.iter().any(|reply| is_out_of_memory(reply)) {
             Reloaded::Refused(Bytes::copy_from_slice(text))
         } else {

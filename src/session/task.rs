@@ -29,6 +29,7 @@ use crate::clients::budget::FREE_BYTES;
 use crate::resp::RequestDecoder;
 use crate::tls::TlsSession;
 use crate::txn::with_lock_time;
+use crate::upstream::overload::on_behalf_of;
 use crate::upstream::reply_room;
 
 /// The client's socket and the input that was read from it. Output goes through the window.
@@ -130,9 +131,10 @@ pub(super) async fn run(
             FastPathExit::Alone(pending) => {
                 let room = session.claim.begin(session.running(&pending));
                 let running = session.context.barrier.pass(pending.spec);
+                let client = Rc::clone(&session.window);
                 // With the allocation first, the large future is built in place. `Box::pin` would copy it from the stack.
                 let alone = Box::into_pin(Box::write(Box::new_uninit(), session.alone(pending)));
-                let blocked = with_lock_time(reply_room::within(room, alone)).await;
+                let blocked = on_behalf_of(client, with_lock_time(reply_room::within(room, alone))).await;
                 session.claim.end();
                 drop(running);
                 if let Some(blocked) = blocked
@@ -155,7 +157,8 @@ pub(super) async fn run(
                     let _running = session.context.barrier.enter().await;
                     let Some(sent) = session.window.take_again() else { break };
                     let room = session.claim.begin(sent.running());
-                    with_lock_time(reply_room::within(room, Box::pin(session.again(sent)))).await;
+                    let client = Rc::clone(&session.window);
+                    on_behalf_of(client, with_lock_time(reply_room::within(room, Box::pin(session.again(sent))))).await;
                     session.claim.end();
                 }
             }

@@ -210,7 +210,8 @@ impl Session {
                 tracker.begin(self.client.id(), terms, &prefixes);
                 self.client.set_tracking(Some(terms), prefixes);
                 // While a shard does not report changes, the client gets an invalidation with each value.
-                let _ = tokio::time::timeout(self.context.config.upstream.connect_timeout, tracker.armed()).await;
+                let armed = self.context.engine.shards.unless_outage(tracker.armed());
+                let _ = tokio::time::timeout(self.context.config.upstream.connect_timeout, armed).await;
             }
         }
         self.reply(|reply| reply.simple("OK"));

@@ -5,7 +5,7 @@
 //! order and may wait (protocol §9).
 
 use std::borrow::Cow;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::pin::pin;
@@ -28,11 +28,12 @@ use crate::resp::{Proto, error_reply};
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::part::{Parts, in_order};
 use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, eviction, participants_text};
+use crate::txn::shards::health::Need;
 use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
 use crate::txn::step::bundle::{self, StepResult};
 use crate::txn::step::{ParticipantDriver, Role, STEPS_AT_ONCE, unreachable};
 use crate::txn::wait::lock_time::part_of_command;
-use crate::txn::wait::{Admission, LockWaitBudget, Waits};
+use crate::txn::wait::{Admission, LockWaitBudget, Stuck, Waits};
 
 pub(super) mod anchor;
 pub(super) mod early_ack;
@@ -54,10 +55,16 @@ pub(super) async fn exec(
     order: &mut Order,
     deadline: Instant,
     client: Option<&Rc<PendingAcks>>,
-) -> Result<Executed, ExecError> {
+) -> Result<Executed, Setback> {
     let mut tries = 0;
     loop {
-        waits.shards.refuse_unconfirmable(parts.keys()).await?;
+        if tries > 0 && !waits.shards.admits(parts.keys(), Need::Votes) {
+            return Err(Setback::Ill);
+        }
+        let first = waits.shards.doubted(parts.keys()).filter(|_| tries == 0);
+        if first.is_some() {
+            *order = Order::Parallel;
+        }
         let mut members = Vec::with_capacity(parts.len());
         for (place, part) in parts {
             if members.len() % COMMANDS_AT_ONCE == COMMANDS_AT_ONCE - 1 {
@@ -71,9 +78,8 @@ pub(super) async fn exec(
         }
         // Acknowledge early only in parallel attempts: ordered ones may block on locks.
         let early = client.filter(|_| *order == Order::Parallel).and_then(|client| Early::of(client, &members, waits.shards.abilities()));
-        let tid = waits.shards.terms(proto).tid;
-        let attempt = attempt(waits, tid, members, *order, proto, Some(deadline), early.clone());
-        let (outcome, confirmed) = within_lease(waits, &mut turn, attempt).await;
+        let driver = Driver::new(waits, waits.shards.terms(proto).tid, members, *order, proto, Some(deadline), first);
+        let ClientOutcome { outcome, confirmed, stuck } = within_lease(waits, &mut turn, driver.start(early.clone())).await;
         if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
             waits.shards.counts.count(Counter::WayEarlyReply);
             return Ok(early.tell(turn, parts.values().map(|part| part.commands.len()).sum()));
@@ -81,28 +87,51 @@ pub(super) async fn exec(
         turn.iter_mut().for_each(Admission::give_back_permit);
         let is_over = Instant::now() >= deadline;
         let reason = match result_of(parts, outcome, confirmed) {
-            ControlFlow::Break(result) => return result,
+            ControlFlow::Break(result) => return Ok(result?),
             ControlFlow::Continue(reason) => reason,
         };
         match reason {
             Reason::WatchBroken | Reason::Exists => return Ok(Executed::WatchBroken),
-            Reason::Locked(_) | Reason::Resolved if is_over => return Err(ExecError::LockWait),
+            Reason::Locked(_) | Reason::Resolved if is_over => return Err(ExecError::LockWait.into()),
+            Reason::Locked(_) if let Some(stuck) = stuck => return Err(Setback::Stuck(stuck)),
             // The next attempt waits, at the participant that has the lock.
             Reason::Locked(_) => {}
             Reason::Resolved => waits.shards.pause(tries).await,
             Reason::Refused(_) => {
                 if is_over {
-                    return Err(ExecError::Unreachable);
+                    return Err(ExecError::Unreachable.into());
                 }
                 waits.shards.topology.request_refresh();
                 waits.shards.pause(tries).await;
             }
-            Reason::ClockApart => return Err(ExecError::Rejected(error_reply::CLOCK_APART.to_owned())),
+            Reason::ClockApart => return Err(ExecError::Rejected(error_reply::CLOCK_APART.to_owned()).into()),
             Reason::AllLost if waits.shards.abilities().evicts && eviction::is_harmless(parts) && !is_over => {}
-            Reason::AllLost => return Err(ExecError::Rejected(error_reply::TXN_LOST.to_owned())),
+            Reason::AllLost => return Err(ExecError::Rejected(error_reply::TXN_LOST.to_owned()).into()),
         }
         *order = Order::Ordered;
         tries += 1;
+    }
+}
+
+/// Why [`exec`] has no result.
+pub(super) enum Setback {
+    Failed(ExecError),
+    /// A shard has fallen ill. Nothing was applied, and nothing is held.
+    Ill,
+    /// A [stuck](Stuck) transaction has a lock on a key of this batch. Nothing was applied, and nothing is held.
+    Stuck(Box<(Batch, TxnId)>),
+}
+
+impl From<ExecError> for Setback {
+    fn from(error: ExecError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl Setback {
+    /// The error for the members of a group. After [`ExecError::Unreachable`], each goes on alone, so that only those wait who have to.
+    pub(super) fn for_group(self) -> ExecError {
+        if let Self::Failed(error) = self { error } else { ExecError::Unreachable }
     }
 }
 
@@ -121,7 +150,10 @@ pub(super) async fn exec_once(
 ) -> Result<Option<Executed>, ExecError> {
     waits.shards.refuse_unconfirmable(parts.keys()).await?;
     let early = client.and_then(|client| Early::of(client, &members, waits.shards.abilities()));
-    let (outcome, confirmed) = within_lease(waits, turn, attempt(waits, tid, members, Order::Parallel, proto, None, early.clone())).await;
+    // A watch is consumed or renewed by its prepare, so that must be sent whatever the others answer.
+    let first = waits.shards.doubted(parts.keys()).filter(|_| !members.iter().any(ParticipantDriver::rests_on_reads));
+    let driver = Driver::new(waits, tid, members, Order::Parallel, proto, None, first);
+    let ClientOutcome { outcome, confirmed, .. } = within_lease(waits, turn, driver.start(early.clone())).await;
     if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
         waits.shards.counts.count(Counter::WayEarlyReply);
         return Ok(Some(early.tell(turn.take(), parts.values().map(|part| part.commands.len()).sum())));
@@ -143,13 +175,22 @@ pub(super) async fn exec_alone(
     waits: &Rc<Waits>,
     parts: &Parts,
     proto: Proto,
-    turn: Admission,
-    deadline: Instant,
+    mut turn: Admission,
+    mut deadline: Instant,
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Executed, ExecError> {
-    let result = exec(waits, parts, proto, Some(turn), &mut Order::Parallel, deadline, client).await;
-    waits.shards.counts.add(Counter::LockTimeouts, u64::from(matches!(result, Err(ExecError::LockWait))));
-    result
+    loop {
+        match exec(waits, parts, proto, Some(turn), &mut Order::Parallel, deadline, client).await {
+            Ok(executed) => return Ok(executed),
+            Err(Setback::Failed(error)) => {
+                waits.shards.counts.add(Counter::LockTimeouts, u64::from(error == ExecError::LockWait));
+                return Err(error);
+            }
+            Err(Setback::Stuck(stuck)) => Box::pin(waits.outwait(&stuck.0, stuck.1, deadline)).await?,
+            Err(Setback::Ill) => {}
+        }
+        turn = Box::pin(waits.turn(parts.keys(), Need::Votes, &waits.latches.wanted(parts), &mut deadline)).await?.into();
+    }
 }
 
 /// The client's result after an attempt, or why it was aborted. The only refusal among these reasons is [`Refused::Moving`].
@@ -169,8 +210,8 @@ fn result_of(parts: &Parts, outcome: Outcome, confirmed: bool) -> ControlFlow<Re
 
 /// Returns the outcome of `attempt`. If the attempt outlasts its lease, this drops `turn`: the next transaction may resolve the locks that
 /// it meets.
-async fn within_lease(waits: &Waits, turn: &mut Option<Admission>, mut attempt: oneshot::Receiver<ClientOutcome>) -> ClientOutcome {
-    let told = match tokio::time::timeout(waits.shards.config.lease, &mut attempt).await {
+async fn within_lease(waits: &Waits, turn: &mut Option<Admission>, (mut attempt, lease): Started) -> ClientOutcome {
+    let told = match tokio::time::timeout(lease, &mut attempt).await {
         Ok(told) => told,
         Err(_) => {
             *turn = None;
@@ -178,48 +219,13 @@ async fn within_lease(waits: &Waits, turn: &mut Option<Admission>, mut attempt: 
         }
     };
     // The task ends without an answer only when the worker stops, or its shards are left.
-    let (outcome, confirmed) = told.unwrap_or((Outcome::Unknown, false));
-    waits.shards.counts.count(counter(&outcome));
-    (outcome, confirmed)
-}
-
-/// Starts one attempt in a task of its own, which tells the outcome for the client.
-fn attempt(
-    waits: &Rc<Waits>,
-    tid: TxnId,
-    members: Vec<ParticipantDriver>,
-    order: Order,
-    proto: Proto,
-    deadline: Option<Instant>,
-    early: Option<Rc<Early>>,
-) -> oneshot::Receiver<ClientOutcome> {
-    let terms = Terms {
-        tid,
-        participants: participants_text(members.iter().map(|member| &member.batch.participant)).into(),
-        lease_ms: millis(waits.shards.config.lease),
-        proto,
-        kept_reply_bytes_max: u32::try_from(waits.shards.config.kept_reply_bytes_max).unwrap_or(u32::MAX),
-        is_frequent: waits.shards.abilities().evicts_fresh_keys,
-    };
-    let (tell, told) = oneshot::channel();
-    let anchors = Anchors::of(&members, order, &waits.shards.upstreams.map());
-    waits.shards.counts.add(Counter::WayAnchors, u64::from(anchors.is_some()));
-    let driver = Driver {
-        waits: Rc::clone(waits),
-        terms,
-        members,
-        order,
-        deadline,
-        anchors,
-        budgets: RefCell::default(),
-        begun: std::time::Instant::now(),
-        torn: RefCell::default(),
-    };
-    // Boxed, because spawning moves a future several times. With the allocation first, it is built in place.
-    let run = Box::into_pin(Box::write(Box::new_uninit(), driver.run(tell, early)));
-    waits.shards.spawn(part_of_command(run));
+    let told = told.unwrap_or(ClientOutcome { outcome: Outcome::Unknown, confirmed: false, stuck: None });
+    waits.shards.counts.count(counter(&told.outcome));
     told
 }
+
+/// Where an attempt tells its outcome, and for how long it may keep its latches.
+type Started = (oneshot::Receiver<ClientOutcome>, Duration);
 
 /// The replies in `outcome`, if all are integers.
 fn integers_of(outcome: &Outcome) -> Option<SmallVec<[i64; 8]>> {
@@ -241,8 +247,13 @@ fn counter(outcome: &Outcome) -> Counter {
     }
 }
 
-/// What the client is told, and whether replicas have confirmed it.
-type ClientOutcome = (Outcome, bool);
+/// What the client is told.
+struct ClientOutcome {
+    outcome: Outcome,
+    /// Whether replicas have confirmed it.
+    confirmed: bool,
+    stuck: Option<Box<(Batch, TxnId)>>,
+}
 
 /// The state of an attempt's task.
 struct Driver {
@@ -259,9 +270,63 @@ struct Driver {
     begun: std::time::Instant,
     /// The participants that have lost their parts for good.
     torn: RefCell<Vec<usize>>,
+    /// For each participant, whether its shard is in doubt. These prepare first, so that no other has locks while they fail to answer.
+    first: Option<Vec<bool>>,
+    /// The lock for which the attempt has given up, if its owner is [`Stuck`].
+    stuck: Cell<Option<Box<(Batch, TxnId)>>>,
 }
 
 impl Driver {
+    fn new(
+        waits: &Rc<Waits>,
+        tid: TxnId,
+        members: Vec<ParticipantDriver>,
+        order: Order,
+        proto: Proto,
+        deadline: Option<Instant>,
+        first: Option<Vec<bool>>,
+    ) -> Self {
+        assert!(first.is_none() || order == Order::Parallel, "an attempt that waits takes its locks in the global order");
+        let terms = Terms {
+            tid,
+            participants: participants_text(members.iter().map(|member| &member.batch.participant)).into(),
+            lease_ms: millis(waits.shards.config.lease),
+            proto,
+            kept_reply_bytes_max: u32::try_from(waits.shards.config.kept_reply_bytes_max).unwrap_or(u32::MAX),
+            is_frequent: waits.shards.abilities().evicts_fresh_keys,
+        };
+        let anchors = Anchors::of(&members, order, &waits.shards.upstreams.map());
+        waits.shards.counts.add(Counter::WayAnchors, u64::from(anchors.is_some()));
+        waits.shards.counts.add(Counter::DoubtedFirst, u64::from(first.is_some()));
+        let (waits, begun, (budgets, torn, stuck)) = (Rc::clone(waits), std::time::Instant::now(), Default::default());
+        Self { waits, terms, members, order, deadline, anchors, budgets, begun, torn, first, stuck }
+    }
+
+    /// Starts the attempt in a task of its own.
+    fn start(self, early: Option<Rc<Early>>) -> Started {
+        let (shards, (tell, told)) = (Rc::clone(&self.waits.shards), oneshot::channel());
+        // While it waits for a shard in doubt, the keys at the others are free.
+        let lease = if self.first.is_some() { shards.config.lease / 8 } else { shards.config.lease };
+        // Boxed, because spawning moves a future several times. With the allocation first, it is built in place.
+        shards.spawn(part_of_command(Box::into_pin(Box::write(Box::new_uninit(), self.run(tell, early)))));
+        (told, lease)
+    }
+
+    /// Takes the prepares that have to wait for those [in doubt](Self::first) out of the first `actions`.
+    fn defer(&self, actions: &mut Actions) -> Vec<usize> {
+        let mut deferred = Vec::new();
+        if let Some(first) = &self.first {
+            actions.retain(|action| match action {
+                Action::Send(at, Step::Prepare) if !first[*at] => {
+                    deferred.push(*at);
+                    false
+                }
+                _ => true,
+            });
+        }
+        deferred
+    }
+
     /// Runs the state machine to its end. `early` is dropped when the client's patience ends, at the latest.
     async fn run(self, tell: oneshot::Sender<ClientOutcome>, mut early: Option<Rc<Early>>) {
         let mut tell = Some(tell);
@@ -270,6 +335,7 @@ impl Driver {
             None => Coordinator::new(self.terms.tid, self.members.len(), self.order),
         };
         machine.set_early(early.is_some());
+        let mut deferred = self.defer(&mut actions);
         let (mut queue, mut steps, mut under_way) = (VecDeque::new(), FuturesUnordered::new(), 0);
         let mut patience = pin!(tokio::time::sleep(self.waits.shards.config.patience).map(|()| Event::Impatient).fuse());
         loop {
@@ -281,6 +347,9 @@ impl Driver {
             }
             if !self.act(actions, &mut tell, &mut queue) {
                 return;
+            }
+            if under_way == 0 && queue.is_empty() {
+                queue.extend(deferred.drain(..).map(|at| PendingStep::Send(at, Step::Prepare, None)));
             }
             self.bundle(&mut queue, waiting);
             while under_way < STEPS_AT_ONCE
@@ -299,7 +368,8 @@ impl Driver {
                 }
                 event = &mut patience, if !patience.is_terminated() => {
                     drop(early.take());
-                    smallvec![StepResult::Event(event)]
+                    // A prepare that is never sent makes the abort certain.
+                    deferred.drain(..).map(|at| unreachable(at, Step::Prepare)).chain([event]).map(StepResult::Event).collect()
                 }
                 else => return,
             };
@@ -349,7 +419,7 @@ impl Driver {
                         || !self.members.iter().any(|member| member.unwatched.get());
                     let outcome = if is_known { outcome } else { Outcome::Unknown };
                     // The client may have gone.
-                    let _ = tell.take().map(|tell| tell.send((outcome, confirmed)));
+                    let _ = tell.take().map(|tell| tell.send(ClientOutcome { outcome, confirmed, stuck: self.stuck.take() }));
                 }
                 Action::Repair(at) => {
                     waits.shards.counts.count(Counter::Reapplied);
@@ -440,7 +510,12 @@ impl Driver {
         let mut locked = Some(locked);
         let mut tries = pauses.unwrap_or(0);
         while Instant::now() < patience.deadline {
-            let _ = tokio::time::timeout_at(patience.deadline, waits.wait_for_lock(&member.batch, locked, tries)).await;
+            if let Ok(Err(Stuck(owner))) =
+                tokio::time::timeout_at(patience.deadline, waits.wait_holding(&member.batch, locked, tries)).await
+            {
+                self.stuck.set(Some(Box::new((member.batch.clone(), owner))));
+                return false;
+            }
             tries += 1;
             if is_short {
                 return true;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use tokio::time::Instant;
 
-use crate::metrics::Counter;
+use crate::metrics::{Counter, Health};
 use crate::resp::Proto;
 use crate::route::Routed;
 use crate::txn::coordinator::early_ack::PendingAcks;
@@ -16,6 +16,7 @@ use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::plan::AfterWatch;
 use crate::txn::protocol::part::{Parts, divide};
 use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path};
+use crate::txn::shards::health::Need;
 use crate::txn::single;
 use crate::txn::wait::Waits;
 use crate::txn::watch::Watch;
@@ -30,16 +31,25 @@ pub(super) async fn if_unchanged(
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Executed, ExecError> {
     let shards = &waits.shards;
+    let path = Path::choose(commands.iter(), Duty::Watched, proto, InFlight::default(), &mut Batcher(|| false));
+    let mut parts = divide(commands);
+    for (place, keys) in watch.places() {
+        parts.entry(*place).or_default().watched.extend(keys.iter().cloned());
+    }
+    if parts.len() > 1 && !watch.is_lost(&shards.upstreams) {
+        let need = if parts.values().any(|part| part.writes()) { Need::Votes } else { Need::Replies };
+        let admitted = shards.admit(parts.keys(), need, &mut Instant::now()).await;
+        // A server that refuses connections has lost its watches.
+        if admitted.is_err() && watch.places().any(|(place, _)| shards.health(place.shard) == Health::Refused) {
+            return single::counted(waits, Ok(shards.watch_lost()));
+        }
+        admitted?;
+    }
     // Keep the ticket until the end: the next client in the WATCH queue is admitted then.
     let ticket = watch.take_ticket();
     ticket.iter().for_each(|ticket| ticket.prolong(shards.config.lease));
     if watch.is_lost(&shards.upstreams) {
         return single::counted(waits, Ok(shards.watch_lost()));
-    }
-    let path = Path::choose(commands.iter(), Duty::Watched, proto, InFlight::default(), &mut Batcher(|| false));
-    let mut parts = divide(commands);
-    for (place, keys) in watch.places() {
-        parts.entry(*place).or_default().watched.extend(keys.iter().cloned());
     }
     match AfterWatch::choose(parts.len(), path == Some(Path::Scripted), watch.watchers()) {
         AfterWatch::AtOne => return Box::pin(exec_at_one(waits, &parts, watch, proto)).await,

@@ -26,7 +26,8 @@
 //! need the native way; and large ones.
 //!
 //! A client that has waited for `lock_wait_timeout` leaves its group unless the group has started, and is told that nothing was applied. A
-//! client that closes its connection stays in the queue: its EXEC was received, and is carried out as Redis would.
+//! client that closes its connection stays in the queue: its EXEC was received, and is carried out as Redis would. Only an
+//! [overload] sheds it.
 
 mod attempts;
 
@@ -39,7 +40,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use crate::metrics::Counter;
 use crate::resp::Proto;
@@ -53,10 +54,12 @@ use crate::txn::policy::{Databases, Policy};
 use crate::txn::protocol::eviction;
 use crate::txn::protocol::part::{Parts, reply_survives_lua};
 use crate::txn::shards::Shards;
+use crate::txn::shards::health::Need;
 use crate::txn::wait::latch::{LatchGuard, LatchRequest, Want};
 use crate::txn::wait::lock_time::add_lock_time;
 use crate::txn::wait::permits::{Permit, Permits};
 use crate::txn::wait::{Admission, Waits};
+use crate::upstream::overload;
 use crate::ways::Optimization;
 
 /// The transactions of a worker that wait to be admitted.
@@ -89,7 +92,8 @@ impl Groups {
         if parts.len() > COMMANDS_AT_ONCE {
             yield_now().await;
         }
-        let deadline = Instant::now() + self.shards.config.lock_wait_timeout;
+        let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
+        self.shards.admit(parts.keys(), Need::Votes, &mut deadline).await?;
         let wanted = self.waits.latches.wanted(&parts);
         let joins = Optimization::Groups.is_allowed() && wanted.len() <= MEMBER_KEYS_MAX && joins(&parts, proto);
         let (key, parts) = (GroupKey { awaited: Awaited::Permit, places: databases(&parts), proto }, Rc::new(parts));
@@ -110,6 +114,7 @@ impl Groups {
             if let Some(result) = self.exec_together(key.clone(), &parts, wanted.clone(), deadline).await {
                 return result;
             }
+            self.shards.admit(parts.keys(), Need::Votes, &mut deadline).await?;
         }
         let latched = match try_latches() {
             Ok(latched) => latched,
@@ -119,7 +124,7 @@ impl Groups {
                 if joins && let Some(result) = self.exec_together(key, &parts, wanted.clone(), deadline).await {
                     return result;
                 }
-                self.waits.turn(&wanted, deadline).await?
+                Box::pin(self.waits.turn(parts.keys(), Need::Votes, &wanted, &mut deadline)).await?
             }
         };
         // Rare: boxed, so that not every transaction reserves room for two of these.
@@ -204,13 +209,12 @@ impl Groups {
     /// Carries out `parts` in a group; `None` if it has to go on without that group, with nothing done.
     async fn exec_together(self: &Rc<Self>, key: GroupKey, parts: &Rc<Parts>, wanted: LatchRequest, deadline: Instant) -> ClientOutcome {
         let (tell, mut told) = oneshot::channel();
-        let joined = Instant::now();
+        let (joined, queue) = (Instant::now(), self.waits.latches.number_of(&key));
         let group = self.join(key, GroupMember { parts: Rc::clone(parts), wanted, deadline, tell });
-        let result = match timeout_at(deadline, &mut told).await {
-            Err(_) if group.started.get().is_none() => {
+        let result = match overload::queue(queue, deadline, &mut told).await {
+            Err(unserved) if group.started.get().is_none() => {
                 add_lock_time(joined.elapsed());
-                self.shards.counts.count(Counter::LockTimeouts);
-                return Some(Err(ExecError::LockWait));
+                return Some(Err(self.waits.unserved(unserved)));
             }
             Err(_) => told.await,
             Ok(result) => result,
@@ -281,6 +285,9 @@ impl Groups {
         }
         let Some(deadline) = members.iter().map(|member| member.deadline).min() else { return };
         let (parts, turn) = (merged(&members), Some(Admission::new(latched, permit)));
+        if self.shards.is_ill(parts.keys(), Need::Votes) {
+            return members.into_iter().for_each(|member| member.told(None));
+        }
         let result = match key.awaited {
             Awaited::Latch(latch) => self.exec_contended(latch, &parts, key.proto, turn, deadline).await,
             Awaited::Permit => self.exec_briefly(key.places, &parts, key.proto, turn).await,

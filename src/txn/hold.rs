@@ -23,6 +23,7 @@ mod bundles;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -46,10 +47,11 @@ use crate::txn::protocol::part::in_order;
 use crate::txn::protocol::watch::Fate;
 use crate::txn::protocol::{Batch, KeyLock, Locked, Participant, Script, Terms, TxnId, part, unlock};
 use crate::txn::shards::Shards;
+use crate::txn::shards::health::Need;
 use crate::txn::shards::target::Redirect;
 use crate::txn::step::{ParticipantDriver, Role, STEPS_AT_ONCE};
-use crate::txn::wait::Waits;
 use crate::txn::wait::latch::LatchGuard;
+use crate::txn::wait::{Stuck, Waits};
 use crate::txn::watch::Watch;
 use crate::upstream::{UpstreamError, give_way, give_way_after, read_node};
 
@@ -61,6 +63,8 @@ pub struct Hold {
     latched: Option<LatchGuard>,
     /// The task that renews the lease.
     renewal: Option<AbortHandle>,
+    /// Why a vote at one of its shards would not count, as found before it took its locks.
+    refusal: Option<ExecError>,
 }
 
 /// Why not all keys are held.
@@ -75,7 +79,7 @@ impl Hold {
     ///
     /// # Errors
     /// See [`ExecError`]; nothing is held then.
-    pub(super) async fn of_locks(waits: &Rc<Waits>, keys: Vec<(Place, Vec<KeyLock>)>, deadline: Instant) -> Result<Self, ExecError> {
+    pub(super) async fn of_locks(waits: &Rc<Waits>, keys: Vec<(Place, Vec<KeyLock>)>, mut deadline: Instant) -> Result<Self, ExecError> {
         // Only `exec` knows whether it writes.
         waits.shards.refuse_unfit(keys.iter().map(|(place, _)| place), || false)?;
         let map = waits.shards.upstreams.map();
@@ -89,16 +93,46 @@ impl Hold {
         let count = batches.iter().map(|(_, batch)| batch.keys.len()).sum();
         give_way_after(count).await;
         let wanted = waits.latches.wanted_by(batches.iter().map(|(place, batch)| (place, &batch.keys[..])));
-        let latched = waits.turn(&wanted, deadline).await?;
-        give_way_after(count).await;
-        let terms = waits.shards.terms(Proto::Resp2);
-        let mut hold = Self { waits: Rc::clone(waits), terms, batches, latched: Some(latched), renewal: None };
-        if let Err(error) = hold.take_all(deadline).await {
-            hold.release().await;
-            return Err(error);
+        let (places, mut refusal) = (batches.iter().map(|(place, _)| place), None);
+        if batches.iter().flat_map(|(_, batch)| &batch.keys).any(KeyLock::is_exclusive) {
+            waits.shards.admit(places.clone(), Need::Replies, &mut deadline).await?;
+            // It waits for replicas now, not under its locks. It is refused only if it turns out to write.
+            refusal = waits.shards.admit(places.clone(), Need::Votes, &mut deadline).await.err();
         }
-        hold.keep();
-        Ok(hold)
+        loop {
+            let mut latched = Some(waits.turn(places.clone(), Need::Replies, &wanted, &mut deadline).await?);
+            give_way_after(count).await;
+            let terms = waits.shards.terms(Proto::Resp2);
+            let mut hold = Self {
+                waits: Rc::clone(waits),
+                terms,
+                batches: Rc::clone(&batches),
+                latched: None,
+                renewal: None,
+                refusal: refusal.clone(),
+            };
+            let taken = {
+                let mut taking = pin!(hold.take_all(deadline));
+                tokio::select! {
+                    biased;
+                    taken = &mut taking => taken,
+                    // Others can then reach its locks, and remove them after their lease.
+                    () = waits.shards.fallen_ill(places.clone(), Need::Replies) => {
+                        latched = None;
+                        taking.await
+                    }
+                }
+            };
+            hold.latched = latched;
+            if matches!(taken, Ok(None)) {
+                hold.keep();
+                return Ok(hold);
+            }
+            hold.release().await;
+            if let Some((at, Stuck(owner))) = taken? {
+                Box::pin(waits.outwait(&batches[at].1, owner, deadline)).await?;
+            }
+        }
     }
 
     /// Holds each key at its place, exclusively if its flag is true.
@@ -116,12 +150,13 @@ impl Hold {
         Self::of_locks(waits, locks, Instant::now() + waits.shards.config.lock_wait_timeout).await
     }
 
-    /// Makes attempts until all keys are held, or until `deadline`. After an error, some may be held.
-    async fn take_all(&mut self, deadline: Instant) -> Result<(), ExecError> {
+    /// Makes attempts until all keys are held, until `deadline`, or until the participant whose number it returns has a lock of a stuck
+    /// transaction. In these cases some keys may be held.
+    async fn take_all(&mut self, deadline: Instant) -> Result<Option<(usize, Stuck)>, ExecError> {
         let (mut step, mut patience, mut met, mut tries) = (Taking::All, deadline, None, 0);
         loop {
             let taken = match step {
-                Taking::Held => return Ok(()),
+                Taking::Held => return Ok(None),
                 Taking::All => self.take_at_once().await.map(|()| self.batches.len()),
                 // Where the attempt has waited, only the participant's own answer tells whether it is free.
                 Taking::From(at) => self.take_from(at, tries > 0).await,
@@ -136,7 +171,9 @@ impl Hold {
                 }
                 Taking::Wait { at, from } => {
                     let until = if from == 0 { deadline } else { patience };
-                    let _ = timeout_at(until, self.waits.wait_for_lock(&self.batches[at].1, met, tries)).await;
+                    if let Ok(Err(stuck)) = timeout_at(until, self.waits.wait_holding(&self.batches[at].1, met, tries)).await {
+                        return Ok(Some((at, stuck)));
+                    }
                     // With nothing held, a new attempt begins.
                     if from == 0 {
                         self.terms = self.waits.shards.terms(Proto::Resp2);
@@ -156,8 +193,19 @@ impl Hold {
         }
     }
 
-    /// Asks all participants, without an order.
+    /// Asks all participants, without an order, except that those in doubt have to answer first.
     async fn take_at_once(&self) -> Result<(), Obstacle> {
+        let Some(doubted) = self.waits.shards.doubted(self.batches.iter().map(|(place, _)| place)) else {
+            return self.take_each(&self.batches).await;
+        };
+        self.waits.shards.counts.count(Counter::DoubtedFirst);
+        let mut doubted = doubted.into_iter();
+        let (first, others): (Vec<_>, Vec<_>) = self.batches.iter().cloned().partition(|_| doubted.next() == Some(true));
+        self.take_each(&first).await?;
+        self.take_each(&others).await
+    }
+
+    async fn take_each(&self, batches: &[(Place, Batch)]) -> Result<(), Obstacle> {
         let refused = Cell::new(false);
         let take = async |bundle: Bundle<'_>| {
             // The keys that are held already will be released.
@@ -171,7 +219,7 @@ impl Hold {
             refused.set(refused.get() || taken.is_err());
             taken
         };
-        each_bundle(&self.waits.shards, &self.batches, take).await.into_iter().collect()
+        each_bundle(&self.waits.shards, batches, take).await.into_iter().collect()
     }
 
     /// Asks the participant number `at`, `alone` or with those that follow it at its node. Returns up to which number the keys are held.
@@ -320,7 +368,9 @@ impl Hold {
         self.renewal.take().inspect(AbortHandle::abort);
         let parts = part::divide(commands);
         let writes = || parts.values().any(|part| part.writes());
-        if let Err(refusal) = self.waits.shards.refuse_unfit(self.batches.iter().map(|(place, _)| place), writes) {
+        let shards = &self.waits.shards;
+        let unconfirmable = self.refusal.take().filter(|_| shards.is_ill(parts.keys(), Need::Votes));
+        if let Some(refusal) = shards.refuse_unfit(self.batches.iter().map(|(place, _)| place), writes).err().or(unconfirmable) {
             self.release().await;
             return Err(refusal);
         }
@@ -381,8 +431,11 @@ impl Hold {
         executed
     }
 
-    /// Releases all keys, and returns when that is done.
+    /// Releases all keys, and returns when that is done, unless a shard is ill.
     pub async fn release(mut self) {
+        if self.waits.shards.is_ill(self.batches.iter().map(|(place, _)| place), Need::Replies) {
+            return;
+        }
         self.renewal.take().inspect(AbortHandle::abort);
         let batches = std::mem::replace(&mut self.batches, Rc::new([]));
         give_back(&self.waits, self.terms.tid, batches).await;

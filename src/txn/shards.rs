@@ -4,6 +4,7 @@
 
 pub(super) mod durable;
 pub(super) mod ground;
+pub(super) mod health;
 mod semi_sync;
 pub(super) mod target;
 
@@ -168,19 +169,6 @@ impl Shards {
             Some(at) => vec!["EVAL".into(), text.into(), "1".into(), internal_keys::gate(&at)],
             None => vec!["EVAL".into(), text.into(), "0".into()],
         }
-    }
-
-    /// Sends `request` to any shard.
-    ///
-    /// # Errors
-    /// [`ExecError::Unreachable`] when no shard answers.
-    pub async fn any_shard(&self, request: &Request, proto: Proto) -> Result<Bytes, ExecError> {
-        for node in self.upstreams.primaries() {
-            if let Ok(mut replies) = crate::upstream::call(&node.shared(0, proto), std::slice::from_ref(request)).await {
-                return replies.pop().ok_or(ExecError::Unreachable);
-            }
-        }
-        Err(ExecError::Unreachable)
     }
 
     /// Sends `request` to every shard, database `db`.

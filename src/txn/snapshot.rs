@@ -19,7 +19,7 @@ use futures::future::join_all;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use crate::resp::{Proto, Value};
+use crate::resp::{Proto, Request, Value};
 use crate::route::{Place, Routed, Site};
 use crate::txn::coordinator;
 use crate::txn::outcome::{ExecError, Executed};
@@ -27,6 +27,7 @@ use crate::txn::protocol::Batch;
 use crate::txn::protocol::part::{Part, divide, in_order};
 use crate::txn::protocol::snapshot::{Found, Snapshot};
 use crate::txn::shards::Shards;
+use crate::txn::shards::health::Need;
 use crate::txn::shards::target::Redirect;
 use crate::txn::wait::Waits;
 use crate::upstream::{Leased, give_way, give_way_after, reply_room};
@@ -81,7 +82,7 @@ impl Snapshots {
     async fn read_or_lock(&self, commands: Vec<Routed>, proto: Proto, effort: Effort) -> Result<Option<Vec<Bytes>>, ExecError> {
         let count = commands.len();
         let (is_blind, dumps) = (commands.iter().any(tells_of_consumers), positions(&commands, "dump"));
-        let deadline = Instant::now() + self.shards.config.lock_wait_timeout;
+        let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
         let mut latched = None;
         give_way_after(count).await;
         let parts = divide(commands);
@@ -96,9 +97,16 @@ impl Snapshots {
             Effort::OneTry => 1,
             Effort::WithoutLocks | Effort::WithLocks => OPTIMISTIC_TRIES,
         };
+        // A read that waits for a silent shard would keep connections of the healthy ones from other clients.
+        if self.shards.is_ill(parts.keys(), Need::Replies) {
+            Box::pin(self.reach(&parts, proto)).await?;
+            deadline = Instant::now() + self.shards.config.lock_wait_timeout;
+        }
         let _turn = if fits && most > 1 { Some(self.reserve(most).await?) } else { None };
         let shares: Vec<Share<'_>> = shares.into_values().flatten().collect();
-        let latch = async || self.waits.turn(&self.waits.latches.wanted(&parts), deadline).await;
+        let latch = async |need, deadline: &mut Instant| {
+            Box::pin(self.waits.turn(parts.keys(), need, &self.waits.latches.wanted(&parts), deadline)).await
+        };
         give_way_after(count).await;
         for tries in 0..tries_without_locks {
             if tries > 0 {
@@ -106,7 +114,7 @@ impl Snapshots {
             }
             if tries > 0 && latched.is_none() {
                 // A transaction was in the way. With the latches, no other one of this process will be.
-                latched = Some(latch().await?);
+                latched = Some(latch(Need::Replies, &mut deadline).await?);
             }
             let reads = join_all(shares.iter().map(|share| self.begin(share, proto))).await;
             // The barrier: every participant has answered.
@@ -120,7 +128,8 @@ impl Snapshots {
                 None if dumps.iter().all(|dump| is_watchable_reply(&replies[*dump])) => return Ok(Some(replies)),
                 None => break,
                 Some((Found::Locked(at), share)) if latched.is_some() => {
-                    self.waits.wait_for_lock(&self.batch_to_read(&share[at], proto)?, None, tries).await;
+                    let batch = self.batch_to_read(&share[at], proto)?;
+                    Box::pin(self.waits.wait_in_queue(&batch, None, tries, &mut latched, deadline)).await?;
                 }
                 Some((Found::Moved(redirect), _)) => self.follow_or_fail(redirect).await?,
                 Some(_) => {}
@@ -130,14 +139,26 @@ impl Snapshots {
             return Ok(None);
         }
         self.shards.refuse_unfit(parts.keys(), || false)?;
-        let latched = match latched {
+        let latched = match latched.filter(|_| self.shards.admits(parts.keys(), Need::Votes)) {
             Some(latched) => latched,
-            None => latch().await?,
+            None => latch(Need::Votes, &mut deadline).await?,
         };
         match coordinator::exec_alone(&self.waits, &parts, proto, latched.into(), deadline, None).await? {
             Executed::Replies(replies) => Ok(Some(replies)),
             Executed::WatchBroken => Err(ExecError::LockWait),
         }
+    }
+
+    /// Returns when the stalled shards of `parts` answer on a leased connection, as they do while only their writes are paused.
+    async fn reach(&self, parts: &BTreeMap<Place, Part>, proto: Proto) -> Result<(), ExecError> {
+        for (shard, db) in by_shard(parts).into_keys() {
+            let Some(node) = self.shards.upstreams.primary(shard).filter(|node| node.is_stalled()) else { continue };
+            let ping = async { node.lease(db, proto, self.shards.config.lock_wait_timeout).await?.call(&[Request::new(&["PING"])]).await };
+            if ping.await.is_err() && node.is_stalled() && !node.is_closed() {
+                return Err(ExecError::Unreachable);
+            }
+        }
+        Ok(())
     }
 
     /// Waits for permission to hold `connections` at one shard.
@@ -272,7 +293,6 @@ const SLOTS_APART_MAX: usize = 16;
 mod tests {
     use super::*;
     use crate::command::{Access, KeyRef, Keys, lookup};
-    use crate::resp::Request;
     use crate::route::Reach;
     use crate::topology::ShardId;
 

@@ -163,8 +163,7 @@ impl ParticipantDriver {
                 shards.follow(Redirect::Refresh, tries).await;
             }
             Refused::Later | Refused::Moving | Refused::Foreign | Refused::Error | Refused::Malformed => {
-                shards.topology.request_refresh();
-                shards.pause(tries).await;
+                Box::pin(shards.back_off(&self.batch.participant, tries)).await;
             }
         }
     }
@@ -281,8 +280,9 @@ impl ParticipantDriver {
         }
     }
 
-    /// Remembers the node that ASK names.
+    /// Tells the node's breaker, and remembers the node that ASK names.
     fn refused(&self, shards: &Shards, at: usize, step: Step, refusal: Refusal) -> Event {
+        self.reached().inspect(|node| node.note_refusal(&refusal.text));
         if refusal.kind == Refused::Ask {
             let address = refusal.text.split(|byte| *byte == b' ').nth(2).map(|address| String::from_utf8_lossy(address).into_owned());
             self.ask.set(address.and_then(|address| shards.upstreams.known(&address)));

@@ -2,7 +2,8 @@
 //!
 //! 1. Queue for the key's latch. If the owner's transaction is of this process, that wait ends when the transaction does.
 //! 2. Poll in short, jittered intervals while the owner may be alive.
-//! 3. Resolve the owner when its lease is over.
+//! 3. Resolve the owner when its lease is over. That takes all of the owner's shards, so it lasts as long as one of them is ill. Unless it
+//!    is quick, the waiter first gives back its latches and locks, or the owner would block the waiter's other keys too.
 //!
 //! Short polls are affordable because they are few: of all waiters for a key in one process, only the first in the latch's queue asks a
 //! shard.
@@ -22,7 +23,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::latch::{LatchRequest, Latches};
 use self::permits::Permit;
@@ -33,9 +34,11 @@ use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Batch, Locked, Script, TxnId, guarded, part};
 use crate::txn::recovery::Recovery;
 use crate::txn::shards::Shards;
+use crate::txn::shards::health::{Need, Places};
 use crate::txn::shards::target::{Attempt, Redirect, Target};
 use crate::txn::wait::latch::LatchGuard;
 use crate::txn::wait::lock_time::LockWait;
+use crate::upstream::overload::Unserved;
 
 /// How a worker's commands and transactions wait for each other, and for those of other proxies.
 pub(super) struct Waits {
@@ -46,12 +49,38 @@ pub(super) struct Waits {
 }
 
 impl Waits {
-    /// Waits for `wanted`, until `deadline`.
-    pub(super) async fn turn(&self, wanted: &LatchRequest, deadline: Instant) -> Result<LatchGuard, ExecError> {
-        timeout_at(deadline, self.latches.take(wanted)).await.map_err(|_| {
-            self.shards.counts.count(Counter::LockTimeouts);
-            ExecError::LockWait
-        })
+    /// Waits for `wanted` until `deadline`, when the shards of `places` can meet the `need`; see [`Shards::admit`].
+    pub(super) async fn turn(
+        &self,
+        places: impl Places<'_>,
+        need: Need,
+        wanted: &LatchRequest,
+        deadline: &mut Instant,
+    ) -> Result<LatchGuard, ExecError> {
+        loop {
+            self.shards.admit(places.clone(), need, deadline).await?;
+            if let Ok(latched) = self.latches.try_take(wanted) {
+                return Ok(latched);
+            }
+            // Boxed, so that free latches cost no room for the timers.
+            let queued = Box::pin(async {
+                tokio::select! {
+                    biased;
+                    latched = self.latches.take_by(wanted, *deadline) => latched.map(Some),
+                    () = self.shards.fallen_ill(places.clone(), need) => Ok(None),
+                }
+            });
+            match queued.await.map_err(|unserved| self.unserved(unserved))? {
+                Some(latched) if !self.shards.is_ill(places.clone(), need) => return Ok(latched),
+                _ => {}
+            }
+        }
+    }
+
+    /// Counts a request that has left a queue for locks, and returns its error.
+    pub(super) fn unserved(&self, unserved: Unserved) -> ExecError {
+        self.shards.counts.count(if unserved == Unserved::Shed { Counter::Shed } else { Counter::LockTimeouts });
+        ExecError::LockWait
     }
 
     /// Retries `attempt` at the participant of `batch` until it succeeds or fails for good, for at most `lock_wait_timeout`. An attempt
@@ -80,11 +109,7 @@ impl Waits {
                 }
                 Attempt::Failed(error) => return Err(error),
                 Attempt::Locked(locked) => {
-                    // Resolving the owner may take longer, when a shard is unreachable: the next transaction that meets the lock continues
-                    // it.
-                    let deadline = start + self.shards.config.lock_wait_timeout;
-                    let wait = Box::pin(self.wait_in_queue(batch, locked, tries, &mut latched));
-                    let _ = tokio::time::timeout_at(deadline, wait).await;
+                    Box::pin(self.wait_in_queue(batch, locked, tries, &mut latched, start + self.shards.config.lock_wait_timeout)).await?;
                     ExecError::LockWait
                 }
                 Attempt::Redirected(redirect) => {
@@ -105,19 +130,39 @@ impl Waits {
 
     /// Waits until it is worth sending `batch` again, which has just met a lock. The first time it waits for the latches, which `latched`
     /// then keeps; later it waits for the lock.
-    async fn wait_in_queue(&self, batch: &Batch, locked: Option<Locked>, tries: u32, latched: &mut Option<LatchGuard>) {
-        match part::place(&self.shards.upstreams.map(), &batch.participant) {
-            Some(place) if latched.is_none() => {
-                self.shards.counts.count(Counter::LockWaits);
-                *latched = Some(self.latches.take(&self.latches.wanted_at(&place, &batch.keys)).await);
-            }
-            _ => self.wait_for_lock(batch, locked, tries).await,
+    pub(super) async fn wait_in_queue(
+        &self,
+        batch: &Batch,
+        locked: Option<Locked>,
+        tries: u32,
+        latched: &mut Option<LatchGuard>,
+        deadline: Instant,
+    ) -> Result<(), ExecError> {
+        if let Some(place) = part::place(&self.shards.upstreams.map(), &batch.participant).filter(|_| latched.is_none()) {
+            self.shards.counts.count(Counter::LockWaits);
+            let taken = self.latches.take_by(&self.latches.wanted_at(&place, &batch.keys), deadline).await;
+            *latched = Some(taken.map_err(|unserved| self.unserved(unserved))?);
+        } else if let Ok(Err(Stuck(owner))) = timeout_at(deadline, self.wait_holding(batch, locked, tries)).await {
+            *latched = None;
+            self.outwait(batch, owner, deadline).await?;
         }
+        Ok(())
     }
 
     /// Returns when it is worth sending `batch` again, which met a lock `tries` times before. That is after a moment, or when an owner
     /// whose lease is over was resolved. `locked` is the owner if the answer named it.
     pub(super) async fn wait_for_lock(&self, batch: &Batch, locked: Option<Locked>, tries: u32) {
+        if let Err(Stuck(owner)) = self.wait_holding(batch, locked, tries).await {
+            let _wait = LockWait::begin();
+            self.recovery.resolve(owner, &batch.participant, batch.keys.clone()).await;
+        }
+    }
+
+    /// Like [`wait_for_lock`](Self::wait_for_lock), for a waiter that holds latches or locks.
+    ///
+    /// # Errors
+    /// When the waiter has to give them back, and to [`outwait`](Self::outwait) the owner.
+    pub(super) async fn wait_holding(&self, batch: &Batch, locked: Option<Locked>, tries: u32) -> Result<(), Stuck> {
         self.shards.counts.count(Counter::LockWaits);
         let _wait = LockWait::begin();
         let locked = match locked {
@@ -125,10 +170,37 @@ impl Waits {
             None if tries % OWNER_LOOKS == 1 => self.owner(batch).await,
             known => known,
         };
-        match locked {
-            Some(Locked { owner, lease_left_ms: ..=0 }) => self.recovery.resolve(owner, &batch.participant, batch.keys.clone()).await,
-            _ => self.shards.pause(tries.min(POLL_DOUBLINGS_MAX)).await,
+        let Some(Locked { owner, lease_left_ms: ..=0 }) = locked else {
+            self.shards.pause(tries.min(POLL_DOUBLINGS_MAX)).await;
+            return Ok(());
+        };
+        let _first = self.latches.try_take(&self.latches.behind(owner)).map_err(|_| Stuck(owner))?;
+        timeout(RESOLUTION, Box::pin(self.resolve(batch, owner))).await.map_err(|_| Stuck(owner))
+    }
+
+    /// Waits until `owner` no longer blocks `batch`. Of all its waiters in this process, one asks the shards.
+    pub(super) async fn outwait(&self, batch: &Batch, owner: TxnId, deadline: Instant) -> Result<(), ExecError> {
+        let _first = self.latches.take_by(&self.latches.behind(owner), deadline).await.map_err(|unserved| self.unserved(unserved))?;
+        let _wait = LockWait::begin();
+        let resolved = async {
+            if self.is_blocked_by(batch, owner).await {
+                self.resolve(batch, owner).await;
+            }
+        };
+        timeout_at(deadline, Box::pin(resolved)).await.map_err(|_| self.unserved(Unserved::TimedOut))
+    }
+
+    async fn resolve(&self, batch: &Batch, owner: TxnId) {
+        loop {
+            self.recovery.resolve(owner, &batch.participant, batch.keys.clone()).await;
+            if !self.is_blocked_by(batch, owner).await {
+                return;
+            }
         }
+    }
+
+    async fn is_blocked_by(&self, batch: &Batch, owner: TxnId) -> bool {
+        self.owner(batch).await.is_some_and(|locked| locked.owner == owner && locked.lease_left_ms <= 0)
     }
 
     /// Returns when no lock blocks `batch` any more, which has just met `locked`.
@@ -153,6 +225,9 @@ impl Waits {
         }
     }
 }
+
+/// A transaction whose lease is over, and which cannot be resolved at once.
+pub(super) struct Stuck(pub(super) TxnId);
 
 /// What an admitted transaction holds. It is dropped when the transaction is over or has lasted for too long.
 pub(super) struct Admission {
@@ -204,6 +279,9 @@ impl LockWaitBudget {
         self.met.checked_sub(EAGER_POLLS)
     }
 }
+
+/// With healthy shards, a resolution takes a few round trips.
+const RESOLUTION: Duration = Duration::from_millis(100);
 
 /// How many polls go without a pause: a transaction without delays holds its lock for little longer.
 const EAGER_POLLS: u32 = 8;

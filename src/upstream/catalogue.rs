@@ -8,13 +8,15 @@ use tokio::time::timeout;
 use super::call::call_dedicated;
 use super::node::Node;
 use crate::command;
+use crate::metrics::Health;
 use crate::resp::{Proto, Request, Value};
 
-/// Learns the commands of `nodes`. One that does not answer within the time-out of a reply is left out. Returns whether all have
-/// answered.
+/// Learns the commands of `nodes`. One that is silent, or does not answer within the time-out of a reply, is left out. Returns whether
+/// all have answered.
 pub async fn learn_catalogue(nodes: &[Rc<Node>]) -> bool {
     let question = [Request::new(&["COMMAND", "INFO"])];
     let learn = async |node: &Rc<Node>| {
+        (node.health() != Health::Silent).then_some(())?;
         // The reply has hundreds of kilobytes, which clients should not wait behind.
         let replies = timeout(node.reply_timeout(), call_dedicated(node, 0, Proto::Resp2, &question, &mut None)).await.ok()?.ok()?;
         let reply = replies.first().filter(|reply| !reply.starts_with(b"-BUSY") && !reply.starts_with(b"-LOADING"))?;

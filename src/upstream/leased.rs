@@ -288,8 +288,10 @@ impl LeasedConn {
                 } else if node.is_lost(since, now) {
                     return Err(UpstreamError::MaybeApplied);
                 }
+                node.meter.breaker.note_silence(now - since, false);
             }
         };
+        node.meter.breaker.note_reply();
         (self.ignored, self.clean, self.used) = (0, true, since);
         self.link.counts.add(Counter::UpstreamNudged, self.wire.nudged as u64);
         if is_timed {

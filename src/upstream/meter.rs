@@ -1,4 +1,4 @@
-//! What a worker notes about one shard: its round trips and its failures.
+//! What a worker notes about one shard: its round trips, its failures and its health.
 //!
 //! After each time-out check, the next round trip on any of the shard's connections is timed. So the cost does not grow with the load.
 
@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::breaker::Breaker;
 use crate::metrics::{Failure, WorkerMetrics};
 
 /// A node and its connections share it.
@@ -15,11 +16,18 @@ pub(super) struct Meter {
     counts: Arc<WorkerMetrics>,
     pub(super) wants_sample: Cell<bool>,
     failed: Cell<Option<Instant>>,
+    pub(super) breaker: Breaker,
 }
 
 impl Meter {
     pub(super) fn new(shard: &Rc<str>, counts: &Arc<WorkerMetrics>) -> Rc<Self> {
-        Rc::new(Self { shard: Rc::clone(shard), counts: Arc::clone(counts), wants_sample: Cell::new(false), failed: Cell::new(None) })
+        Rc::new(Self {
+            shard: Rc::clone(shard),
+            counts: Arc::clone(counts),
+            wants_sample: Cell::new(false),
+            failed: Cell::new(None),
+            breaker: Breaker::default(),
+        })
     }
 
     /// Notes a round trip that ends now.
@@ -31,12 +39,15 @@ impl Meter {
     #[cold]
     pub(super) fn fail(&self, failure: Failure) {
         self.failed.set(Some(Instant::now()));
+        if !matches!(failure, Failure::Exhausted) {
+            self.breaker.note_end(true);
+        }
         self.counts.count_failure(&self.shard, failure);
     }
 
-    /// The name of the shard, if it has just failed.
+    /// The name of the shard, if it has just failed or does not answer.
     pub(super) fn failing(&self) -> Option<&str> {
-        self.failed.get().filter(|at| at.elapsed() < RECENT).map(|_| &*self.shard)
+        (self.breaker.is_stalled() || self.failed.get().is_some_and(|at| at.elapsed() < RECENT)).then_some(&*self.shard)
     }
 }
 

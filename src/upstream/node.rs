@@ -1,5 +1,6 @@
 //! One server: its shared connections, its batchers and listeners, and its pool of leased connections.
 
+mod health;
 mod roles;
 
 use std::cell::{Cell, RefCell};
@@ -20,6 +21,7 @@ use super::leased::{Leased, LeasedConn, Seat};
 use super::link::{Link, is_passing};
 use super::meter::Meter;
 use super::monitor_conn::{MonitorConn, MonitorSink};
+use super::overload::{self, Unserved};
 use super::pulse::Pulse;
 use super::replica_wait_conn::ReplicaWaitConn;
 use super::shared::{FlushPolicy, SharedConn};
@@ -27,7 +29,7 @@ use super::step_batcher::{Names, StepBatcher};
 use super::subscriber::{MessageSink, Subscriber};
 use super::write_batcher::WriteBatcher;
 use crate::config::UpstreamConfig;
-use crate::metrics::{Failure, Seldom, WorkerMetrics};
+use crate::metrics::{Counter, Failure, Seldom, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Proto, Request};
 use crate::slot::Slot;
@@ -265,7 +267,7 @@ impl Node {
     pub fn rounds(&self) -> Rc<ReplicaWaitConn> {
         let known = self.shared.find(0, Proto::Resp2, |entry| if let Role::Rounds(rounds) = &entry.role { Some(rounds) } else { None });
         known.unwrap_or_else(|| {
-            // A wait for replicas is no round trip, so it has a meter that wants no sample.
+            // A wait for replicas is no round trip, and no sign of illness, so it has a meter of its own.
             let link = Link { meter: Meter::new(&self.handshake.shard, &self.counts), ..self.link(0, Proto::Resp2) };
             let conn = SharedConn::open(link, FlushPolicy::Immediate);
             if self.closed.get() {
@@ -303,13 +305,16 @@ impl Node {
         // What seldom happens is boxed. Otherwise each future that may lease a connection would contain it, and be moved with it.
         let permit = match Arc::clone(kind).try_acquire_owned() {
             Ok(permit) => permit,
-            Err(_) => match Box::pin(timeout(wait, Arc::clone(kind).acquire_owned())).await {
-                Ok(Ok(permit)) => permit,
-                _ => {
-                    self.meter.fail(Failure::Exhausted);
-                    return Err(UpstreamError::NotSent);
+            Err(_) => {
+                match Box::pin(overload::queue(Arc::as_ptr(kind).addr() as u64, end.into(), Arc::clone(kind).acquire_owned())).await {
+                    Ok(Ok(permit)) => permit,
+                    unserved => {
+                        self.counts.add(Counter::Shed, u64::from(matches!(unserved, Err(Unserved::Shed))));
+                        self.meter.fail(Failure::Exhausted);
+                        return Err(UpstreamError::NotSent);
+                    }
                 }
-            },
+            }
         };
         let conn = match self.take_idle(db, proto) {
             Some(conn) if !conn.is_stale() && !conn.may_still_watch() => conn,
@@ -385,11 +390,14 @@ impl Node {
 
     /// Gives up connections that have not answered for the configured time, unless the server is busy. Leased connections check themselves.
     /// Also lets connections send a new password. Must be called regularly.
-    pub fn check_timeouts(&self, now: Instant) {
+    pub fn check_timeouts(self: &Rc<Self>, now: Instant) {
         self.meter.wants_sample.set(true);
         let is_lost = |since| self.is_lost(since, now);
         self.shared.all().iter().for_each(|conn| conn.check_timeouts(now, is_lost));
         self.subscriber.borrow().iter().for_each(|subscriber| subscriber.check_timeouts(now, is_lost));
+        if self.meter.breaker.tick() {
+            self.probe();
+        }
         if !self.handshake.credentials.is_none() {
             self.idle.borrow_mut().retain_mut(|conn| conn.tend(now));
             for seat in self.seats.borrow().iter().filter_map(Weak::upgrade) {
@@ -433,6 +441,7 @@ impl Node {
     /// if that takes no longer than `LAST_REPLIES`.
     pub fn close(&self) {
         self.closed.set(true);
+        self.meter.breaker.changed.notify_waiters();
         let last = self.shared.close();
         self.subscriber.take().iter().for_each(|subscriber| subscriber.close());
         self.idle.borrow_mut().clear();

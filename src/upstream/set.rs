@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::handshake::Handshake;
 use super::node::Node;
@@ -13,7 +13,7 @@ use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
 use crate::resp::Request;
 use crate::slot::Slot;
-use crate::topology::{Mode, ShardId, SlotMap, Tenure};
+use crate::topology::{Mode, Shard, ShardId, SlotMap, Tenure};
 
 /// The worker's nodes and the slot map that names them. Both change together, between two polls of the event loop.
 pub struct Upstreams {
@@ -122,7 +122,13 @@ impl Upstreams {
                     Some(node) => Rc::clone(node),
                     None => {
                         let handshake = Handshake { shard: shard.name.as_str().into(), id_check, ..self.handshake.under(&map) };
-                        Node::new(shard.address.clone(), tenure.cloned(), handshake, self.config.clone(), Arc::clone(&self.counts))
+                        let node =
+                            Node::new(shard.address.clone(), tenure.cloned(), handshake, self.config.clone(), Arc::clone(&self.counts));
+                        // The control plane has asked the servers of the first map. A later map may only say that a shard has none.
+                        if !before.is_empty() {
+                            node.meter.breaker.distrust();
+                        }
+                        node
                     }
                 }
             })
@@ -172,6 +178,18 @@ impl Upstreams {
         self.primaries.borrow().iter().for_each(|node| node.check_timeouts(now));
     }
 
+    /// Sets for how long a shard may leave a probe unanswered before it counts as silent.
+    pub fn set_patience(&self, patience: Duration) {
+        self.primaries.borrow().iter().for_each(|node| node.meter.breaker.set_patience(patience));
+    }
+
+    /// Lets no transaction rely on earlier replies of a shard that `is_ill` for others. Must be called before each
+    /// [`check_timeouts`](Self::check_timeouts), which notes the replies since the last one.
+    pub fn distrust(&self, is_ill: impl Fn(&Shard) -> bool) {
+        let (map, nodes) = (self.map.borrow(), self.primaries.borrow());
+        map.shards().iter().zip(&*nodes).filter(|(shard, _)| is_ill(shard)).for_each(|(_, node)| node.meter.breaker.distrust());
+    }
+
     /// Closes the connections that have gone unused; see [`Node::close_idle`]. Tells the control plane which static shards clients
     /// use, and returns whether they use any server.
     pub fn close_idle(&self, now: Instant, keeps_one: bool) -> bool {
@@ -192,7 +210,7 @@ impl Upstreams {
         self.primaries.borrow().iter().filter(|node| node.take_failure()).count() > 0
     }
 
-    /// The names of the shards at which a connection has just failed.
+    /// The names of the shards at which a connection has just failed, or which do not answer.
     pub fn failing(&self) -> Vec<String> {
         self.primaries.borrow().iter().filter_map(|node| node.meter.failing().map(str::to_owned)).collect()
     }

@@ -351,6 +351,9 @@ impl SharedConn {
         state.look_at_partial(now, self.overdue);
         let ((answered, since), mut late, mut stuck) = (state.seen, Vec::new(), Vec::new());
         let has_nudged = since.is_some() && answered == state.answered && state.nudge();
+        if answered != state.answered {
+            self.meter.breaker.note_reply();
+        }
         match since {
             _ if state.pending.is_empty() => {
                 state.seen = (state.answered, None);
@@ -358,6 +361,7 @@ impl SharedConn {
                 state.rests(now, is_news);
             }
             Some(since) if answered == state.answered => {
+                self.meter.breaker.note_silence(now.saturating_duration_since(since), true);
                 state.stalled |= is_lost(since);
                 (late, stuck) = (state.first_senders(), state.senders());
             }
@@ -390,6 +394,9 @@ impl SharedConn {
             state.gathered = 0;
             state.seen = (state.answered, None);
             state.stalled = false;
+            if state.trust != Trust::Spare {
+                self.meter.breaker.note_end(false);
+            }
             (state.trust, state.idle) = (Trust::Fresh, None);
             state.losses += 1;
             state.cuts.clear();

@@ -208,6 +208,7 @@ async fn shards(shared: &Shared) -> Vec<Json> {
             "unprotected": shared.topology.replication().is_unprotected(&shard.address),
             "slots": map.ranges(id).iter().map(|range| [*range.start(), *range.end()]).collect::<Vec<_>>(),
             "up": !silent.contains(&shard.address),
+            "health": shared.metrics.health(&shard.name).label(),
             "latency_us": report.map(|report| u64::try_from(report.latency.as_micros()).unwrap_or(u64::MAX)),
             "used_memory": figure("used_memory"),
             "maxmemory": figure("maxmemory"),

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::clients::scripts::usage::Usage;
 use crate::config::Config;
-use crate::metrics::{Counter, FAILED_ASSERTIONS, Failure, Latency, ProcessUsage, Snapshot, Timed};
+use crate::metrics::{Counter, FAILED_ASSERTIONS, Failure, Health, Latency, ProcessUsage, Snapshot, Timed};
 use crate::server::Shared;
 use crate::tls::Validity;
 use crate::topology::Shard;
@@ -41,6 +41,13 @@ pub(super) fn text(shared: &Shared) -> String {
     head(&mut out, "weft_shard_unprotected", "gauge", "Whether the shard has or had replicas, and none is in step.");
     for shard in map.shards() {
         sample(&mut out, "weft_shard_unprotected", &label(shard), u8::from(shared.topology.replication().is_unprotected(&shard.address)));
+    }
+    head(&mut out, "weft_shard_health", "gauge", "1 for the shard's present state: healthy, unable to commit, refused or silent.");
+    for shard in map.shards() {
+        let health = shared.metrics.health(&shard.name);
+        for state in Health::ALL {
+            sample(&mut out, "weft_shard_health", &format!("{},state=\"{}\"", label(shard), state.label()), u8::from(state == health));
+        }
     }
     shards(&mut out, shared);
     certificates(&mut out, shared.config);
@@ -212,6 +219,8 @@ fn help(metric: &str) -> &'static str {
         "weft_ways_total" => "How often each way to prepare, commit or watch was taken, and each optimization.",
         "weft_lock_waits_total" => "Commands that met a lock and waited.",
         "weft_lane_waits_total" => "Transactions that waited to run together with others over the same shards.",
+        "weft_doubted_first_total" => "Transactions that locked at a shard with late replies before the others.",
+        "weft_requests_shed_total" => "Requests that an overloaded queue has refused, with nothing applied.",
         "weft_lock_timeouts_total" => "Commands that waited for a lock until their time-out.",
         "weft_errors_total" => "Error replies by their code.",
         _ => "",

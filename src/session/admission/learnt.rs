@@ -87,7 +87,9 @@ impl Context {
 
     /// The answer of `shard` to `question`, if it has the command.
     async fn description(&self, shard: ShardId, question: &Request) -> Result<Value, ()> {
-        let answer = Value::parse(&self.engine.shards.one_shard(shard, question, 0, Proto::Resp2).await.map_err(drop)?).map_err(drop)?;
+        let shards = &self.engine.shards;
+        let answer = Value::parse(&shards.unless_silent(shard, shards.one_shard(shard, question, 0, Proto::Resp2)).await.map_err(drop)?)
+            .map_err(drop)?;
         let has_row = answer.items().is_some_and(|rows| rows.iter().any(|row| row.items().is_some()));
         if has_row { Ok(answer) } else { Err(()) }
     }

@@ -7,10 +7,15 @@
 //! Scripts from SCRIPT LOAD stay until SCRIPT FLUSH, as on a server, even through FLUSHALL. Of those from EVAL, some hundred stay. Before a
 //! single server no proxy looks there: that server has all scripts and runs them unchanged. Only the loaded ones are stored then, for a
 //! backup and for the shards that may follow.
+//!
+//! No script waits for that shard while it is ill. weft owes it the texts, and stores them when it is back. An EVALSHA outside MULTI whose
+//! text only that shard has gets NOSCRIPT, after which clients send the text.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::command;
+use crate::command::{self, CommandSpec};
 use crate::resp::{Proto, Request, Value};
 use crate::route::{Place, Routed};
 use crate::session::Context;
@@ -23,19 +28,55 @@ impl Context {
     /// Notes that a request with the command `name` has run. Stores the script that it contains, if that is new to this process.
     pub(in crate::session) async fn note_script(&self, name: &str, request: &Request) {
         let new = self.scripts.note(name, request);
-        let kept = match new {
+        let (digest, text, is_loaded) = match new {
             // A script that was only run before is to stay from now on.
-            _ if name == "script|load" => {
-                let (text, digest) = (request.arg(2), sha1_smol::Sha1::from(request.arg(2)).digest().to_string());
-                self.ask_texts(|loaded, _| Request::new(&[&b"HSET"[..], loaded, digest.as_bytes(), text])).await
-            }
-            Some(digest) if self.scripts.are_held() && request.arg(1).len() <= RUN_BYTES_MAX => {
-                self.ask_texts(|_, run| Request::new(&[&b"EVAL"[..], KEEP, b"1", run, &digest, request.arg(1)])).await
-            }
+            _ if name == "script|load" => (sha1_smol::Sha1::from(request.arg(2)).digest().to_string().into(), request.arg(2), true),
+            Some(digest) if self.scripts.are_held() && request.arg(1).len() <= RUN_BYTES_MAX => (digest, request.arg(1), false),
             _ => return,
         };
-        if let Err(error) = kept {
-            tracing::warn!(%error, "other proxies will not know a script of a client");
+        if let Err(error) = self.store_text(&digest, text, is_loaded).await {
+            tracing::warn!(%error, "other proxies do not know a script of a client yet");
+            self.scripts.owe(digest, is_loaded);
+        }
+    }
+
+    async fn store_text(&self, digest: &[u8], text: &[u8], is_loaded: bool) -> Result<Value, ExecError> {
+        let request = |loaded: &[u8], run: &[u8]| match is_loaded {
+            true => Request::new(&[&b"HSET"[..], loaded, digest, text]),
+            false => Request::new(&[&b"EVAL"[..], KEEP, b"1", run, digest, text]),
+        };
+        self.unless_store_is_silent(self.ask_texts(request)).await
+    }
+
+    /// Stores the texts that the store has not taken when they came, for ever. One worker does it for all.
+    pub async fn store_owed_texts(&self) {
+        loop {
+            tokio::time::sleep(OWED_PAUSE).await;
+            while let Some((digest, text, is_loaded)) = self.scripts.next_owed() {
+                let _running = self.barrier.enter().await;
+                if self.store_text(&digest, &text, is_loaded).await.is_err() {
+                    break;
+                }
+                self.scripts.settle(&digest, is_loaded);
+            }
+        }
+    }
+
+    async fn unless_store_is_silent<T>(&self, asking: impl Future<Output = Result<T, ExecError>>) -> Result<T, ExecError> {
+        let place = Place::of(&self.upstreams.map(), 0, b"").ok_or(ExecError::Unreachable)?;
+        self.engine.shards.unless_silent(place.shard, Box::pin(asking)).await
+    }
+
+    /// Whether `request` calls a script by a digest that this process has no text for.
+    pub(in crate::session) fn lacks_text(&self, spec: &CommandSpec, request: &Request) -> bool {
+        spec.name.starts_with("evalsha") && self.scripts.body(request.arg(1)).is_none()
+    }
+
+    /// Whether the store cannot be asked for the script with this digest.
+    pub(in crate::session) async fn cannot_find(&self, digest: &[u8]) -> bool {
+        match self.unless_store_is_silent(self.script_text(digest)).await {
+            Err(ExecError::Refused(error)) => error.starts_with(b"-LOADING "),
+            found => found.is_err(),
         }
     }
 
@@ -65,12 +106,14 @@ impl Context {
         Ok(found.text().cloned())
     }
 
-    /// Whether a proxy of these shards knows the script with this digest. It does if the script is in the store, or known here and too long
-    /// for the store. Before a single server there is no store to say otherwise.
+    /// Whether a proxy of these shards knows the script with this digest. It does if the script is in the store, or known here while the
+    /// store cannot tell. Before a single server there is no store to say otherwise.
     pub(in crate::session) async fn knows_script(&self, digest: &[u8]) -> bool {
-        let is_long = |text: Bytes| text.len() > RUN_BYTES_MAX;
-        // If the store cannot be asked, the script counts as known.
-        !self.scripts.are_held() || self.scripts.body(digest).is_some_and(is_long) || !matches!(self.kept_text(digest).await, Ok(None))
+        let own = self.scripts.body(digest);
+        if !self.scripts.are_held() || own.as_ref().is_some_and(|text| text.len() > RUN_BYTES_MAX) || self.scripts.owes(digest) {
+            return true;
+        }
+        self.unless_store_is_silent(self.kept_text(digest)).await.map_or(own.is_some(), |text| text.is_some())
     }
 
     /// Deletes all scripts.
@@ -120,6 +163,9 @@ const KEEP: &[u8] = b"redis.call('HSET', KEYS[1], ARGV[1], ARGV[2])\n\
 
 /// A longer script that was run is known only to the proxy that ran it.
 const RUN_BYTES_MAX: usize = 64 * 1024;
+
+/// Between two attempts to store the texts that are owed.
+const OWED_PAUSE: Duration = Duration::from_millis(500);
 
 /// SHA-1 in hexadecimal digits.
 const DIGEST_BYTES: usize = 40;

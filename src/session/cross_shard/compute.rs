@@ -139,7 +139,7 @@ impl Context {
             "evalsha" | "evalsha_ro" => self.script_text(command.request.arg(1)).await?.map(Source::script),
             "fcall" | "fcall_ro" => {
                 let shards = command.keys.first().map(|(_, place)| place.shard);
-                let shard = shards.or_else(|| self.upstreams.map().ids().next()).ok_or(ExecError::Unreachable)?;
+                let shard = shards.or_else(|| self.engine.shards.by_health().first().copied()).ok_or(ExecError::Unreachable)?;
                 self.function(shard, command.request.arg(1)).await?
             }
             _ => None,

@@ -97,7 +97,8 @@ impl Session {
                 Box::pin(async { self.context.engine.shards.one_shard(shard, &Request::new(&["TIME"]), 0, Proto::Resp2).await.ok() });
             // A script that a pause holds back is not running, and the question may wait behind a write.
             let is_paused = async || self.context.is_paused(Place { slot: None, shard, db: 0 }, Proto::Resp2).await.then_some(None);
-            let reply = Box::pin(or_detour(asked, is_paused)).await;
+            let asking = async { Ok(Box::pin(or_detour(asked, is_paused)).await) };
+            let reply = self.context.engine.shards.unless_silent(shard, asking).await.unwrap_or_default();
             let busy = reply.filter(|reply| reply.starts_with(b"-BUSY"));
             running.note(shard, busy.as_ref());
             if busy.is_some() {

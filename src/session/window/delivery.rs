@@ -11,8 +11,10 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use bytes::BytesMut;
+use futures::FutureExt as _;
 use rustix::net::{SendFlags, send};
 use tokio::io::AsyncWrite;
+use tokio::io::Interest;
 use tokio::net::tcp::OwnedWriteHalf;
 
 use super::flow::Flow;
@@ -20,6 +22,7 @@ use super::{Inner, Window};
 use crate::clients::budget::Claim;
 use crate::metrics::Counter;
 use crate::tls::TlsSession;
+use crate::upstream::overload::Requester;
 
 impl Window {
     /// Writes as much as the client takes now. The task is woken when it takes more.
@@ -55,6 +58,14 @@ impl Window {
     /// The client breaks the protocol.
     pub(in crate::session) fn decrypt(&self, wire: &[u8], input: &mut BytesMut) -> io::Result<bool> {
         self.inner.borrow_mut().tls.as_mut().map_or(Ok(false), |tls| tls.receive(wire, input))
+    }
+}
+
+impl Requester for Window {
+    fn has_left(&self) -> bool {
+        // The kernel reports the end of the input while requests before it are still unread.
+        let is_closed = |client: &OwnedWriteHalf| client.ready(Interest::READABLE).now_or_never()?.ok().map(|ready| ready.is_read_closed());
+        self.inner.borrow().client.as_ref().and_then(is_closed) == Some(true)
     }
 }
 

@@ -21,6 +21,7 @@ use crate::txn::protocol::path::Redirect;
 use crate::txn::protocol::renewal::Renewal;
 use crate::txn::protocol::watch::{Conditional, Fate};
 use crate::txn::protocol::{Terms, TxnId};
+use crate::txn::shards::health::Need;
 use crate::txn::step::{ParticipantDriver, Role};
 use crate::txn::wait::Waits;
 use crate::txn::watch::Watch;
@@ -41,8 +42,12 @@ pub(super) async fn exec(
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Option<Executed>, ExecError> {
     waits.shards.refuse_unfit(parts.keys(), || parts.values().any(|part| part.writes()))?;
-    let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
-    let turn = waits.turn(&waits.latches.wanted(parts), deadline).await?.into();
+    let mut deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
+    let turn = waits.turn(parts.keys(), Need::Votes, &waits.latches.wanted(parts), &mut deadline).await?.into();
+    // Only a hold can lock at a shard in doubt first.
+    if waits.shards.doubted(parts.keys()).is_some() {
+        return Ok(None);
+    }
     let (terms, outset) = (waits.shards.terms(proto), Outset::of(watch));
     let (mut members, mut renewals) = (Vec::with_capacity(parts.len()), Vec::new());
     for (place, part) in parts {

@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use super::Groups;
 use crate::metrics::Counter;
 use crate::resp::Proto;
-use crate::txn::coordinator::{self, BRIEFLY};
+use crate::txn::coordinator::{self, BRIEFLY, Setback};
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::policy::Databases;
 use crate::txn::protocol::part::Parts;
@@ -27,7 +27,7 @@ impl Groups {
         let first = if self.policy.borrow().orders_latch(latch.number) { Order::Ordered } else { Order::Parallel };
         self.shards.counts.add(Counter::WayOrderedFirst, u64::from(first == Order::Ordered));
         let mut last = first;
-        let result = coordinator::exec(&self.waits, parts, proto, turn, &mut last, deadline, None).await;
+        let result = coordinator::exec(&self.waits, parts, proto, turn, &mut last, deadline, None).await.map_err(Setback::for_group);
         if last != first {
             self.policy.borrow_mut().note_contention(latch.number);
         }
@@ -53,7 +53,9 @@ impl Groups {
                 return result;
             }
         }
-        coordinator::exec(&self.waits, parts, proto, turn, &mut Order::Ordered, Instant::now() + BRIEFLY, None).await
+        coordinator::exec(&self.waits, parts, proto, turn, &mut Order::Ordered, Instant::now() + BRIEFLY, None)
+            .await
+            .map_err(Setback::for_group)
     }
 
     /// Makes one parallel attempt of a group. [`ExecError::LockWait`] says that something stood in its way.

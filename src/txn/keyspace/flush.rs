@@ -40,10 +40,12 @@ use tokio::time::Instant;
 use super::Keyspace;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request};
+use crate::route::Place;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Script, internal_keys};
 use crate::txn::shards::ground::{Ground, Standing};
+use crate::txn::shards::health::Need;
 use crate::upstream::Confirmation;
 
 impl Keyspace {
@@ -54,6 +56,9 @@ impl Keyspace {
     pub async fn flush(&self, request: &Request, db: Option<u32>) -> Result<Vec<Bytes>, ExecError> {
         // Leave the doors open for as long as the last flush kept them closed.
         tokio::time::sleep_until(self.next_flush.get()).await;
+        // Closed doors would stop the transactions of the healthy shards.
+        let places = Vec::from_iter(self.shards.upstreams.map().ids().map(|shard| Place { slot: None, shard, db: 0 }));
+        self.shards.admit(places.iter(), Need::Replies, &mut Instant::now()).await?;
         try_join_all(self.grounds(db).iter().map(|ground| self.shards.refuse_cut_off(ground.first()))).await?;
         let start = Instant::now();
         let tid = self.shards.terms(Proto::Resp2).tid.to_string();

@@ -11,27 +11,29 @@
 //!   explains the one exception.
 //! - **Cancellation is safe.** Dropping [`LatchGuard`], or the future that waits for it, releases everything at any moment.
 //! - **Bounded.** A transaction releases its latches when its outcome is told, or when an attempt has lasted for longer than a lease. The
-//!   next transaction then finds its locks and may resolve it. A command that waits for a lock of another proxy releases its latches at its
-//!   own time-out. Until then the commands behind it, which would meet the same lock, send nothing.
+//!   next transaction then finds its locks and may resolve it. A command that waits for a lock of another proxy releases its latches when that
+//!   lock's lease is over. Until then the commands behind it, which would meet the same lock, send nothing.
 //!
 //! This code is hot. For each key, an uncontended transaction pays a hash and two short critical sections in one of many mutexes. Plain
 //! commands and transactions of one participant pay nothing before they have met a lock. The mutex is never held across an await.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
-use std::hash::BuildHasher as _;
+use std::hash::{BuildHasher as _, Hash};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use foldhash::HashMap;
 use foldhash::quality::RandomState;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::lock_time::LockWait;
 use crate::command::Access;
 use crate::route::Place;
 use crate::txn::protocol::part::Part;
-use crate::txn::protocol::{KeyLock, LockMode};
+use crate::txn::protocol::{KeyLock, LockMode, TxnId};
+use crate::upstream::overload::{self, Unserved};
 
 /// All latches of a process.
 pub struct Latches {
@@ -127,6 +129,19 @@ impl Latches {
         self.take_behind(wanted, VecDeque::push_back).await
     }
 
+    /// Like [`take`](Self::take) for a client's request, which leaves a queue at the `deadline` or in an [`overload`].
+    pub(in crate::txn) async fn take_by(self: &Arc<Self>, wanted: &LatchRequest, deadline: Instant) -> Result<LatchGuard, Unserved> {
+        let mut latched = self.nothing();
+        for want in &wanted.0 {
+            if let Some(waiting) = self.queue(*want, VecDeque::push_back) {
+                let _wait = LockWait::begin();
+                overload::queue(want.number, deadline, waiting.granted()).await?;
+            }
+            latched.held.push(*want);
+        }
+        Ok(latched)
+    }
+
     /// Takes all of `wanted`, waiting at the front of each queue.
     pub(in crate::txn) async fn take_ahead(self: &Arc<Self>, wanted: &LatchRequest) -> LatchGuard {
         self.take_behind(wanted, VecDeque::push_front).await
@@ -156,6 +171,16 @@ impl Latches {
     /// The latch number for the WATCH queue of `key` at `place`. It differs from the number that transactions take.
     pub(in crate::txn) fn line(&self, place: &Place, key: &[u8]) -> u64 {
         self.numbers.hash_one((LINE, place, key))
+    }
+
+    /// The latch for those that wait until the transaction `owner` is resolved.
+    pub(in crate::txn) fn behind(&self, owner: TxnId) -> LatchRequest {
+        Want { number: self.numbers.hash_one(owner), exclusive: true }.into()
+    }
+
+    /// The number of a queue for something else than a latch.
+    pub(in crate::txn) fn number_of(&self, awaited: impl Hash) -> u64 {
+        self.numbers.hash_one(awaited)
     }
 
     /// Whether any of `wanted` is held.

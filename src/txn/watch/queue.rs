@@ -140,13 +140,11 @@ impl Watches {
             Ok(latched) => latched,
             Err(_) => {
                 self.shards.counts.count(Counter::LockWaits);
-                let turn = async {
-                    match contention_hint.broken && contention_hint.had_turn {
-                        true => self.waits.latches.take_ahead(&wanted).await,
-                        false => self.waits.latches.take(&wanted).await,
-                    }
-                };
-                timeout(self.shards.config.lock_wait_timeout, turn).await.ok()?
+                let (latches, limit) = (&self.waits.latches, self.shards.config.lock_wait_timeout);
+                match contention_hint.broken && contention_hint.had_turn {
+                    true => timeout(limit, latches.take_ahead(&wanted)).await.ok()?,
+                    false => latches.take_by(&wanted, Instant::now() + limit).await.ok()?,
+                }
             }
         };
         self.shards.counts.count(Counter::WayWatchTurn);

@@ -1,6 +1,7 @@
 //! The task of a shared connection: when it connects, and what becomes of the buffered requests if it cannot.
 
 use std::future::poll_fn;
+use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -45,6 +46,10 @@ pub(super) async fn run(conn: Rc<SharedConn>, link: Link) {
                 if !waits {
                     waiting = None;
                     conn.fail_all();
+                }
+                // A closed port costs nobody a handshake. The requests of this pause would hold up all that follow them in their pipelines.
+                if error.kind() == io::ErrorKind::ConnectionRefused {
+                    pause = BACKOFF.0;
                 }
                 let _ = tokio::time::timeout(pause, poll_fn(|cx| conn.poll_closed(cx))).await;
                 pause = (pause * 2).min(BACKOFF.1);

@@ -7,6 +7,7 @@ const PAUSE_MS = 2000;
 const SAMPLES_MAX = 90;
 // Over how many samples latencies and errors are summed up: half a minute.
 const RECENT = 15;
+const ILLNESSES = { unable: 'is unable to commit', refused: 'refuses connections', silent: 'is silent' };
 const SLOTS = 16384;
 
 // ---- What was heard ----
@@ -230,6 +231,7 @@ function judge(sample, transactions) {
   const [bad, warn] = [[], []];
   const down = sample.shards.filter(shard => !shard.up);
   down.forEach(shard => bad.push(`${plain(shard.name)} at ${shard.address} does not answer. It has ${slotsOf(shard)}`));
+  sample.shards.filter(shard => shard.up && ILLNESSES[shard.health]).forEach(shard => bad.push(`${plain(shard.name)} at ${shard.address} ${ILLNESSES[shard.health]}`));
   const covered = sample.metrics.weft_slots_covered;
   if (covered < SLOTS) bad.push(`${count(SLOTS - covered, 'slot has', 'slots have')} no shard`);
   if (!sample.ready && down.length < sample.shards.length) bad.push(sample.readiness.split('\n')[0]);
@@ -323,6 +325,7 @@ function showShards(sample) {
     const replicas = shard.replicas.length ? `, replicas ${shard.replicas.join(', ')}` : '';
     const state = !shard.up ? { text: 'down', tone: 'bad' } : shard.latency_us === null ? { text: 'late', tone: 'warn' } : { text: duration(shard.latency_us / 1000) };
     if (shard.up && shard.unprotected) Object.assign(state, { small: 'unprotected: no replica is in step', tone: 'warn' });
+    if (ILLNESSES[shard.health]) Object.assign(state, { small: ILLNESSES[shard.health], tone: 'bad' });
     const limit = shard.maxmemory ? `of ${bytes(shard.maxmemory)}` : 'no limit';
     return [
       { text: plain(shard.name), name: true, small: `primary ${shard.address}${replicas}` },
