@@ -30,6 +30,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "No replica of shard {{ $labels.shard }} is in step, so a failover may tear transactions"
+      - alert: WeftShardCannotCommit
+        expr: weft_shard_health{state="unable"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Shard {{ $labels.shard }} answers, but transactions over it wait or are refused"
       - alert: WeftAssertionFailed
         expr: increase(weft_assertions_failed_total[10m]) > 0
         labels: {severity: warning}

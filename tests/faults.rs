@@ -21,6 +21,7 @@ mod expiry;
 mod failover;
 mod forgotten;
 mod half_forgotten;
+mod ill;
 mod lagging;
 mod locks;
 mod lost;
