@@ -214,8 +214,12 @@ fn a_user_sees_the_names_of_the_keys_that_it_may_read() {
     let administered = Administered::with(Weft::setup(&shards).set("sweep.interval_ms", 600_000));
     let mut client = administered.weft.client();
     let tid = client.call("WEFT TXN LIST").items().unwrap()[3].items().unwrap()[0].items().unwrap()[1].text().unwrap();
-    administered.overview("");
-    ["GET cart:hot", "GET wage:hot"].iter().for_each(|get| (0..1000).for_each(|_| client.must_nil(*get)));
+    for get in ["GET cart:hot", "GET wage:hot"] {
+        // Keys are noted only for a while after each look.
+        administered.overview("");
+        (0..1000).for_each(|_| client.send(get));
+        (0..1000).for_each(|_| assert_eq!(client.receive(), Reply::Nil));
+    }
     let named = |text: String| ["cart", "wage"].into_iter().filter(|name| text.contains(name)).collect::<String>();
     for (rules, hot, locked) in [
         ("~*", "cartwage", "cartwage"),
