@@ -5,6 +5,7 @@
 //! A file that lists a copy of every shard reaches no live server, and serves.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,7 @@ pub(super) struct Provenance {
     /// The shards whose whole layouts were read. From then on only a newer epoch is.
     pub(super) read: HashSet<String>,
     cases: HashMap<String, Case>,
+    logged: HashMap<String, Disagreement>,
     /// Where layouts have had their members. A layout keeps only the name of one that has left.
     locations: HashMap<String, Location>,
 }
@@ -88,7 +90,12 @@ impl Register {
             true => ready(Ok(())).boxed(),
             false => inquest.spawn(server.clone()).boxed(),
         });
-        Ok(verdict.await.map_err(Unfit::Layout)?)
+        let Err(copy) = verdict.await else { return Ok(()) };
+        // The control plane logs only a server's first failure, which may be its restart. At the start, the process ends with this message.
+        if self.spreads.load(Ordering::Relaxed) && self.provenance().logged.insert(shard.to_owned(), copy.clone()).as_ref() != Some(&copy) {
+            tracing::warn!(shard, "{copy}");
+        }
+        Err(Unfit::Layout(copy).into())
     }
 
     /// Makes sure that a reshard or a migration may store the layout at new servers.
