@@ -52,7 +52,7 @@ impl Rig {
         });
         let is_up = |node: &Server| node.client().call("CLUSTER INFO").text().is_some_and(|info| info.contains("cluster_state:ok"));
         eventually(PATIENCE, "the cluster is up", || mode == Mode::Static || shards.servers().iter().all(is_up));
-        let sentinel = (mode == Mode::Static).then(|| start_sentinel(sentinel, &port, replicas.len()));
+        let sentinel = (mode == Mode::Static).then(|| start_sentinel(sentinel, &port, replicas.len(), &Network::environment(SENTINEL)));
         Self { shards, replicas, sentinel, network }
     }
 
@@ -97,13 +97,13 @@ impl Rig {
     }
 }
 
-fn start_sentinel(port: u16, watched: &str, replicas: usize) -> (Process, u16, TempDir) {
+fn start_sentinel(port: u16, watched: &str, replicas: usize, environment: &[(String, String)]) -> (Process, u16, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let (file, mut command) = (folder.path().join("sentinel.conf"), Command::new(Flavor::Redis.program()));
     let watch =
         format!("sentinel monitor m 127.0.0.1 {watched} 1\nsentinel down-after-milliseconds m 600000\nsentinel failover-timeout m 3000");
     std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n{watch}\n")).unwrap();
-    command.arg(&file).arg("--sentinel").envs(Network::environment(SENTINEL));
+    command.arg(&file).arg("--sentinel").envs(environment.iter().cloned());
     let process = Process::start("the sentinel", command, folder.path().join("log"));
     eventually(PATIENCE, "the sentinel has heard from the replicas", || {
         let known = Client::try_connect(([127, 0, 0, 1], port).into()).map(|mut client| client.call("SENTINEL REPLICAS m"));
@@ -257,6 +257,20 @@ fn a_frozen_replica_fails_nothing_while_the_sentinels_hear_its_primary() {
 #[test]
 fn a_frozen_replica_fails_nothing_while_the_cluster_hears_its_primary() {
     must_serve_until_evidence_expires(Mode::Cluster);
+}
+
+/// The old primary is an absent replica then, and the sentinels that have not led the failover know little of the new one.
+#[test]
+fn a_planned_failover_by_one_of_three_sentinels_fails_nothing() {
+    let shards = static_shards(2);
+    let (replica, ports) = (shards.follower_of(0), [(); 3].map(|()| reserved_port()));
+    let _sentinels = ports.each_ref().map(|(port, _)| start_sentinel(*port, &shards.servers()[0].address().port().to_string(), 1, &[]));
+    let listed = ports.each_ref().map(|(port, _)| format!("127.0.0.1:{port}"));
+    let mut weft = Weft::setup(&shards).naming(&shards.servers()[0], &format!("sentinel: {{master: m, sentinels: {listed:?}}}")).start();
+    Client::connect(([127, 0, 0, 1], ports[0].0).into()).must_ok("SENTINEL FAILOVER m");
+    let news = format!("address={}", replica.address());
+    eventually(PATIENCE, "weft finds the new primary without a replica", || weft.process().log().contains(&news));
+    transfer(&mut weft.client(), &keys(&shards, 2, "k"));
 }
 
 #[test]

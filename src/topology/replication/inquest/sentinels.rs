@@ -88,11 +88,12 @@ fn stance(primary: &Instance, asked: Instant) -> Stance {
     if has_flag(primary, ["o_down", "failover_in_progress"]) {
         return Stance::Replaces;
     }
-    if has_flag(primary, DOWN) || number(primary, "last-ping-sent") > Some(OVERDUE_MS) {
+    let pending = number(primary, "last-ping-sent").unwrap_or(0);
+    if has_flag(primary, DOWN) || pending > OVERDUE_MS {
         return Stance::Misses;
     }
-    // A sentinel that has never reached the server counts from its own start.
-    let age = number(primary, "last-ok-ping-reply").filter(|_| primary.get("runid").is_some_and(|run| !run.is_empty()));
+    // Until its first answer, a sentinel counts both ages from its own start, or from the last failover.
+    let age = number(primary, "last-ok-ping-reply").filter(|age| pending == 0 || *age > pending + SAME_MOMENT_MS);
     age.and_then(|age| asked.checked_sub(Duration::from_millis(age))).map_or(Stance::Abstains, Stance::heard_at)
 }
 
@@ -111,6 +112,9 @@ fn has_flag(instance: &Instance, any: [&str; 2]) -> bool {
 fn number(instance: &Instance, name: &str) -> Option<u64> {
     instance.get(name)?.parse().ok()
 }
+
+/// A sentinel reads its clock anew for each age that it tells.
+const SAME_MOMENT_MS: u64 = 20;
 
 const DOWN: [&str; 2] = ["s_down", "disconnected"];
 
