@@ -6,7 +6,8 @@
 //! | what must hold | what checks it |
 //! |---|---|
 //! | some order on a plain server explains every reply and the final data | [`orders`] for short programs, [`histories`] for long ones |
-//! | a failover that loses writes takes a transaction whole or not at all | [`marks`] |
+//! | no partition, and no failover that loses writes, tears a transaction | [`marks`] |
+//! | a request on healthy, unlocked keys succeeds promptly, whatever else is ill | [`bystanders`] |
 //! | every request is answered within its time-outs | [`stage`] |
 //! | weft stays within its memory, and no assertion fires | [`rig`] |
 //! | no lock outlasts a round, and none of weft's keys outlasts the world | [`rig`] |
@@ -19,6 +20,7 @@
 
 mod support;
 mod swarm {
+    pub(crate) mod bystanders;
     pub(crate) mod events;
     pub(crate) mod finding;
     pub(crate) mod histories;
@@ -36,12 +38,12 @@ mod swarm {
 
 use std::time::{Duration, Instant};
 
-use swarm::{events, finding, histories, marks, orders, rig, run, shrink, soak, stage, tally, told, world};
+use swarm::{bystanders, events, finding, histories, marks, orders, rig, run, shrink, soak, stage, tally, told, world};
 
 use finding::Kind;
 use run::Length;
 use tally::{Count, Tally};
-use world::World;
+use world::{Feature, World};
 
 #[test]
 fn the_worlds_of_some_seeds_hold() {
@@ -72,6 +74,20 @@ fn transactions_over_static_shards_stay_whole_when_failovers_lose_writes() {
 fn transactions_over_a_cluster_stay_whole_when_failovers_lose_writes() {
     let tally = must_hold(&World::named(2, "Cluster,SeveralWefts,LossyFailover"), Length::Usual);
     assert!(tally.of(Count::AcrossShards) >= 20, "hardly any transaction succeeds\n{tally}");
+}
+
+#[test]
+fn transactions_stay_whole_when_a_primary_is_cut_off_and_replaced() {
+    for features in ["Elections,SeveralWefts,Partition", "Cluster,Elections,SeveralWefts,Partition"] {
+        let tally = must_hold(&World::named(145, features), Length::Thorough);
+        assert!(tally.of(Count::Elections) > 0, "no replica is elected\n{tally}");
+    }
+}
+
+#[test]
+fn an_ill_shard_holds_up_no_bystander() {
+    let tally = must_hold(&World::named(26, "SeveralWefts,Partition,Outage"), Length::Usual);
+    assert!(tally.of(Count::Prompt) > 0, "no bystander is judged\n{tally}");
 }
 
 #[test]
@@ -111,12 +127,13 @@ fn again() {
     }
 }
 
-/// `make soak`: runs the worlds of new seeds for `WEFT_MINUTES`.
+/// `make soak`: runs the worlds of new seeds for `WEFT_MINUTES`, or only those that have all features of `WEFT_WITH`.
 #[test]
 #[ignore = "it runs for minutes: make soak MINUTES=n"]
 fn soak() {
     let first = setting("WEFT_SEED").unwrap_or_else(|| fastrand::u64(..1_000_000_000));
-    soak::soak(first, minutes(), setting("WEFT_WORLDS").unwrap_or(1), setting("WEFT_GO_ON").unwrap_or(0) > 0);
+    let wanted: Vec<_> = setting::<String>("WEFT_WITH").iter().flat_map(|names| names.split(',').map(Feature::named)).collect();
+    soak::soak(first, &wanted, minutes(), setting("WEFT_WORLDS").unwrap_or(1), setting("WEFT_GO_ON").unwrap_or(0) > 0);
 }
 
 /// Runs `world` once. After a finding it shrinks the world, and fails.

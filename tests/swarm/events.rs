@@ -1,4 +1,5 @@
-//! What happens while clients work. Each event begins, lasts a while, and is repaired. Only a lossy failover loses acknowledged writes.
+//! What happens while clients work. Each event begins, lasts a while, and is repaired. Only a lossy failover and an election lose
+//! acknowledged writes.
 //!
 //! An event has several parts, and each may wait for a [cue](cue): a step of the protocol on a wire, or a client between WATCH and EXEC.
 //! That step or client stands still while the part happens. Between two parts, a whole other event may happen.
@@ -9,6 +10,7 @@ mod cue;
 mod failover;
 mod migration;
 mod moves;
+mod partition;
 
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
@@ -88,6 +90,8 @@ impl<'a, 'w> Conductor<'a, 'w> {
             }
             Failover => self.fail_over(shard)?,
             LossyFailover => self.fail_over_with_loss(shard, door)?,
+            Partition => self.partition(shard, door)?,
+            Outage => self.outage(shard)?,
             MoveByKeys | MoveAtOnce => self.move_slot(event)?,
             Reshard => self.reshard()?,
             Backup => self.back_up()?,
@@ -207,7 +211,7 @@ impl<'a, 'w> Conductor<'a, 'w> {
 fn may_contain(outer: Event, inner: Event) -> bool {
     let is_of_weft = |event| matches!(event, WeftKilled | WeftDies | WeftStopped | WeftPaused);
     match outer {
-        _ if outer == inner || matches!(inner, Migration | LossyFailover) => false,
+        _ if outer == inner || matches!(inner, Migration | LossyFailover | Partition | Outage) => false,
         Backup => true,
         _ if inner == Reshard => false,
         Migration => inner != FullMemory,

@@ -1,4 +1,4 @@
-//! The clients of a world whose failovers lose writes. Only transactions over shards write, because weft protects only those.
+//! The clients of a world with lossy failovers, partitions or outages. Only transactions over shards write: weft protects only those.
 //!
 //! Each transaction leaves a mark of its own at each of its shards. So the final data shows whether it is whole, absent or torn.
 
@@ -78,6 +78,10 @@ fn client(stage: &Stage<'_>, tags: &[Vec<String>], round: u32, number: usize, mu
                 Some(_) => drop(stage.marked.fetch_add(1, Ordering::Relaxed)),
             }
             sent.push(transaction);
+            if stage.world.has_network() {
+                // Such a round lasts for seconds, and bystanders must not queue behind a full load.
+                sleep(RETRY * rng.u32(..8));
+            }
         }
     }
     sent

@@ -55,7 +55,7 @@ pub(crate) struct Record {
 }
 
 impl<'a> Programs<'a> {
-    pub(crate) fn start(world: &'a World, rig: &Rig<'_>) -> Result<Self, Finding> {
+    pub(crate) fn start(world: &'a World, rig: &mut Rig<'_>) -> Result<Self, Finding> {
         let mut refusable: BTreeSet<String> = world.denied().map(str::to_uppercase).into_iter().collect();
         for server in rig.servers.shards.servers() {
             let mut client = server.client();

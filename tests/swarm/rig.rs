@@ -1,5 +1,6 @@
 //! The processes of a world, and the checks that look at them and not at replies.
 
+mod parties;
 mod proxies;
 mod servers;
 
@@ -10,6 +11,7 @@ use crate::events::Saved;
 use crate::finding::{Finding, Kind};
 use crate::support::{PATIENCE, Reply, Server};
 use crate::world::World;
+pub(crate) use parties::is_primary;
 pub(crate) use proxies::{Proxies, time_outs};
 pub(crate) use servers::{Servers, ask, covers, info, insist};
 

@@ -15,7 +15,7 @@ use crate::{histories, marks, orders};
 #[derive(Clone, Copy)]
 pub(crate) enum Length {
     Usual,
-    /// The same, and until a history has each kind of operation, for a few minutes at most.
+    /// The same, and until a history has each kind of operation or a replica was elected, for a few minutes at most.
     Thorough,
     /// For up to `time`, from the round `first` on. Every third round is that one again.
     UntilItFails {
@@ -34,15 +34,16 @@ pub(crate) fn run(world: &World, length: Length) -> (Tally, Vec<Finding>) {
 
 fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>, Finding> {
     let mut rig = Rig::start(world)?;
-    let has_own_clients = world.has_any(&[Feature::Histories, Feature::With(Event::LossyFailover)]);
-    let mut programs = if has_own_clients { None } else { Some(orders::Programs::start(world, &rig)?) };
+    let has_own_clients = world.has(Feature::Histories) || world.has_marks();
+    let mut programs = if has_own_clients { None } else { Some(orders::Programs::start(world, &mut rig)?) };
     let began = Instant::now();
     for turn in 0.. {
         let has_worked = tally.of(Count::Operations) >= OPERATIONS || began.elapsed() > 6 * PLAY;
         let has_played = began.elapsed() > PLAY && turn >= world.events().len() && has_worked;
+        let is_rich = tally.has_each_operation() || tally.of(Count::Elections) > 0;
         let number = match length {
             Length::Usual if has_played => break,
-            Length::Thorough if has_played && (tally.has_each_operation() || began.elapsed() > 80 * PLAY) => break,
+            Length::Thorough if has_played && (is_rich || began.elapsed() > 80 * PLAY) => break,
             Length::Usual | Length::Thorough => turn,
             Length::UntilItFails { time, .. } if began.elapsed() > time => break,
             Length::UntilItFails { first, .. } => first + if turn % 3 == 0 { 0 } else { turn },
@@ -70,7 +71,7 @@ fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::
             check(&stage, || programs.judge(record?, &stage, rig, tally).err());
             timeline
         }
-        None if stage.world.has(Feature::With(Event::LossyFailover)) => {
+        None if stage.world.has_marks() => {
             let tags = marks::tags(rig);
             let (sent, timeline) = perform(rig, &stage, tally, || marks::play(&stage, &tags));
             check(&stage, || marks::judge(&sent?, &stage, rig, tally).err());
@@ -82,6 +83,8 @@ fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::
             timeline
         }
     };
+    tally.count(Count::Prompt, stage.prompt.load(Ordering::Relaxed) as usize);
+    tally.count(Count::Elections, std::mem::take(&mut rig.servers.elections));
     let (number, mut findings) = (stage.round, stage.into_findings());
     if findings.first().is_some_and(|first| first.kind == Kind::Rig) {
         // What is still broken then is no fault of weft's.
@@ -92,6 +95,7 @@ fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::
     for finding in &mut findings {
         finding.round = number;
         finding.evidence += &format!("\nthe events of the round:\n{}\nthe logs:\n{}", timeline.join("\n"), rig.proxies.logs());
+        finding.evidence += &rig.servers.logs();
     }
     findings
 }

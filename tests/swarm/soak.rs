@@ -13,15 +13,19 @@ use crate::finding::{Finding, Kind};
 use crate::run::{Length, run};
 use crate::shrink;
 use crate::tally::{Count, Tally};
-use crate::world::World;
+use crate::world::{Feature, World};
 
-/// Runs worlds from the seed `first` on for `time`, so many `at_once`. It ends at the first finding, unless it `goes_on`.
-pub(crate) fn soak(first: u64, time: Duration, at_once: usize, goes_on: bool) {
+/// Runs worlds from the seed `first` on for `time`, so many `at_once`. It ends at the first finding, unless it `goes_on`. It skips
+/// those that lack a `wanted` feature.
+pub(crate) fn soak(first: u64, wanted: &[Feature], time: Duration, at_once: usize, goes_on: bool) {
     let (began, next) = (Instant::now(), AtomicU64::new(first));
     let (tally, found) = (Mutex::new(Tally::default()), Mutex::new(Vec::<(World, Finding)>::new()));
     let work = || {
         while began.elapsed() < time && (goes_on || found.lock().unwrap().is_empty()) {
             let (world, since) = (World::of(next.fetch_add(1, Ordering::Relaxed)), Instant::now());
+            if !wanted.iter().all(|feature| world.has(*feature)) {
+                continue;
+            }
             let (mut own, findings) = run(&world, Length::Usual);
             let (took, operations) = (since.elapsed(), own.of(Count::Operations));
             println!("{:4} s  seed {}, {took:.1?}, {operations} operations: {world}", began.elapsed().as_secs(), world.seed);
@@ -50,9 +54,10 @@ pub(crate) fn soak(first: u64, time: Duration, at_once: usize, goes_on: bool) {
         panic!("{}", shrink::report(&world, finding));
     }
     assert!(found.is_empty(), "\n{}", grouped(&found));
+    assert!(tally.of(Count::Worlds) > 0, "no world has run");
     tally.must_have_judged();
-    // Another program may have no counters, and its figures are not this one's.
-    if std::env::var_os("WEFT_PROGRAM").is_none() {
+    // Another program may have no counters, and its figures are not this one's. A choice of worlds does not take all ways.
+    if std::env::var_os("WEFT_PROGRAM").is_none() && wanted.is_empty() {
         let untaken: Vec<_> = tally.ways.iter().filter(|(_, count)| **count == 0).map(|(way, _)| way).collect();
         assert!(!tally.ways.is_empty() && untaken.is_empty(), "these ways were never taken: {untaken:?}");
         record(&tally, first, began.elapsed());

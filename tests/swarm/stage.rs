@@ -37,6 +37,8 @@ pub(crate) struct Stage<'a> {
     pub(crate) marked: AtomicU64,
     /// How many replies were no errors.
     pub(crate) served: AtomicU64,
+    /// How many requests of bystanders have succeeded in time.
+    pub(crate) prompt: AtomicU64,
     began: Instant,
     over: AtomicBool,
     findings: Mutex<Vec<Finding>>,
@@ -56,6 +58,7 @@ impl<'a> Stage<'a> {
             longest_ms: AtomicU64::new(0),
             marked: AtomicU64::new(0),
             served: AtomicU64::new(0),
+            prompt: AtomicU64::new(0),
             began: Instant::now(),
             over: AtomicBool::new(false),
             findings: Mutex::default(),
@@ -80,9 +83,10 @@ impl<'a> Stage<'a> {
         self.findings.lock().unwrap().push(finding);
     }
 
-    /// Whether something was found. Clients then stop, since each further request might take its whole time-out.
+    /// Whether something was found. Clients then stop, since each further request might take its whole time-out. A bystander that
+    /// was held up spoils nothing, so it hides no torn transaction.
     pub(crate) fn is_spoilt(&self) -> bool {
-        !self.findings.lock().unwrap().is_empty()
+        self.findings.lock().unwrap().iter().any(|finding| finding.kind != Kind::HeldUp)
     }
 
     pub(crate) fn into_findings(self) -> Vec<Finding> {
@@ -150,13 +154,18 @@ pub(crate) struct Line<'a> {
 impl Line<'_> {
     /// Sends `commands` in one write, and returns each reply with the time of its arrival. There are fewer if the connection breaks.
     pub(crate) fn call<A: AsRef<[u8]>>(&mut self, commands: &[Vec<A>]) -> Vec<(Reply, Duration)> {
-        let bytes: Vec<u8> = commands.iter().flat_map(|command| encode(command.as_slice())).collect();
-        // The error of a broken connection shows again at the first read.
-        let _ = self.client.try_send_raw(bytes);
+        self.send(commands);
         commands.iter().map_while(|command| self.receive(&String::from_utf8_lossy(command[0].as_ref()))).collect()
     }
 
-    fn receive(&mut self, name: &str) -> Option<(Reply, Duration)> {
+    pub(crate) fn send<A: AsRef<[u8]>>(&mut self, commands: &[Vec<A>]) {
+        let bytes: Vec<u8> = commands.iter().flat_map(|command| encode(command.as_slice())).collect();
+        // The error of a broken connection shows again at the first read.
+        let _ = self.client.try_send_raw(bytes);
+    }
+
+    /// The reply to the command `name`.
+    pub(crate) fn receive(&mut self, name: &str) -> Option<(Reply, Duration)> {
         let (stage, since) = (self.stage, self.stage.now());
         let evidence = || format!("weft {}, from {since:.3?} to {:.3?}", self.door, stage.now());
         let finding = loop {

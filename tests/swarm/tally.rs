@@ -36,6 +36,10 @@ pub(crate) enum Count {
     AcrossShards,
     /// Backups that were restored and judged. Like any read, one that overlaps a flush has no verdict.
     Restored,
+    /// Requests of bystanders that succeeded in time during a partition or an outage.
+    Prompt,
+    /// Primaries that sentinels or nodes replaced by themselves.
+    Elections,
 }
 
 impl Tally {

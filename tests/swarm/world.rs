@@ -29,8 +29,10 @@ pub(crate) enum Feature {
     Mixed,
     /// Each shard has a replica. Unless the next two say otherwise, a static shard's address leads to its present primary.
     Replicas,
-    /// A sentinel names the first shard's primary.
+    /// A sentinel names the first shard's primary. With partitions or outages, three sentinels watch all shards.
     Sentinel,
+    /// Each shard has a replica, which sentinels or nodes promote by themselves during a partition or an outage.
+    Elections,
     /// The first shard has a DNS name.
     Name,
     /// `wait_replicas: 1` in place of the default.
@@ -112,6 +114,10 @@ pub(crate) enum Event {
     Failover,
     /// Each shard has a replica that lags, and a primary dies with writes that its replica lacks. The clients leave marks.
     LossyFailover,
+    /// Some wefts, servers or sentinels cannot reach some others.
+    Partition,
+    /// A server is frozen or refuses connections, for so long that each weft must notice.
+    Outage,
     MoveByKeys,
     MoveAtOnce,
     Reshard,
@@ -131,13 +137,13 @@ impl World {
         let drawn = CHANCES.iter().filter(|(feature, percent)| plain.dice(&feature.to_string(), 0).u8(..100) < *percent);
         let (needed, harmful) = RECIPES.get((seed % RECIPES_PERIOD) as usize).copied().unwrap_or_default();
         let drawn = drawn.map(|(feature, _)| *feature).filter(|feature| !harmful.contains(feature));
+        let drawn = drawn.filter(|feature| needed.is_empty() || !DOMINANT.contains(feature));
         Self::fitted(seed, drawn.chain(needed.iter().copied()).collect())
     }
 
     /// The world of `seed` with these features, which commas separate.
     pub(crate) fn named(seed: u64, names: &str) -> Self {
-        let feature = |name| Feature::all().find(|feature| feature.to_string() == name).unwrap_or_else(|| panic!("{name} is no feature"));
-        let features: BTreeSet<Feature> = names.split(',').filter(|name| *name != "none").map(feature).collect();
+        let features: BTreeSet<Feature> = names.split(',').filter(|name| *name != "none").map(Feature::named).collect();
         let world = Self::fitted(seed, features.clone());
         assert_eq!(world.features, features, "these features do not go together");
         world
@@ -235,12 +241,28 @@ impl World {
     }
 
     pub(crate) fn has_replicas(&self) -> bool {
-        self.has_any(&[Replicas, With(LossyFailover)])
+        self.has_any(&[Replicas, Elections, With(LossyFailover)])
+    }
+
+    /// Whether its processes reach each other through a network that can be cut.
+    pub(crate) fn has_network(&self) -> bool {
+        self.has_any(&[With(Partition), With(Outage)])
+    }
+
+    /// Whether that network has sentinels.
+    pub(crate) fn has_sentinels(&self) -> bool {
+        self.has_network() && !self.has(Cluster) && self.has_any(&[Sentinel, Elections])
+    }
+
+    /// Whether its clients leave marks.
+    pub(crate) fn has_marks(&self) -> bool {
+        self.has_any(&DOMINANT) && !self.has(Histories)
     }
 
     /// Whether weft may lose a connection to a shard, or give up waiting for one.
     pub(crate) fn breaks_connections(&self) -> bool {
-        self.has_any(&[TinyTimeouts, With(Cut), With(ShardRestarted), With(Failover), With(LossyFailover), With(Reshard)])
+        self.has_network()
+            || self.has_any(&[TinyTimeouts, With(Cut), With(ShardRestarted), With(Failover), With(LossyFailover), With(Reshard)])
     }
 
     /// Whether a weft may end.
@@ -270,6 +292,10 @@ impl World {
 }
 
 impl Feature {
+    pub(crate) fn named(name: &str) -> Self {
+        Self::all().find(|feature| feature.to_string() == name).unwrap_or_else(|| panic!("{name} is no feature"))
+    }
+
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         CHANCES.iter().map(|(feature, _)| *feature)
     }
@@ -292,7 +318,7 @@ impl fmt::Display for Feature {
 #[rustfmt::skip]
 const CHANCES: &[(Feature, u8)] = &[
     (Cluster, 55), (OneShard, 8), (Redis8, 30), (Valkey, 30), (Mixed, 15), (Replicas, 18), (Sentinel, 35), (Name, 50), (WaitReplicas, 30),
-    (Eviction, 10), (MissingRight, 15),
+    (Eviction, 10), (MissingRight, 15), (Elections, 50),
     (SeveralWefts, 70), (Earlier, 15), (Forced, 55), (Eager, 10), (OneWorker, 40), (Roving, 15), (EagerMap, 45), (TinyLimits, 15), (TinyTimeouts, 12),
     (EagerSweeper, 10), (Relaxed, 0), (NoWait, 0),
     (Histories, 10), (Teams, 30), (Crowd, 30), (Resp3, 25), (SecondDatabase, 15), (Pipelines, 45), (Transactions, 70), (Watches, 60),
@@ -301,25 +327,41 @@ const CHANCES: &[(Feature, u8)] = &[
     (With(Delay), 25), (With(Cut), 12), (With(WeftKilled), 10), (With(WeftDies), 10), (With(WeftStopped), 6), (With(WeftPaused), 10),
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
     (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
-    (With(Backup), 75), (With(Migration), 30),
+    (With(Backup), 75), (With(Migration), 30), (With(Partition), 5), (With(Outage), 4),
 ];
 
 /// Some ways need several features at once, which chance seldom gives. So the first seeds of each period get those on the left, and none
-/// of those on the right.
+/// of those on the right. Nor do they draw one of [`DOMINANT`].
 #[rustfmt::skip]
-const RECIPES: [(&[Feature], &[Feature]); 5] = [
+const RECIPES: [(&[Feature], &[Feature]); 7] = [
     // Groups and tracked reads.
-    (&[Cluster, Forced, Eager, OneWorker, Teams, Crowd, Transactions], &[Histories, Earlier, Replicas, Eviction, With(LossyFailover)]),
+    (&[Cluster, Forced, Eager, OneWorker, Teams, Crowd, Transactions], &[Histories, Earlier, Replicas, Eviction]),
     // Adopted commits, parked watches and turns.
-    (&[Forced, Eager, Teams, Watches], &[Cluster, OneShard, Histories, Earlier, SecondDatabase, Eviction, With(LossyFailover)]),
+    (&[Forced, Eager, Teams, Watches], &[Cluster, OneShard, Histories, Earlier, SecondDatabase, Eviction]),
     // Anchors.
-    (&[Cluster, Forced, Eager, Teams, ManyKeys], &[Histories, Earlier, SharedSlots, Crowd, Eviction, With(LossyFailover)]),
+    (&[Cluster, Forced, Eager, Teams, ManyKeys], &[Histories, Earlier, SharedSlots, Crowd, Eviction]),
     // Reads that overtake.
-    (&[Forced, Eager, OneWorker, Teams, Congestion], &[Histories, Earlier, TinyLimits, SeveralWefts, With(LossyFailover)]),
+    (&[Forced, Eager, OneWorker, Teams, Congestion], &[Histories, Earlier, TinyLimits, SeveralWefts]),
     // Excerpts, and values that travel as commands.
-    (&[Scripts, Transactions, Excerpts, Mixed], &[OneShard, Histories, Earlier, Eviction, With(LossyFailover)]),
+    (&[Scripts, Transactions, Excerpts, Mixed], &[OneShard, Histories, Earlier, Eviction]),
+    // Primaries that are cut off and replaced.
+    (&[With(Partition), Elections], &[]),
+    // Shards that are ill in each way.
+    (&[With(Partition), With(Outage), Replicas], &[Elections]),
 ];
 const RECIPES_PERIOD: u64 = 20;
+
+/// The events that rule out most other features.
+const DOMINANT: [Feature; 3] = [With(LossyFailover), With(Partition), With(Outage)];
+
+/// What a world with a network lacks. Its clients leave marks or record histories, it has no wires, and its keys stay at their shards.
+#[rustfmt::skip]
+const NOT_WITH_NETWORK: &[Feature] = &[
+    OneShard, Name, Eviction, MissingRight, Earlier, TinyLimits, TinyTimeouts, Teams, Crowd, Resp3, SecondDatabase, Pipelines, Transactions,
+    Watches, Scripts, Blocking, ShortLives, LargeValues, Congestion, ManyKeys, OddBytes, SharedSlots, Keyspace, Keyless, NewCommands, Mixed,
+    With(Delay), With(Cut), With(ShardRestarted), With(ShardPaused), With(Failover), With(MoveByKeys), With(MoveAtOnce), With(Reshard),
+    With(Flush), With(FullMemory), With(Backup), With(Migration),
+];
 
 /// Each feature on the left rules out those on its right.
 #[rustfmt::skip]
@@ -329,7 +371,10 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
         OneShard, Replicas, Eviction, MissingRight, Earlier, TinyLimits, TinyTimeouts, Histories, Teams, Crowd, Resp3, SecondDatabase,
         Pipelines, Transactions, Watches, Scripts, Blocking, ShortLives, LargeValues, Congestion, ManyKeys, OddBytes, SharedSlots, Keyspace,
         Keyless, NewCommands, Mixed, With(MoveByKeys), With(MoveAtOnce), With(Reshard), With(Flush), With(FullMemory), With(Migration),
+        With(Partition), With(Outage),
     ]),
+    (With(Partition), NOT_WITH_NETWORK),
+    (With(Outage), NOT_WITH_NETWORK),
     (Cluster, &[OneShard, Sentinel, Name, SecondDatabase, With(Reshard), With(Migration)]),
     (OneShard, &[Mixed, Histories]),
     (Valkey, &[Redis8]),
@@ -362,7 +407,9 @@ const NEEDS: &[(Feature, &[Feature])] = &[
     (EagerMap, &[Cluster]),
     (WaitReplicas, &[Replicas]),
     (With(Failover), &[Replicas]),
-    (Sentinel, &[With(Failover)]),
+    (Sentinel, &[Replicas]),
+    (Sentinel, &[With(Failover), With(Partition), With(Outage)]),
+    (Elections, &[With(Partition), With(Outage)]),
     (Name, &[With(Failover)]),
     (With(MoveByKeys), &[Cluster]),
     (With(MoveAtOnce), &[Cluster]),
@@ -375,6 +422,8 @@ const EXCLUDES_LAST: &[(Feature, &[Feature])] = &[
     (Earlier, &[With(Migration)]),
     (Eviction, &[With(Migration)]),
     (WaitReplicas, &[With(Migration)]),
+    // A primary that is cut off loses plain writes and serves stale reads. With a number, weft commits what no replica has confirmed.
+    (Elections, &[Histories, WaitReplicas]),
     // These commands have no file of hosts either.
     (Name, &[With(Backup), With(Migration)]),
 ];

@@ -49,7 +49,7 @@ impl<'a> Conductor<'a, '_> {
                     self.note("a client stands still");
                 }
             }
-            0..9 if !self.stage.world.is_faultless() => self.hold = self.hold_step(),
+            0..9 if !self.stage.world.is_faultless() && !self.stage.world.has_network() => self.hold = self.hold_step(),
             _ => sleep(Duration::from_millis(self.rng.u64(..30))),
         }
     }

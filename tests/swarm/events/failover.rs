@@ -92,7 +92,7 @@ impl Conductor<'_, '_> {
     }
 
     /// Returns when all wefts wait for the replica, and it has what they wrote before. weft promises nothing for an unprotected shard.
-    fn await_protection(&mut self, shard: usize) -> Result<(), Finding> {
+    pub(super) fn await_protection(&mut self, shard: usize) -> Result<(), Finding> {
         let (servers, proxies) = (&self.rig.servers, &mut self.rig.proxies);
         let offset = |server: &Server, name| info(server.address(), "replication", name).parse::<u64>().ok();
         let catch_up = || {

@@ -9,7 +9,7 @@ use weft::ways::Optimization;
 
 use super::Servers;
 use crate::finding::{Finding, Kind, catching};
-use crate::support::{PATIENCE, Process, Setup, Weft, free_port};
+use crate::support::{Network, PATIENCE, Process, Setup, Weft, free_port};
 use crate::world::Event::LossyFailover;
 use crate::world::Feature::*;
 use crate::world::World;
@@ -109,10 +109,10 @@ impl<'a> Proxies<'a> {
     fn setup_of(&self, door: usize) -> Setup {
         let (world, mut setup) = (self.world, self.setup.clone());
         let [lock_wait, patience, reply] = time_outs(world);
-        // Leases end while events last. Without faults, a slow machine must not end them.
+        // Leases end while events last. Without faults, a slow machine must not end them. Partitions and outages outlast the default.
         let lease = if world.has(TinyTimeouts) {
             100
-        } else if world.is_faultless() {
+        } else if world.is_faultless() || world.has_network() {
             2_000
         } else {
             400
@@ -147,6 +147,9 @@ impl<'a> Proxies<'a> {
         }
         if world.has(Eviction) {
             setup = setup.set("transactions.allow_eviction", world.dice("allow eviction", 0).u8(..4) > 0);
+        }
+        if world.has_network() {
+            setup = Network::environment(door).iter().fold(setup, |setup, (name, value)| setup.env(name, value));
         }
         if world.has(Relaxed) {
             setup = setup.set("isolation", "relaxed");
@@ -238,4 +241,4 @@ const TINY_LIMITS: [(&str, u64); 9] = [
 
 /// The limit of each weft's memory. weft derives its budget from it, and the kernel refuses an allocation beyond it.
 const MEMORY: u64 = 256 << 20;
-const LOG_LINES: usize = 12;
+const LOG_LINES: usize = 24;

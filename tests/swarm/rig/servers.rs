@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use weft::slot::Slot;
 use weft::topology::layout::Layout;
 
+use super::parties::{Parties, is_primary};
 use crate::support::{Args, Client, FaultProxy, Flavor, Lag, Mode, PATIENCE, Process, Reply, Server, Setup, Shards, Weft};
 use crate::support::{encode, eventually, free_port};
 use crate::world::Event::{FullMemory, LossyFailover};
@@ -31,6 +32,10 @@ pub(crate) struct Servers<'a> {
     pub(crate) lags: HashMap<SocketAddr, Lag>,
     /// The sentinel of the first shard, and its address.
     pub(crate) sentinel: Option<(Process, SocketAddr)>,
+    /// With partitions or outages, their network takes the place of the wires.
+    parties: Option<Parties>,
+    /// How often sentinels or nodes have replaced a primary by themselves.
+    pub(crate) elections: usize,
     /// Has the wefts' file of hosts, and the files of the sentinel and of `weft reshard`.
     pub(crate) folder: TempDir,
 }
@@ -38,7 +43,7 @@ pub(crate) struct Servers<'a> {
 impl<'a> Servers<'a> {
     pub(super) fn start(world: &'a World) -> Self {
         let (count, flavors) = (world.shards(), world.flavors());
-        let wired = if world.events().is_empty() && !world.has(Congestion) {
+        let wired = if world.has_network() || world.events().is_empty() && !world.has(Congestion) {
             0
         } else {
             count << usize::from(world.has(Cluster) && world.has_replicas())
@@ -76,9 +81,15 @@ impl<'a> Servers<'a> {
             wires.push(FaultProxy::start_at(([127, 0, 0, 2], wires[0].address().port()).into(), replicas[0].address()));
             std::fs::write(folder.path().join("hosts"), "127.0.0.1 shard.test\n").unwrap();
         }
-        let mut this = Self { world, shards, replicas, wires: Arc::new(wires), lags, sentinel: None, folder };
+        let mut this = Self { world, shards, replicas, wires: Arc::new(wires), lags, sentinel: None, parties: None, elections: 0, folder };
+        this.parties = world.has_network().then(|| Parties::start(world, &mut this));
         this.heal();
-        this.sentinel = world.has(Sentinel).then(|| start_sentinel(this.primary(0), this.folder.path()));
+        if world.has(Sentinel) && !world.has_network() {
+            // It fails over only when it is told to.
+            let port = this.primary(0).address().port();
+            let watch = format!("sentinel monitor shard 127.0.0.1 {port} 1\nsentinel down-after-milliseconds shard 600000");
+            this.sentinel = Some(start_sentinel(free_port(), &watch, &[], this.folder.path()));
+        }
         this
     }
 
@@ -89,6 +100,45 @@ impl<'a> Servers<'a> {
 
     pub(crate) fn primary(&self, index: usize) -> &Server {
         &self.shards.servers()[index]
+    }
+
+    /// The primaries, and then the replicas.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Server> {
+        self.shards.servers().iter().chain(&self.replicas)
+    }
+
+    /// The primary of the shard at `index`, or its replica.
+    pub(crate) fn member(&mut self, index: usize, is_replica: bool) -> &mut Server {
+        if is_replica { &mut self.replicas[index] } else { self.shards.server(index) }
+    }
+
+    /// Restarts that server in its role.
+    pub(crate) fn restart(&mut self, index: usize, is_replica: bool) {
+        let (port, must_be_told) = (self.primary(index).address().port().to_string(), is_replica && !self.world.has(Cluster));
+        let follow = ["--replicaof", "127.0.0.1", &port];
+        self.member(index, is_replica).restart_with(if must_be_told { &follow } else { &[] });
+    }
+
+    pub(crate) fn parties(&self) -> &Parties {
+        self.parties.as_ref().expect("the world has a network")
+    }
+
+    /// The last lines in which servers and sentinels tell of failures and elections.
+    pub(crate) fn logs(&mut self) -> String {
+        let Some(parties) = &self.parties else { return String::new() };
+        let mut logs: Vec<_> = parties.sentinels.iter().map(|(process, address)| (address.port(), process.log())).collect();
+        for (index, is_replica) in (0..self.replicas.len()).flat_map(|index| [(index, false), (index, true)]) {
+            let server = self.member(index, is_replica);
+            logs.push((server.address().port(), server.process().log()));
+        }
+        let tells = |line: &&str| {
+            ["down master", "+promoted", "+convert", "FAIL", "election", "MASTER MODE"].iter().any(|word| line.contains(word))
+        };
+        let end = |(port, log): &(u16, String)| {
+            let lines: Vec<_> = log.lines().filter(tells).map(|line| format!("  port {port}: {line:.160}\n")).collect();
+            lines[lines.len().saturating_sub(6)..].concat()
+        };
+        logs.iter().map(end).collect()
     }
 
     /// The setup of a weft before these servers.
@@ -106,6 +156,11 @@ impl<'a> Servers<'a> {
         let mut topology = self.shards.topology();
         if self.world.has(EagerMap) {
             return topology.replace("seeds:", "refresh_interval_ms: 100, seeds:");
+        }
+        for (index, server) in self.shards.servers().iter().enumerate().filter(|_| self.world.has_sentinels()) {
+            let sentinels: Vec<String> = self.parties().sentinels.iter().map(|(_, address)| address.to_string()).collect();
+            let found = format!("sentinel: {{master: s{index}, sentinels: {sentinels:?}}}");
+            topology = topology.replace(&format!("address: \"{}\"", server.address()), &found);
         }
         for (index, (server, wire)) in self.shards.servers().iter().zip(self.wires.iter()).enumerate() {
             let found = match &self.sentinel {
@@ -125,15 +180,35 @@ impl<'a> Servers<'a> {
         std::fs::File::options().write(true).open(hosts).unwrap().write_all(other).unwrap();
     }
 
-    /// Waits until every replica has its data, also in its file, and all nodes of a cluster have the same view.
-    pub(crate) fn heal(&self) {
+    /// Waits until every replica has its data, also in its file, and all nodes or sentinels have the same view.
+    pub(crate) fn heal(&mut self) {
         let wanted = [("master_link_status", "up"), ("aof_rewrite_scheduled", "0"), ("aof_rewrite_in_progress", "0")];
         let follows = |replica: &Server| wanted.iter().all(|(name, value)| info(replica.address(), "default", name) == *value);
-        eventually(3 * PATIENCE, "the replicas follow", || self.replicas.iter().all(follows));
-        eventually(3 * PATIENCE, "the nodes agree", || {
-            let views: Vec<_> = self.shards.servers().iter().chain(&self.replicas).filter(|_| self.world.has(Cluster)).map(view).collect();
-            views.iter().all(|view| view.is_some() && *view == views[0])
+        eventually(3 * PATIENCE, "the replicas follow, and all agree on the primaries", || {
+            self.follow_elections();
+            self.agree() && self.replicas.iter().all(follows)
         });
+    }
+
+    fn follow_elections(&mut self) {
+        for index in (0..self.replicas.len()).filter(|_| self.world.has(Elections)) {
+            if is_primary(&self.replicas[index]) && !is_primary(&self.shards.servers()[index]) {
+                std::mem::swap(self.shards.server(index), &mut self.replicas[index]);
+                self.elections += 1;
+            }
+        }
+    }
+
+    fn agree(&self) -> bool {
+        if self.world.has_sentinels() {
+            return self
+                .replicas
+                .iter()
+                .enumerate()
+                .all(|(index, replica)| self.parties().sentinels_know(index, self.primary(index), replica));
+        }
+        let views: Vec<_> = self.all().filter(|_| self.world.has(Cluster)).map(view).collect();
+        views.iter().all(|view| view.is_some() && *view == views[0])
     }
 
     /// The index of the shard that has `slot` now.
@@ -201,7 +276,10 @@ pub(crate) fn insist(server: &Server, command: &str) {
 fn options(world: &World, index: usize, wire: Option<&FaultProxy>) -> Vec<String> {
     // The server writes each command to its file before it answers. With `no`, it never delays that write.
     let mut text = "--appendonly yes --appendfsync no --repl-diskless-sync-delay 0".to_owned();
-    if world.has(Cluster) {
+    if world.has(Cluster) && world.has_network() {
+        // By default, the failure of one shard would stop all nodes.
+        text += " --cluster-require-full-coverage no";
+    } else if world.has(Cluster) {
         // An election would lose writes, so a slow machine must not cause one. But `auto` waits only for a replica that may be elected.
         text += if world.has(With(LossyFailover)) { " --cluster-node-timeout 30000" } else { " --cluster-replica-no-failover yes" };
         text.extend(wire.map(|wire| format!(" --cluster-announce-port {}", wire.address().port())));
@@ -235,14 +313,13 @@ fn view(node: &Server) -> Option<Vec<String>> {
     Some(roles)
 }
 
-/// Starts a sentinel that fails over only when it is told to.
-fn start_sentinel(primary: &Server, folder: &Path) -> (Process, SocketAddr) {
-    let (file, port) = (folder.join("sentinel.conf"), free_port());
-    let watch = format!("sentinel monitor shard 127.0.0.1 {} 1\nsentinel down-after-milliseconds shard 600000", primary.address().port());
+/// Starts a sentinel with the lines `watch` in its file.
+pub(super) fn start_sentinel(port: u16, watch: &str, environment: &[(String, String)], folder: &Path) -> (Process, SocketAddr) {
+    let file = folder.join(format!("sentinel-{port}.conf"));
     std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n{watch}\n")).unwrap();
     let mut command = Command::new(Flavor::Redis.program());
-    command.arg(&file).arg("--sentinel");
-    let (process, address) = (Process::start("the sentinel", command, folder.join("log")), ([127, 0, 0, 1], port).into());
+    command.arg(&file).arg("--sentinel").envs(environment.iter().cloned());
+    let (process, address) = (Process::start("the sentinel", command, file.with_extension("log")), ([127, 0, 0, 1], port).into());
     eventually(PATIENCE, "the sentinel answers", || ask(address, "PING").is_some());
     (process, address)
 }
