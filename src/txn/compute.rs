@@ -53,6 +53,7 @@ mod payload;
 pub mod room;
 mod runs;
 mod search;
+mod sent;
 pub mod shim;
 mod sort;
 pub mod source;
@@ -212,11 +213,12 @@ pub struct Computations {
     shards: Rc<Shards>,
     waits: Rc<Waits>,
     snapshots: Rc<Snapshots>,
+    sent: sent::SentScripts,
 }
 
 impl Computations {
     pub(super) fn new(waits: Rc<Waits>, snapshots: Rc<Snapshots>) -> Self {
-        Self { shards: Rc::clone(&waits.shards), waits, snapshots }
+        Self { shards: Rc::clone(&waits.shards), waits, snapshots, sent: sent::SentScripts::default() }
     }
 
     /// Carries out `commands` in order as one transaction, if no key of `watch` has changed. Also returns the messages that their scripts

@@ -28,6 +28,7 @@ use super::excerpt::{Hint, Hints, digits};
 use super::image::{Image, Item, Name, Version, Words, texts};
 use super::notes::Notes;
 use super::runs::Job;
+use super::sent::SentScripts;
 use super::shim::{self, Setting, Token};
 use super::{CrossShardCommand, integer, room, trial};
 use crate::command::{Flags, Handling, KeyRef, may_wait, with_least_wait};
@@ -49,6 +50,8 @@ pub(super) struct Given<'a> {
     pub(super) steps_max: usize,
     /// Scripts note which of their declared keys they use.
     pub(super) notes_use: bool,
+    /// Scripts among these go by their digests.
+    pub(super) sent: Option<&'a SentScripts>,
 }
 
 /// The result of a run.
@@ -326,7 +329,7 @@ impl<'a> Script<'a> {
 
     /// What `copies.lua` gets for the script with this index, as lists with names.
     fn lists(&self, index: usize) -> [(&'static str, Words); 5] {
-        let (command, Given { hints, last, keeps_time, steps_max, notes_use }) = (&self.commands[index], self.given);
+        let (command, Given { hints, last, keeps_time, steps_max, notes_use, .. }) = (&self.commands[index], self.given);
         let marks = command.keys.iter().filter_map(|key| {
             let mark = self.item(command, key).map_or(Some("unread".into()), |item| item.omitted().map(digits))?;
             Some([command.request.arg_bytes(key.0.index as usize), mark])
@@ -375,7 +378,8 @@ impl<'a> Script<'a> {
         match (command.spec.handling, &command.source) {
             (Handling::Script, Some(source)) => {
                 let existed = self.items.iter().filter(|item| item.place.db == command.db && item.copy.is_some()).count();
-                shim::request(command, source, &self.setting(command), existed, &self.lists(index), self.is_metered)
+                let sent = self.given.sent.map(|sent| (sent, self.place.shard));
+                shim::request(command, source, &self.setting(command), existed, &self.lists(index), self.is_metered, sent)
             }
             (Handling::Script, None) => shim::unknown(command, |key| self.name(key)),
             _ => {
@@ -480,7 +484,7 @@ mod tests {
         let item = |name: &'static str, copy| Item { copy, ..Item::new(place(name), name.into(), true, false) };
         let items = [item("a", Some(copy)), item("b", None)];
         let participant = Participant::Slot(Slot::of(b"a"), 0);
-        let given = Given { hints: &Hints::new(), last: None, keeps_time: false, steps_max: 0, notes_use: false };
+        let given = Given { hints: &Hints::new(), last: None, keeps_time: false, steps_max: 0, notes_use: false, sent: None };
         let script = Script::new(&participant, place("a"), Job { commands: &commands, proto: Proto::Resp2, tries: 0 }, &items, given).await;
         assert_eq!(names(script.requests()), "MULTI RESTORE RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK EXEC");
         let renamed = decoded(&script.requests()[2]);

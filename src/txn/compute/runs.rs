@@ -78,13 +78,19 @@ impl Computations {
             (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
             let given = Given {
                 hints: &review.hints,
+                sent: Some(&self.sent),
                 last: last.as_ref(),
                 keeps_time: hold.is_some() && runs > 1,
                 steps_max: STEPS_MIN.saturating_mul(4_usize.saturating_pow(search.stops)),
                 notes_use: search.stops == 0
                     && (search.reads_all || job.commands.iter().any(|command| command.is_script() && command.used.is_none())),
             };
-            let worked = done!(self.work(job, items, given).await);
+            let mut worked = done!(self.work(job, items, given).await);
+            if job.commands.iter().zip(&worked.replies).any(|(command, reply)| command.source.is_some() && reply.starts_with(b"-NOSCRIPT"))
+            {
+                // The home has forgotten a script. The run has changed only copies.
+                worked = done!(Box::pin(self.work(job, items, Given { sent: None, ..given })).await);
+            }
             if let Some((_, error)) = worked.refused.first() {
                 // The home cannot read these values. They may come as commands, or another participant may be the home.
                 let spelt = worked.refused.iter().filter(|(index, _)| search.wants.of_mut(&items[*index]).commands());

@@ -41,12 +41,13 @@ use memchr::memmem;
 
 pub use self::token::{Refusal, Remedy, Token};
 use super::excerpt::{COUNTING, PLACED};
+use super::sent::{SentScripts, Variant};
 use super::source::Source;
 use super::{CrossShardCommand, meter};
 use crate::affinity::Affinity;
 use crate::command::{self, Flags};
 use crate::resp::{Request, error_reply};
-use crate::topology::Mode;
+use crate::topology::{Mode, ShardId};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::lua_text::{ARGUMENTS, code, digest, replace, wrapped};
 pub use crate::txn::protocol::lua_text::{NOBODY, keys_of};
@@ -277,16 +278,22 @@ pub(super) fn request(
     existed: usize,
     lists: &[(&'static str, Vec<Bytes>)],
     is_metered: bool,
+    sent: Option<(&SentScripts, ShardId)>,
 ) -> Request {
     let flags = flags(source.text());
     let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
-    // A server refuses EVAL_RO for a script that has flags without `no-writes`.
-    let verb: &[u8] = if is_called_so && !says_so && !flags.is_empty() { b"EVAL_RO" } else { b"EVAL" };
+    let is_checked = command.caller.is_some();
+    let text = || on_copies(source.text(), is_checked, is_metered);
+    let [verb, script] = match sent {
+        // A server refuses EVAL_RO for a script that has flags without `no-writes`.
+        _ if is_called_so && !says_so && !flags.is_empty() => ["EVAL_RO".into(), text()],
+        Some((sent, shard)) => sent.head(Variant { shard, source: digest(source.text()), is_checked, is_metered }, text),
+        None => ["EVAL".into(), text()],
+    };
     let most = command.guesses_max.min(GUESSES_MIN.max(4 * command.keys.len()));
     let clients: Vec<Bytes> = command.keys.iter().map(|(key, _)| command.request.arg_bytes(key.index as usize)).collect();
     let (copies, number) = (setting.copies(), |number: usize| Bytes::from(number.to_string()));
-    let text = on_copies(source.text(), command.caller.is_some(), is_metered);
-    let mut words = vec![Bytes::from_static(verb), text, number(command.keys.len())];
+    let mut words = vec![verb, script, number(command.keys.len())];
     words.extend(clients.iter().map(|key| Bytes::from([&copies[..], key].concat())));
     let rights = [if is_called_so || says_so { "" } else { "wp" }, if command.is_monitored { "m" } else { "" }, "l"].concat();
     words.extend(command.caller.as_ref().map(|caller| caller.rights.clone()));

@@ -1,0 +1,42 @@
+//! The scripts that a worker has sent to a shard for runs on copies. With its sandbox a script has some 30 KB, so it travels once.
+
+use std::cell::RefCell;
+
+use bytes::Bytes;
+use foldhash::HashMap;
+
+use crate::topology::ShardId;
+use crate::txn::protocol::lua_text::digest;
+
+/// A client's script in one of its sandboxes, at a shard.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct Variant {
+    pub(super) shard: ShardId,
+    /// The digest of the client's text.
+    pub(super) source: String,
+    pub(super) is_checked: bool,
+    pub(super) is_metered: bool,
+}
+
+/// The digests by which the shards know scripts, unless they have forgotten them.
+#[derive(Default)]
+pub(super) struct SentScripts(RefCell<HashMap<Variant, Bytes>>);
+
+impl SentScripts {
+    /// The first two words of a call of `variant`: its `text` the first time, and then its digest.
+    pub(super) fn head(&self, variant: Variant, text: impl FnOnce() -> Bytes) -> [Bytes; 2] {
+        let mut digests = self.0.borrow_mut();
+        if let Some(digest) = digests.get(&variant) {
+            return ["EVALSHA".into(), digest.clone()];
+        }
+        if digests.len() >= SCRIPTS_MAX {
+            digests.clear();
+        }
+        let text = text();
+        digests.insert(variant, digest(&text).into());
+        ["EVAL".into(), text]
+    }
+}
+
+/// Some clients put their values into the text, and never repeat a script.
+const SCRIPTS_MAX: usize = 4096;
