@@ -10,7 +10,7 @@ RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
 SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/tls/*.sh fuzz/*.sh)
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lint clean
+.PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
 
 help: ## Print this list
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -129,7 +129,7 @@ bench-ways: ## Measure each optimization on and off, through 1 and 16 wefts; ARG
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench --profile cost --bench compare -- ways $(ARGS)
 
-cost: ## Count weft's instructions for each operation and hold them against the record; ARGS=--record records them
+cost: ## Count what each operation costs weft and the shards, and hold that against the record; ARGS=--record records them
 	@deploy/need.sh cargo cc redis-server redis-cli valgrind
 	cargo bench --profile cost --bench compare -- cost $(ARGS)
 
@@ -149,12 +149,21 @@ test-dist: ## Install what `make dist` has built in scratch roots, and run it
 	@deploy/need.sh redis-server redis-cli
 	@deploy/package/test.sh $(TARGET_DIR)/dist
 
-lint: ## Check formatting, clippy, the documentation's links, the shell scripts and the Python programs
-	@deploy/need.sh cargo cc shellcheck
+lua: ## Write each script as a shard gets it to target/lua; the names have the digests
+	@deploy/need.sh cargo cc
+	rm -rf $(TARGET_DIR)/lua
+	cargo run --example lua $(TARGET_DIR)/lua
+
+lint: ## Check formatting, clippy, the documentation's links, the shell and Lua scripts and the Python programs
+	@deploy/need.sh cargo cc shellcheck luacheck
 	cargo fmt --check
 	cargo clippy --all-targets -- --deny warnings
 	RUSTDOCFLAGS='--deny warnings' cargo doc --no-deps --document-private-items
 	shellcheck $(SCRIPTS)
+	luacheck --quiet src/txn/protocol/lua
+	@$(MAKE) --silent lua
+	@# A linked function stands inside its caller, so its lines are longer, and its names may shadow the caller's.
+	luacheck --quiet --no-max-line-length --no-redefined $(TARGET_DIR)/lua
 	@$(MAKE) --silent $(RUFF) $(TARGET_DIR)/mypy/bin/mypy
 	$(RUFF) check
 	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/migrate

@@ -27,6 +27,7 @@ debian_package() {
         php) echo php-cli ;;
         chromedriver) echo chromium-driver ;;
         dockerd) echo docker.io ;;
+        luacheck) echo lua-check ;;
         *) echo "$1" ;;
     esac
 }

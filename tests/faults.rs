@@ -8,7 +8,6 @@
 mod assertion;
 mod at_one;
 mod cache;
-mod claims;
 mod clock;
 mod crash;
 mod databases;

@@ -1,5 +1,6 @@
 //! Each of weft's Lua scripts alone, on real servers of both flavors.
 
+mod bundles;
 mod holding;
 mod participant;
 
@@ -50,8 +51,8 @@ fn sets_next_to_each_other_are_carried_out_as_one_command_and_each_is_answered()
             shard.must_prepare(tid, &batch);
             shard.must_commit(tid, &batch, replies);
             shard.must_commit(tid, &batch, replies);
-            // One more MSET took the locks, and one closed the record.
-            let calls = format!("cmdstat_mset:calls={},", 2 + msets);
+            // One more MSET took the locks, one closed the record, and one added the replies.
+            let calls = format!("cmdstat_mset:calls={},", 3 + msets);
             assert!(String::from_utf8_lossy(&shard.run("INFO commandstats")).contains(&calls), "{calls} of {commands:?}");
         };
         check(&["SET a 1", "GET a", "SET a 2 EX 9", "SET a 3"], &[OK, "$1\r\n1\r\n", OK, OK], 0);

@@ -203,11 +203,11 @@ fn answer(name: &[u8], request: &Request, queued: &mut Option<usize>, out: &mut 
 fn step(request: &Request) -> String {
     let script = Script::ALL.into_iter().find(|script| script.sha1().as_bytes() == request.arg(1));
     match script {
-        Some(Script::Runs | Script::Guarded | Script::GuardedFull | Script::Watching | Script::WatchingFull) => "*1\r\n+OK\r\n",
+        Some(Script::Runs | Script::Guarded | Script::GuardedFull) => "*1\r\n+OK\r\n",
         Some(Script::Migrating | Script::MigratingFull) => "*1\r\n+OK\r\n",
         Some(Script::Page) => "*2\r\n$1\r\n0\r\n*0\r\n",
         Some(Script::Hold) => "*1\r\n$4\r\nheld\r\n",
-        Some(Script::Prepare | Script::PrepareFull | Script::PrepareWatched | Script::PrepareWatchedFull) => "*1\r\n$8\r\nprepared\r\n",
+        Some(Script::Prepare | Script::PrepareFull) => "*1\r\n$8\r\nprepared\r\n",
         Some(Script::Commit | Script::Reapply) => "*2\r\n$9\r\ncommitted\r\n*1\r\n:1\r\n",
         Some(Script::Fence) => "*2\r\n$7\r\naborted\r\n$1\r\n0\r\n",
         Some(Script::Unlock) => "*2\r\n:0\r\n*1\r\n$4\r\ngone\r\n",
@@ -220,7 +220,7 @@ fn step(request: &Request) -> String {
         Some(Script::Forget | Script::Forgets | Script::Resolving | Script::Tear | Script::Closed) => ":1\r\n",
         Some(Script::Own) => "*1\r\n:0\r\n",
         Some(Script::Enlist) => ":0\r\n",
-        Some(Script::Vet) => "$-1\r\n",
+        Some(Script::Vet | Script::Protect) => "$-1\r\n",
         Some(Script::Expiring) => "*1\r\n$-1\r\n",
         Some(Script::Fetch) => "*5\r\n:0\r\n:0\r\n*1\r\n$1\r\nv\r\n*0\r\n*0\r\n",
         Some(Script::Turn | Script::Peek) => "*2\r\n:1\r\n$0\r\n\r\n",

@@ -10,17 +10,19 @@
 //! | a step, as `request` and `answer` | [`hold`], [`prepare`], [`commit`], [`reapply`], [`abort`], [`fence`] (and inspect), [`unlock`], [`forget`] |
 //! | commands in one step, without a record | [`guarded`] |
 //! | commands that a server would refuse | `denial` |
-//! | how commands reach a participant | [`path`]; `snapshot` for reads of several, `watch` and `renewal` for WATCH |
+//! | how commands reach a participant | [`path`]; `snapshot` for reads of several, `watch`, [`protect`] and `renewal` for WATCH |
 //! | a step for many slots in one request | `bundle` |
 //! | steps without scripts | `scriptless`, on a connection that watches records ([`StepBatcher`](crate::upstream::StepBatcher)) |
 //! | answers | [`State`], [`Locked`], [`Refusal`] |
-//! | the scripts | `lua/`, put together by [`Script`] |
+//! | the scripts | [`Script`] lists the files in `lua/`; `linker` adds their libraries, and `fields` packs their arguments |
 
 pub(super) mod answer;
 mod batch;
-pub(super) mod bundle;
+pub mod bundle;
 pub(super) mod denial;
+pub(super) mod fields;
 mod id;
+mod linker;
 mod native_reply;
 mod participant;
 pub mod record;
@@ -42,6 +44,7 @@ pub(super) mod migration_guard;
 pub mod part;
 pub mod path;
 pub mod prepare;
+pub mod protect;
 pub mod reapply;
 pub(super) mod renewal;
 pub mod runs;

@@ -348,7 +348,7 @@ impl ParticipantDriver {
     /// Prepare where it consumes a watch.
     async fn prepare_watched(&self, shards: &Shards, terms: &Terms, at: usize, renewable: &Renewable) -> Result<Event, Event> {
         self.reached.replace(renewable.node());
-        let answer = renewable.prepare(terms, &self.batch, &self.run_id(shards)).await;
+        let answer = renewable.prepare(shards, terms, &self.batch, &self.run_id(shards)).await;
         answer.map(|answer| Event::Prepare(at, answer)).map_err(|result| self.without_vote(shards, at, result))
     }
 
@@ -368,7 +368,9 @@ impl ParticipantDriver {
                 Event::Refused(at, Step::Prepare, Refusal { kind, ..refusal })
             }
             // The script may have stopped half way: only a fence can tell.
-            Conditional::Ran(_) | Conditional::Unknown | Conditional::Unwatched => Event::Lost(at, Step::Prepare),
+            Conditional::Ran(_) | Conditional::Protected(..) | Conditional::Unknown | Conditional::Unwatched => {
+                Event::Lost(at, Step::Prepare)
+            }
         }
     }
 
@@ -382,7 +384,7 @@ impl ParticipantDriver {
         request: &impl Frame,
     ) -> Option<Result<Event, Event>> {
         self.reached.replace(Some(Rc::clone(watching.leased.node())));
-        let result = match watching.run_if_unchanged(request).await {
+        let result = match watching.run_if_unchanged(request, None).await {
             Conditional::Ran(reply) => match prepare::answer(&reply) {
                 Ok(answer) => return Some(Ok(Event::Prepare(at, answer))),
                 Err(refusal) if refusal.kind.is_passing() => return None,

@@ -40,8 +40,8 @@ impl Watching {
     }
 
     /// Lets `call` run if no watched key has changed. This consumes the watch.
-    pub(super) async fn run_if_unchanged(&mut self, call: &impl Frame) -> Conditional {
-        let result = match self.leased.write(&Conditional::requests(call)).await {
+    pub(super) async fn run_if_unchanged(&mut self, call: &impl Frame, protect: Option<&dyn Frame>) -> Conditional {
+        let result = match self.leased.write(&Conditional::requests(call, protect)).await {
             Ok(replies) => Conditional::read(&replies),
             Err(UpstreamError::NotSent) => Conditional::Lost,
             Err(UpstreamError::MaybeApplied) => Conditional::Unknown,

@@ -5,7 +5,7 @@ use weft::txn::Script;
 
 use super::wire::{Wire, call_of};
 use super::*;
-use crate::support::{Fault, PATIENCE, Way, eventually};
+use crate::support::{Fault, PATIENCE, Server, Way, eventually};
 
 /// Removes every script from the second shard right before the next call of `script`.
 fn forget_before(wire: &Wire, script: Script, begin: impl FnOnce()) {
@@ -130,6 +130,50 @@ fn a_watch_is_not_broken_by_scripts_that_shards_have_forgotten() {
             other.must_ok("SCRIPT FLUSH");
             assert!(sets(keys), "{mode:?} {keys:?}: flushed through weft");
         }
+    }
+}
+
+#[test]
+fn an_exec_whose_script_is_forgotten_after_watch_answers_nil_only_after_a_write() {
+    for mode in Mode::ALL {
+        let wire = Wire::start(mode);
+        let (mut client, mut other) = (wire.weft.client(), wire.weft.client());
+        for (script, keys) in [(Script::Guarded, &wire.keys[1..]), (Script::Prepare, &wire.keys[..])] {
+            for is_written in [false, true] {
+                keys.iter().for_each(|key| client.must_ok(&["SET", key, "0"]));
+                client.must_ok(&format!("WATCH {}", keys.join(" ")));
+                forget_before(&wire, script, || {
+                    send_transaction(&mut client, increments(keys));
+                    if is_written {
+                        wire.proxy.must_spring();
+                        other.must_ok(&["SET", &wire.keys[1], "0"]);
+                    }
+                });
+                let expected = if is_written { Reply::NilArray } else { Reply::array(vec![1; keys.len()]) };
+                assert_eq!(client.receive(), expected, "{mode:?} {script:?}");
+                // A nil does not wait for the other shard's abort, but these writes wait for every lock.
+                keys.iter().for_each(|key| client.must_int(&["INCR", key], if is_written { 1 } else { 2 }));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_script_over_shards_travels_once_and_again_when_it_is_forgotten() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let (weft, keys) = (Weft::start(&shards), keys(&shards, 2, "k"));
+    let (mut client, text) = (weft.client(), "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])");
+    let received = |server: &Server| -> usize {
+        let stats = server.client().call("INFO stats").text().unwrap();
+        stats.lines().find_map(|line| line.strip_prefix("total_net_input_bytes:")).unwrap().parse().unwrap()
+    };
+    for round in [0, 20] {
+        (1..=10).for_each(|count| client.must_int(&["EVAL", text, "2", &keys[0], &keys[1]], round + count));
+        shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG RESETSTAT"));
+        (11..=20).for_each(|count| client.must_int(&["EVAL", text, "2", &keys[0], &keys[1]], round + count));
+        let bytes = shards.servers().iter().map(received).sum::<usize>() / 10;
+        assert!(bytes < 20_000, "{bytes} bytes for each call");
+        shards.servers().iter().for_each(|server| server.client().must_ok("SCRIPT FLUSH"));
     }
 }
 

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use super::semi_sync::{counted, torn_keys};
 use super::*;
-use crate::admin::Administered;
 use crate::support::{Lagging, PATIENCE, Server, earlier, eventually};
 
 /// A transaction that writes a new key at the first shard, and one at another.

@@ -133,7 +133,7 @@ fn an_exec_that_a_changed_key_ends_gives_back_what_it_shares() {
     other.must_ok(&format!("SET {} 5", keys[1]));
     let owner = "1-1-1-1";
     shards.lock(&keys[0], owner, 9_999_999_999_999);
-    proxy.set(Way::Requests, Script::PrepareWatched.head()[1], Fault::Hold);
+    proxy.set(Way::Requests, Script::Prepare.head()[1], Fault::Hold);
     send_transaction(&mut client, increments(&keys));
     proxy.must_spring();
     let executed = || changed.client().call("INFO commandstats").text().is_some_and(|stats| stats.contains("cmdstat_exec:"));
@@ -157,7 +157,7 @@ fn a_key_that_has_changed_behind_a_lock_is_not_counted_as_a_lost_watch() {
     other.must_ok(&format!("SET {} 5", keys[1]));
     let owner = "1-1-1-1";
     shards.lock(&keys[0], owner, 9_999_999_999_999);
-    proxy.set(Way::Requests, Script::PrepareWatched.head()[1], Fault::Hold);
+    proxy.set(Way::Requests, Script::Prepare.head()[1], Fault::Hold);
     send_transaction(&mut client, increments(&keys));
     proxy.must_spring();
     let mut says = |field: &str| other.call("INFO weft").text().is_some_and(|info| info.contains(field));

@@ -280,7 +280,7 @@ fn sets_in_many_slots_keep_their_replies_for_a_commit_that_is_sent_again() {
     proxies[1].set(Way::Requests, Script::Commits.sha1(), Fault::Hold);
     send_transaction(&mut client, keys.iter().map(|key| format!("SET {key} 2")));
     proxies[1].must_spring();
-    proxies[1].set(Way::Replies, "*32\r\n:1\r\n", Fault::Cut);
+    proxies[1].set(Way::Replies, ":32\r\n", Fault::Cut);
     proxies[1].release();
     proxies[1].must_spring();
     assert_eq!(client.receive(), Reply::Array(vec![Reply::ok(); KEYS]));

@@ -107,7 +107,7 @@ fn a_lost_prepare_on_a_watching_connection_is_settled_too() {
         let wire = Wire::start(mode);
         let mut client = wire.weft.client();
         client.must_ok(&format!("WATCH {}", wire.keys[1]));
-        wire.proxy.set(way, pattern(way, Script::PrepareWatched, "prepared"), Fault::Cut);
+        wire.proxy.set(way, pattern(way, Script::Prepare, "prepared"), Fault::Cut);
         send_transaction(&mut client, increments(&wire.keys));
         // The fence tells whether the prepare had arrived. If not, the watch is lost with its connection.
         let (reply, value) = match way {
@@ -301,9 +301,7 @@ fn an_exec_that_outlasts_its_lease_reports_no_write() {
     let wire = Wire::with(Mode::Static, |setup| setup.set("upstream.reply_timeout_ms", 20_000));
     let (other, mut client, [a, b]) = (setup(&wire.shards).start(), wire.weft.client(), [&wire.keys[0], &wire.keys[1]]);
     client.must_ok(&format!("MSET {a} 1 {b} 1"));
-    for (step, commands) in
-        [(Script::PrepareWatched, increments(&wire.keys).collect()), (Script::PrepareFull, vec![format!("RENAME {a} {b}")])]
-    {
+    for (step, commands) in [(Script::Prepare, increments(&wire.keys).collect()), (Script::PrepareFull, vec![format!("RENAME {a} {b}")])] {
         client.must_ok(&format!("WATCH {a} {b}"));
         wire.proxy.set(Way::Requests, call_of(step), Fault::Hold);
         send_transaction(&mut client, commands);

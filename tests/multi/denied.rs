@@ -115,7 +115,7 @@ fn a_right_counts_from_the_moment_at_which_it_changes() {
     }
 }
 
-/// `src/txn/protocol/lua/denial.lua` knows these two, because only Redis 8 checks the number of arguments for a script.
+/// `src/txn/protocol/lua/lib/rights.lua` knows these two, because only Redis 8 checks the number of arguments for a script.
 #[test]
 fn the_servers_differ_in_the_number_of_arguments_of_two_commands_with_keys() {
     let arities = |flavor| {
@@ -169,14 +169,17 @@ fn sets_that_were_prepared_without_a_script_wait_for_the_right_to_mset() {
 #[test]
 fn a_commit_that_a_missing_right_stops_runs_its_commands_once() {
     let shards = Shards::fixed(Flavor::Redis, 2);
-    let (weft, mut shard) = (Weft::setup(&shards).set("transactions.patience_ms", 300).start(), shards.servers()[1].client());
-    let (mut client, keys) = (weft.client(), [0, 1].map(|index| shards.key_on(index, "k")));
-    shard.must_ok("ACL SETUSER default -set");
-    client.must_ok("MULTI");
-    keys.iter().for_each(|key| client.must_queue(&["INCR", key]));
-    client.must_err("EXEC", "TXNPENDING");
-    shard.must_ok("ACL SETUSER default +set");
-    client.must_reply(&["MGET", &keys[0], &keys[1]], Reply::array(["1", "1"]));
+    let (weft, mut shard) = (Weft::start(&shards), shards.servers()[1].client());
+    let mut client = weft.client();
+    // Commit needs one of these behind the commands.
+    shard.must_ok("ACL SETUSER default -smove -srem");
+    for (name, replies) in [("lone", &[1, 1][..]), ("several", &[1, 1, 2, 2][..])] {
+        let keys = [0, 1].map(|index| shards.key_on(index, name));
+        client.must_ok("MULTI");
+        keys.iter().cycle().take(replies.len()).for_each(|key| client.must_queue(&["INCR", key]));
+        client.must_reply("EXEC", Reply::array(replies.to_vec()));
+        shard.must_bulk(&["GET", &keys[1]], &(replies.len() / 2).to_string());
+    }
 }
 
 #[test]

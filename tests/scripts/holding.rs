@@ -1,8 +1,9 @@
 //! Locks without a record, and the state of a watching client when a lock blocks it.
 
-use weft::txn::guarded::{self, WatchingAnswer};
+use bytes::Bytes;
 use weft::txn::protocol::hold;
-use weft::txn::{State, prepare};
+use weft::txn::protocol::protect::{self, After};
+use weft::txn::{State, guarded, prepare};
 
 use super::on_each;
 use super::participant::{assert_lock_of, batch};
@@ -55,52 +56,29 @@ fn hold_meets_locks_and_tombstones_as_prepare_does() {
 }
 
 #[test]
-fn a_client_whose_watch_is_used_up_shares_what_it_has_watched() {
+fn a_step_that_uses_up_a_watch_in_vain_leaves_shared_locks_on_the_watched_keys() {
     on_each(|mut shard| {
-        let (other, tid) = (shard.begin(0), shard.begin(0));
-        shard.must_prepare(other, &batch("x:queue x:both", &["SET queue 1"]));
-        let (own, watched) = (batch("x:queue s:job x:both", &["SET queue 2"]), ["job", "both"].map(Into::into));
-        let terms = shard.terms(tid);
-        let ask = |shard: &mut super::participant::Shard| {
-            let reply = shard.call(&guarded::watching(&terms, &own, &watched));
-            guarded::watching_answer(&reply, &own.commands)
-        };
-        match ask(&mut shard) {
-            Ok(WatchingAnswer::Shared { locked, owners }) => {
-                assert_lock_of(locked, other);
-                assert_eq!(owners, [other], "it may still write `both`, and has no lock on `job`");
+        for after in [After::Guarded, After::Prepare] {
+            let (other, tid) = (shard.begin(0), shard.begin(0));
+            shard.must_prepare(other, &batch("x:queue x:both", &["SET queue 1"]));
+            let (own, terms) = (batch("x:queue s:job x:both", &["SET queue 2"]), shard.terms(tid));
+            let step =
+                if after == After::Guarded { guarded::watching(&own, terms.proto, false) } else { prepare::watched(&terms, &own, "run-1") };
+            let protect = protect::request(&terms, &own.participant, after, ["job", "both"].map(Bytes::from).iter());
+            assert!(shard.call(&step).starts_with(format!("-WEFTLOCKED {other} ").as_bytes()));
+            assert_eq!(protect::answer(&shard.call(&protect)), Some(vec![other]), "it may still write `both`, and has no lock on `job`");
+            for (key, shares) in [("job", true), ("both", true), ("queue", false)] {
+                shard.must(&format!("HEXISTS __weft:s:{key} {tid}"), if shares { ":1\r\n" } else { ":0\r\n" });
             }
-            other => panic!("{other:?}"),
-        }
-        shard.must("HKEYS __weft:s:job", &format!("*1\r\n${}\r\n{tid}\r\n", tid.to_string().len()));
-        shard.must("SCARD __weft:g", ":2\r\n");
-        shard.must_commit(other, &batch("x:queue x:both", &["SET queue 1"]), &["+OK\r\n"]);
-        assert_eq!(ask(&mut shard), Ok(WatchingAnswer::Done(vec!["+OK\r\n".into()])), "what it shares is not in its own way");
-    });
-}
+            shard.must("SCARD __weft:g", ":2\r\n");
+            let writer = shard.begin(0);
+            shard.must_be_locked(writer, &batch("x:job", &[]), tid);
 
-#[test]
-fn prepare_that_uses_up_a_watch_shares_what_was_watched_if_it_meets_a_lock() {
-    on_each(|mut shard| {
-        let (other, tid) = (shard.begin(0), shard.begin(0));
-        shard.must_prepare(other, &batch("x:queue x:both", &["SET queue 1"]));
-        let (own, terms) = (batch("x:queue s:job x:both", &["SET queue 2"]), shard.terms(tid));
-        let request = prepare::watched(&terms, &own, "run-1", |key| key != b"queue");
-        let reply = shard.call(&request);
-        match prepare::watched_answer(&reply) {
-            Ok((prepare::Answer::Locked(locked), owners)) => {
-                assert_lock_of(locked, other);
-                assert_eq!(owners, [other], "it may still write `both`, and has no lock on `job`");
-            }
-            other => panic!("{other:?}"),
+            shard.run("FLUSHALL");
+            shard.call(&step);
+            assert_eq!(protect::answer(&shard.call(&protect)), None);
+            shard.must("EXISTS __weft:h __weft:s:both __weft:w:", ":0\r\n");
+            shard.must("EXISTS queue __weft:x:queue", ":1\r\n");
         }
-        for (key, shares) in [("job", true), ("both", true), ("queue", false)] {
-            shard.must(&format!("HEXISTS __weft:s:{key} {tid}"), if shares { ":1\r\n" } else { ":0\r\n" });
-        }
-        shard.must_commit(other, &batch("x:queue x:both", &["SET queue 1"]), &["+OK\r\n"]);
-        let reply = shard.call(&request);
-        let prepared = prepare::Answer::Found(State::Prepared);
-        assert_eq!(prepare::watched_answer(&reply), Ok((prepared, Vec::new())), "what it shares is not in its own way");
-        shard.must_commit(tid, &own, &["+OK\r\n"]);
     });
 }

@@ -2,20 +2,22 @@
 //!
 //! The commands run as a guarded script inside `MULTI … EXEC` on the watching connection. If another transaction's lock blocks them, EXEC
 //! has consumed the watch. So the transaction takes [shared locks](Renewal) on the watched keys until the connection watches them
-//! again. Then it waits without locks until the other transaction's lock is gone.
+//! again. Then it waits without locks until the other transaction's lock is gone. If the server lacks the script, the watch is renewed
+//! likewise, and the next call carries the text.
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use crate::metrics::Counter;
-use crate::resp::{Pieces, Proto, Request};
+use crate::resp::{Proto, Request};
 use crate::route::Place;
 use crate::txn::one_phase::refused;
 use crate::txn::outcome::{ExecError, Executed};
-use crate::txn::protocol::guarded::{self, WatchingAnswer};
+use crate::txn::protocol::guarded::{self, Answer};
+use crate::txn::protocol::protect::{self, After};
 use crate::txn::protocol::renewal::Renewal;
 use crate::txn::protocol::watch::{Conditional, Fate};
-use crate::txn::protocol::{Batch, Command, Refused};
+use crate::txn::protocol::{Batch, Command, Refusal, Refused};
 use crate::txn::shards::target::Attempt;
 use crate::txn::wait::Waits;
 use crate::txn::watch::outset::Outset;
@@ -35,28 +37,43 @@ impl Watching {
         assert!(self.is_apart() && !batch.is_native(), "one script at one participant vouches for all watched keys");
         let watched: Vec<Bytes> = self.keys.iter().flat_map(|(_, keys)| keys).cloned().collect();
         let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
+        if std::mem::replace(&mut self.proto, proto) != proto {
+            // The client has changed its protocol version since WATCH. Poisoned, the connection goes to no other client. If this call
+            // fails, so does the next one.
+            self.leased.poison();
+            let _ = Box::pin(self.leased.call(&[Request::new(&["HELLO", if proto == Proto::Resp3 { "3" } else { "2" }])])).await;
+        }
+        // A server that forbids digests has no transactions over shards, but this one can run.
+        let mut by_text = waits.shards.refuse_unfit(self.keys.iter().map(|(place, _)| place), || false).is_err();
         loop {
             let terms = waits.shards.terms(proto);
-            let answer = match self.attempt(waits, &guarded::watching(&terms, batch, &watched), batch, proto).await? {
-                Ok(answer) => answer,
-                Err(broken) => return Ok(broken),
-            };
-            let (locked, owners) = match answer {
-                WatchingAnswer::Done(replies) => {
-                    if guarded::mset_argc(&batch.commands).is_some() {
-                        waits.shards.counts.count_joined(Command::joined_as_one(&batch.commands));
-                    }
-                    return Ok(Executed::Replies(replies));
-                }
-                WatchingAnswer::Shared { locked, owners } => (locked, owners),
+            let protect = protect::request(&terms, &batch.participant, After::Guarded, watched.iter());
+            let (reply, owners) = match self.run_if_unchanged(&guarded::watching(batch, proto, by_text), Some(&protect)).await {
+                Conditional::Ran(reply) | Conditional::Refused(reply) => return result(waits, batch, reply),
+                Conditional::Protected(reply, owners) => (reply, owners),
+                Conditional::Changed => return Ok(Executed::WatchBroken),
+                Conditional::Lost => return Ok(waits.shards.watch_lost()),
+                Conditional::Unknown | Conditional::Unwatched => return Err(ExecError::OutcomeUnknown),
             };
             // Locks are rare: boxed, so that not every EXEC reserves room for them.
             let protection = Protection { shards: &waits.shards, tid: terms.tid, batch, since: Instant::now() };
+            let locked = match guarded::watching_answer(&reply, &batch.commands) {
+                Ok(Answer::Locked(locked)) => Some(locked),
+                Err(Refusal { kind: Refused::NoScript, .. }) if !by_text => None,
+                _ => {
+                    Box::pin(protection.release()).await;
+                    return result(waits, batch, reply);
+                }
+            };
             match Box::pin(protection.renew(Renewal::Shared(owners), &mut self)).await {
                 Fate::Unchanged if !Box::pin(self.has_expired(expiring)).await => {}
                 Fate::Unchanged | Fate::Changed => return Ok(Executed::WatchBroken),
                 Fate::Lost => return outset.lost(&waits.shards),
             }
+            let Some(locked) = locked else {
+                by_text = true;
+                continue;
+            };
             // Each refusal leaves shared locks for some round trips. If clients sent their commands again whatever the state of the locks,
             // they would refuse each other long after the first lock was gone.
             if timeout_at(deadline, Box::pin(waits.wait_until_free(batch, locked))).await.is_err() {
@@ -66,35 +83,23 @@ impl Watching {
         waits.shards.counts.count(Counter::LockTimeouts);
         Err(ExecError::LockWait)
     }
+}
 
-    /// Sends `call` inside `MULTI … EXEC`, which consumes the watch. Returns the result of EXEC in place of an answer if the watch was
-    /// broken.
-    async fn attempt(
-        &mut self,
-        waits: &Waits,
-        call: &Pieces,
-        batch: &Batch,
-        proto: Proto,
-    ) -> Result<Result<WatchingAnswer, Executed>, ExecError> {
-        if std::mem::replace(&mut self.proto, proto) != proto {
-            // The client has changed its protocol version since WATCH. Poisoned, the connection goes to no other client. If this call
-            // fails, so does the next one.
-            self.leased.poison();
-            let _ = Box::pin(self.leased.call(&[Request::new(&["HELLO", if proto == Proto::Resp3 { "3" } else { "2" }])])).await;
+/// The result of an EXEC whose last call has got `reply`.
+fn result(waits: &Waits, batch: &Batch, reply: Bytes) -> Result<Executed, ExecError> {
+    match guarded::watching_answer(&reply, &batch.commands) {
+        Ok(Answer::Done(replies)) => {
+            if guarded::mset_argc(&batch.commands).is_some() {
+                waits.shards.counts.count_joined(Command::joined_as_one(&batch.commands));
+            }
+            Ok(Executed::Replies(replies))
         }
-        let answer = match self.run_if_unchanged(call).await {
-            Conditional::Ran(answer) | Conditional::Refused(answer) => answer,
-            Conditional::Changed => return Ok(Err(Executed::WatchBroken)),
-            Conditional::Lost => return Ok(Err(waits.shards.watch_lost())),
-            Conditional::Unknown | Conditional::Unwatched => return Err(ExecError::OutcomeUnknown),
-        };
-        match guarded::watching_answer(&answer, &batch.commands) {
-            Ok(answer) => Ok(Ok(answer)),
-            Err(refusal) if refusal.kind == Refused::Malformed => Err(ExecError::OutcomeUnknown),
-            Err(_) => match refused::<()>(answer) {
-                Attempt::Failed(error) => Err(error),
-                Attempt::Done(()) | Attempt::Locked(_) | Attempt::Redirected(_) => Ok(Err(waits.shards.watch_lost())),
-            },
-        }
+        // The server has refused to protect the keys, so the transaction cannot wait.
+        Ok(Answer::Locked(_)) => Err(ExecError::LockWait),
+        Err(refusal) if refusal.kind == Refused::Malformed => Err(ExecError::OutcomeUnknown),
+        Err(_) => match refused::<()>(reply) {
+            Attempt::Failed(error) => Err(error),
+            Attempt::Done(()) | Attempt::Locked(_) | Attempt::Redirected(_) => Ok(waits.shards.watch_lost()),
+        },
     }
 }

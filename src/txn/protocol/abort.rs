@@ -3,15 +3,13 @@
 use bytes::Bytes;
 
 use super::answer::{self, Said};
-use super::script::Locks;
+use super::script::{Locks, Names};
 use super::{KeyLock, Participant, Refusal, Script, State, TxnId};
 use crate::resp::Pieces;
 
 /// The abort at `participant`, whose record has `keys`.
 pub fn request(tid: TxnId, participant: &Participant, keys: &[KeyLock]) -> Pieces {
-    let mut call = Script::Abort.begin_with_locks(tid, participant, keys, Locks::Own, 1, 0);
-    KeyLock::write_exclusive(keys, &mut call);
-    call.finish()
+    Script::Abort.step(Names { tid, at: participant, keys, locks: Locks::Own }, None, |fields| fields)
 }
 
 /// Reads the answer: the state after the abort.

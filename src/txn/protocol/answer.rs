@@ -153,15 +153,6 @@ pub(in crate::txn) fn error_or_lock(frame: &Bytes) -> Result<Option<Locked>, Ref
     parse_locked(locked).map(Some).ok_or_else(|| Refusal { kind: Refused::Malformed, text: text.clone() })
 }
 
-/// Returns the lock if `frame` names one, with the owners that follow it.
-pub(super) fn lock_and_owners(frame: &Bytes) -> Result<Option<(Locked, Vec<TxnId>)>, Refusal> {
-    let Some(text) = frame.strip_prefix(b"-WEFTLOCKED ") else { return Ok(None) };
-    let mut words = std::str::from_utf8(text).map_err(|_| Malformed)?.split_whitespace();
-    let lock = words.next().zip(words.next()).and_then(|(owner, left)| parse_locked(format!("{owner} {left}").as_bytes()));
-    let owners = words.map(str::parse).collect::<Result<_, Malformed>>()?;
-    Ok(Some((lock.ok_or(Malformed)?, owners)))
-}
-
 impl State {
     /// The state that `word` names.
     pub(in crate::txn) fn of(word: &[u8], rest: &[Bytes]) -> Result<Self, Refusal> {

@@ -59,11 +59,6 @@ impl KeyLock {
         Self::exclusive_first(keys).map(|lock| lock.mode.letter()).collect()
     }
 
-    /// Writes how many of `keys` are held exclusively.
-    pub(super) fn write_exclusive(keys: &[Self], out: &mut FrameWriter) {
-        out.number(keys.iter().filter(|lock| lock.is_exclusive()).count() as u64);
-    }
-
     /// Rebuilds the locks from the keys and the mode letters of a record.
     pub(in crate::txn) fn zip(keys: Vec<Bytes>, modes: &[u8]) -> Option<Vec<Self>> {
         if keys.len() != modes.len() {
@@ -243,7 +238,7 @@ impl Batch {
         self.commands.iter().all(|command| NAMES.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(command.request.arg(0))))
     }
 
-    /// Writes the commands as a part of an argument, as the record stores them: msgpack, an array of arrays of kind and arguments.
+    /// Writes the commands as an argument or a part of one, as the record stores them: msgpack, an array of arrays of kind and arguments.
     pub(in crate::txn) fn write(&self, out: &mut FrameWriter) {
         out.copy(&array(Command::staged(&self.commands).count()));
         Command::staged(&self.commands).for_each(|staged| staged.write(out));
@@ -326,7 +321,7 @@ pub(in crate::txn) fn string(text: &[u8], mut write: impl FnMut(&[u8])) {
 }
 
 /// The head of a msgpack string, `fixstr` or `str 32`.
-fn string_head(len: usize, write: impl FnOnce(&[u8])) {
+pub(super) fn string_head(len: usize, write: impl FnOnce(&[u8])) {
     let [a, b, c, d] = (len as u32).to_be_bytes();
     if len < STR_BYTES_MIN { write(&[0xa0 | d]) } else { write(&[0xdb, a, b, c, d]) }
 }

@@ -7,20 +7,15 @@
 use bytes::Bytes;
 
 use super::answer::{self, Said};
-use super::script::Locks;
+use super::script::{Locks, Names};
 use super::{Command, KeyLock, LockMode, Participant, Refusal, Script, State, TxnId, internal_keys};
 use crate::resp::{Pieces, Request, Value, elements};
 
 /// The commit at `participant`, whose record has `keys`. With `all`, the script also runs a batch that should run natively, if it can run
 /// all of its commands.
 pub fn request(tid: TxnId, participant: &Participant, keys: &[KeyLock], kept_reply_bytes_max: u32, all: bool) -> Pieces {
-    let mut call = Script::Commit.begin_with_locks(tid, participant, keys, Locks::Own, 2 + usize::from(all), 0);
-    KeyLock::write_exclusive(keys, &mut call);
-    call.number(kept_reply_bytes_max.into());
-    if all {
-        call.arg(b"all");
-    }
-    call.finish()
+    let names = Names { tid, at: participant, keys, locks: Locks::Own };
+    Script::Commit.step(names, None, |fields| fields.number(kept_reply_bytes_max.into()).flag(all))
 }
 
 /// A participant's answer to commit.
@@ -43,6 +38,9 @@ pub struct Left {
 
 /// Reads the answer. `commands` are those of the batch, if they are known. They bring the replies into the form that the client expects.
 pub fn answer(frame: &Bytes, commands: &[Command]) -> Result<Answer, Refusal> {
+    if let Some(reply) = lone_reply(frame) {
+        return Ok(Answer::Found(State::Committed(Some(vec![frame.slice_ref(reply)])).restored(commands)));
+    }
     if let Some(replies) = frame.strip_prefix(DONE) {
         return Ok(Answer::Found(State::Committed(elements(&frame.slice_ref(replies))?).restored(commands)));
     }
@@ -59,7 +57,13 @@ pub fn answer(frame: &Bytes, commands: &[Command]) -> Result<Answer, Refusal> {
     }
 }
 
-/// The beginning of the usual answer: `Committed`. The replies follow.
+/// The reply in the short answer for a lone integer or OK. That answer is a string: `committed`, and the reply's line.
+fn lone_reply(frame: &[u8]) -> Option<&[u8]> {
+    let [b'$', _, _, text @ ..] = frame else { return None };
+    text.strip_prefix(b"\r\ncommitted\r\n")
+}
+
+/// The beginning of the answer for other replies: `Committed`. The replies follow.
 const DONE: &[u8] = b"*2\r\n$9\r\ncommitted\r\n";
 
 /// A command of a batch as the scripts store it: its kind, then its arguments.

@@ -1,7 +1,7 @@
 //! Commands that a server refuses to queue after MULTI: it lacks them, has renamed them, or forbids them to weft's user.
 //!
 //! On one server such a command aborts its whole transaction. Inside a script it only fails. So every script that runs or stages a client's
-//! commands asks the server first (`lua/denial.lua`), and answers with the server's words for the refusal.
+//! commands asks the server first (`lua/lib/rights.lua`), and answers with the server's words for the refusal.
 
 use super::Script;
 use crate::resp::Request;

@@ -4,13 +4,11 @@
 //! is unknown whether the commands ran, and they are never sent again.
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
-use super::internal_keys::{EXCLUSIVE, SHARED, write};
+use super::fields::Fields;
+use super::internal_keys::{EXCLUSIVE, PROBE, SHARED, write};
 use super::script::SCRIPT_ARGS_MAX;
-use super::{
-    Batch, Command, KeyLock, Kind, LockMode, Locked, Participant, Refusal, Script, Terms, TxnId, answer, batch, internal_keys, memory,
-};
+use super::{Batch, Command, KeyLock, Kind, LockMode, Locked, Participant, Refusal, Script, answer, batch, internal_keys, memory};
 use crate::resp::{Pieces, Proto, Request, elements};
 
 /// A participant's answer to a guarded batch.
@@ -34,9 +32,9 @@ pub fn request_though_full(participant: &Participant, keys: &[KeyLock], commands
 
 fn request_by(script: Script, participant: &Participant, keys: &[KeyLock], commands: &[Command], proto: Proto) -> Request {
     let mut declared = locks(participant, keys);
-    let (count, counts) = (declared.len().to_string(), argcs(commands));
+    let (head, counts) = (fields(declared.len(), commands.len(), proto), argcs(commands));
     declared.extend(keys.iter().map(|lock| lock.key.clone()));
-    let mut args: Vec<&[u8]> = vec![count.as_bytes(), batch::proto(proto)];
+    let mut args: Vec<&[u8]> = vec![head.bytes()];
     push_commands(&mut args, commands, &counts);
     script.call(&declared, &args)
 }
@@ -75,30 +73,21 @@ pub fn answer(frame: &Bytes, commands: &[Command]) -> Result<Answer, Refusal> {
     Ok(Answer::Done(replies.into_iter().zip(commands).map(|(reply, command)| command.restore(reply)).collect()))
 }
 
-/// The same for the transaction of a client that watches the keys `watched`. If it is refused, the transaction takes shared locks on them.
+/// The request that runs `batch` under guard inside EXEC, on a connection that watches keys. [`protect`](super::protect) follows it.
 ///
 /// A refusal by the server consumes the watch. So this calls the script for a full memory at once, if the commands need no memory.
-pub fn watching(terms: &Terms, batch: &Batch, watched: &[Bytes]) -> Pieces {
+pub fn watching(batch: &Batch, proto: Proto, by_text: bool) -> Pieces {
     let Batch { participant: at, keys, commands } = batch;
     let locks = keys.len() + keys.iter().filter(|lock| lock.is_exclusive()).count();
     let mset = mset_argc(commands);
     let args = mset.map_or_else(|| commands.iter().map(|command| 2 + command.request.argc()).sum(), |argc| 2 + argc);
     let size = NAMES_BYTES * keys.len() + commands.iter().map(|command| command.request.bytes().len()).sum::<usize>();
-    let mut call = watching_script(batch).begin(locks + keys.len(), 3 + args, size);
+    let script = if memory::needs_no_memory(batch) { Script::GuardedFull } else { Script::Guarded };
+    let mut call = script.begin_by(by_text, locks + keys.len(), 1 + args, size);
     keys.iter().for_each(|lock| write(&mut call, at, EXCLUSIVE, &lock.key));
     keys.iter().filter(|lock| lock.is_exclusive()).for_each(|lock| write(&mut call, at, SHARED, &lock.key));
     keys.iter().for_each(|lock| call.arg(&lock.key));
-
-    let mut watched: SmallVec<[&Bytes; 4]> = watched.iter().collect();
-    watched.sort_unstable();
-    let mut about = SmallVec::<[u8; 96]>::new();
-    for word in [terms.tid.name().as_bytes(), b" ", itoa::Buffer::new().format(terms.lease_ms).as_bytes(), b" "] {
-        about.extend_from_slice(word);
-    }
-    about.extend(keys.iter().map(|lock| if watched.binary_search(&&lock.key).is_ok() { b'w' } else { b'-' }));
-    call.arg(&about);
-    call.number(locks as u64);
-    call.arg(batch::proto(terms.proto));
+    call.arg(fields(locks, mset.map_or(commands.len(), |_| 1), proto).name(at, PROBE, b"").bytes());
     if let Some(argc) = mset {
         call.number(argc as u64);
         call.arg(Kind::Set.letter());
@@ -120,37 +109,19 @@ pub(in crate::txn) fn mset_argc(commands: &[Command]) -> Option<usize> {
     argc.filter(|argc| commands.len() > 1 && *argc <= SCRIPT_ARGS_MAX)
 }
 
-/// The script that [`watching`] calls for `batch`.
-fn watching_script(batch: &Batch) -> Script {
-    if memory::needs_no_memory(batch) { Script::WatchingFull } else { Script::Watching }
-}
-
-/// A participant's answer to [`watching`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WatchingAnswer {
-    /// The commands ran: their replies, one frame each.
-    Done(Vec<Bytes>),
-    /// Nothing ran, and the transaction has shared locks on the watched keys. Each of `owners` has an exclusive lock on one of them and may
-    /// still write it.
-    Shared {
-        /// The lock that blocked the commands.
-        locked: Locked,
-        /// The owners of exclusive locks on watched keys.
-        owners: Vec<TxnId>,
-    },
-}
-
-/// Reads the answer to [`watching`]; `commands` are those that were sent.
-pub fn watching_answer(frame: &Bytes, commands: &[Command]) -> Result<WatchingAnswer, Refusal> {
-    if let Some((locked, owners)) = answer::lock_and_owners(frame)? {
-        return Ok(WatchingAnswer::Shared { locked, owners });
-    }
+/// Reads the answer to [`watching`]; `commands` are those of its batch.
+pub fn watching_answer(frame: &Bytes, commands: &[Command]) -> Result<Answer, Refusal> {
     let sent = if mset_argc(commands).is_some() { &commands[..1] } else { commands };
     match answer(frame, sent)? {
-        Answer::Done(replies) if sent.len() < commands.len() => Ok(WatchingAnswer::Done(vec![replies[0].clone(); commands.len()])),
-        Answer::Done(replies) => Ok(WatchingAnswer::Done(replies)),
-        Answer::Locked(locked) => Ok(WatchingAnswer::Shared { locked, owners: Vec::new() }),
+        Answer::Done(replies) if sent.len() < commands.len() => Ok(Answer::Done(vec![replies[0].clone(); commands.len()])),
+        answer => Ok(answer),
     }
+}
+
+fn fields(locks: usize, commands: usize, proto: Proto) -> Fields {
+    let mut fields = Fields::default();
+    fields.number(locks as u64).number(commands as u64).text(batch::proto(proto));
+    fields
 }
 
 fn argcs(commands: &[Command]) -> Vec<String> {

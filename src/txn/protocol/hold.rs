@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::answer::{self, Said};
+use super::script::{Locks, Names};
 use super::{Batch, KeyLock, LockMode, Locked, Refusal, Script, State, Terms, TxnId, gate, internal_keys};
 use crate::resp::{Pieces, Request, Value};
 
@@ -62,11 +63,7 @@ impl Taking {
 
 /// The request to hold the keys of `batch`, whose commands do not matter yet. `again` renews the lease, if no lock was taken away.
 pub fn request(terms: &Terms, batch: &Batch, again: bool) -> Pieces {
-    let mut call = terms.begin_locking(Script::Hold, batch, usize::from(again), 0);
-    if again {
-        call.arg(b"again");
-    }
-    call.finish()
+    Script::Hold.step(Names::of(terms.tid, batch, Locks::All), None, |fields| terms.to_lock(batch, fields).flag(again))
 }
 
 /// Reads the answer.

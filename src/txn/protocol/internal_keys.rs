@@ -17,6 +17,7 @@ pub(super) const EXCLUSIVE: &[u8] = b"x:";
 pub(in crate::txn) const SHARED: &[u8] = b"s:";
 pub(super) const RECORD: &[u8] = b"t:";
 pub(super) const GATE: &[u8] = b"g";
+pub(super) const PROBE: &[u8] = b"w:";
 pub(super) const LEDGER: &[u8] = b"r";
 
 /// Whether `key` is internal: refused as a client's key, and hidden from clients that list keys.
@@ -34,7 +35,7 @@ pub fn shared_lock(participant: &Participant, key: &[u8]) -> Bytes {
     internal(participant, SHARED, key)
 }
 
-/// The staging record of `tid`: a string, see `lua/record.lua`.
+/// The staging record of `tid`: a string, see `lua/lib/record.lua`.
 pub fn record(participant: &Participant, tid: TxnId) -> Bytes {
     internal(participant, RECORD, tid.name().as_bytes())
 }
@@ -127,7 +128,7 @@ pub fn tombstone_marker(participant: &Participant) -> Bytes {
 
 /// A key that is written and deleted in one step, to have a write whose replication can be waited for.
 pub fn replication_probe(participant: &Participant) -> Bytes {
-    internal(participant, b"w:", b"")
+    internal(participant, PROBE, b"")
 }
 
 /// Writes the key of `kind` with the `rest` of its name as an argument, without building the key first.
@@ -160,7 +161,7 @@ fn internal(participant: &Participant, kind: &[u8], rest: &[u8]) -> Bytes {
 }
 
 /// The hash tag that puts a key into the slot of `participant`.
-fn tag(participant: &Participant) -> [&'static [u8]; 3] {
+pub(super) fn tag(participant: &Participant) -> [&'static [u8]; 3] {
     match participant {
         Participant::Slot(slot, _) => [b"{", slot.tag().as_bytes(), b"}"],
         Participant::Shard { .. } => [b""; 3],

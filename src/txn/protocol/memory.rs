@@ -24,11 +24,11 @@ pub(in crate::txn) fn can_run<'a>(mut commands: impl Iterator<Item = &'a Request
     })
 }
 
-/// Whether a script can call the command. Redis 7.0 forbids the blocking pops there, and `lua/run.lua` has stand-ins for them.
+/// Whether a script can call the command. Redis 7.0 forbids the blocking pops there, and `lua/lib/commands.lua` has stand-ins for them.
 fn is_callable(spec: &CommandSpec) -> bool {
     let is_pop = spec.flags.contains(Flags::BLOCKING) && spec.is_write();
     (is_pop || !spec.flags.contains(Flags::NOSCRIPT)) && spec.handling != Handling::Script
 }
 
-/// The commands that `lua/run.lua` splits if they are too long for a script: each deletes what it names.
+/// The commands that `lua/lib/commands.lua` splits if they are too long for a script: each deletes what it names.
 const DIVISIBLE: [&str; 5] = ["del", "unlink", "hdel", "srem", "zrem"];

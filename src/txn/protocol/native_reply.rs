@@ -1,6 +1,6 @@
 //! The reply to a command that should run natively, and has run in a script because the shard's memory is full.
 //!
-//! A Lua table keeps no nulls of RESP3, and no order of a map or a set. So `lua/run.lua` calls the commands that answer such things in
+//! A Lua table keeps no nulls of RESP3, and no order of a map or a set. So `lua/lib/commands.lua` calls the commands that answer such things in
 //! RESP2, whose replies Lua carries as they are, except that it has only one null. This module gives them the client's form.
 
 use bytes::Bytes;

@@ -6,7 +6,8 @@
 use bytes::Bytes;
 
 use super::answer::{self, Said};
-use super::{Batch, Command, Locked, Refusal, Script, State, Terms};
+use super::script::{Locks, Names};
+use super::{Batch, Command, Locked, Refusal, Script, State, Terms, record};
 use crate::resp::Pieces;
 
 /// A participant's answer to reapply.
@@ -22,10 +23,9 @@ pub enum Answer {
 
 /// The reapply of `batch`. If it was `computed` from values that it replaces, it is refused where a key has a value and has lost its lock.
 pub fn request(terms: &Terms, batch: &Batch, run_id: &str, computed: bool) -> Pieces {
-    let mut call = terms.begin_staging(Script::Reapply, batch, run_id, 2);
-    call.number(terms.kept_reply_bytes_max.into());
-    call.number(computed.into());
-    call.finish()
+    Script::Reapply.step(Names::of(terms.tid, batch, Locks::All), Some(batch), |fields| {
+        terms.to_lock(batch, fields).text(&record::about(terms, batch, run_id)).number(terms.kept_reply_bytes_max.into()).flag(computed)
+    })
 }
 
 /// Reads the answer; `commands` are those of the batch.

@@ -1,4 +1,4 @@
-//! The text of a record, as far as weft writes and reads it outside Lua: `lua/record.lua` describes the format.
+//! The text of a record, as far as weft writes and reads it outside Lua: `lua/lib/record.lua` describes the format.
 
 use bytes::Bytes;
 

@@ -1,8 +1,8 @@
 //! Watches keys again after an EXEC has consumed the watch and its transaction has failed (protocol §6). The engine and the isolation model
 //! drive this machine.
 //!
-//! Locks protect the keys until the connection watches them again. A participant that has prepared keeps its locks until abort. A script that
-//! met another transaction's lock has taken shared locks on the watched keys, in the same step.
+//! Locks protect the keys until the connection watches them again. A participant that has prepared keeps its locks until abort. Where the
+//! step has not happened, [`protect`](super::protect) has taken shared locks on the watched keys, in the same EXEC.
 //!
 //! One thing can still write a watched key under a shared lock: a transaction that already had an exclusive one. The script's answer names
 //! that owner. If the owner still has its lock when the keys are watched again, the watch notices its write. If it has ended in between, its

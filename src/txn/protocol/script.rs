@@ -9,216 +9,132 @@
 
 use std::sync::LazyLock;
 
+use super::fields::Fields;
 use super::internal_keys::{EXCLUSIVE, GATE, RECORD, SHARED, write};
-use super::lua_text::code;
-use super::{KeyLock, Participant, Step, TxnId};
-use crate::resp::{FrameWriter, Request};
+use super::{Batch, KeyLock, Participant, Step, TxnId, linker};
+use crate::resp::{FrameWriter, Pieces, Request};
 
-/// One of the scripts. Each is put together from fragments in `lua/`. The last one begins with the script's name and format version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Script {
+/// Declares the scripts: variant, file in `lua/`, and flags.
+macro_rules! scripts {
+    ($($(#[$doc:meta])* $variant:ident = $name:literal, $flags:literal;)*) => {
+        /// One of the scripts. `make lua` writes each out as a shard gets it.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        pub enum Script {
+            $($(#[$doc])* $variant,)*
+        }
+
+        impl Script {
+            /// Every script. A new connection loads them if its server lacks them.
+            pub const ALL: [Self; [$($name),*].len()] = [$(Self::$variant),*];
+
+            /// Its name, its flags and its source.
+            const fn file(self) -> [&'static str; 3] {
+                match self { $(Self::$variant => [$name, $flags, include_str!(concat!("lua/", $name, ".lua"))],)* }
+            }
+        }
+    };
+}
+
+scripts! {
     /// Commands in one step, unless a lock blocks them.
-    Guarded,
-    /// The same for a client that watches keys.
-    Watching,
+    Guarded = "guarded", "";
     /// Absent to prepared.
-    Prepare,
-    /// The same for a client that watches keys.
-    PrepareWatched,
+    Prepare = "prepare", "";
     /// Takes locks without a record.
-    Hold,
+    Hold = "hold", "allow-oom";
     /// Prepared to committed.
-    Commit,
+    Commit = "commit", "allow-oom";
     /// Lost to committed.
-    Reapply,
+    Reapply = "reapply", "allow-oom";
     /// Prepared to gone.
-    Abort,
+    Abort = "abort", "allow-oom";
     /// Absent to aborted.
-    Fence,
+    Fence = "fence", "allow-oom";
     /// Reads the record.
-    Inspect,
+    Inspect = "inspect", "no-writes";
     /// Committed or aborted to gone.
-    Forget,
+    Forget = "forget", "allow-oom";
     /// Enters a closed record in the ledger.
-    Enlist,
+    Enlist = "enlist", "allow-oom";
     /// Deletes locks without a record.
-    Unlock,
+    Unlock = "unlock", "allow-oom";
     /// Reads the record and the names of its commands.
-    Show,
+    Show = "show", "no-writes";
     /// Lists the prepared transactions of a whole shard.
-    Standing,
+    Standing = "standing", "no-writes,allow-cross-slot-keys";
     /// Prevents a whole shard from preparing.
-    Close,
+    Close = "close", "allow-oom,allow-cross-slot-keys";
     /// Lets it prepare again.
-    Open,
+    Open = "open", "allow-oom,allow-cross-slot-keys";
     /// Deletes all keys of a shard that is closed.
-    Flush,
+    Flush = "flush", "allow-oom,allow-cross-slot-keys";
     /// Counts the clients' keys.
-    Keyspace,
+    Keyspace = "keyspace", "no-writes,allow-cross-slot-keys";
     /// Guarded, also when memory is full.
-    GuardedFull,
-    /// Watching, also when memory is full.
-    WatchingFull,
+    GuardedFull = "guarded", "allow-oom";
     /// Prepare, also when memory is full.
-    PrepareFull,
-    /// PrepareWatched, also when memory is full.
-    PrepareWatchedFull,
+    PrepareFull = "prepare", "allow-oom";
     /// Prepare for many participants.
-    Prepares,
+    Prepares = "prepares", "allow-cross-slot-keys";
     /// Prepares, also when memory is full.
-    PreparesFull,
+    PreparesFull = "prepares", "allow-oom,allow-cross-slot-keys";
     /// Commit for many participants.
-    Commits,
+    Commits = "commits", "allow-oom,allow-cross-slot-keys";
     /// Abort for many participants.
-    Aborts,
+    Aborts = "aborts", "allow-oom,allow-cross-slot-keys";
     /// Forget for many participants.
-    Forgets,
+    Forgets = "forgets", "allow-oom,allow-cross-slot-keys";
     /// Guarded for many participants.
-    Runs,
+    Runs = "runs", "allow-cross-slot-keys";
     /// One command in a slot that moves key by key.
-    Migrating,
+    Migrating = "migrating", "";
     /// Makes flushes keep a record.
-    Resolving,
+    Resolving = "resolving", "allow-oom";
     /// Hold for many participants.
-    Holds,
+    Holds = "holds", "allow-oom,allow-cross-slot-keys";
     /// Unlock for many participants.
-    Unlocks,
+    Unlocks = "unlocks", "allow-oom,allow-cross-slot-keys";
     /// Asks whether the server would queue commands.
-    Vet,
+    Vet = "vet", "no-writes";
     /// Copies watched keys that expire soon.
-    Expiring,
+    Expiring = "expiring", "no-writes";
     /// Notes that a part is lost for good.
-    Tear,
+    Tear = "tear", "allow-oom";
     /// Reads values and excerpts for a computation.
-    Fetch,
+    Fetch = "fetch", "no-writes";
     /// Turns a DUMP into commands.
-    Respell,
+    Respell = "respell", "allow-oom";
     /// Gives a chore at a shard to one proxy.
-    Turn,
+    Turn = "turn", "allow-oom";
     /// Asks whether another proxy has it.
-    Peek,
+    Peek = "peek", "no-writes";
     /// Names the gates and ledgers of a whole shard.
-    Lists,
+    Lists = "lists", "no-writes,allow-cross-slot-keys";
     /// Counts weft's keys at one participant.
-    Own,
+    Own = "own", "no-writes";
     /// Asks whether a flush still has its doors.
-    Closed,
+    Closed = "closed", "no-writes,allow-cross-slot-keys";
     /// Migrating, also when memory is full.
-    MigratingFull,
+    MigratingFull = "migrating", "allow-oom";
     /// A step of a scan in any database.
-    Page,
+    Page = "page", "no-writes";
+    /// Shared locks in place of a consumed watch.
+    Protect = "protect", "allow-oom";
 }
 
 impl Script {
-    /// Every script. A new connection loads them if its server lacks them.
-    pub const ALL: [Self; 45] = [
-        Self::Guarded,
-        Self::Watching,
-        Self::Prepare,
-        Self::PrepareWatched,
-        Self::Hold,
-        Self::Commit,
-        Self::Reapply,
-        Self::Abort,
-        Self::Fence,
-        Self::Inspect,
-        Self::Forget,
-        Self::Enlist,
-        Self::Unlock,
-        Self::Show,
-        Self::Standing,
-        Self::Close,
-        Self::Open,
-        Self::Flush,
-        Self::Keyspace,
-        Self::GuardedFull,
-        Self::WatchingFull,
-        Self::PrepareFull,
-        Self::PrepareWatchedFull,
-        Self::Prepares,
-        Self::PreparesFull,
-        Self::Commits,
-        Self::Aborts,
-        Self::Forgets,
-        Self::Runs,
-        Self::Migrating,
-        Self::Resolving,
-        Self::Holds,
-        Self::Unlocks,
-        Self::Vet,
-        Self::Expiring,
-        Self::Tear,
-        Self::Fetch,
-        Self::Respell,
-        Self::Turn,
-        Self::Peek,
-        Self::Lists,
-        Self::Own,
-        Self::Closed,
-        Self::MigratingFull,
-        Self::Page,
-    ];
-
     /// The whole text.
-    pub const fn text(self) -> &'static str {
+    pub fn text(self) -> &'static str {
+        &TEXTS[self as usize]
+    }
+
+    fn linked(self) -> String {
+        let [name, flags, source] = self.file();
+        let (flags, code) = (if flags.is_empty() { String::new() } else { format!(" flags={flags}") }, linker::link(source));
         match self {
-            Self::Guarded => guarded!("#!lua\n"),
-            Self::GuardedFull => guarded!("#!lua flags=allow-oom\n"),
-            Self::Watching => watching!("#!lua\n"),
-            Self::WatchingFull => watching!("#!lua flags=allow-oom\n"),
-            Self::Prepare => prepare!("#!lua\n"),
-            Self::PrepareFull => prepare!("#!lua flags=allow-oom\n"),
-            Self::Hold => HOLD,
-            Self::PrepareWatched => prepare_watched!("#!lua\n"),
-            Self::PrepareWatchedFull => prepare_watched!("#!lua flags=allow-oom\n"),
-            Self::Commit => COMMIT,
-            Self::Reapply => REAPPLY,
-            Self::Prepares => {
-                source!("#!lua flags=allow-cross-slot-keys\n", "clock", "number", "claims", "denial", "staged_denial", "prepares")
-            }
-            Self::PreparesFull => {
-                source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "number", "claims", "denial", "staged_denial", "prepares")
-            }
-            Self::Commits => {
-                source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "run", "ledger", "finish", "batch", "number", "commits")
-            }
-            Self::Aborts => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "aborts"),
-            Self::Forgets => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "forgets"),
-            Self::Holds => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "number", "claims", "holds"),
-            Self::Unlocks => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "number", "unlocks"),
-            Self::Runs => source!("#!lua flags=allow-cross-slot-keys\n", "usual_runs", "run", "denial", "runs"),
-            Self::Vet => source!("#!lua flags=no-writes\n", "denial", "vet"),
-            Self::Expiring => source!("#!lua flags=no-writes\n", "clock", "denial", "expiring"),
-            Self::Fetch => source!("#!lua flags=no-writes\n", "clock", "spell", "fetch"),
-            Self::Respell => source!("#!lua flags=allow-oom\n", "clock", "spell", "respell"),
-            Self::Turn => source!("#!lua flags=allow-oom\n", "clock", "turns", "turn"),
-            Self::Peek => source!("#!lua flags=no-writes\n", "clock", "turns", "peek"),
-            Self::Lists => source!("#!lua flags=no-writes,allow-cross-slot-keys\n", "participants", "lists"),
-            Self::Migrating => source!("#!lua\n", "run", "denial", "stand_in", "migrating"),
-            Self::MigratingFull => source!("#!lua flags=allow-oom\n", "run", "denial", "stand_in", "migrating"),
-            Self::Page => source!("#!lua flags=no-writes\n", "page"),
-            Self::Resolving => source!("#!lua flags=allow-oom\n", "resolving"),
-            Self::Abort => source!("#!lua flags=allow-oom\n", "record", "many", "release", "abort"),
-            Self::Fence => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "frequent", "fence"),
-            Self::Inspect => source!("#!lua flags=no-writes\n", "clock", "record", "state", "describe", "inspect"),
-            Self::Forget => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "forget"),
-            Self::Tear => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "tear"),
-            Self::Enlist => source!("#!lua flags=allow-oom\n", "enlist"),
-            Self::Unlock => source!("#!lua flags=allow-oom\n", "clock", "record", "state", "describe", "unlock"),
-            Self::Show => source!("#!lua flags=no-writes\n", "clock", "record", "state", "describe", "show"),
-            Self::Standing => {
-                source!("#!lua flags=no-writes,allow-cross-slot-keys\n", "record", "state", "participants", "look", "standing")
-            }
-            Self::Close => {
-                source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "record", "state", "participants", "look", "close")
-            }
-            Self::Open => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "participants", "open"),
-            Self::Flush => source!("#!lua flags=allow-oom,allow-cross-slot-keys\n", "clock", "participants", "is_closed", "flush"),
-            Self::Closed => source!("#!lua flags=no-writes,allow-cross-slot-keys\n", "clock", "participants", "is_closed", "closed"),
-            Self::Own => source!("#!lua flags=no-writes\n", "record", "state", "own", "own_count"),
-            Self::Keyspace => {
-                source!("#!lua flags=no-writes,allow-cross-slot-keys\n", "record", "state", "participants", "own", "keyspace")
-            }
+            // A server computes the digest of a text at each call.
+            Self::Protect => format!("#!lua{flags}\n{}", linker::squeezed(&code)),
+            _ => format!("#!lua{flags}\n-- weft {name} 2\n{code}"),
         }
     }
 
@@ -246,19 +162,23 @@ impl Script {
         Request::new(&["SCRIPT", "LOAD", self.text()])
     }
 
-    /// The first two words of its call.
-    ///
-    /// A script under a client's watch travels with its text. After a SCRIPT FLUSH its digest would fail, in an EXEC that consumes the watch.
+    /// The first two words of its call. Only [`protect`](super::protect) travels as a text.
     pub fn head(self) -> [&'static str; 2] {
-        match self {
-            Self::Watching | Self::WatchingFull | Self::PrepareWatched | Self::PrepareWatchedFull => ["EVAL", &SHORT_TEXTS[self as usize]],
-            _ => ["EVALSHA", self.sha1()],
-        }
+        self.head_by(self == Self::Protect)
+    }
+
+    fn head_by(self, by_text: bool) -> [&'static str; 2] {
+        if by_text { ["EVAL", self.text()] } else { ["EVALSHA", self.sha1()] }
     }
 
     /// Begins the call of this script. The caller then writes `keys` keys and `args` arguments, of about `size` bytes.
     pub(in crate::txn) fn begin(self, keys: usize, args: usize, size: usize) -> FrameWriter {
-        let [verb, script] = self.head();
+        self.begin_by(self == Self::Protect, keys, args, size)
+    }
+
+    /// Like [`begin`](Self::begin), by the script's text or by its digest.
+    pub(super) fn begin_by(self, by_text: bool, keys: usize, args: usize, size: usize) -> FrameWriter {
+        let [verb, script] = self.head_by(by_text);
         let mut call = FrameWriter::new(3 + keys + args, HEAD_BYTES + script.len() + size);
         call.arg(verb.as_bytes());
         call.arg(script.as_bytes());
@@ -266,38 +186,21 @@ impl Script {
         call
     }
 
-    /// Begins the call of a script that uses the locks of `keys`. Its KEYS are the record, the locks, the keys, then the gate. The first of
-    /// its ARGV is the transaction. The caller then writes `args` more, of about `size` bytes.
-    pub(in crate::txn) fn begin_with_locks(
-        self,
-        tid: TxnId,
-        at: &Participant,
-        keys: &[KeyLock],
-        locks: Locks,
-        args: usize,
-        size: usize,
-    ) -> FrameWriter {
-        let per_key = match locks {
-            Locks::All => 3,
-            Locks::Own => 2,
-        };
-        let names: usize = keys.iter().map(|lock| per_key * (lock.key.len() + NAME_BYTES)).sum();
-        let mut call = self.begin(2 + per_key * keys.len(), 1 + args, names + 4 * NAME_BYTES + size);
-        let name = tid.name();
-        write(&mut call, at, RECORD, name.as_bytes());
-        match locks {
-            Locks::All => {
-                KeyLock::exclusive_first(keys).for_each(|lock| write(&mut call, at, EXCLUSIVE, &lock.key));
-                KeyLock::exclusive_first(keys).for_each(|lock| write(&mut call, at, SHARED, &lock.key));
-            }
-            Locks::Own => KeyLock::exclusive_first(keys).for_each(|lock| {
-                write(&mut call, at, if lock.is_exclusive() { EXCLUSIVE } else { SHARED }, &lock.key);
-            }),
-        }
-        KeyLock::exclusive_first(keys).for_each(|lock| call.arg(&lock.key));
-        write(&mut call, at, GATE, b"");
-        call.arg(name.as_bytes());
-        call
+    /// The call of a step at one participant, which declares its `names`. The packed fields are the transaction, the prefix, the number of
+    /// exclusive keys, and what `more` adds. A `staged` batch is the second argument.
+    pub(super) fn step(self, names: Names<'_>, staged: Option<&Batch>, more: impl FnOnce(&mut Fields) -> &mut Fields) -> Pieces {
+        let (tid, mut fields) = (names.tid.name(), Fields::default());
+        more(fields.text(tid.as_bytes()).participant(names.at, names.keys));
+        let batch_len = staged.map_or(0, Batch::packed_len);
+        let size = names.size() + fields.bytes().len() + batch_len.min(COPIED_BYTES_MAX);
+        let mut call = self.begin(2 + names.locks.names_per_key() * names.keys.len(), 1 + usize::from(staged.is_some()), size);
+        names.each(tid.as_bytes(), |kind, rest| match kind {
+            Some(kind) => write(&mut call, names.at, kind, rest),
+            None => call.arg(rest),
+        });
+        call.arg(fields.bytes());
+        staged.inspect(|batch| call.arg_of(batch_len, |arg| batch.write(arg)));
+        call.finish()
     }
 
     /// `EVALSHA` of this script.
@@ -310,6 +213,38 @@ impl Script {
     }
 }
 
+/// The keys of a step at one participant: the record, the locks, the client's keys, and the gate.
+#[derive(Clone, Copy)]
+pub(super) struct Names<'a> {
+    pub(super) tid: TxnId,
+    pub(super) at: &'a Participant,
+    pub(super) keys: &'a [KeyLock],
+    pub(super) locks: Locks,
+}
+
+impl<'a> Names<'a> {
+    pub(super) fn of(tid: TxnId, batch: &'a Batch, locks: Locks) -> Self {
+        Self { tid, at: &batch.participant, keys: &batch.keys, locks }
+    }
+
+    /// Calls `name` with the kind of each key and the rest of its name. A client's key has no kind. `tid` is the transaction as a text.
+    pub(super) fn each(self, tid: &[u8], mut name: impl FnMut(Option<&[u8]>, &[u8])) {
+        let keys = || KeyLock::exclusive_first(self.keys);
+        name(Some(RECORD), tid);
+        match self.locks {
+            Locks::All => [EXCLUSIVE, SHARED].into_iter().for_each(|kind| keys().for_each(|lock| name(Some(kind), &lock.key))),
+            Locks::Own => keys().for_each(|lock| name(Some(if lock.is_exclusive() { EXCLUSIVE } else { SHARED }), &lock.key)),
+        }
+        keys().for_each(|lock| name(None, &lock.key));
+        name(Some(GATE), b"");
+    }
+
+    /// Their approximate size in a call.
+    pub(super) fn size(self) -> usize {
+        4 * NAME_BYTES + self.locks.names_per_key() * self.keys.iter().map(|lock| lock.key.len() + NAME_BYTES).sum::<usize>()
+    }
+}
+
 /// Which locks of its keys a script uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::txn) enum Locks {
@@ -318,6 +253,15 @@ pub(in crate::txn) enum Locks {
     /// The lock that the transaction holds on each key: x-locks, then s-locks.
     Own,
 }
+
+impl Locks {
+    fn names_per_key(self) -> usize {
+        if self == Self::All { 3 } else { 2 }
+    }
+}
+
+/// Beyond this size, commands share their arguments instead of copying them.
+const COPIED_BYTES_MAX: usize = 64 * 1024;
 
 /// The approximate size of a call's head without its script, and of a transaction's name or the overhead of a key's name.
 const HEAD_BYTES: usize = 56;
@@ -334,111 +278,4 @@ pub fn fits_script(request: &Request) -> bool {
 static DIGESTS: LazyLock<[String; Script::ALL.len()]> =
     LazyLock::new(|| Script::ALL.map(|script| sha1_smol::Sha1::from(script.text()).digest().to_string()));
 
-/// The texts without comments and indentation, because a server computes the digest of a text at each call.
-static SHORT_TEXTS: LazyLock<[String; Script::ALL.len()]> = LazyLock::new(|| {
-    Script::ALL.map(|script| script.text().split_once('\n').map(|(flags, rest)| format!("{flags}\n{}", code(rest))).unwrap_or_default())
-});
-
-const HOLD: &str =
-    source!("#!lua flags=allow-oom\n", "frequent", "clock", "held", "many", "record", "state", "take", "owned", "obstacle", "hold");
-const COMMIT: &str =
-    source!("#!lua flags=allow-oom\n", "ledger", "finish", "record", "run", "many", "release", "batch", "stand_in", "commit");
-const REAPPLY: &str = source!(
-    "#!lua flags=allow-oom\n",
-    "frequent",
-    "clock",
-    "held",
-    "many",
-    "record",
-    "take",
-    "stage",
-    "run",
-    "release",
-    "ledger",
-    "finish",
-    "batch",
-    "reapply"
-);
-
-macro_rules! source {
-    ($flags:literal, $($fragment:literal),+) => {
-        concat!($flags, $(include_str!(concat!("lua/", $fragment, ".lua"))),+)
-    };
-}
-use source;
-
-macro_rules! guarded {
-    ($flags:literal) => {
-        source!($flags, "clock", "held", "run", "denial", "stand_in", "plainly", "guarded")
-    };
-}
-use guarded;
-
-macro_rules! watching {
-    ($flags:literal) => {
-        source!($flags, "denial", "clock", "held", "run", "share", "stand_in", "watching", "guarded")
-    };
-}
-use watching;
-
-macro_rules! prepare {
-    ($flags:literal) => {
-        source!(
-            $flags,
-            "frequent",
-            "denial",
-            "staged_denial",
-            "prepare_denied",
-            "clock",
-            "held",
-            "many",
-            "record",
-            "state",
-            "take",
-            "stage",
-            "owned",
-            "obstacle",
-            "prepare"
-        )
-    };
-}
-use prepare;
-
-macro_rules! prepare_watched {
-    ($flags:literal) => {
-        source!(
-            $flags,
-            "frequent",
-            "denial",
-            "staged_denial",
-            "prepare_denied",
-            "clock",
-            "held",
-            "many",
-            "record",
-            "state",
-            "take",
-            "stage",
-            "obstacle",
-            "share",
-            "preparewatched"
-        )
-    };
-}
-use prepare_watched;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_script_says_its_format_version() {
-        for (index, script) in Script::ALL.into_iter().enumerate() {
-            assert_eq!(script as usize, index, "ALL is in the order of the variants");
-            assert!(script.text().starts_with("#!lua"));
-            let name = format!("-- weft {} 2\n", format!("{script:?}").trim_end_matches("Full").to_lowercase());
-            assert!(script.text().contains(&name), "{script:?}");
-            assert_eq!(script.sha1().len(), 40);
-        }
-    }
-}
+static TEXTS: LazyLock<[String; Script::ALL.len()]> = LazyLock::new(|| Script::ALL.map(Script::linked));

@@ -10,13 +10,13 @@
 use bytes::Bytes;
 
 use super::fence::{self, Record};
-use super::script::Locks;
+use super::script::{Locks, Names};
 use super::{KeyLock, Participant, Refusal, Script, TxnId};
 use crate::resp::{Pieces, Value, elements};
 
 /// The unlock at `participant`, for those of `keys` that the transaction has locked.
 pub fn request(tid: TxnId, participant: &Participant, keys: &[KeyLock]) -> Pieces {
-    Script::Unlock.begin_with_locks(tid, participant, keys, Locks::All, 0, 0).finish()
+    Script::Unlock.step(Names { tid, at: participant, keys, locks: Locks::All }, None, |fields| fields)
 }
 
 /// Reads the answer: how many locks were deleted, and the record.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::lock::{named, write_exists};
+use super::{TxnId, protect};
 use crate::affinity::Affinity;
 use crate::resp::{EXEC, Frame, MULTI, Request, elements};
 use crate::route::Place;
@@ -43,6 +44,9 @@ impl Fate {
 pub(in crate::txn) enum Conditional {
     /// No watched key had changed, and this is the call's reply.
     Ran(Bytes),
+    /// No watched key had changed, and the call has refused with this reply. Shared locks [`protect`] the keys now, but not from these
+    /// owners of exclusive locks.
+    Protected(Bytes, Vec<TxnId>),
     /// A watched key has changed.
     Changed,
     /// The call did not run, and the watch is lost with its connection or its slot.
@@ -56,23 +60,26 @@ pub(in crate::txn) enum Conditional {
 }
 
 impl Conditional {
-    /// What to send on the watching connection.
-    pub(in crate::txn) fn requests(call: &dyn Frame) -> [&dyn Frame; 3] {
-        [&MULTI, call, &EXEC]
+    /// What to send on the watching connection. Unless the transaction holds the keys, it must `protect` them behind the `call`.
+    pub(in crate::txn) fn requests<'a>(call: &'a dyn Frame, protect: Option<&'a dyn Frame>) -> SmallVec<[&'a dyn Frame; 4]> {
+        [&MULTI, call].into_iter().chain(protect).chain([&EXEC as &dyn Frame]).collect()
     }
 
     /// Reads the replies to [`requests`](Self::requests).
     pub(in crate::txn) fn read(replies: &[Bytes]) -> Self {
-        let [multi, queued, executed] = replies else { return Self::Unknown };
+        let [multi, queued, .., executed] = replies else { return Self::Unknown };
         if ran_without_multi(multi, queued) {
             return Self::Unwatched;
         }
-        match [queued, executed].into_iter().find(|reply| reply.starts_with(b"-")) {
+        match replies[1..].iter().find(|reply| reply.starts_with(b"-")) {
             Some(error) if error.starts_with(b"-MOVED ") || error.starts_with(b"-ASK ") => Self::Lost,
             Some(error) => Self::Refused(error.clone()),
             None => match elements(executed) {
                 Ok(None) => Self::Changed,
-                Ok(Some(mut inner)) if inner.len() == 1 => Self::Ran(inner.swap_remove(0)),
+                Ok(Some(mut inner)) if inner.len() + 2 == replies.len() => match inner.get(1).and_then(protect::answer) {
+                    Some(owners) => Self::Protected(inner.swap_remove(0), owners),
+                    None => Self::Ran(inner.swap_remove(0)),
+                },
                 _ => Self::Unknown,
             },
         }

@@ -82,7 +82,7 @@ impl Ground {
         &self.first
     }
 
-    /// Reads what `look.lua` has found: the transactions, and the participants that another node has or may have.
+    /// Reads what `participants.look` has found: the transactions, and the participants that another node has or may have.
     pub(in crate::txn) fn found(&self, reply: &Bytes) -> Result<(Vec<Standing>, Vec<Participant>), ExecError> {
         let reply = Value::parse(reply).map_err(|_| ExecError::Unreachable)?;
         let (mut standing, mut elsewhere) = (Vec::new(), Vec::new());

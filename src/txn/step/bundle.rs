@@ -161,6 +161,8 @@ async fn call(shards: &Shards, target: &Target, step: Step, in_order: bool, memb
     }
     match elements(&reply) {
         _ if bundle::has_not_run(script, &reply) => Ok(Vec::new()),
+        // The number of slots says that all are done.
+        _ if reply.starts_with(b":") => Ok(vec![Bytes::from_static(DONE); members.len()]),
         Ok(Some(answers)) => Ok(answers),
         _ => Err(UpstreamError::MaybeApplied),
     }

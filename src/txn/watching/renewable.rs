@@ -3,15 +3,15 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Watching;
 use super::protection::Protection;
+use crate::txn::protocol::protect::{self, After};
 use crate::txn::protocol::renewal::Renewal;
 use crate::txn::protocol::watch::{Conditional, Fate};
-use crate::txn::protocol::{Batch, Terms, TxnId, denial, prepare};
+use crate::txn::protocol::{Batch, Refused, State, Terms, TxnId, denial, prepare};
 use crate::txn::shards::Shards;
 use crate::upstream::Node;
 
@@ -45,26 +45,42 @@ impl Renewable {
     }
 
     /// Prepares `batch` if no watched key has changed. The error says why there is no answer.
-    pub(in crate::txn) async fn prepare(&self, terms: &Terms, batch: &Batch, run_id: &str) -> Result<prepare::Answer, Conditional> {
+    pub(in crate::txn) async fn prepare(
+        &self,
+        shards: &Shards,
+        terms: &Terms,
+        batch: &Batch,
+        run_id: &str,
+    ) -> Result<prepare::Answer, Conditional> {
         let Some(mut watching) = self.watching.take() else { return Err(Conditional::Lost) };
-        let mut watched: SmallVec<[&[u8]; 4]> = watching.keys.iter().flat_map(|(_, keys)| keys).map(|key| &key[..]).collect();
-        watched.sort_unstable();
-        let request = prepare::watched(terms, batch, run_id, |key| watched.binary_search(&key).is_ok());
-        drop(watched);
-        let reply = match watching.run_if_unchanged(&request).await {
+        let protect = protect::request(terms, &batch.participant, After::Prepare, watching.keys.iter().flat_map(|(_, keys)| keys));
+        let reply = match watching.run_if_unchanged(&prepare::watched(terms, batch, run_id), Some(&protect)).await {
             Conditional::Ran(reply) => reply,
+            // No further attempt can succeed.
+            Conditional::Protected(reply, _) if denial::is_denial(&reply) => {
+                let protection = Protection { shards, tid: terms.tid, batch, since: Instant::now() };
+                Box::pin(protection.release()).await;
+                reply
+            }
+            Conditional::Protected(reply, owners) => {
+                self.tell(Ok(Consumed { watching, shared: Some((batch.clone(), owners, Instant::now())) }));
+                return prepare::answer(&reply).or_else(|refusal| match refusal.kind {
+                    // The next attempt holds the keys, and can load the script under these locks.
+                    Refused::NoScript => Ok(prepare::Answer::Found(State::Gone)),
+                    kind if kind.is_passing() => Err(Conditional::Refused(reply)),
+                    _ => Err(Conditional::Unknown),
+                });
+            }
             ended => return Err(self.end(ended)),
         };
-        match prepare::watched_answer(&reply) {
-            Ok((answer @ prepare::Answer::Locked(_), owners)) => {
-                self.tell(Ok(Consumed { watching, shared: Some((batch.clone(), owners, Instant::now())) }));
-                Ok(answer)
-            }
-            Ok((answer, _)) => {
+        match prepare::answer(&reply) {
+            Ok(answer) => {
                 self.watching.replace(Some(watching));
                 Ok(answer)
             }
-            Err(refusal) if denial::is_denial(&refusal.text) => Err(self.end(Conditional::Refused(reply))),
+            Err(refusal) if refusal.kind == Refused::NoScript || denial::is_denial(&refusal.text) => {
+                Err(self.end(Conditional::Refused(reply)))
+            }
             // Nothing ran, and nothing protects the keys from changes any more.
             Err(refusal) if refusal.kind.is_passing() => Err(Conditional::Lost),
             // The script may have stopped half way: only a fence can tell.

@@ -6,7 +6,8 @@ use super::renewal::Renewing;
 use super::transaction::value;
 use super::world::World;
 use super::{Mutant, Scenario};
-use crate::txn::protocol::guarded::{self, WatchingAnswer};
+use crate::txn::protocol::guarded::{self, Answer};
+use crate::txn::protocol::protect::{self, After};
 use crate::txn::protocol::watch::Conditional;
 
 impl World {
@@ -14,29 +15,31 @@ impl World {
     pub(super) fn exec_at_one(&mut self, scenario: &Scenario, client: usize) {
         let server = self.places(scenario, client)[0];
         let watched = self.watched_at(client, server);
-        let call = guarded::watching(&terms(self.entry(scenario, client)), &self.held(scenario, client, server), &watched);
-        self.send(server, client, LEASED, &Conditional::requests(&call).map(|request| frame(&request)).concat());
+        let (terms, batch) = (terms(self.entry(scenario, client)), self.held(scenario, client, server));
+        let call = guarded::watching(&batch, terms.proto, false);
+        let protect = protect::request(&terms, &batch.participant, After::Guarded, watched.iter());
+        self.send(server, client, LEASED, &Vec::from_iter(Conditional::requests(&call, Some(&protect)).iter().map(frame)).concat());
         self.clients[client].stage = Some(Stage::Once);
     }
 
     pub(super) fn answered_at_one(&mut self, scenario: &Scenario, client: usize) {
         let server = self.places(scenario, client)[0];
-        let Conditional::Ran(answer) = Conditional::read(&self.take(server, client, LEASED)) else {
-            return self.end(scenario, client, Err(End::Changed));
-        };
-        match guarded::watching_answer(&answer, &self.held(scenario, client, server).commands).unwrap() {
-            WatchingAnswer::Done(replies) => {
+        match Conditional::read(&self.take(server, client, LEASED)) {
+            Conditional::Ran(answer) => {
+                let answer = guarded::watching_answer(&answer, &self.held(scenario, client, server).commands);
+                let Ok(Answer::Done(replies)) = answer else { panic!("{answer:?} without protection") };
                 let reads = self.op(scenario, client).unwrap().reads().iter().copied();
                 self.end(scenario, client, Ok(reads.zip(replies.iter().map(value)).collect()));
             }
-            WatchingAnswer::Shared { .. } if scenario.has(Mutant::LockCountsAsNil) => {
+            Conditional::Protected(..) if scenario.has(Mutant::LockCountsAsNil) => {
                 self.give_all_back(scenario, client, End::Changed);
             }
-            WatchingAnswer::Shared { owners, .. } => {
+            Conditional::Protected(_, owners) => {
                 self.clients[client].renewals.insert(server, Renewing::Refused(owners));
                 self.clients[client].stage = Some(Stage::Renewing);
                 self.renew_watches(scenario, client);
             }
+            _ => self.end(scenario, client, Err(End::Changed)),
         }
     }
 }

@@ -7,20 +7,20 @@
 use bytes::Bytes;
 
 use super::server::{Server, array, bulk, number, owner, parse, words};
-use crate::txn::protocol::{KeyLock, LockMode, Participant, Script, State, TxnId, internal_keys, participants_text};
+use crate::txn::protocol::{KeyLock, LockMode, Participant, Script, State, TxnId, fields, internal_keys, participants_text};
 
 impl Server {
     pub(super) fn eval(&mut self, at: usize, command: &[Bytes]) -> Bytes {
         let (keys, args) = command[3..].split_at(parse(&command[2]));
         let script = Script::ALL.into_iter().find(|script| command[1].as_ref() == script.head()[1].as_bytes());
         match script {
-            Some(Script::Guarded) => self.guarded(at, keys, args, None).unwrap_or_else(|owner| locked(&owner)),
-            Some(Script::Watching) => self.watching(at, keys, args),
-            Some(Script::Hold) => self.hold(keys, args),
+            Some(Script::Guarded) => self.guarded(at, keys, args).unwrap_or_else(|owner| locked(&owner)),
+            Some(Script::Protect) => self.protect(&keys[0], &fields::unpack(&args[1])),
+            Some(Script::Hold) => self.hold(keys, &fields::unpack(&args[0])),
             Some(Script::Unlock) => {
                 let names = &keys[1 + 2 * ((keys.len() - 2) / 3)..keys.len() - 1];
                 let keys = Vec::from_iter(names.iter().map(|key| KeyLock { key: key.clone(), mode: LockMode::Exclusive }));
-                self.unlock(owner(&args[0]).parse().unwrap(), &keys);
+                self.unlock(owner(&fields::unpack(&args[0])[0]).parse().unwrap(), &keys);
                 array(vec![number(0), array(vec![bulk(b"gone")])])
             }
             Some(Script::Inspect) => self.describe(&keys[0]),
@@ -28,15 +28,16 @@ impl Server {
         }
     }
 
-    /// `txn/protocol/lua/guarded.lua`. Fails with the owner of a lock that it meets, other than `own`.
-    fn guarded(&mut self, at: usize, keys: &[Bytes], args: &[Bytes], own: Option<&str>) -> Result<Bytes, String> {
-        let locks = &keys[..parse(&args[0])];
-        let others =
-            |lock: &Bytes| self.keys.get(lock).and_then(|owners| words(owners).find(|owner| Some(*owner) != own).map(str::to_owned));
-        if let Some(owner) = locks.iter().find_map(others) {
-            return Err(owner);
+    /// `txn/protocol/lua/guarded.lua`. Fails with the owner of a lock that it meets.
+    fn guarded(&mut self, at: usize, keys: &[Bytes], args: &[Bytes]) -> Result<Bytes, String> {
+        let fields = fields::unpack(&args[0]);
+        if let Some(owner) = keys[..parse(&fields[0])].iter().find_map(|lock| words(self.keys.get(lock)?).next()) {
+            return Err(owner.to_owned());
         }
-        let mut args = &args[2..];
+        if let Some(receipt) = fields.get(3) {
+            self.keys.insert(receipt.clone(), Bytes::new());
+        }
+        let mut args = &args[1..];
         let mut replies = Vec::new();
         while let [argc, _letter, rest @ ..] = args {
             let (command, rest) = rest.split_at(parse(argc));
@@ -50,26 +51,26 @@ impl Server {
         Ok(array(replies))
     }
 
-    /// `txn/protocol/lua/watching.lua`.
-    fn watching(&mut self, at: usize, keys: &[Bytes], args: &[Bytes]) -> Bytes {
-        let [own, _lease, letters] = Vec::from_iter(words(&args[0]))[..] else { panic!("{args:?}") };
-        let exclusive = Vec::from_iter(keys.iter().zip(letters.bytes()).filter(|(_, letter)| *letter == b'w').map(|(lock, _)| lock));
-        let other = match self.guarded(at, keys, &args[1..], Some(own)) {
-            Ok(replies) => return replies,
-            Err(other) => other,
-        };
-        let owners = Vec::from_iter(exclusive.iter().filter_map(|lock| self.keys.get(*lock)).map(|lock| owner(lock).to_owned()));
-        let tid: TxnId = own.parse().unwrap();
-        let shared = exclusive.iter().map(|lock| KeyLock { mode: LockMode::Shared, ..internal_keys::locked_by(lock).unwrap() });
-        self.take(tid, &Vec::from_iter(shared));
-        Bytes::from(format!("-WEFTLOCKED {other} 1 {}\r\n", owners.join(" ")))
+    /// `txn/protocol/lua/protect.lua`, after guarded.
+    fn protect(&mut self, receipt: &Bytes, fields: &[Bytes]) -> Bytes {
+        let [tid, _prefix, _lease, watched @ ..] = fields else { panic!("{fields:?}") };
+        if self.keys.remove(receipt).is_some() {
+            return Bytes::from_static(b"$-1\r\n");
+        }
+        let found = watched.iter().filter_map(|key| self.keys.get(&internal_keys::exclusive_lock(&any(), key)));
+        let answer = array(found.map(|lock| bulk(lock)).collect());
+        let shared = watched.iter().map(|key| KeyLock { key: key.clone(), mode: LockMode::Shared });
+        self.take(owner(tid).parse().unwrap(), &Vec::from_iter(shared));
+        answer
     }
 
     /// `txn/protocol/lua/hold.lua`.
-    fn hold(&mut self, keys: &[Bytes], args: &[Bytes]) -> Bytes {
-        let count = args[3].len();
-        let (tid, locks) = (owner(&args[0]).parse().unwrap(), KeyLock::zip(keys[1 + 2 * count..1 + 3 * count].to_vec(), &args[3]).unwrap());
-        if args.len() > 4 && !self.is_held(tid, &locks) {
+    fn hold(&mut self, keys: &[Bytes], fields: &[Bytes]) -> Bytes {
+        let [tid, _prefix, exclusive, .., is_held] = fields else { panic!("{fields:?}") };
+        let count = (keys.len() - 2) / 3;
+        let modes = Vec::from_iter((0..count).map(|at| if at < parse(exclusive) { b'x' } else { b's' }));
+        let (tid, locks) = (owner(tid).parse().unwrap(), KeyLock::zip(keys[1 + 2 * count..1 + 3 * count].to_vec(), &modes).unwrap());
+        if is_held == "1" && !self.is_held(tid, &locks) {
             return array(vec![bulk(b"gone")]);
         }
         match self.state(tid, &any()) {
@@ -83,7 +84,7 @@ impl Server {
         array(vec![bulk(b"held")])
     }
 
-    /// `txn/protocol/lua/describe.lua`.
+    /// `record.describe`.
     fn describe(&self, record: &Bytes) -> Bytes {
         let state = self.keys.get(record).map_or(&b"gone"[..], |state| &state[..]);
         let about = participants_text([&any()]);
@@ -97,14 +98,14 @@ impl Server {
 
 /// Locks, whichever script takes them.
 impl Server {
-    /// `txn/protocol/lua/obstacle.lua`: the owner of a lock that keeps `tid` from holding `keys`.
+    /// `locks.obstacle`: the owner of a lock that keeps `tid` from holding `keys`.
     pub(super) fn in_the_way(&self, tid: TxnId, keys: &[KeyLock]) -> Option<TxnId> {
         let locks = crate::txn::protocol::guarded::locks(&any(), keys);
         let owners = locks.iter().filter_map(|lock| self.keys.get(lock)).flat_map(words);
         owners.map(|owner| owner.parse::<TxnId>().unwrap()).find(|owner| *owner != tid)
     }
 
-    /// `txn/protocol/lua/take.lua`.
+    /// `locks.take`.
     pub(super) fn take(&mut self, tid: TxnId, keys: &[KeyLock]) {
         self.add(internal_keys::gate(&any()), tid);
         self.take_locks(tid, keys);
@@ -127,7 +128,7 @@ impl Server {
         owners.into_iter().any(|owner| self.state(owner, &any()) == State::Prepared)
     }
 
-    /// `txn/protocol/lua/owned.lua`: whether `tid` still has all of its locks.
+    /// `locks.are_owned`: whether `tid` still has all of its locks.
     pub(super) fn is_held(&self, tid: TxnId, keys: &[KeyLock]) -> bool {
         let own = |lock: Bytes| self.keys.get(&lock).into_iter().flat_map(words).any(|owner| owner == tid.to_string());
         let lock = |KeyLock { key, mode }: &KeyLock| match mode {

@@ -1,13 +1,14 @@
--- weft close 2
 -- Closes the door of each participant of this server, so that nothing prepares there any more. Answers as `standing` does, or nothing if
 -- another flush has closed a door. Sent again, it gives the doors a new lease. A door is the x-lock of a key whose name no client can use:
--- the prefix of the internal keys. Only prepare and hold respect it. ARGV: as in `participants.lua`, then tid, lease, and 1 if the answer
+-- the prefix of the internal keys. Only prepare and hold respect it. ARGV: as in `lib/participants.lua`, then tid, lease, and 1 if the answer
 -- shall include transactions that hold keys.
-local now, found, tid, is_refused = clock(), {}, ARGV[3], false
+local clock, participants = require('clock'), require('participants')
+
+local now, found, tid, is_refused = clock.now(), {}, ARGV[3], false
 local owner = tid .. ' ' .. string.format('%d', now + ARGV[4])
 -- Look before the doors exist: they would be some thousand keys more to look through.
-each_participant(function(prefix, db) look(found, prefix, db, ARGV[5] == '1') end)
-each_participant(function(prefix)
+participants.each(function(prefix, db) participants.look(found, prefix, db, ARGV[5] == '1') end)
+participants.each(function(prefix)
   local door = prefix .. 'x:' .. prefix
   if redis.pcall('SET', door, owner, 'NX') == false then
     local other, deadline = string.match(redis.call('GET', door), '^(%S+) (%d+)$')

@@ -1,3 +1,4 @@
--- weft closed 2
--- Answers 1 if flush would run, or else nothing. ARGV: as in `participants.lua`, then tid.
-return is_closed
+-- Answers 1 if flush would run, or else nothing. ARGV: as in `lib/participants.lua`, then tid.
+local participants = require('participants')
+
+return participants.are_closed(ARGV[3])

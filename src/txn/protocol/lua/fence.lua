@@ -1,11 +1,11 @@
--- weft fence 2
 -- absent -> aborted, so that no prepare still under way can enter. Leaves every other state as it is, and answers the record.
 -- KEYS: the record.
-if redis.call('EXISTS', KEYS[1]) == 0 then
-  redis.call('SET', KEYS[1], '2a' .. string.format('%d', clock()))
-  make_frequent(KEYS[1])
-  -- The ledger names this record, too, unless it may be at another node; see `ledger.lua`. The server refuses EXISTS of both then.
-  local prefix, tid = string.match(KEYS[1], '^(__weft:{?%w*}?)t:(.*)$')
-  if type(redis.pcall('EXISTS', KEYS[1], prefix .. 'r')) == 'number' then redis.pcall('SADD', prefix .. 'r', tid) end
+local clock, locks, record = require('clock'), require('locks'), require('record')
+local key = KEYS[1]
+
+if redis.call('EXISTS', key) == 0 then
+  redis.call('SET', key, string.format('2a%d', clock.now()))
+  locks.make_frequent(key)
+  record.enlist(key)
 end
-return describe(KEYS[1])
+return record.describe(key)

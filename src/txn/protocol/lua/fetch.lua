@@ -1,9 +1,10 @@
--- weft fetch 2
 -- Reads values for a computation, and writes nothing. Answers the server's versions, and for each key an array. It is empty if the key does
 -- not exist. Otherwise it begins with a DUMP, or with commands. For an excerpt, these follow: the type, the length of the value, that of
 -- the excerpt, the size of the value, the members that were drawn, and the nodes of a stream.
 -- KEYS: the keys. ARGV: a word that hides the script from clients' MONITOR, the size of a small value, and for each key what
 -- `txn/compute/fetch.rs` wants of it.
+local values = require('values')
+
 local LENGTHS = { string = 'STRLEN', list = 'LLEN', hash = 'HLEN', set = 'SCARD', zset = 'ZCARD', stream = 'XLEN' }
 local at, small = 2, tonumber(ARGV[2])
 local function word()
@@ -25,7 +26,7 @@ local function excerpt(key, size, part)
   -- A string is cheap to copy, and most calls need all of it.
   if size <= (kind == 'string' and 8 or 1) * small or part.draws >= length then return end
   if (kind == 'list' or kind == 'zset') and part.first + part.last >= length then return end
-  local commands, count = spell(key, kind, length, part)
+  local commands, count = values.spell(key, kind, length, part)
   return count < length and { commands, kind, length, count, size, part.drawn, part.nodes or 0 }
 end
 
@@ -45,7 +46,7 @@ local function fetch(key)
     end
   end
   if string.find(letters, 'c') then
-    local is_spelt, commands = pcall(spell, key, redis.call('TYPE', key).ok)
+    local is_spelt, commands = pcall(values.spell, key, redis.call('TYPE', key).ok)
     if is_spelt then return { commands } end
   end
   return { redis.pcall('DUMP', key) or nil }

@@ -1,30 +1,29 @@
--- weft flush 2
 -- Carries out FLUSHDB or FLUSHALL, which also opens the doors. Answers nothing, and does nothing, unless tid has closed the doors and its
--- lease lasts. ARGV: as in `participants.lua`, then tid, 1 to answer 0 instead while a transaction has locks here, and the command.
-if not is_closed then return false end
+-- lease lasts. ARGV: as in `lib/participants.lua`, then tid, 1 to answer 0 instead while a transaction has locks here, and the command.
+local participants, record = require('participants'), require('record')
+
+if not participants.are_closed(ARGV[3]) then return false end
 -- What stays: the layout of a static shard, and the records that resolvers have committed, without their replies. A stalled coordinator
 -- would take a missing record for a lost one. Tombstones stay too, or its late prepare would succeed after the other parts were aborted.
 local is_held, kept = false, {}
-each_participant(function(prefix, db)
+participants.each(function(prefix, db)
   local found = redis.pcall('EXISTS', prefix .. 'h', prefix .. 'm', prefix .. 'k', prefix .. 'r')
   if found == 0 or type(found) == 'table' then return end
   is_held = ARGV[4] == '1' and redis.call('EXISTS', prefix .. 'h') == 1
   local layout = redis.call('GET', prefix .. 'm')
   if layout then kept[#kept + 1] = { db, 'SET', prefix .. 'm', layout } end
   for _, tid in ipairs(redis.call('SMEMBERS', prefix .. 'k')) do
-    local record = prefix .. 't:' .. tid
-    local length = string.match(redis.call('GETRANGE', record, 0, 31), '^2c.*(........)$')
-    if length then
-      kept[#kept + 1] = { db, 'SET', record, redis.call('GETRANGE', record, 0, 31 + length) }
+    local key = prefix .. 't:' .. tid
+    if record.state_at(key) == 'committed' then
+      kept[#kept + 1] = { db, 'SET', key, record.without_replies(key) }
       kept[#kept + 1] = { db, 'SADD', prefix .. 'k', tid }
       kept[#kept + 1] = { db, 'SADD', prefix .. 'r', tid }
     end
   end
   for _, tid in ipairs(is_held and {} or redis.call('SMEMBERS', prefix .. 'r')) do
-    local record = prefix .. 't:' .. tid
-    local head = redis.pcall('GETRANGE', record, '0', '14')
-    if type(head) == 'string' and string.sub(head, 1, 2) == '2a' then
-      kept[#kept + 1] = { db, 'SET', record, head }
+    local key = prefix .. 't:' .. tid
+    if record.state_at(key) == 'aborted' then
+      kept[#kept + 1] = { db, 'SET', key, '2a' .. record.time_at(key) }
       kept[#kept + 1] = { db, 'SADD', prefix .. 'r', tid }
     end
   end

@@ -1,4 +1,5 @@
--- weft inspect 2
 -- Answers the record as fence does, and writes nothing.
 -- KEYS: the record.
-return describe(KEYS[1])
+local record = require('record')
+
+return record.describe(KEYS[1])

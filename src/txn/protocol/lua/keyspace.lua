@@ -1,11 +1,12 @@
--- weft keyspace 2
 -- Answers INFO's keyspace section without weft's internal keys, then what `standing` answers, and then 1 if the counts are exact.
 -- Only a list of all names finds locks whose record is lost. That would block the server for too long if the database is large.
--- ARGV: as in `participants.lua`.
+-- ARGV: as in `lib/participants.lua`.
+local participants = require('participants')
+
 local LISTED_MAX = 20000
 local counts, listed, found, exact = {}, {}, {}, 1
-each_participant(function(prefix, db)
-  local count, is_held, is_unknown = own(found, prefix, db)
+participants.each(function(prefix, db)
+  local count, is_held, is_unknown = participants.count_own(found, prefix, db)
   if is_held and not listed[db] then
     -- KEYS may be renamed.
     local names = redis.call('DBSIZE') <= LISTED_MAX and redis.pcall('KEYS', '__weft:*')

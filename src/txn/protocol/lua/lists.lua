@@ -1,8 +1,9 @@
--- weft lists 2
 -- Names the keys of this server that list transactions, each after its database: gates, lists of holds, ledgers, and sets of the resolved.
--- ARGV: as in `participants.lua`.
+-- ARGV: as in `lib/participants.lua`.
+local participants = require('participants')
+
 local found = {}
-each_participant(function(prefix, db)
+participants.each(function(prefix, db)
   local lists = { prefix .. 'g', prefix .. 'h', prefix .. 'r', prefix .. 'k' }
   if redis.pcall('EXISTS', unpack(lists)) == 0 then return end
   for _, list in ipairs(lists) do

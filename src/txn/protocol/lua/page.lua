@@ -1,4 +1,3 @@
--- weft page 2
 -- One step of a SCAN in another database. A script's SELECT ends with the script, so the caller needs no connection for that database.
 -- ARGV: the database, then the words of the SCAN.
 redis.call('SELECT', ARGV[1])

@@ -1,3 +1,4 @@
--- weft peek 2
 -- Answers as turn would, and changes nothing.
-return { whose(clock()) }
+local clock, turns = require('clock'), require('turns')
+
+return { turns.whose(clock.now()) }

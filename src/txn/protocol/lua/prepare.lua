@@ -1,16 +1,22 @@
--- weft prepare 2
 -- absent -> prepared: takes the locks and writes the record, or refuses and writes nothing.
---
--- KEYS: the record, the x-locks of all keys, their s-locks, the keys, the gate. Each time the exclusive ones come first, so that keys that
--- are checked or taken together are adjacent.
---
--- ARGV: tid, its start, lease, a mode for each key, and the record's text after the time. A mode is 'x' exclusive, 'n' exclusive and the
--- key must not exist, or 's' shared. One more argument says that tid holds the locks already; then none of them may have been taken away.
-local count, exclusive = #ARGV[4], #string.match(ARGV[4], '^[^s]*')
-if ARGV[6] and not owned(count, exclusive) then return { 'gone' } end
-local refusal, now = obstacle(count, exclusive, ARGV[6])
+-- KEYS: the record, the x-locks of all keys, their s-locks, the keys, the gate; see `lib/locks.lua`.
+-- ARGV: the packed fields below, and the packed batch. If `is_held`, tid has taken the locks before, and none of them may be gone.
+local clock, locks, record, rights, steps = require('clock'), require('locks'), require('record'), require('rights'), require('steps')
+local tid, prefix, exclusive, start, lease, modes, is_frequent, about, is_held, is_lone = cmsgpack.unpack(ARGV[1])
+local batch = ARGV[2]
+
+local now, deadline = clock.lease(start, lease)
+local refusal = rights.batch_denial(batch, is_lone) or not now and { 'clock' }
+refusal = refusal or steps.lock(KEYS, prefix, exclusive, tid, deadline, is_held, modes, '2p' .. now .. about .. batch)
+if not refusal then
+  if is_frequent then
+    locks.make_all_frequent(KEYS, exclusive)
+  end
+  return 'prepared'
+end
+
+-- A record says more than any other refusal.
+local state = record.state_at(KEYS[1])
 -- A prepare without a script may have been refused before, and have left tid in the gate.
-if refusal and not ARGV[6] and refusal[1] ~= 'prepared' then redis.call('SREM', KEYS[#KEYS], ARGV[1]) end
-if refusal then return refusal end
-if ARGV[6] then redis.pcall('HDEL', string.sub(KEYS[#KEYS], 1, -2) .. 'h', ARGV[1]) end
-return stage(count, exclusive, now)
+if not is_held and state ~= 'prepared' then redis.call('SREM', KEYS[#KEYS], tid) end
+return state and state ~= 'gone' and { state } or refusal

@@ -1,36 +1,21 @@
--- weft prepares 2
--- prepare for many participants of one node. It answers 1 for each participant that it has prepared. If anything stands in the way at
--- one, it changes nothing there and answers 0; prepare itself then finds the reason. A missing answer counts as 0.
--- ARGV: as in `claims.lua`, and behind each participant's keys the record's text after the time. The fourth is 'ordered' to stop at the first
--- participant where anything stands in the way, or 'held' if tid must have all locks already. The last is 'sets' if all commands are SETs
--- or MSETs: `may_claim` has asked for these.
-local function is_owned(prefix, at, count, exclusive)
-  for i = 1, exclusive do look[i] = prefix .. 'x:' .. args[at + i] end
-  local found = try('MGET', prefix .. record, unpack(look, 1, exclusive))
-  if found[1] ~= false then return false end
-  for i = 2, 1 + exclusive do
-    if string.match(found[i] or '', '^%S+') ~= tid then return false end
-  end
-  for i = exclusive + 1, count do
-    if try('HEXISTS', prefix .. 's:' .. args[at + i], tid) ~= 1 then return false end
-  end
-  return try('SISMEMBER', prefix .. 'g', tid) == 1
-end
+-- prepare for a bundle of slots. Answers their number if it has prepared all, or else a list with 1 for each that it has prepared.
+-- ARGV: the packed fields below; then for each slot its packed fields and its packed batch. If `is_ordered`, it stops at the first refusal.
+local clock, rights, steps = require('clock'), require('rights'), require('steps')
+local tid, start, lease, is_ordered, is_held, has_only_sets = cmsgpack.unpack(ARGV[1])
 
-local head, is_held, answers, at, last = '2p' .. string.format('%d', now), args[4] == 'held', {}, 7, #args - 1
-local are_sets = args[#args] == 'sets'
-if not may_claim(last, 4) then return answers end
-while at <= last do
-  local prefix, count, exclusive, answer = args[at - 2], number[args[at - 1]], number[args[at]], 0
-  local gate, own, text = prefix .. 'g', prefix .. record, args[at + count + 1]
-  local may_lock = is_held and is_owned(prefix, at, count, exclusive) or not is_held and is_free(prefix, gate, at, count, exclusive, own)
-  if may_lock and (are_sets or not staged_denial(text)) then
-    call('MSET', own, head .. text, locks(prefix, at, exclusive))
-    if is_held then try('HDEL', prefix .. 'h', tid) else call('SADD', gate, tid) end
-    for i = exclusive + 1, count do call('HSET', prefix .. 's:' .. args[at + i], tid, deadline) end
-    answer = 1
+local now, deadline = clock.lease(start, lease)
+-- A table grows at a cost, so this one begins with room for the usual bundle.
+local answers, done, slot, lock, may_write = { 0, 0, 0, 0 }, 0, steps.slot, steps.lock, rights.may_write
+for at = 2, now and #ARGV or 0, 2 do
+  local batch, prefix, exclusive, about, names = ARGV[at + 1], slot(cmsgpack.unpack(ARGV[at]))
+  local is_allowed = may_write(names)
+  -- SETs are committed by MSET, which is allowed by now.
+  if is_allowed and not has_only_sets then
+    is_allowed = not rights.batch_denial(batch)
   end
-  if answer == 0 and args[4] == 'ordered' then return answers end
-  answers[#answers + 1], at = answer, at + count + 4
+  local is_done = is_allowed and not lock(names, prefix, exclusive, tid, deadline, is_held, '', '2p' .. now .. about .. batch)
+  if is_ordered and not is_done then break end
+  answers[at / 2] = is_done and 1 or 0
+  if is_done then done = done + 1 end
 end
-return answers
+return 1 + 2 * done == #ARGV and done or answers

@@ -1,28 +1,26 @@
--- weft reapply 2
 -- gone or aborted -> committed, for a transaction that is committed elsewhere and whose record was lost here. A batch that must run
--- natively is prepared again instead: commit follows. KEYS: as for prepare. ARGV: as for prepare, then the maximum size of the kept
--- replies, then 1 if the batch must not replace a value that others may have written.
-local text, tid, start, modes, rest = redis.call('GET', KEYS[1]) or '', ARGV[1], ARGV[2], ARGV[4], ARGV[5]
-local state = STATES[string.sub(text, 1, 2)]
-if state == 'committed' then return committed(text) end
-if state == 'prepared' then return { state } end
+-- natively is prepared again instead, and commit follows.
+-- KEYS: as for prepare. ARGV: the packed fields below, and the packed batch. If that `is_computed` from values, it must not replace one
+-- that others may have written.
+local clock, locks, record, steps = require('clock'), require('locks'), require('record'), require('steps')
+local tid, prefix, exclusive, start, lease, _, is_frequent, about, kept_max, is_computed = cmsgpack.unpack(ARGV[1])
+local batch, count = ARGV[2], (#KEYS - 2) / 3
 
-local now = clock()
-if now > start + 600000 then return { 'clock', now } end
-
-local count, exclusive = #modes, #string.match(modes, '^[^s]*')
-for i = 2, 1 + count + exclusive do
-  local refusal = held(KEYS[i], tid)
-  if refusal then return refusal end
-end
-for i = 1, ARGV[7] == '1' and exclusive or 0 do
+local found = record.outcome(redis.call('GET', KEYS[1]) or '')
+if found[1] == 'committed' or found[1] == 'prepared' then return found end
+local now = clock.now()
+if now > start + 600000 then return { 'clock' } end
+local refusal = locks.conflict(KEYS, 2, 1 + count + exclusive, tid)
+if refusal then return refusal end
+for i = 1, is_computed and exclusive or 0 do
   if redis.call('EXISTS', KEYS[1 + i]) == 0 and redis.call('EXISTS', KEYS[1 + 2 * count + i]) == 1 then return { 'exists' } end
 end
-local at = 17 + string.sub(rest, 10, 17)
-local commands, is_native = unpacked(rest, at)
-if is_native then return stage(count, exclusive, now) end
-local about = string.format('%d', now) .. string.sub(rest, 1, at)
-close(KEYS[1], about)
-local replies = carry_out(commands, string.sub(rest, 1, 1))
-release(tid, 1 + exclusive, 2 + count + exclusive, 1 + 2 * count)
-return finish(KEYS[1], about, replies, ARGV[6], KEYS[#KEYS])
+
+local text, own = string.format('2p%d', now) .. about .. batch, locks.taken(KEYS, exclusive)
+table.insert(own, 1, KEYS[1])
+for i = 2 + 2 * count, #KEYS do own[#own + 1] = KEYS[i] end
+local replies = steps.commit(own, prefix, exclusive, tid, text, kept_max)
+if replies then return { 'committed', replies } end
+locks.take(KEYS, exclusive, tid, string.format('%d', now + lease), text)
+if is_frequent then locks.make_all_frequent(KEYS, exclusive) end
+return { 'prepared' }

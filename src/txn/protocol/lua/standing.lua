@@ -1,6 +1,7 @@
--- weft standing 2
 -- Lists the transactions that are prepared at this server.
--- ARGV: as in `participants.lua`.
+-- ARGV: as in `lib/participants.lua`.
+local participants = require('participants')
+
 local found = {}
-each_participant(function(prefix, db) look(found, prefix, db) end)
+participants.each(function(prefix, db) participants.look(found, prefix, db) end)
 return found

@@ -147,7 +147,7 @@ impl Shards {
     }
 }
 
-/// Asks for the keys with which `own.lua` begins. These name all others.
+/// Asks for the keys with which `participants.count_own` begins. These name all others.
 fn look(at: &Participant) -> Request {
     use internal_keys::{door, gate, holds, ledger, resolved, texts, turns};
     Request::new(&[

@@ -1,6 +1,42 @@
+-- Runs clients' commands. Each has a kind: '.' plain, 's' and 'h' answer a wide integer, 'n' should run natively.
+local rights = require('rights')
+local commands = {}
+
+-- Runs the command args[first..last], and returns its reply. An error is a reply like any other.
+function commands.run(kind, args, first, last, proto)
+  -- nil, which is a null in RESP3, would end the array of replies.
+  if kind == 'n' then
+    return commands.run_native(args, first, last, proto) or false
+  end
+  local reply = redis.pcall(unpack(args, first, last)) or false
+  if kind == '.' or type(reply) ~= 'number' or reply < 2 ^ 53 and reply > -2 ^ 53 then return reply end
+  -- Lua's numbers are doubles, so the digits of this integer go as a string.
+  if kind == 's' then return redis.pcall('GET', args[first + 1]) end
+  return redis.pcall('HGET', args[first + 1], args[first + 2])
+end
+
+-- Runs `count` commands that begin at args[at], each as the number of its words, its kind, and its words. Appends their replies to
+-- `replies`, and returns the position behind them. If the server would refuse one, it runs none, and returns nil and the error.
+function commands.run_all(args, at, count, proto, replies)
+  local denial, run, behind = rights.denial, commands.run, at
+  for _ = 1, count do
+    local first = behind + 2
+    behind = first + args[behind]
+    local refusal = denial(args, first, behind - 1)
+    if not refusal and args[first - 1] == 'n' then
+      refusal = rights.stand_in_denial(args, first)
+    end
+    if refusal then return nil, refusal end
+  end
+  for i = #replies + 1, #replies + count do
+    behind = at + 2 + args[at]
+    replies[i], at = run(args[at + 1], args, at + 2, behind - 1, proto), behind
+  end
+  return at
+end
+
 -- Commands that should run natively ('n') run here only when a full memory allows no other way.
--- Its helpers stand inside it, because Lua makes each outer function anew at each call of the script.
-local function run_native(args, first, last, proto)
+function commands.run_native(args, first, last, proto)
   -- In RESP3 Lua would lose the nulls, the order or some digits of these commands' replies. native_reply.rs restores their types.
   local in_resp2 = ' bitfield geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch hgetall hgetdel'
     .. ' hgetex hmget lcs mget sdiff sinter smembers sort sort_ro sunion xinfo xpending xread xreadgroup zmscore '
@@ -59,20 +95,4 @@ local function run_native(args, first, last, proto)
   return reply
 end
 
--- Runs one command, args[first..last], and returns its reply; an error is a reply like any other.
---
--- Lua numbers are doubles. So from 2^53 on, the digits of an integer are read again, as `kind` says ('s': a string, 'h': a hash field), and
--- returned as a string. nil, which is a null in RESP3, would end the array that holds the reply.
-local function run(kind, args, first, last, proto)
-  local reply
-  if kind == 'n' then reply = run_native(args, first, last, proto) else reply = redis.pcall(unpack(args, first, last)) end
-  if (kind == 's' or kind == 'h') and type(reply) == 'number' and math.abs(reply) >= 2 ^ 53 then
-    if kind == 's' then
-      reply = redis.call('GET', args[first + 1])
-    else
-      reply = redis.call('HGET', args[first + 1], args[first + 2])
-    end
-  end
-  if reply == nil then return false end
-  return reply
-end
+return commands

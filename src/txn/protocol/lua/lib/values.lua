@@ -1,6 +1,10 @@
+-- Values as commands.
+local clock = require('clock')
+local values = {}
+
 -- Spells a value of one of Redis's own types: returns commands, without their key, that build it on a server of any version.
 -- With `part` they build only an excerpt (`txn/compute/excerpt.rs`), and its length follows them. It fails if commands cannot do either.
-local function spell(key, kind, length, part)
+function values.spell(key, kind, length, part)
   local commands, SPARE, PAGE = {}, '__weft:', 64
   local function ask(name, ...) return redis.call(name, key, ...) end
   local function digits(number) return string.format('%.0f', number) end
@@ -123,7 +127,7 @@ local function spell(key, kind, length, part)
       end
       for _, found in ipairs(range and within(range) or {}) do append(part.names, { found[1] }) end
     end
-    local now = groups[1] and clock()
+    local now = groups[1] and clock.now()
     for _, id in ipairs(unique(part.names)) do
       append(entries, ask('XREVRANGE', id, id))
       for _, group in ipairs(groups) do
@@ -183,3 +187,5 @@ local function spell(key, kind, length, part)
   end
   return commands, count
 end
+
+return values

@@ -1,0 +1,16 @@
+//! Writes each of weft's scripts, as a shard gets it, into the directory that the argument names. `make lua` runs it.
+
+use std::path::PathBuf;
+use std::{env, fs};
+
+use anyhow::Context;
+use weft::txn::Script;
+
+fn main() -> anyhow::Result<()> {
+    let directory = PathBuf::from(env::args_os().nth(1).context("usage: lua DIRECTORY")?);
+    fs::create_dir_all(&directory)?;
+    for script in Script::ALL {
+        fs::write(directory.join(format!("{script:?}-{}.lua", script.sha1()).to_lowercase()), script.text())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,82 @@
+//! Makes one text of a script and the library functions that it uses. A server has no `require`.
+//!
+//! A server runs a script's whole text at each call, and Lua makes a function anew whenever it passes its definition. So the linker defines
+//! `library.name` as the local function `library_name` right before the line that uses it, in that line's block. A branch that is not taken
+//! then costs nothing. The linker tells blocks by their indentation, so such a line must begin a statement. `make lint` checks the result.
+
+use std::sync::LazyLock;
+
+use foldhash::HashMap;
+
+/// `source` with the functions that it uses, and without comments.
+pub(super) fn link(source: &'static str) -> String {
+    let mut text = String::new();
+    write(source, 0, &mut Vec::new(), &mut text);
+    text
+}
+
+/// Appends `source`, `margin` columns to the right. `in_scope` has the functions that are defined there, each with its indentation.
+fn write(source: &'static str, margin: usize, in_scope: &mut Vec<(&'static str, usize)>, text: &mut String) {
+    for line in source.lines() {
+        let code = line.trim_start();
+        if code.is_empty() || code.starts_with("--") || code.contains("= require(") {
+            continue;
+        }
+        let indentation = margin + line.len() - code.len();
+        in_scope.retain(|(_, defined_at)| *defined_at <= indentation);
+        let mut linked = [" ".repeat(indentation).as_str(), if line.starts_with("function ") { "local " } else { "" }, code, "\n"].concat();
+        let words = code.split(|letter: char| !letter.is_ascii_alphanumeric() && !matches!(letter, '_' | '.'));
+        for (name, definition) in words.filter(|word| !word.is_empty()).filter_map(|word| FUNCTIONS.get_key_value(&word)) {
+            if in_scope.iter().all(|(defined, _)| defined != name) {
+                in_scope.push((name, indentation));
+                write(definition, indentation, in_scope, text);
+            }
+            linked = linked.replace(name, &name.replace('.', "_"));
+        }
+        text.push_str(&linked);
+    }
+}
+
+/// `code` on one line, with only the blanks that Lua needs. Its strings must have none.
+pub(super) fn squeezed(code: &str) -> String {
+    let is_word = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    code.split_whitespace().fold(String::new(), |text, next| {
+        let blank = if text.ends_with(is_word) && next.starts_with(is_word) { " " } else { "" };
+        text + blank + next
+    })
+}
+
+/// The definition of each function of the libraries, by its name.
+static FUNCTIONS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
+    let definitions = LIBRARIES.iter().flat_map(|library| library.split_inclusive("\nend\n"));
+    let named = |text: &'static str| {
+        let definition = &text[text.find("\nfunction ")? + 1..];
+        Some((definition.split([' ', '(']).nth(1)?, definition))
+    };
+    definitions.filter_map(named).collect()
+});
+
+const LIBRARIES: [&str; 9] = [
+    include_str!("lua/lib/clock.lua"),
+    include_str!("lua/lib/commands.lua"),
+    include_str!("lua/lib/locks.lua"),
+    include_str!("lua/lib/participants.lua"),
+    include_str!("lua/lib/record.lua"),
+    include_str!("lua/lib/rights.lua"),
+    include_str!("lua/lib/steps.lua"),
+    include_str!("lua/lib/turns.lua"),
+    include_str!("lua/lib/values.lua"),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_function_is_defined_where_it_is_used_and_not_in_scope() {
+        let text = link("local clock = require('clock')\nif rare then\n  clock.now()\nend\n-- Why.\nclock.now()\nreturn clock.now()\n");
+        let outline = Vec::from_iter(text.lines().filter(|line| line.contains("clock") || line.contains("rare") || line.contains("--")));
+        let expected = "if rare then|  local function clock_now()|  clock_now()|local function clock_now()|clock_now()|return clock_now()";
+        assert_eq!(outline.join("|"), expected);
+    }
+}

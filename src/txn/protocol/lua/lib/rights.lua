@@ -1,0 +1,54 @@
+-- What a server would refuse. After MULTI, a refused command aborts its transaction. In a script it only fails, beside others that have run.
+local rights = {}
+
+-- The error with which this server would refuse to queue the command args[first..last], or nil. weft has checked the number of arguments.
+-- That depends on the server's version only for ZRANK and ZREVRANK, and only Redis 8 checks it here.
+function rights.denial(args, first, last)
+  local is_known, is_allowed = pcall(redis.acl_check_cmd, unpack(args, first, last < first + 4000 and last or first + 4000))
+  if is_known and is_allowed then
+    if last - first < 3 or redis.REDIS_VERSION_NUM >= 0x070200 or not string.find(string.lower(args[first]), '^zre?v?r?ank$') then return end
+    return { err = "ERR wrong number of arguments for '" .. string.lower(args[first]) .. "' command" }
+  end
+  if is_known then return { err = "NOPERM this user has no permissions to run the '" .. string.lower(args[first]) .. "' command" } end
+  return { err = "ERR unknown command '" .. args[first] .. "'" }
+end
+
+-- The error for the first command of a packed batch that this server would refuse, or nil.
+function rights.batch_denial(packed, is_lone)
+  local denial = rights.denial
+  if is_lone then
+    -- The words of a lone command follow the heads of two arrays and its kind. Without the arrays they take half the time.
+    local words = { cmsgpack.unpack_limit(packed, 4001, 12) }
+    return denial(words, 2, #words)
+  end
+  local batch = cmsgpack.unpack(packed)
+  for i = 1, #batch do
+    local refusal = denial(batch[i], 2, #batch[i])
+    if refusal then return refusal end
+  end
+end
+
+-- Whether there are keys among prepare's `names`, and this user may write all of them. A server checks only declared keys by itself, and a
+-- refusal at commit would come too late.
+function rights.may_write(names)
+  local count = (#names - 2) / 3
+  for i = 2 + 2 * count, #names - 1 do
+    if not redis.acl_check_cmd('MSET', names[i], '') then return false end
+  end
+  return count > 0
+end
+
+-- The error for the command that begins at args[first], if `run_native` would call another one in its place that this user may not run.
+-- The command then has to wait for memory, like any other that no script can run.
+function rights.stand_in_denial(args, first)
+  if redis.REDIS_VERSION_NUM >= 0x070200 then return end
+  local name, key, may = string.lower(args[first]), args[first + 1], redis.acl_check_cmd
+  local is_move = name == 'blmove' or name == 'brpoplpush'
+  if (is_move or name == 'blpop' or name == 'brpop') and not may('BLMPOP', 0, 1, key, 'LEFT')
+    or (is_move or name == 'bzpopmin' or name == 'bzpopmax') and not may('BZMPOP', 0, 1, key, 'MIN')
+    or is_move and not (may('TYPE', key) and may(string.sub(name, 2), key, unpack(args, first + 2, first + (name == 'blmove' and 4 or 2)))) then
+    return { err = "OOM command not allowed when used memory > 'maxmemory'." }
+  end
+end
+
+return rights

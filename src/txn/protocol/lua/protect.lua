@@ -1,0 +1,15 @@
+-- Follows guarded or prepare in the MULTI that consumes a client's watch. Unless that step has happened, tid takes shared locks on the
+-- watched keys, and the answer is their x-locks. It travels as a text, so that it also runs where the step's script is missing: keep it short.
+-- KEYS: what the step leaves if it happens. ARGV: the command that finds that, and the packed fields below.
+local call = redis.pcall
+if call(ARGV[1], KEYS[1]) == 1 then return end
+local tid, prefix, lease, keys = cmsgpack.unpack(ARGV[2])
+local time, found = call('TIME'), {}
+-- While the slot moves key by key, the server may refuse. Then the client finds no lock, and its watch is lost.
+for i, key in ipairs(keys) do
+  found[i], keys[i] = call('GET', prefix .. 'x:' .. key), prefix .. 's:' .. key
+  call('HSET', keys[i], tid, ('%d'):format(time[1] * 1e3 + time[2] / 1e3 + lease))
+end
+call('SADD', prefix .. 'g', tid)
+call('HSET', prefix .. 'h', tid, cmsgpack.pack(keys))
+return found

@@ -1,0 +1,115 @@
+//! The scripts for bundles do at each slot what those for one participant do.
+
+use bytes::Bytes;
+use weft::resp::{Pieces, Request, Value};
+use weft::txn::protocol::bundle::{self, Requires};
+use weft::txn::protocol::{hold, unlock};
+use weft::txn::{Batch, Script, Terms, abort, commit, prepare};
+
+use super::on_each;
+use super::participant::{Shard, batch};
+
+/// The call of `step` for one participant, and in a bundle.
+fn calls(step: &str, terms: &Terms, batch: &Batch) -> [Pieces; 2] {
+    let (tid, at, keys) = (terms.tid, &batch.participant, &batch.keys);
+    let prepares = |requires| bundle::prepares(Script::Prepares, &[batch], &[terms], "run", requires);
+    match step {
+        "hold" => [hold::request(terms, batch, false), bundle::holds(terms, &[batch])],
+        "prepare" => [prepare::request(terms, batch, "run", false), prepares(Requires::Free)],
+        "prepare-held" => [prepare::request(terms, batch, "run", true), prepares(Requires::Held)],
+        "commit" => [commit::request(tid, at, keys, terms.kept_reply_bytes_max, false), bundle::commits(terms, &[batch])],
+        "abort" => [abort::request(tid, at, keys), bundle::releases(Script::Aborts, tid, &[batch])],
+        _ => [unlock::request(tid, at, keys), bundle::releases(Script::Unlocks, tid, &[batch])],
+    }
+}
+
+/// All keys with their values, without times.
+fn contents(shard: &mut Shard) -> Bytes {
+    const READ: &str = "local keys = redis.call('KEYS', '*') table.sort(keys)
+        for i, key in ipairs(keys) do
+          local value = redis.call(({ string = 'GET', hash = 'HGETALL', set = 'SMEMBERS' })[redis.call('TYPE', key).ok], key)
+          keys[i] = key .. cmsgpack.pack(value):gsub(('%d'):rep(13), '')
+        end
+        return keys";
+    let found = shard.call(&Request::new(&["EVAL", READ, "0"]));
+    assert!(found.starts_with(b"*"), "{found:?}");
+    found
+}
+
+/// Whether a bundle takes the keys of `batch`. It must change nothing otherwise.
+fn takes(shard: &mut Shard, step: &str, terms: &Terms, batch: &Batch) -> bool {
+    let before = contents(shard);
+    let answers = Value::parse(&shard.call(&calls(step, terms, batch)[1])).unwrap();
+    let is_taken = answers.items().map_or(Some(&answers), <[Value]>::first).and_then(Value::integer) == Some(1);
+    assert_eq!(contents(shard) != before, is_taken);
+    is_taken
+}
+
+#[test]
+fn a_bundle_leaves_the_same_keys_as_a_step_alone() {
+    on_each(|mut shard| {
+        let tid = shard.begin(0);
+        let terms = shard.terms(tid);
+        for batch in
+            [batch("x:a", &["SET a 1"]), batch("x:a s:b", &["INCRBY a 1"]), batch("s:b x:a x:c", &["SET a 1", "GET b"]), batch("s:a", &[])]
+        {
+            for steps in [
+                "prepare unlock commit commit abort prepare",
+                "prepare abort commit",
+                "hold prepare-held commit",
+                "hold unlock prepare-held",
+            ] {
+                let [alone, bundled] = [0, 1].map(|entry| {
+                    shard.run("FLUSHALL");
+                    Vec::from_iter(steps.split(' ').map(|step| {
+                        assert!(!shard.call(&calls(step, &terms, &batch)[entry]).starts_with(b"-"), "{step}");
+                        contents(&mut shard)
+                    }))
+                });
+                assert_eq!(alone, bundled, "{steps} of {batch:?}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_bundle_checks_the_right_to_each_key() {
+    on_each(|mut shard| {
+        shard.must("ACL SETUSER default resetkeys ~k* ~__weft:*", "+OK\r\n");
+        for step in ["hold", "prepare"] {
+            for (keys, is_taken) in [("x:k1 x:other", false), ("x:k1 s:other", false), ("x:k1 s:k2", true)] {
+                shard.run("FLUSHALL");
+                let tid = shard.begin(0);
+                let terms = shard.terms(tid);
+                assert_eq!(takes(&mut shard, step, &terms, &batch(keys, &[])), is_taken, "{step} {keys}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_bundle_respects_locks_doors_and_records_and_nothing_else() {
+    on_each(|mut shard| {
+        let tid = shard.begin(0);
+        let terms = shard.terms(tid);
+        for step in ["hold", "prepare"] {
+            for (name, to_write, to_read) in [
+                ("x:b", true, true),
+                ("x:a", false, false),
+                ("s:a", false, true),
+                ("x:__weft:", false, false),
+                (&format!("t:{tid}"), false, false),
+            ] {
+                let taken = ["x:a", "s:a"].map(|keys| {
+                    shard.run("FLUSHALL");
+                    match name {
+                        "s:a" => shard.run("HSET __weft:s:a 9-9-9-9 9999999999999"),
+                        _ => shard.call(&Request::new(&["SET", &format!("__weft:{name}"), "9-9-9-9 9999999999999"])),
+                    };
+                    takes(&mut shard, step, &terms, &batch(keys, &[]))
+                });
+                assert_eq!(taken, [to_write, to_read], "{step} beside {name}");
+            }
+        }
+    });
+}
