@@ -336,6 +336,11 @@ fn costs() -> String {
         let title = subject["title"].as_str().unwrap();
         table += &format!("| {title} | {} |\n", subject["instructions"]);
     }
+    table += &format!("\nAt two shards of Redis {}, together:\n\n", tools["redis"].as_str().unwrap());
+    table += "| | instructions | bytes received |\n|---|---|---|\n";
+    for cost in record["shards"].as_array().unwrap() {
+        table += &format!("| {} | {} | {} |\n", cost["name"].as_str().unwrap(), cost["instructions"], cost["bytes"]);
+    }
     table
 }
 

@@ -6,7 +6,7 @@ use anyhow::bail;
 use clap::{Parser, Subcommand};
 use serde::Serialize;
 
-use crate::cost::SUBJECTS;
+use crate::cost::names as cost_names;
 use crate::scale::WORKS;
 use crate::sweep::SWEEPS;
 use crate::target::Target;
@@ -214,7 +214,7 @@ pub(crate) struct CostArgs {
     #[arg(long)]
     pub(crate) record: bool,
     /// Subjects to count [default: all].
-    #[arg(long, value_delimiter = ',', conflicts_with = "record", value_parser = SUBJECTS.map(|subject| subject.name))]
+    #[arg(long, value_delimiter = ',', conflicts_with = "record", value_parser = cost_names())]
     pub(crate) only: Vec<String>,
     /// Keep callgrind's files there, for callgrind_annotate.
     #[arg(long)]

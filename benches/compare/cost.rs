@@ -1,4 +1,4 @@
-//! `make cost`: how many instructions weft spends on an operation, compared with the recorded counts.
+//! `make cost`: how many instructions weft and its [`shards`] spend on an operation, compared with the recorded counts.
 //!
 //! Times vary on a shared machine; instruction counts do not. The same program does the same work for the same bytes, however slowly.
 //! Valgrind's callgrind counts the instructions: it runs the program on a simulated processor, and does not see the kernel's instructions.
@@ -17,6 +17,7 @@ mod callgrind;
 mod record;
 mod relay;
 mod served;
+pub(crate) mod shards;
 
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
@@ -70,6 +71,11 @@ pub(crate) const SUBJECTS: [Subject; 13] = [
     in_cluster("cl-multi", "multi-2", "MULTI of two SETs on two nodes of a cluster", 500),
 ];
 
+/// What `--only` can select.
+pub(crate) fn names() -> Vec<&'static str> {
+    SUBJECTS.iter().map(|subject| subject.name).chain([shards::NAME]).collect()
+}
+
 /// Counts the selected subjects, then records the counts or compares them with the record.
 pub(crate) fn run(args: &CostArgs) -> anyhow::Result<ExitCode> {
     let profiles = args.profiles.as_deref();
@@ -81,7 +87,12 @@ pub(crate) fn run(args: &CostArgs) -> anyhow::Result<ExitCode> {
         eprintln!("{:<10}{cost:>10} instructions", subject.name);
         costs.push((subject, cost));
     }
-    let counted = Record::new(Tools::look(&counter.callgrind), &costs);
+    let mut counted = Record::new(Tools::look(&counter.callgrind), &costs);
+    if args.only.is_empty() || args.only.iter().any(|name| name == shards::NAME) {
+        for mode in [Mode::Static, Mode::Cluster] {
+            counted.shards.extend(shards::count(mode, &counter.callgrind)?);
+        }
+    }
     let path = results_directory().join("cost.json");
     if args.record {
         print!("\n{}", counted.table(None));

@@ -23,6 +23,17 @@ impl Callgrind {
         run_by(&self.0, &["--quiet", "--tool=callgrind", "--separate-threads=yes", &out], command)
     }
 
+    /// The Redis server of `command` under callgrind, which counts requests other than INFO, CLUSTER and KEYS. At each LASTSAVE it writes
+    /// the count since the last one to a file: `path` with `.1`, `.2` and so on.
+    pub(crate) fn server(&self, command: &Command, path: &Path) -> Command {
+        let out = format!("--callgrind-out-file={}", path.display());
+        let toggles =
+            ["readQueryFromClient", "infoCommand", "clusterCommand", "keysCommand"].map(|name| format!("--toggle-collect={name}"));
+        let mut options = vec!["--quiet", "--tool=callgrind", "--dump-before=lastsaveCommand", out.as_str()];
+        options.extend(toggles.iter().map(String::as_str));
+        run_by(&self.0, &options, command)
+    }
+
     /// The first line of its `--version`.
     pub(crate) fn version(&self) -> Option<String> {
         let output = Command::new(&self.0).arg("--version").output().ok()?;
@@ -38,7 +49,7 @@ pub(crate) fn instructions(path: &Path) -> anyhow::Result<Vec<u64>> {
 }
 
 /// One line of the file names the events. Another line holds their sums in the same order.
-fn total(text: &str) -> Option<u64> {
+pub(super) fn total(text: &str) -> Option<u64> {
     let fields = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).map(str::split_ascii_whitespace);
     let index = fields("events:")?.position(|name| name == "Ir")?;
     fields("totals:")?.nth(index)?.parse().ok()

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cost::Subject;
 use crate::cost::callgrind::Callgrind;
+use crate::cost::shards::ShardCost;
 use crate::table::{Row, aligned};
 
 /// How far a count may exceed the recorded one.
@@ -20,6 +21,7 @@ const TOLERANCE: f64 = 0.10;
 pub(super) struct Record {
     tools: Tools,
     subjects: Vec<Entry>,
+    pub(super) shards: Vec<ShardCost>,
 }
 
 /// The tools that influence a count.
@@ -28,6 +30,7 @@ pub(super) struct Tools {
     rustc: String,
     valgrind: String,
     architecture: String,
+    redis: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,15 +50,18 @@ impl Tools {
     pub(super) fn look(callgrind: &Callgrind) -> Self {
         let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
         let rustc = Command::new(rustc).arg("--version").output();
+        let redis = Command::new("redis-server").arg("--version").output();
+        let redis = redis.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
         Self {
             rustc: rustc.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default(),
             valgrind: callgrind.version().unwrap_or_default(),
             architecture: std::env::consts::ARCH.to_owned(),
+            redis: redis.split(' ').find_map(|word| word.strip_prefix("v=")).unwrap_or_default().to_owned(),
         }
     }
 
-    fn all(&self) -> [(&'static str, &str); 3] {
-        [("rustc", &self.rustc), ("valgrind", &self.valgrind), ("architecture", &self.architecture)]
+    fn all(&self) -> [(&'static str, &str); 4] {
+        [("rustc", &self.rustc), ("valgrind", &self.valgrind), ("architecture", &self.architecture), ("Redis", &self.redis)]
     }
 }
 
@@ -66,7 +72,7 @@ impl Record {
             title: subject.title.to_owned(),
             instructions: *instructions,
         };
-        Self { tools, subjects: costs.iter().map(entry).collect() }
+        Self { tools, subjects: costs.iter().map(entry).collect(), shards: Vec::new() }
     }
 
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
@@ -80,16 +86,18 @@ impl Record {
 
     /// The counts as a table, beside those of `recorded` if that is given.
     pub(super) fn table(&self, recorded: Option<&Self>) -> String {
-        let headings: &[&str] = if recorded.is_some() { &["instructions", "recorded", "ratio"] } else { &["instructions"] };
+        let headings: &[&str] = if recorded.is_some() { &["count", "recorded", "ratio"] } else { &["count"] };
         let mut rows = vec![Row { label: "of one operation".to_owned(), contents: headings.iter().map(ToString::to_string).collect() }];
-        for entry in &self.subjects {
-            let mut contents = vec![entry.instructions.to_string()];
+        for (name, unit, now) in self.counts() {
+            let mut contents = vec![now.to_string()];
             if let Some(recorded) = recorded {
-                let known = recorded.of(&entry.name);
+                let known = recorded.of(name, unit);
                 contents.push(known.map_or("-".to_owned(), |known| known.to_string()));
-                contents.push(known.map_or("-".to_owned(), |known| format!("{:.3}", entry.instructions as f64 / known as f64)));
+                contents.push(known.map_or("-".to_owned(), |known| format!("{:.3}", now as f64 / known as f64)));
             }
-            rows.push(Row { label: format!("{:<10}{}", entry.name, entry.title), contents });
+            let subject = self.subjects.iter().find(|entry| entry.name == name);
+            let label = subject.map_or_else(|| format!("{name}: {unit}"), |entry| format!("{name:<10}{}", entry.title));
+            rows.push(Row { label, contents });
         }
         aligned(&rows)
     }
@@ -102,19 +110,18 @@ impl Record {
             writeln!(text, "NOTE: recorded with another {tool}: {then}; now {now}. Some percent may be its doing.").ok();
         }
         let mut holds = true;
-        for entry in &self.subjects {
-            let (name, now) = (&entry.name, entry.instructions);
-            match recorded.of(name) {
+        for (name, unit, now) in self.counts() {
+            match recorded.of(name, unit) {
                 None => {
                     writeln!(text, "FAILED: {name} is not recorded: make cost ARGS=--record").ok();
                     holds = false;
                 }
                 Some(then) if now as f64 > then as f64 * (1.0 + TOLERANCE) => {
-                    writeln!(text, "FAILED: {name} takes {now} instructions, over {:.0} % more than {then}", TOLERANCE * 100.0).ok();
+                    writeln!(text, "FAILED: {name} takes {now} {unit}, over {:.0} % more than {then}", TOLERANCE * 100.0).ok();
                     holds = false;
                 }
                 Some(then) if (now as f64) < then as f64 * (1.0 - TOLERANCE) => {
-                    writeln!(text, "{name} takes {now} instructions, well under {then}: make cost ARGS=--record keeps that").ok();
+                    writeln!(text, "{name} takes {now} {unit}, well under {then}: make cost ARGS=--record keeps that").ok();
                 }
                 Some(_) => {}
             }
@@ -122,8 +129,18 @@ impl Record {
         Verdict { holds, text }
     }
 
-    fn of(&self, name: &str) -> Option<u64> {
-        self.subjects.iter().find(|entry| entry.name == name).map(|entry| entry.instructions)
+    /// Every count, after its name and its unit.
+    fn counts(&self) -> Vec<(&str, &'static str, u64)> {
+        let mut counts = Vec::from_iter(self.subjects.iter().map(|entry| (entry.name.as_str(), "instructions", entry.instructions)));
+        for ShardCost { name, instructions, bytes } in &self.shards {
+            counts.push((name.as_str(), "instructions at the shards", *instructions));
+            counts.push((name.as_str(), "bytes to the shards", *bytes));
+        }
+        counts
+    }
+
+    fn of(&self, name: &str, unit: &str) -> Option<u64> {
+        self.counts().into_iter().find(|count| count.0 == name && count.1 == unit).map(|(.., count)| count)
     }
 }
 
@@ -133,7 +150,8 @@ mod tests {
     use crate::cost::SUBJECTS;
 
     fn record(rustc: &str, instructions: u64) -> Record {
-        let tools = Tools { rustc: rustc.to_owned(), valgrind: "valgrind-3".to_owned(), architecture: "x86_64".to_owned() };
+        let tools =
+            Tools { rustc: rustc.to_owned(), valgrind: "valgrind-3".to_owned(), architecture: "x86_64".to_owned(), redis: "7".to_owned() };
         Record::new(tools, &[(&SUBJECTS[0], instructions)])
     }
 
@@ -147,6 +165,16 @@ mod tests {
         assert_eq!(held(&record("rustc 1", 1099)), (true, String::new()));
         let (holds, text) = held(&record("rustc 1", 1101));
         assert!(!holds && text.contains("1101 instructions"), "{text}");
+    }
+
+    #[test]
+    fn more_instructions_or_bytes_at_the_shards_fail() {
+        let with = |instructions, bytes| Record {
+            shards: vec![ShardCost { name: "GET".to_owned(), instructions, bytes }],
+            ..record("rustc 1", 1)
+        };
+        let verdicts = [with(109, 109), with(111, 100), with(100, 111)].map(|counted| counted.against(&with(100, 100)).holds);
+        assert_eq!(verdicts, [true, false, false]);
     }
 
     #[test]

@@ -32,7 +32,7 @@ use crate::records;
 use crate::target::{self, Site};
 use crate::workload::Workload;
 
-const KEYS: u32 = 100;
+pub(super) const KEYS: u32 = 100;
 const VALUE_BYTES: usize = 64;
 /// How long the idle weft is measured.
 const IDLE: Duration = Duration::from_secs(6);
@@ -65,10 +65,10 @@ pub(super) fn idle(callgrind: &Callgrind, path: &Path) -> anyhow::Result<f64> {
 }
 
 /// A weft with a filled keyspace, and the connections to weft and to the servers behind it.
-struct Stage {
-    weft: Process,
-    client: Client,
-    direct: Vec<Client>,
+pub(super) struct Stage {
+    pub(super) weft: Process,
+    pub(super) client: Client,
+    pub(super) direct: Vec<Client>,
 }
 
 fn run(mode: Mode, callgrind: &Callgrind, path: &Path, work: impl FnOnce(&mut Stage) -> anyhow::Result<()>) -> anyhow::Result<Run> {
@@ -96,7 +96,7 @@ fn run(mode: Mode, callgrind: &Callgrind, path: &Path, work: impl FnOnce(&mut St
     let direct = shards.iter().map(|shard| Client::connect(shard.address())).collect::<anyhow::Result<_>>()?;
     let mut stage = Stage { weft: Arc::clone(&process), client: Client::connect(weft.address())?, direct };
     stage.client.call(&["CONFIG", "SET", "slowlog-log-slower-than", "3600000000"])?;
-    stage.fill()?;
+    stage.fill(&"x".repeat(VALUE_BYTES))?;
     work(&mut stage)?;
     drop(stage);
     weft.finish()?;
@@ -107,15 +107,14 @@ fn run(mode: Mode, callgrind: &Callgrind, path: &Path, work: impl FnOnce(&mut St
 
 impl Stage {
     /// Sets every key in order. A set-up that differed from run to run would count as work.
-    fn fill(&mut self) -> anyhow::Result<()> {
-        let value = "x".repeat(VALUE_BYTES);
+    pub(super) fn fill(&mut self, value: &str) -> anyhow::Result<()> {
         (0..KEYS).try_for_each(|id| {
             wait_until_asleep(&self.weft);
-            self.client.call(&["SET", &String::from_utf8_lossy(&keyspace::key(id)), &value]).map(drop)
+            self.client.call(&["SET", &String::from_utf8_lossy(&keyspace::key(id)), value]).map(drop)
         })
     }
 
-    fn load(&mut self, operation: &Operation, placement: &Placement, operations: u64) -> anyhow::Result<()> {
+    pub(super) fn load(&mut self, operation: &Operation, placement: &Placement, operations: u64) -> anyhow::Result<()> {
         let mut script = Script::new(operation, VALUE_BYTES, b'x');
         let (mut ids, mut random) = (vec![0; script.key_count()], Random::new(1));
         for _ in 0..operations / operation.pipeline as u64 {
