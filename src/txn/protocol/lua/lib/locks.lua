@@ -74,14 +74,14 @@ function locks.obstacle(names, prefix, exclusive, tid, is_held)
   return locks.conflict(names, 2, last, tid)
 end
 
--- Takes the locks of tid. With a `text`, it writes the record in the same command.
-function locks.take(names, exclusive, tid, deadline, text)
+-- Takes the locks of tid, or renews them if `is_held`. With a `text`, it writes the record in the same command.
+function locks.take(names, exclusive, tid, deadline, text, is_held)
   local call, count, gate, owner = redis.call, (#names - 2) / 3, names[#names], tid .. ' ' .. deadline
   local words, last = { names[1], text, names[2], owner }, 2 + 2 * exclusive
   for i = 3, 1 + exclusive do words[2 * i - 1], words[2 * i] = names[i], owner end
   for from = text and 1 or 3, last, 4000 do call('MSET', unpack(words, from, last < from + 3999 and last or from + 3999)) end
-  -- Watches of the gate must notice the locks, even if tid is in it already.
-  if call('SADD', gate, tid) == 0 then
+  -- Watches of the gate must notice new locks, even if tid has been left in it.
+  if not is_held and call('SADD', gate, tid) == 0 then
     call('SREM', gate, tid)
     call('SADD', gate, tid)
   end

@@ -17,7 +17,7 @@ function steps.lock(names, prefix, exclusive, tid, deadline, is_held, modes, tex
   for i = 1, #modes do
     if string.sub(modes, i, i) == 'n' and redis.call('EXISTS', names[1 + 2 * #modes + i]) == 1 then return { 'exists' } end
   end
-  locks.take(names, exclusive, tid, deadline, text)
+  locks.take(names, exclusive, tid, deadline, text, is_held)
   -- The list of holds names the locks that no record names, so that they can be counted.
   if not text then
     redis.pcall('HSET', prefix .. 'h', tid, cmsgpack.pack(locks.taken(names, exclusive)))
@@ -66,7 +66,7 @@ function steps.commit(own, prefix, exclusive, tid, text, kept_max, way)
     for i = 1, #batch do replies[i] = run(batch[i][1], batch[i], 2, #batch[i], proto) end
     -- Only in RESP2 does false become a null for a client of either version.
     if proto == '3' then redis.setresp(2) end
-    kept = cmsgpack.pack(replies)
+    if not (lone and type(replies[1]) == 'table' and replies[1].ok == 'OK') then kept = cmsgpack.pack(replies) end
     call('MSET', key, '2c' .. body .. (#kept <= kept_max and kept or ''))
   end
   locks.release(own, exclusive, tid)
