@@ -147,7 +147,10 @@ impl Control {
         let questions = self.questions(is_search);
         let (mut round, mut failed) =
             (Round { asked: questions.iter().map(|(node, _)| node.clone()).collect(), answers: [].into() }, Vec::new());
-        for (node, answer) in self.inquiry.ask(&map, questions, if is_search { self.patience } else { GRACE }).await {
+        // The first answer of a primary includes its probe, which takes several round trips.
+        let is_new = |node| !self.published.facts.borrow().contains_key(node) && !self.published.silent.borrow().contains(node);
+        let is_slow = is_search || map.shards().iter().any(|shard| is_new(&shard.address));
+        for (node, answer) in self.inquiry.ask(&map, questions, if is_slow { self.patience } else { GRACE }).await {
             match answer {
                 Ok(answer) => drop(round.answers.insert(node, answer)),
                 Err(error) => failed.push((node, error)),
