@@ -91,6 +91,8 @@ fn each_fault_of_a_shard_is_found() {
     }
     clock.set(0);
     client.must_nil(&["EVAL", "for n = 1, 1000 do redis.call('SET', n, n) end", "0"]);
+    // A connection whose last command is a script counts as a writer.
+    client.must_int("EXISTS 1", 1);
     must_find(&shards, "fatal strays: ");
     shards.server(0).process().kill();
     must_find(&shards, "fatal access: ");

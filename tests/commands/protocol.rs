@@ -100,9 +100,10 @@ fn with_a_password_nothing_works_before_auth() {
         let shards = Shards::start(mode, Flavor::Redis, 3);
         let weft = Weft::setup(&shards).set("password", "secret").start();
         let mut client = Client::connect(weft.address());
-        for command in ["GET x", "SET x 1", "MULTI", "EXEC", "CLIENT ID", "NOSUCH", "GET", "PING"] {
+        for command in ["GET x", "SET x 1", "MULTI", "CLIENT ID", "NOSUCH", "GET", "PING"] {
             client.must_err(command, "NOAUTH Authentication required.");
         }
+        client.must_err("EXEC", "EXECABORT Transaction discarded because of: NOAUTH Authentication required.");
         client.must_err("AUTH wrong", "WRONGPASS invalid username-password pair or user is disabled.");
         client.must_err("HELLO 3", "NOAUTH HELLO must be called with the client already authenticated");
         client.must_err("HELLO 3 AUTH default wrong", "WRONGPASS");

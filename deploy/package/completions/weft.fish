@@ -98,7 +98,7 @@ complete -c weft -n "__fish_weft_using_subcommand backup" -l rate -d 'Read at mo
 complete -c weft -n "__fish_weft_using_subcommand backup" -l hold-ms -d 'Pause writes for at most so long at a time; a cut that needs longer is tried again' -r
 complete -c weft -n "__fish_weft_using_subcommand backup" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand restore" -l config -d 'The file with the empty shards: static ones, a cluster, or one server' -r -F
-complete -c weft -n "__fish_weft_using_subcommand restore" -l from -d 'The folder of the backup' -r -F
+complete -c weft -n "__fish_weft_using_subcommand restore" -l from -d 'The folder of the backup, or the file that a failed backup has left' -r -F
 complete -c weft -n "__fish_weft_using_subcommand restore" -l rate -d 'Write at most so many keys in a second [default: 0, no limit]' -r
 complete -c weft -n "__fish_weft_using_subcommand restore" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l config -d 'The file with which the proxies serve' -r -F
