@@ -69,6 +69,8 @@ pub struct Server {
     absence: Option<Absence>,
     /// Whether the last wait there was met by the replicas and files that the configuration requires; `None` if it had no answer.
     pub has_enough: Option<bool>,
+    /// When that wait has ended.
+    pub counted: Option<Instant>,
 }
 
 impl Server {
@@ -199,6 +201,7 @@ impl Replication {
                 roll: None,
                 absence: None,
                 has_enough: None,
+                counted: None,
             };
             known.servers.entry(shard.address.clone()).or_insert_with(new).shard.clone_from(&shard.name);
         }

@@ -85,6 +85,19 @@ fn exec_is_answered_when_replicas_have_it_and_not_before() {
 }
 
 #[test]
+fn a_replica_that_has_died_while_weft_was_idle_is_missed_before_any_lock() {
+    let mut servers = Replicated::start(Flavor::Redis, &[]);
+    let weft = servers.setup().set("transactions.wait_timeout_ms", 500).start();
+    let (keys, mut client) = (keys(&servers.shards, 2, "k"), weft.client());
+    eventually(PATIENCE, "the replicas confirm", || matches!(exec(&mut client, increments(&keys)), Reply::Array(_)));
+    let before = servers.values(&keys);
+    servers.replica(1).kill();
+    client.must_stay_silent(Duration::from_millis(2100));
+    assert!(text(exec(&mut client, increments(&keys))).starts_with("NOREPLICAS shard 's1'"));
+    assert_eq!(servers.values(&keys), before);
+}
+
+#[test]
 fn with_too_few_replicas_the_error_says_committed_and_the_next_are_refused() {
     let mut servers = Replicated::start(Flavor::Redis, &[]);
     let weft = servers.setup().set("transactions.wait_timeout_ms", 200).start();

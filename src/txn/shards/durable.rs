@@ -26,7 +26,7 @@
 //! | the shard | then |
 //! |---|---|
 //! | says in time that too few replicas have it | the vote counts all the same; the client gets `TXNUNCONFIRMED` in place of the array |
-//! | did so the last time, or was never asked | it is asked before anything is sent: still too few, `NOREPLICAS`, nothing applied |
+//! | did so the last time, or was not asked lately | it is asked before anything is sent: still too few, `NOREPLICAS`, nothing applied |
 //! | is lost before it says anything | the vote is in doubt, and a fence at the new primary settles it; with one participant `UNKNOWN` |
 //!
 //! The vote counts because all participants may be prepared by then, which *is* the decision, and a resolver may have acted on it. Waiting
@@ -100,6 +100,13 @@ impl Shards {
         !self.may_be_unconfirmable() || self.topology.replication().can_confirm(node.address())
     }
 
+    /// Whether a vote at `node` would fail, or wait for evidence.
+    pub(super) fn holds_votes_back(&self, node: &Node) -> bool {
+        let clearance = || self.topology.replication().with(node.address(), |server| server.clearance(Instant::now()));
+        let is_pending = || self.config.wait.is_auto() && matches!(clearance(), Some(Clearance::Pending(_)));
+        self.may_be_unconfirmable() && (!self.can_confirm(node) || is_pending())
+    }
+
     fn may_be_unconfirmable(&self) -> bool {
         self.config.wait.is_required() || self.config.wait.is_auto() && self.topology.replication().has_absence()
     }
@@ -115,7 +122,9 @@ impl Shards {
         let doubtful = participants.iter().filter_map(|at| {
             let node = self.node_of(at)?;
             let is_sure = self.topology.replication().with(node.address(), |server| {
-                (!wait.is_required() || server.has_enough == Some(true))
+                // A replica may have died while no transaction ran.
+                let is_recent = wait.replicas <= Some(0) || server.counted.is_some_and(|counted| counted.elapsed() < COUNT_LASTS);
+                (!wait.is_required() || server.has_enough == Some(true) && is_recent)
                     && (!needs_clearance || server.clearance(Instant::now()) == Clearance::Given)
             });
             (!is_sure.unwrap_or(!wait.is_required())).then_some((node, at))
@@ -163,6 +172,7 @@ impl Primary {
     pub(super) async fn require(&self, send: &mut impl Sender, at: &Participant, wait: WaitConfig) -> Result<Confirmation, UpstreamError> {
         let result = self.count_required(send, at, wait).await;
         let has_enough = result.as_ref().ok().filter(|told| **told != Confirmation::Lost).map(|told| *told == Confirmation::Enough);
+        self.with(|server| server.counted = Some(Instant::now()));
         if self.with(|server| std::mem::replace(&mut server.has_enough, has_enough)) == Some(Some(true)) && has_enough != Some(true) {
             tracing::warn!(shard = %self.address, ?result, "replicas do not confirm what the shard was told");
         }
@@ -250,6 +260,9 @@ pub(super) fn is_unable(text: &[u8]) -> bool {
     let code = text.split(|byte| *byte == b' ').next().unwrap_or_default();
     [&b"ERR"[..], b"NOREPLICAS", b"MISCONF", b"NOPERM", b"OOM"].contains(&code) && memchr::memmem::find(text, b"replica instance").is_none()
 }
+
+/// For how long a wait that was met lets the next transaction begin without one.
+const COUNT_LASTS: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {

@@ -42,7 +42,7 @@ impl<'a, I: Iterator<Item = &'a Place> + Clone> Places<'a> for I {}
 impl Shards {
     /// Returns when the shards of `places` can meet the `need`, and puts the `deadline` for locks off by that time. The caller holds nothing.
     pub(in crate::txn) async fn admit(&self, places: impl Places<'_>, need: Need, deadline: &mut Instant) -> Result<(), ExecError> {
-        // Replicas that are required may not have been asked yet.
+        // Replicas that are required may not have been asked lately.
         if !self.admits(places.clone(), need) || need == Need::Votes && self.config.wait.is_required() {
             // Rare: boxed, so that not every transaction reserves room for it.
             *deadline += Box::pin(self.await_health(places.copied().collect(), need)).await?;
@@ -81,12 +81,12 @@ impl Shards {
 
     /// Whether the shards of `places` have answered lately, and nothing is known against them.
     pub(in crate::txn) fn admits<'a>(&self, places: impl Places<'a>, need: Need) -> bool {
-        !self.is_any(places, |node| !node.is_ready() || need == Need::Votes && !self.can_confirm(node))
+        !self.is_any(places, |node| !node.is_ready() || need == Need::Votes && self.holds_votes_back(node))
     }
 
     /// Whether a shard of `places` is known not to meet the `need`. A request that was admitted earlier then gives its latches back.
     pub(in crate::txn) fn is_ill<'a>(&self, places: impl Places<'a>, need: Need) -> bool {
-        self.is_any(places, |node| node.is_stalled() || need == Need::Votes && !self.can_confirm(node))
+        self.is_any(places, |node| node.is_stalled() || need == Need::Votes && self.holds_votes_back(node))
     }
 
     /// Returns when a shard of `places` has fallen [ill](Self::is_ill).
