@@ -4,8 +4,9 @@
 //! queue alone is no overload, because patient clients prefer a late result to an error. So the evidence is that clients **give up**: they
 //! close their connections while they queue, or reach their deadlines.
 //!
-//! After a few of these, a queue is overloaded for a while. It then sheds the requests of clients that have left. As long as it moves, it
-//! also sheds those that have queued for half the time after which the others gave up. So the rest is answered while its clients still wait.
+//! After a few of these, a queue is overloaded for a while. It then sheds the requests of clients that have given up. As long as it moves,
+//! it also sheds those that have queued for half the time after which the others gave up, and those that nobody waits for. So the
+//! rest is answered while its clients still wait.
 //! This is CoDel's rule of judging a queue by the time spent in it, with a target that is learnt from the clients.
 //!
 //! A client that has closed before the first look never waited for a reply, so it is no evidence. To its caller, a request that is shed
@@ -54,17 +55,19 @@ pub async fn queue<F: Future>(number: u64, deadline: Instant, turn: F) -> Result
 
 async fn queue_long<F: Future + Unpin>(number: u64, since: Instant, deadline: Instant, mut turn: F) -> Result<F::Output, Unserved> {
     let Ok(client) = CLIENT.try_with(Rc::clone) else { return timeout_at(deadline, turn).await.map_err(|_| Unserved::TimedOut) };
-    let (Waiter { queue, .. }, mut has_left) = (&Waiter::enter(number), client.has_left());
+    let (Waiter { queue, .. }, mut presence) = (&Waiter::enter(number), if client.has_left() { Presence::Absent } else { Presence::Waits });
     loop {
-        if queue.sheds(since, Instant::now(), has_left) {
+        if queue.sheds(since, Instant::now(), presence) {
             return Err(Unserved::Shed);
         }
         if let Ok(turn) = timeout_at(deadline.min(Instant::now() + LOOK), &mut turn).await {
             queue.served.set(Some(Instant::now()));
             return Ok(turn);
         }
-        let (now, is_leaving) = (Instant::now(), !has_left && client.has_left());
-        has_left |= is_leaving;
+        let (now, is_leaving) = (Instant::now(), presence == Presence::Waits && client.has_left());
+        if is_leaving {
+            presence = Presence::GaveUp;
+        }
         if is_leaving || now >= deadline {
             queue.note_give_up(since, now);
         }
@@ -81,6 +84,14 @@ tokio::task_local! {
 thread_local! {
     /// The worker's queues in which a request has waited beyond its first look. A queue that has drained is forgotten.
     static QUEUES: RefCell<HashMap<u64, Rc<Queue>>> = RefCell::default();
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Waits,
+    GaveUp,
+    /// It had closed by the first look.
+    Absent,
 }
 
 #[derive(Default)]
@@ -102,9 +113,11 @@ impl Queue {
         self.target.set((self.served.get() > Some(since)).then(|| ((now - since) / 2).clamp(2 * LOOK, TARGET_MAX)));
     }
 
-    fn sheds(&self, since: Instant, now: Instant, has_left: bool) -> bool {
+    fn sheds(&self, since: Instant, now: Instant, presence: Presence) -> bool {
         let is_overloaded = self.give_ups.get() >= GIVE_UPS_MIN && self.until.get() >= Some(now);
-        is_overloaded && (has_left || self.target.get().is_some_and(|target| now - since >= target))
+        is_overloaded
+            && (presence == Presence::GaveUp
+                || self.target.get().is_some_and(|target| presence == Presence::Absent || now - since >= target))
     }
 }
 
@@ -143,22 +156,25 @@ const TARGET_MAX: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {
+    use super::Presence::{Absent, GaveUp, Waits};
     use super::*;
 
     #[test]
     fn only_a_queue_that_several_clients_have_given_up_on_sheds() {
         let start = Instant::now();
         let (queue, at) = (Queue::default(), |ms| start + Duration::from_millis(ms));
-        let sheds = |now| [(200, false), (400, false), (200, true)].map(|(waited, left)| queue.sheds(at(now - waited), at(now), left));
+        let sheds = |now| {
+            [(200, Waits), (400, Waits), (200, GaveUp), (200, Absent)].map(|(waited, left)| queue.sheds(at(now - waited), at(now), left))
+        };
         (1..GIVE_UPS_MIN).for_each(|_| queue.note_give_up(at(0), at(600)));
-        assert_eq!(sheds(700), [false; 3]);
+        assert_eq!(sheds(700), [false; 4]);
         queue.note_give_up(at(0), at(600));
-        assert_eq!(sheds(700), [false, false, true], "the queue stands still");
+        assert_eq!(sheds(700), [false, false, true, false], "the queue stands still");
         queue.served.set(Some(at(500)));
         queue.note_give_up(at(0), at(600));
-        assert_eq!(sheds(700), [false, true, true]);
-        assert_eq!(sheds(2700), [false; 3]);
+        assert_eq!(sheds(700), [false, true, true, true]);
+        assert_eq!(sheds(2700), [false; 4]);
         queue.note_give_up(at(0), at(2700));
-        assert_eq!(sheds(2700), [false; 3], "the earlier ones no longer count");
+        assert_eq!(sheds(2700), [false; 4], "the earlier ones no longer count");
     }
 }

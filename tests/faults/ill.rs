@@ -69,6 +69,24 @@ fn a_flush_closes_no_door_beside_a_silent_shard_and_a_transaction_is_refused_in_
 }
 
 #[test]
+fn a_transaction_waits_out_a_pause_of_writes_that_is_longer_than_a_reply_may_take() {
+    let shards = static_shards(2);
+    let setup = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 3000).set("transactions.patience_ms", 60_000);
+    let (admin, keys, mut direct) =
+        (Administered::with(setup.set("isolation", "relaxed")), keys(&shards, 2, "k"), shards.servers()[1].client());
+    let [mut writer, mut client] = [(); 2].map(|()| admin.weft.client());
+    direct.must_ok("CLIENT PAUSE 60000 WRITE");
+    writer.send(&format!("INCR {}", shards.key_on(1, "held")));
+    must_find(&admin, "unable", 1);
+    send_transaction(&mut client, increments(&keys));
+    assert!(matches!(writer.receive(), Reply::Error(error) if error.starts_with("UNKNOWN")));
+    client.must_stay_silent(std::time::Duration::from_millis(300));
+    must_have_no_locks(&shards);
+    direct.must_ok("CLIENT UNPAUSE");
+    assert_eq!(client.receive(), integers([1, 1]));
+}
+
+#[test]
 fn a_shard_in_doubt_is_prepared_first() {
     let mut shards = static_shards(2);
     let (admin, keys) = (Administered::with(patient(&shards)), keys(&shards, 2, "k"));

@@ -1,7 +1,7 @@
 //! Reads a node's [breaker](crate::upstream::breaker), and sends its probes.
 
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -88,16 +88,24 @@ impl Node {
 
     async fn ask(&self, ping: &[Request]) -> Option<Bytes> {
         // Only a new connection tells whether the server has gone with the old one.
-        for _ in 0..if self.is_stalled() { 1 } else { 2 } {
-            let conn = (!self.is_closed()).then(|| self.shared(0, Proto::Resp2))?;
+        let (mut tries, mut question, script) =
+            (if self.health() >= Health::Refused { 1 } else { 2 }, ping, [Request::new(&["EVAL", "return 1", "0"])]);
+        while tries > 0 && !self.is_closed() {
+            let (conn, asked) = (self.shared(0, Proto::Resp2), Instant::now());
             let losses = conn.losses();
-            match call(&conn, ping).await {
+            match call(&conn, question).await {
                 Ok(mut replies) => return replies.pop(),
                 // The server has become a replica.
                 Err(_) if conn.losses() == losses => self.left().await,
-                Err(_) if self.is_stalled() => break,
+                // The connection has timed out behind a write that the server holds back. It holds a script back too, but no PING.
+                Err(UpstreamError::MaybeApplied) if self.health() == Health::Unable && asked.elapsed() > self.reply_timeout() / 2 => {
+                    question = &script;
+                    continue;
+                }
+                Err(_) if self.health() == Health::Silent => break,
                 Err(_) => {}
             }
+            tries -= 1;
         }
         None
     }
