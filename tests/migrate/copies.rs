@@ -50,6 +50,13 @@ fn a_snapshot_of_a_migration_is_refused_by_every_command_until_it_is_detached() 
         must_refuse(&tester, args, &cause);
     }
     ["doctor", "check --shards"].iter().for_each(|command| must_refuse(&tester, &format!("{command} {SERVE}"), &cause));
+    let staging = Shards::fixed(Flavor::Redis, 1);
+    drop(Weft::start(&staging));
+    let refreshed = &staging.servers()[0];
+    scene.source.servers()[0].client().must_ok("CONFIG SET repl-diskless-sync-delay 0");
+    refreshed.client().must_ok(&format!("REPLICAOF 127.0.0.1 {}", scene.source.servers()[0].address().port()));
+    eventually(PATIENCE, "it has the data", || refreshed.client().call("INFO").text().unwrap().contains("master_link_status:up"));
+    refreshed.client().must_ok("REPLICAOF NO ONE");
     [SWITCH, "migrate --finish"].iter().for_each(|order| drop(scene.operator.must_run(order)));
     let late = copy_of(&scene.source.servers()[0]);
     [&early, &late].iter().for_each(|copy| must_refuse(&operator_of(&[copy]), SERVE, &cause));
@@ -57,7 +64,7 @@ fn a_snapshot_of_a_migration_is_refused_by_every_command_until_it_is_detached() 
     scene.source.server(0).restart();
     must_be_filled(&mut Weft::start(&scene.source).client());
     scene.source.server(0).process().kill();
-    [&early, &late].iter().for_each(|copy| must_refuse(&operator_of(&[copy]), SERVE, "the keys have left this shard"));
+    [&early, &late, refreshed].iter().for_each(|copy| must_refuse(&operator_of(&[copy]), SERVE, "the keys have left this shard"));
 
     tester.must_run("reshard --forget");
     let detached = Weft::setup(&scene.source).before(&listing(&[&early])).start();

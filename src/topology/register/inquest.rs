@@ -71,7 +71,9 @@ impl Inquest {
     async fn judge(&self, suspect: &mut MultiplexedConnection) -> Result<(), String> {
         let doubt = |why: String| format!("its server may be a copy, whose layout leads to live servers: {why}");
         let info = Info::of(suspect).await.map_err(|error| doubt(format!("it does not answer INFO: {error}")))?;
-        let (is_native, was_promoted) = (has_stored_layout(suspect).await, info.has_been_replica());
+        let was_promoted = info.has_been_replica();
+        // A replica keeps its scripts when it takes another server's data and layout.
+        let is_native = !was_promoted && has_stored_layout(suspect).await;
         if self.is_among_originals && (is_native || was_promoted) {
             return Ok(());
         }
