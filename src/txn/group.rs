@@ -59,7 +59,7 @@ use crate::txn::wait::latch::{LatchGuard, LatchRequest, Want};
 use crate::txn::wait::lock_time::add_lock_time;
 use crate::txn::wait::permits::{Permit, Permits};
 use crate::txn::wait::{Admission, Waits};
-use crate::upstream::overload;
+use crate::upstream::{overflow, overload};
 use crate::ways::Optimization;
 
 /// The transactions of a worker that wait to be admitted.
@@ -146,6 +146,7 @@ fn joins(parts: &Parts, proto: Proto) -> bool {
     bytes <= MEMBER_BYTES_MAX
         && parts.values().all(|part| part.absent.is_empty())
         && commands_of(parts).all(|command| reply_survives_lua(command, proto))
+        && !overflow::commits_alone(commands_of(parts).map(|command| &command.request))
 }
 
 fn commands_of(parts: &Parts) -> impl Iterator<Item = &crate::route::Routed> {

@@ -29,7 +29,7 @@ use crate::txn::shards::target::Redirect;
 use crate::txn::state::Event;
 use crate::txn::watching::Watching;
 use crate::txn::watching::renewable::Renewable;
-use crate::upstream::{Confirmation, Node, ServerRun, UpstreamError};
+use crate::upstream::{Confirmation, Node, ServerRun, UpstreamError, overflow};
 use crate::ways::Optimization;
 
 pub(super) mod bundle;
@@ -99,7 +99,7 @@ impl ParticipantDriver {
         let facts = Facts {
             fits_plain: !servers.evicts_fresh_keys && Optimization::Scriptless.is_allowed() && scriptless::fits(&batch),
             fits_bundle: servers.allow_bundles() && Policy::bundles(participants) && crate::txn::protocol::bundle::fits(&batch),
-            is_native: batch.is_native(),
+            is_native: batch.is_native() || overflow::commits_alone(batch.commands.iter().map(|command| &command.request)),
             has_condition: batch.keys.iter().any(|lock| lock.mode == LockMode::ExclusiveAbsent),
             adoption_pays: matches!(&role, Role::Watched(watch) if watch.node().is_some_and(|node| Policy::adopts(node.watching()))),
         };

@@ -9,7 +9,7 @@
 //! | possible | pipelined reads, where that needs no waiting | a shared one [for reads](super::Node::reads) |
 //! | tight | all pipelined reads | the same; they wait for their session's writes |
 //! | tight | other reads, also repeated ones and those after a large reply | leased |
-//! | tight | writes and transactions of one participant that [return stored data](returns_data) | leased |
+//! | tight | writes, transactions and their commits that [return stored data](returns_data) | leased |
 //!
 //! On a leased connection the limit is for one client, as at the server itself. A worker treats all servers like the tightest.
 
@@ -21,7 +21,7 @@ use super::leased::FramedStream;
 use super::link::{Link, connect};
 use super::reply_room;
 use super::server_run::ServerRun;
-use crate::command::{CommandSpec, returns_data};
+use crate::command::{CommandSpec, lookup, returns_data};
 use crate::resp::{Proto, Request, Value};
 use crate::topology::OutputLimit;
 
@@ -43,6 +43,12 @@ pub fn writes_alone<'a>(mut commands: impl Iterator<Item = (&'a CommandSpec, &'a
     limit() == OutputLimit::Tight
         && commands.clone().any(|(spec, _)| spec.is_write())
         && commands.any(|(spec, request)| returns_data(spec, request))
+}
+
+/// Whether the commit of `requests` needs a leased connection, and no other client's commands beside them.
+#[inline]
+pub fn commits_alone<'a>(mut requests: impl Iterator<Item = &'a Request>) -> bool {
+    limit() == OutputLimit::Tight && requests.any(|request| lookup(request).is_ok_and(|spec| returns_data(spec, request)))
 }
 
 /// Whether the running task reads for a client, and needs a leased connection.

@@ -35,6 +35,7 @@ fn large_replies_cost_no_client_a_write() {
         "MGET {a}page {b}page",
         "MULTI; GET {a}page; EXEC",
         "MULTI; INCR {a}n; GET {a}page; EXEC",
+        "MULTI; INCR {b}n; GET {a}page; EXEC",
         "LPOP {a}jobs",
     ];
     for mode in Mode::ALL {
