@@ -303,7 +303,7 @@ fn a_shard_that_is_gone_is_an_error_and_not_a_smaller_keyspace() {
         client.must_err(command, "UNAVAILABLE");
     }
     client.must_err("FLUSHALL", "UNAVAILABLE a shard cannot be reached; other shards may have carried the command out");
-    client.must_err("SCRIPT LOAD return", "UNAVAILABLE");
+    client.must_err("SCRIPT FLUSH", "UNAVAILABLE");
 }
 
 #[test]

@@ -165,6 +165,6 @@ fn the_log_names_the_version_and_says_once_what_repeats() {
         shards.server(down).restart();
     }
     let log = weft.process().log();
-    assert_eq!(log.matches("other proxies will not know a script").count(), 1, "{log}");
+    assert_eq!(log.matches("other proxies do not know a script").count(), 1, "{log}");
     assert!(log.lines().count() < 20 && !log.contains("guess") && !log.contains("sesame"), "{log}");
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Recovery;
+use crate::metrics::Health;
 use crate::resp::{Proto, Request, Value};
 use crate::route::Place;
 use crate::slot::Slot;
@@ -158,7 +159,7 @@ impl Recovery {
         loop {
             match tokio::time::timeout(SILENT_WAIT, &mut question).await {
                 Ok(answer) => return answer,
-                Err(_) if self.is_silent(shard) => return None,
+                Err(_) if self.is_silent(shard) || self.shards.health(shard) == Health::Silent => return None,
                 Err(_) => {}
             }
         }
