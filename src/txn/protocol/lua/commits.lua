@@ -9,8 +9,8 @@ local tid, kept_max = cmsgpack.unpack(ARGV[1])
 local answers, are_ok, bytes, slot, commit = { false, false, false, false }, true, 0, steps.slot, steps.commit
 for at = 2, #ARGV do
   local prefix, exclusive, _, own = slot(cmsgpack.unpack(ARGV[at]))
-  -- No key has the prefix as its name. So the server refuses this MGET if the slot moves key by key, as if it is elsewhere.
-  local text = bytes < 65536 and redis.pcall('MGET', own[1], prefix)[1]
+  -- No key has the prefix as its name. So the server refuses this EXISTS if the slot moves key by key, as if it is elsewhere.
+  local text = bytes < 65536 and redis.pcall('EXISTS', own[1], prefix) == 1 and redis.call('GET', own[1])
   local replies, length = commit(own, prefix, exclusive, tid, text or '', kept_max, 'bundle')
   answers[at - 1], are_ok = replies or false, are_ok and replies == 1
   if replies then bytes = bytes + length end
