@@ -57,7 +57,8 @@ fn what_waits_for_a_silent_shard_holds_nothing_and_succeeds_when_that_is_back() 
 #[test]
 fn a_flush_closes_no_door_beside_a_silent_shard_and_a_transaction_is_refused_in_the_end() {
     let mut shards = static_shards(3);
-    let (admin, keys) = (Administered::with(Weft::setup(&shards).set("transactions.patience_ms", 500)), keys(&shards, 3, "k"));
+    let (admin, keys) =
+        (Administered::with(Weft::setup(&shards).set("workers", 1).set("transactions.patience_ms", 500)), keys(&shards, 3, "k"));
     let [mut flusher, mut client] = [(); 2].map(|()| admin.weft.client());
     silence(&mut shards, 2, &admin);
     flusher.send("FLUSHALL");
