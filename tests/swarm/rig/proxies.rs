@@ -207,7 +207,8 @@ impl Proxy {
             let (name, count) = line.strip_prefix("weft_ways_total{way=\"")?.split_once("\"} ")?;
             Some((name.to_owned(), count.parse().ok()?))
         };
-        self.metrics().lines().filter_map(way).collect()
+        // That way is gone. Its counter stays at zero, for dashboards.
+        self.metrics().lines().filter_map(way).filter(|(name, _)| name != "prepare_last_agent").collect()
     }
 }
 
