@@ -62,7 +62,8 @@ pub(super) async fn exec(
             return Err(Setback::Ill);
         }
         let first = waits.shards.doubted(parts.keys()).filter(|_| tries == 0);
-        if first.is_some() {
+        let is_doubtful = first.is_some();
+        if is_doubtful {
             *order = Order::Parallel;
         }
         let mut members = Vec::with_capacity(parts.len());
@@ -85,7 +86,8 @@ pub(super) async fn exec(
             return Ok(early.tell(turn, parts.values().map(|part| part.commands.len()).sum()));
         }
         turn.iter_mut().for_each(Admission::give_back_permit);
-        let is_over = Instant::now() >= deadline;
+        // The wait for a shard in doubt was no wait for a lock, so another attempt follows.
+        let is_over = Instant::now() >= deadline && !is_doubtful;
         let reason = match result_of(parts, outcome, confirmed) {
             ControlFlow::Break(result) => return Ok(result?),
             ControlFlow::Continue(reason) => reason,

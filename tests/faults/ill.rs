@@ -73,8 +73,7 @@ fn a_flush_closes_no_door_beside_a_silent_shard_and_a_transaction_is_refused_in_
 fn a_transaction_waits_out_a_pause_of_writes_that_is_longer_than_a_reply_may_take() {
     let shards = static_shards(2);
     let setup = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 3000).set("transactions.patience_ms", 60_000);
-    let (admin, keys, mut direct) =
-        (Administered::with(setup.set("isolation", "relaxed")), keys(&shards, 2, "k"), shards.servers()[1].client());
+    let (admin, keys, mut direct) = (Administered::with(setup), keys(&shards, 2, "k"), shards.servers()[1].client());
     let [mut writer, mut client] = [(); 2].map(|()| admin.weft.client());
     direct.must_ok("CLIENT PAUSE 60000 WRITE");
     writer.send(&format!("INCR {}", shards.key_on(1, "held")));

@@ -117,7 +117,8 @@ impl Node {
             if !self.is_hard_to_reach()
                 && let Ok(mut leased) = self.lease_to_watch(0, Proto::Resp2, Duration::ZERO).await
             {
-                let _ = leased.call(ping).await;
+                // Without the check of the role, which a pause holds back like a write.
+                let _ = leased.write(ping).await;
             }
         }
     }
