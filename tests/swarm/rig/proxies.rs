@@ -207,8 +207,12 @@ impl Proxy {
             let (name, count) = line.strip_prefix("weft_ways_total{way=\"")?.split_once("\"} ")?;
             Some((name.to_owned(), count.parse().ok()?))
         };
-        // That way is gone. Its counter stays at zero, for dashboards.
-        self.metrics().lines().filter_map(way).filter(|(name, _)| name != "prepare_last_agent").collect()
+        // The last agent is gone. Its counters stay at zero, for dashboards.
+        self.metrics()
+            .lines()
+            .filter_map(way)
+            .filter(|(name, _)| !["prepare_last_agent", "commit_with_prepare"].contains(&name.as_str()))
+            .collect()
     }
 }
 
