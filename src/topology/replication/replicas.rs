@@ -82,6 +82,8 @@ struct Replica {
     offset: u64,
     /// It has all that its primary had at this moment.
     has_until: Option<Instant>,
+    /// An offset of the present history that it has reached, and that has all of that.
+    covered: Option<u64>,
     /// A moment, and the primary's offset then. When the replica gets there, that moment becomes `has_until`.
     goal: (Instant, u64),
     /// When it has last ceased to be in step.
@@ -107,7 +109,7 @@ impl Replica {
 
     fn advance(&mut self, listed: &Listed, report: &Report, now: Instant) {
         (self.offset, self.is_written_off) = (listed.offset, false);
-        self.seen = now;
+        (self.seen, self.covered) = (now, Some(listed.offset));
         if self.standing == Standing::Away || listed.silence >= SILENCE_MAX.as_secs() {
             self.step_out(Standing::Behind, now);
         }
@@ -183,10 +185,13 @@ impl Replicas {
         timely.for_each(|replica| replica.standing = Standing::InStep);
     }
 
-    /// Notes that the replicas that are online have all that the primary had at `moment`.
-    pub fn all_have(&mut self, moment: Instant) {
+    /// Notes that the replicas that are online have all that the primary had at `moment`, when it was not beyond `offset`.
+    pub fn all_have(&mut self, moment: Instant, offset: u64) {
         let online = self.all.iter_mut().filter(|replica| replica.standing != Standing::Away);
-        online.for_each(|replica| replica.has_until = replica.has_until.max(Some(moment)));
+        online.for_each(|replica| {
+            replica.has_until = replica.has_until.max(Some(moment));
+            replica.covered = replica.covered.max(Some(offset));
+        });
     }
 
     /// The addresses of the replicas that are online.
@@ -274,10 +279,10 @@ impl Replicas {
         (replica.offset > 0 || replica.has_until.is_some()) && self.heard < Some(replica.seen + ABSENCE_MAX)
     }
 
-    /// The lowest offset among the connected replicas that have all that the primary had at `moment`.
+    /// The lowest offset among the replicas that have all that the primary had at `moment`. One that is away counts too: it may be
+    /// promoted, while its primary goes on to offsets that it never gets.
     pub(super) fn offset_covering(&self, moment: Instant) -> Option<u64> {
-        let having = self.all.iter().filter(|replica| replica.standing != Standing::Away && replica.has_until >= Some(moment));
-        having.map(|replica| replica.offset).min()
+        self.all.iter().filter(|replica| replica.has_until >= Some(moment)).filter_map(|replica| replica.covered).min()
     }
 
     /// For each replica that may take over, the last moment of which it is known to have everything.
@@ -291,6 +296,7 @@ impl Replicas {
         for replica in &mut self.all {
             replica.step_out(Standing::Away, now);
             replica.goal = (replica.has_until.unwrap_or(replica.goal.0), 0);
+            replica.covered = None;
         }
     }
 
@@ -322,6 +328,7 @@ impl Replicas {
                 is_written_off: false,
                 offset: 0,
                 has_until: None,
+                covered: None,
                 goal,
                 stepped_out: None,
                 seen: now,
@@ -439,6 +446,16 @@ mod tests {
         assert_eq!([scene.need(2, 2), scene.need(4, 4)], [Need::Decision, Need::None]);
         scene.hear(1001, 60, &[(1, 30)]);
         assert_eq!([scene.need(2, 2), scene.need(4, 4)], [Need::None, Need::Evidence]);
+    }
+
+    #[test]
+    fn a_replica_that_is_cut_off_still_tells_which_offset_has_a_commit() {
+        let mut scene = Scene::new();
+        scene.hear(1, 10, &[(1, 10)]);
+        scene.hear(7, 90, &[]);
+        assert_eq!([1, 2].map(|second| scene.0.offset_covering(scene.at(second))), [Some(10), None]);
+        scene.0.lose_all(scene.at(8));
+        assert_eq!(scene.0.offset_covering(scene.at(1)), None, "the offsets of another history mean nothing");
     }
 
     #[test]

@@ -144,7 +144,7 @@ impl Primary {
         loop {
             let (report, count) = self.count(send, at, wanted, deadline.saturating_duration_since(Instant::now())).await?;
             if count >= report.online() + report.readers() {
-                self.with(|server| server.replicas.all_have(begun));
+                self.with(|server| server.replicas.all_have(begun, report.offset));
                 return Ok(None);
             }
             let (offset, report) = (*needed.get_or_insert(report.offset), self.look(send).await?);
