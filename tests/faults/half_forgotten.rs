@@ -61,6 +61,34 @@ fn a_shard_that_refuses_to_forget_is_no_witness_of_a_loss() {
     }
 }
 
+/// Plays a coordinator that has forgotten at the first shard, while the third refuses writes. Between the sweeper's two looks, the second
+/// shard gets the `command` for its record. Returns what is left after that.
+fn between_two_looks(command: impl Fn(&str) -> String) -> Vec<(usize, char)> {
+    let mut shards = Shards::start_with(Mode::Static, Flavor::Redis, 3, &["--appendonly", "yes", "--appendfsync", "always"]);
+    let _sweeper = setup(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 120_000).start();
+    let mut doomed = setup(&shards).start();
+    commit(&doomed, &shards, 3);
+    doomed.process().kill();
+    let ((_, record), enlisted) = (shards.internal_keys().pop().unwrap(), shards.servers()[1].calls("sadd"));
+    shards.servers()[2].client().must_ok("CONFIG SET min-replicas-to-write 1");
+    assert_eq!(shards.servers()[0].client().call(&["DEL", &record]), Reply::Integer(1));
+    restart(&mut shards, 0);
+    eventually(PATIENCE, "the sweeper suspects a loss", || shards.servers()[1].calls("sadd") > enlisted);
+    shards.servers()[1].client().call(command(&record).as_str());
+    await_rounds(&shards);
+    left(&shards, &[])
+}
+
+#[test]
+fn a_record_that_is_forgotten_while_the_sweeper_examines_it_is_no_witness() {
+    assert_eq!(between_two_looks(|record| format!("DEL {record}")), [(2, 't')]);
+}
+
+#[test]
+fn a_shard_that_begins_to_refuse_while_the_sweeper_examines_it_is_no_witness() {
+    assert_eq!(between_two_looks(|_| "CONFIG SET min-replicas-to-write 1".to_owned()), [(1, 't'), (2, 't')]);
+}
+
 #[test]
 fn a_missed_deletion_is_repeated_at_its_shard_alone_while_another_is_down() {
     for mode in Mode::ALL {

@@ -131,9 +131,7 @@ impl Recovery {
         let have_settled =
             record.staged.iter().flat_map(|staged| &staged.participants).all(|at| self.primary_of(at).and_then(has_settled) != Some(false));
         have_settled.then_some(())?;
-        let suspect = self.suspect(tid, &record).await?;
-        // A shard that pauses or refuses writes also has the records that their coordinator has deleted everywhere else.
-        self.enlist(tid, at).await.map(|()| suspect)
+        self.suspect(tid, at, &record).await
     }
 
     /// Enters the record of `tid` in the ledger; `None` unless the shard takes that write.

@@ -36,6 +36,8 @@ enum Count {
 /// A transaction that the sweeper has found committed, and of which a shard may have lost its part.
 pub(super) struct Suspect {
     tid: TxnId,
+    /// Where the sweeper has found its record.
+    home: Participant,
     participants: Vec<Participant>,
     changed: Vec<bool>,
 }
@@ -111,16 +113,16 @@ impl Recovery {
         Instant::now().checked_sub(Duration::from_millis(self.shards.unix_ms().saturating_sub(unix_ms)))
     }
 
-    /// The transaction of the committed `record`, if one of its shards has lost it with its history.
+    /// The transaction of the committed `record` at `home`, if one of its shards has lost it with its history.
     ///
     /// An older one may lack a record for another reason: its coordinator has died while it forgot it.
-    pub(super) async fn suspect(&self, tid: TxnId, record: &Record) -> Option<Suspect> {
+    pub(super) async fn suspect(&self, tid: TxnId, home: &Participant, record: &Record) -> Option<Suspect> {
         let (begun, participants) = (self.moment(tid.start_ms)?, record.staged.as_ref()?.participants.clone());
         let since = |at| self.shards.topology.replication().with(self.primary_of(at)?.address(), |server| server.since);
         let during = begun..=begun + FORGET_AFTER;
         let may_lack = |since: Instant| self.shards.topology.replication().may_lack(since, &during);
         let changed = participants.iter().map(|at| since(at).is_some_and(may_lack)).collect();
-        let suspect = Suspect { tid, participants, changed };
+        let suspect = Suspect { tid, home: home.clone(), participants, changed };
         // While the shard refuses writes, the coordinator has had no chance to apply the part again.
         self.enlist(tid, &self.unnoted_losses(&suspect).await.first()?.participant).await?;
         for at in suspect.participants.iter().filter(|at| !self.shards.is_removed(at)) {
@@ -139,7 +141,14 @@ impl Recovery {
                 unnoted.push(Batch { participant: at.clone(), keys: Vec::new(), commands: Vec::new() });
             }
         }
-        unnoted
+        if unnoted.is_empty() || self.is_unforgotten(suspect).await { unnoted } else { Vec::new() }
+    }
+
+    /// Whether the home of `suspect` still has its record, although the coordinator could delete it there. A shard that pauses or refuses
+    /// writes also has the records that are deleted everywhere else.
+    async fn is_unforgotten(&self, Suspect { tid, home, .. }: &Suspect) -> bool {
+        self.enlist(*tid, home).await.is_some()
+            && self.inspect(*tid, home).await.is_some_and(|record| matches!(record.state, State::Committed(_)))
     }
 
     /// Notes the losses of `suspects` that last. A coordinator that forgets, and a flush, reach one shard after the other.
