@@ -423,7 +423,7 @@ counters! {
     CommitScript = "weft_ways_total" r#"way="commit_script""#;
     /// It was committed by plain commands.
     CommitPlain = "weft_ways_total" r#"way="commit_plain""#;
-    /// It was committed by plain commands, after a prepare by script.
+    /// Always 0. Dashboards for weft 0.2.0 may ask for it.
     CommitAdopted = "weft_ways_total" r#"way="commit_adopted""#;
     /// It was committed in a bundle.
     CommitBundled = "weft_ways_total" r#"way="commit_bundled""#;

@@ -48,8 +48,6 @@ optimizations! {
     EarlyReplies = "early_replies";
     /// A transaction of SETs prepares and commits without scripts.
     Scriptless = "scriptless";
-    /// It also commits without a script after WATCH.
-    Adoption = "adoption";
     /// One script carries out a step for many slots.
     Bundles = "bundles";
     /// Only a few records of a large transaction name all participants.
@@ -104,7 +102,7 @@ fn parse(text: &str) -> Result<(u32, u32), &str> {
 }
 
 /// Optimizations of earlier versions. Their switches are accepted, and do nothing.
-const RETIRED: &[&str] = &["last_agent"];
+const RETIRED: &[&str] = &["last_agent", "adoption"];
 
 static ON: AtomicU32 = AtomicU32::new(0);
 static OFF: AtomicU32 = AtomicU32::new(0);
@@ -117,7 +115,7 @@ mod tests {
     fn a_list_names_optimizations_and_their_settings() {
         assert_eq!(parse(""), Ok((0, 0)));
         assert_eq!(parse("groups=on,gate=off"), Ok((Optimization::Groups.bit(), Optimization::Gate.bit())));
-        assert_eq!(parse("last_agent=on"), Ok((0, 0)));
+        assert_eq!(parse("last_agent=on,adoption=off"), Ok((0, 0)));
         for wrong in ["groups", "groups=yes", "turbo=on"] {
             assert_eq!(parse(&format!("gate=off,{wrong}")), Err(wrong));
         }

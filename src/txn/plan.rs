@@ -14,7 +14,6 @@
 //! | [`Native`](Commit::Native) | no script can run its commands |
 //! | [`Bundled`](Commit::Bundled) | it fits a bundle |
 //! | [`Plain`](Commit::Plain) | it has prepared that way |
-//! | [`Adopted`](Commit::Adopted) | its commands are a few SETs after WATCH, and many clients watch at its server |
 //! | [`Script`](Commit::Script) | otherwise |
 //!
 //! | an EXEC after WATCH begins | if |
@@ -51,8 +50,6 @@ pub(super) struct Facts {
     pub(super) is_native: bool,
     /// A key must be absent, as for MSETNX.
     pub(super) has_condition: bool,
-    /// So many clients watch at the server that their commits leave together.
-    pub(super) adoption_pays: bool,
 }
 
 /// A way to prepare.
@@ -79,8 +76,6 @@ pub(super) enum Commit {
     Script,
     /// A MULTI runs them on the connection that has watched the record since prepare.
     Plain,
-    /// The same, after that connection has begun to watch the record.
-    Adopted,
     /// One script runs them for many slots.
     Bundled,
     /// A MULTI runs them as they are, on a connection of its own.
@@ -111,7 +106,6 @@ impl Plan {
             _ if facts.is_native => Commit::Native,
             _ if facts.fits_bundle => Commit::Bundled,
             Prepare::Plain => Commit::Plain,
-            Prepare::Watched if facts.fits_plain && facts.adoption_pays => Commit::Adopted,
             _ => Commit::Script,
         };
         Self { prepare, commit, bundles_abort: facts.fits_bundle && prepare != Prepare::Watched }
@@ -164,12 +158,11 @@ mod tests {
         use {Commit as C, Prepare as P};
         let any = Facts::default();
         let (sets, slot) = (Facts { fits_plain: true, ..any }, Facts { fits_bundle: true, ..any });
-        let (busy, native) = (Facts { adoption_pays: true, ..sets }, Facts { is_native: true, ..any });
+        let native = Facts { is_native: true, ..any };
         let (native_slot, conditional_slot) = (Facts { is_native: true, ..slot }, Facts { has_condition: true, ..slot });
         let cases = [
             (Footing::Free, any, P::Script, C::Script, false),
             (Footing::Free, sets, P::Plain, C::Plain, false),
-            (Footing::Free, busy, P::Plain, C::Plain, false),
             (Footing::Free, native, P::Script, C::Native, false),
             (Footing::Free, slot, P::Bundled, C::Bundled, true),
             (Footing::Free, native_slot, P::Bundled, C::Native, true),
@@ -179,14 +172,13 @@ mod tests {
             (Footing::Contended, slot, P::Bundled, C::Bundled, true),
             (Footing::Watched, any, P::Watched, C::Script, false),
             (Footing::Watched, sets, P::Watched, C::Script, false),
-            (Footing::Watched, busy, P::Watched, C::Adopted, false),
             (Footing::Watched, native, P::Watched, C::Native, false),
             (Footing::Watched, slot, P::Watched, C::Bundled, false),
             (Footing::Held, any, P::Held, C::Script, false),
             (Footing::Held, sets, P::Held, C::Script, false),
             (Footing::Held, native, P::Held, C::Native, false),
             (Footing::Held, slot, P::Bundled, C::Bundled, true),
-            (Footing::HeldWatched, busy, P::HeldWatched, C::Script, false),
+            (Footing::HeldWatched, sets, P::HeldWatched, C::Script, false),
             (Footing::HeldWatched, slot, P::HeldWatched, C::Bundled, true),
         ];
         for (footing, facts, prepare, commit, bundles_abort) in cases {

@@ -82,12 +82,6 @@ impl Policy {
         Optimization::Bundles.is_taken(participants >= BUNDLED_MIN)
     }
 
-    /// Whether a commit after WATCH goes without a script, at a server with so many `watches` of this worker. That takes one more round
-    /// trip, which pays only if the steps of several clients share it.
-    pub(super) fn adopts(watches: usize) -> bool {
-        Optimization::Adoption.is_taken(watches >= ADOPTION_WATCHES_MIN)
-    }
-
     /// Whether a client that writes its watched keys starts a queue for them.
     pub(super) fn starts_queue(last_exec_was_broken: bool) -> bool {
         Optimization::WatchTurns.is_taken(last_exec_was_broken)
@@ -191,8 +185,6 @@ const ABORTED_MAX: u8 = 2;
 
 /// With fewer participants, a node seldom has two of them.
 const BUNDLED_MIN: usize = 4;
-
-const ADOPTION_WATCHES_MIN: usize = 8;
 
 const OWN_WATCHES_MAX: usize = 16;
 

@@ -101,7 +101,6 @@ impl ParticipantDriver {
             fits_bundle: servers.allow_bundles() && Policy::bundles(participants) && crate::txn::protocol::bundle::fits(&batch),
             is_native: batch.is_native() || overflow::commits_alone(batch.commands.iter().map(|command| &command.request)),
             has_condition: batch.keys.iter().any(|lock| lock.mode == LockMode::ExclusiveAbsent),
-            adoption_pays: matches!(&role, Role::Watched(watch) if watch.node().is_some_and(|node| Policy::adopts(node.watching()))),
         };
         Self::planned(batch, role, facts)
     }
@@ -418,8 +417,7 @@ impl ParticipantDriver {
             let _ = Box::pin(target.eval(Proto::Resp2, Script::Resolving, &commit::resolving(terms.tid, &self.batch.participant))).await;
         }
         let plain = match self.plan.get().commit {
-            Commit::Plain => self.staged.take().map(|staged| (*staged, Counter::CommitPlain)),
-            Commit::Adopted if self.tries.get() == 0 => self.adopt(shards, terms).await.map(|staged| (staged, Counter::CommitAdopted)),
+            Commit::Plain => self.staged.take(),
             Commit::Native => {
                 // The commit script would only return the commands and the record's text, which are known here. Rare: boxed, so that not
                 // every step reserves room for it.
@@ -428,15 +426,15 @@ impl ParticipantDriver {
                 return Box::pin(self.commit_natively(shards, terms, at, left)).await;
             }
             // A bundle has left this participant out, or a reply was lost. The script answers what the record says.
-            Commit::Script | Commit::Adopted | Commit::Bundled => None,
+            Commit::Script | Commit::Bundled => None,
         };
-        if let Some((staged, way)) = plain {
+        if let Some(staged) = plain.map(|staged| *staged) {
             assert!(self.answers_ok(), "one MSET commits nothing but SETs");
             let commands = &self.batch.commands;
             let write = |out: &mut Vec<u8>| scriptless::commit(out, terms, &self.batch, &staged.about);
             if let Some(answer) = self.close(staged.kept, (scriptless::COMMIT_REQUESTS, 1), write, at, Step::Commit).await {
                 let replies = answer?;
-                shards.counts.count(way);
+                shards.counts.count(Counter::CommitPlain);
                 shards.counts.count_joined(Command::joined_as_one(commands));
                 return Ok(Event::Commit(at, State::Committed(Some(replies)).restored(commands)));
             }

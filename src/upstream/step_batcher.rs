@@ -9,7 +9,7 @@
 //! MULTI, steps, EXEC, WATCH door tombstone marker records, EXISTS door, SMISMEMBER gate tids, TIME
 //! ```
 //!
-//! `records` are those that were prepared or adopted here and are not closed yet, also in this batch. A record is prepared as long as its
+//! `records` are those that were prepared here and are not closed yet, also in this batch. A record is prepared as long as its
 //! transaction is in the gate: a commit or abort removes it from there in the same step. Suppose the check finds all of them in the gate,
 //! and EXEC then runs the next batch. Then every record was still as this connection had left it. That is the condition of commit.
 //!
@@ -111,15 +111,6 @@ impl StepBatcher {
         self.watch.count.set(number + 1);
         self.watch.records.borrow_mut().push(Record { number, key: record, sent: false });
         WatchedRecord { step_batcher: Rc::clone(self), number }
-    }
-
-    /// Watches `record`, which a script has prepared on another connection. The tail of one batch checks it, so a later batch may close it.
-    ///
-    /// Must be called right after [`now_ms`](Self::now_ms) has returned a time, without an `await` in between.
-    pub async fn adopt(self: &Rc<Self>, record: Bytes) -> Option<WatchedRecord> {
-        let kept = self.keep(record);
-        let (answer, _) = self.step(ticket(kept.number, false), 1, 0, |out| out.extend_from_slice(PING)).await;
-        matches!(answer, Ok(Some(_))).then_some(kept)
     }
 
     /// Sends a prepare: the `requests` requests that `write` appends. Returns the first reply, or `None` if nothing ran, and the server run
@@ -299,7 +290,6 @@ fn request<'a>(out: &mut Vec<u8>, first: &[&'a [u8]], rest: impl Iterator<Item =
     });
 }
 
-const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 const TIME: &[u8] = b"*1\r\n$4\r\nTIME\r\n";
 
 /// By how much the server's clock may advance while a batch is in flight.

@@ -336,7 +336,7 @@ const CHANCES: &[(Feature, u8)] = &[
 const RECIPES: [(&[Feature], &[Feature]); 7] = [
     // Groups and tracked reads.
     (&[Cluster, Forced, Eager, OneWorker, Teams, Crowd, Transactions], &[Histories, Earlier, Replicas, Eviction]),
-    // Adopted commits, parked watches and turns.
+    // Parked watches and turns.
     (&[Forced, Eager, Teams, Watches], &[Cluster, OneShard, Histories, Earlier, SecondDatabase, Eviction]),
     // Anchors.
     (&[Cluster, Forced, Eager, Teams, ManyKeys], &[Histories, Earlier, SharedSlots, Crowd, Eviction]),

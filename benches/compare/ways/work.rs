@@ -49,7 +49,6 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
     let sets = || work("SET, pipelines of 16", &[&[Set(A)]], Draw::TwoShards).pipelined();
     let two_sets = || work("MULTI of two SETs", TWO_SETS, Draw::TwoShards);
     let hot_pair = || work("transfer between the same two keys", TRANSFER, Draw::HotPair);
-    let watch_loop = || work("WATCH loop", WATCH_LOOP, Draw::TwoShards);
     let many = |title, count| {
         let steps: Vec<Step> = [Multi].into_iter().chain((0..count).map(Set)).chain([Exec]).collect();
         Work { sizes: [(1, 1), (FLEET, FLEET)], ..work(title, &[&steps], Draw::Apart(3)).in_cluster() }
@@ -70,7 +69,6 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         }
         "early_replies" => vec![Work { title: "MULTI of two SETs, 1 ms from the shards", kind: Kind::Distant, ..two_sets().first(1, 1) }],
         "scriptless" => vec![two_sets()],
-        "adoption" => vec![watch_loop()],
         "bundles" => vec![many("MULTI of 100 SETs", 100)],
         "anchors" => vec![Work { kind: Kind::Long, ..many("MULTI of 1,000 SETs", 1000) }],
         "watch_turns" => vec![work("WATCH loop on the same two keys", WATCH_LOOP, Draw::HotPair)],
@@ -100,7 +98,6 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "ordered_first" => &["ordered_first"],
         "early_replies" => &["early_reply"],
         "scriptless" => &["prepare_plain", "commit_plain"],
-        "adoption" => &["commit_adopted"],
         "bundles" => &["prepare_bundled", "commit_bundled"],
         "anchors" => &["anchors"],
         "watch_turns" => &["watch_turn"],

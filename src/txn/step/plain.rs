@@ -51,12 +51,4 @@ impl ParticipantDriver {
             Err(UpstreamError::MaybeApplied) => Some(Err(Event::Lost(at, step))),
         }
     }
-
-    /// Lets the step batcher watch the prepared record.
-    pub(super) async fn adopt(&self, shards: &Shards, terms: &Terms) -> Option<scriptless::StagedScriptless> {
-        let step_batcher = shards.target(&self.batch.participant, None)?.step_batcher()?;
-        let about = scriptless::about(terms, &self.batch, &self.run_id(shards), step_batcher.now_ms()?);
-        let kept = step_batcher.adopt(internal_keys::record(&self.batch.participant, terms.tid)).await?;
-        Some(scriptless::StagedScriptless { about, kept })
-    }
 }

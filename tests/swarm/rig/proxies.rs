@@ -207,11 +207,11 @@ impl Proxy {
             let (name, count) = line.strip_prefix("weft_ways_total{way=\"")?.split_once("\"} ")?;
             Some((name.to_owned(), count.parse().ok()?))
         };
-        // The last agent is gone. Its counters stay at zero, for dashboards.
+        // These ways are gone. Their counters stay at zero, for dashboards.
         self.metrics()
             .lines()
             .filter_map(way)
-            .filter(|(name, _)| !["prepare_last_agent", "commit_with_prepare"].contains(&name.as_str()))
+            .filter(|(name, _)| !["prepare_last_agent", "commit_with_prepare", "commit_adopted"].contains(&name.as_str()))
             .collect()
     }
 }
