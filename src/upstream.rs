@@ -56,7 +56,9 @@ mod step_batcher;
 mod subscriber;
 mod write_batcher;
 
-pub use call::{SentCall, call, call_armed, call_by, call_dedicated, call_node, call_noting, call_written, needs_own_conn, read_node};
+pub use call::{
+    SentCall, call, call_armed, call_by, call_dedicated, call_node, call_noting, call_written, needs_own_conn, read_node, write_node,
+};
 pub use catalogue::learn_catalogue;
 pub use contain::contained_task;
 pub use delimiter::{delimit_by_echo, trust_scripts};

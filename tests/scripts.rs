@@ -390,7 +390,12 @@ fn a_replica_and_a_server_without_the_scripts_refuse() {
     on_each(|mut shard| {
         let (tid, write) = (shard.begin(0), batch("x:k", &["SET k v"]));
         shard.must_prepare(tid, &write);
-        shard.run("REPLICAOF 127.0.0.1 1");
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        shard.run(&format!("REPLICAOF 127.0.0.1 {}", silent.local_addr().unwrap().port()));
+        // These go without a role check.
+        for script in Script::ALL.into_iter().filter(|script| script.writes()) {
+            assert!(shard.call(&Request::new(&["EVALSHA", script.sha1(), "0"])).starts_with(b"-READONLY "), "{script:?}");
+        }
         assert_refused(shard.commit(tid, &write), Refused::Moving, "READONLY");
         assert_refused(shard.guarded(&write), Refused::Moving, "READONLY");
         shard.run("REPLICAOF NO ONE");

@@ -38,7 +38,7 @@ pub fn call_noting<'a>(
     requests: &'a [impl Frame],
     run: &'a mut Option<ServerRun>,
 ) -> impl Future<Output = Result<Vec<Bytes>, UpstreamError>> {
-    exchange(conn, requests, run, false)
+    exchange(conn, requests, run, Effect::Any)
 }
 
 /// Sends what `write` appends at once, so that several calls keep their order. The future gives the `frames` replies, if all of them come.
@@ -74,17 +74,28 @@ impl SentCall {
     }
 }
 
-/// If the requests `only_read`, they are repeated when there is room for their replies, whatever else the running task does.
+/// What is known of the requests of a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Any,
+    /// They are repeated when there is room for their replies, whatever else the running task does.
+    Reads,
+    /// A replica refuses them, so they need no role check.
+    Writes,
+}
+
 async fn exchange(
     conn: &Rc<SharedConn>,
     requests: &[impl Frame],
     run: &mut Option<ServerRun>,
-    only_read: bool,
+    effect: Effect,
 ) -> Result<Vec<Bytes>, UpstreamError> {
     loop {
-        let call = Call::on(conn, requests.len(), only_read);
+        let call = Call::on(conn, requests.len(), effect == Effect::Reads);
         let sink: Rc<dyn ReplySink> = Rc::<Call>::clone(&call);
-        if conn.send(sink, 0, requests.len() as u32, |out| write(requests, out)) && delimiter::needs_any(requests) {
+        let (frames, put) = (requests.len() as u32, |out: &mut Vec<u8>| write(requests, out));
+        let is_sent = if effect == Effect::Writes { conn.send_unchecked(sink, frames, put) } else { conn.send(sink, 0, frames, put) };
+        if is_sent && delimiter::needs_any(requests) {
             conn.delimit_last();
         }
         let answered = call.answered(requests.len()).await;
@@ -146,6 +157,30 @@ pub async fn call_node(
     call_noting(&node.shared(db, proto), requests, run).await
 }
 
+/// Like [`call_node`], for one request that a replica refuses by itself. That refusal takes the place of the role check.
+///
+/// # Errors
+/// As [`call_dedicated`].
+pub async fn write_node(
+    node: &Rc<Node>,
+    db: u32,
+    proto: Proto,
+    request: &impl Frame,
+    run: &mut Option<ServerRun>,
+) -> Result<Bytes, UpstreamError> {
+    let requests = std::slice::from_ref(request);
+    let mut replies = if needs_own_conn(requests) || overflow::reads_alone() {
+        Box::pin(call_dedicated(node, db, proto, requests, run)).await?
+    } else {
+        exchange(&node.shared(db, proto), requests, run, Effect::Writes).await?
+    };
+    let reply = replies.remove(0);
+    if reply.starts_with(b"-READONLY ") {
+        node.doubt_role();
+    }
+    Ok(reply)
+}
+
 /// Like [`call`], on the shared connection to `node`, or on a leased one if the requests [need that](needs_own_conn). They must
 /// leave no change behind: they are repeated if there was no room for their replies.
 ///
@@ -155,7 +190,7 @@ pub async fn read_node(node: &Rc<Node>, db: u32, proto: Proto, requests: &[impl 
     if needs_own_conn(requests) || overflow::limit() == OutputLimit::Tight {
         Box::pin(call_dedicated(node, db, proto, requests, &mut None)).await
     } else {
-        exchange(&node.shared(db, proto), requests, &mut None, true).await
+        exchange(&node.shared(db, proto), requests, &mut None, Effect::Reads).await
     }
 }
 

@@ -151,11 +151,16 @@ impl Node {
 
     /// Returns when nothing may be sent to the server any more, which is a replica now; at the latest after some time.
     pub(super) async fn left(&self) {
-        self.tenure.iter().for_each(Tenure::doubt);
+        self.doubt_role();
         let start = Instant::now();
         while !self.is_left() && start.elapsed() < self.config.connect_timeout {
             tokio::time::sleep(LEFT_LOOK).await;
         }
+    }
+
+    /// Tells the control plane that the server has answered as a replica.
+    pub(super) fn doubt_role(&self) {
+        self.tenure.iter().for_each(Tenure::doubt);
     }
 
     /// The limit on the time that a reply takes.

@@ -12,7 +12,8 @@
 //! request a second time.
 //!
 //! On a connection to a static shard, a check goes before the requests that leave together. It finds out whether the server still is a
-//! primary (see [`Handshake::role_check`](super::Handshake)). If it is a replica, nothing that it answers afterwards counts.
+//! primary (see [`Handshake::role_check`](super::Handshake)). If it is a replica, nothing that it answers afterwards counts. Requests that
+//! a replica refuses by itself [need no check](SharedConn::send_unchecked).
 //!
 //! The same check says whether the participant's gate is free, which some requests need (see `txn::gate`). The first of them puts the check
 //! into the output. The following ones share it as long as none of its bytes was sent. After that the next request brings its own check,
@@ -230,6 +231,11 @@ impl SharedConn {
             }
             state.append(Due::Frame { sink, ticket, condition: Condition::None }, frames, write);
         })
+    }
+
+    /// Like [`send`](Self::send), without the role check. The replies themselves must show whether the server is a primary.
+    pub fn send_unchecked(&self, sink: Rc<dyn ReplySink>, frames: u32, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+        self.gather(sink, 0, |state, sink| state.append(Due::Frame { sink, ticket: 0, condition: Condition::None }, frames, write))
     }
 
     /// Sends a SET without options, merged with adjacent ones. `pair` is the key and the value, encoded as in its frame.

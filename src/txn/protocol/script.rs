@@ -152,6 +152,12 @@ impl Script {
         }
     }
 
+    /// Whether its flags let it write. A replica refuses such a script before it runs.
+    pub fn writes(self) -> bool {
+        let [_, flags, _] = self.file();
+        !flags.starts_with("no-writes")
+    }
+
     /// The digest by which a server knows the loaded script.
     pub fn sha1(self) -> &'static str {
         &DIGESTS[self as usize]

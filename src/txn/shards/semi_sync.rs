@@ -30,7 +30,7 @@ use crate::resp::{Frame as _, Proto, Request, Value};
 use crate::slot::Slot;
 use crate::topology::{Clearance, Mode, Report, Server, ShardId, SlotMap, Standing, Topology};
 use crate::txn::protocol::Participant;
-use crate::upstream::{Confirmation, Leased, Node, SharedConn, UpstreamError, Upstreams, call, call_written};
+use crate::upstream::{Confirmation, Leased, Node, SharedConn, UpstreamError, Upstreams, call, call_by};
 
 /// One primary, as a wait or a probe sees it.
 pub(super) struct Primary {
@@ -261,8 +261,12 @@ impl Shards {
         let asked = Instant::now();
         if self.topology.replication().with(node.address(), |server| server.claim_look(asked, LOOK_AGE)) == Some(true) {
             let write = |out: &mut Vec<u8>| info().pieces().iter().for_each(|piece| out.extend_from_slice(piece));
-            let (primary, replies) = (self.primary_at(&node), call_written(&node.shared(0, Proto::Resp2), 1, write));
-            self.spawn(async move { replies.await.iter().flatten().for_each(|reply| drop(primary.observe(reply, asked))) });
+            let (primary, conn) = (self.primary_at(&node), node.shared(0, Proto::Resp2));
+            // The report names the server's role.
+            let sent = call_by(&conn, 1, true, |sink| _ = conn.send_unchecked(sink, 1, write));
+            self.spawn(
+                async move { sent.replies().await.iter().flatten().flatten().for_each(|reply| drop(primary.observe(reply, asked))) },
+            );
         }
     }
 

@@ -13,7 +13,7 @@ use crate::route::Place;
 use crate::txn::outcome::ExecError;
 pub use crate::txn::protocol::path::Redirect;
 use crate::txn::protocol::{Locked, Participant, Script, gate, memory, part, scriptless};
-use crate::upstream::{ConnIndex, Leased, Node, ServerRun, StepBatcher, UpstreamError, WriteBatcher, by_text, call_node};
+use crate::upstream::{ConnIndex, Leased, Node, ServerRun, StepBatcher, UpstreamError, WriteBatcher, by_text, call_node, write_node};
 
 /// The result of one attempt at a step that was not carried out yet.
 pub(in crate::txn) enum Attempt<T> {
@@ -84,7 +84,14 @@ impl Target {
     /// # Errors
     /// As [`call`](crate::upstream::call).
     pub(in crate::txn) async fn eval(&self, proto: Proto, script: Script, request: &impl Frame) -> Result<Bytes, UpstreamError> {
-        let reply = self.call(proto, std::slice::from_ref(request)).await?.remove(0);
+        let reply = if script.writes() && !self.asking {
+            let mut run = None;
+            let result = write_node(&self.node, self.place.db, proto, request, &mut run).await;
+            self.run.replace(run);
+            result?
+        } else {
+            self.call(proto, std::slice::from_ref(request)).await?.remove(0)
+        };
         if !reply.starts_with(b"-NOSCRIPT") {
             return Ok(reply);
         }
