@@ -113,3 +113,25 @@ fn a_bundle_respects_locks_doors_and_records_and_nothing_else() {
         }
     });
 }
+
+#[test]
+fn a_bundle_forgets_only_committed_records() {
+    on_each(|mut shard| {
+        let (tid, batch) = (shard.begin(0), batch("x:a", &["DEL a"]));
+        let (terms, forget) = (shard.terms(tid), |is_vouched| bundle::forgets(&[(&batch.participant, tid)], is_vouched));
+        let must_stay = |shard: &mut Shard, is_vouched| {
+            let before = contents(shard);
+            assert_eq!(shard.call(&forget(is_vouched)), ":0\r\n");
+            assert_eq!(contents(shard), before);
+        };
+        for is_vouched in [true, false] {
+            assert!(takes(&mut shard, "prepare", &terms, &batch));
+            must_stay(&mut shard, is_vouched);
+            shard.call(&calls("commit", &terms, &batch)[1]);
+            shard.call(&forget(is_vouched));
+            assert_eq!(contents(&mut shard), "*0\r\n");
+        }
+        shard.call(&weft::txn::protocol::fence::request(tid, &batch.participant));
+        must_stay(&mut shard, false);
+    });
+}

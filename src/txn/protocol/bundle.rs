@@ -59,8 +59,11 @@ pub fn releases(script: Script, tid: TxnId, batches: &[&Batch]) -> Pieces {
 }
 
 /// The request to forget committed transactions, each at one slot of a shard. [`forget::answer`](super::forget::answer) reads the answer.
-pub(in crate::txn) fn forgets(records: &[(&Participant, TxnId)]) -> Pieces {
-    let mut call = Script::Forgets.begin(0, 2 * records.len(), records.len() * HEAD_BYTES * 2);
+///
+/// `is_vouched`: the shard has just shown the history in which it has committed them. None of the records can be the note of a loss then.
+pub fn forgets(records: &[(&Participant, TxnId)], is_vouched: bool) -> Pieces {
+    let mut call = Script::Forgets.begin(0, 1 + 2 * records.len(), (1 + 2 * records.len()) * HEAD_BYTES);
+    call.number(is_vouched.into());
     for (slot, tid) in records {
         internal_keys::write(&mut call, slot, b"", b"");
         call.arg(tid.name().as_bytes());

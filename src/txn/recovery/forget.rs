@@ -76,8 +76,8 @@ impl Deletions {
 }
 
 impl Recovery {
-    /// Deletes `records`, many with each request.
-    pub(super) async fn forget(&self, records: impl Iterator<Item = Record>) {
+    /// Deletes `records`, many with each request. [`bundle::forgets`] explains `is_vouched`.
+    pub(super) async fn forget(&self, records: impl Iterator<Item = Record>, is_vouched: bool) {
         let (map, mut sites) = (self.shards.upstreams.map(), BTreeMap::<Site, Vec<Record>>::new());
         for (place, record) in records.filter_map(|record| Some((part::place(&map, &record.0)?, record))) {
             sites.entry(place.site()).or_default().push(record);
@@ -86,7 +86,7 @@ impl Recovery {
             records.sort_by(|(one, _), (other, _)| one.cmp(other));
             let primary = self.shards.upstreams.primary(shard).map(|node| node.address().clone());
             let sent = Instant::now();
-            let missed = self.forget_at_site(&records).await;
+            let missed = self.forget_at_site(&records, is_vouched).await;
             let left = records.extract_if(.., |(at, _)| missed.binary_search(at).is_ok()).collect();
             let (mut deletions, answered) = (self.deletions.borrow_mut(), Instant::now());
             deletions.push(Deletion { records, sent, answered, done_by: primary });
@@ -129,7 +129,7 @@ impl Recovery {
                     Err(deletion) => self.deletions.borrow_mut().push(deletion),
                 }
             }
-            self.forget(again.into_iter().filter(|(_, tid)| !self.is_older(*tid, self.committed_age))).await;
+            self.forget(again.into_iter().filter(|(_, tid)| !self.is_older(*tid, self.committed_age)), false).await;
         }
     }
 
@@ -156,13 +156,15 @@ impl Recovery {
     }
 
     /// Deletes `records`, which are of one database of one shard, and sorted. Returns the participants that may still have some, sorted.
-    async fn forget_at_site(&self, records: &[Record]) -> Vec<Participant> {
+    async fn forget_at_site(&self, records: &[Record], is_vouched: bool) -> Vec<Participant> {
         let (mut missed, mut singly) = (Vec::new(), Vec::new());
         if self.shards.abilities().allow_undeclared_slots() && matches!(records.first(), Some((Participant::Slot(..), _))) {
             for bundle in records.chunks(FORGET_SLOTS) {
                 let slots: Vec<_> = bundle.iter().map(|(slot, tid)| (slot, *tid)).collect();
                 let answer = match bundle.first() {
-                    Some((slot, _)) if missed.is_empty() => self.send_forget(slot, Script::Forgets, &bundle::forgets(&slots)).await,
+                    Some((slot, _)) if missed.is_empty() => {
+                        self.send_forget(slot, Script::Forgets, &bundle::forgets(&slots, is_vouched)).await
+                    }
                     _ => None,
                 };
                 match answer {

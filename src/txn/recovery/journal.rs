@@ -148,7 +148,7 @@ impl Recovery {
         safe.retain(|entry| matches!(entry.course, Course::Usual));
         self.leave_trails(&safe);
         let records = safe.into_iter().flat_map(|entry| entry.participants.into_iter().map(move |(at, _)| (at, entry.tid)));
-        tokio::join!(self.forget(records), self.check_all(doubtful));
+        tokio::join!(self.forget(records, true), self.check_all(doubtful));
     }
 
     /// Leaves one stretch for all of `forgotten` in the trail of each of their shards.
