@@ -312,6 +312,23 @@ fn beside_the_third_release_a_coordinator_may_die_at_each_step_of_each_way() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
+fn what_a_last_agent_of_the_third_release_has_decided_is_finished() {
+    for (failpoint, is_applied) in [("before-prepare:2", false), ("after-prepare:2", true)] {
+        let shards = Shards::start(Mode::Cluster, Flavor::Redis, 2);
+        let doomed = setup(&shards).of(earlier()).env("WEFT_WAYS", "groups=on,last_agent=on").env("WEFT_FAILPOINT", failpoint);
+        let (mut doomed, keys) = (doomed.start(), [(0, "a"), (1, "b"), (1, "c")].map(|(node, name)| shards.key_on(node, name)));
+        let mut client = doomed.client();
+        send_transaction(&mut client, increments(&keys));
+        doomed.process().must_exit();
+        // The last agent takes no lock, and has one record for both of its slots.
+        assert_eq!(left(&shards, &[]), [(0, 't'), (0, 'x'), (1, 't')][..2 + usize::from(is_applied)]);
+        crash::must_be_all_or_nothing(&setup(&shards).start(), &keys, Some(is_applied), failpoint);
+        must_have_no_locks(&shards);
+    }
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
 fn beside_the_third_release_a_resolver_may_die_at_each_step() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);
