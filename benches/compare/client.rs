@@ -47,6 +47,11 @@ impl Client {
         }
     }
 
+    /// Reads the next reply, which may be an error.
+    pub(crate) fn skip(&mut self) -> anyhow::Result<()> {
+        Ok(self.parser.parse_value(&mut self.stream).map(drop)?)
+    }
+
     /// Sends one request and reads its reply.
     pub(crate) fn call(&mut self, arguments: &[&str]) -> anyhow::Result<Value> {
         let mut command = redis::Cmd::new();

@@ -18,6 +18,7 @@ mod record;
 mod relay;
 mod served;
 pub(crate) mod shards;
+mod tape;
 
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};

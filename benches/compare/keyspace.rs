@@ -10,7 +10,7 @@ use crate::operation::Draw;
 
 /// The length of every key: a prefix and twelve digits, as redis-benchmark names them.
 pub(crate) const KEY_BYTES: usize = PREFIX.len() + DIGITS;
-const PREFIX: &[u8] = b"key:";
+pub(crate) const PREFIX: &[u8] = b"key:";
 const DIGITS: usize = 12;
 
 /// Values of this length are numbers, so that GET, SET and INCRBY can share their keys.

@@ -23,14 +23,11 @@ impl Callgrind {
         run_by(&self.0, &["--quiet", "--tool=callgrind", "--separate-threads=yes", &out], command)
     }
 
-    /// The Redis server of `command` under callgrind, which counts requests other than INFO, CLUSTER and KEYS. At each LASTSAVE it writes
+    /// The Redis server of `command` under callgrind, which counts only while it serves requests. At each LASTSAVE it writes
     /// the count since the last one to a file: `path` with `.1`, `.2` and so on.
     pub(crate) fn server(&self, command: &Command, path: &Path) -> Command {
         let out = format!("--callgrind-out-file={}", path.display());
-        let toggles =
-            ["readQueryFromClient", "infoCommand", "clusterCommand", "keysCommand"].map(|name| format!("--toggle-collect={name}"));
-        let mut options = vec!["--quiet", "--tool=callgrind", "--dump-before=lastsaveCommand", out.as_str()];
-        options.extend(toggles.iter().map(String::as_str));
+        let options = ["--quiet", "--tool=callgrind", "--toggle-collect=readQueryFromClient", "--dump-before=lastsaveCommand", &out];
         run_by(&self.0, &options, command)
     }
 

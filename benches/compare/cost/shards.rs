@@ -1,10 +1,14 @@
 //! Counts what one client's operation costs the shards: their instructions, and the bytes that they receive.
 //!
-//! Two servers run under callgrind, which counts only while they serve requests. It leaves out INFO, CLUSTER and KEYS, which weft and this
-//! program send as time passes. The later deletion of records counts. weft itself runs at full speed, and its build does not matter.
+//! weft also sends requests as time passes, and a busy machine gives it more time for that. So it works in front of two servers at full
+//! speed, while a [tape](super::tape) records its requests. Without those chores, the tape is played to two servers under callgrind.
+//! The later deletion of records counts. The build of weft does not matter.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
@@ -14,6 +18,7 @@ use crate::client::Client;
 use crate::cost::callgrind::{Callgrind, total};
 use crate::cost::relay::Process;
 use crate::cost::served::{KEYS, Stage};
+use crate::cost::tape::{Player, Recorder};
 use crate::keyspace::Placement;
 use crate::operation::Step::{Eval, Exec, Get, MGet, MSet, Multi, Set};
 use crate::operation::{A, B, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
@@ -46,69 +51,91 @@ const OPERATIONS: [(&str, &[&[Step]], Draw, u64); 10] = [
     ("script", &[&[Eval]], Draw::TwoShards, 200),
 ];
 
-/// weft checks its shards now and then, which would show in a short round. So rounds go on until they have taken this many instructions,
-/// and the cheapest counts.
-const INSTRUCTIONS_MIN: u64 = 50_000_000;
+/// So many of each operation run before any is counted. They open the connections, and load the scripts.
+const WARM_UP: u64 = 20;
 
 /// Counts each operation at shards of `mode`.
 pub(super) fn count(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<Vec<ShardCost>> {
     let (directory, dumps) = (tempfile::Builder::new().prefix("weft-cost").tempdir()?, tempfile::tempdir()?);
     let (directory, is_cluster) = (directory.path(), mode == Mode::Cluster);
-    let server = if is_cluster { cluster::node } else { target::shard };
-    let servers = ["shard-0", "shard-1"].map(|name| {
-        let address = free_address();
-        Server::start(name, callgrind.server(&server(address, directory)?, &dumps.path().join(name)), address, directory)
-    });
-    let servers = servers.into_iter().collect::<anyhow::Result<Vec<Server>>>()?;
-    let addresses = Vec::from_iter(servers.iter().map(Server::address));
+    let (_live, live) = start("shard", mode, directory, |_, command| command)?;
+    let (_counted, counted) = start("counted", mode, directory, |name, command| callgrind.server(&command, &dumps.path().join(name)))?;
+    let (mut recorder, mut player) = (Recorder::start(&live)?, Player::new(counted.clone()));
     if is_cluster {
-        cluster::form(&addresses, &addresses)?;
+        cluster::form(&live, &recorder.addresses)?;
+        cluster::form(&counted, &counted)?;
     }
-    let site = Site { listen: free_address(), shards: &addresses, is_cluster, workers: 1, directory };
+    let site = Site { listen: free_address(), shards: &recorder.addresses, is_cluster, workers: 1, directory };
     let weft = Server::start("weft", target::quiet_weft(&site)?, site.listen, directory)?;
-    let direct = addresses.iter().map(|address| Client::connect(*address)).collect::<anyhow::Result<_>>()?;
-    let mut stage = Stage { weft: Process::default(), client: Client::connect(weft.address())?, direct };
+    let connect = |servers: &[SocketAddr]| servers.iter().copied().map(Client::connect).collect::<anyhow::Result<Vec<_>>>();
+    let mut stage = Stage { weft: Process::default(), client: Client::connect(weft.address())?, direct: connect(&live)? };
+    let mut counted = connect(&counted)?;
     stage.fill("1000")?;
     let placement = Placement::learn(&mut stage.direct, KEYS)?;
-
-    let mut run = |hops: &[&[Step]], draw: Draw, times: u64| -> anyhow::Result<[u64; 2]> {
+    let operation = |hops: &[&[Step]], draw| Operation { hops: hops.iter().map(|hop| hop.to_vec()).collect(), pipeline: 1, draw };
+    for (_, hops, draw, _) in OPERATIONS {
         stage.fill("1000")?;
-        spent(&mut stage.direct, dumps.path())?;
-        stage.load(&Operation { hops: hops.iter().map(|hop| hop.to_vec()).collect(), pipeline: 1, draw }, &placement, times)?;
-        records::wait_until_deleted(&mut stage.direct)?;
-        Ok(spent(&mut stage.direct, dumps.path())?.map(|sum| sum / times))
-    };
-    // The first calls send the script's text to each shard.
-    run(&[&[Eval]], Draw::TwoShards, 20)?;
+        stage.load(&operation(hops, draw), &placement, WARM_UP)?;
+    }
+    records::wait_until_deleted(&mut stage.direct)?;
+
     let mut costs = Vec::new();
     for (name, hops, draw, times) in OPERATIONS {
         let name = format!("{name}, {}", if is_cluster { "cluster" } else { "static" });
-        let (mut instructions, mut bytes, mut sum) = (u64::MAX, u64::MAX, 0);
-        while sum < INSTRUCTIONS_MIN {
-            let round = run(hops, draw, times).with_context(|| format!("counting {name}"))?;
-            (instructions, bytes, sum) = (instructions.min(round[0]), bytes.min(round[1]), sum + round[0] * times);
-        }
+        stage.fill("1000")?;
+        let set_up = recorder.take();
+        stage.load(&operation(hops, draw), &placement, times).with_context(|| format!("recording {name}"))?;
+        records::wait_until_deleted(&mut stage.direct)?;
+        let work = recorder.take_work();
+        player.play(&set_up)?;
+        spent(&mut counted, dumps.path())?;
+        let bytes = player.play(&work)? / times;
+        let instructions = spent(&mut counted, dumps.path())? / times;
+        ensure!(contents(&mut counted)? == contents(&mut stage.direct)?, "the tape of {name} has had another effect than weft");
         eprintln!("{name:<36}{instructions:>10} instructions{bytes:>8} bytes at the shards");
         costs.push(ShardCost { name, instructions, bytes });
     }
     Ok(costs)
 }
 
-/// The instructions of `servers` since the last call, and the bytes that they have received. callgrind writes its files into `dumps`.
-fn spent(servers: &mut [Client], dumps: &Path) -> anyhow::Result<[u64; 2]> {
-    let (mut instructions, mut bytes) = (0_u64, 0_u64);
-    for server in servers {
-        let stats: String = server.call_as(&["INFO", "stats"])?;
-        bytes +=
-            stats.lines().find_map(|line| line.strip_prefix("total_net_input_bytes:")).context("INFO lacks a field")?.parse::<u64>()?;
-        server.call(&["CONFIG", "RESETSTAT"])?;
-        server.call(&["LASTSAVE"])?;
-    }
+/// Starts two servers, each by the command that `wrap` makes of its name and its own command.
+fn start(
+    role: &str,
+    mode: Mode,
+    directory: &Path,
+    wrap: impl Fn(&str, Command) -> Command,
+) -> anyhow::Result<(Vec<Server>, Vec<SocketAddr>)> {
+    let start = |number| {
+        let (name, address) = (format!("{role}-{number}"), free_address());
+        let mut command = if mode == Mode::Cluster { cluster::node(address, directory)? } else { target::shard(address, directory)? };
+        // Which commands a server logs as slow depends on the machine.
+        command.args(["--slowlog-log-slower-than", "-1"]);
+        Ok((Server::start(&name, wrap(&name, command), address, directory)?, address))
+    };
+    (0..2).map(start).collect()
+}
+
+/// The instructions of `servers` since the last call. callgrind writes its files into `dumps`.
+fn spent(servers: &mut [Client], dumps: &Path) -> anyhow::Result<u64> {
+    servers.iter_mut().try_for_each(|server| server.call(&["LASTSAVE"]).map(drop))?;
+    let mut instructions = 0;
     for file in fs::read_dir(dumps)? {
         let path = file?.path();
         instructions += total(&fs::read_to_string(&path)?).unwrap_or(0);
         fs::remove_file(path)?;
     }
     ensure!(instructions > 0, "callgrind has counted nothing: it needs a redis-server that names its functions");
-    Ok([instructions, bytes])
+    Ok(instructions)
+}
+
+/// The clients' keys at `servers` with their values, and the number of records.
+fn contents(servers: &mut [Client]) -> anyhow::Result<(BTreeMap<String, String>, usize)> {
+    let mut values = BTreeMap::new();
+    for server in &mut *servers {
+        for key in server.call_as::<Vec<String>>(&["KEYS", "[^_]*"])? {
+            let value = server.call_as(&["GET", &key])?;
+            values.insert(key, value);
+        }
+    }
+    Ok((values, records::count(servers)?))
 }
