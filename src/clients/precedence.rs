@@ -6,7 +6,7 @@
 //! commands for keys wait until the shards have confirmed the SUBSCRIBEs.
 //!
 //! Only commands from the same host wait, because other hosts cannot know yet that a SUBSCRIBE was sent. They wait for a second at most, and
-//! not at all for a shard that does not answer. PUBLISH waits for subscribers of any host; see `session::pubsub::subscriber_counts`.
+//! not at all for a shard that does not answer. PUBLISH waits for subscribers of any host; see `session::hub::subscriber_counts`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,6 +1,5 @@
 //! Hot path: decides whether a request runs, and answers those that do not: unknown commands, wrong arguments, lacking rights.
 
-pub(super) mod barrier;
 pub(super) mod learnt;
 
 use std::time::Instant;

@@ -21,7 +21,6 @@
 pub(super) mod alarm;
 mod form;
 mod take;
-pub(super) mod wake;
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
@@ -34,6 +33,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::form::{Form, Operation, is_nothing};
 use super::tracking::Touched;
+use super::wake::SERVING_MAX;
+use super::weight::LOOKS_AT_ONCE;
 use super::{Context, Pending, Session, rescue};
 use crate::clients::budget::Kept;
 use crate::clients::lines::{Family, Line, PlaceInLine, Release, Tokens, WakeToken};
@@ -77,9 +78,6 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The pause of a client that is woken by changes to its keys. It only matters if a notification was lost.
 const PAUSE_WOKEN: Duration = Duration::from_secs(30);
 
-/// How long a writer waits for the clients that its write may serve.
-const SERVING_MAX: Duration = Duration::from_secs(1);
-
 /// A consumer's first [`Blocked::patience`]. It doubles up to [`SERVING_MAX`] with each miss, so that a distant shard is read too.
 const PATIENCE_MIN: Duration = Duration::from_millis(100);
 
@@ -92,9 +90,6 @@ const CROWD: u32 = 1000;
 
 /// After so many looks at streams, a try follows even if no entry was added, because consumer groups change too.
 const LOOKS: u32 = 16;
-
-/// So many keys of a client are looked at together. A look in flight takes kilobytes.
-pub(super) const LOOKS_AT_ONCE: usize = 512;
 
 impl Blocked {
     /// When to look again if nothing wakes the client. `None` if other clients are ahead of it at all of its keys. Changes wake a client as

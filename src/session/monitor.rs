@@ -32,6 +32,7 @@ use futures::future::join_all;
 use futures::task::AtomicWaker;
 
 use self::scripts::Calls;
+use super::queue::Shown;
 use super::window::Window;
 use super::{Context, Mode, Session, dispatch, local};
 use crate::command::{CommandSpec, Flags};
@@ -54,9 +55,6 @@ struct MonitorQueue {
     /// The session's task.
     reader: AtomicWaker,
 }
-
-/// A queued command, and the database that it is for.
-pub(super) type Shown = (u32, Request);
 
 impl Monitors {
     /// Whether any client monitors.

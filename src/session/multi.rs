@@ -7,8 +7,6 @@
 //!
 //! If the queue is only a write to one participant, EXEC takes the fast path of a plain write.
 
-mod queue;
-
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Instant;
@@ -16,10 +14,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::try_join_all;
 
-use self::queue::Element;
-pub(super) use self::queue::Queue;
-use super::cross_shard::split;
 use super::dispatch::Step;
+use super::queue::{Element, Queue};
+use super::split;
 use super::window::{RequestClass, Shape, Window};
 use super::{Context, Mode, Pending, Session, local, pubsub, rescue};
 use crate::clients::state::Queued;

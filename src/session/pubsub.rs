@@ -1,6 +1,6 @@
 //! SUBSCRIBE, PUBLISH and the like.
 //!
-//! **Subscriptions.** A worker has one connection to each shard for all subscriptions of its clients ([`hub`]). A client's subscription is
+//! **Subscriptions.** A worker has one connection to each shard for all subscriptions of its clients ([`hub`](super::hub)). A client's subscription is
 //! an entry there. weft confirms it to the client after the shard has confirmed it. So the client gets everything that any proxy publishes
 //! after the confirmation. Unsubscribing is confirmed the same way. Clients need not wait for it: [`precedence`] keeps later commands of
 //! their host behind a SUBSCRIBE. If the shard refuses one of its names, the client gets that error and none of the subscriptions.
@@ -13,13 +13,10 @@
 //!
 //! **PUBLISH** is sent after everything that the client wrote before it. So a subscriber that learns of a change finds it. In a transaction
 //! it is sent after the transaction has run, and not at all if that fails. Its reply is the number of receivers, as far as weft can know
-//! it; see [`subscriber_counts`].
+//! it; see [`publish`](super::publish).
 
-pub(super) mod hub;
-mod notification;
 mod precedence;
 mod questions;
-pub(super) mod subscriber_counts;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -28,8 +25,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::hub::{Hub, Listener, home_slot};
 use super::dispatch::Step;
+use super::hub::{Hub, Listener, home_slot};
 use super::window::{RequestClass, Shape, Window};
 use super::{Context, Pending, Session};
 use crate::clients::budget::{Budget, Kept};

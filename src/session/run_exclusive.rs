@@ -11,12 +11,12 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::blocking::Blocked;
-use super::blocking::wake::PlacedRequest;
-use super::cross_shard::split;
 use super::dispatch::Step;
 use super::local::cluster;
 use super::paused::{self, or_detour};
+use super::split;
 use super::tracking::TrackedCall;
+use super::wake::PlacedRequest;
 use super::window::Sent;
 use super::{Mode, Pending, Session, dispatch, pubsub, rescue};
 use crate::clients::slow_log::Words;

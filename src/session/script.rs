@@ -27,8 +27,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 
-use super::multi::Queue;
 use super::paused::{as_read_only, or_detour};
+use super::queue::Queue;
 use super::rescue;
 use super::{Context, Session};
 use crate::clients::pause;

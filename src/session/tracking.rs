@@ -44,7 +44,7 @@ use bytes::Bytes;
 
 use self::tracker::Tracker;
 use super::dispatch::{Step, acts_at_once};
-use super::pubsub::hub::Listener;
+use super::hub::Listener;
 use super::{Mode, Pending, Session};
 use crate::clients::budget::{Budget, Kept};
 use crate::clients::tracking_options::{Kind, TrackingOptions, TrackingRequest};

@@ -11,7 +11,6 @@ use std::task::{Context, Poll, ready};
 use crate::command::{self, Handling, Keys};
 use crate::resp::{Request, error_reply};
 use crate::route::Place;
-use crate::session::blocking::LOOKS_AT_ONCE;
 use crate::session::dispatch::acts_at_once;
 use crate::session::{Mode, Pending, Session};
 use crate::slot::SLOT_COUNT;
@@ -135,6 +134,9 @@ pub(super) fn of_watch(request: &Request, places: usize) -> usize {
 pub(super) fn of_prefix(prefix: &[u8]) -> usize {
     KEY_BYTES + prefix.len()
 }
+
+/// So many keys of a client are looked at together. A look in flight takes kilobytes.
+pub(super) const LOOKS_AT_ONCE: usize = 512;
 
 /// A request with so many arguments or fewer is not weighed, the command's name included.
 const LIGHT_ARGS: usize = 16;

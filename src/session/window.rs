@@ -36,7 +36,7 @@ use self::output::Output;
 use self::timing::Timing;
 pub(super) use self::traffic::RequestClass;
 use self::traffic::Traffic;
-use super::multi::Queue;
+use super::queue::Queue;
 use super::rescue;
 use crate::clients::budget::{Claim, Running};
 use crate::clients::pause;

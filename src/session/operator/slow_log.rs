@@ -5,7 +5,7 @@ use std::time::Instant;
 use crate::clients::slow_log::{Answered, Words, cut};
 use crate::resp::Request;
 use crate::session::Session;
-use crate::session::multi::Queue;
+use crate::session::queue::Queue;
 use crate::txn::lock_time;
 
 impl Queue {

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
-use super::hub::home_slot;
 use super::written;
 use crate::resp::{Proto, Request, Value};
 use crate::session::Context;
+use crate::session::hub::home_slot;
 use crate::topology::ShardId;
 use crate::txn::ExecError;
 use crate::upstream::{Topic, TopicKind};

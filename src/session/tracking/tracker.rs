@@ -25,7 +25,7 @@ use crate::clients::invalidation_queue::{Invalidation, InvalidationQueue};
 use crate::clients::tracking_options::{Kind, TrackingOptions};
 use crate::resp::{Proto, ReplyWriter};
 use crate::route;
-use crate::session::pubsub::hub::Listener;
+use crate::session::hub::Listener;
 use crate::upstream::{InvalidationConn, InvalidationSink, Node, Upstreams};
 
 /// CLIENT TRACKING for the clients of one worker.

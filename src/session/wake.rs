@@ -3,10 +3,11 @@
 //! Every write that runs exclusively passes [`Context::writing`]. A write stays on the fast path only if
 //! [`Context::lets_pass`] finds that it has to wait for no client.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::SERVING_MAX;
 use crate::clients::lines::{Underway, WakeToken};
 use crate::command::{Access, Categories, CommandSpec, KeyRef};
 use crate::resp::Request;
@@ -132,6 +133,9 @@ impl<W: Writer> Writer for Vec<W> {
         self.iter().flat_map(move |writer| writer.affected(effect))
     }
 }
+
+/// How long a writer waits for the clients that its write may serve.
+pub(super) const SERVING_MAX: Duration = Duration::from_secs(1);
 
 /// The categories of commands that can bring what a client waits for.
 const WAITED_FOR: Categories =

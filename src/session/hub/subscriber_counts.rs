@@ -27,7 +27,7 @@ pub struct SubscriberCounts {
 }
 
 /// A SUBSCRIBE that a shard has not confirmed.
-pub(super) struct Unconfirmed<'a> {
+pub(in crate::session) struct Unconfirmed<'a> {
     counts: &'a SubscriberCounts,
     number: u64,
 }
@@ -65,7 +65,7 @@ struct Count {
 
 impl SubscriberCounts {
     /// Notes that so many clients and workers have subscribed to `topic`. Negative numbers mean that they have unsubscribed.
-    pub(super) fn change(&self, topic: &Topic, clients: i64, workers: i64) {
+    pub(in crate::session) fn change(&self, topic: &Topic, clients: i64, workers: i64) {
         let mut counts = self.lock();
         let all = counts.of_mut(topic.kind);
         let count = all.entry(topic.clone()).or_default();
@@ -77,7 +77,7 @@ impl SubscriberCounts {
     }
 
     /// What to add to the number of receivers that a shard reports for a message on `channel`.
-    pub(super) fn excess_receivers(&self, channel: &Topic) -> i64 {
+    pub(in crate::session) fn excess_receivers(&self, channel: &Topic) -> i64 {
         let all = self.lock();
         let excess = |count: &Count| count.clients - count.workers;
         let direct = all.of(channel.kind).get(channel).map_or(0, excess);
@@ -89,14 +89,14 @@ impl SubscriberCounts {
     }
 
     /// Notes that a client subscribes to `topics`, until the result is dropped.
-    pub(super) fn subscribing(&self, topics: &[Topic]) -> Unconfirmed<'_> {
+    pub(in crate::session) fn subscribing(&self, topics: &[Topic]) -> Unconfirmed<'_> {
         let number = self.begun.fetch_add(1, Ordering::AcqRel);
         lock(&self.unconfirmed).insert(number, topics.iter().cloned().collect());
         Unconfirmed { counts: self, number }
     }
 
     /// Whether a client has asked for the messages on `channel`, and the shard has not confirmed that.
-    pub(super) fn is_awaited(&self, channel: &Topic) -> bool {
+    pub(in crate::session) fn is_awaited(&self, channel: &Topic) -> bool {
         if self.begun.load(Ordering::Acquire) == self.ended.load(Ordering::Acquire) {
             return false;
         }
@@ -108,7 +108,7 @@ impl SubscriberCounts {
     /// Ready when every client hears messages on `channel` that has asked for them.
     ///
     /// Many clients do not wait until their SUBSCRIBE is confirmed. At a single server it takes effect before anything that is sent later.
-    pub(super) async fn all_hear(&self, channel: &Topic) {
+    pub(in crate::session) async fn all_hear(&self, channel: &Topic) {
         loop {
             let confirmed = self.confirmed.notified();
             if !self.is_awaited(channel) {

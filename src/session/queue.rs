@@ -8,9 +8,8 @@ use crate::command::{CommandSpec, Handling};
 use crate::resp::{Proto, Request};
 use crate::route::{Place, Routed};
 use crate::session::Pending;
-use crate::session::blocking::wake::{Effect, Writer};
-use crate::session::cross_shard::split;
-use crate::session::monitor::Shown;
+use crate::session::split;
+use crate::session::wake::{Effect, Writer};
 use crate::session::weight::Weight;
 use crate::topology::ShardId;
 use crate::txn::compute::CrossShardCommand;
@@ -37,6 +36,9 @@ pub(in crate::session) struct Queue {
     /// What was queued while a client monitored.
     pub(super) shown: Vec<Shown>,
 }
+
+/// A queued command for MONITOR, and the database that it is for.
+pub(super) type Shown = (u32, Request);
 
 /// One queued command.
 pub(super) enum Element {

@@ -11,6 +11,9 @@
 //! notifications, and to patterns that may match them ([`notification`]). Other messages that match such a pattern are taken from the post
 //! alone.
 
+mod notification;
+pub(super) mod subscriber_counts;
+
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -21,8 +24,7 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::notification;
-use super::subscriber_counts::SubscriberCounts;
+use self::subscriber_counts::SubscriberCounts;
 use crate::clients::budget::{Budget, Kept};
 use crate::resp::{Proto, elements};
 use crate::route::is_hidden;
