@@ -27,7 +27,7 @@ use crate::txn::shards::Shards;
 use crate::txn::snapshot::Snapshots;
 use crate::txn::wait::Waits;
 use crate::txn::wait::latch::Latches;
-use crate::txn::watch::expiry::without_revivals;
+use crate::txn::watch::expiry::{if_alive, life_check, without_revivals};
 use crate::txn::watch::{Watch, Watches};
 use crate::txn::{exec, single};
 use crate::upstream::Upstreams;
@@ -159,22 +159,27 @@ impl Engine {
         proto: Proto,
         client: Option<&Rc<PendingAcks>>,
     ) -> Result<Executed, ExecError> {
-        let mut revived = 0;
+        let (mut revived, mut checked) = (0, 0);
         // A revival is a write, for which a cache would refuse a transaction that only reads.
         let may_revive = || {
             commands.iter().any(Routed::writes)
                 || self.shards.may_lock(commands.iter().map(|one| &one.place).chain(watch.places().map(|(place, _)| place)))
         };
         // Rare: boxed, so that not every EXEC reserves room for it.
-        if self.watches.expires_soon(&watch) && may_revive() {
+        if self.watches.expires_soon(&watch) {
             let Some(revivals) = Box::pin(self.watches.revivals(&commands, &watch)).await? else {
                 return single::counted(&self.waits, Ok(self.shards.watch_lost()));
             };
-            revived = revivals.len();
-            commands.splice(..0, revivals);
+            if may_revive() {
+                revived = revivals.len();
+                commands.splice(..0, revivals);
+            } else {
+                checked = revivals.len();
+                commands.extend(revivals.iter().map(life_check));
+            }
         }
         let executed = exec::if_unchanged(&self.waits, commands, watch, proto, client).await?;
-        Ok(if revived > 0 { Box::pin(without_revivals(executed, revived)).await } else { executed })
+        Ok(if revived > 0 { Box::pin(without_revivals(executed, revived)).await } else { if_alive(executed, checked) })
     }
 
     /// Carries out `commands` if none of the keys `absent`, each with its place, exists; `None` if one does.

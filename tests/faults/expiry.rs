@@ -66,6 +66,27 @@ fn commands_find_a_watched_key_that_has_expired_since_prepare() {
 }
 
 #[test]
+fn a_cache_answers_nil_if_a_watched_key_expires_before_it_is_read() {
+    let clock = Clock::ahead_by(0);
+    let shards = Shards::with_clocks(Mode::Static, [clock.clone(), Clock::ahead_by(0)]);
+    shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru"));
+    let wire = Wire::before(shards, |setup| setup.set("workers", 1).set("sweep.interval_ms", 600_000));
+    let (mut client, key) = (wire.weft.client(), &wire.keys[0]);
+    for (seconds, expected) in [(0, Reply::Array(vec!["1000".into(), Reply::Nil])), (20, Reply::NilArray)] {
+        client.must_ok(&format!("SET {key} 1000 EX 10"));
+        client.must_ok(&format!("WATCH {key}"));
+        let before = wire.shards.internal_keys();
+        wire.proxy.set(Way::Requests, "~held~", Fault::Hold);
+        send_transaction(&mut client, [format!("GET {key}"), format!("HGET {} ~held~", wire.keys[1])]);
+        wire.proxy.must_spring();
+        eventually(PATIENCE, "the first shard is prepared", || left(&wire.shards, &before).contains(&(0, 't')));
+        clock.set(seconds);
+        wire.proxy.release();
+        assert_eq!(client.receive(), expected);
+    }
+}
+
+#[test]
 fn a_key_that_expires_while_a_lock_stands_in_for_its_watch_breaks_it() {
     for (mode, spans_shards) in Mode::ALL.into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
         let clock = Clock::ahead_by(0);

@@ -127,6 +127,20 @@ impl Watches {
     }
 }
 
+/// In place of a `revival`, asks behind the commands whether its key has outlived them. That serves only transactions that read.
+pub(in crate::txn) fn life_check(revival: &Routed) -> Routed {
+    let request = Request::new(&[b"EXISTS", revival.request.arg(1)]);
+    let keys = Keys::from_iter([KeyRef { index: 1, access: Access::Read }]);
+    Routed::new(command::lookup(&request).unwrap_or(revival.spec), request, revival.place, keys)
+}
+
+/// `executed` without the replies to its last commands, so many [`life_check`]s. If a key has expired, the watch counts as broken.
+pub(in crate::txn) fn if_alive(executed: Executed, checks: usize) -> Executed {
+    let Executed::Replies(mut replies) = executed else { return executed };
+    let has_expired = replies.drain(replies.len().saturating_sub(checks)..).any(|found| found == ":0\r\n");
+    if has_expired { Executed::WatchBroken } else { Executed::Replies(replies) }
+}
+
 fn revival(place: Place, key: &[u8], copy: &Bytes) -> Routed {
     let request = Request::new(&[b"RESTORE", key, REVIVED_MS.to_string().as_bytes(), copy]);
     Routed::new(&command::RESTORE_THOUGH_FULL, request, place, Keys::from_slice(&[KeyRef { index: 1, access: Access::Write }]))
