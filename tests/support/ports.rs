@@ -7,12 +7,19 @@
 //! A server that a test kills and restarts must find its port free. Otherwise, another process's server could start there meanwhile, and be
 //! taken for the first one. So servers and wefts both keep a [`Reservation`].
 
+use std::collections::VecDeque;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A free port of the loopback address, different at each call.
 pub(crate) fn free_port() -> u16 {
-    reserved_port().0
+    // Until its user listens there, another process that searches the same ports would find it free.
+    static RECENT: Mutex<VecDeque<Reservation>> = Mutex::new(VecDeque::new());
+    let ((port, reservation), mut recent) = (reserved_port(), RECENT.lock().unwrap());
+    recent.push_front(reservation);
+    recent.truncate(64);
+    port
 }
 
 /// Such a port, which no other process of these tests gets while the reservation lives.
