@@ -13,6 +13,7 @@ mod lookup;
 mod lua;
 mod needs;
 mod only_call;
+mod origins;
 mod row;
 mod sort;
 mod spec;
@@ -28,6 +29,7 @@ pub use lookup::{LookupError, all, index_of, lookup, named};
 pub use lua::{lua_corrections, lua_needs, lua_rules};
 pub use needs::{Needed, Needs, needs};
 pub use only_call::only_call;
+pub use origins::{Origin, origins};
 pub use sort::{Arranged, Known, Lookup, Pattern, Sort, Source};
 pub use spec::{
     BeginSearch, Categories, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, MultiKeyClass, Output, RequestPolicy, ResponsePolicy, Tips,

@@ -57,6 +57,8 @@ pub struct Config {
     pub hand_over: Option<String>,
     /// How far plain commands respect transactions.
     pub isolation: Isolation,
+    /// Which requests of one connection take effect in their order.
+    pub pipeline_order: PipelineOrder,
     /// Reading from replicas.
     pub replicas: ReplicaConfig,
     /// The shards, or where to learn of them.
@@ -83,6 +85,7 @@ impl Config {
             admin: None,
             hand_over: None,
             isolation: Isolation::Strict,
+            pipeline_order: PipelineOrder::Transactions,
             replicas: ReplicaConfig::default(),
             topology,
             upstream: UpstreamConfig::default(),
@@ -219,6 +222,18 @@ pub enum Isolation {
     Strict,
     /// Plain commands ignore locks: they may see a part of a transaction.
     Relaxed,
+}
+
+/// Which requests of one connection take effect in their order. Those with a common key always do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PipelineOrder {
+    /// Nothing passes a script, a MULTI or a command over shards. Messages and pushes follow earlier writes.
+    Transactions,
+    /// All, as at one server.
+    All,
+    /// No others, as with a cluster's client.
+    None,
 }
 
 /// The shards, or where to learn of them.

@@ -88,7 +88,7 @@
 //! | which nodes are those of the cluster, and where are they? | `topology/census.rs`, `topology/cluster.rs` |
 //! | what does a shard keep when slots move? | `topology/numbering.rs`, `session/all_shards/cursor.rs` |
 //! | how are static shards added while clients work? | `reshard/step.rs` |
-//! | how do all proxies change over at once? | `fleet/switch.rs`, `topology/follower.rs`, `session/admission/barrier.rs` |
+//! | how do all proxies change over at once? | `fleet/switch.rs`, `topology/follower.rs`, `session/barrier.rs` |
 //! | what keeps a copy of a shard from the live servers? | `topology/register/copies.rs`, `topology/register/inquest.rs` |
 //! | why is a backup one instant? | `backup/cut.rs`, `backup/pending.rs` |
 //! | when does a replica answer a read? | `session/forward/replica_reads.rs`, `upstream/replicas.rs` |
@@ -99,7 +99,9 @@
 //! | in which way does a participant prepare and commit? | `txn/plan.rs`; what load decides, `txn/policy.rs` |
 //! | what if idle watches use up the connections? | `txn/watch/parking.rs` |
 //! | when does a read in a cluster need no lock check? | `upstream/free_slots.rs`, `upstream/shared/tracked.rs` |
-//! | what wakes a blocked client? | `session/blocking/wake.rs`; after writes of other proxies, `session/blocking/alarm.rs` |
+//! | which requests of a connection may pass which? | `session/order.rs`, `session/schedule/plan.rs` |
+//! | how does a client's script check its locks? | `txn/chain.rs` |
+//! | what wakes a blocked client? | `session/wake.rs`; after writes of other proxies, `session/blocking/alarm.rs` |
 //! | how do writes reach a cluster's node? | `txn/protocol/runs.rs`; while their slot moves, `txn/one_phase/migrating.rs` |
 //! | what works while a shard's memory is full? | `txn/one_phase/full.rs` |
 //! | what if a shard closes connections for their large replies? | `upstream/overflow.rs` |
@@ -109,7 +111,7 @@
 //! | how does a function run where scripts are sandboxed? | `txn/compute/source.rs`, `txn/compute/lua/function.lua` |
 //! | what runs at the shards? | `txn/protocol/lua/`, put together by `txn/protocol/script.rs` |
 //! | which keys are weft's own? | [`txn::internal_keys`] |
-//! | how are replies of several shards merged? | `route/merge.rs`, `session/cross_shard/split.rs` |
+//! | how are replies of several shards merged? | `route/merge.rs`, `session/split.rs` |
 //! | why can no client's text shift the replies on a connection? | `upstream/delimiter.rs` |
 //! | where does an error text come from? | [`resp::error_reply`], chosen in `session/rescue.rs` |
 //! | which worker serves a client? | `session/placement.rs` |

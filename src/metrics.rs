@@ -395,6 +395,12 @@ counters! {
     WaySharedSnapshot = "weft_ways_total" r#"way="shared_snapshot""#;
     /// Several transactions ran as one.
     WayGroup = "weft_ways_total" r#"way="group""#;
+    /// Chains in which several requests of a client have run.
+    WayChain = "weft_ways_total" r#"way="chain""#;
+    /// Groups of a client's requests that have kept their order under locks.
+    WayHeldPipeline = "weft_ways_total" r#"way="held_pipeline""#;
+    /// Groups of a client's requests that have run on copies.
+    WayComputedPipeline = "weft_ways_total" r#"way="computed_pipeline""#;
     /// A group began with an ordered attempt.
     WayOrderedFirst = "weft_ways_total" r#"way="ordered_first""#;
     /// A client was answered before commit.

@@ -130,7 +130,7 @@ impl Routed {
         script || self.spec.is_write() || self.keys.iter().any(|key| key.access == Access::Write)
     }
 
-    /// Whether it is a user's script or function. Its reply proves nothing about success, and it never runs on a shared connection.
+    /// Whether it is a user's script or function. Its reply proves nothing about success.
     pub fn is_script(&self) -> bool {
         matches!(self.spec.handling, Handling::Script)
     }

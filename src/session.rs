@@ -1,32 +1,33 @@
 //! One client's connection: its state, its requests in flight and its transaction.
 //!
-//! A request passes these modules, from top to bottom:
+//! The upper modules act on the session. A request passes them from top to bottom:
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `task` | reads the socket; switches between the fast path and running one request exclusively |
+//! | `task` | reads the socket, and drives the three ways below |
 //! | `admission`, `permission` | which requests run at all, and when; what the client's user may do |
-//! | `dispatch` | chooses the path of a command |
-//! | `forward` | sends plain commands to their shard or a replica, with the lock check that they need |
-//! | `run_exclusive` | runs the other requests, which have to wait for shards |
-//! | `paused` | lets reads through while writes are paused |
+//! | `dispatch` | chooses the way of a command |
+//! | `forward` | the fast path: sends plain commands to their shard or a replica, with the lock check that they need |
+//! | `submit` | hands scripts, transactions, commands over shards and all that must follow them to the scheduler |
+//! | `run_exclusive` | runs a request with nothing else in flight |
+//!
+//! `multi`, `blocking`, `pubsub`, `tracking`, `monitor`, `connection`, `all_shards` and `operator` each have one kind of commands that
+//! need the connection's state. `placement` moves a session to another worker.
+//!
+//! The lower modules never see the session, and each uses only those below it; `tests/tidy.rs` checks that.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `schedule` | runs a connection's requests together, in the order that `order` demands |
+//! | `keyed`, `cross_shard`, `script`, `publish` | run one request, for an `executor` |
+//! | `paused`, `barrier` | let reads through while writes are paused; hold commands back while keys move |
+//! | `hub` | the worker's subscriptions |
 //! | `window` | puts replies in order, and writes them |
+//! | `queue`, `wake`, `split`, `weight` | the commands of a MULTI; what a write owes to blocked clients; MGET and the like in parts; a request's memory |
+//! | `local` | the commands that need no shard (pure) |
 //! | `rescue` | the one place where an error becomes bytes |
 //!
-//! Each of these has one kind of commands:
-//!
-//! | module | commands |
-//! |---|---|
-//! | `multi` | MULTI to EXEC |
-//! | `cross_shard`, `all_shards` | those over several participants; those that concern all shards |
-//! | `script` | EVAL, FCALL |
-//! | `blocking` | those that wait until a key is written |
-//! | `pubsub`, `tracking`, `monitor` | channels; CLIENT TRACKING; MONITOR |
-//! | `local`, `connection` | those that need no shard: the pure part, and the rest |
-//! | `operator` | WEFT, SLOWLOG, and the questions of the console |
-//!
-//! `weight` estimates the memory that a request needs, and `placement` moves a session to another worker. What concerns all clients of the
-//! process is in [`crate::clients`].
+//! What concerns all clients of the process is in [`crate::clients`].
 
 mod admission;
 mod all_shards;
@@ -35,21 +36,27 @@ mod blocking;
 mod connection;
 mod cross_shard;
 mod dispatch;
+mod executor;
 mod forward;
 mod hub;
+mod keyed;
 pub mod local;
 mod monitor;
 mod multi;
 mod operator;
+mod order;
 mod paused;
 mod permission;
 mod placement;
+mod publish;
 mod pubsub;
 mod queue;
 mod rescue;
 mod run_exclusive;
+mod schedule;
 mod script;
 mod split;
+mod submit;
 mod task;
 mod tracking;
 mod wake;
@@ -78,6 +85,8 @@ pub use operator::console::{Operator, OperatorRefusal, Question, ShardReport, an
 pub use operator::sight::Sight;
 pub use paused::Detours;
 pub use placement::{ActiveClients, MigratingClient, Placement};
+pub use publish::Unshared;
+pub use schedule::Contention;
 pub use task::closing::Closing;
 pub use tracking::totals::TrackingTotals;
 pub use tracking::tracker::Tracker;
@@ -88,7 +97,7 @@ use crate::clients::pause;
 use crate::clients::precedence::Subscribing;
 use crate::clients::{Budget, ClientRegistry, ClientState, Registration, Scripts, SlowLog, Users, WaitingRoom};
 use crate::command::{CommandSpec, Handling, MultiKeyClass};
-use crate::config::{self, Config, Current, Isolation, MultiKey, ReadFrom};
+use crate::config::{self, Config, Current, Isolation, MultiKey, PipelineOrder, ReadFrom};
 use crate::metrics::{Metrics, Seldom, WorkerMetrics};
 use crate::resp::{Limits, ReplyWriter, Request, error_reply};
 use crate::topology::{OutputLimit, Topology};
@@ -96,12 +105,15 @@ use crate::txn::watch::Watch;
 use crate::txn::{ContentionHint, Engine, PendingAcks};
 use crate::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 
+use executor::Executor;
 use forward::WriteRuns;
 use forward::replica_reads::ReplicaReads;
 use monitor::Monitoring;
+use order::Class;
 use placement::SessionState;
 use pubsub::Subscriptions;
 use queue::Queue;
+use schedule::Schedule;
 use tracking::CacheTracking;
 use weight::Weight;
 use window::{Room, Window};
@@ -120,6 +132,10 @@ pub struct Context {
     pub barrier: Barrier,
     /// Reads that go round the connections which a paused shard holds back.
     pub detours: Detours,
+    /// Which keys pipelines should not lock.
+    pub contention: Contention,
+    /// Where PUBLISH need not ask for further subscribers.
+    pub unshared: Unshared,
     /// Runs transactions.
     pub engine: Rc<Engine>,
     /// The clients of all workers.
@@ -173,11 +189,11 @@ impl Context {
         self.config.isolation == Isolation::Strict
     }
 
-    /// Whether a transaction concerns only its client and its shard. That is so while no client blocks on a key, monitors or runs a script,
+    /// Whether a transaction concerns only its client and its shard. That is so while no client blocks on a key, monitors or runs a long script,
     /// and replicas need not confirm transactions.
     fn is_undisturbed(&self) -> bool {
         let waits = !self.waiting.is_empty() || self.waiting.has_arrivals();
-        !waits && !self.monitors.is_any() && !self.scripts.running.is_any() && !self.config.transactions.wait.is_required()
+        !waits && !self.monitors.is_any() && !self.scripts.running.is_long() && !self.config.transactions.wait.is_required()
     }
 
     /// How to handle a command of `spec` whose keys are on several participants.
@@ -206,6 +222,8 @@ struct Session {
     full_conn: Option<Rc<SharedConn>>,
     /// A request that could not be sent yet. The session does not look at the requests behind it.
     stalled: Option<Box<Pending>>,
+    /// The unfinished jobs, if there are any.
+    schedule: Option<Box<Schedule>>,
     mode: Mode,
     /// Set if reads may go to replicas.
     replica_reads: Option<Box<ReplicaReads>>,
@@ -223,6 +241,11 @@ struct Session {
     output_limit: OutputLimit,
     /// The session reads no more, and ends when all replies are written.
     closing: bool,
+    /// The client has sent more behind the request that is being dispatched.
+    is_followed: bool,
+    order: PipelineOrder,
+    /// The classes of requests that may have to follow one in flight.
+    barred: Class,
     /// Writes that were dispatched but not sent yet.
     runs: WriteRuns,
     client: ClientState,
@@ -257,6 +280,7 @@ enum Mode {
 }
 
 /// A request whose command is known and has the right number of arguments.
+#[derive(Clone)]
 struct Pending {
     spec: &'static CommandSpec,
     request: Request,
@@ -304,6 +328,10 @@ fn begin(
         claim,
         weight: Weight::default(),
         watch_kept: Kept::new(&context.budget),
+        order: context.config.pipeline_order,
+        barred: Class::empty(),
+        schedule: None,
+        is_followed: false,
         context,
         client,
         registration,
@@ -339,6 +367,11 @@ impl Session {
     fn reply(&self, write: impl FnOnce(&mut ReplyWriter<'_>)) {
         let proto = self.client.proto();
         self.window.reply(|out| write(&mut ReplyWriter::new(out, proto)));
+    }
+
+    /// What runs a request for the client as it is now.
+    fn executor(&self) -> Executor {
+        Executor { context: Rc::clone(&self.context), db: self.client.profile.db, proto: self.client.proto(), caller: self.caller() }
     }
 
     /// The limits of the decoder. They are tighter before the client has authenticated.
@@ -483,6 +516,6 @@ impl Session {
             Mode::Plain => 0,
             Mode::Multi(queue) => queue.bytes(),
         };
-        stalled + queued + self.window.sent() + self.window.held()
+        stalled + queued + self.schedule.as_ref().map_or(0, |schedule| schedule.weight()) + self.window.sent() + self.window.held()
     }
 }

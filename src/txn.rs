@@ -78,7 +78,7 @@
 //! | `snapshot`, [`hold`] | reads over participants; locks ahead of a transaction |
 //! | [`watch`] | WATCH, until EXEC |
 //! | `group` | transactions that wait together and commit as one |
-//! | `coordinator`, `single` | the attempts of a transaction over several participants; commands of one |
+//! | `coordinator`, `single`, [`chain`] | the attempts of a transaction over several participants; commands of one; a client's scripts at one |
 //! | `wait` | latches, permits, and waiting for locks |
 //! | `recovery` | finishes the transactions of other proxies |
 //! | `step` | sends one step of a state machine to one participant |
@@ -107,6 +107,7 @@ mod step;
 mod wait;
 mod watching;
 
+pub mod chain;
 pub mod compute;
 pub mod hold;
 pub mod policy;

@@ -79,5 +79,5 @@ pub use server_run::ServerRun;
 pub use set::Upstreams;
 pub use shared::{Coding, Gate, LARGE_FRAME_BYTES, ReplySink, RunScript, SharedConn};
 pub use step_batcher::{Names, StepBatcher, WatchedRecord};
-pub use subscriber::{MessageSink, Subscriber, Topic, TopicKind};
+pub use subscriber::{MessageSink, SHARING_LEASE, Subscriber, Topic, TopicKind};
 pub use write_batcher::{WriteBatcher, arming};

@@ -39,6 +39,7 @@ mod multi;
 mod operators;
 mod paused_writes;
 mod permissions;
+mod pipelines;
 mod placement;
 mod primaries;
 mod proxy_protocol;

@@ -143,6 +143,7 @@ const TXN_LAYERS: &[&str] = &[
     "recovery",
     "wait",
     "single",
+    "chain",
     "coordinator",
     "group",
     "watch",
@@ -201,6 +202,9 @@ fn check(path: &str, text: &str) -> Vec<String> {
         {
             flaw(number, "a connection that TLS does not protect", "open it with `transport::dial`");
         }
+        if let Some(inner) = path.strip_prefix("src/session/") {
+            check_session_layers(inner, line, |problem, remedy| flaw(number, problem, remedy));
+        }
         if let Some(inner) = path.strip_prefix("src/txn/") {
             check_layers(inner, line, |problem, remedy| flaw(number, problem, remedy));
         }
@@ -252,6 +256,27 @@ fn check_layers(inner: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
         let names = rest.strip_prefix('{').map_or(rest.split(',').take(1), |names| names.split(',').take(usize::MAX));
         for used in names.map(|name| identifier(name.trim_start())).filter(|used| layer(used).is_none_or(|used| Some(used) > layer(own))) {
             flaw(&format!("`{own}` may not use `txn::{used}`"), "name a lower module, or hand the value down as an argument");
+        }
+    }
+}
+
+/// The modules of `session` that never see a session, the lowest first. All others stand above them.
+const SESSION_LAYERS: &str =
+    "order rescue local weight split wake queue window hub barrier paused executor publish script cross_shard keyed schedule";
+
+/// Reports a line of `src/session/<inner>` that uses a higher layer of `session`.
+fn check_session_layers(inner: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
+    let layer = |name: &str| SESSION_LAYERS.split(' ').position(|layer| layer == name);
+    let Some(own) = layer(identifier(inner)) else { return };
+    if contains_word(line, "Session") {
+        flaw("a lower layer that sees the session", "take what it needs as an argument, or from an `Executor`");
+    }
+    let from_parent = line.strip_prefix("use super::").filter(|_| !inner.contains('/'));
+    for rest in line.split("crate::session::").skip(1).chain(from_parent) {
+        let names = rest.strip_prefix('{').map_or(rest.split(',').take(1), |names| names.split(',').take(usize::MAX));
+        let modules = names.map(|name| identifier(name.trim_start())).filter(|name| name.starts_with(char::is_lowercase));
+        for used in modules.filter(|used| layer(used).is_none_or(|used| used > own)) {
+            flaw(&format!("`{}` may not use `session::{used}`", identifier(inner)), "name a lower module, or hand the value down");
         }
     }
 }

@@ -112,13 +112,17 @@ impl TlsClient {
 /// Starts three shards that speak only TLS, and a weft before them.
 #[track_caller]
 fn only_tls(mode: Mode) -> (Shards, Secured) {
+    only_tls_with(mode, |setup| setup)
+}
+
+fn only_tls_with(mode: Mode, change: impl FnOnce(Setup) -> Setup) -> (Shards, Secured) {
     let authority = Authority::new();
     let (shards, ports) = Shards::with_tls(mode, 3, &authority);
     let mut setup = Weft::setup(&shards).on_ports(&shards, &ports).set("upstream.tls", true);
     for (key, file) in [("tls_ca_cert_file", "ca.crt"), ("tls_cert_file", "shard.crt"), ("tls_key_file", "shard.key")] {
         setup = setup.set(&format!("upstream.{key}"), authority.file(file).display());
     }
-    (shards, Secured::start(authority, setup))
+    (shards, Secured::start(authority, change(setup)))
 }
 
 #[test]
@@ -199,7 +203,8 @@ fn a_stop_ends_connections_as_tls_wants_it() {
 
 #[test]
 fn a_node_that_answers_late_need_not_greet_another_connection() {
-    let (mut shards, mut secured) = only_tls(Mode::Cluster);
+    // This is about the control plane. A worker whose sweep goes unanswered does ask on a second connection.
+    let (mut shards, mut secured) = only_tls_with(Mode::Cluster, |setup| setup.set("sweep.interval_ms", 600_000));
     let (mut observer, key) = (secured.weft.client(), shards.key_on(2, "k"));
     let mut accepted = || {
         let stats = observer.call(&["EVAL", "return redis.call('INFO', 'stats')", "1", &key]).text().unwrap();
@@ -207,6 +212,8 @@ fn a_node_that_answers_late_need_not_greet_another_connection() {
     };
     // After that, the worker's chores need no new connection.
     secured.weft.client().must_int("DBSIZE", 0);
+    // A script that is known goes on another connection than its first call.
+    accepted();
     let before = accepted();
     (0..3).for_each(|index| shards.server(index).process().pause());
     let mut logged = |text| secured.weft.process().log().matches(text).count();

@@ -19,9 +19,10 @@ use bytes::Bytes;
 use self::running::Running;
 use self::usage::Usages;
 use crate::affinity::Affinity;
-use crate::command;
+use crate::command::{self, Origin};
 use crate::resp::Request;
 use crate::topology::SlotMap;
+use crate::txn::chain::Guarded;
 use crate::txn::compute::CrossShardCommand;
 use crate::txn::compute::shim::{Conduct, Sandbox, SandboxedScript, keys_of};
 use crate::txn::compute::source::Source;
@@ -52,8 +53,18 @@ struct Inner {
     /// The sandboxed form of scripts, by digest. `None` if a script needs no sandbox.
     held: HashMap<String, Option<Arc<SandboxedScript>>>,
     held_bytes: usize,
+    /// By the digest of the script as a server would run it outside a chain.
+    chained: HashMap<Bytes, Arc<ChainedScript>>,
+    chained_bytes: usize,
     /// The library in which each function was last found.
     libraries: HashMap<Bytes, Bytes>,
+}
+
+/// What it takes to call a script in a chain.
+#[derive(Debug)]
+pub(crate) struct ChainedScript {
+    pub(crate) guarded: Arc<Guarded>,
+    pub(crate) origins: Option<Vec<Origin>>,
 }
 
 /// How weft calls a script.
@@ -158,6 +169,21 @@ impl Scripts {
                 false => Conduct::Roamed,
             });
         }
+    }
+
+    /// The form for chains of the client's script `source`, which otherwise runs as `text` with this `digest`.
+    pub(crate) fn chained(&self, digest: &[u8], text: &[u8], source: &[u8]) -> Arc<ChainedScript> {
+        if let Some(chained) = self.lock().chained.get(digest) {
+            return Arc::clone(chained);
+        }
+        let chained = Arc::new(ChainedScript { guarded: Arc::new(Guarded::new(text)), origins: command::origins(source) });
+        let mut inner = self.lock();
+        if inner.chained.len() >= SCRIPTS_MAX || inner.chained_bytes + text.len() > SCRIPTS_BYTES_MAX {
+            (inner.chained, inner.chained_bytes) = Default::default();
+        }
+        inner.chained_bytes += text.len();
+        inner.chained.insert(Bytes::copy_from_slice(digest), Arc::clone(&chained));
+        chained
     }
 
     /// The library that last contained the function `name`.

@@ -62,7 +62,7 @@ fn called(rest: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((name, rest.strip_prefix(&[*quote])?))
 }
 
-fn find(name: &[u8]) -> Option<&'static CommandSpec> {
+pub(super) fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     all().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name)).or_else(|| learnt::find(name))
 }
 

@@ -33,6 +33,7 @@ impl Display for Config {
             None => writeln!(f, "hand_over: # none")?,
         }
         writeln!(f, "isolation: {}", word(self.isolation))?;
+        writeln!(f, "pipeline_order: {}", word(self.pipeline_order))?;
         writeln!(f, "read_from: {}\nreplica_lag_ms_max: {}", word(self.replicas.read_from), self.replicas.lag_max.as_millis())?;
         writeln!(f, "topology:")?;
         match &self.topology {

@@ -113,6 +113,8 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
     let databases = databases(&shared.config.topology, &upstreams.map());
     let output_bytes_max = shared.config.limits.client_output_bytes_max;
     Rc::new(Context {
+        contention: Default::default(),
+        unshared: Default::default(),
         tracker: Tracker::new(
             Rc::clone(&upstreams),
             Arc::clone(&shared.registry),

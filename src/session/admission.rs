@@ -2,11 +2,13 @@
 
 pub(super) mod learnt;
 
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use tracing::level_filters::LevelFilter;
 
-use super::{Mode, Session, connection, pubsub, rescue};
+use super::dispatch::acts_at_once;
+use super::{Mode, Pending, Session, connection, pubsub, rescue};
 use crate::command::{self, CommandSpec, Handling, LookupError};
 use crate::metrics::Counter;
 use crate::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
@@ -53,6 +55,39 @@ impl Session {
             }
         }
         None
+    }
+
+    /// Whether `pending` has to claim its weight. All other requests fit into what a client may hold without being counted.
+    #[inline(always)]
+    pub(super) fn is_heavy(&self, pending: &Pending) -> bool {
+        pending.request.argc() > LIGHT_ARGS || matches!(&self.mode, Mode::Multi(queue) if queue.is_heavy())
+    }
+
+    /// Ready with true when the client has room for `pending`, which was weighed last, and for `input` bytes behind it. False means that
+    /// the client has got an error instead.
+    #[cold]
+    pub(super) fn poll_afford(&mut self, pending: &Pending, input: usize, cx: &Context<'_>) -> Poll<bool> {
+        let more = match &self.mode {
+            Mode::Plain => self.weight.total(),
+            // The queue has claimed what EXEC needs.
+            Mode::Multi(_) if acts_at_once(pending.spec.name) => return Poll::Ready(true),
+            Mode::Multi(queue) => queue.weight.and(self.weight).total() - queue.weight.total(),
+        };
+        let wanted = input + self.held() + pending.request.bytes().len() + more;
+        // What is in flight makes room by itself. A client that has no room left to read its next request into would be disconnected.
+        if !self.claim.may_ever_hold(wanted - self.window.held() - self.window.sent() + NEXT_REQUEST_BYTES) {
+            if let Mode::Multi(queue) = &mut self.mode {
+                queue.forget();
+            }
+            self.claim.stop_waiting();
+            self.refuse_in_transaction(pending.spec, error_reply::REQUEST_TOO_LARGE);
+            return Poll::Ready(false);
+        }
+        ready!(self.claim.poll_grow(wanted, cx));
+        if let Mode::Multi(queue) = &mut self.mode {
+            queue.weight = queue.weight.and(std::mem::take(&mut self.weight));
+        }
+        Poll::Ready(true)
     }
 
     #[cold]
@@ -102,3 +137,9 @@ impl Session {
         self.closing = true;
     }
 }
+
+/// A request with so many arguments or fewer is not weighed, the command's name included.
+const LIGHT_ARGS: usize = 16;
+
+/// The room that a heavy request leaves for reading the next one.
+const NEXT_REQUEST_BYTES: usize = 256 * 1024;

@@ -59,7 +59,7 @@ impl Session {
         }
         // These commands empty the databases, where weft stores the texts of scripts. Scripts must survive, so weft stores them again
         // below.
-        let loaded = if matches!(spec.name, "flushall" | "flushdb") { context.loaded_scripts().await } else { Vec::new() };
+        let loaded = if matches!(spec.name, "flushall" | "flushdb") { context.loaded_scripts().await } else { Default::default() };
         let replies = match spec.name {
             _ if spec.flags.contains(Flags::BLOCKING) => self.acknowledged(&request).await,
             "save" => self.saved().await,

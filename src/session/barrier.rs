@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use crate::command::{self, CommandSpec, Handling};
 use crate::session::window::Window;
-use crate::session::{Pending, Session};
 use crate::topology::{Hold, Moves};
 
 /// The barrier of one worker.
@@ -64,7 +63,12 @@ impl Barrier {
 
     /// For a command that is tried again.
     pub(in crate::session) async fn enter(&self) -> Running {
-        poll_fn(|cx| if self.holds(false, cx) { Poll::Pending } else { Poll::Ready(Rc::clone(&self.running)) }).await
+        poll_fn(|cx| self.poll_enter(cx)).await
+    }
+
+    /// For commands that were admitted earlier.
+    pub(in crate::session) fn poll_enter(&self, cx: &Context<'_>) -> Poll<Running> {
+        if self.holds(false, cx) { Poll::Pending } else { Poll::Ready(Rc::clone(&self.running)) }
     }
 
     fn holds(&self, is_new: bool, cx: &Context<'_>) -> bool {
@@ -74,14 +78,11 @@ impl Barrier {
         }
         holds
     }
-}
 
-impl Session {
-    /// Whether `pending` has to wait at the barrier. The session's task is woken when that may have changed.
+    /// Whether a command of `spec` has to wait. It `is_new` unless its client watches keys. The task is woken when that may have changed.
     #[inline]
-    pub(in crate::session) fn is_held(&self, pending: &Pending, cx: &Context<'_>) -> bool {
-        let barrier = &self.context.barrier;
-        barrier.moves.get().hold.is_some() && is_routed(pending.spec) && barrier.holds(self.watch.is_none(), cx)
+    pub(in crate::session) fn holds_back(&self, spec: &CommandSpec, is_new: impl FnOnce() -> bool, cx: &Context<'_>) -> bool {
+        self.moves.get().hold.is_some() && is_routed(spec) && self.holds(is_new(), cx)
     }
 }
 

@@ -11,7 +11,7 @@
 //! only a hint, but many times cheaper. When a client's time-out is over, it gets a last try without that hint.
 //!
 //! **Which client tries.** Of the clients of this process that wait for the same key, the one that came first: see [`lines`](crate::clients::lines). A writer's
-//! reply waits until the clients have tried that the write may serve. So the writer finds what it would find in Redis ([`wake`]). It waits
+//! reply waits until the clients have tried that the write may serve. So the writer finds what it would find in Redis (`wake`). It waits
 //! at most [`SERVING_MAX`], because those clients may also wait for keys of other shards, one of which may hang.
 //!
 //! A client that disconnects stops waiting. Only what a try was fetching at that moment is lost, as Redis loses what was on its way to the

@@ -8,7 +8,7 @@ use crate::resp::error_reply;
 
 /// What became of a request.
 pub(super) enum Step {
-    /// It was answered or sent.
+    /// It was answered, sent or scheduled.
     Sent,
     /// It may be sent only after something in flight has been answered.
     Stalled(Pending),
@@ -36,20 +36,23 @@ impl Session {
     /// Like [`dispatch`](Self::dispatch), for a client that wants the reply.
     pub(super) fn dispatch_aloud(&mut self, pending: Pending) -> Step {
         if matches!(self.mode, Mode::Multi(_)) && !acts_at_once(pending.spec.name) {
-            return if self.context.scripts.running.is_any() { Step::Alone(pending) } else { self.enqueue(pending) };
+            return if self.context.scripts.running.is_long() { Step::Alone(pending) } else { self.enqueue(pending) };
         }
         if pending.spec.is_write() || matches!(pending.spec.handling, Handling::Script | Handling::Transaction) {
             self.writes.note(self.context.upstreams.version());
         }
         match pending.spec.handling {
             Handling::Keyed | Handling::Move | Handling::Split(_) | Handling::Learnt(Scope::Keys) => self.forward(pending),
-            Handling::Blocking | Handling::Script | Handling::AnyShard | Handling::Everywhere | Handling::Keyspace(_) => {
-                Step::Alone(pending)
-            }
+            Handling::Script => self.submit(pending),
+            Handling::Blocking | Handling::AnyShard | Handling::Everywhere | Handling::Keyspace(_) => Step::Alone(pending),
             Handling::Learnt(Scope::Index | Scope::Shard) => Step::Alone(pending),
             Handling::Transaction => self.transaction(pending),
             Handling::PubSub => self.pubsub(pending),
-            Handling::Local if pending.spec.name == "ping" && self.context.scripts.running.is_any() => Step::Alone(pending),
+            Handling::Local if pending.spec.name == "ping" && self.context.scripts.running.is_long() => Step::Alone(pending),
+            // It may change what jobs run with, or tell of what they have done.
+            Handling::Local if self.schedule.is_some() && !matches!(pending.spec.name, "ping" | "echo" | "client|caching") => {
+                Step::Stalled(pending)
+            }
             // Requests in flight may have to be sent again, in the same database and with the same protocol version.
             Handling::Local if changes_the_connection(pending.spec.name) && !self.window.is_settled() => Step::Stalled(pending),
             Handling::Local => self.local(pending),

@@ -16,6 +16,7 @@ use std::time::Instant;
 use smallvec::SmallVec;
 
 use super::dispatch::Step;
+use super::order::Class;
 use super::window::{RequestClass, Shape, Window};
 use super::{Pending, Session, rescue};
 use crate::command::{self, KeyError};
@@ -58,7 +59,7 @@ impl Session {
         let map = self.context.upstreams.map();
         let (place, keys) = match route::locate(&map, self.client.profile.db, spec, &request) {
             Ok(Located::One(place, keys)) => (place, keys),
-            Ok(Located::Several(_)) => return Step::Alone(Pending { spec, request }),
+            Ok(Located::Several(_)) => return self.submit(Pending { spec, request }),
             Err(RouteError::Keys(error)) if rescue::is_the_shards_to_tell(error) => match route::anywhere(&map, spec, request) {
                 Some(routed) => {
                     request = routed.request;
@@ -77,6 +78,10 @@ impl Session {
     #[inline(always)]
     fn send(&mut self, routed: Routed, map: &SlotMap) -> Step {
         let (place, write) = (routed.place, routed.writes());
+        let class = Class::of(routed.spec, write);
+        if !self.may_pass(class) {
+            return self.submit_barred(routed.into(), class);
+        }
         if write && !self.context.lets_pass(&routed) || needs_own_conn([&routed.request]) {
             return Step::Alone(routed.into());
         }
@@ -99,7 +104,7 @@ impl Session {
                 self.send_batched(&batcher, routed, if write { RequestClass::Batched } else { RequestClass::BatchedRead })
             }
             (Some(Path::Scripted), ..) => self.join_run(routed, in_flight.writes),
-            (Some(Path::Native | Path::Batched), ..) => Step::Alone(routed.into()),
+            (Some(Path::Native | Path::Batched), ..) => self.submit(routed.into()),
             (Some(path), _, conn) => {
                 let read = if path.is_tracked() { RequestClass::TrackedRead } else { RequestClass::Read };
                 // In a cluster, choosing has looked up only the connection for tracked reads.

@@ -144,10 +144,15 @@ impl Hub {
         }
     }
 
-    /// Ready when the shards count the clients that subscribe to `topics` now. The error is the text of a shard's refusal.
+    /// Ready when shards and publishers count the clients that subscribe to `topics` now. The error is the text of a shard's refusal.
     pub(super) async fn counted(&self, topics: &[Topic]) -> Result<(), String> {
         let clients = self.clients(topics);
-        self.each(topics.len(), |at| self.poll_confirmed(&topics[at], clients[at])).await
+        self.each(topics.len(), |at| self.poll_confirmed(&topics[at], clients[at])).await?;
+        let shared = topics.iter().zip(clients).filter(|(_, clients)| *clients > 1).flat_map(|(topic, _)| self.subscribers(topic).0);
+        if let Some(known) = shared.filter_map(|home| home.known_from()).max().filter(|known| *known > std::time::Instant::now()) {
+            tokio::time::sleep_until(known.into()).await;
+        }
+        Ok(())
     }
 
     /// Whether a subscription to `topic` can be expected to be confirmed soon.

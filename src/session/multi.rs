@@ -5,7 +5,7 @@
 //! comes, with their reply in its place. A queued SELECT takes effect on the routing of the commands after it.
 //! FLUSHDB and FLUSHALL are queued only in transactions that neither name nor watch keys: together they would not be atomic.
 //!
-//! If the queue is only a write to one participant, EXEC takes the fast path of a plain write.
+//! If the queue is only a write to one participant, an EXEC that comes alone takes the fast path of a plain write.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -15,20 +15,20 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 
 use super::dispatch::Step;
+use super::order::Class;
 use super::queue::{Element, Queue};
 use super::split;
 use super::window::{RequestClass, Shape, Window};
 use super::{Context, Mode, Pending, Session, local, pubsub, rescue};
 use crate::clients::state::Queued;
-use crate::command::{self, CommandSpec, Flags, Handling, KeyError, Scope, Sort, SplitKind};
+use crate::command::{self, CommandSpec, Flags, Handling, Scope};
 use crate::metrics::Counter;
 use crate::resp::{ReplyWriter, Request, error_reply};
-use crate::route::{self, Located, Place, RouteError, Routed};
+use crate::route::{Place, Routed};
 use crate::slot::Slot;
 use crate::topology::ShardId;
 use crate::txn::path::{Batcher, Duty, InFlight, Path};
-use crate::txn::watch::Watch;
-use crate::txn::{ExecError, Executed, PendingAcks};
+use crate::txn::{ExecError, Executed};
 use crate::upstream::{ReplySink, WriteBatcher, overflow};
 
 impl Session {
@@ -50,6 +50,7 @@ impl Session {
             }
             "exec" if !self.client.is_free && self.deny_queued() => Step::Alone(pending),
             "exec" if self.exec_at_once() => Step::Sent,
+            "exec" => self.submit(pending),
             _ => Step::Alone(pending),
         }
     }
@@ -86,8 +87,11 @@ impl Session {
     /// Sends the queue as one write, if one participant has all keys and no other client is concerned. Returns whether it did.
     fn exec_at_once(&mut self) -> bool {
         let Mode::Multi(queue) = &self.mode else { return false };
-        let alone =
-            self.window.len() == 0 && self.watch.is_none() && self.client.profile.tracking.is_none() && !self.client.reply_mode.mutes();
+        let alone = self.is_idle()
+            && !self.is_followed
+            && self.watch.is_none()
+            && self.client.profile.tracking.is_none()
+            && !self.client.reply_mode.mutes();
         let alone = alone
             && queue.placement == self.context.barrier.placement()
             && !overflow::writes_alone(queue.singles().map(|one| (one.spec, &one.request)));
@@ -108,6 +112,7 @@ impl Session {
             }
         }
         self.client.profile.queued = None;
+        self.barred = Class::ATOMIC.followers(self.order);
         self.leave_replicas();
         true
     }
@@ -248,36 +253,7 @@ impl Session {
             return Err(error_reply::flush_beside_others(flush));
         }
         let db = queue.db;
-        self.routed_element(pending, db)
-    }
-
-    /// The element for `pending`, which has keys in database `db`.
-    #[inline(always)]
-    fn routed_element(&self, pending: Pending, db: u32) -> Result<Element, String> {
-        let Pending { spec, request } = &pending;
-        let map = self.context.upstreams.map();
-        match route::locate(&map, db, spec, request) {
-            Ok(Located::One(place, keys)) => Ok(Element::Single(Routed::new(spec, pending.request, place, keys))),
-            Ok(Located::Several(keys)) if let Some(kind) = spec.split().filter(|kind| *kind != SplitKind::PairsIfAbsent) => {
-                let plan = split::divide(kind, spec, request, &keys);
-                Ok(plan.map_or_else(|| Element::Wrong(error_reply::wrong_arity(spec.name)), Element::Split))
-            }
-            Ok(Located::Several(keys)) => self.context.spread(spec, request, db, &keys).map(Element::spread_over),
-            Err(RouteError::Keys(KeyError::OtherDatabase)) => match self.context.spread_over_databases(spec, request, db) {
-                Ok(spread) => Ok(Element::spread_over(spread)),
-                // A server reports wrong arguments when it runs the command.
-                Err(text) => Ok(Element::Wrong(text)),
-            },
-            Err(RouteError::Keys(KeyError::Pattern | KeyError::Get)) => match Sort::parse(spec, request) {
-                Ok(_) => self.context.spread_sort(spec, request, db).map(Element::spread_over),
-                Err(text) => Ok(Element::Wrong(text.to_owned())),
-            },
-            Err(RouteError::Keys(error)) if rescue::is_the_shards_to_tell(error) => {
-                let routed = route::anywhere(&map, spec, request.clone());
-                routed.map(Element::Single).ok_or_else(|| error_reply::CLUSTERDOWN_SLOT.to_owned())
-            }
-            Err(error) => Err(rescue::route(&error, spec)),
-        }
+        self.context.routed_element(pending, db)
     }
 
     /// Routes the commands of `queue` again if keys have changed their shard since MULTI.
@@ -285,7 +261,7 @@ impl Session {
         if queue.placement != self.context.barrier.placement() {
             for element in &mut queue.elements {
                 let Some((pending, db)) = element.unrouted() else { continue };
-                *element = self.routed_element(pending, db)?;
+                *element = self.context.routed_element(pending, db)?;
             }
         }
         Ok(())
@@ -308,7 +284,7 @@ impl Session {
             self.reply_aloud(|reply| reply.error(&error_reply::exec_abort(&text)));
             return false;
         }
-        if let Some(busy) = self.busy(queue.elements.iter().flat_map(Element::shards)).await {
+        if let Some(busy) = context.busy(queue.elements.iter().flat_map(Element::shards)).await {
             self.reply_aloud(|reply| rescue::transaction(reply, &ExecError::Refused(busy), &context.upstreams));
             return false;
         }
@@ -337,7 +313,7 @@ impl Session {
         } else {
             // Only a transaction of nothing but writes may be acknowledged early. Other commands are answered when everything is done.
             let unsettled = queue.is_spread_write().then(|| self.unsettled()).flatten();
-            self.exec_queued(&queue, watch, unsettled).await
+            self.executor().exec_queued(&queue, watch, unsettled).await
         };
         if let Some(mut contention_hint) = contention_hint {
             contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));
@@ -370,51 +346,6 @@ impl Session {
         if !self.client.reply_mode.mutes() {
             self.reply(write);
         }
-    }
-
-    /// Runs the commands of `queue` that need shards.
-    async fn exec_queued(
-        &self,
-        queue: &Queue,
-        mut watch: Option<Watch>,
-        unsettled: Option<Rc<PendingAcks>>,
-    ) -> Result<Executed, ExecError> {
-        let context = &self.context;
-        let queued = || queue.elements.iter().flat_map(Element::commands);
-        let mut commands: Vec<Routed> = queued().cloned().collect();
-        // Scripts are rare in transactions: boxed, so that not every EXEC reserves room for what they need.
-        let brought = match commands.iter().any(Routed::is_script) {
-            true => Some(Box::pin(self.prepare_scripts(&mut commands)).await?),
-            false => None,
-        };
-        if brought.as_ref().is_some_and(|brought| brought.may_roam) {
-            let commands = queue.elements.iter().flat_map(Element::spread).collect();
-            let is_watching = watch.is_some();
-            match Box::pin(context.compute(commands, &mut watch, self.client.proto(), self.caller())).await {
-                // Nothing was applied: the values are too large, or the shards refuse locks. Running the commands where the keys are may
-                // work, unless the computation has used the watch up, or has committed.
-                Err(ExecError::Rejected(text)) if watch.is_some() == is_watching && text != error_reply::COMPUTED_NOT_TAKEN => {}
-                executed => return executed,
-            }
-        }
-        let (engine, proto) = (&context.engine, self.client.proto());
-        let exec = async |_: &mut _| match watch {
-            Some(watch) => engine.exec_watching(commands, watch, proto, unsettled.as_ref()).await,
-            None if brought.is_none() && !commands.iter().any(Routed::writes) => Box::pin(context.exec_reads(commands, proto)).await,
-            None => engine.exec(commands, proto, unsettled.as_ref()).await,
-        };
-        let begun = brought.is_some().then(Instant::now);
-        let mut executed = context.writing(&mut &*queue, exec).await;
-        if let (Ok(Executed::Replies(replies)), Some(brought)) = (&mut executed, &brought) {
-            Box::pin(context.pass_on(brought.read(replies), self.caller().as_deref())).await;
-        }
-        if matches!(executed, Ok(Executed::Replies(_)) | Err(ExecError::Unconfirmed)) {
-            for command in queued().filter(|command| command.is_script()) {
-                context.scripts.usages.note(&command.request, 1, 1, begun.map(|begun| begun.elapsed()).unwrap_or_default());
-                Box::pin(context.note_script(command.spec.name, &command.request)).await;
-            }
-        }
-        executed
     }
 
     /// Writes EXEC's array. `replies` are those of the shards' commands, in the order in which the elements contain them.

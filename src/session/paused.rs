@@ -20,7 +20,7 @@ use memchr::memmem;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::{Context, Mode, Pending, Session};
+use super::{Context, Mode, Pending};
 use crate::clients::pause;
 use crate::command::{self, CommandSpec, Flags, Handling};
 use crate::resp::{Proto, Request};
@@ -39,15 +39,15 @@ impl Default for Detours {
     }
 }
 
-impl Session {
+impl Context {
     /// Whether all that may write in `pending` are scripts with the flag `no-writes`. For EXEC, the queued commands decide.
-    pub(super) fn only_reads(&self, pending: &Pending) -> impl Future<Output = bool> + use<> {
+    pub(super) fn only_reads(self: &std::rc::Rc<Self>, mode: &Mode, pending: &Pending) -> impl Future<Output = bool> + use<> {
         let suspect = |(spec, request): (_, &Request)| pause::may_replicate(spec).then(|| (spec, request.clone()));
-        let suspects: Vec<(&'static CommandSpec, Request)> = match &self.mode {
+        let suspects: Vec<(&'static CommandSpec, Request)> = match mode {
             Mode::Multi(queue) if pending.spec.name == "exec" => queue.commands().filter_map(suspect).collect(),
             _ => Vec::from_iter(suspect((pending.spec, &pending.request))),
         };
-        let context = std::rc::Rc::clone(&self.context);
+        let context = std::rc::Rc::clone(self);
         async move {
             for (spec, request) in &suspects {
                 if !context.is_read_only_script(spec, request).await {
@@ -57,9 +57,7 @@ impl Session {
             true
         }
     }
-}
 
-impl Context {
     /// Whether `request` calls a script or function that a server would not let write.
     async fn is_read_only_script(&self, spec: &CommandSpec, request: &Request) -> bool {
         let text = match spec.name {
@@ -146,8 +144,13 @@ impl Context {
 
     /// Whether the server of `place` holds clients back.
     pub(super) async fn is_paused(&self, place: Place, proto: Proto) -> bool {
+        self.is_any_paused([place].into_iter(), proto).await
+    }
+
+    /// Whether the server of one of `places` does.
+    pub(super) async fn is_any_paused(&self, places: impl Iterator<Item = Place>, proto: Proto) -> bool {
         let _turn = self.detours.0.acquire().await;
-        self.lease_if_paused([place].into_iter(), proto).await.is_some()
+        self.lease_if_paused(BTreeMap::from_iter(places.map(|place| (place.shard, place))).into_values(), proto).await.is_some()
     }
 
     /// A connection to each of `places`, if one of their servers holds clients back.

@@ -201,7 +201,7 @@ impl Session {
 
     /// The worker that the client migrates to now, if all its requests are answered.
     pub(super) fn departs(&self) -> Option<usize> {
-        self.leaving.filter(|_| self.window.len() == 0 && self.window.out_len() == 0 && !self.window.is_again())
+        self.leaving.filter(|_| self.is_idle() && self.window.out_len() == 0 && !self.window.is_again())
     }
 
     /// Sends the client to worker `target`. `stream` is its socket; the rest was read from there.

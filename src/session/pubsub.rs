@@ -26,19 +26,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::dispatch::Step;
-use super::hub::{Hub, Listener, home_slot};
+use super::hub::{Hub, Listener};
+use super::order::Class;
+use super::publish::topic_of;
 use super::window::{RequestClass, Shape, Window};
-use super::{Context, Pending, Session};
+use super::{Pending, Session};
 use crate::clients::budget::{Budget, Kept};
 use crate::clients::state;
-use crate::command::{self, CommandSpec, Keys};
-use crate::resp::{Proto, ReplyWriter, Request, Value, error_reply};
-use crate::route::{Place, Reach, Routed};
+use crate::command::CommandSpec;
+use crate::resp::{Proto, ReplyWriter, Request, error_reply};
 use crate::session::weight::LISTENER_BYTES;
-use crate::topology::Mode;
-use crate::txn::ExecError;
-use crate::txn::compute::notes::{CALL, DENIED};
-use crate::txn::compute::shim::Caller;
 use crate::upstream::{ReplySink, Topic, TopicKind, give_way, needs_own_conn};
 
 /// One client's subscriptions. Dropping this ends them.
@@ -167,8 +164,7 @@ impl Session {
     /// Sends or runs a publish/subscribe command.
     pub(super) fn pubsub(&mut self, pending: Pending) -> Step {
         match pending.spec.name {
-            "publish" => self.publish(TopicKind::Channel, pending),
-            "spublish" => self.publish(TopicKind::Shard, pending),
+            "publish" | "spublish" => self.publish(pending),
             _ => {
                 self.go_ahead(&pending);
                 Step::Alone(pending)
@@ -183,8 +179,7 @@ impl Session {
         let result = match spec.name {
             "subscribe" | "psubscribe" | "ssubscribe" => return self.subscribe(kind_of(spec), &request).await,
             "unsubscribe" | "punsubscribe" | "sunsubscribe" => return self.unsubscribe(kind_of(spec), &request).await,
-            "publish" => context.publish(TopicKind::Channel, spec, &request, proto).await,
-            "spublish" => context.publish(TopicKind::Shard, spec, &request, proto).await,
+            "publish" | "spublish" => context.publish(&[request], proto).await.remove(0),
             "pubsub|channels" => context.channels(TopicKind::Channel, &request, proto).await,
             "pubsub|shardchannels" => context.channels(TopicKind::Shard, &request, proto).await,
             "pubsub|numsub" => context.subscribers(TopicKind::Channel, &request, proto).await,
@@ -195,19 +190,15 @@ impl Session {
         self.deliver(result);
     }
 
-    fn publish(&mut self, kind: TopicKind, Pending { spec, request }: Pending) -> Step {
-        if needs_own_conn([&request]) {
-            return Step::Alone(Pending { spec, request });
+    fn publish(&mut self, pending: Pending) -> Step {
+        if !self.may_pass(Class::MESSAGE) {
+            return self.submit_barred(pending, Class::MESSAGE);
         }
-        if self.window.has_writes() {
-            return Step::Stalled(Pending { spec, request });
-        }
-        let topic = Topic { kind, name: request.arg_bytes(1) };
-        let context = &self.context;
-        if context.hub.census().is_awaited(&topic) {
-            return Step::Alone(Pending { spec, request });
-        }
+        let (context, request, topic) = (&self.context, &pending.request, topic_of(&pending.request));
         let Some(place) = context.place_of(&topic) else { return self.refuse(error_reply::CLUSTERDOWN_SLOT) };
+        if needs_own_conn([request]) || context.hub.census().is_awaited(&topic) || !context.unshared.holds_at(place.shard) {
+            return self.submit(pending);
+        }
         let Some(node) = context.upstreams.primary(place.shard) else { return self.refuse(error_reply::UPSTREAM_UNAVAILABLE) };
         let shape = Shape::Published { excess: context.hub.census().excess_receivers(&topic) };
         let ticket = self.window.push(shape, place, RequestClass::Read, request.clone());
@@ -310,57 +301,6 @@ impl Session {
 
 const SUBSCRIBED: [&str; 3] = ["subscribe", "psubscribe", "ssubscribe"];
 const UNSUBSCRIBED: [&str; 3] = ["unsubscribe", "punsubscribe", "sunsubscribe"];
-
-impl Context {
-    /// Where messages on `topic` are published.
-    fn place_of(&self, topic: &Topic) -> Option<Place> {
-        let map = self.upstreams.map();
-        let slot = home_slot(topic);
-        Some(Place { slot: (map.mode() == Mode::Cluster).then_some(slot), shard: map.owner(slot)?, db: 0 })
-    }
-
-    async fn publish(&self, kind: TopicKind, spec: &'static CommandSpec, request: &Request, proto: Proto) -> Result<Bytes, ExecError> {
-        let topic = Topic { kind, name: request.arg_bytes(1) };
-        // If a shard does not confirm, its subscriber gets an error, and no message.
-        let _ = tokio::time::timeout(self.config.upstream.reply_timeout, self.hub.census().all_hear(&topic)).await;
-        let place = self.place_of(&topic).ok_or(ExecError::Unreachable)?;
-        let routed = Routed { spec, request: request.clone(), place, keys: Keys::new(), reach: Reach::Keys };
-        let excess = self.hub.census().excess_receivers(&topic);
-        self.engine.single(routed, proto, false).await.map(|reply| add(&reply, excess))
-    }
-
-    /// Passes on what scripts that have taken effect have published, or called on copies. A message can get lost, as for any subscriber.
-    /// What they were denied goes to the log, for `caller`.
-    pub(super) async fn pass_on(&self, messages: Vec<[Bytes; 3]>, caller: Option<&Caller>) {
-        for message in messages {
-            if message[0] == DENIED {
-                caller.iter().for_each(|caller| self.log_script_denial(caller, &message[1], &message[2]));
-                continue;
-            }
-            if message[0] == CALL {
-                self.monitors.show_call(&message[1], &message[2]);
-                continue;
-            }
-            let request = Request::new(&message);
-            let kind = if request.arg(0) == b"spublish" { TopicKind::Shard } else { TopicKind::Channel };
-            let published = match command::lookup(&request) {
-                Ok(spec) => self.publish(kind, spec, &request, Proto::Resp2).await,
-                Err(_) => Err(ExecError::Unreachable),
-            };
-            if let Err(error) = published {
-                tracing::warn!(%error, "a message that a script has published is lost");
-            }
-        }
-    }
-}
-
-/// The number of receivers in `reply`, plus `excess`. If the shard has none, no worker listens there, whatever its clients want.
-pub(super) fn add(reply: &[u8], excess: i64) -> Bytes {
-    match Value::parse(&Bytes::copy_from_slice(reply)) {
-        Ok(Value::Integer(count @ 1..)) => written(Proto::Resp2, |reply| reply.integer((count + excess).max(0))),
-        _ => Bytes::copy_from_slice(reply),
-    }
-}
 
 fn written(proto: Proto, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Bytes {
     let mut out = Vec::new();

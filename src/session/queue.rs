@@ -41,6 +41,7 @@ pub(in crate::session) struct Queue {
 pub(super) type Shown = (u32, Request);
 
 /// One queued command.
+#[derive(Clone)]
 pub(super) enum Element {
     /// Answered when EXEC comes, by weft or by the shards that it asks.
     Local(Pending),
@@ -237,6 +238,14 @@ impl Element {
             Self::CrossShardCommand(spread) => spread.keys.iter().map(|(_, place)| place.shard).collect(),
             other => other.commands().iter().map(|command| command.place.shard).collect(),
         }
+    }
+
+    /// Its keys, each with its place.
+    pub(super) fn keys(&self) -> impl Iterator<Item = (&Place, &[u8])> {
+        let spread = if let Self::CrossShardCommand(spread) = self { Some(spread) } else { None };
+        let spread =
+            spread.into_iter().flat_map(|spread| spread.keys.iter().map(|(key, place)| (place, spread.request.arg(key.index as usize))));
+        self.commands().iter().flat_map(|command| command.key_names().map(|name| (&command.place, name))).chain(spread)
     }
 
     /// The keys that it may write.

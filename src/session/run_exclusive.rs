@@ -1,9 +1,8 @@
-//! Runs requests with nothing else of the session in flight. Such requests wait for locks, for several participants, or for a connection of
-//! their own.
+//! Runs requests with nothing else of the session in flight. Such a request changes the connection's state, is large, has to be sent again,
+//! or is simply the only one.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Instant;
@@ -12,24 +11,20 @@ use bytes::Bytes;
 
 use super::blocking::Blocked;
 use super::dispatch::Step;
+use super::keyed::Reply;
 use super::local::cluster;
-use super::paused::{self, or_detour};
-use super::split;
 use super::tracking::TrackedCall;
-use super::wake::PlacedRequest;
 use super::window::Sent;
 use super::{Mode, Pending, Session, dispatch, pubsub, rescue};
 use crate::clients::slow_log::Words;
 use crate::clients::state::ReplyMode;
-use crate::command::{self, Handling, KeyError, KeyRef, Scope, SplitKind};
-use crate::config::MultiKey;
+use crate::command::{self, Handling, KeyRef, Scope};
 use crate::metrics::{ONE_IN, Timed};
 use crate::resp::{Request, error_reply};
-use crate::route::{self, Place, Route, RouteError, Routed};
+use crate::route::{self, Place, Route};
 use crate::session::weight;
 use crate::txn::watch::Watch;
-use crate::txn::{ExecError, Executed, lock_time};
-use crate::upstream::give_way_after;
+use crate::txn::{ExecError, lock_time};
 
 impl Session {
     /// Runs `pending` and appends its reply, unless the client has turned replies off.
@@ -85,7 +80,7 @@ impl Session {
 
     async fn carry_out(&mut self, pending: Pending) -> Option<Box<Blocked>> {
         if matches!(self.mode, Mode::Multi(_)) && !dispatch::acts_at_once(pending.spec.name) {
-            match Box::pin(self.busy_with(&pending)).await {
+            match Box::pin(self.context.busy_with(self.client.profile.db, &pending)).await {
                 Some(busy) => {
                     self.flag_aborted();
                     self.deliver(Ok(busy));
@@ -171,51 +166,14 @@ impl Session {
         }
     }
 
-    /// Runs a command with keys. What only some commands need is boxed, so that the others do not reserve room for it.
-    pub(super) async fn keyed_alone(&mut self, Pending { spec, request }: Pending) {
-        let context = Rc::clone(&self.context);
-        if spec.handling == Handling::Script && context.lacks_text(spec, &request) && Box::pin(context.cannot_find(request.arg(1))).await {
-            return self.reply(|reply| reply.error(error_reply::NOSCRIPT));
+    /// Runs a command with keys.
+    pub(super) async fn keyed_alone(&mut self, pending: Pending) {
+        let acks = (pending.spec.split().is_some() && pending.spec.is_write()).then(|| self.unsettled()).flatten();
+        match self.executor().command(pending, acks).await {
+            Ok(Reply::Whole(reply)) => self.deliver(Ok(reply)),
+            Ok(Reply::Pieces(pieces)) => self.window.reply_in_pieces(pieces),
+            Err(error) => self.deliver(Err(error)),
         }
-        let map = context.upstreams.map();
-        let (proto, strict) = (self.client.proto(), context.is_strict());
-        let routed = match (route::route(&map, self.client.profile.db, spec, &request), spec.handling) {
-            (Ok(Route::One(routed)), Handling::Script) => return Box::pin(self.script_alone(routed)).await,
-            (Ok(Route::One(routed)), _) => Some(routed),
-            (Ok(Route::Several(keys)), _) if let Some(kind) = spec.split() => {
-                give_way_after(keys.len()).await;
-                return match split::divide(kind, spec, &request, &keys) {
-                    Some(plan) => self.split(plan, kind, PlacedRequest { spec, request: &request, keys: &keys }).await,
-                    None => self.reply(|reply| reply.error(&error_reply::wrong_arity(spec.name))),
-                };
-            }
-            (Ok(Route::Several(keys)), Handling::Move) => {
-                let result = match context.spread(spec, &request, self.client.profile.db, &keys) {
-                    Ok(mut moving) => {
-                        Box::pin(context.writing(&mut moving, async |_| context.transfer(&request, &keys, proto).await)).await
-                    }
-                    Err(text) => Err(ExecError::Rejected(text)),
-                };
-                return self.deliver(result);
-            }
-            (Ok(Route::Several(keys)), _) if matches!(spec.name, "xread" | "xreadgroup") => {
-                return self.deliver(Box::pin(context.read_streams(spec, &request, &keys, proto)).await);
-            }
-            (Ok(Route::Several(keys)), _) => {
-                return Box::pin(self.compute_alone(context.spread(spec, &request, self.client.profile.db, &keys))).await;
-            }
-            (Err(RouteError::Keys(KeyError::OtherDatabase)), _) => {
-                return Box::pin(self.compute_alone(context.spread_over_databases(spec, &request, self.client.profile.db))).await;
-            }
-            (Err(RouteError::Keys(KeyError::Pattern | KeyError::Get)), _) => return Box::pin(self.sort_alone(spec, &request)).await,
-            (Err(RouteError::Keys(error)), _) if rescue::is_the_shards_to_tell(error) => route::anywhere(&map, spec, request),
-            (Err(error), _) => return self.reply(|reply| reply.error(&rescue::route(&error, spec))),
-        };
-        let result = match routed {
-            Some(mut routed) => context.writing(&mut routed, async |routed| context.single_command(routed, proto, strict).await).await,
-            None => Err(ExecError::Unreachable),
-        };
-        self.deliver(result);
     }
 
     pub(super) fn deliver(&self, result: Result<Bytes, ExecError>) {
@@ -223,49 +181,6 @@ impl Session {
             Ok(reply) => self.window.reply_with([reply]),
             Err(ExecError::Refused(reply)) if !rescue::is_unsent(&reply) => self.window.reply_with([reply]),
             Err(error) => self.reply(|reply| rescue::exec(reply, &error, &self.context.upstreams)),
-        }
-    }
-
-    /// Runs a command that is split over several participants.
-    async fn split(&mut self, mut plan: split::Plan, kind: SplitKind, mut whole: PlacedRequest<'_>) {
-        let (context, parts) = (Rc::clone(&self.context), std::mem::take(&mut plan.commands));
-        match context.writing(&mut whole, async |whole| self.run_parts(parts, kind, whole).await).await {
-            Ok(Some(replies)) => self.window.reply_in_pieces(split::merge(&plan, &replies, self.client.proto())),
-            Ok(None) => self.reply(|reply| reply.integer(0)),
-            Err(error) => self.deliver(Err(error)),
-        }
-    }
-
-    /// The replies to the parts of `whole`. `None`: MSETNX has found one of its keys.
-    async fn run_parts(
-        &mut self,
-        commands: Vec<Routed>,
-        kind: SplitKind,
-        whole: &PlacedRequest<'_>,
-    ) -> Result<Option<Vec<Bytes>>, ExecError> {
-        let (engine, proto) = (Rc::clone(&self.context.engine), self.client.proto());
-        let PlacedRequest { spec, request, keys } = *whole;
-        let detour = async || {
-            // Dividing copies the request.
-            (!spec.is_write() && keys.len() <= paused::KEYS_MAX).then_some(())?;
-            self.context.detour(&split::divide(kind, spec, request, keys)?.commands, proto).await.map(Ok)
-        };
-        give_way_after(commands.len()).await;
-        match self.context.multi_key(spec) {
-            MultiKey::Reject => Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
-            MultiKey::Split if kind != SplitKind::PairsIfAbsent => or_detour(pin!(engine.scatter(commands, proto)), detour).await.map(Some),
-            MultiKey::Split | MultiKey::Atomic if !spec.is_write() => {
-                or_detour(pin!(engine.snapshots.read_with_others(commands, proto)), detour).await.map(Some)
-            }
-            MultiKey::Split | MultiKey::Atomic if kind == SplitKind::PairsIfAbsent => {
-                let keys = commands.iter().flat_map(Routed::written).map(|(place, key)| (*place, Bytes::copy_from_slice(key))).collect();
-                engine.exec_if_absent(commands, keys, proto).await
-            }
-            MultiKey::Split | MultiKey::Atomic => match engine.exec(commands, proto, self.unsettled().as_ref()).await? {
-                Executed::Replies(replies) => Ok(Some(replies)),
-                // Nothing is watched.
-                Executed::WatchBroken => Err(ExecError::Unreachable),
-            },
         }
     }
 

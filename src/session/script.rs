@@ -16,6 +16,7 @@
 //! runs on copies, if that is possible. The exception is a script that has always found everything where its keys are, if these keys have
 //! groups or are too large to copy each time.
 
+pub(super) mod call;
 mod running_scripts;
 pub(super) mod views;
 
@@ -27,10 +28,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 
+use self::call::FirstRun;
+use super::Context;
+use super::executor::Executor;
 use super::paused::{as_read_only, or_detour};
 use super::queue::Queue;
 use super::rescue;
-use super::{Context, Session};
 use crate::clients::pause;
 use crate::clients::scripts::Called;
 use crate::command::{self, CommandSpec, Handling};
@@ -51,41 +54,40 @@ enum Ended {
     NeedsCopies(Box<CrossShardCommand>),
 }
 
-impl Session {
-    /// Runs a script.
-    pub(super) async fn script_alone(&mut self, mut routed: Routed) {
+impl Executor {
+    /// Runs a script outside a chain, perhaps after a `first` run in one.
+    pub(super) async fn script_after(&self, mut routed: Routed, first: Option<FirstRun>) -> Result<Bytes, ExecError> {
         let (begun, declared) = (Instant::now(), routed.keys.len());
         if declared == 0 {
             routed.place = Box::pin(self.context.engine.shards.place_without_keys(routed.place)).await;
         }
-        let ended = self.context.writing(&mut routed, async |routed| self.script_at_one(routed).await).await;
+        let ended = self.context.writing(&mut routed, async |routed| self.script_at_one(routed, first).await).await;
         if !matches!(&ended, Ok(Ended::Answered(reply)) if reply.starts_with(b"-NOSCRIPT") || reply.starts_with(b"-ERR Function not found"))
         {
             // Each further key has cost a run.
             let (calls, runs) = (u64::from(!matches!(ended, Ok(Ended::NeedsCopies(_)))), 1 + routed.keys.len() - declared);
             self.context.scripts.usages.note(&routed.request, calls, runs as u64, begun.elapsed());
         }
-        match ended {
-            Ok(Ended::Answered(reply)) => self.deliver(Ok(reply)),
-            Ok(Ended::NeedsCopies(command)) => self.compute_alone(Ok(*command)).await,
-            Err(error) => self.deliver(Err(error)),
+        match ended? {
+            Ended::Answered(reply) => Ok(reply),
+            Ended::NeedsCopies(command) => self.compute(Ok(*command)).await,
         }
     }
 
-    async fn script_at_one(&self, routed: &mut Routed) -> Result<Ended, ExecError> {
+    async fn script_at_one(&self, routed: &mut Routed, first: Option<FirstRun>) -> Result<Ended, ExecError> {
         let context = &self.context;
-        Ok(Ended::Answered(match context.called(routed, !self.client.is_free).await? {
-            Called::SandboxedScript(held) => return self.held_script(routed, &held).await,
-            Called::AsItIs => self.script(routed.clone()).await?,
-            Called::Literally => self.script(Routed { reach: Reach::Keys, ..routed.clone() }).await?,
-            Called::Unknown => context.engine.single(as_unknown(routed.clone()), self.client.proto(), context.is_strict()).await?,
+        Ok(Ended::Answered(match context.called(routed, self.caller.is_some()).await? {
+            Called::SandboxedScript(held) => return self.held_script(routed, &held, first).await,
+            Called::AsItIs => self.bare_script(routed.clone()).await?,
+            Called::Literally => self.bare_script(Routed { reach: Reach::Keys, ..routed.clone() }).await?,
+            Called::Unknown => context.engine.single(as_unknown(routed.clone()), self.proto, context.is_strict()).await?,
         }))
     }
 
     /// Calls a script. If the shard has lost it, nothing has run, so weft loads it and calls it again. It asks the shard whether that is
     /// so, because a script may itself answer NOSCRIPT.
-    async fn script(&self, routed: Routed) -> Result<Bytes, ExecError> {
-        let (context, proto, strict) = (&self.context, self.client.proto(), self.context.is_strict());
+    async fn bare_script(&self, routed: Routed) -> Result<Bytes, ExecError> {
+        let (context, proto, strict) = (&self.context, self.proto, self.context.is_strict());
         let _running = self.context.scripts.running.begin(routed.place.shard, !routed.keys.is_empty(), None);
         let result = context.single_script(&routed, proto, strict).await;
         match &result {
@@ -107,7 +109,7 @@ impl Session {
     /// Calls a script or function by its text, after the server refused it inside MULTI because its memory is full. By its text it can run
     /// without MULTI.
     async fn script_by_text(&self, routed: Routed) -> Result<Bytes, ExecError> {
-        let (engine, proto, strict) = (&self.context.engine, self.client.proto(), self.context.is_strict());
+        let (engine, proto, strict) = (&self.context.engine, self.proto, self.context.is_strict());
         let Some(source) = self.context.source(&routed.clone().into()).await? else {
             return engine.single(as_unknown(routed), proto, strict).await;
         };
@@ -119,12 +121,15 @@ impl Session {
     }
 
     /// Runs a script in a sandbox that allows its keys, and those that it turns out to need.
-    async fn held_script(&self, routed: &mut Routed, held: &SandboxedScript) -> Result<Ended, ExecError> {
+    async fn held_script(&self, routed: &mut Routed, held: &SandboxedScript, mut first: Option<FirstRun>) -> Result<Ended, ExecError> {
         let context = &self.context;
         let (declared, limit) = (routed.keys.len(), context.undeclared_keys_max());
         loop {
-            let (hidden, token) = (routed.keys.len() - declared, Token::random());
-            let (reply, messages) = self.run_held(routed, held, hidden, token).await?;
+            let (hidden, token) = (routed.keys.len() - declared, first.as_ref().map_or_else(Token::random, |(_, token)| *token));
+            let (reply, messages) = match first.take() {
+                Some((reply, _)) => (reply, Vec::new()),
+                None => self.run_held(routed, held, hidden, token).await?,
+            };
             let (reply, remedy) = held.read(&reply, token);
             held.note(conduct(remedy.as_ref()));
             let may_help = |remedy: &Remedy| match remedy {
@@ -135,13 +140,13 @@ impl Session {
                 if is_loaded_by(&reply) {
                     context.note_script_unless_paused(routed).await;
                 }
-                context.pass_on(messages, self.caller().as_deref()).await;
+                context.pass_on(messages, self.caller.as_deref()).await;
                 return Ok(Ended::Answered(reply));
             };
             let more = if let Remedy::Key(key) = remedy { vec![key] } else { Vec::new() };
             let (spec, request) = (routed.spec, shim::with_hidden(&routed.request, routed.keys.len(), &more));
             let map = context.upstreams.map();
-            let keys = match route::route(&map, self.client.profile.db, spec, &request) {
+            let keys = match route::route(&map, self.db, spec, &request) {
                 Ok(Route::One(next)) if more.iter().any(|key| map.affinity().group(key).is_some()) => {
                     *routed = next;
                     continue;
@@ -150,7 +155,7 @@ impl Session {
                 Ok(Route::Several(keys)) => keys,
                 Err(error) => return Err(ExecError::Rejected(rescue::route(&error, spec))),
             };
-            let spread = context.spread(spec, &request, self.client.profile.db, &keys).map_err(ExecError::Rejected)?;
+            let spread = context.spread(spec, &request, self.db, &keys).map_err(ExecError::Rejected)?;
             return Ok(Ended::NeedsCopies(Box::new(spread.hiding(hidden + more.len()))));
         }
     }
@@ -163,10 +168,10 @@ impl Session {
         hidden: usize,
         token: Token,
     ) -> Result<(Bytes, Vec<[Bytes; 3]>), ExecError> {
-        let (engine, proto, strict) = (&self.context.engine, self.client.proto(), self.context.is_strict());
+        let (engine, proto, strict) = (&self.context.engine, self.proto, self.context.is_strict());
         let function = is_function(routed.spec).then_some(&routed.request);
         let _running = self.context.scripts.running.begin(routed.place.shard, !routed.keys.is_empty(), function);
-        let setting = Setting { may_start_again: true, ..self.context.setting(routed, token, hidden)?.of(self.caller()) };
+        let setting = Setting { may_start_again: true, ..self.context.setting(routed, token, hidden)?.of(self.caller.clone()) };
         // A script without keys needs no transaction, which a server with a full memory would refuse.
         if routed.keys.is_empty() && !held.notes_denials() {
             return Ok((self.context.single_script(&as_held(routed, held, true, &setting)?, proto, strict).await?, Vec::new()));
@@ -219,7 +224,7 @@ impl Session {
         let (mut brought, mut reloaded, token) = (Vec::new(), Vec::new(), Token::random());
         for command in commands.iter_mut().filter(|command| command.is_script()) {
             let by_text = matches!(command.spec.name, "eval" | "eval_ro");
-            let called = self.context.called(command, !self.client.is_free).await?;
+            let called = self.context.called(command, self.caller.is_some()).await?;
             if matches!(called, Called::Literally) {
                 command.reach = Reach::Keys;
             }
@@ -228,7 +233,7 @@ impl Session {
                 Called::AsItIs | Called::Literally => {}
                 Called::Unknown => *command = as_unknown(command.clone()),
                 Called::SandboxedScript(held) => {
-                    *command = as_held(command, &held, by_text, &self.context.setting(command, token, 0)?.of(self.caller()))?;
+                    *command = as_held(command, &held, by_text, &self.context.setting(command, token, 0)?.of(self.caller.clone()))?;
                     brought.push((command.clone(), held));
                 }
             }
@@ -432,7 +437,7 @@ impl Reloaded {
     }
 }
 
-impl Session {
+impl Executor {
     /// Loads the script that `routed` calls into the shards, if its shard has lost it and weft has the text.
     async fn reload_script(&self, routed: &Routed) -> Option<Reloaded> {
         let digest = routed.request.arg(1);

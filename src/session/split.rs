@@ -8,6 +8,7 @@ use crate::route::{Place, Reach, Routed};
 use crate::txn::KEYS_PER_CONNECTION;
 
 /// A command that is split over participants.
+#[derive(Clone)]
 pub(in crate::session) struct Plan {
     kind: SplitKind,
     /// At least one command for each participant.

@@ -1,9 +1,9 @@
 //! Hot path: the task of one session. It reads what the client sends, dispatches it, and writes the replies that the window has put in
 //! order.
 //!
-//! On the **fast path**, requests are decoded and sent as they arrive, with many in flight. A request that has to wait for something leaves
-//! the fast path: EXEC, a request that met a lock, a command over several participants. Everything in flight is answered first, then that
-//! request runs exclusively, and then the fast path goes on. So the order of replies needs no second mechanism.
+//! On the **fast path**, requests are decoded and sent as they arrive, with many in flight. Scripts, transactions and commands over several
+//! participants become jobs of the [scheduler](super::schedule), which this task drives too. A request that needs the session itself runs
+//! **exclusively**: everything in flight is answered first, and the fast path goes on after it.
 
 pub(super) mod closing;
 mod input;
@@ -22,7 +22,8 @@ use tokio::net::tcp::OwnedReadHalf;
 
 use self::socket::is_filled;
 use super::blocking::Blocked;
-use super::dispatch::Step;
+use super::dispatch::{Step, acts_at_once};
+use super::weight::Weight;
 use super::window::{Room, Window};
 use super::{Mode, Pending, Session};
 use crate::clients::budget::FREE_BYTES;
@@ -148,24 +149,23 @@ pub(super) async fn run(
                     break;
                 }
             }
-            FastPathExit::Again => {
-                loop {
-                    // Write the earlier replies first. They must not wait for this request, which may have to wait for a lock.
-                    if !poll_fn(|cx| downstream.poll_room(&mut session, cx)).await {
-                        break 'serving;
-                    }
-                    let _running = session.context.barrier.enter().await;
-                    let Some(sent) = session.window.take_again() else { break };
-                    let room = session.claim.begin(sent.running());
-                    let client = Rc::clone(&session.window);
-                    on_behalf_of(client, with_lock_time(reply_room::within(room, Box::pin(session.again(sent))))).await;
-                    session.claim.end();
+            FastPathExit::Again => loop {
+                // Write the earlier replies first. They must not wait for this request, which may have to wait for a lock.
+                if !poll_fn(|cx| downstream.poll_room(&mut session, cx)).await {
+                    break 'serving;
                 }
-            }
+                if !Box::pin(run_again(&mut session)).await {
+                    break;
+                }
+            },
             FastPathExit::HeldUp => Box::pin(session.overtake()).await,
             FastPathExit::Move(target) => return session.depart(target, downstream.stream, downstream.input, downstream.decoder),
             FastPathExit::Over => break,
         }
+    }
+    if session.schedule.is_some() {
+        drop(WayOut(Rc::clone(&session.window)));
+        Box::pin(finish_jobs(&mut session)).await;
     }
     if downstream.ended {
         let context = Rc::clone(&session.context);
@@ -174,9 +174,35 @@ pub(super) async fn run(
     }
 }
 
+/// Runs the next request that has to be sent again. Returns whether there was one.
+async fn run_again(session: &mut Session) -> bool {
+    let _running = session.context.barrier.enter().await;
+    let Some(sent) = session.window.take_again() else { return false };
+    let (room, client) = (session.claim.begin(sent.running()), Rc::clone(&session.window));
+    on_behalf_of(client, with_lock_time(reply_room::within(room, Box::pin(session.again(sent))))).await;
+    session.claim.end();
+    true
+}
+
+/// Runs the jobs of a client that has left, as a server runs what it has read. Of a client that was killed, only those that have begun end.
+async fn finish_jobs(session: &mut Session) {
+    let next = |session: &mut Session, cx: &mut Context<'_>| {
+        session.window.with_out(|out| out.truncate(0));
+        session.poll_schedule(cx);
+        let wants_again = session.window.wants_again() && !session.client.is_killed();
+        if wants_again || session.schedule.is_none() { Poll::Ready(wants_again) } else { Poll::Pending }
+    };
+    while poll_fn(|cx| next(session, cx)).await {
+        run_again(session).await;
+    }
+}
+
 impl Downstream {
     fn poll(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<FastPathExit> {
         let polled = self.poll_fast(session, cx);
+        if session.schedule.is_some() && polled.is_pending() {
+            session.poll_schedule(cx);
+        }
         let present = self.input.len() + session.held();
         match &polled {
             Poll::Pending => {
@@ -192,6 +218,9 @@ impl Downstream {
                 session.claim.set(wanted.min(session.claim.bytes()).max(present));
                 let acted = self.reads.wrapping_add(session.window.taken());
                 session.claim.rests(session.context.engine.now(), acted, session.window.out_len() > 0);
+                if session.schedule.is_some() && session.window.out_len() == 0 {
+                    session.claim.works();
+                }
             }
             Poll::Ready(shift) => {
                 session.claim.set(present + shift.bytes(session));
@@ -306,8 +335,11 @@ impl Downstream {
         let (registry, subscribes_over) = (Arc::clone(&session.context.registry), session.subscribes_over());
         let writes = session.stalled.as_ref().is_some_and(|pending| session.may_replicate(pending));
         let (pause, number) = (registry.pause(), registry.pause().number());
-        let only_reads =
-            session.stalled.as_ref().filter(|_| pause.holds(writes) && !pause.holds(false)).map(|next| session.only_reads(next));
+        let only_reads = session
+            .stalled
+            .as_ref()
+            .filter(|_| pause.holds(writes) && !pause.holds(false))
+            .map(|next| session.context.only_reads(&session.mode, next));
         let over = async {
             let reads_in_pause = tokio::select! {
                 biased;
@@ -335,6 +367,7 @@ impl Downstream {
     fn poll_gone(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<()> {
         session.register(cx);
         session.drain_monitor(cx);
+        session.poll_schedule(cx);
         if self.ended || session.is_doomed(cx) || session.window.poll_write(cx).is_err() {
             return Poll::Ready(());
         }
@@ -409,13 +442,15 @@ impl Downstream {
             };
             let is_heavy = session.is_heavy(&pending);
             if is_heavy && is_new {
-                session.weight = session.weigh(&pending);
+                let is_queued = matches!(session.mode, Mode::Multi(_));
+                let is_weighed = !(is_queued && acts_at_once(pending.spec.name));
+                session.weight = if is_weighed { session.context.weigh(&pending, is_queued) } else { Weight::default() };
             }
             if session.context.registry.may_hold() && session.is_paused(&pending, is_new) {
                 session.stalled = Some(Box::new(pending));
                 return DispatchResult::Paused;
             }
-            if session.must_settle(&pending, cx) || session.is_held(&pending, cx) {
+            if session.must_settle(&pending, cx) || session.context.barrier.holds_back(pending.spec, || session.watch.is_none(), cx) {
                 session.stalled = Some(Box::new(pending));
                 return DispatchResult::Blocked;
             }
@@ -429,9 +464,10 @@ impl Downstream {
                     }
                 }
             }
+            session.is_followed = !self.input.is_empty();
             match session.dispatch(pending) {
                 Step::Sent => {}
-                Step::Alone(pending) if session.window.len() == 0 => return DispatchResult::Alone(pending),
+                Step::Alone(pending) if session.is_idle() => return DispatchResult::Alone(pending),
                 Step::Alone(pending) | Step::Stalled(pending) => {
                     session.stalled = Some(Box::new(pending));
                     return DispatchResult::Blocked;

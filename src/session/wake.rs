@@ -1,6 +1,6 @@
 //! What a write owes to the clients that wait for its keys.
 //!
-//! Every write that runs exclusively passes [`Context::writing`]. A write stays on the fast path only if
+//! Every write outside the fast path passes [`Context::writing`]. A write stays on the fast path only if
 //! [`Context::lets_pass`] finds that it has to wait for no client.
 
 use std::time::Duration;
@@ -67,12 +67,17 @@ impl Context {
     /// write has run looks again after a moment.
     #[inline]
     pub(in crate::session) fn lets_pass(&self, routed: &Routed) -> bool {
-        let serves = !self.waiting.is_empty() && routed.affected(Effect::Brings).any(|(db, key)| self.waiting.awaits(db, &key));
-        if serves || self.waiting.has_arrivals() && self.waiting.arrivals(routed.affected(Effect::Takes)).is_some() {
+        if self.serves(routed) || self.waiting.has_arrivals() && self.waiting.arrivals(routed.affected(Effect::Takes)).is_some() {
             return false;
         }
         self.signal_key_ready(routed);
         true
+    }
+
+    /// Whether `routed` may bring what a client of this process waits to take.
+    #[inline(always)]
+    pub(in crate::session) fn serves(&self, routed: &Routed) -> bool {
+        !self.waiting.is_empty() && routed.affected(Effect::Brings).any(|(db, key)| self.waiting.awaits(db, &key))
     }
 
     /// Wakes the clients that wait for the keys that `routed` writes, and does not wait for them.

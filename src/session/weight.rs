@@ -6,13 +6,10 @@
 //!
 //! The weights are estimates: the growth of a release build's peak memory for each key, at 8,000 to 200,000 keys, rounded up.
 
-use std::task::{Context, Poll, ready};
-
 use crate::command::{self, Handling, Keys};
-use crate::resp::{Request, error_reply};
+use crate::resp::Request;
 use crate::route::Place;
-use crate::session::dispatch::acts_at_once;
-use crate::session::{Mode, Pending, Session};
+use crate::session::{Context, Pending};
 use crate::slot::SLOT_COUNT;
 use crate::topology;
 
@@ -32,52 +29,15 @@ impl Weight {
     }
 
     /// The weight of both together.
-    fn and(self, other: Self) -> Self {
+    pub(super) fn and(self, other: Self) -> Self {
         Self { bytes: self.bytes + other.bytes, slots: (self.slots + other.slots).min(SLOT_COUNT.into()) }
     }
 }
 
-impl Session {
-    /// Whether `pending` has to claim its weight. All other requests fit into what a client may hold without being counted.
-    #[inline(always)]
-    pub(super) fn is_heavy(&self, pending: &Pending) -> bool {
-        pending.request.argc() > LIGHT_ARGS || matches!(&self.mode, Mode::Multi(queue) if queue.is_heavy())
-    }
-
-    /// Ready with true when the client has room for `pending`, which was weighed last, and for `input` bytes behind it. False means that
-    /// the client has got an error instead.
+impl Context {
+    /// What `pending` weighs, whether it runs now or `is_queued`.
     #[cold]
-    pub(super) fn poll_afford(&mut self, pending: &Pending, input: usize, cx: &Context<'_>) -> Poll<bool> {
-        let more = match &self.mode {
-            Mode::Plain => self.weight.total(),
-            // The queue has claimed what EXEC needs.
-            Mode::Multi(_) if acts_at_once(pending.spec.name) => return Poll::Ready(true),
-            Mode::Multi(queue) => queue.weight.and(self.weight).total() - queue.weight.total(),
-        };
-        let wanted = input + self.held() + pending.request.bytes().len() + more;
-        // What is in flight makes room by itself. A client that has no room left to read its next request into would be disconnected.
-        if !self.claim.may_ever_hold(wanted - self.window.held() - self.window.sent() + NEXT_REQUEST_BYTES) {
-            if let Mode::Multi(queue) = &mut self.mode {
-                queue.forget();
-            }
-            self.claim.stop_waiting();
-            self.refuse_in_transaction(pending.spec, error_reply::REQUEST_TOO_LARGE);
-            return Poll::Ready(false);
-        }
-        ready!(self.claim.poll_grow(wanted, cx));
-        if let Mode::Multi(queue) = &mut self.mode {
-            queue.weight = queue.weight.and(std::mem::take(&mut self.weight));
-        }
-        Poll::Ready(true)
-    }
-
-    /// What `pending` weighs, whether it runs now or is queued.
-    #[cold]
-    pub(super) fn weigh(&self, Pending { spec, request }: &Pending) -> Weight {
-        let is_queued = matches!(self.mode, Mode::Multi(_));
-        if is_queued && acts_at_once(spec.name) {
-            return Weight::default();
-        }
+    pub(super) fn weigh(&self, Pending { spec, request }: &Pending, is_queued: bool) -> Weight {
         let arguments = match spec.name {
             "subscribe" | "psubscribe" | "ssubscribe" => request.argc() * (LISTENER_BYTES + TOPIC_BYTES) + 2 * request.bytes().len(),
             "pubsub|numsub" | "pubsub|shardnumsub" => request.argc() * LOOK_BYTES,
@@ -109,14 +69,14 @@ impl Session {
 
     /// Whether one participant has all keys of these `names`.
     fn are_together<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> bool {
-        let map = self.context.upstreams.map();
+        let map = self.upstreams.map();
         let mut places = names.map(|name| Place::of(&map, 0, name));
         places.next().is_none_or(|first| places.all(|place| place == first))
     }
 
     /// How many slots of a cluster so many `keys` may be in.
     fn slots(&self, keys: usize) -> usize {
-        if self.context.upstreams.map().mode() == topology::Mode::Cluster { keys.min(SLOT_COUNT.into()) } else { 0 }
+        if self.upstreams.map().mode() == topology::Mode::Cluster { keys.min(SLOT_COUNT.into()) } else { 0 }
     }
 }
 
@@ -137,12 +97,6 @@ pub(super) fn of_prefix(prefix: &[u8]) -> usize {
 
 /// So many keys of a client are looked at together. A look in flight takes kilobytes.
 pub(super) const LOOKS_AT_ONCE: usize = 512;
-
-/// A request with so many arguments or fewer is not weighed, the command's name included.
-const LIGHT_ARGS: usize = 16;
-
-/// The room that a heavy request leaves for reading the next one.
-const NEXT_REQUEST_BYTES: usize = 256 * 1024;
 
 /// An argument's position, in a request and in its clones.
 const ARGUMENT_BYTES: usize = 32;

@@ -15,6 +15,7 @@ mod held_up;
 mod idle_buffers;
 mod messages;
 mod output;
+mod scheduled;
 mod timing;
 mod traffic;
 
@@ -31,6 +32,7 @@ use self::cork::Cork;
 use self::early::{EarlyReplies, EarlyReply};
 use self::flow::Flow;
 pub(super) use self::flow::Room;
+pub(super) use self::frames::add_receivers;
 pub use self::idle_buffers::IdleBuffers;
 use self::output::Output;
 use self::timing::Timing;
@@ -163,6 +165,8 @@ enum State {
     Published { excess: i64 },
     /// EXEC, at the head of the window. One frame comes for each of `commands`. `seen` of them have come and gone to the client.
     Exec { commands: u32, seen: u32 },
+    /// The scheduler has it.
+    Scheduled,
     /// Complete.
     Done(EarlyReply),
     /// To be sent again.
@@ -449,6 +453,7 @@ impl Window {
             }
             Some(other) => {
                 inner.entries.push_front(other);
+                inner.again = false;
                 None
             }
             None => {

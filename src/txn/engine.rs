@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use tokio::task::yield_now;
 
 use crate::config::{Config, TransactionConfig};
@@ -13,6 +14,7 @@ use crate::metrics::WorkerMetrics;
 use crate::resp::{Limits, Proto};
 use crate::route::{Place, Routed};
 use crate::topology::Topology;
+use crate::txn::chain::{self, ChainTerms, Link};
 use crate::txn::compute::Computations;
 use crate::txn::coordinator::COMMANDS_AT_ONCE;
 use crate::txn::coordinator::early_ack::PendingAcks;
@@ -21,7 +23,7 @@ use crate::txn::hold::Hold;
 use crate::txn::keyspace::Keyspace;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::part::divide;
-use crate::txn::protocol::{TxnIds, denial};
+use crate::txn::protocol::{LockKeys, TxnIds, denial};
 use crate::txn::recovery::Recovery;
 use crate::txn::shards::Shards;
 use crate::txn::snapshot::Snapshots;
@@ -30,7 +32,7 @@ use crate::txn::wait::latch::Latches;
 use crate::txn::watch::expiry::{if_alive, life_check, without_revivals};
 use crate::txn::watch::{Watch, Watches};
 use crate::txn::{exec, single};
-use crate::upstream::Upstreams;
+use crate::upstream::{Upstreams, call_written};
 
 /// Carries out transactions, and the commands that must respect them.
 pub struct Engine {
@@ -122,6 +124,29 @@ impl Engine {
     /// Holds each key at its place, exclusively if its flag is true. After an error, nothing is held.
     pub fn hold_keys(&self, keys: impl IntoIterator<Item = (Place, Bytes, bool)>) -> impl Future<Output = Result<Hold, ExecError>> {
         Hold::of_keys(&self.waits, keys)
+    }
+
+    /// One hold for each of the `sets` of commands, if all can be had soon.
+    pub async fn hold_each(&self, sets: &[Vec<&Routed>]) -> Option<Vec<Hold>> {
+        Hold::of_each(&self.waits, sets).await
+    }
+
+    /// Asks at once whether a lock is in the way of `command`.
+    pub fn is_locked(&self, command: &Routed) -> impl Future<Output = bool> + use<> {
+        let (place, batch) = (command.place, self.shards.batch_of(command.place, [command].into_iter(), &[], Proto::Resp2));
+        let asked = self.shards.upstreams.primary(place.shard).zip(batch.ok()).map(|(node, batch)| {
+            call_written(&node.shared(place.db, Proto::Resp2), 1, |out| out.extend_from_slice(LockKeys::against(&batch).exists().bytes()))
+        });
+        async move { OptionFuture::from(asked).await.flatten().is_some_and(|found| found.iter().any(|count| count != ":0\r\n")) }
+    }
+
+    /// Sends the `links` of a chain until the first has run. Returns the replies of those that have, or none if the server lacks the first
+    /// one's script.
+    ///
+    /// # Errors
+    /// See [`ExecError`].
+    pub async fn advance(&self, links: &[&Link], terms: ChainTerms) -> Result<Vec<Vec<Bytes>>, ExecError> {
+        chain::advance(&self.waits, links, terms).await
     }
 
     /// Carries out EXEC: `commands` on all their participants or on none. A `client` that checks locks may be answered before commit.

@@ -20,6 +20,7 @@
 //! other, in the global order (`Taking`). They may wait for half a lease while they hold keys.
 
 mod bundles;
+mod several;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -145,7 +145,7 @@ impl Node {
     }
 
     /// What to send before requests that a replica would answer; see [`Handshake::role_check`].
-    pub(super) fn role_check(&self) -> Option<&Request> {
+    pub fn role_check(&self) -> Option<&Request> {
         self.handshake.role_check.as_ref()
     }
 
@@ -181,6 +181,12 @@ impl Node {
         known.unwrap_or_else(|| self.open(db, proto, Role::Reads))
     }
 
+    /// The shared connection for clients' scripts. Its senders check the server's role themselves.
+    pub fn chains(&self, db: u32, proto: Proto) -> Rc<SharedConn> {
+        let known = self.shared.find(db, proto, |entry| matches!(entry.role, Role::Chains).then_some(&entry.conn));
+        known.unwrap_or_else(|| self.open(db, proto, Role::Chains))
+    }
+
     /// A second shared connection, for small reads while large replies congest the first. `None` once the node is closed.
     pub fn bypass(&self, db: u32, proto: Proto) -> Option<Rc<SharedConn>> {
         let known = self.shared.find(db, proto, |entry| matches!(entry.role, Role::Bypass).then_some(&entry.conn));
@@ -207,7 +213,7 @@ impl Node {
         if matches!(role, Role::Tracked) {
             link.handshake.preload = Rc::new([SharedConn::tracking_on()]);
         }
-        let conn = SharedConn::open(link, FlushPolicy::Coalesce);
+        let conn = SharedConn::open(link, if matches!(role, Role::Chains) { FlushPolicy::Immediate } else { FlushPolicy::Coalesce });
         if self.is_left() {
             // It could never connect, and would keep its requests from the next server until the time-out.
             conn.close();

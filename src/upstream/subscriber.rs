@@ -63,6 +63,11 @@ struct State {
     stuck: usize,
     /// Since when it has no topic, to the precision of the time-out checks.
     idle: Option<Instant>,
+    /// How many topics have markers, and when that was last more than none. The announcement stays a little longer.
+    shared: usize,
+    last_shared: Option<Instant>,
+    /// When the server has confirmed the announcement.
+    announced: Option<Instant>,
 }
 
 /// The numbers of subscriptions for one topic.
@@ -118,12 +123,16 @@ impl Subscriber {
     /// Subscribes to `topic` for so many `clients`. Unsubscribes if there are none.
     pub fn listen(&self, topic: &Topic, clients: u32) {
         let wanted = if topic.kind == TopicKind::Pattern { clients.min(1) } else { clients };
+        if wanted > 1 && self.state.borrow_mut().last_shared.replace(Instant::now()).is_none() {
+            Topic::announcements().iter().for_each(|announcement| self.listen(announcement, 1));
+        }
         let mut state = self.state.borrow_mut();
         state.idle = None;
         let wish = state.topics.entry(topic.clone()).or_default();
         let before = std::mem::replace(&mut wish.wanted, wanted);
         // A new client gets a new answer. While refused clients leave one by one, the refusal stays for the rest of them.
         let is_refusal_kept = wish.held < wanted && wanted <= before;
+        state.shared = state.shared + usize::from(wanted > 1) - usize::from(before > 1);
         if !is_refusal_kept {
             state.refusals.remove(topic);
         }
@@ -155,6 +164,22 @@ impl Subscriber {
         state.topics.get(topic).is_none_or(|wish| wish.asked.is_none_or(|asked| asked.max(wish.held) <= clients.max(wish.wanted)))
     }
 
+    /// From when on all publishers know that this connection has markers.
+    pub fn known_from(&self) -> Option<Instant> {
+        self.state.borrow().announced.map(|announced| announced + SHARING_LEASE)
+    }
+
+    /// Ends the announcement of markers if there have been none for a while.
+    fn withdraw(&self, now: Instant) {
+        let mut state = self.state.borrow_mut();
+        if state.shared > 0 {
+            state.last_shared = Some(now);
+        } else if state.last_shared.take_if(|then| now > *then + LINGER).is_some() {
+            drop(state);
+            Topic::announcements().iter().rev().for_each(|announcement| self.listen(announcement, 0));
+        }
+    }
+
     /// Whether the server can be expected to answer soon.
     pub fn is_answered(&self) -> bool {
         self.wire.is_answered()
@@ -179,6 +204,7 @@ impl Subscriber {
     /// Sends a PING when nothing was heard for a while, and asks again for what was refused. Gives the connection up when `is_lost` says so
     /// for the time since the answer was due. Must be called regularly.
     pub fn check_timeouts(&self, now: Instant, is_lost: impl FnOnce(Instant) -> bool) {
+        self.withdraw(now);
         let has_pinged = self.wire.check_timeouts(now, is_lost);
         let mut state = self.state.borrow_mut();
         if has_pinged {
@@ -228,6 +254,9 @@ impl Subscriber {
         };
         let Some(wish) = state.topics.get_mut(&topic).filter(|wish| !joins || wish.held == from) else { return false };
         (wish.held, wish.asked) = (if joins { to } else { to.min(wish.held) }, None);
+        if topic.is_marker() {
+            state.announced = joins.then(Instant::now);
+        }
         self.advance(&mut state, &topic);
         drop(state);
         self.sink.answered();
@@ -260,7 +289,7 @@ impl Subscriber {
         (wish.held, wish.asked) = (if code == "MOVED" { 0 } else { wish.held }, None);
         let refusal = match code {
             "MOVED" | "ASK" | "TRYAGAIN" | "CLUSTERDOWN" => Refusal::Moved,
-            "NOPERM" if to > from && wish.held > 0 => Refusal::Uncounted,
+            "NOPERM" if to > from && (wish.held > 0 || topic.is_marker()) => Refusal::Uncounted,
             _ => Refusal::Error(text.to_owned()),
         };
         if matches!(refusal, Refusal::Moved) {
@@ -397,6 +426,12 @@ const NAMES_MAX: u32 = 1024;
 
 /// How long a refused change waits before it is asked for again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// For how long a publisher relies on having found no [announcement](Topic::announcements).
+pub const SHARING_LEASE: Duration = Duration::from_millis(100);
+
+/// A new announcement delays a SUBSCRIBE, so subscribers that come and go keep the old one.
+const LINGER: Duration = Duration::from_secs(2);
 
 /// The most topics without clients that a server may refuse to end. No client's budget pays for their memory.
 const STUCK_MAX: usize = 4096;

@@ -44,6 +44,22 @@ impl Running {
         self.count.load(Ordering::Relaxed) > 0
     }
 
+    /// Whether any script has been running for long.
+    #[inline]
+    pub(crate) fn is_long(&self) -> bool {
+        self.is_any() && self.is_any_long(|_| true)
+    }
+
+    /// Whether a script has been running for long on `shard`.
+    pub(crate) fn is_long_at(&self, shard: ShardId) -> bool {
+        self.is_any() && self.is_any_long(|call| call.shard == shard)
+    }
+
+    fn is_any_long(&self, counts: impl Fn(&Call) -> bool) -> bool {
+        let before = Instant::now().checked_sub(LONG);
+        self.lock().iter().any(|call| Some(call.since) < before && counts(call))
+    }
+
     /// Whether a function runs on `shard` as a script.
     pub(crate) fn has_function(&self, shard: ShardId) -> bool {
         self.lock().iter().any(|call| call.function.is_some() && call.shard == shard)

@@ -4,7 +4,7 @@
 //! another shard than the one that loaded it. So weft also stores what clients load or run, under two keys of its own on one shard. A proxy
 //! that gets an EVALSHA for a script that it does not know finds the text there. It looks there only once for each script.
 //!
-//! Scripts from SCRIPT LOAD stay until SCRIPT FLUSH, as on a server, even through FLUSHALL. Of those from EVAL, some hundred stay. Before a
+//! Scripts stay until SCRIPT FLUSH, as on a server, even through FLUSHALL. Of those from EVAL, some hundred stay. Before a
 //! single server no proxy looks there: that server has all scripts and runs them unchanged. Only the loaded ones are stored then, for a
 //! backup and for the shards that may follow.
 //!
@@ -21,8 +21,8 @@ use crate::route::{Place, Routed};
 use crate::session::Context;
 use crate::txn::{ExecError, internal_keys, part};
 
-/// The scripts that clients have loaded: alternating digests and texts.
-pub(in crate::session) type Loaded = Vec<Bytes>;
+/// The scripts that clients have loaded, and those that they have run: alternating digests and texts.
+pub(in crate::session) type Loaded = [Vec<Bytes>; 2];
 
 impl Context {
     /// Notes that a request with the command `name` has run. Stores the script that it contains, if that is new to this process.
@@ -123,17 +123,20 @@ impl Context {
         }
     }
 
-    /// The scripts that clients have loaded, for [`keep_loaded`](Self::keep_loaded) to store again once the databases are empty.
+    /// The stored scripts, for [`keep_loaded`](Self::keep_loaded) to store again once the databases are empty.
     pub(in crate::session) async fn loaded_scripts(&self) -> Loaded {
-        let loaded = self.ask_texts(|loaded, _| Request::new(&[&b"HGETALL"[..], loaded])).await;
-        loaded.ok().and_then(|loaded| Some(loaded.items()?.iter().filter_map(|word| word.text().cloned()).collect())).unwrap_or_default()
+        let all = async |which: usize| {
+            let stored = self.ask_texts(|loaded, run| Request::new(&[&b"HGETALL"[..], [loaded, run][which]])).await;
+            Vec::from_iter(stored.iter().filter_map(Value::items).flatten().filter_map(Value::text).cloned())
+        };
+        tokio::join!(all(0), all(1)).into()
     }
 
-    /// Stores scripts that clients have loaded.
+    /// Stores `scripts` again.
     pub(in crate::session) async fn keep_loaded(&self, scripts: Loaded) {
-        if !scripts.is_empty() {
-            let kept = self.ask_texts(|loaded, _| {
-                let words = [&b"HSET"[..], loaded].into_iter().chain(scripts.iter().map(|word| &word[..]));
+        for (which, scripts) in scripts.iter().enumerate().filter(|(_, scripts)| !scripts.is_empty()) {
+            let kept = self.ask_texts(|loaded, run| {
+                let words = [&b"HSET"[..], [loaded, run][which]].into_iter().chain(scripts.iter().map(|word| &word[..]));
                 Request::new(&words.collect::<Vec<_>>())
             });
             let _ = kept.await;

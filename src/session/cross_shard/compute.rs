@@ -1,4 +1,4 @@
-//! Cross-shard commands: finds their keys, and runs them exclusively.
+//! Cross-shard commands: finds their keys, and runs them.
 //!
 //! [`crate::txn::compute`] computes their results. This module decides which commands need that:
 //!
@@ -10,17 +10,19 @@
 //! The text of a function comes from a shard.
 
 use std::collections::BTreeSet;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
+
+use bytes::Bytes;
 
 use crate::clients::scripts::running::Guard;
 use crate::command::{self, Access, CommandSpec, KeyRef, Keys};
 use crate::config::MultiKey;
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{self, Place};
+use crate::session::executor::Executor;
 use crate::session::script::{is_function, is_loaded_by};
-use crate::session::{Context, Session, local};
+use crate::session::{Context, local};
 use crate::topology::{ShardId, SlotMap};
 use crate::txn::compute::notes::Notes;
 use crate::txn::compute::shim::{self, Caller};
@@ -29,32 +31,21 @@ use crate::txn::compute::{CrossShardCommand, Search};
 use crate::txn::watch::Watch;
 use crate::txn::{ExecError, Executed};
 
-impl Session {
+impl Executor {
     /// Runs a command, or answers why it cannot run.
-    pub(in crate::session) async fn compute_alone(&mut self, spread: Result<CrossShardCommand, String>) {
-        let context = Rc::clone(&self.context);
-        let result = match spread {
-            Ok(spread) => context.compute(vec![spread], &mut None, self.client.proto(), self.caller()).await,
-            Err(text) => Err(ExecError::Rejected(text)),
-        };
-        self.deliver(match result {
-            Ok(Executed::Replies(mut replies)) => replies.pop().ok_or(ExecError::Unreachable),
+    pub(in crate::session) async fn compute(&self, spread: Result<CrossShardCommand, String>) -> Result<Bytes, ExecError> {
+        match self.context.compute(vec![spread.map_err(ExecError::Rejected)?], &mut None, self.proto, self.caller.clone()).await? {
+            Executed::Replies(mut replies) => replies.pop().ok_or(ExecError::Unreachable),
             // Nothing is watched.
-            Ok(Executed::WatchBroken) => Err(ExecError::LockWait),
-            Err(error) => Err(error),
-        });
+            Executed::WatchBroken => Err(ExecError::LockWait),
+        }
     }
 
     /// Runs a SORT whose patterns may match keys on any shard.
-    pub(in crate::session) async fn sort_alone(&mut self, spec: &'static CommandSpec, request: &Request) {
-        let (context, db) = (Rc::clone(&self.context), self.client.profile.db);
-        let result = match context.spread_sort(spec, request, db) {
-            Ok(mut sort) => {
-                context.writing(&mut sort, async |_| context.engine.computations.sort(spec, request, db, self.client.proto()).await).await
-            }
-            Err(text) => Err(ExecError::Rejected(text)),
-        };
-        self.deliver(result);
+    pub(in crate::session) async fn sort(&self, spec: &'static CommandSpec, request: &Request) -> Result<Bytes, ExecError> {
+        let Self { context, db, proto, .. } = self;
+        let mut sort = context.spread_sort(spec, request, *db).map_err(ExecError::Rejected)?;
+        context.writing(&mut sort, async |_| context.engine.computations.sort(spec, request, *db, *proto).await).await
     }
 }
 

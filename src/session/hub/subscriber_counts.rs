@@ -1,9 +1,8 @@
 //! How many clients of this process subscribe to what. This makes PUBLISH's reply match that of a single server.
 //!
 //! A shard counts connections as subscribers. Each worker has one connection, however many of its clients subscribe. For its own process,
-//! weft knows both numbers and corrects the count. For other processes, the count is the number of their workers with subscribers. That is
-//! never more than the number of their clients, and zero only if they have none. PUBSUB NUMSUB is exact ([`super::questions`]), but PUBLISH
-//! would need its script for each message, and a search for the patterns that match.
+//! weft knows both numbers and corrects the count. [`publish`](crate::session::publish) adds the subscribers of channels in other processes.
+//! Their patterns count once for each worker: no command tells which patterns match.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -74,6 +73,11 @@ impl SubscriberCounts {
         if (count.clients, count.workers) == (0, 0) {
             all.remove(topic);
         }
+    }
+
+    /// How many more clients than workers subscribe to `channel` itself.
+    pub(in crate::session) fn excess_subscribers(&self, channel: &Topic) -> i64 {
+        self.lock().of(channel.kind).get(channel).map_or(0, |count| count.clients - count.workers)
     }
 
     /// What to add to the number of receivers that a shard reports for a message on `channel`.

@@ -1,7 +1,7 @@
 //! Finds the commands that users' scripts call among all commands that a shard runs.
 //!
 //! A shard's MONITOR shows the call of a script first, and then the commands that the script calls, as coming from `lua`. No other command
-//! comes in between. weft's own scripts name keys of weft's own, and users' scripts never do, which tells the two apart.
+//! comes in between. weft's own scripts name keys of weft's own. Users' scripts do so only in a chain, where they have a mark.
 //!
 //! Inside a user's script, weft calls some commands itself, to be able to undo the script's writes (`txn/compute/lua/undo.lua`). It spells
 //! those in a special way: `gET`.
@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::MonitorQueue;
 use crate::route::INTERNAL_PREFIX;
+use crate::txn::chain::CLIENT_MARK;
 use crate::upstream::MonitorSink;
 
 /// Passes on to one client the commands that users' scripts call on one shard.
@@ -61,9 +62,10 @@ impl Heard {
             let is_own = matches!(name, [b'a'..=b'z', rest @ ..] if rest.len() > 1 && rest.iter().all(u8::is_ascii_uppercase));
             return (!is_own).then_some(Self::Call);
         }
+        let has = |text: &[u8]| memchr::memmem::find(request, text).is_some();
         let is_script = SCRIPTS.iter().any(|script| name.eq_ignore_ascii_case(script.as_bytes()));
         Some(match is_script {
-            true => Self::Script { of_user: memchr::memmem::find(request, INTERNAL_PREFIX).is_none() },
+            true => Self::Script { of_user: !has(INTERNAL_PREFIX) || has(CLIENT_MARK.as_bytes()) },
             false => Self::Other,
         })
     }

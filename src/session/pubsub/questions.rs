@@ -51,6 +51,11 @@ impl Context {
         }))
     }
 
+    /// How many subscribers `topic` has. 0 if its shard does not tell.
+    pub(in crate::session) async fn subscribers_of(&self, topic: &Topic) -> i64 {
+        self.count(std::slice::from_ref(topic), Instant::now()).await.into_iter().flatten().sum()
+    }
+
     /// How many different patterns have subscribers.
     pub(super) async fn patterns(&self, request: &Request, proto: Proto) -> Result<Bytes, ExecError> {
         let post = self.home(&Topic { kind: TopicKind::Pattern, name: Bytes::new() })?;

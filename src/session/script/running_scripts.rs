@@ -21,7 +21,7 @@ use crate::command::{CommandSpec, Flags};
 use crate::resp::{Proto, ReplyWriter, Request, elements, error_reply};
 use crate::route::{self, Place, Route};
 use crate::session::paused::or_detour;
-use crate::session::{Context, Pending, Session};
+use crate::session::{Context, Pending};
 use crate::topology::ShardId;
 use crate::txn::ExecError;
 
@@ -60,23 +60,21 @@ impl Context {
         out.extend_from_slice(&engines);
         Ok(vec![out.into()])
     }
-}
 
-impl Session {
     /// A shard's `BUSY` error, if a script on any shard is overdue. It is the reply to PING then.
     pub(in crate::session) async fn busy_anywhere(&self) -> Option<Bytes> {
-        let map = self.context.upstreams.map();
+        let map = self.upstreams.map();
         let busy = tokio::time::timeout(PING_PATIENCE, self.busy(map.ids())).await;
         // If a shard has not answered yet, its last answer stands.
-        busy.unwrap_or_else(|_| self.context.scripts.running.last_heard())
+        busy.unwrap_or_else(|_| self.scripts.running.last_heard())
     }
 
     /// The same for a command that is to be queued.
-    pub(in crate::session) async fn busy_with(&self, Pending { spec, request }: &Pending) -> Option<Bytes> {
+    pub(in crate::session) async fn busy_with(&self, db: u32, Pending { spec, request }: &Pending) -> Option<Bytes> {
         if spec.flags.contains(Flags::ALLOW_BUSY) {
             return None;
         }
-        let shards = match route::route(&self.context.upstreams.map(), self.client.profile.db, spec, request) {
+        let shards = match route::route(&self.upstreams.map(), db, spec, request) {
             Ok(Route::One(routed)) => vec![routed.place.shard],
             Ok(Route::Several(keys)) => keys.iter().map(|(_, place)| place.shard).collect(),
             Err(_) => Vec::new(),
@@ -86,19 +84,18 @@ impl Session {
 
     /// The same for a transaction on `shards`.
     pub(in crate::session) async fn busy(&self, shards: impl IntoIterator<Item = ShardId>) -> Option<Bytes> {
-        let running = &self.context.scripts.running;
+        let running = &self.scripts.running;
         if !running.is_any() {
             return None;
         }
         let shards: Vec<ShardId> = shards.into_iter().collect();
         for shard in running.concerning(&shards) {
             // A server that cannot save answers PING with `MISCONF`, also while it is busy.
-            let asked =
-                Box::pin(async { self.context.engine.shards.one_shard(shard, &Request::new(&["TIME"]), 0, Proto::Resp2).await.ok() });
+            let asked = Box::pin(async { self.engine.shards.one_shard(shard, &Request::new(&["TIME"]), 0, Proto::Resp2).await.ok() });
             // A script that a pause holds back is not running, and the question may wait behind a write.
-            let is_paused = async || self.context.is_paused(Place { slot: None, shard, db: 0 }, Proto::Resp2).await.then_some(None);
+            let is_paused = async || self.is_paused(Place { slot: None, shard, db: 0 }, Proto::Resp2).await.then_some(None);
             let asking = async { Ok(Box::pin(or_detour(asked, is_paused)).await) };
-            let reply = self.context.engine.shards.unless_silent(shard, asking).await.unwrap_or_default();
+            let reply = self.engine.shards.unless_silent(shard, asking).await.unwrap_or_default();
             let busy = reply.filter(|reply| reply.starts_with(b"-BUSY"));
             running.note(shard, busy.as_ref());
             if busy.is_some() {

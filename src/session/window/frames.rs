@@ -9,11 +9,20 @@ use super::early::EarlyReply;
 use super::output::Output;
 use super::{Entry, Inner, Sent, State, Window};
 use crate::metrics::Counter;
-use crate::resp::{Proto, ReplyWriter, error_reply};
-use crate::session::{pubsub, rescue};
+use crate::resp::{Proto, ReplyWriter, Value, error_reply};
+use crate::session::rescue;
 use crate::txn::path::{Pipelined, Reader, Verdict, is_redirect};
 use crate::upstream::reply_room::ReplyRoom;
 use crate::upstream::{ReplySink, UpstreamError};
+
+/// The number of receivers in `reply`, plus `excess`. If the shard has none, no worker listens there, whatever its clients want.
+pub(in crate::session) fn add_receivers(reply: &[u8], excess: i64) -> Bytes {
+    let reply = Bytes::copy_from_slice(reply);
+    match Value::parse(&reply) {
+        Ok(Value::Integer(count @ 1..)) if excess != 0 => format!(":{}\r\n", count.saturating_add(excess).max(0)).into(),
+        _ => reply,
+    }
+}
 
 impl Entry {
     fn pipelined(&self) -> Pipelined {
@@ -39,12 +48,12 @@ impl Inner {
             },
             State::Published { .. } if is_redirect(frame) => self.send_again(index),
             State::Published { excess } => {
-                let reply = pubsub::add(frame, *excess);
+                let reply = add_receivers(frame, *excess);
                 self.done(index, &reply);
             }
             State::Exec { .. } => self.element(index, frame, |out| out.end().extend_from_slice(frame)),
             // Not possible, because the connection counts the frames.
-            State::Done(_) | State::Again => {}
+            State::Done(_) | State::Again | State::Scheduled => {}
         }
     }
 

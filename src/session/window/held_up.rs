@@ -26,7 +26,7 @@ impl Window {
             (State::Sent(_), Some(Sent::Command(request))) => Some((entry.place?, request.clone())),
             _ => None,
         };
-        let open = inner.entries.iter().filter(|entry| !matches!(entry.state, State::Done(_)));
+        let open = inner.entries.iter().filter(|entry| !matches!(entry.state, State::Done(_) | State::Scheduled));
         let reads: Vec<_> = open.map(read).collect::<Option<_>>()?;
         // In relaxed isolation, a write behind a read may be answered already.
         let has_write = inner.entries.iter().any(|entry| entry.class.is_write());

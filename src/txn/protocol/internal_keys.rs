@@ -126,6 +126,11 @@ pub fn tombstone_marker(participant: &Participant) -> Bytes {
     internal(participant, b"b", b"")
 }
 
+/// The baton of a chain. It exists only inside that chain's MULTI.
+pub fn baton(participant: &Participant) -> Bytes {
+    internal(participant, b"q", b"")
+}
+
 /// A key that is written and deleted in one step, to have a write whose replication can be waited for.
 pub fn replication_probe(participant: &Participant) -> Bytes {
     internal(participant, PROBE, b"")

@@ -126,6 +126,11 @@ impl Shards {
         self.upstreams.with_primary(shard, health).unwrap_or_default()
     }
 
+    /// Whether `shard` can be expected to answer, and to take writes.
+    pub fn is_well(&self, shard: ShardId) -> bool {
+        self.health(shard) == Health::Healthy
+    }
+
     /// The result of `asking` the `shard` for something that its client can do without.
     ///
     /// # Errors

@@ -32,6 +32,8 @@ pub(super) enum Role {
     Bypass,
     /// Reads in a cluster, beside the node's reports of its locks.
     Tracked,
+    /// Chains. A client's script may run for long, and SCRIPT KILL must not wait behind it.
+    Chains,
     /// Batches of writes.
     Writes(ConnIndex, Rc<WriteBatcher>),
     /// Steps of transactions without scripts.
@@ -59,7 +61,7 @@ impl SharedConns {
             match role {
                 Role::Common | Role::Reads => {}
                 Role::Tracked => tracked = Some(Rc::clone(conn)),
-                Role::Bypass | Role::Writes(..) | Role::Steps(_) | Role::Rounds(_) => continue,
+                Role::Bypass | Role::Chains | Role::Writes(..) | Role::Steps(_) | Role::Rounds(_) => continue,
             }
             in_flight += conn.in_flight();
         }
@@ -75,7 +77,7 @@ impl SharedConns {
     pub(super) fn close(&self) -> Vec<Rc<SharedConn>> {
         let close = |Entry { role, conn, .. }| {
             match role {
-                Role::Common | Role::Reads | Role::Bypass | Role::Tracked | Role::Rounds(_) => conn.close(),
+                Role::Common | Role::Reads | Role::Bypass | Role::Chains | Role::Tracked | Role::Rounds(_) => conn.close(),
                 Role::Writes(_, batcher) => batcher.close(),
                 Role::Steps(batcher) => batcher.conn().close(),
             }

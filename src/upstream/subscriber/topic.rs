@@ -10,6 +10,8 @@
 //!
 //! Patterns have no markers, because no command tells how many subscribe to a pattern.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 
 use crate::slot::Slot;
@@ -43,6 +45,14 @@ impl Topic {
     /// The name of each of this channel's markers, without the number at its end. It is short, and has the channel's slot.
     pub fn marker_stem(&self) -> String {
         format!("{MARKER_PREFIX}{{{}}}{}:", Slot::of(&self.name).tag(), sha1_smol::Sha1::from(&self.name).digest())
+    }
+
+    /// The markers by which a worker announces that it has other markers at a server: that of all processes, and that of this one.
+    pub fn announcements() -> [Self; 2] {
+        static NAMES: LazyLock<[Bytes; 2]> = LazyLock::new(|| {
+            [String::new(), format!(":{:016x}", fastrand::u64(..))].map(|end| format!("{MARKER_PREFIX}sharing{end}").into())
+        });
+        NAMES.clone().map(|name| Self { kind: TopicKind::Channel, name })
     }
 
     /// The command that changes a connection's subscriptions for this topic from `held` to `asked`.

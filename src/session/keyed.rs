@@ -1,0 +1,190 @@
+//! Runs one command with keys, or the commands of one EXEC, in the way that the places of their keys need.
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::executor::Executor;
+use super::paused::{self, or_detour};
+use super::queue::{Element, Queue};
+use super::wake::PlacedRequest;
+use super::{Context, Pending, rescue, split};
+use crate::command::{Handling, KeyError, Sort, SplitKind};
+use crate::config::MultiKey;
+use crate::resp::error_reply;
+use crate::route::{self, Located, Route, RouteError, Routed};
+use crate::txn::watch::Watch;
+use crate::txn::{ExecError, Executed, PendingAcks};
+use crate::upstream::give_way_after;
+
+/// The reply to a command.
+pub(super) enum Reply {
+    Whole(Bytes),
+    /// Merged from the replies of several shards, which are not copied for that.
+    Pieces(Vec<Bytes>),
+}
+
+impl Executor {
+    /// Runs a command with keys. With `acks`, it may be acknowledged early. What only some commands need is boxed, so that the others do
+    /// not reserve room for it.
+    pub(super) async fn command(&self, Pending { spec, request }: Pending, acks: Option<Rc<PendingAcks>>) -> Result<Reply, ExecError> {
+        let (context, db, proto) = (&self.context, self.db, self.proto);
+        if spec.handling == Handling::Script && context.lacks_text(spec, &request) && Box::pin(context.cannot_find(request.arg(1))).await {
+            return Err(ExecError::Rejected(error_reply::NOSCRIPT.to_owned()));
+        }
+        let map = context.upstreams.map();
+        let route = match route::route(&map, db, spec, &request) {
+            Err(RouteError::Keys(error)) if rescue::is_the_shards_to_tell(error) => {
+                (Ok(Route::One(route::anywhere(&map, spec, request.clone()).ok_or(ExecError::Unreachable)?)), Handling::Keyed)
+            }
+            route => (route, spec.handling),
+        };
+        let reply = match route {
+            (Ok(Route::One(routed)), Handling::Script) => Box::pin(self.script(routed)).await,
+            (Ok(Route::One(mut routed)), _) => {
+                context.writing(&mut routed, async |routed| context.single_command(routed, proto, context.is_strict()).await).await
+            }
+            (Ok(Route::Several(keys)), _) if let Some(kind) = spec.split() => {
+                return self.split(kind, PlacedRequest { spec, request: &request, keys: &keys }, acks).await;
+            }
+            (Ok(Route::Several(keys)), Handling::Move) => {
+                let mut moving = context.spread(spec, &request, db, &keys).map_err(ExecError::Rejected)?;
+                Box::pin(context.writing(&mut moving, async |_| context.transfer(&request, &keys, proto).await)).await
+            }
+            (Ok(Route::Several(keys)), _) if matches!(spec.name, "xread" | "xreadgroup") => {
+                Box::pin(context.read_streams(spec, &request, &keys, proto)).await
+            }
+            (Ok(Route::Several(keys)), _) => Box::pin(self.compute(context.spread(spec, &request, db, &keys))).await,
+            (Err(RouteError::Keys(KeyError::OtherDatabase)), _) => {
+                Box::pin(self.compute(context.spread_over_databases(spec, &request, db))).await
+            }
+            (Err(RouteError::Keys(KeyError::Pattern | KeyError::Get)), _) => Box::pin(self.sort(spec, &request)).await,
+            (Err(error), _) => Err(ExecError::Rejected(rescue::route(&error, spec))),
+        };
+        reply.map(Reply::Whole)
+    }
+
+    /// Runs a command that is split over several participants.
+    async fn split(&self, kind: SplitKind, mut whole: PlacedRequest<'_>, acks: Option<Rc<PendingAcks>>) -> Result<Reply, ExecError> {
+        let PlacedRequest { spec, request, keys } = whole;
+        give_way_after(keys.len()).await;
+        let mut plan = split::divide(kind, spec, request, keys).ok_or_else(|| ExecError::Rejected(error_reply::wrong_arity(spec.name)))?;
+        let parts = std::mem::take(&mut plan.commands);
+        Ok(match self.context.writing(&mut whole, async |whole| self.run_parts(parts, kind, whole, acks).await).await? {
+            Some(replies) => Reply::Pieces(split::merge(&plan, &replies, self.proto)),
+            None => Reply::Whole(Bytes::from_static(b":0\r\n")),
+        })
+    }
+
+    /// The replies to the parts of `whole`. `None`: MSETNX has found one of its keys.
+    async fn run_parts(
+        &self,
+        commands: Vec<Routed>,
+        kind: SplitKind,
+        whole: &PlacedRequest<'_>,
+        acks: Option<Rc<PendingAcks>>,
+    ) -> Result<Option<Vec<Bytes>>, ExecError> {
+        let (engine, proto) = (&self.context.engine, self.proto);
+        let PlacedRequest { spec, request, keys } = *whole;
+        let detour = async || {
+            // Dividing copies the request.
+            (!spec.is_write() && keys.len() <= paused::KEYS_MAX).then_some(())?;
+            self.context.detour(&split::divide(kind, spec, request, keys)?.commands, proto).await.map(Ok)
+        };
+        give_way_after(commands.len()).await;
+        match self.context.multi_key(spec) {
+            MultiKey::Reject => Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
+            MultiKey::Split if kind != SplitKind::PairsIfAbsent => or_detour(pin!(engine.scatter(commands, proto)), detour).await.map(Some),
+            MultiKey::Split | MultiKey::Atomic if !spec.is_write() => {
+                or_detour(pin!(engine.snapshots.read_with_others(commands, proto)), detour).await.map(Some)
+            }
+            MultiKey::Split | MultiKey::Atomic if kind == SplitKind::PairsIfAbsent => {
+                let keys = commands.iter().flat_map(Routed::written).map(|(place, key)| (*place, Bytes::copy_from_slice(key))).collect();
+                engine.exec_if_absent(commands, keys, proto).await
+            }
+            MultiKey::Split | MultiKey::Atomic => match engine.exec(commands, proto, acks.as_ref()).await? {
+                Executed::Replies(replies) => Ok(Some(replies)),
+                // Nothing is watched.
+                Executed::WatchBroken => Err(ExecError::Unreachable),
+            },
+        }
+    }
+
+    /// Runs the commands of `queue` that need shards.
+    pub(super) async fn exec_queued(
+        &self,
+        queue: &Queue,
+        mut watch: Option<Watch>,
+        unsettled: Option<Rc<PendingAcks>>,
+    ) -> Result<Executed, ExecError> {
+        let context = &self.context;
+        let queued = || queue.elements.iter().flat_map(Element::commands);
+        let mut commands: Vec<Routed> = queued().cloned().collect();
+        // Scripts are rare in transactions: boxed, so that not every EXEC reserves room for what they need.
+        let brought = match commands.iter().any(Routed::is_script) {
+            true => Some(Box::pin(self.prepare_scripts(&mut commands)).await?),
+            false => None,
+        };
+        if brought.as_ref().is_some_and(|brought| brought.may_roam) {
+            let commands = queue.elements.iter().flat_map(Element::spread).collect();
+            let is_watching = watch.is_some();
+            match Box::pin(context.compute(commands, &mut watch, self.proto, self.caller.clone())).await {
+                // Nothing was applied: the values are too large, or the shards refuse locks. Running the commands where the keys are may
+                // work, unless the computation has used the watch up, or has committed.
+                Err(ExecError::Rejected(text)) if watch.is_some() == is_watching && text != error_reply::COMPUTED_NOT_TAKEN => {}
+                executed => return executed,
+            }
+        }
+        let (engine, proto) = (&context.engine, self.proto);
+        let exec = async |_: &mut _| match watch {
+            Some(watch) => engine.exec_watching(commands, watch, proto, unsettled.as_ref()).await,
+            None if brought.is_none() && !commands.iter().any(Routed::writes) => Box::pin(context.exec_reads(commands, proto)).await,
+            None => engine.exec(commands, proto, unsettled.as_ref()).await,
+        };
+        let begun = brought.is_some().then(Instant::now);
+        let mut executed = context.writing(&mut &*queue, exec).await;
+        if let (Ok(Executed::Replies(replies)), Some(brought)) = (&mut executed, &brought) {
+            Box::pin(context.pass_on(brought.read(replies), self.caller.as_deref())).await;
+        }
+        if matches!(executed, Ok(Executed::Replies(_)) | Err(ExecError::Unconfirmed)) {
+            for command in queued().filter(|command| command.is_script()) {
+                context.scripts.usages.note(&command.request, 1, 1, begun.map(|begun| begun.elapsed()).unwrap_or_default());
+                Box::pin(context.note_script(command.spec.name, &command.request)).await;
+            }
+        }
+        executed
+    }
+}
+
+impl Context {
+    /// The element for `pending`, which has keys in database `db`.
+    #[inline(always)]
+    pub(super) fn routed_element(&self, pending: Pending, db: u32) -> Result<Element, String> {
+        let Pending { spec, request } = &pending;
+        let map = self.upstreams.map();
+        match route::locate(&map, db, spec, request) {
+            Ok(Located::One(place, keys)) => Ok(Element::Single(Routed::new(spec, pending.request, place, keys))),
+            Ok(Located::Several(keys)) if let Some(kind) = spec.split().filter(|kind| *kind != SplitKind::PairsIfAbsent) => {
+                let plan = split::divide(kind, spec, request, &keys);
+                Ok(plan.map_or_else(|| Element::Wrong(error_reply::wrong_arity(spec.name)), Element::Split))
+            }
+            Ok(Located::Several(keys)) => self.spread(spec, request, db, &keys).map(Element::spread_over),
+            Err(RouteError::Keys(KeyError::OtherDatabase)) => match self.spread_over_databases(spec, request, db) {
+                Ok(spread) => Ok(Element::spread_over(spread)),
+                // A server reports wrong arguments when it runs the command.
+                Err(text) => Ok(Element::Wrong(text)),
+            },
+            Err(RouteError::Keys(KeyError::Pattern | KeyError::Get)) => match Sort::parse(spec, request) {
+                Ok(_) => self.spread_sort(spec, request, db).map(Element::spread_over),
+                Err(text) => Ok(Element::Wrong(text.to_owned())),
+            },
+            Err(RouteError::Keys(error)) if rescue::is_the_shards_to_tell(error) => {
+                let routed = route::anywhere(&map, spec, request.clone());
+                routed.map(Element::Single).ok_or_else(|| error_reply::CLUSTERDOWN_SLOT.to_owned())
+            }
+            Err(error) => Err(rescue::route(&error, spec)),
+        }
+    }
+}

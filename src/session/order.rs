@@ -1,0 +1,60 @@
+//! Hot path: the one rule for which requests of a connection may pass each other (pure).
+//!
+//! Requests with a common key always keep their order, and so do messages among themselves. Beyond that, `pipeline_order` decides by the
+//! [`Class`] of both. The fast path and the scheduler ask the same table.
+
+use crate::command::{Categories, CommandSpec};
+use crate::config::PipelineOrder;
+
+bitflags::bitflags! {
+    /// The kind of a request, or a set of kinds.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(super) struct Class: u8 {
+        /// A plain command of one participant that changes nothing.
+        const READ = 1;
+        /// A plain write of one participant that cannot wake a blocked client.
+        const WRITE = 1 << 1;
+        /// One that can.
+        const PUSH = 1 << 2;
+        /// A script, a MULTI, or a command over several participants.
+        const ATOMIC = 1 << 3;
+        /// PUBLISH and SPUBLISH.
+        const MESSAGE = 1 << 4;
+    }
+}
+
+impl Class {
+    /// The class of a plain command of one participant.
+    #[inline(always)]
+    pub(super) fn of(spec: &CommandSpec, writes: bool) -> Self {
+        match writes {
+            false => Self::READ,
+            true if spec.own_categories.intersects(WAITED_FOR) && may_create_queue(spec.name) => Self::PUSH,
+            true => Self::WRITE,
+        }
+    }
+
+    /// The classes of later requests that take effect after one of this class, whatever their keys.
+    ///
+    /// Nothing waits for a message. It travels to its subscribers on other connections, so later writes can be faster at one server too.
+    #[inline(always)]
+    pub(super) fn followers(self, order: PipelineOrder) -> Self {
+        match (order, self) {
+            (PipelineOrder::None, _) | (_, Self::MESSAGE) => Self::empty(),
+            (PipelineOrder::Transactions, Self::READ) => Self::ATOMIC,
+            (PipelineOrder::Transactions, Self::PUSH) => Self::ATOMIC.union(Self::MESSAGE),
+            (PipelineOrder::Transactions, Self::WRITE) => Self::ATOMIC.union(Self::MESSAGE).union(Self::PUSH),
+            (PipelineOrder::Transactions | PipelineOrder::All, _) => Self::all(),
+        }
+    }
+}
+
+/// Whether the write `name` can create a list or a sorted set, or give a stream's readers more to read.
+fn may_create_queue(name: &str) -> bool {
+    matches!(name, "lpush" | "rpush" | "zadd" | "xadd" | "zincrby" | "geoadd" | "lmove" | "rpoplpush" | "xgroup|setid")
+        || matches!(name, "rename" | "renamenx" | "copy" | "sort" | "georadius" | "georadiusbymember")
+        || name.ends_with("store")
+}
+
+const WAITED_FOR: Categories =
+    Categories::LIST.union(Categories::SORTEDSET).union(Categories::STREAM).union(Categories::GEO).union(Categories::KEYSPACE);

@@ -1,0 +1,219 @@
+//! A request in the schedule. It owns all that it needs to run and to be answered.
+
+use std::cell::Cell;
+use std::hash::BuildHasher as _;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+use smallvec::SmallVec;
+
+use super::plan::{Profile, Span};
+use crate::command::{CommandSpec, Handling};
+use crate::config::MultiKey;
+use crate::resp::{Proto, ReplyWriter, Request};
+use crate::route::{Place, Routed};
+use crate::session::executor::Executor;
+use crate::session::order::Class;
+use crate::session::queue::Element;
+use crate::session::rescue;
+use crate::session::script::call::{ScriptCall, may_publish};
+use crate::session::split;
+use crate::session::wake::{Effect, Writer};
+use crate::session::window::Window;
+use crate::topology::SlotMap;
+use crate::txn::{ExecError, part};
+use crate::upstream::Upstreams;
+
+/// A command, or the commands of an EXEC.
+pub(in crate::session) struct Job {
+    pub(super) elements: Vec<Element>,
+    pub(super) is_exec: bool,
+    /// Set for a script of one participant.
+    pub(super) call: Option<ScriptCall>,
+    pub(super) profile: Profile,
+    pub(super) writes: bool,
+    pub(super) stage: Cell<Stage>,
+    /// The [placement](crate::topology::Moves::placement) by which it was routed.
+    pub(super) placement: u64,
+    /// The memory that it needs while it runs.
+    pub(in crate::session) weight: usize,
+    /// Its reply goes to this entry of the window.
+    pub(super) ticket: u64,
+    window: Rc<Window>,
+    proto: Proto,
+}
+
+/// How far a job is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    Waiting,
+    /// A round has it. If that ends without it, nothing was applied, and it waits again.
+    Running,
+    /// Nothing was applied, and it has to run exclusively, where it gets its own verdict and all the memory that its client may have.
+    Apart,
+    Answered,
+}
+
+impl Job {
+    /// The job for the next entry of `window`. `None` if the request is large, or has to run exclusively for another reason.
+    pub(in crate::session) fn new(executor: &Executor, window: &Rc<Window>, elements: Vec<Element>, is_exec: bool) -> Option<Self> {
+        let (context, map) = (&executor.context, executor.context.upstreams.map());
+        let requests = || elements.iter().flat_map(Element::requests);
+        let mut keys: SmallVec<[u64; 4]> =
+            elements.iter().flat_map(Element::keys).take(KEYS_MAX + 1).map(|(_, name)| key_id(&map, name)).collect();
+        let (count, bytes) = (keys.len(), requests().map(|(_, request)| request.bytes().len()).sum::<usize>());
+        (count <= KEYS_MAX && bytes <= BYTES_MAX).then_some(())?;
+        keys.dedup();
+        let call = match &elements[..] {
+            [Element::Single(script)] if script.is_script() && !is_exec => Some(ScriptCall::new(executor, script)?),
+            _ => None,
+        };
+        let span = span(executor, &elements, is_exec)?;
+        let writes = match (&call, &elements[..]) {
+            (Some(call), _) => call.link.writes(),
+            (None, [Element::CrossShardCommand(command)]) => command.writes(),
+            (None, _) => span == Span::Published || elements.iter().flat_map(Element::commands).any(Routed::writes),
+        };
+        let class = match &elements[..] {
+            [Element::Local(_)] => Class::MESSAGE,
+            [Element::Single(plain)] if call.is_none() && !is_exec => Class::of(plain.spec, writes),
+            _ => Class::ATOMIC,
+        };
+        let publishes = match (&call, &elements[..]) {
+            (Some(call), _) => call.publishes,
+            (None, [Element::CrossShardCommand(script)]) if script.is_script() => {
+                may_publish(&context.known_text(script.spec, &script.request)?.1, &script.request)
+            }
+            (None, _) => span == Span::Published,
+        };
+        let profile = Profile {
+            class,
+            keys,
+            span,
+            publishes,
+            is_confined: !matches!(span, Span::Computed(_) | Span::Serving(_)) && call.as_ref().is_none_or(|call| call.is_confined),
+            may_copy: !matches!(span, Span::Serving(_))
+                && call.as_ref().is_none_or(ScriptCall::may_copy)
+                && requests().all(|(spec, _)| !tells_of_server(spec)),
+        };
+        let (stage, placement, weight) = (Cell::new(Stage::Waiting), context.barrier.placement(), bytes + (count + 1) * KEY_BYTES);
+        let (ticket, window, proto) = (window.next(), Rc::clone(window), executor.proto);
+        Some(Self { elements, is_exec, call, profile, writes, stage, placement, weight, ticket, window, proto })
+    }
+
+    /// Whether it is a script that may publish.
+    pub(in crate::session) fn is_publishing_script(&self) -> bool {
+        self.profile.publishes && self.profile.class == Class::ATOMIC
+    }
+
+    /// Its commands for participants.
+    pub(super) fn commands(&self) -> impl Iterator<Item = &Routed> + Clone {
+        self.elements.iter().flat_map(Element::commands)
+    }
+
+    /// The places of its keys.
+    pub(super) fn places(&self) -> impl Iterator<Item = &Place> {
+        self.elements.iter().flat_map(Element::keys).map(|(place, _)| place)
+    }
+
+    /// The request, if it is a message.
+    pub(super) fn message(&self) -> Option<Request> {
+        if let [Element::Local(message)] = &self.elements[..] { Some(message.request.clone()) } else { None }
+    }
+
+    /// Answers it with as many of `replies` as it has commands.
+    pub(super) fn answer(&self, replies: &mut impl Iterator<Item = Bytes>) {
+        let mut pieces = Vec::with_capacity(self.elements.len() + 1);
+        if self.is_exec {
+            pieces.push(self.written(|reply| reply.array(self.elements.len())));
+        }
+        for element in &self.elements {
+            match element {
+                Element::Split(plan) => {
+                    pieces.extend(split::merge(plan, &Vec::from_iter(replies.by_ref().take(plan.commands.len())), self.proto));
+                }
+                _ => pieces.extend(replies.next()),
+            }
+        }
+        self.finish(&pieces);
+    }
+
+    /// Answers it with `error`.
+    pub(super) fn fail(&self, error: &ExecError, upstreams: &Upstreams) {
+        let write = if self.is_exec { rescue::transaction } else { rescue::exec };
+        self.finish(&[self.written(|reply| write(reply, error, upstreams))]);
+    }
+
+    fn finish(&self, pieces: &[Bytes]) {
+        assert_eq!(self.stage.replace(Stage::Answered), Stage::Running, "a job is answered once, by the round that has it");
+        self.window.answer(self.ticket, pieces);
+    }
+
+    fn written(&self, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Bytes {
+        let mut out = Vec::new();
+        write(&mut ReplyWriter::new(&mut out, self.proto));
+        out.into()
+    }
+}
+
+impl Writer for &[Rc<Job>] {
+    fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)> {
+        self.iter().flat_map(|job| job.commands()).flat_map(move |command| command.affected(effect))
+    }
+}
+
+/// The number by which a [`Profile`] knows the key `name`. Keys with the same one only keep their order unnecessarily.
+pub(super) fn key_id(map: &SlotMap, name: &[u8]) -> u64 {
+    FixedState::default().hash_one(map.affinity().group(name).unwrap_or(name))
+}
+
+/// Where and how `elements` run. `None` if only a session can run them.
+fn span(executor: &Executor, elements: &[Element], is_exec: bool) -> Option<Span> {
+    let (context, commands) = (&executor.context, || elements.iter().flat_map(Element::commands));
+    let shards = elements.iter().flat_map(Element::keys).fold(0, |bits: u64, (place, _)| bits | 1 << (place.shard.index() % 64));
+    match elements {
+        _ if is_exec => {}
+        [Element::Local(_)] => return Some(Span::Published),
+        [Element::CrossShardCommand(command)] => {
+            return (command.is_script() || !tells_of_server(command.spec)).then_some(Span::Computed(shards));
+        }
+        [Element::Single(script)] if script.is_script() => {
+            return Some(if context.serves(script) { Span::Serving(script.place) } else { Span::Chained(script.place) });
+        }
+        [Element::Split(plan)] => match context.multi_key(plan.commands.first()?.spec) {
+            MultiKey::Reject => return None,
+            MultiKey::Split if !commands().any(|part| context.serves(part)) => return Some(Span::Scattered),
+            MultiKey::Split | MultiKey::Atomic => {}
+        },
+        _ => {}
+    }
+    // As at one server, blocked clients are served before the next command runs.
+    let is_plain = |command: &Routed| !command.is_script() && !command.keys.is_empty() && !context.serves(command);
+    (elements.iter().all(|element| !element.commands().is_empty()) && commands().all(is_plain)).then_some(())?;
+    let (place, writes) = (commands().next()?.place, commands().any(Routed::writes));
+    let needs_replicas = is_exec && context.config.transactions.wait.is_required();
+    Some(match (commands().all(|command| command.place == place), writes) {
+        (true, true) if needs_replicas || !commands().all(|command| part::reply_survives_lua(command, executor.proto)) => {
+            Span::Native(place)
+        }
+        (true, _) => Span::Chained(place),
+        (false, true) => Span::Transaction(shards),
+        (false, false) => Span::Snapshot(shards),
+    })
+}
+
+/// Whether a command may tell a copy from the key itself, or has a cheaper way over shards than copies.
+fn tells_of_server(spec: &CommandSpec) -> bool {
+    matches!(spec.handling, Handling::Learnt(_) | Handling::Move)
+        || matches!(spec.name, "dump" | "touch" | "msetnx" | "xread" | "xreadgroup" | "sort" | "sort_ro")
+        || spec.name.ends_with("scan")
+        || spec.name.contains('|')
+}
+
+/// A larger request fills its round trips by itself.
+const KEYS_MAX: usize = 128;
+const BYTES_MAX: usize = 64 * 1024;
+
+/// A job, or a key that is routed and locked.
+const KEY_BYTES: usize = 768;

@@ -1,0 +1,193 @@
+//! Runs jobs that travel together, and decides whose fate an error is.
+
+use std::pin::pin;
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::job::{Job, Stage};
+use super::plan::Span;
+use super::share::Share;
+use crate::clients::budget::Claim;
+use crate::metrics::Counter;
+use crate::resp::error_reply;
+use crate::session::executor::Executor;
+use crate::session::paused::or_detour;
+use crate::session::queue::Element;
+use crate::session::rescue;
+use crate::session::script::call::{Chained, Ran};
+use crate::txn::chain::{self, Form, Link};
+use crate::txn::{ExecError, Executed};
+use crate::upstream::reply_room::{self, ReplyRoom as _};
+
+/// Jobs of one client in their order, while they run.
+pub(super) struct Unit<'a> {
+    pub(super) executor: &'a Executor,
+    pub(super) jobs: &'a [Rc<Job>],
+    share: Rc<Share>,
+}
+
+impl<'a> Unit<'a> {
+    /// If it `may_drop` reads half way, they get less memory.
+    pub(super) fn new(executor: &'a Executor, jobs: &'a [Rc<Job>], claim: &Rc<Claim>, may_drop: bool) -> Self {
+        let reads_max = (may_drop && !jobs.iter().any(|job| job.writes)).then_some(READ_BYTES_MAX * jobs.len());
+        Self { executor, jobs, share: Share::new(claim, reads_max) }
+    }
+
+    /// Runs `work` within the unit's memory. Reads that lack memory, or that a paused shard holds back, are left to run exclusively.
+    pub(super) async fn supervise(&self, work: impl Future<Output = ()>) {
+        let work = pin!(reply_room::within(Rc::<Share>::clone(&self.share), work));
+        if !self.share.is_for_reads() {
+            return work.await;
+        }
+        let is_paused = async || {
+            let places = self.jobs.iter().flat_map(|job| job.places()).copied();
+            self.executor.context.is_any_paused(places, self.executor.proto).await.then(|| set_apart(self.jobs))
+        };
+        tokio::select! {
+            biased;
+            () = self.share.refusal.notified() => set_apart(self.jobs),
+            () = or_detour(work, is_paused) => {}
+        }
+    }
+
+    /// Runs jobs of one span.
+    pub(super) async fn run(&self) {
+        match self.jobs[0].profile.span {
+            Span::Published => Box::pin(self.publish()).await,
+            Span::Computed(_) => Box::pin(self.compute()).await,
+            _ if self.jobs.iter().any(|job| job.call.is_some()) => Box::pin(self.chain()).await,
+            span => {
+                let replies = self.executor.context.writing(&mut { self.jobs }, async |_| self.commands(span).await).await;
+                self.conclude(replies);
+            }
+        }
+    }
+
+    async fn commands(&self, span: Span) -> Result<Vec<Bytes>, ExecError> {
+        let Executor { context, proto, .. } = self.executor;
+        let (engine, proto) = (&context.engine, *proto);
+        let mut commands = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).cloned());
+        let has_exec = self.jobs.iter().any(|job| job.is_exec);
+        match span {
+            _ if has_exec || matches!(span, Span::Transaction(_)) => {
+                let replies = replies_of(Box::pin(engine.exec(commands, proto, None)).await)?;
+                self.jobs.iter().filter_map(|job| counter(job)).skip(1).for_each(|counter| context.counts.count(counter));
+                Ok(replies)
+            }
+            Span::Snapshot(_) => Box::pin(engine.snapshots.read_with_others(commands, proto)).await,
+            Span::Scattered => Box::pin(engine.scatter(commands, proto)).await,
+            _ if commands.len() > 1 => Box::pin(engine.batch(&commands, proto)).await,
+            _ if context.is_strict() => Box::pin(engine.scatter(commands, proto)).await,
+            _ => Box::pin(engine.single(commands.remove(0), proto, false)).await.map(|reply| vec![reply]),
+        }
+    }
+
+    /// Runs any jobs as one computation on copies.
+    pub(super) async fn compute(&self) {
+        let Executor { context, proto, caller, .. } = self.executor;
+        let commands = self.jobs.iter().flat_map(|job| &job.elements).flat_map(Element::spread).collect();
+        self.conclude(replies_of(context.compute(commands, &mut None, *proto, caller.clone()).await));
+    }
+
+    async fn publish(&self) {
+        let Executor { context, proto, .. } = self.executor;
+        let messages = Vec::from_iter(self.jobs.iter().filter_map(|job| job.message()));
+        self.jobs.iter().zip(context.publish(&messages, *proto).await).for_each(|(job, result)| self.deliver(job, result));
+    }
+
+    /// Sends one chain. The jobs that it does not reach wait again.
+    async fn chain(&self) {
+        let Executor { context, caller, .. } = self.executor;
+        let chained = self.jobs.iter().map(|job| match &job.call {
+            Some(call) => Chained::Script(call),
+            None => Chained::Commands(Link::of_commands(job.commands().cloned().collect())),
+        });
+        let mut chained = Vec::from_iter(chained);
+        chained.truncate(chain::reach(chained.iter().map(Chained::link)));
+        let mut sent = &self.jobs[..chained.len()];
+        let Ran { replies, messages, strayed } =
+            match context.writing(&mut sent, async |_| self.executor.advance(&chained, None, Form::Digest).await).await {
+                Ok(ran) => ran,
+                // No chain runs on a full server, but the script alone may.
+                Err(ExecError::Refused(_)) => return set_apart(sent),
+                Err(error) => return self.fail(sent, &error),
+            };
+        context.pass_on(messages.concat(), caller.as_deref()).await;
+        let next = sent.get(replies.len());
+        for (job, replies) in sent.iter().zip(replies) {
+            counter(job).into_iter().for_each(|counter| context.counts.count(counter));
+            job.answer(&mut replies.into_iter());
+        }
+        if let Some((job, (script, run))) = next.zip(strayed) {
+            self.deliver(job, Box::pin(self.executor.script_after(script, Some(run))).await);
+        }
+    }
+
+    pub(super) fn deliver(&self, job: &Job, result: Result<Bytes, ExecError>) {
+        match result {
+            Ok(reply) => job.answer(&mut [reply].into_iter()),
+            Err(error) => job.fail(&error, &self.executor.context.upstreams),
+        }
+    }
+
+    /// Gives each job its share of the `replies` to all commands.
+    pub(super) fn conclude(&self, replies: Result<Vec<Bytes>, ExecError>) {
+        match replies {
+            Ok(replies) => {
+                let mut replies = replies.into_iter();
+                self.jobs.iter().for_each(|job| job.answer(&mut replies));
+            }
+            Err(error) => self.fail(self.jobs, &error),
+        }
+    }
+
+    /// Answers those of `jobs` whose own fate `error` is. The others have changed nothing, and run again.
+    fn fail(&self, jobs: &[Rc<Job>], error: &ExecError) {
+        let context = &self.executor.context;
+        let is_outage = matches!(error, ExecError::Unreachable) || matches!(error, ExecError::Refused(text) if rescue::is_unsent(text));
+        let is_ill = |job: &Job| is_outage && job.places().any(|place| !context.engine.shards.is_well(place.shard));
+        let is_final = may_be_applied(error) || jobs.len() == 1 && (!self.share.was_refused() || jobs[0].profile.span == Span::Scattered);
+        for job in jobs {
+            if is_final || is_ill(job) {
+                job.fail(error, &context.upstreams);
+            } else {
+                job.stage.set(Stage::Apart);
+            }
+        }
+    }
+}
+
+/// Whether commands may have taken effect although they ended with `error`.
+pub(super) fn may_be_applied(error: &ExecError) -> bool {
+    match error {
+        ExecError::LockWait | ExecError::Unreachable | ExecError::Refused(_) => false,
+        ExecError::Rejected(text) => text == error_reply::COMPUTED_NOT_TAKEN,
+        _ => true,
+    }
+}
+
+/// Leaves those of `jobs` that are not answered to run exclusively.
+pub(super) fn set_apart(jobs: &[Rc<Job>]) {
+    jobs.iter().filter(|job| job.stage.get() == Stage::Running).for_each(|job| job.stage.set(Stage::Apart));
+}
+
+/// The counter of committed transactions that `job` would raise if it ran alone.
+pub(super) fn counter(job: &Job) -> Option<Counter> {
+    match job.profile.span {
+        Span::Transaction(_) => Some(Counter::TwoPhaseCommitted),
+        Span::Chained(_) | Span::Native(_) if job.is_exec => Some(Counter::OnePhaseCommitted),
+        _ => None,
+    }
+}
+
+fn replies_of(executed: Result<Executed, ExecError>) -> Result<Vec<Bytes>, ExecError> {
+    match executed? {
+        Executed::Replies(replies) => Ok(replies),
+        // Nothing is watched.
+        Executed::WatchBroken => Err(ExecError::LockWait),
+    }
+}
+
+/// The room for the replies to one read that runs beside others.
+const READ_BYTES_MAX: usize = 256 * 1024;

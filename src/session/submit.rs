@@ -1,0 +1,117 @@
+//! Hands requests to the [scheduler](super::schedule), and drives it.
+
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use super::dispatch::Step;
+use super::order::Class;
+use super::queue::Element;
+use super::schedule::{Job, Schedule};
+use super::window::{Room, Sent};
+use super::{Mode, Pending, Session};
+use crate::clients::state::ReplyMode;
+use crate::command::Handling;
+use crate::config::PipelineOrder;
+
+impl Session {
+    /// Hot: whether the fast path may send a request of `class` now. If so, this notes what will have to follow it.
+    #[inline(always)]
+    pub(super) fn may_pass(&mut self, class: Class) -> bool {
+        let may = !self.barred.contains(class) || self.unbar();
+        self.barred |= class.followers(self.order);
+        may
+    }
+
+    /// Whether all requests have ended that others had to follow.
+    #[inline(never)]
+    fn unbar(&mut self) -> bool {
+        let has_ended = if self.order == PipelineOrder::All { self.window.is_settled() } else { !self.window.has_writes() };
+        let is_clear = has_ended && self.schedule.is_none();
+        if is_clear {
+            self.barred = Class::empty();
+        }
+        is_clear
+    }
+
+    /// Like [`submit`](Self::submit), for a request of `class` that may not [pass](Self::may_pass).
+    #[cold]
+    pub(super) fn submit_barred(&mut self, pending: Pending, class: Class) -> Step {
+        // Otherwise a busy connection would never get back to the fast path.
+        let unordered = match self.order {
+            PipelineOrder::None => [Class::ATOMIC.complement(); 3],
+            PipelineOrder::Transactions => [Class::WRITE, Class::PUSH, Class::MESSAGE].map(|kind| kind | Class::READ),
+            PipelineOrder::All => [Class::MESSAGE; 3],
+        };
+        let drains =
+            |schedule: &Schedule| schedule.is_running() && unordered.iter().any(|set| set.contains(class) && schedule.has_only(*set));
+        if self.schedule.as_deref().is_some_and(drains) { Step::Stalled(pending) } else { self.submit(pending) }
+    }
+
+    /// Makes a job of `pending`, which has keys or is a message or EXEC. With nothing before or behind it, it runs exclusively instead.
+    pub(super) fn submit(&mut self, pending: Pending) -> Step {
+        let jobs = self.schedule.as_ref().map_or(0, |schedule| schedule.len());
+        if self.is_idle() && !self.is_followed || self.client.reply_mode != ReplyMode::On || !self.window.has_room_for_replies(jobs) {
+            return Step::Alone(pending);
+        }
+        let fits = |job: &Job| {
+            // What a script publishes to its own client must follow its reply.
+            !(job.is_publishing_script() && self.client.profile.subscriptions.any())
+                && self.schedule.as_ref().is_none_or(|schedule| schedule.weight() < WEIGHT_MAX)
+                && self.claim.grow(self.held() + job.weight)
+        };
+        let Some(job) = self.job(&pending).filter(fits) else { return Step::Alone(pending) };
+        let sent = self.leave_multi().map_or(Sent::Command(pending.request), Sent::Transaction);
+        self.window.push_scheduled(sent);
+        self.schedule.get_or_insert_with(|| Box::new(Schedule::new(Rc::clone(&self.window), Rc::clone(&self.claim)))).push(job);
+        self.barred = Class::all();
+        self.leave_replicas();
+        Step::Sent
+    }
+
+    fn job(&self, pending: &Pending) -> Option<Job> {
+        let elements = match &self.mode {
+            Mode::Multi(queue) => {
+                let is_plain = self.watch.is_none() && self.client.profile.tracking.is_none() && !self.context.monitors.is_any();
+                let is_ready = !queue.is_aborted && queue.placement == self.context.barrier.placement();
+                (is_plain && is_ready && queue.bytes <= REQUEST_BYTES_MAX).then(|| queue.elements.clone())?
+            }
+            Mode::Plain if pending.request.bytes().len() > REQUEST_BYTES_MAX => return None,
+            Mode::Plain if pending.spec.handling == Handling::PubSub => vec![Element::Local(pending.clone())],
+            Mode::Plain => vec![self.context.routed_element(pending.clone(), self.client.profile.db).ok()?],
+        };
+        Job::new(&self.executor(), &self.window, elements, matches!(self.mode, Mode::Multi(_)))
+    }
+
+    /// Whether nothing is in flight or scheduled.
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.window.len() == 0 && self.schedule.is_none()
+    }
+
+    /// Lets the jobs go on, and begins those whose turn has come. Called when the session has dispatched all that it can, so that they
+    /// begin together. Whatever the session has to do then wakes its task again.
+    pub(super) fn poll_schedule(&mut self, cx: &mut Context<'_>) {
+        let Some(mut schedule) = self.schedule.take() else { return };
+        self.register(cx);
+        let before = schedule.len();
+        while schedule.poll_rounds(cx)
+            && self.window.is_settled()
+            && !self.window.is_again()
+            && self.window.room_again() != Room::None
+            && !self.client.is_killed()
+            && let Poll::Ready(running) = self.context.barrier.poll_enter(cx)
+        {
+            schedule.begin_round(self.executor(), running);
+        }
+        if schedule.len() < before {
+            cx.waker().wake_by_ref();
+        }
+        self.schedule = Some(schedule).filter(|schedule| schedule.is_running() || schedule.len() > 0 && !self.client.is_killed());
+    }
+}
+
+/// Routing a larger request twice would cost more than a job could save.
+const REQUEST_BYTES_MAX: usize = 64 * 1024;
+
+/// While the jobs of a connection weigh more, its next request waits.
+const WEIGHT_MAX: usize = 1024 * 1024;
