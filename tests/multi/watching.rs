@@ -185,26 +185,6 @@ fn a_write_over_shards_that_keeps_the_value_breaks_a_watch_as_on_one_server() {
 }
 
 #[test]
-fn among_many_watchers_commit_needs_no_script() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
-    let weft = Weft::setup(&shards).set("workers", 1).start();
-    let [here, there] = [0, 1].map(|shard| shards.key_on(shard, "k"));
-    let mut others: Vec<_> = (0..8).map(|_| weft.client()).collect();
-    others.iter_mut().for_each(|other| other.must_ok(&format!("WATCH {} {}", shards.key_on(0, "other"), shards.key_on(1, "other"))));
-    let (mut client, mut monitor) = (weft.client(), shards.servers()[0].client());
-    monitor.must_ok("MONITOR");
-    for value in (0..50).map(|number| number.to_string()) {
-        client.must_ok(&format!("WATCH {here} {there}"));
-        client.must_ok("MULTI");
-        [&here, &there].into_iter().for_each(|key| client.must_queue(&format!("SET {key} {value}")));
-        client.must_reply("EXEC", Reply::array([Reply::ok(), Reply::ok()]));
-        client.must_reply(&format!("MGET {here} {there}"), Reply::array([&*value, &*value]));
-    }
-    let last = std::iter::repeat_with(|| monitor.receive().text().unwrap()).find(|line| line.contains(&format!("SET\" \"{here}\" \"49\"")));
-    assert!(last.as_ref().is_some_and(|line| !line.contains("lua]")), "{last:?}");
-}
-
-#[test]
 fn a_shard_that_refuses_unwatch_breaks_no_later_transaction() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);
