@@ -51,12 +51,15 @@ def applications(packages):
         return ["ruby", "-e", f"require '{name}'; require '{name}/version'; puts {module}::VERSION"]
 
     node = ["env", f"NODE_PATH={packages}/node/node_modules", "node"]
+    bullmq = ["env", f"NODE_PATH={packages}/bullmq/node_modules", "node"]
     redisson = ["java", HERE / "WithRedisson.java"]
     return {
         "bullmq": Application([HERE / "with_bullmq.sh", packages / "bullmq"], of_node("bullmq", "bullmq")),
+        "bullmq-bulk": Application([*bullmq, HERE / "with_bullmq_bulk.js"], of_node("bullmq", "bullmq")),
         "bull": Application([*node, HERE / "with_bull.js"], of_node("bull")),
         "bee-queue": Application([*node, HERE / "with_bee_queue.js"], of_node("bee-queue")),
         "socket.io": Application([*node, HERE / "with_socket_io.js"], of_node("socket.io")),
+        "rate-limit-redis": Application([*node, HERE / "with_rate_limit.js"], of_node("rate-limit-redis")),
         "django-cacheops": Application([python, HERE / "with_cacheops.py"], of_python("django-cacheops")),
         "channels_redis": Application([python, HERE.parent / "channels_redis/drive.py"], of_python("channels_redis")),
         "limits": Application([python, HERE / "with_limits.py"], of_python("limits")),
