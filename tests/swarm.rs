@@ -6,6 +6,7 @@
 //! | what must hold | what checks it |
 //! |---|---|
 //! | some order on a plain server explains every reply and the final data | [`orders`] for short programs, [`histories`] for long ones |
+//! | that order keeps what `pipeline_order` promises | [`orders`] |
 //! | no partition, and no failover that loses writes, tears a transaction | [`marks`] |
 //! | a request on healthy, unlocked keys succeeds promptly, whatever else is ill | [`bystanders`] |
 //! | every request is answered within its time-outs | [`stage`] |
@@ -99,6 +100,22 @@ fn a_backup_is_one_instant_of_a_history() {
 #[test]
 fn a_history_goes_through_a_migration_without_an_error() {
     must_hold(&World::named(1, "Histories,SeveralWefts,Migration"), Length::Usual);
+}
+
+#[test]
+fn pipelines_keep_the_order_of_each_setting() {
+    let mut tally = Tally::default();
+    for features in ["Delay", "OrderAll,Cluster,Delay", "OrderNone"] {
+        tally.add(must_hold(&World::named(1, &format!("InFlight,SeveralWefts,{features}")), Length::Usual));
+    }
+    assert!(tally.of(Count::Heard) > 0, "no message is judged\n{tally}");
+}
+
+/// Checks the test itself: it finds requests that pass each other.
+#[test]
+fn a_weft_that_keeps_less_order_is_noticed() {
+    must_be_unexplained("Disorder,InFlight,SeveralWefts,Delay,OrderAll");
+    must_be_unexplained("Disorder,InFlight,SeveralWefts,Delay");
 }
 
 /// Checks the test itself: its failovers lose what weft does not wait for.

@@ -1,6 +1,7 @@
 //! The clients of a world with lossy failovers, partitions or outages. Only transactions over shards write: weft protects only those.
 //!
 //! Each transaction leaves a mark of its own at each of its shards. So the final data shows whether it is whole, absent or torn.
+//! A list also shows whether the transactions of a pipeline have kept their order.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -11,13 +12,15 @@ use fastrand::Rng;
 use crate::finding::{Finding, Kind};
 use crate::histories::history::Outcome;
 use crate::rig::{Rig, info};
-use crate::stage::{Line, RETRY, Stage};
+use crate::stage::{RETRY, Stage};
 use crate::support::Reply;
 use crate::tally::{Count, Tally};
 use crate::told;
+use crate::world::Feature::InFlight;
 
 /// A transaction, and what its client was told.
 pub(crate) struct Transaction {
+    client: usize,
     mark: String,
     form: Form,
     /// Each key with the index of its shard. No two have the same shard.
@@ -64,23 +67,28 @@ fn client(stage: &Stage<'_>, tags: &[Vec<String>], round: u32, number: usize, mu
         let Some(mut line) = stage.connect(rng.usize(..stage.world.wefts()), &[]) else { continue };
         let mut is_open = true;
         while is_open && goes_on() {
-            let mark = format!("{round}-{number}-{}", sent.len());
-            let name = if form == Form::Push { round.to_string() } else { mark.clone() };
-            let key = |(shard, tags): (usize, &Vec<String>)| (shard, format!("{{{}}}{name}", tags[rng.usize(..TAGS)]));
-            let mut keys: Vec<_> = tags.iter().enumerate().map(key).collect();
-            rng.shuffle(&mut keys);
-            keys.truncate(rng.usize(2..=keys.len()));
-            let mut transaction = Transaction { mark, form, keys, reply: None };
-            transaction.send(&mut line);
-            is_open = transaction.reply.is_some();
-            match transaction.reply {
-                None | Some(Reply::Error(_)) => sleep(RETRY),
-                Some(_) => drop(stage.marked.fetch_add(1, Ordering::Relaxed)),
+            let (first, depth) = (sent.len(), if stage.world.has(InFlight) && number.is_multiple_of(2) { rng.usize(1..=6) } else { 1 });
+            for serial in first..first + depth {
+                let mark = format!("{round}-{number}-{serial}");
+                let name = if form == Form::Push { round.to_string() } else { mark.clone() };
+                let key = |(shard, tags): (usize, &Vec<String>)| (shard, format!("{{{}}}{name}", tags[rng.usize(..TAGS)]));
+                let mut keys: Vec<_> = tags.iter().enumerate().map(key).collect();
+                rng.shuffle(&mut keys);
+                keys.truncate(rng.usize(2..=keys.len()));
+                sent.push(Transaction { client: number, mark, form, keys, reply: None });
             }
-            sent.push(transaction);
-            if stage.world.has_network() {
-                // Such a round lasts for seconds, and bystanders must not queue behind a full load.
-                sleep(RETRY * rng.u32(..8));
+            let mut replies = line.call(&sent[first..].iter().flat_map(Transaction::commands).collect::<Vec<_>>()).into_iter();
+            for transaction in &mut sent[first..] {
+                transaction.reply = replies.nth(transaction.commands().len() - 1).map(|(reply, _)| reply);
+                is_open = transaction.reply.is_some();
+                match transaction.reply {
+                    None | Some(Reply::Error(_)) => sleep(RETRY),
+                    Some(_) => drop(stage.marked.fetch_add(1, Ordering::Relaxed)),
+                }
+                if stage.world.has_network() {
+                    // Such a round lasts for seconds, and bystanders must not queue behind a full load.
+                    sleep(RETRY * rng.u32(..8));
+                }
             }
         }
     }
@@ -91,9 +99,9 @@ fn client(stage: &Stage<'_>, tags: &[Vec<String>], round: u32, number: usize, mu
 pub(crate) fn judge(sent: &[Transaction], stage: &Stage<'_>, rig: &Rig<'_>, tally: &mut Tally) -> Result<(), Finding> {
     rig.settle()?;
     let mut shards: Vec<_> = rig.servers.shards.servers().iter().map(|server| server.client()).collect();
-    let (mut values, mut wrong) = (HashMap::new(), Vec::new());
+    let (mut values, mut latest, mut wrong) = (HashMap::new(), HashMap::new(), Vec::new());
     for transaction in sent {
-        let Transaction { mark, form, keys, reply } = transaction;
+        let Transaction { client, mark, form, keys, reply } = transaction;
         let places = keys.iter().map(|(shard, key)| {
             let read = if *form == Form::Push { format!("LRANGE {key} 0 -1") } else { format!("GET {key}") };
             transaction.places_in(values.entry(key).or_insert_with(|| shards[*shard].call(&read)))
@@ -105,6 +113,9 @@ pub(crate) fn judge(sent: &[Transaction], stage: &Stage<'_>, rig: &Rig<'_>, tall
         tally.count(Count::AcrossShards, usize::from(outcome == Some(Outcome::Committed)));
         if !outcome.is_some_and(|outcome| transaction.fits(outcome, &places)) {
             wrong.push(format!("  {form:?} {mark} at {keys:?} was answered {reply:?}, and its marks are at {places:?}"));
+        } else if outcome == Some(Outcome::Committed) {
+            let passed = keys.iter().zip(&places).filter(|(key, at)| latest.insert((client, *key), at[0]) > Some(at[0]));
+            wrong.extend(passed.map(|(key, _)| format!("  {mark} has passed an earlier transaction of its client at {key:?}")));
         }
     }
     if !wrong.is_empty() {
@@ -119,16 +130,15 @@ pub(crate) fn judge(sent: &[Transaction], stage: &Stage<'_>, rig: &Rig<'_>, tall
 }
 
 impl Transaction {
-    fn send(&mut self, line: &mut Line<'_>) {
+    fn commands(&self) -> Vec<Vec<&str>> {
         let (keys, mark) = (self.keys.iter().map(|(_, key)| key.as_str()), self.mark.as_str());
-        let commands: Vec<Vec<&str>> = match self.form {
+        match self.form {
             Form::Set => vec![["MSET"].into_iter().chain(keys.flat_map(|key| [key, mark])).collect()],
             form => {
                 let writes = keys.map(|key| if form == Form::Push { vec!["RPUSH", key, mark] } else { vec!["INCRBY", key, "1"] });
                 [vec!["MULTI"]].into_iter().chain(writes).chain([vec!["EXEC"]]).collect()
             }
-        };
-        self.reply = line.call(&commands).into_iter().nth(commands.len() - 1).map(|(reply, _)| reply);
+        }
     }
 
     /// `None` for an error that has no reason in this world.

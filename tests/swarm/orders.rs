@@ -3,6 +3,8 @@
 //! A few clients [`play`] a random [`program`] with keys of its own. When the round is over, another client reads all of these keys. Each
 //! request becomes a [`step`]. Then [`search`] looks for an order of the steps that agrees with real time, and in which a [`plain`] server
 //! gives exactly these replies. If there is none, weft has given replies that a single Redis could not give.
+//!
+//! The order must also keep the [`precedence`] among the requests of each pipeline.
 
 mod account;
 mod commands;
@@ -11,6 +13,7 @@ mod listings;
 mod normal;
 mod plain;
 mod play;
+mod precedence;
 mod program;
 mod search;
 mod step;
@@ -30,12 +33,12 @@ use crate::rig::{Rig, ask};
 use crate::stage::Stage;
 use crate::support::Reply;
 use crate::tally::{Count, Tally};
-use crate::world::Feature::{Congestion, Crowd, Scripts, Teams};
+use crate::world::Feature::{Congestion, Crowd, InFlight, Scripts, Teams};
 use crate::world::World;
 use commands::{LIBRARY, Menu};
 use limits::Circumstances;
 use plain::Plain;
-use play::{Actor, Request};
+use play::{Actor, Request, What};
 use program::Program;
 use search::Verdict;
 
@@ -62,7 +65,7 @@ impl<'a> Programs<'a> {
             let is_missing = |name: &&str| client.call(&["COMMAND", "INFO", name]) == Reply::Array(vec![Reply::Nil]);
             refusable.extend(templates::newer_names().filter(is_missing).map(str::to_owned));
         }
-        for server in rig.servers.shards.servers().iter().filter(|_| world.has(Scripts)) {
+        for server in rig.servers.shards.servers().iter().filter(|_| world.has_any(&[Scripts, InFlight])) {
             assert_eq!(ask(server.address(), &["FUNCTION", "LOAD", LIBRARY]), Some("swarm".into()));
         }
         rig.servers.heal();
@@ -77,8 +80,13 @@ impl<'a> Programs<'a> {
         let (bystanders, is_done) = (listings::write_bystanders(stage), AtomicBool::new(false));
         let team = |team: usize| {
             let (mut rng, mut plays) = (world.dice(&format!("team {team}"), stage.round), Vec::new());
+            let mut pipelines = world.dice(&format!("pipelines of team {team}"), stage.round);
             while (plays.is_empty() || !stage.is_over()) && !stage.is_spoilt() {
-                let program = Program::draw(world, menu, is_crowd, rng.fork());
+                let program = if world.has(InFlight) && !is_crowd && team < 3 && pipelines.u8(..4) > 0 {
+                    Program::of_pipelines(world, menu, pipelines.fork())
+                } else {
+                    Program::draw(world, menu, is_crowd, rng.fork())
+                };
                 let requests = play::play(&program, stage);
                 plays.push((program, requests));
                 // The pauses grow, so that a long event leaves few programs to judge.
@@ -117,6 +125,7 @@ impl<'a> Programs<'a> {
             is_certain &= !outcomes.contains(&Outcome::Unknown);
             tally.count(Count::Programs, 1);
             tally.count(Count::Operations, requests.len());
+            tally.count(Count::Heard, requests.iter().filter(|request| matches!(request.what, What::Heard(_))).count());
             tally.count(Count::Unknown, outcomes.iter().filter(|outcome| **outcome == Outcome::Unknown).count());
             tally.count(
                 Count::Unprovoked,

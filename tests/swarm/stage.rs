@@ -154,7 +154,17 @@ pub(crate) struct Line<'a> {
 impl Line<'_> {
     /// Sends `commands` in one write, and returns each reply with the time of its arrival. There are fewer if the connection breaks.
     pub(crate) fn call<A: AsRef<[u8]>>(&mut self, commands: &[Vec<A>]) -> Vec<(Reply, Duration)> {
-        self.send(commands);
+        self.call_in_bursts(commands, usize::MAX)
+    }
+
+    /// The same with `burst` commands in each write, so that some arrive while weft works on others.
+    pub(crate) fn call_in_bursts<A: AsRef<[u8]>>(&mut self, commands: &[Vec<A>], burst: usize) -> Vec<(Reply, Duration)> {
+        for (number, some) in commands.chunks(burst).enumerate() {
+            if number > 0 {
+                sleep(Duration::from_micros(500));
+            }
+            self.send(some);
+        }
         commands.iter().map_while(|command| self.receive(&String::from_utf8_lossy(command[0].as_ref()))).collect()
     }
 
@@ -162,6 +172,11 @@ impl Line<'_> {
         let bytes: Vec<u8> = commands.iter().flat_map(|command| encode(command.as_slice())).collect();
         // The error of a broken connection shows again at the first read.
         let _ = self.client.try_send_raw(bytes);
+    }
+
+    /// The bare connection, for a subscriber: no time-out promises it a message.
+    pub(crate) fn into_client(self) -> Client {
+        self.client
     }
 
     /// The reply to the command `name`.

@@ -30,6 +30,8 @@ pub(crate) enum Count {
     /// Commands and transactions of programs, and operations of histories.
     Operations,
     Unknown,
+    /// Messages of pipelines that a subscriber has heard.
+    Heard,
     /// Programs with an error of weft, although neither their world nor a starved machine gives it a reason for one.
     Unprovoked,
     /// Transactions of histories that committed on several shards.

@@ -63,6 +63,12 @@ pub(crate) enum Feature {
     TinyTimeouts,
     /// `isolation: relaxed`, which no seed draws.
     Relaxed,
+    /// `pipeline_order: all`.
+    OrderAll,
+    /// `pipeline_order: none`.
+    OrderNone,
+    /// The wefts have `pipeline_order: none`, whatever the checks demand. No seed draws it.
+    Disorder,
 
     /// The clients record long histories in place of short programs.
     Histories,
@@ -73,6 +79,8 @@ pub(crate) enum Feature {
     Resp3,
     SecondDatabase,
     Pipelines,
+    /// Clients keep up to dozens of requests of every kind in flight.
+    InFlight,
     Transactions,
     Watches,
     Scripts,
@@ -128,6 +136,15 @@ pub(crate) enum Event {
     Backup,
     /// `weft migrate` to other servers, and back.
     Migration,
+}
+
+/// The order that a weft promises for a pipeline: a value of `pipeline_order`, or what version 0.2.0 keeps without that setting.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Order {
+    None,
+    Release,
+    Transactions,
+    All,
 }
 
 impl World {
@@ -209,6 +226,15 @@ impl World {
 
     pub(crate) fn wefts(&self) -> usize {
         if self.has(SeveralWefts) { [2, 2, 3, 4][self.dice("wefts", 0).usize(..4)] } else { 1 }
+    }
+
+    pub(crate) fn order(&self, door: usize) -> Order {
+        match () {
+            () if self.has(Earlier) && door == 0 => Order::Release,
+            () if self.has(OrderAll) => Order::All,
+            () if self.has(OrderNone) => Order::None,
+            () => Order::Transactions,
+        }
     }
 
     /// The server of each shard. Redis 8 and Valkey form no cluster together.
@@ -320,10 +346,10 @@ const CHANCES: &[(Feature, u8)] = &[
     (Cluster, 55), (OneShard, 8), (Redis8, 30), (Valkey, 30), (Mixed, 15), (Replicas, 18), (Sentinel, 35), (Name, 50), (WaitReplicas, 30),
     (Eviction, 10), (MissingRight, 15), (Elections, 50),
     (SeveralWefts, 70), (Earlier, 15), (Forced, 55), (Eager, 10), (OneWorker, 40), (Roving, 15), (EagerMap, 45), (TinyLimits, 15), (TinyTimeouts, 12),
-    (EagerSweeper, 10), (Relaxed, 0), (NoWait, 0),
+    (EagerSweeper, 10), (Relaxed, 0), (NoWait, 0), (OrderAll, 30), (OrderNone, 30), (Disorder, 0),
     (Histories, 10), (Teams, 30), (Crowd, 30), (Resp3, 25), (SecondDatabase, 15), (Pipelines, 45), (Transactions, 70), (Watches, 60),
     (Scripts, 40), (Blocking, 40), (ShortLives, 25), (LargeValues, 12), (ManyKeys, 15), (OddBytes, 20), (SharedSlots, 30), (Keyspace, 30),
-    (Congestion, 12), (Keyless, 15), (NewCommands, 25), (Excerpts, 30),
+    (Congestion, 12), (Keyless, 15), (NewCommands, 25), (Excerpts, 30), (InFlight, 50),
     (With(Delay), 25), (With(Cut), 12), (With(WeftKilled), 10), (With(WeftDies), 10), (With(WeftStopped), 6), (With(WeftPaused), 10),
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
     (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
@@ -379,6 +405,7 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     (OneShard, &[Mixed, Histories]),
     (Valkey, &[Redis8]),
     (Sentinel, &[Name]),
+    (OrderAll, &[OrderNone]),
     // The release has faults of its own with these, which this program has mended.
     (Earlier, &[
         Mixed, MissingRight, Sentinel, Crowd, Watches, ShortLives, OddBytes, Keyless, NewCommands, Keyspace, With(MoveByKeys),
@@ -388,6 +415,7 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     (Histories, &[
         Mixed, Eviction, MissingRight, TinyLimits, TinyTimeouts, Teams, Crowd, Resp3, SecondDatabase, Pipelines, Transactions, Watches,
         Scripts, Blocking, ShortLives, LargeValues, ManyKeys, OddBytes, SharedSlots, Keyspace, Keyless, NewCommands, With(FullMemory),
+        InFlight,
     ]),
     // The reader of large values checks for no refusal, and takes part in no history.
     (TinyLimits, &[Congestion]),
@@ -432,7 +460,7 @@ const EXCLUDES_LAST: &[(Feature, &[Feature])] = &[
 fn each_feature_is_drawn_and_most_are_off() {
     let worlds: Vec<World> = (0..500).map(World::of).collect();
     for feature in Feature::all() {
-        assert_eq!(worlds.iter().any(|world| world.has(feature)), ![Relaxed, NoWait].contains(&feature), "{feature}");
+        assert_eq!(worlds.iter().any(|world| world.has(feature)), ![Relaxed, NoWait, Disorder].contains(&feature), "{feature}");
     }
     assert!(worlds.iter().all(|world| 2 * world.features().count() < CHANCES.len()));
     assert!(worlds.iter().all(|world| World::named(world.seed, &world.to_string()) == *world));

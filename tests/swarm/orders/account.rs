@@ -43,6 +43,9 @@ pub(super) fn finding(mut case: Case<'_>, impasse: Impasse, requests: &[Request]
     let (gist, answer) = match impasse.reply.filter(own) {
         Some(reply) => (due.commands.iter().map(Command::name).collect::<Vec<_>>().join(" "), show(&reply)),
         None if due.role == Role::Nil => ("EXEC answers nil".to_owned(), "an array".to_owned()),
+        None if due.after.iter().any(|earlier| !impasse.order.contains(earlier)) => {
+            ("a request passes another".to_owned(), "the same, but only before an earlier request of its pipeline".to_owned())
+        }
         None => ("a watch or an expiry is missed".to_owned(), "the same, but a watch breaks or a key expires first".to_owned()),
     };
     Finding::new(Kind::Unexplained, gist, format!("{text}{answer:.600}"))
@@ -53,7 +56,7 @@ fn simplify(case: &mut Case<'_>, mut impasse: Impasse, plain: &mut Plain) -> (Im
     let (began, mut needless) = (Instant::now(), BTreeSet::new());
     for index in (0..case.steps.len()).rev().take_while(|_| began.elapsed() < PATIENCE) {
         let step = &mut case.steps[index];
-        if step.is_inert && step.role == Role::Plain && index != impasse.due {
+        if step.is_inert && step.role == Role::Plain && !step.commands.is_empty() && index != impasse.due {
             let (request, commands) = (step.request, std::mem::take(&mut step.commands));
             let encoded = std::mem::take(&mut step.encoded);
             plain.begin(case.program.resp3);
@@ -78,6 +81,7 @@ fn asked(request: &Request) -> String {
             format!("{}MULTI; {}; EXEC", watches.collect::<String>(), commands.iter().map(spelt).collect::<Vec<_>>().join("; "))
         }
         What::List { is_scan } => if *is_scan { "SCAN" } else { "KEYS" }.to_owned(),
+        What::Heard(moment) => format!("PUBLISH, heard at {:.3} ms", moment.as_secs_f64() * 1_000.0),
         What::Count => "DBSIZE".to_owned(),
         What::Flush => "a flush".to_owned(),
     }

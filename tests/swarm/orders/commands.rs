@@ -126,7 +126,18 @@ impl Command {
             4 => ("EVALSHA", sha1_smol::Sha1::from(GENERIC).digest().to_string()),
             _ => ("FCALL", format!("run{suffix}")),
         };
-        let head = [format!("{name}{suffix}"), body, keys.len().to_string()].map(|word| word.as_str().into());
+        Self::call(format!("{name}{suffix}"), body, keys, arguments, inner)
+    }
+
+    /// The same as a script whose text shows each command, and where the name of each key comes from.
+    pub(super) fn legible_script(inner: Vec<Self>, declared: Keys) -> Self {
+        let keys: Vec<usize> = each(inner.iter().fold(0, |keys, command| keys | command.keys()) & declared).collect();
+        let mut arguments = Vec::new();
+        Self::call("EVAL".to_owned(), literal(&inner, &keys, &mut arguments), keys, arguments, inner)
+    }
+
+    fn call(name: String, body: String, keys: Vec<usize>, arguments: Vec<Word>, inner: Vec<Self>) -> Self {
+        let head = [name, body, keys.len().to_string()].map(|word| word.as_str().into());
         Self { words: head.into_iter().chain(keys.into_iter().map(Word::Key)).chain(arguments).collect(), inner }
     }
 }
@@ -150,10 +161,11 @@ pub(super) fn each(mut keys: Keys) -> impl Iterator<Item = usize> {
 fn literal(inner: &[Command], keys: &[usize], arguments: &mut Vec<Word>) -> String {
     arguments.clear();
     let mut word = |word: &Word| match word {
-        Word::Key(index) => format!(", KEYS[{}]", 1 + keys.iter().position(|key| key == index).expect("it is declared")),
+        Word::Key(index) if let Some(place) = keys.iter().position(|key| key == index) => format!(", KEYS[{}]", 1 + place),
         other => {
             arguments.push(other.clone());
-            format!(", ARGV[{}]", arguments.len())
+            // The name of an undeclared key is computed, as from a prefix.
+            format!(", ARGV[{}]{}", arguments.len(), if matches!(other, Word::Key(_)) { " .. ''" } else { "" })
         }
     };
     let call =

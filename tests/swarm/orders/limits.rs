@@ -11,7 +11,7 @@ use super::program::Program;
 use crate::histories::history::Outcome;
 use crate::support::Reply;
 use crate::told;
-use crate::world::Event::{Failover, FullMemory, Migration, ShardRestarted};
+use crate::world::Event::{Failover, FullMemory, Migration, Reshard, ShardRestarted};
 use crate::world::Feature::{Cluster, Eviction, Mixed, TinyLimits, TinyTimeouts, With};
 use crate::world::World;
 
@@ -141,6 +141,16 @@ impl Circumstances<'_> {
     /// "Order and clocks", and section 7 of `docs/protocol.md`: a pipeline keeps its order among keys with the same number here.
     pub(super) fn participant_of(&self, key: &[u8]) -> usize {
         if self.world.has(Cluster) { Slot::of(key).index() } else { self.shard_of(key) }
+    }
+
+    /// Whether keys with different numbers there never share a participant. Slots of static shards may come together when they move.
+    pub(super) fn keeps_participants_apart(&self) -> bool {
+        self.world.has(Cluster) || !self.world.moves_keys()
+    }
+
+    /// "Publish and subscribe": messages have one order while slot 0 keeps its server.
+    pub(super) fn keeps_messages_in_order(&self) -> bool {
+        !self.moved.iter().any(|slot| slot.index() == 0) && !self.world.has_any(&[With(Failover), With(Reshard), With(Migration)])
     }
 
     /// Keys with the same number here are on one shard throughout the world.

@@ -6,7 +6,7 @@ use super::commands::Command;
 use crate::support::Reply;
 use crate::told;
 use crate::world::Event::{Failover, MoveAtOnce, ShardRestarted};
-use crate::world::Feature::{Blocking, Mixed, Scripts, With};
+use crate::world::Feature::{Blocking, InFlight, Mixed, Scripts, With};
 use crate::world::World;
 
 /// The reply to `command` in its normal form.
@@ -74,7 +74,7 @@ fn time_left(reply: Reply, unit: i64, is_moment: bool) -> Reply {
 /// Three of its counters differ between versions, and a server that replays commands does not restore them. A client that waits for
 /// entries and an undone script change them too.
 fn group(reply: Reply, world: &World) -> Reply {
-    let is_exact = !world.has_any(&[Mixed, Blocking, Scripts, With(ShardRestarted), With(Failover), With(MoveAtOnce)]);
+    let is_exact = !world.has_any(&[Mixed, Blocking, Scripts, InFlight, With(ShardRestarted), With(Failover), With(MoveAtOnce)]);
     let pairs: Vec<Reply> = match reply {
         Reply::Map(pairs) => pairs.into_iter().flat_map(<[Reply; 2]>::from).collect(),
         other => other.items().unwrap_or_default().to_vec(),

@@ -1,12 +1,14 @@
 //! Runs a program through weft, and records the replies and their times.
 
+mod observers;
+
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
 use super::commands::{Command, GENERIC, Keys, Word, each};
-use super::program::{Program, Turn};
+use super::program::{Piped, Program, Turn};
 use crate::finding::{Finding, Kind};
 use crate::stage::{Line, RETRY, Stage};
 use crate::support::{Args as _, PATIENCE, Reply};
@@ -21,7 +23,7 @@ pub(super) struct Request {
     pub(super) what: What,
     /// `None` if the connection broke first.
     pub(super) reply: Option<Reply>,
-    /// Requests of one write have the same time here.
+    /// Requests of one pipeline have the same time here.
     pub(super) invoked: Duration,
     pub(super) completed: Duration,
 }
@@ -31,6 +33,8 @@ pub(super) enum What {
     One(Command),
     /// A transaction, and the WATCH commands before it.
     Exec(Vec<Command>, Vec<Watch>),
+    /// A PUBLISH whose message a subscriber had at this moment.
+    Heard(Duration),
     /// KEYS, or all pages of a SCAN.
     List {
         is_scan: bool,
@@ -51,7 +55,7 @@ impl Request {
         match &self.what {
             What::One(command) => std::slice::from_ref(command),
             What::Exec(commands, _) => commands,
-            What::List { .. } | What::Count | What::Flush => &[],
+            What::Heard(_) | What::List { .. } | What::Count | What::Flush => &[],
         }
     }
 
@@ -80,12 +84,12 @@ pub(super) fn play(program: &Program, stage: &Stage<'_>) -> Vec<Request> {
         start.wait();
         stage.use_keys(program.keys.iter().take(5).cloned());
         furnisher.plain(&program.furniture);
-        start.wait();
-        furnisher
-            .requests
-            .into_iter()
-            .chain(clients.into_iter().flat_map(|client| client.join().expect("a client does not fail")))
-            .collect()
+        let work = || {
+            start.wait();
+            clients.into_iter().flat_map(|client| client.join().expect("a client does not fail")).collect::<Vec<_>>()
+        };
+        furnisher.requests.extend(if program.looks.is_empty() { work() } else { observers::beside(program, stage, work) });
+        furnisher.requests
     })
 }
 
@@ -196,7 +200,8 @@ impl<'a> Actor<'a> {
             Turn::Plain(commands) => self.plain(commands),
             Turn::Watch(keys) => self.watch(*keys),
             Turn::Interlude(guest) => self.interlude(guest.as_ref()),
-            Turn::Transaction(commands) => self.transaction(commands),
+            Turn::Transaction(commands) => self.pipeline(&[Piped::Transaction(commands.clone())], usize::MAX),
+            Turn::Pipeline(requests, burst) => self.pipeline(requests, *burst),
             Turn::List(None) => drop(self.record(&["KEYS *".args()], vec![Some(What::List { is_scan: false })])),
             Turn::List(Some(count)) => self.scan(*count),
             Turn::Count => drop(self.record(&["DBSIZE".args()], vec![Some(What::Count)])),
@@ -237,15 +242,36 @@ impl<'a> Actor<'a> {
         }
     }
 
-    fn transaction(&mut self, commands: &[Command]) {
-        self.load_script(commands);
-        let sent = [vec!["MULTI".args()], self.spelt(commands), vec!["EXEC".args()]].concat();
-        let mut whats = vec![None; commands.len() + 1];
-        whats.push(Some(What::Exec(commands.to_vec(), std::mem::take(&mut self.watches))));
-        let replies = self.record(&sent, whats);
+    fn pipeline(&mut self, requests: &[Piped], burst: usize) {
+        let (mut sent, mut whats, mut transactions) = (Vec::new(), Vec::new(), Vec::new());
+        for request in requests {
+            let what = match request {
+                Piped::One(command) => {
+                    sent.push(command.clone());
+                    What::One(command.clone())
+                }
+                Piped::Transaction(commands) => {
+                    transactions.push(sent.len()..sent.len() + commands.len() + 2);
+                    sent.extend([&[Command::of("MULTI")], &commands[..], &[Command::of("EXEC")]].concat());
+                    What::Exec(commands.clone(), Vec::new())
+                }
+            };
+            whats.resize(sent.len() - 1, None);
+            whats.push(Some(what));
+        }
+        // This may lose the connection, and the watches with it.
+        self.load_script(&sent);
+        if let Some(What::Exec(_, watches)) = whats.iter_mut().flatten().find(|what| matches!(what, What::Exec(..))) {
+            *watches = std::mem::take(&mut self.watches);
+        }
+        let replies = self.record_in_bursts(&self.spelt(&sent), whats, burst);
         let is_queued = |reply: &Reply| matches!(reply, Reply::Simple(text) if text == "OK" || text == "QUEUED");
-        if let Some((Reply::Array(_), before)) = replies.split_last().filter(|(_, before)| !before.iter().all(is_queued)) {
-            self.stage.report(Finding::new(Kind::Unexplained, "EXEC succeeds after an error", format!("{before:?}")));
+        for places in transactions {
+            if let Some([before @ .., Reply::Array(_)]) = replies.get(places)
+                && !before.iter().all(is_queued)
+            {
+                self.stage.report(Finding::new(Kind::Unexplained, "EXEC succeeds after an error", format!("{before:?}")));
+            }
         }
     }
 
@@ -282,10 +308,14 @@ impl<'a> Actor<'a> {
 
     /// Sends `commands` in one write, and returns the replies that arrive. Records a request for each command that has one in `whats`.
     fn record<A: AsRef<[u8]>>(&mut self, commands: &[Vec<A>], whats: Vec<Option<What>>) -> Vec<Reply> {
+        self.record_in_bursts(commands, whats, usize::MAX)
+    }
+
+    fn record_in_bursts<A: AsRef<[u8]>>(&mut self, commands: &[Vec<A>], whats: Vec<Option<What>>, burst: usize) -> Vec<Reply> {
         self.connect();
         let Some(line) = &mut self.line else { return Vec::new() };
         let (door, invoked) = (line.door, self.stage.now());
-        let replies = line.call(commands);
+        let replies = line.call_in_bursts(commands, burst);
         for (place, what) in whats.into_iter().enumerate().filter_map(|(place, what)| Some((place, what?))) {
             let (reply, completed) = replies.get(place).map_or((None, self.stage.now()), |(reply, time)| (Some(reply.clone()), *time));
             self.requests.push(Request { client: self.number, door, what, reply, invoked, completed });

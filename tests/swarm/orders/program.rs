@@ -1,5 +1,7 @@
 //! Small random programs: a few clients at the same time, with a few keys on different shards.
 
+mod pipelines;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use super::commands::{Command, Filler, Keys, Menu, each};
 use super::templates::{COPIES, GROWTH, KEYLESS, KEYS, PLAIN_WRITES, QUEUES, SCRIPTS, SKETCHES, TYPES};
 use crate::world::Feature::*;
 use crate::world::{Feature, World};
+pub(super) use pipelines::Piped;
 
 /// A random program of several clients.
 #[derive(Default)]
@@ -20,6 +23,8 @@ pub(super) struct Program {
     pub(super) furniture: Vec<Command>,
     /// Each client's weft, and its turns.
     pub(super) clients: Vec<(usize, Vec<Turn>)>,
+    /// What observers read while the clients work.
+    pub(super) looks: Vec<Turn>,
 }
 
 /// What a client does before it waits for all replies.
@@ -30,6 +35,8 @@ pub(super) enum Turn {
     Plain(Vec<Command>),
     /// MULTI, these commands, EXEC.
     Transaction(Vec<Command>),
+    /// Requests of any kind, and how many commands go in one write.
+    Pipeline(Vec<Piped>, usize),
     /// WATCH of these keys. A transaction follows later.
     Watch(Keys),
     /// A point between WATCH and EXEC at which an event may happen. Then a guest may send a command through this weft.
@@ -43,7 +50,7 @@ impl Program {
     /// Draws a program with keys that no other has. In a crowd, all clients but two do the same.
     pub(super) fn draw(world: &World, menu: &Menu, is_crowd: bool, mut rng: Rng) -> Self {
         let count = if world.has(ManyKeys) && !is_crowd && rng.u8(..3) == 0 { rng.usize(70..120) } else { rng.usize(3..6) };
-        let keys = names(world, count, &mut rng);
+        let keys = names(world, count, world.has(SharedSlots), &mut rng);
         let crowd = if is_crowd { rng.usize(8..=38) } else { 0 };
         let many = if world.has(LargeValues) && rng.u8(..4) == 0 { 200 } else { crowd.max(3) };
         let filler = Filler { world, rng: rng.fork(), keys: count, many, wait: if is_crowd { 400 } else { 60 }, made: 0 };
@@ -65,7 +72,7 @@ impl Program {
         clients.extend(vec![author.turns_of_crowd(); crowd]);
         let only = rng.bool().then(|| rng.usize(..world.wefts())).filter(|_| is_crowd);
         let clients = clients.into_iter().map(|turns| (only.unwrap_or_else(|| rng.usize(..world.wefts())), turns)).collect();
-        Self { keys, resp3: world.has(Resp3) && rng.bool(), furniture, clients }
+        Self { keys, resp3: world.has(Resp3) && rng.bool(), furniture, clients, looks: Vec::new() }
     }
 }
 
@@ -76,14 +83,14 @@ pub(super) fn shard_of(key: &[u8], world: &World) -> usize {
 }
 
 /// New names for keys, mostly on one shard after the other.
-fn names(world: &World, count: usize, rng: &mut Rng) -> Vec<Vec<u8>> {
+fn names(world: &World, count: usize, has_tag: bool, rng: &mut Rng) -> Vec<Vec<u8>> {
     const ODD: [&[u8]; 6] = [b"", b"\r\n", b"\0", b"\xff ", b"{}", b"}*"];
     static PROGRAMS: AtomicU64 = AtomicU64::new(0);
     let (program, is_dealt) = (PROGRAMS.fetch_add(1, Ordering::Relaxed), rng.u8(..3) > 0);
     let name = |index: usize| {
         let shard = if is_dealt { index } else { rng.usize(..) } % world.shards();
         let odd = rng.choice(ODD).filter(|_| world.has(OddBytes)).unwrap_or_default();
-        let tag = if world.has(SharedSlots) && rng.bool() { format!("{{p{program}}}") } else { String::new() };
+        let tag = if has_tag && rng.bool() { format!("{{p{program}}}") } else { String::new() };
         let mut names = (0..u32::MAX).map(|number| [format!("{tag}k{index}.{program}.{number}").as_bytes(), odd].concat());
         names.find(|name| !tag.is_empty() || shard_of(name, world) == shard).expect("some name is there")
     };

@@ -6,6 +6,9 @@
 //! - A step that changes nothing gets its place as soon as its reply fits.
 //! - Only steps that are connected with the due one by their keys can come before it. The others can as well come after it.
 //! - Of equal steps, the one that was completed first comes first.
+//!
+//! A broken connection leaves dozens of writes with an unknown outcome, and their subsets and orders are too many. So a first search
+//! *presumes* that each key has had the first few of them, in the order sent. Only if that explains nothing does a second try the rest.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -33,12 +36,17 @@ pub(super) struct Impasse {
 
 /// Looks for an order of the steps of `case`.
 pub(super) fn explain(case: &Case<'_>, plain: &mut Plain) -> Verdict {
+    let may_presume = case.steps.iter().any(|step| !step.likely_after.is_empty());
+    if may_presume && matches!(search(case, plain, true), Verdict::Explained) { Verdict::Explained } else { search(case, plain, false) }
+}
+
+fn search(case: &Case<'_>, plain: &mut Plain, presumes: bool) -> Verdict {
     let steps = &case.steps;
     let mut by_end: Vec<usize> = (0..steps.len()).collect();
     by_end.sort_by_key(|index| end(&steps[*index]));
     let twin = |step: &Step| steps.iter().position(|other| other.encoded == step.encoded && other.is_transaction == step.is_transaction);
     let twins = steps.iter().filter_map(twin).collect();
-    let mut search = Search { case, plain, by_end, twins, seen: HashSet::new(), order: Vec::new(), farthest: None };
+    let mut search = Search { case, plain, presumes, by_end, twins, seen: HashSet::new(), order: Vec::new(), farthest: None };
     let start = State { placed: vec![false; steps.len()], broken: vec![false; steps.len()], values: vec![ABSENT; case.program.keys.len()] };
     match search.run(start) {
         Some(true) => Verdict::Explained,
@@ -58,6 +66,7 @@ struct State {
 struct Search<'a> {
     case: &'a Case<'a>,
     plain: &'a mut Plain,
+    presumes: bool,
     /// The indexes of the steps, in the order of their ends.
     by_end: Vec<usize>,
     /// For each step, the first one with the same commands.
@@ -124,27 +133,35 @@ impl Search<'_> {
     fn choices(&self, state: &State, due: usize) -> (Vec<usize>, Keys) {
         let steps = &self.case.steps;
         let is_open = |index: &usize| !state.placed[*index] && steps[*index].invoked <= steps[due].completed;
-        let open: Vec<(usize, Keys)> = self.by_end.iter().copied().filter(is_open).map(|index| (index, self.reach(index))).collect();
-        let (mut keys, mut before) = (self.reach(due), 0);
+        let open: Vec<(usize, Keys)> = self.by_end.iter().copied().filter(is_open).map(|index| (index, self.reach(state, index))).collect();
+        let (mut keys, mut before) = (self.reach(state, due), 0);
         while keys != before {
             before = keys;
             keys = open.iter().filter(|(_, reach)| reach & before != 0).fold(keys, |keys, (_, reach)| keys | reach);
         }
         let mut choices: Vec<usize> = Vec::new();
         for (index, _) in open.into_iter().filter(|(index, reach)| *index == due || reach & keys != 0) {
-            if !choices.iter().any(|other| self.are_equal(*other, index)) {
+            if self.awaited(state, index).next().is_none() && !choices.iter().any(|other| self.are_equal(*other, index)) {
                 choices.push(index);
             }
         }
+        choices.sort_by_key(|index| (steps[*index].is_optional, steps[*index].keys & steps[due].keys == 0));
         (choices, keys)
     }
 
     /// The keys on which the place of a step depends.
-    fn reach(&self, index: usize) -> Keys {
+    fn reach(&self, state: &State, index: usize) -> Keys {
         let (steps, step) = (&self.case.steps, &self.case.steps[index]);
         let watches = steps[..index].iter().rev().take_while(|other| other.role == Role::Watch(index));
         let own = if step.role == Role::Flush { Keys::MAX } else { step.keys };
-        watches.map(|watch| watch.keys).chain(step.after.iter().map(|other| steps[*other].keys)).fold(own, |keys, more| keys | more)
+        watches.map(|watch| watch.keys).chain(self.awaited(state, index).map(|other| steps[other].keys)).fold(own, |keys, more| keys | more)
+    }
+
+    /// The steps of its pipeline that must get their place before the one at `index`.
+    fn awaited(&self, state: &State, index: usize) -> impl Iterator<Item = usize> {
+        let step = &self.case.steps[index];
+        let presumed = if self.presumes { &step.likely_after[..] } else { &[] };
+        step.after.iter().chain(presumed).rev().copied().filter(|other| !state.placed[*other])
     }
 
     fn are_equal(&self, one: usize, other: usize) -> bool {
@@ -190,7 +207,7 @@ impl Search<'_> {
     fn after_step(&mut self, state: &State, index: usize, expired: Keys) -> Option<State> {
         let step = &self.case.steps[index];
         let is_overdue = |key: usize| self.plain.life(state.values[key]).is_some_and(|life| self.case.lives[life].1 < step.invoked);
-        let is_allowed = step.after.iter().all(|other| state.placed[*other])
+        let is_allowed = self.awaited(state, index).next().is_none()
             && state.broken[index] == (step.role == Role::Nil)
             && self.case.steps[..index]
                 .iter()
@@ -231,7 +248,8 @@ impl Search<'_> {
         let is_doomed =
             |(exec, _): (usize, Keys)| next.broken[exec] && self.case.steps[exec].role == Role::Exec && !self.case.steps[exec].is_optional;
         let is_useless = step.is_optional && (&next.values, &next.broken) == (&state.values, &state.broken) && step.role != Role::Flush;
-        (!self.watched(&next).any(is_doomed) && !is_useless).then_some(next)
+        let is_awaited = || self.presumes && self.case.steps[index..].iter().any(|later| later.likely_after.contains(&index));
+        (!self.watched(&next).any(is_doomed) && (!is_useless || is_awaited())).then_some(next)
     }
 
     /// The values of the keys of `step`, as it sees them.

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::commands::{Command, Keys, Word, each};
+use super::commands::{Command, Keys, Word};
 use super::limits::Circumstances;
 use super::normal::{all_normal, error, normal};
 use super::plain::stand_in;
 use super::play::{Request, Watch, What};
+use super::precedence::Traits;
 use super::program::Program;
 use crate::histories::history::Outcome;
 use crate::support::{Reply, encode};
@@ -40,8 +41,10 @@ pub(super) struct Step {
     pub(super) completed: Duration,
     /// The latest moment at which a shard runs its commands.
     pub(super) applied: Duration,
-    /// The steps of the same write that come before it.
+    /// The steps of the same pipeline that come before it.
     pub(super) after: Vec<usize>,
+    /// If it is optional: the earlier optional writes of its pipeline with a common key. It seldom happens without them.
+    pub(super) likely_after: Vec<usize>,
     pub(super) keys: Keys,
     pub(super) writes: Keys,
     /// The keys whose watches it need not break.
@@ -84,6 +87,7 @@ impl<'a> Case<'a> {
             match (&request.what, &step.reply) {
                 _ if outcome == Outcome::Failed => {}
                 (What::One(command), _) => case.add_command(step, command, requests),
+                (What::Heard(moment), _) => case.add(Step { invoked: *moment, completed: *moment, ..step }),
                 (What::Exec(_, watches), Some(Reply::Nil | Reply::NilArray)) if !watches.is_empty() => {
                     if !known.may_answer_nil(request, watches, program, requests) {
                         case.add_watched(Step { role: Role::Nil, is_inert: true, ..step }, watches);
@@ -97,22 +101,40 @@ impl<'a> Case<'a> {
                 (_, Some(_)) => case.add(Step { commands: vec![Command::of("PING")], ..step }),
             }
         }
+        case.order_pipelines(requests);
         case.prolong_lives();
         case
+    }
+
+    /// A request that has failed has no step. One of unknown outcome may happen late, so no other has to follow it.
+    fn order_pipelines(&mut self, requests: &[Request]) {
+        let (mut pipeline, mut earlier) = (None, Vec::<(usize, Traits)>::new());
+        for index in 0..self.steps.len() {
+            let (before, [step, ..]) = self.steps.split_at_mut(index) else { continue };
+            let request = &requests[step.request];
+            let is_ordered = matches!(step.role, Role::Plain | Role::Exec) && (step.keys != 0 || matches!(request.what, What::Heard(_)));
+            let Some(own) = Traits::of(request, self.program, self.known).filter(|_| is_ordered) else { continue };
+            if pipeline.replace((request.client, request.invoked)) != Some((request.client, request.invoked)) {
+                earlier.clear();
+            }
+            let order = self.known.world.order(request.door);
+            for (place, traits) in &earlier {
+                let other = &before[*place];
+                if !other.is_optional && traits.precedes(&own, order, self.known) {
+                    step.after.push(*place);
+                } else if other.is_optional && step.is_optional && !other.is_inert && other.keys & step.keys != 0 {
+                    step.likely_after.push(*place);
+                }
+            }
+            earlier.push((index, own));
+        }
     }
 
     fn add_command(&mut self, mut step: Step, command: &Command, requests: &[Request]) {
         if command.keys() == 0 && command.name() != "ECHO" {
             return;
         }
-        let (own, shards) =
-            (&requests[step.request], |keys: Keys| each(keys).map(|key| self.known.participant_of(&self.program.keys[key])));
-        // Commands of one write count as concurrent if they have different participants.
-        let is_before = |other: &Step| {
-            let is_same_write = (requests[other.request].client, requests[other.request].invoked) == (own.client, own.invoked);
-            is_same_write && !other.is_optional && shards(other.keys).any(|shard| shards(command.keys()).any(|own| own == shard))
-        };
-        step.after = (0..self.steps.len()).filter(|index| is_before(&self.steps[*index])).collect();
+        let own = &requests[step.request];
         step.commands = vec![with_id(command, step.reply.as_ref())];
         step.reply = step.reply.map(|reply| normal(command, reply, self.known.world));
         let (is_error, is_nil) = (matches!(step.reply, Some(Reply::Error(_))), step.reply == Some(Reply::Nil));

@@ -76,9 +76,64 @@ fn forty_equal_clients_are_judged() {
     assert!(is_explained(&increments(40)) && !is_explained(&increments(39)));
 }
 
+#[test]
+fn each_order_forbids_its_own_cases_of_passing() {
+    let sent = |command: &str, reply: Reply| one((0, 100), command, reply);
+    let (set, push) = (|key| sent(&format!("SET _{key} 1"), Reply::ok()), |key| sent(&format!("RPUSH _{key} 1"), 1.into()));
+    let script = |declared, key| sent(&format!("EVAL return(redis.call('INCR',KEYS[1]or(ARGV[1]))) {declared} _{key}"), 1.into());
+    let multi =
+        |key| Request { what: What::Exec(vec![Command::of(&format!("INCR _{key}"))], Vec::new()), ..sent("EXEC", Reply::array([1])) };
+    // An observer finds the `key` of the second request written, and then key 0 of the first still absent.
+    let passing = |first, second, key: usize| {
+        forbidding(&[first, second, one((10, 20), &format!("EXISTS _{key}"), 1.into()), one((30, 40), "EXISTS _0", 0.into())])
+    };
+    assert_eq!(passing(set(0), set(1), 1), "all");
+    assert_eq!(passing(push(0), push(1), 1), "all");
+    assert_eq!(passing(push(0), set(1), 1), "all");
+    assert_eq!(passing(set(0), push(1), 1), "transactions all");
+    assert_eq!(passing(set(0), multi(1), 1), "transactions all");
+    assert_eq!(passing(multi(0), set(1), 1), "transactions all");
+    assert_eq!(passing(set(0), set(3), 3), "release transactions all");
+    assert_eq!(passing(set(0), script(1, 1), 1), "release transactions all");
+    assert_eq!(passing(script(1, 0), set(1), 1), "release transactions all");
+    assert_eq!(passing(set(0), sent("MSET _1 1 _2 1", Reply::ok()), 1), "release transactions all");
+    assert_eq!(passing(sent("SET _0 1", Reply::Error("UNKNOWN".to_owned())), script(1, 1), 1), "");
+    assert_eq!(passing(sent("SET _0 1", Reply::Error("LOCKWAIT".to_owned())), script(1, 1), 1), "");
+    assert_eq!(forbidding(&[script(1, 0), sent("GET _0", Reply::Nil)]), "none release transactions all");
+    assert_eq!(forbidding(&[script(0, 0), sent("GET _0", Reply::Nil)]), "release transactions all");
+}
+
+#[test]
+fn a_message_follows_earlier_requests_and_holds_up_only_messages() {
+    let heard = |moment| Request { what: What::Heard(Duration::from_millis(moment)), ..one((0, 100), "PUBLISH", 1.into()) };
+    let (set, read) = (|times| one(times, "SET _0 1", Reply::ok()), |reply| one((30, 40), "GET _0", reply));
+    assert_eq!(forbidding(&[set((0, 100)), heard(20), read(Reply::Nil)]), "release transactions all");
+    assert_eq!(forbidding(&[set((0, 100)), heard(20), heard(21), read("1".into())]), "");
+    assert_eq!(forbidding(&[one((0, 100), "GET _0", "1".into()), heard(20), set((30, 40))]), "all");
+    assert_eq!(forbidding(&[heard(50), set((0, 100)), read("1".into())]), "");
+    assert_eq!(forbidding(&[heard(21), heard(20)]), "none release transactions all");
+}
+
+#[test]
+fn a_pipeline_without_replies_is_judged() {
+    let leaves = |sent: &str, value: &str| {
+        let lost = sent.chars().map(|letter| Request { reply: None, ..one((0, 10), &format!("APPEND _0 {letter}"), Reply::Nil) });
+        is_explained(&lost.chain([one((20, 30), "GET _0", value.into())]).collect::<Vec<_>>())
+    };
+    assert!(leaves("abcdefghijklmnopqrstuvwxyz", "abcdefghijklm") && leaves("abc", "ca") && !leaves("abc", "aba"));
+}
+
+/// The orders under which nothing explains `requests`.
+fn forbidding(requests: &[Request]) -> String {
+    let mut plain = Plain::start(Flavor::Redis);
+    let orders = [("none", "OrderNone"), ("release", "SeveralWefts,Earlier"), ("transactions", "none"), ("all", "OrderAll")];
+    let names = orders.into_iter().filter(|(_, features)| !is_explained_in(features, requests, &mut plain)).map(|(name, _)| name);
+    names.collect::<Vec<_>>().join(" ")
+}
+
 fn one((invoked, completed): (u64, u64), command: &str, reply: Reply) -> Request {
     let [invoked, completed] = [invoked, completed].map(Duration::from_millis);
-    // Each has a client of its own.
+    // Those with the same times are one pipeline.
     let client = (invoked + 1_000 * completed).as_millis() as usize;
     Request { client, door: 0, what: What::One(Command::of(command)), reply: Some(reply), invoked, completed }
 }
@@ -97,11 +152,17 @@ fn watched(reply: Reply) -> Request {
 
 #[track_caller]
 fn is_explained(requests: &[Request]) -> bool {
-    let program = Program { keys: vec![b"a".to_vec(), b"b".to_vec(), b"c".to_vec()], ..Program::default() };
-    let (world, mut plain) = (World::named(0, "none"), Plain::start(Flavor::Redis));
+    is_explained_in("none", requests, &mut Plain::start(Flavor::Redis))
+}
+
+#[track_caller]
+fn is_explained_in(features: &str, requests: &[Request], plain: &mut Plain) -> bool {
+    // Only the first and the last key share a shard.
+    let program = Program { keys: ["a", "b", "c", "d"].map(Vec::from).into(), ..Program::default() };
+    let world = World::named(0, features);
     let known = Circumstances { world: &world, refusable: &BTreeSet::new(), has_lost_watches: vec![false], moved: Vec::new() };
     plain.begin(false);
-    match explain(&Case::of(&program, requests, &known), &mut plain) {
+    match explain(&Case::of(&program, requests, &known), plain) {
         Verdict::GivenUp => panic!("the search was given up"),
         verdict => matches!(verdict, Verdict::Explained),
     }

@@ -12,7 +12,7 @@ use crate::finding::{Finding, Kind, catching};
 use crate::support::{Network, PATIENCE, Process, Setup, Weft, free_port};
 use crate::world::Event::LossyFailover;
 use crate::world::Feature::*;
-use crate::world::World;
+use crate::world::{Order, World};
 
 /// The wefts, by their door.
 pub(crate) struct Proxies<'a> {
@@ -153,6 +153,11 @@ impl<'a> Proxies<'a> {
         }
         if world.has(Relaxed) {
             setup = setup.set("isolation", "relaxed");
+        }
+        if world.has(Disorder) || world.order(door) == Order::None {
+            setup = setup.set("pipeline_order", "none");
+        } else if world.order(door) == Order::All {
+            setup = setup.set("pipeline_order", "all");
         }
         if world.has(Excerpts) {
             setup = setup.env("WEFT_SMALL_BYTES", "0");
