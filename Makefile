@@ -91,11 +91,13 @@ soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is
 	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
 	cargo test --test swarm -- --exact soak --ignored --nocapture
 
-bench: ## Compare weft with direct Redis, twemproxy and Envoy, then before a cluster, then as 16 sidecars; ARGS='--only get-p1' or ARGS=sidecars narrows it
-	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
-	cargo bench --bench compare -- $(ARGS)
+BESIDE_RELEASE = WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851 release)} && export WEFT_EARLIER &&
+bench: ## Compare weft with direct Redis, twemproxy and Envoy, then before a cluster, as 16 sidecars, and on one connection; ARGS='--only get-p1' or ARGS=sidecars narrows it
+	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv git
+	$(if $(filter one-connection,$(ARGS)),$(BESIDE_RELEASE)) cargo bench --bench compare -- $(ARGS)
 	$(if $(ARGS),,cargo bench --bench compare -- --cluster)
 	$(if $(ARGS),,cargo bench --bench compare -- sidecars)
+	$(if $(ARGS),,$(BESIDE_RELEASE) cargo bench --bench compare -- one-connection)
 
 sweep: ## The same from 1 to 1,000 clients, and so on for pipelines, values, shards, commands; ARGS='--only clients' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv

@@ -40,6 +40,8 @@ pub(crate) enum Job {
     Ways(WaysArgs),
     /// The same clients through 1 and 16 wefts, beside a plain server and as many peers.
     Sidecars(SidecarsArgs),
+    /// One connection with 64 requests in flight, 1 ms from the servers.
+    OneConnection(OneConnectionArgs),
     /// What many wefts without clients cost the shards, and how they start and return together.
     Idle(IdleArgs),
     /// Counts weft's instructions for each operation and compares them with the recorded counts.
@@ -163,6 +165,17 @@ pub(crate) struct SidecarsArgs {
     /// Where the figures go [default: benches/results, for a complete run only].
     #[arg(long)]
     pub(crate) out: Option<PathBuf>,
+}
+
+/// Options of `one-connection`.
+#[derive(clap::Args, Debug)]
+#[command(mut_arg("seconds", |seconds| seconds.default_value("0.5")))]
+pub(crate) struct OneConnectionArgs {
+    #[command(flatten)]
+    pub(crate) window: Window,
+    /// Where the figures go.
+    #[arg(long, default_value_os_t = results_directory())]
+    pub(crate) out: PathBuf,
 }
 
 /// Options of `idle`.

@@ -26,6 +26,8 @@ pub(crate) enum Step {
     Del(usize),
     /// A script that checks a balance, and transfers from the first key to the second. Both must hold numbers.
     Eval,
+    /// A loaded script that counts a hit at its key, which must hold a number.
+    EvalSha(usize),
     /// WATCH of the first two keys.
     WatchBoth,
     Multi,
@@ -66,7 +68,7 @@ impl Operation {
     /// How many keys each operation draws; at least two.
     pub(crate) fn key_count(&self) -> usize {
         let keys = self.hops.iter().flatten().map(|step| match step {
-            Step::Get(key) | Step::Set(key) | Step::DecrBy(key) | Step::IncrBy(key) => key + 1,
+            Step::Get(key) | Step::Set(key) | Step::DecrBy(key) | Step::IncrBy(key) | Step::EvalSha(key) => key + 1,
             Step::MGet(count) | Step::MSet(count) | Step::Del(count) => *count,
             Step::Eval | Step::WatchBoth | Step::Multi | Step::Exec => 0,
         });
@@ -78,7 +80,7 @@ impl Operation {
         self.hops.iter().flatten().flat_map(|step| match step {
             Step::Set(key) => *key..key + 1,
             Step::MSet(count) => 0..*count,
-            Step::MGet(_) | Step::Del(_) | Step::Eval => 0..0,
+            Step::MGet(_) | Step::Del(_) | Step::Eval | Step::EvalSha(_) => 0..0,
             Step::Get(_) | Step::DecrBy(_) | Step::IncrBy(_) | Step::WatchBoth | Step::Multi | Step::Exec => 0..0,
         })
     }

@@ -67,6 +67,7 @@ fn command_name(step: Step) -> &'static str {
         Step::MSet(_) => "MSET",
         Step::Del(_) => "DEL",
         Step::Eval => "EVAL",
+        Step::EvalSha(_) => "EVALSHA",
         Step::WatchBoth => "WATCH",
         Step::Multi => "MULTI",
         Step::Exec => "EXEC",

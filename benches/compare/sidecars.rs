@@ -9,6 +9,7 @@
 //! weft deletes records five seconds after the reply. The first round of a cell waits for that, and measures it. This *deferred* cost is part
 //! of the CPU times and the commands of each round, but not of the rate. The cells of one distant client have one round, without that cost.
 
+pub(crate) mod one_connection;
 mod site;
 mod work;
 
@@ -78,7 +79,7 @@ impl<'a> Cell<'a> {
     }
 
     fn measure(&mut self, work: &Work, window: &Window) -> Result<()> {
-        let proxies = self.shards.deploy(work, self.target, self.proxies)?;
+        let proxies = self.shards.deploy(&format!("transactions: {{multi_key: {}}}\n", work.multi_key), self.target, self.proxies)?;
         let sample = self.shards.load(work, &proxies, window)?;
         if self.samples.is_empty() && !self.shards.is_distant {
             self.deferred = self.shards.deferred(&proxies, sample.operations_in_all)?;

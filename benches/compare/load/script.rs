@@ -1,5 +1,7 @@
 //! An operation as bytes. Every request is formatted once; an operation only overwrites the digits of the keys.
 
+use std::sync::LazyLock;
+
 use crate::keyspace::{self, KEY_BYTES};
 use crate::load::scan::Kind;
 use crate::operation::{A, B, Draw, Operation, Step};
@@ -92,6 +94,10 @@ impl Hop {
             Step::MSet(count) => (&several(b"MSET", count, true), Expected::Status),
             Step::Del(count) => (&several(b"DEL", count, false), Expected::Number),
             Step::Eval => (&[Argument::Bytes(b"EVAL"), Argument::Bytes(TRANSFER), Argument::Bytes(b"2"), key(A), key(B)], Expected::Number),
+            Step::EvalSha(index) => (
+                &[Argument::Bytes(b"EVALSHA"), Argument::Bytes(LIMITER_DIGEST.as_bytes()), Argument::Bytes(b"1"), key(index)],
+                Expected::Number,
+            ),
             Step::WatchBoth => (&[Argument::Bytes(b"WATCH"), key(A), key(B)], Expected::Status),
             Step::Multi => (&[Argument::Bytes(b"MULTI")], Expected::Status),
             Step::Exec => (&[Argument::Bytes(b"EXEC")], Expected::Executed),
@@ -138,6 +144,11 @@ impl Expected {
 
 const TRANSFER: &[u8] = b"if tonumber(redis.call('GET', KEYS[1])) < 1 then return 0 end \
     redis.call('DECRBY', KEYS[1], 1) redis.call('INCRBY', KEYS[2], 1) return 1";
+
+/// The script of [`Step::EvalSha`]: that of a rate limiter.
+pub(crate) const LIMITER: &str =
+    "if redis.call('PTTL', KEYS[1]) < 0 then redis.call('PEXPIRE', KEYS[1], 3600000) end return redis.call('INCR', KEYS[1])";
+static LIMITER_DIGEST: LazyLock<String> = LazyLock::new(|| sha1_smol::Sha1::from(LIMITER).digest().to_string());
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

@@ -64,28 +64,30 @@ impl Kind {
 impl Shards {
     /// Starts servers of each kind.
     pub(super) fn start_all(is_distant: bool) -> Result<Vec<Self>> {
-        let start = |(kind, count)| {
-            let directory = tempfile::Builder::new().prefix("weft-bench").tempdir()?;
-            let addresses: Vec<SocketAddr> = (0..count).map(|_| free_address()).collect();
-            let servers = fleet::start_servers(&addresses, kind == Kind::Cluster, directory.path())?;
-            let announced = addresses.iter().copied().map(if is_distant { relay::start } else { Ok }).collect::<io::Result<Vec<_>>>()?;
-            if kind == Kind::Cluster {
-                cluster::form(&addresses, &announced)?;
-            }
-            Ok(Self { kind, is_distant, servers, announced, directory })
-        };
-        [(Kind::Server, 1), (Kind::Static, 3), (Kind::Cluster, 3)].into_iter().map(start).collect()
+        [Kind::Server, Kind::Static, Kind::Cluster].into_iter().map(|kind| Self::start(kind, is_distant)).collect()
     }
 
-    /// Empties the shards, and starts `count` proxies before them.
-    pub(super) fn deploy(&self, work: &Work, target: Target, count: usize) -> Result<Vec<Server>> {
+    pub(super) fn start(kind: Kind, is_distant: bool) -> Result<Self> {
+        let count = if kind == Kind::Server { 1 } else { 3 };
+        let directory = tempfile::Builder::new().prefix("weft-bench").tempdir()?;
+        let addresses: Vec<SocketAddr> = (0..count).map(|_| free_address()).collect();
+        let servers = fleet::start_servers(&addresses, kind == Kind::Cluster, directory.path())?;
+        let announced = addresses.iter().copied().map(if is_distant { relay::start } else { Ok }).collect::<io::Result<Vec<_>>>()?;
+        if kind == Kind::Cluster {
+            cluster::form(&addresses, &announced)?;
+        }
+        Ok(Self { kind, is_distant, servers, announced, directory })
+    }
+
+    /// Empties the shards, and starts `count` proxies before them. This weft gets the lines of `settings`.
+    pub(super) fn deploy(&self, settings: &str, target: Target, count: usize) -> Result<Vec<Server>> {
         self.connect()?.iter_mut().try_for_each(|server| server.call(&["FLUSHALL"]).map(drop))?;
-        let (directory, settings) = (self.directory.path(), format!("transactions: {{multi_key: {}}}\n", work.multi_key));
+        let directory = self.directory.path();
         let start = |_| {
             let site =
                 Site { listen: free_address(), shards: &self.announced, is_cluster: self.kind == Kind::Cluster, workers: 1, directory };
             let command = match target {
-                Target::WeftStrict => target::weft::command(target.program()?, &site, "strict", &settings)?,
+                Target::WeftStrict => target::weft::command(target.program()?, &site, "strict", settings)?,
                 peer => peer.proxy(&site)?.context("it is no proxy")?,
             };
             Server::start(target.name(), Side::Measured.bind(command), site.listen, directory)
@@ -134,7 +136,7 @@ impl Shards {
         Ok(array::from_fn(|index| (deleted[index] - first[index] - idle(index)).max(0.0) / operations as f64))
     }
 
-    fn connect(&self) -> Result<Vec<Client>> {
+    pub(super) fn connect(&self) -> Result<Vec<Client>> {
         self.servers.iter().map(|server| Client::connect(server.address())).collect()
     }
 }
