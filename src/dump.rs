@@ -11,6 +11,7 @@ mod content;
 mod formats;
 mod listpack;
 mod lzf;
+mod memory;
 mod reader;
 mod stream;
 #[cfg(test)]
@@ -18,6 +19,7 @@ mod tests;
 
 pub use content::Content;
 pub use formats::{Format, format};
+pub use memory::memory;
 pub use stream::has_groups;
 
 /// Why a payload cannot be read, or why no commands build its value.

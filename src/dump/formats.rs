@@ -55,6 +55,16 @@ impl Format {
         matches!(self.encoding(), Ok(Encoding::RedisExpiringHash | Encoding::RedisExpiringHashListpack | Encoding::ValkeyExpiringHash))
     }
 
+    /// Whether it is a set.
+    pub fn is_set(self) -> bool {
+        matches!(self.encoding(), Ok(Encoding::Set | Encoding::Intset | Encoding::SetListpack))
+    }
+
+    /// Whether it is a set or hash whose elements are in the order of a hash table.
+    pub fn is_hash_table(self) -> bool {
+        matches!(self.encoding(), Ok(Encoding::Set | Encoding::Hash | Encoding::RedisExpiringHash | Encoding::ValkeyExpiringHash))
+    }
+
     pub(super) fn encoding(self) -> Result<Encoding, Unreadable> {
         Ok(match (self.kind, self.version) {
             (0, _) => Encoding::String,

@@ -84,6 +84,15 @@ impl<'a> Reader<'a> {
         self.stored().map(|_| ())
     }
 
+    /// Skips a string, and returns its length without compression.
+    pub(super) fn string_len(&mut self) -> Option<u64> {
+        Some(match self.stored()? {
+            Stored::Verbatim(text) => text.len() as u64,
+            Stored::Integer(_) => 0,
+            Stored::Compressed { length, .. } => length,
+        })
+    }
+
     fn stored(&mut self) -> Option<Stored<'a>> {
         if *self.rest.first()? < 0xc0 {
             let length = self.length()?;
