@@ -18,6 +18,12 @@
 //!
 //! The first attempt asks all participants at once, and releases everything if one refuses. Later attempts ask one participant after the
 //! other, in the global order (`Taking`). They may wait for half a lease while they hold keys.
+//!
+//! # Holds that grow
+//!
+//! A script finds further keys in the values that it holds, and so needs them out of order. It keeps its locks, but waits only for a few
+//! polls, and takes no further latch. After that it releases everything, and takes all keys in the usual way. So no cycle of waits lasts.
+//! Each such setback doubles its polls, so it outlasts its rivals in the end.
 
 mod bundles;
 mod several;
@@ -64,6 +70,10 @@ pub struct Hold {
     latched: Option<LatchGuard>,
     /// The task that renews the lease.
     renewal: Option<AbortHandle>,
+    /// When it had taken or renewed all of its leases.
+    renewed: Rc<Cell<Instant>>,
+    /// How often its transaction has failed to [grow](Self::grow).
+    setbacks: u32,
     /// Why a vote at one of its shards would not count, as found before it took its locks.
     refusal: Option<ExecError>,
 }
@@ -81,16 +91,7 @@ impl Hold {
     /// # Errors
     /// See [`ExecError`]; nothing is held then.
     pub(super) async fn of_locks(waits: &Rc<Waits>, keys: Vec<(Place, Vec<KeyLock>)>, mut deadline: Instant) -> Result<Self, ExecError> {
-        // Only `exec` knows whether it writes.
-        waits.shards.refuse_unfit(keys.iter().map(|(place, _)| place), || false)?;
-        let map = waits.shards.upstreams.map();
-        let batch = |(place, keys)| {
-            let participant: Participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
-            Ok((place, Batch { participant, keys, commands: Vec::new() }))
-        };
-        let mut batches = keys.into_iter().map(batch).collect::<Result<Vec<(Place, Batch)>, ExecError>>()?;
-        batches.sort_by_key(|(place, _)| *place);
-        let batches: Rc<[(Place, Batch)]> = batches.into();
+        let batches = batches(&waits.shards, keys)?;
         let count = batches.iter().map(|(_, batch)| batch.keys.len()).sum();
         give_way_after(count).await;
         let wanted = waits.latches.wanted_by(batches.iter().map(|(place, batch)| (place, &batch.keys[..])));
@@ -110,6 +111,8 @@ impl Hold {
                 batches: Rc::clone(&batches),
                 latched: None,
                 renewal: None,
+                renewed: Rc::new(Instant::now().into()),
+                setbacks: 0,
                 refusal: refusal.clone(),
             };
             let taken = {
@@ -126,6 +129,7 @@ impl Hold {
             };
             hold.latched = latched;
             if matches!(taken, Ok(None)) {
+                hold.renewed.set(Instant::now());
                 hold.keep();
                 return Ok(hold);
             }
@@ -141,14 +145,72 @@ impl Hold {
     /// # Errors
     /// See [`ExecError`]; nothing is held then.
     pub(super) async fn of_keys(waits: &Rc<Waits>, keys: impl IntoIterator<Item = (Place, Bytes, bool)>) -> Result<Self, ExecError> {
+        Self::of_more_keys(waits, None, keys).await
+    }
+
+    /// Like [`of_keys`](Self::of_keys), for a transaction that has held some of the keys `earlier`. These mostly stay locked meanwhile, but
+    /// the caller must read them anew.
+    pub(super) async fn of_more_keys(
+        waits: &Rc<Waits>,
+        earlier: Option<Self>,
+        keys: impl IntoIterator<Item = (Place, Bytes, bool)>,
+    ) -> Result<Self, ExecError> {
         let mut places: BTreeMap<Place, Vec<(Bytes, bool)>> = BTreeMap::new();
         for (place, key, written) in keys {
             give_way().await;
             places.entry(place).or_default().push((key, written));
         }
         let map = waits.shards.upstreams.map();
-        let locks = places.into_iter().map(|(place, keys)| (place, part::locks(map.affinity(), keys))).collect();
-        Self::of_locks(waits, locks, Instant::now() + waits.shards.config.lock_wait_timeout).await
+        let locks: Vec<_> = places.into_iter().map(|(place, keys)| (place, part::locks(map.affinity(), keys))).collect();
+        let setbacks = earlier.as_ref().map_or(0, |hold| hold.setbacks + 1);
+        if let Some(mut hold) = earlier {
+            if Box::pin(hold.grow(batches(&waits.shards, locks.clone())?)).await? {
+                return Ok(hold);
+            }
+            hold.release().await;
+        }
+        let mut hold = Self::of_locks(waits, locks, Instant::now() + waits.shards.config.lock_wait_timeout).await?;
+        hold.setbacks = setbacks;
+        Ok(hold)
+    }
+
+    /// Takes the locks of `wanted` that it lacks. After `false` it has some of them, and must be released.
+    async fn grow(&mut self, wanted: Rc<[(Place, Batch)]>) -> Result<bool, ExecError> {
+        let is_among = |all: &[(Place, Batch)], (place, batch): &(Place, Batch)| {
+            let at = all.binary_search_by_key(place, |(place, _)| *place);
+            at.is_ok_and(|at| batch.keys.iter().all(|lock| all[at].1.keys.binary_search(lock).is_ok()))
+        };
+        let more = Vec::from_iter(wanted.iter().filter(|placed| !is_among(&self.batches, placed)).cloned());
+        let places = more.iter().map(|(place, _)| place);
+        // A slot may have moved, or a shared lock has to become exclusive.
+        if !self.batches.iter().all(|placed| is_among(&wanted, placed)) || self.waits.shards.is_ill(places.clone(), Need::Votes) {
+            return Ok(false);
+        }
+        self.batches = wanted;
+        self.keep();
+        let (start, mut polls) = (Instant::now(), 0);
+        loop {
+            let taken = tokio::select! {
+                biased;
+                taken = self.take_each(&more) => taken,
+                () = self.waits.shards.fallen_ill(places.clone(), Need::Replies) => return Ok(false),
+            };
+            let (at, locked) = match taken {
+                Ok(()) => return Ok(true),
+                Err(Obstacle::Locked(at, Some(locked))) => (at, locked),
+                Err(Obstacle::Locked(_, None)) => return Ok(false),
+                Err(Obstacle::Failed(error)) => return Err(error),
+            };
+            // Of two that wait for each other, the younger one gives way.
+            let is_older = (self.terms.tid.start_ms, self.terms.tid) < (locked.owner.start_ms, locked.owner);
+            if polls >= GROWTH_POLLS << (self.setbacks.min(8) + u32::from(is_older))
+                || start.elapsed() >= self.waits.shards.config.lease
+                || self.waits.wait_holding(&self.batches[at].1, Some(locked), polls).await.is_err()
+            {
+                return Ok(false);
+            }
+            polls += 1;
+        }
     }
 
     /// Makes attempts until all keys are held, until `deadline`, or until the participant whose number it returns has a lock of a stuck
@@ -277,18 +339,20 @@ impl Hold {
     /// Renews the lease until the hold is over.
     fn keep(&mut self) {
         let (waits, terms, batches) = (Rc::clone(&self.waits), self.terms.clone(), Rc::clone(&self.batches));
+        let since = Rc::clone(&self.renewed);
         let renew = async move {
             loop {
-                tokio::time::sleep(waits.shards.config.lease / 2).await;
+                tokio::time::sleep_until(since.get() + waits.shards.config.lease / 2).await;
                 let renewed = batches.iter().map(async |(_, batch)| {
                     let target = waits.shards.target(&batch.participant, None)?;
                     target.eval(Proto::Resp2, Script::Hold, &request(&terms, batch, true)).await.ok()
                 });
                 // A participant that refuses the renewal refuses the prepare, too.
                 stream::iter(renewed).buffered(STEPS_AT_ONCE).count().await;
+                since.set(Instant::now());
             }
         };
-        self.renewal = Some(self.waits.shards.spawn(renew));
+        self.renewal.replace(self.waits.shards.spawn(renew)).inspect(AbortHandle::abort);
     }
 
     /// The replies to `commands`, which read only keys that are held; `None` if a slot is moving, or a key was taken away.
@@ -452,6 +516,23 @@ impl Drop for Hold {
         }
     }
 }
+
+/// The batches that hold `keys`, in the global order.
+fn batches(shards: &Shards, keys: Vec<(Place, Vec<KeyLock>)>) -> Result<Rc<[(Place, Batch)]>, ExecError> {
+    // Only `exec` knows whether it writes.
+    shards.refuse_unfit(keys.iter().map(|(place, _)| place), || false)?;
+    let map = shards.upstreams.map();
+    let batch = |(place, keys)| {
+        let participant: Participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
+        Ok((place, Batch { participant, keys, commands: Vec::new() }))
+    };
+    let mut batches = keys.into_iter().map(batch).collect::<Result<Vec<(Place, Batch)>, ExecError>>()?;
+    batches.sort_by_key(|(place, _)| *place);
+    Ok(batches.into())
+}
+
+/// How often a hold that grows asks again for a key, at first. Most locks are gone by then.
+const GROWTH_POLLS: u32 = 3;
 
 /// Whether `held` has every exclusive lock of `needed`.
 fn covers(held: &[KeyLock], needed: &[KeyLock]) -> bool {
