@@ -107,6 +107,7 @@
 //! | what if a shard closes connections for their large replies? | `upstream/overflow.rs` |
 //! | which keys are kept on one shard? | [`affinity`] |
 //! | how does a script find keys of other shards? | `txn/compute/shim.rs`, `txn/compute/lua/copies.lua` |
+//! | why can a script run again? | `txn/compute/search.rs`, `txn/compute/meter.rs`, `txn/compute/lua/chance.lua` |
 //! | what keeps a script to its keys? | `session/script.rs`, `txn/compute/shim.rs`, `txn/compute/lua/declared.lua` |
 //! | how does a function run where scripts are sandboxed? | `txn/compute/source.rs`, `txn/compute/lua/function.lua` |
 //! | what runs at the shards? | `txn/protocol/lua/`, put together by `txn/protocol/script.rs` |

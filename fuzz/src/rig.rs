@@ -224,7 +224,6 @@ fn step(request: &Request) -> String {
         Some(Script::Expiring) => "*1\r\n$-1\r\n",
         Some(Script::Fetch) => "*5\r\n:0\r\n:0\r\n*1\r\n$1\r\nv\r\n*0\r\n*0\r\n",
         Some(Script::Turn | Script::Peek) => "*2\r\n:1\r\n$0\r\n\r\n",
-        Some(Script::Respell) => "$-1\r\n",
         None => "-NOSCRIPT No matching script.\r\n",
     }
     .to_owned()

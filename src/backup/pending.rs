@@ -72,9 +72,11 @@ fn portable(words: Vec<Bytes>, source: &Servers, code: &Code) -> Result<Option<V
     // The command of a module.
     let Ok(spec) = command::lookup(&request) else { return Ok(Some(words)) };
     match spec.name {
+        // It reads the notes of a script.
+        "lpop" if is_internal(&words[1]) => Ok(None),
         _ if spec.handling != Handling::Script => Ok(spec.is_write().then_some(words)),
         "fcall" => Ok(Some(words)),
-        // weft reads the notes of a script by a script of its own.
+        // weft 0.2 reads the notes by a script of its own.
         "eval" | "evalsha" if words.len() > 2 && words.get(3).is_none_or(|key| !is_internal(key)) => {
             let sandbox =
                 if source.map.is_one_server() { Sandbox::alone() } else { Sandbox::new(source.map.affinity(), source.map.mode()) };

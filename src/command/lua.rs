@@ -7,7 +7,7 @@
 //! | `>` | a container: the rule is that of `name\|subcommand` |
 //! | `-` | no keys, and the same answer everywhere, or the server's own refusal |
 //! | `!` | not for scripts behind weft |
-//! | `?` | about a server rather than keys: not for scripts that run on another shard than their keys' |
+//! | `?` | about a server rather than keys: the server that runs the script answers |
 //! | `D` | about another database: allowed only for the script's own |
 //! | `M` | a message, to be published only after the script has taken effect |
 //! | `V` | a view of all keys of all shards |

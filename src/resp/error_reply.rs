@@ -285,7 +285,9 @@ pub const SERIES_WITH_RULES: &str =
     "ERR a time series with compaction rules cannot be changed by a command that is computed over shards; nothing was applied";
 /// A shard did not accept a computed value at commit, although its server had accepted it before prepare.
 pub const COMPUTED_NOT_TAKEN: &str =
-    "ERR a shard did not accept a value that another shard has computed, and has its old one; are the servers of different versions?";
+    "ERR a shard did not accept a value that another shard has computed, and has its old one; weft's log has the shard's error";
+/// A computation would take a shard far beyond its limit.
+pub const NO_ROOM_FOR_VALUE: &str = "OOM a shard has no room below its 'maxmemory' for a value of this command; nothing was applied";
 /// The prefix of the errors below when weft makes a script end with one. The token of the call follows.
 pub const SCRIPT_REFUSED: &str = "WEFTREFUSED ";
 /// A script over several shards uses the key `%s`, which it has not declared.

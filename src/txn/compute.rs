@@ -58,9 +58,11 @@ pub mod shim;
 mod sort;
 pub mod source;
 mod steps;
+mod text;
 mod trial;
 mod written;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -109,10 +111,8 @@ pub struct CrossShardCommand {
     pub guesses_max: usize,
     /// How many of these may get the value of a key that was found before, instead of counting as absent.
     pub stand_ins: usize,
-    /// The seed of the script's random numbers, the same in each run.
-    pub seed: u32,
-    /// The random elements that its last run has picked, for the next one to pick again.
-    pub picks: Rc<[Bytes]>,
+    /// What its runs have drawn by chance and from the clock, for the next one to repeat. Its clones share that.
+    draws: Rc<RefCell<Vec<u8>>>,
     /// Whether a client monitors what the script calls.
     pub is_monitored: bool,
     /// The script's questions about all keys, as the shim names them, and the answers.
@@ -134,8 +134,7 @@ impl CrossShardCommand {
             used: None,
             guesses_max: 0,
             stand_ins: 0,
-            seed: shim::seed(),
-            picks: Rc::default(),
+            draws: Rc::default(),
             is_monitored: false,
             views: Vec::new(),
             caller: None,
@@ -150,6 +149,11 @@ impl CrossShardCommand {
     /// The same script, with the last `hidden` keys undeclared.
     pub fn hiding(self, hidden: usize) -> Self {
         Self { hidden, ..self }
+    }
+
+    /// The same script, after a refused run that has made these [`draws`](shim::Token::draws).
+    pub fn repeating(self, draws: &[u8]) -> Self {
+        Self { draws: Rc::new(draws.to_vec().into()), ..self }
     }
 
     /// Whether it is a user's script.
@@ -222,7 +226,7 @@ impl Computations {
     }
 
     /// Carries out `commands` in order as one transaction, if no key of `watch` has changed. Also returns the messages that their scripts
-    /// have published. An error that names undeclared keys leaves the watch for the next try, which continues `search`.
+    /// have published. An error that names undeclared keys leaves the watch and the locks for the next try, which continues `search`.
     ///
     /// # Errors
     /// See [`ExecError`].
@@ -235,9 +239,14 @@ impl Computations {
     ) -> Result<(Executed, Vec<[Bytes; 3]>), ExecError> {
         let start = Instant::now();
         let mut steps = Steps::of(commands, search)?;
-        let (mut holds, mut tries, mut rounds) = (watch.is_some() || steps.write(), 0, 0);
+        let (mut holds, mut tries, mut rounds) = (watch.is_some() || steps.write() || steps.search.needs_locks(), 0, 0);
         loop {
-            room::begin_round(steps.weight()).await?;
+            reply_room::start_over();
+            if !reply_room::can_afford(steps.weight()) {
+                // Those who have the memory may wait for these locks.
+                steps.search.release().await;
+                room::afford(steps.weight()).await?;
+            }
             let commands = steps.commands(self)?;
             give_way_after(commands.iter().map(|command| command.keys.len()).sum()).await;
             let (items, job) =
@@ -284,12 +293,15 @@ impl Computations {
         let outset = watch.as_ref().map(Outset::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
         let keys = keys(job.commands).map(|(place, key, write, _)| (place, key, write));
-        let hold = Hold::of_keys(&self.waits, keys.chain(watched)).await?;
+        let hold = Hold::of_more_keys(&self.waits, steps.search.hold.take(), keys.chain(watched)).await?;
         let (staged, replies) = match self.compute_under(&hold, steps, job, &mut items).await {
             Ok(Round::Done(computed)) => computed,
             other => {
-                // The next round would meet these locks.
-                hold.release().await;
+                match other {
+                    // What has led to the further keys must not change until they are locked too.
+                    Ok(Round::More) | Err(ExecError::Undeclared) => steps.search.hold = Some(hold),
+                    _ => hold.release().await,
+                }
                 return other.map(|round| round.map(|_| Executed::WatchBroken));
             }
         };

@@ -16,12 +16,6 @@ fn fill(client: &mut Client, prefix: &str, count: usize) {
     client.must_ok(&format!("MSET {}", Vec::from_iter((1..=count).map(|number| format!("{prefix}{number} {number}"))).join(" ")));
 }
 
-/// How often the shards have run a script by its text. Each run on copies counts twice.
-fn evals(shards: &Shards) -> usize {
-    let calls = |stats: String| stats.split_once("cmdstat_eval:calls=")?.1.split(',').next()?.parse::<usize>().ok();
-    shards.servers().iter().filter_map(|server| calls(server.client().call("INFO commandstats").text()?)).sum()
-}
-
 #[test]
 fn keys_that_are_named_after_the_time_or_a_new_id_are_written_once() {
     on_all_shards(|client, shards| {
@@ -87,11 +81,12 @@ fn keys_that_are_named_after_random_choices_are_found() {
 
 #[test]
 fn a_script_that_computes_with_each_value_finds_many_keys_in_few_runs() {
-    on_all_shards(|client, shards| {
+    on_all_shards(|client, _| {
         fill(client, "price:", 300);
         let sum = "local sum = 0 for i = 1, 300 do sum = sum + cjson.decode(redis.call('GET', 'price:' .. i)) end return sum";
         assert_eq!(eval(client, sum, &[], &[]), Reply::Integer(45_150));
-        assert!(evals(shards) < 60, "{}", evals(shards));
+        let usage = client.call("WEFT SCRIPTS");
+        assert!(matches!(usage.items().unwrap()[0].items().unwrap()[7], Reply::Integer(..30)), "too many runs: {usage:?}");
         // The keys behind the last one get stand-ins too, and stay absent.
         let count = "local i = 0 while redis.call('GET', 'price:' .. i + 1) do i = i + 1 redis.call('INCR', 'price:' .. i) end return i";
         assert_eq!(eval(client, count, &[], &[]), Reply::Integer(300));

@@ -173,6 +173,15 @@ fn small_writes_to_large_values_are_undone_without_reading_them_whole() {
             ),
             ("XADD K #-1 f v;XADD K #-2 f v", &format!("{read};XDEL K 9-1"), "XADD K MAXLEN ~ 1150 * f v;XADD K MAXLEN ~ 1050 * f v"),
             ("SADD K m#;SADD O o#", "", "SMOVE K O m1;SPOP K;SPOP O 3"),
+            ("SADD K m#;SADD K n#;SADD O o#;SADD O p#", "EXPIREAT K 9999999999", "SREM K m1;UNLINK K O;SADD K new"),
+            ("SADD K m#;SADD K n#;SADD O o#;SADD O p#", "EXPIREAT O 9999999999", "RENAMENX K O;RENAME K O;SREM O m1;RENAMENX O K;DEL K"),
+            ("HSET K f# v", "HEXPIREAT K 9999999999 FIELDS 1 f2", "HEXPIRE K 50 FIELDS 1 f1;HPERSIST K FIELDS 1 f2;HGETDEL K FIELDS 1 f3"),
+            (
+                "XADD K #-1 f a-value-that-makes-the-stream-large",
+                read,
+                "XREADGROUP GROUP g new COUNT 2 STREAMS K >;XREADGROUP GROUP g c NOACK COUNT 1 STREAMS K >;XACK K g 10-1;\
+                 XREADGROUP GROUP g c COUNT 3 STREAMS K 0;XCLAIM K g d 0 2-1 11-1;XAUTOCLAIM K g e 0 0 COUNT 2 JUSTID",
+            ),
             ("XADD K #-1 f v", read, "XACK K g 1-1 2-1;XTRIM K MAXLEN ~ 1000;XTRIM K MINID 1-1"),
             ("XADD K #-1 f v;XADD K #-2 f v", read, "XTRIM K MAXLEN 1190;XTRIM K MAXLEN ~ 1050;XTRIM K MINID 60"),
             (
@@ -197,6 +206,21 @@ fn small_writes_to_large_values_are_undone_without_reading_them_whole() {
             }
         }
     }
+}
+
+#[test]
+fn a_large_value_that_a_script_deletes_leaves_nothing_and_has_its_usual_event() {
+    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--notify-keyspace-events", "KA"]);
+    let (weft, server) = (Weft::start(&shards), &shards.servers()[shards.shard_of(KEYS[0])]);
+    let (client, mut listener) = (&mut weft.client(), server.client());
+    client.must_int(&["SETRANGE", KEYS[0], "99999", "x"], 100_000);
+    client.must_int(&["COPY", KEYS[0], KEYS[1]], 1);
+    eval(client, &calls("UNLINK K"), &KEYS, &[]);
+    assert_eq!(shards.internal_keys(), []);
+    listener.call(&format!("SUBSCRIBE __keyspace@0__:{}", KEYS[1]));
+    eval(client, &calls("UNLINK O"), &KEYS, &[]);
+    assert_eq!(listener.receive().items().unwrap()[2], "del".into());
+    assert_eq!(shards.client_keys(), []);
 }
 
 #[test]

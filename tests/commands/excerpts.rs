@@ -161,11 +161,15 @@ const LARGE: usize = 60_000;
 const CHEAP_BYTES: u64 = 100_000;
 
 /// `WEFT_SEED` and `WEFT_ROUNDS` draw other calls, and more.
-fn random_calls_act_as_on_a_plain_server(mode: Mode, flavor: Flavor) {
+fn seeds(rounds: u64) -> impl Iterator<Item = u64> {
     let number = |name: &str, default: u64| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default);
+    (number("WEFT_SEED", 0)..).take(number("WEFT_ROUNDS", rounds) as usize)
+}
+
+fn random_calls_act_as_on_a_plain_server(mode: Mode, flavor: Flavor) {
     let bench = Bench::start(mode, flavor, "0");
     let mut clients = [Client::connect, Client::connect_resp3].map(|connect| [bench.weft.address(), bench.alone.address()].map(connect));
-    for seed in (number("WEFT_SEED", 0)..).take(number("WEFT_ROUNDS", 60) as usize) {
+    for seed in seeds(60) {
         let (mut rng, kind) = (Rng::with_seed(seed * 3 + flavor as u64), TYPES[seed as usize % TYPES.len()]);
         let own = [kind.2, if kind == TYPES[0] && flavor != Flavor::Redis { EXPIRING_FIELDS } else { "" }].concat();
         let (length, templates) = ([12, 60, 200][rng.usize(..3)], [&own[..], OTHERS].map(|all| Vec::from_iter(all.split(';'))));
@@ -201,6 +205,54 @@ fn random_calls_act_as_on_redis_8() {
 #[test]
 fn random_calls_act_as_on_valkey() {
     random_calls_act_as_on_a_plain_server(Mode::Static, Flavor::Valkey);
+}
+
+/// Lua that gives `scan(name, key, count)` the sorted elements of a full scan, with their values.
+const SCAN: &str = "local function scan(name, key, count) local cursor, seen, all, width = 0, {}, {}, name == 'SSCAN' and 1 or 2 repeat \
+    local page = redis.pcall(name, key, cursor, 'MATCH', '*[^7]', 'COUNT', count) if page.err then return page end cursor = page[1] \
+    for at = 1, #page[2], width do seen[page[2][at]] = tonumber(page[2][at + width - 1]) or 0 end until cursor == '0' \
+    for element, value in pairs(seen) do all[#all + 1] = element .. '=' .. value + 1 end table.sort(all) return all end";
+
+/// Numbers that servers spell in ways of their own.
+const ODD: [&str; 9] = ["math.ceil(-0.4)", "0.1", "1/3", "-2.5", "1e8", "1e15", "1e17", "2^53", "1e-7"];
+
+/// The scripts declare some of their keys, pass numbers as such, and scan.
+#[test]
+fn random_scripts_that_find_their_keys_act_as_on_a_plain_server() {
+    for (mode, flavor) in [(Mode::Cluster, Flavor::Redis), (Mode::Static, Flavor::Redis8), (Mode::Static, Flavor::Valkey)] {
+        let bench = Bench::start(mode, flavor, "");
+        let mut clients = [bench.weft.client(), bench.alone.client()];
+        for seed in seeds(24) {
+            let (mut rng, kind) = (Rng::with_seed(seed * 3 + flavor as u64), TYPES[seed as usize % TYPES.len()]);
+            let (length, templates) = ([12, 140, 1500][rng.usize(..3)], [kind.2, OTHERS].map(|all| Vec::from_iter(all.split(';'))));
+            bench.fill(kind, length as usize);
+            for turn in 0..3 {
+                let calls = Vec::from_iter((0..rng.usize(2..7)).map(|at| {
+                    if "HSZ".contains(&kind.0[..1]) && rng.u8(..5) == 0 {
+                        return format!("scan('{}SCAN', '{}', {})", &kind.0[..1], bench.keys[rng.usize(..3)], rng.i64(3..length));
+                    }
+                    let templates = &templates[usize::from(rng.u8(..6) == 0)];
+                    let words = bench.draw(templates[rng.usize(..templates.len())], (length, 8), 10 * turn + at, &mut rng);
+                    // Such offsets would make huge strings, and SPOP would pick at random.
+                    let odd = if words[0].contains("BIT") || ["SETRANGE", "SPOP"].contains(&&words[0][..]) { &ODD[..4] } else { &ODD[..] };
+                    let lua = |word: &String| match word.parse::<i64>() {
+                        _ if (word.starts_with('e') || word.parse::<u8>().is_ok()) && rng.u8(..5) == 0 => {
+                            odd[rng.usize(..odd.len())].to_owned()
+                        }
+                        Ok(_) => word.clone(),
+                        Err(_) => format!("'{word}'"),
+                    };
+                    format!("redis.pcall({}) or 'nil'", Vec::from_iter(words.iter().map(lua)).join(", "))
+                }));
+                let (calls, declared) = (calls.join(", "), &bench.keys[..rng.usize(..4)]);
+                let request = [&["EVAL".to_owned(), format!("{SCAN} return {{ {calls} }}"), declared.len().to_string()], declared].concat();
+                let story = format!("{flavor:?}, seed {seed}, turn {turn}, length {length}, {declared:?}: {calls}");
+                let [ours, theirs] = clients.each_mut().map(|client| client.call(&request[..]));
+                assert!(ours == theirs, "{story}:\n{:.3000}\n{:.3000}", format!("{ours:?}"), format!("{theirs:?}"));
+                bench.must_have_the_same_data(&story);
+            }
+        }
+    }
 }
 
 #[test]

@@ -15,6 +15,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use crate::clients::scripts::Called;
 use crate::clients::scripts::running::Guard;
 use crate::command::{self, Access, CommandSpec, KeyRef, Keys};
 use crate::config::MultiKey;
@@ -25,7 +26,7 @@ use crate::session::script::{is_function, is_loaded_by};
 use crate::session::{Context, local};
 use crate::topology::{ShardId, SlotMap};
 use crate::txn::compute::notes::Notes;
-use crate::txn::compute::shim::{self, Caller};
+use crate::txn::compute::shim::{self, Caller, Conduct};
 use crate::txn::compute::source::Source;
 use crate::txn::compute::{CrossShardCommand, Search};
 use crate::txn::watch::Watch;
@@ -96,13 +97,26 @@ impl Context {
                 }
                 Err(ExecError::Undeclared) => {
                     for (at, notes) in std::mem::take(&mut search.lacking) {
-                        self.give(commands.get_mut(at).ok_or(ExecError::Unreachable)?, notes).await?;
+                        let command = commands.get_mut(at).ok_or(ExecError::Unreachable)?;
+                        // A view takes long, and may wait for transactions. Only a script that goes on asking keeps its locks meanwhile.
+                        if command.views.is_empty() && !notes.views.is_empty() {
+                            search.release().await;
+                        }
+                        self.give(command, notes).await?;
                     }
                 }
                 computed => break computed,
             }
         };
+        search.release().await;
         for command in commands.iter().filter(|command| command.source.is_some()) {
+            // What fails on copies may work where the keys are, so the next call begins there.
+            if let (Err(_), Some(source)) = (&computed, &command.source)
+                && let Called::SandboxedScript(held) = self.scripts.called_as(source, command.caller.is_some())
+                && held.has_just_roamed()
+            {
+                held.note(Conduct::Strayed);
+            }
             self.scripts.usages.note_computed(command, &search, begun.elapsed());
         }
         let executed = match computed {
@@ -172,7 +186,6 @@ impl Context {
         }
         command.request = request;
         command.hidden += notes.keys.len();
-        command.picks = notes.picks.into();
         for name in notes.views {
             let view = self.view(command.db, &name).await?;
             command.views.push((name, view.into()));

@@ -33,12 +33,12 @@ use bytes::Bytes;
 
 use self::call::Call;
 pub(super) use self::call::{COUNTING, Hint, Hints, PLACED};
-use self::trace::Trace;
+use self::trace::{NAME_BYTES_MAX, Trace};
 pub(super) use self::wanted::{Question, Wanted, Wants};
 use super::CrossShardCommand;
 use super::fetch::SMALL_BYTES_DEFAULT;
 use super::home::Worked;
-use super::image::{Item, Name};
+use super::image::{Item, Name, Words};
 use crate::resp::{Proto, Request};
 use crate::txn::outcome::ExecError;
 use crate::upstream::give_way;
@@ -132,16 +132,25 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
     if traces.is_empty() {
         return Ok(review);
     }
-    let (sizes, mut is_sound) = (BTreeMap::from_iter(items.iter().map(|item| (item.name(), item.bytes()))), run.is_current);
+    let (named, mut is_sound) = (BTreeMap::from_iter(items.iter().map(|item| (item.name(), item))), run.is_current);
+    let mut foreseen = BTreeSet::new();
     for mut call in call::all(run, |name| traces.contains_key(name)).await? {
         give_way().await;
         call.may_ask &= *wants.proto.get_or_insert(call.proto) == call.proto;
-        call.driver = driver(&call, &traces, &sizes);
+        call.driver = driver(&call, &traces, &named).and_then(|key| listing(run, &call, key, &named));
         // After a wrong reply a script may make calls that it otherwise would not. Those must not cost a whole value.
         let (mut hint, is_real) = (Hint::default(), is_sound || !run.commands[call.id.0].is_script());
         for name in &call.touched {
             let Some(trace) = traces.get_mut(name) else { continue };
             let own = trace.follow(&call).filter(|_| !is_cheaper_whole(trace, run.misses));
+            // Most scripts name all of their elements in their first run.
+            if let Some(missed) = trace.missed.take().filter(|missed| run.misses > 0 && missed.len() <= NAME_BYTES_MAX)
+                && trace.excerpt.kind != Kind::Stream
+                && run.commands[call.id.0].is_script()
+                && foreseen.insert((call.id.0, trace.index))
+            {
+                trace.want_alike(&missed, &run.commands[call.id.0].request);
+            }
             if own.is_none() && is_real {
                 trace.wanted.whole();
             }
@@ -166,15 +175,32 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
 }
 
 /// For an intersection or a difference, the source that has every member of the result: the smallest, or the first.
-fn driver(call: &Call, traces: &BTreeMap<Name, Trace<'_>>, sizes: &BTreeMap<Name, usize>) -> Option<Bytes> {
+fn driver(call: &Call, traces: &BTreeMap<Name, Trace<'_>>, items: &BTreeMap<Name, &Item>) -> Option<Bytes> {
     let mut sources = call.keys.iter().filter(|at| Some(**at) != call.destination()).map(|at| (call.db, call.request.arg_bytes(*at)));
-    let size = |name: &Name| (traces.get(name).filter(|trace| !trace.is_replaced).map(|trace| trace.excerpt.length), sizes.get(name));
+    let size = |name: &Name| {
+        (traces.get(name).filter(|trace| !trace.is_replaced).map(|trace| trace.excerpt.length), items.get(name).map(|item| item.bytes()))
+    };
     match call.name {
         "sdiff" | "sdiffstore" | "zdiff" | "zdiffstore" => sources.next(),
         "sinter" | "sintercard" | "sinterstore" | "zinter" | "zintercard" | "zinterstore" => sources.min_by_key(size),
         _ => None,
     }
     .map(|(_, key)| key)
+}
+
+/// The look that lists the members of `key` before `call`. SORT_RO would serve both types, but it expands a compact sorted set.
+fn listing(run: Run<'_>, call: &Call, key: Bytes, items: &BTreeMap<Name, &Item>) -> Option<(Bytes, Words)> {
+    let mut looks = [vec!["ZRANGE".into(), digits(0), digits(-1)], vec!["SMEMBERS".into()]].map(|words| (key.clone(), words));
+    if call.name.starts_with('s') || items.get(&(call.db, key)).is_some_and(|item| item.is_set()) {
+        looks.reverse();
+    }
+    // An earlier call may have given the key the other type.
+    let [likely, other] = looks;
+    match (run.worked.and_then(|worked| worked.hints.get(&call.id)?.look.as_ref()) == Some(&other), call.look.error().is_some()) {
+        (false, false) => Some(likely),
+        (true, true) => None,
+        _ => Some(other),
+    }
 }
 
 /// Whether the runs or the calls so far have cost more than the whole value would. So a script that follows a chain of elements ends.

@@ -77,6 +77,9 @@ fn reads(group: &[&mut Item], wants: &Wants, script: [&'static str; 2]) -> Resul
 
 /// Appends `wanted` to the script's arguments.
 fn describe(wanted: &Wanted, words: &mut Words) {
+    if wanted.revision == 0 {
+        return words.push(Bytes::new());
+    }
     let letters = [(wanted.is_whole, 'w'), (wanted.as_commands, 'c'), (wanted.has_groups, 'g')];
     let letters = String::from_iter(letters.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)));
     words.push(format!("{letters} {} {} {}", wanted.ends[0], wanted.ends[1], wanted.draws).into());
@@ -89,6 +92,8 @@ fn describe(wanted: &Wanted, words: &mut Words) {
         words.push(digits(range.len()));
         words.extend(range.iter().cloned());
     }
+    words.push(digits(wanted.scans.len()));
+    words.extend(wanted.scans.iter().cloned());
 }
 
 fn unanswered<'a>(item: &'a Item, wanted: &'a Wanted) -> impl Iterator<Item = &'a Question> {
@@ -120,6 +125,7 @@ fn fill(group: &mut [&mut Item], wants: &mut Wants, replies: &mut impl Iterator<
                 answers,
             }));
         }
+        item.pages = found.get(1).and_then(texts).unwrap_or_default();
         has_changed |= !image::is_same(item.copy.as_ref(), copy.as_ref()) || omitted != item.omitted();
         (item.copy, item.revision, item.version) = (copy, Some(wants.of(item).revision), [*redis, *valkey]);
     }

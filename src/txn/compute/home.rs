@@ -10,6 +10,8 @@
 //! EXEC
 //! ```
 //!
+//! Commands that never look into a value, such as RENAME, get a short placeholder for a heavy one.
+//!
 //! A SELECT stands wherever the database changes, and at the end, since the connection is shared. A server that refuses one of the commands
 //! while it queues them runs none, so the connection's database stays as it was. The same is true for HELLO, which may be among the
 //! commands.
@@ -18,6 +20,7 @@
 //! MULTI](Script::apart), on a connection of its own. The copies of each run have unique names. If weft dies in between, the sweeper
 //! deletes them.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 
@@ -25,27 +28,27 @@ use bytes::Bytes;
 use memchr::memmem;
 
 use super::excerpt::{Hint, Hints, digits};
-use super::image::{Image, Item, Name, Version, Words, texts};
+use super::image::{Content, HEAVY_BYTES, Image, Item, Name, Version, Words, texts};
 use super::notes::Notes;
 use super::runs::Job;
 use super::sent::SentScripts;
-use super::shim::{self, Setting, Token};
+use super::shim::{self, Setting, Terms, Token};
 use super::{CrossShardCommand, integer, room, trial};
 use crate::command::{Flags, Handling, KeyRef, may_wait, with_least_wait};
+use crate::dump;
 use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use crate::route::Place;
+use crate::topology::ShardId;
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::{Participant, denial, memory, migration_guard};
+use crate::txn::protocol::{Participant, denial, memory};
 use crate::upstream::give_way;
 
 /// What a run gets beside the copies.
 #[derive(Clone, Copy)]
 pub(super) struct Given<'a> {
     pub(super) hints: &'a Hints,
-    /// The run before it, whose random choices its scripts repeat.
-    pub(super) last: Option<&'a Worked>,
-    /// They also get the same replies to TIME, since the keys were locked already then.
-    pub(super) keeps_time: bool,
+    /// The scripts before this index begin with real data. They are metered only from their own first guess on.
+    pub(super) sure: usize,
     /// How many [steps](super::meter) a script may take, if it is metered.
     pub(super) steps_max: usize,
     /// Scripts note which of their declared keys they use.
@@ -56,8 +59,8 @@ pub(super) struct Given<'a> {
 
 /// The result of a run.
 pub(super) struct Worked {
-    /// Where it ran, and the version of that server if one of the keys tells it.
-    pub(super) home: (Place, Option<Version>),
+    /// The version of the server that has made the DUMPs, if the keys tell it.
+    pub(super) version: Option<Version>,
     pub(super) hints: Hints,
     /// The reply to each command.
     pub(super) replies: Vec<Bytes>,
@@ -83,9 +86,14 @@ impl Worked {
         self.notes.values().flat_map(|notes| notes.messages.iter().cloned()).collect()
     }
 
-    /// Whether a script has reached [`Given::steps_max`].
+    /// Whether a script has ended early, for the meter or for the pages of a scan.
     pub(super) fn was_stopped(&self) -> bool {
-        self.notes.values().any(|notes| notes.was_stopped)
+        self.notes.values().any(|notes| notes.was_stopped || notes.scan.is_some())
+    }
+
+    /// Whether a script has taken something for absent that may exist.
+    pub(super) fn has_guessed(&self) -> bool {
+        self.notes.values().any(Notes::lacks_any)
     }
 
     /// The memory for reviewing the calls of its scripts.
@@ -101,11 +109,16 @@ impl Worked {
 }
 
 /// Where to compute, and where next after each failure. The latest server comes first, since it has most commands and reads most DUMPs. Then
-/// comes the participant with most of the bytes.
+/// comes the shard that would hold the fewest heavy values twice, and then the participant with most of the bytes.
 pub(super) fn places(items: &[Item]) -> Vec<Place> {
-    let weigh = |alike: &[Item]| (alike[0].place, (alike[0].version, alike.iter().map(Item::bytes).sum::<usize>()));
+    let mut copied: BTreeMap<ShardId, usize> = BTreeMap::new();
+    items.iter().for_each(|item| *copied.entry(item.place.shard).or_default() += item.copy.as_ref().map_or(0, Image::memory));
+    let weigh = |alike: &[Item]| {
+        let Item { place, version, .. } = alike[0];
+        (place, (version, Reverse(copied[&place.shard] / HEAVY_BYTES), alike.iter().map(Item::bytes).sum::<usize>()))
+    };
     let mut places = Vec::from_iter(items.chunk_by(|one, next| one.place == next.place).map(weigh));
-    places.sort_by_key(|(_, weight)| std::cmp::Reverse(*weight));
+    places.sort_by_key(|(_, weight)| Reverse(*weight));
     places.into_iter().map(|(place, _)| place).collect()
 }
 
@@ -116,8 +129,10 @@ pub(super) struct Script<'a> {
     commands: &'a [CrossShardCommand],
     items: &'a [Item],
     given: Given<'a>,
-    /// Its scripts leave notes even if they only read, and then no server would kill them.
-    is_metered: bool,
+    /// The memory that the copies take at the home.
+    pub(super) memory: usize,
+    /// The values that the home does not get, by their placeholders.
+    withheld: BTreeMap<Bytes, &'a Content>,
     requests: Vec<Bytes>,
     roles: Vec<Role>,
     db: u32,
@@ -156,7 +171,8 @@ impl<'a> Script<'a> {
         let copies = Setting::new(token, 0, 0, participant).copies();
         let has_excerpts = items.iter().any(|item| item.excerpt.is_some());
         let mut script = Self {
-            is_metered: has_excerpts || given.notes_use,
+            memory: 0,
+            withheld: BTreeMap::new(),
             participant,
             place,
             commands,
@@ -168,11 +184,15 @@ impl<'a> Script<'a> {
             token,
             copies,
         };
+        let is_blind = commands.iter().all(|command| BLIND.split(' ').any(|name| name == command.spec.name));
         for (index, item) in items.iter().enumerate() {
             give_way().await;
             let (Some(copy), name) = (&item.copy, script.name(&item.key)) else { continue };
             script.select(item.place.db);
-            copy.requests(&name).into_iter().for_each(|request| script.push(Role::Copy(index), request));
+            let placeholder = (is_blind && copy.dump().is_some() && copy.memory() >= HEAVY_BYTES).then(|| script.withhold(copy));
+            let given = placeholder.as_ref().unwrap_or(copy);
+            script.memory += given.memory();
+            given.requests(&name).into_iter().for_each(|request| script.push(Role::Copy(index), request));
             copy.tally().for_each(|request| script.push(Role::Scaffold, request));
             if item.write && item.excerpt.is_none() && copy.dump().is_none() {
                 script.add(item.place.db, Role::Before(index), &[b"DUMP", &name[..]]);
@@ -187,8 +207,7 @@ impl<'a> Script<'a> {
             }
             script.push(Role::Command(index), script.on_copies(index));
             if command.is_script() {
-                script.push(Role::Notes, Notes::request(&script.setting(command)));
-                migration_guard::reminder(participant).into_iter().for_each(|reminder| script.push(Role::Scaffold, reminder));
+                script.push(Role::Notes, Notes::request_on(&script.copies, script.sent()));
             }
         }
         for (index, item) in items.iter().enumerate().filter(|(_, item)| item.write) {
@@ -213,6 +232,31 @@ impl<'a> Script<'a> {
         }
         script.requests.push(EXEC.clone());
         script
+    }
+
+    /// The placeholder for `copy`.
+    fn withhold(&mut self, copy: &'a Image) -> Image {
+        let text = self.name(&digits(self.withheld.len()));
+        self.withheld.insert(text.clone(), &copy.content);
+        Image { content: Content::Commands(vec![vec!["SET".into(), text]]), expires_ms: copy.expires_ms }
+    }
+
+    /// `image`, or the value whose placeholder it is.
+    fn revealed(&self, image: Image) -> Image {
+        let text = image.dump().filter(|_| !self.withheld.is_empty()).and_then(|payload| dump::Content::read(payload).ok()?.into_string());
+        match text.and_then(|text| self.withheld.get(&text)) {
+            Some(content) => Image { content: Content::clone(content), ..image },
+            None => image,
+        }
+    }
+
+    /// The request that deletes what the scripts have left, if the server had forgotten the script that does so.
+    pub(super) fn clearing(&self) -> Request {
+        Notes::request_on(&self.copies, None)
+    }
+
+    fn sent(&self) -> Option<(&SentScripts, ShardId)> {
+        self.given.sent.map(|sent| (sent, self.place.shard))
     }
 
     /// The requests, to be sent all at once.
@@ -265,8 +309,9 @@ impl<'a> Script<'a> {
 
     /// Reads the replies between those to MULTI and EXEC.
     fn worked(&self, inner: &[Bytes]) -> Result<Worked, ExecError> {
+        let version = self.items.iter().find(|item| item.place == self.place).map(|item| item.version);
         let mut worked = Worked {
-            home: (self.place, self.items.iter().find(|item| item.place == self.place).map(|item| item.version)),
+            version: version.filter(|version| self.withheld.is_empty() || self.items.iter().all(|item| item.version == *version)),
             hints: self.given.hints.clone(),
             replies: Vec::with_capacity(self.commands.len()),
             looks: BTreeMap::new(),
@@ -294,7 +339,7 @@ impl<'a> Script<'a> {
                 Role::Time => worked.now_ms = Some(unix_ms(reply).ok_or_else(|| ExecError::Refused(reply.clone()))?),
                 Role::Notes => _ = worked.notes.insert(worked.replies.len() - 1, Notes::read(reply)?),
                 Role::Before(index) => _ = worked.before.insert(self.items[*index].name(), image(at)?),
-                Role::After(index) => worked.after[*index] = Some(image(at)?),
+                Role::After(index) => worked.after[*index] = Some(image(at)?.map(|image| self.revealed(image))),
             }
         }
         Ok(Worked { final_error: shim::final_error(self.commands, &worked.replies, self.token), ..worked })
@@ -327,25 +372,29 @@ impl<'a> Script<'a> {
         self.given.hints.get(&(index, Bytes::new())).cloned().unwrap_or_default()
     }
 
-    /// What `copies.lua` gets for the script with this index, as lists with names.
-    fn lists(&self, index: usize) -> [(&'static str, Words); 5] {
-        let (command, Given { hints, last, keeps_time, steps_max, notes_use, .. }) = (&self.commands[index], self.given);
+    /// What `copies.lua` gets for the script with this index.
+    fn terms(&self, index: usize) -> Terms {
+        let (command, Given { hints, sure, steps_max, notes_use, .. }) = (&self.commands[index], self.given);
         let marks = command.keys.iter().filter_map(|key| {
             let mark = self.item(command, key).map_or(Some("unread".into()), |item| item.omitted().map(digits))?;
             Some([command.request.arg_bytes(key.0.index as usize), mark])
         });
         let hints = hints.range((index, Bytes::new())..(index + 1, Bytes::new()));
-        let notes = last.and_then(|last| last.notes.get(&index));
-        [
-            ("terms", vec![digits(steps_max), digits(notes_use)]),
+        let lists: [(_, Words); 3] = [
             ("marks", marks.flatten().collect()),
             ("hints", hints.flat_map(|((_, id), hint)| [id.clone(), hint.encoded(&self.copies)]).collect()),
-            (
-                "picks",
-                notes.map(|notes| &notes.picks[..]).filter(|picks| picks.len() >= command.picks.len()).unwrap_or(&command.picks).to_vec(),
-            ),
-            ("times", notes.filter(|_| keeps_time).map(|notes| notes.times.clone()).unwrap_or_default()),
-        ]
+            ("pages", command.keys.iter().filter_map(|key| self.item(command, key)).flat_map(|item| item.pages.clone()).collect()),
+        ];
+        let letters = [(index >= sure, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u')];
+        // Lua's tables take several times the bytes of the values that a script reads and is given.
+        let given = self.memory + command.request.bytes().len() + lists.iter().flat_map(|(_, list)| list).map(Bytes::len).sum::<usize>();
+        Terms {
+            letters: letters.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)).collect(),
+            steps_max: steps_max + STEPS_PER_KEY * command.keys.len(),
+            bytes_max: METERED_BYTES_MIN + (8 * given).min(4 * METERED_BYTES_MIN),
+            existed: self.items.iter().filter(|item| item.place.db == command.db && item.copy.is_some()).count(),
+            lists: lists.into_iter().filter(|(_, list)| !list.is_empty()).collect(),
+        }
     }
 
     fn name(&self, key: &[u8]) -> Bytes {
@@ -353,7 +402,7 @@ impl<'a> Script<'a> {
     }
 
     fn setting(&self, command: &CrossShardCommand) -> Setting {
-        Setting::new(self.token, command.hidden, command.db, self.participant)
+        Setting { draws: command.draws.borrow().clone().into(), ..Setting::new(self.token, command.hidden, command.db, self.participant) }
     }
 
     fn select(&mut self, db: u32) {
@@ -376,16 +425,19 @@ impl<'a> Script<'a> {
     fn on_copies(&self, index: usize) -> Request {
         let command = &self.commands[index];
         match (command.spec.handling, &command.source) {
-            (Handling::Script, Some(source)) => {
-                let existed = self.items.iter().filter(|item| item.place.db == command.db && item.copy.is_some()).count();
-                let sent = self.given.sent.map(|sent| (sent, self.place.shard));
-                shim::request(command, source, &self.setting(command), existed, &self.lists(index), self.is_metered, sent)
-            }
+            (Handling::Script, Some(source)) => shim::request(command, source, &self.setting(command), self.terms(index), self.sent()),
             (Handling::Script, None) => shim::unknown(command, |key| self.name(key)),
             _ => {
                 let mut args: Vec<Bytes> = (0..command.request.argc()).map(|index| command.request.arg_bytes(index)).collect();
                 // MOVE names one argument twice.
                 command.keys.iter().for_each(|(key, _)| args[key.index as usize] = self.name(command.request.arg(key.index as usize)));
+                // A cursor means nothing to a copy, so a scan ends with one page of all elements.
+                if matches!(command.spec.name, "hscan" | "sscan" | "zscan")
+                    && str::from_utf8(&args[2]).is_ok_and(|at| at.parse::<u64>().is_ok())
+                {
+                    args[2] = digits(0);
+                    args.extend(["COUNT".into(), digits(i32::MAX)]);
+                }
                 self.hint(index).request(Request::new(&args))
             }
         }
@@ -418,7 +470,7 @@ impl<'a> Script<'a> {
         }
         let reply = if rest == 0 { reply.clone() } else { [&out, &reply[rest..]].concat().into() };
         match &command.source {
-            Some(source) if is_error => shim::in_its_words(&reply, source, command.caller.is_some(), self.is_metered),
+            Some(source) if is_error => shim::in_its_words(&reply, source, command.caller.is_some()),
             _ => reply,
         }
     }
@@ -430,6 +482,13 @@ fn unix_ms(reply: &Bytes) -> Option<i64> {
     let part = |at: usize| std::str::from_utf8(time.items()?.get(at)?.text()?).ok()?.parse::<i64>().ok();
     part(0)?.checked_mul(1000)?.checked_add(part(1)? / 1000)
 }
+
+/// The commands that move, expire or delete a value without looking at it.
+const BLIND: &str = "copy del exists expire expireat move persist pexpire pexpireat pttl rename renamenx ttl unlink";
+
+/// A metered script may make some ten calls for each of its keys, and use so much memory beside that for its data.
+const STEPS_PER_KEY: usize = 200;
+const METERED_BYTES_MIN: usize = 16 << 20;
 
 /// How many copies one command deletes.
 const UNLINKED_MAX: usize = 128;
@@ -460,7 +519,6 @@ mod tests {
     use crate::command::{self, Keys};
     use crate::resp::{Limits, RequestDecoder};
     use crate::slot::Slot;
-    use crate::txn::compute::image::Content;
     use crate::txn::protocol::internal_keys;
 
     fn decoded(request: &Bytes) -> Request {
@@ -484,7 +542,7 @@ mod tests {
         let item = |name: &'static str, copy| Item { copy, ..Item::new(place(name), name.into(), true, false) };
         let items = [item("a", Some(copy)), item("b", None)];
         let participant = Participant::Slot(Slot::of(b"a"), 0);
-        let given = Given { hints: &Hints::new(), last: None, keeps_time: false, steps_max: 0, notes_use: false, sent: None };
+        let given = Given { hints: &Hints::new(), sure: 0, steps_max: 0, notes_use: false, sent: None };
         let script = Script::new(&participant, place("a"), Job { commands: &commands, proto: Proto::Resp2, tries: 0 }, &items, given).await;
         assert_eq!(names(script.requests()), "MULTI RESTORE RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK EXEC");
         let renamed = decoded(&script.requests()[2]);

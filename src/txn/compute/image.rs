@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::excerpt::Excerpt;
 use super::{integer, payload};
+use crate::dump;
 use crate::resp::{Request, Value};
 use crate::route::Place;
 use crate::txn::outcome::ExecError;
@@ -21,6 +22,8 @@ pub(super) struct Item {
     pub(super) copy: Option<Image>,
     /// What the copy lacks, if it is not the whole value.
     pub(super) excerpt: Option<Box<Excerpt>>,
+    /// What its shard has answered to the [scans](super::excerpt::Wanted::scans) of a whole value.
+    pub(super) pages: Words,
     /// The [revision](super::excerpt::Wanted::revision) for which it was fetched.
     pub(super) revision: Option<u32>,
     /// The version of its server.
@@ -39,7 +42,7 @@ pub(super) type Words = Vec<Bytes>;
 impl Item {
     /// A key that was not fetched yet.
     pub(super) fn new(place: Place, key: Bytes, write: bool, is_watched: bool) -> Self {
-        Self { place, key, write, is_watched, copy: None, excerpt: None, revision: None, version: Version::default() }
+        Self { place, key, write, is_watched, copy: None, excerpt: None, pages: Vec::new(), revision: None, version: Version::default() }
     }
 
     pub(super) fn name(&self) -> Name {
@@ -59,7 +62,19 @@ impl Item {
     /// The bytes that were fetched of it.
     pub(super) fn bytes(&self) -> usize {
         let answers = self.excerpt.iter().flat_map(|excerpt| excerpt.answers.values());
-        self.copy.as_ref().map_or(0, Image::bytes) + answers.map(Bytes::len).sum::<usize>()
+        self.copy.as_ref().map_or(0, Image::bytes) + answers.chain(&self.pages).map(Bytes::len).sum::<usize>()
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| match copy.dump() {
+            Some(payload) => dump::format(payload).is_some_and(dump::Format::is_set),
+            None => copy.arguments("SADD").next().is_some(),
+        })
+    }
+
+    /// The memory that its value takes at its shard.
+    pub(super) fn memory(&self) -> usize {
+        self.excerpt.as_ref().map_or_else(|| self.copy.as_ref().map_or(0, Image::memory), |excerpt| excerpt.bytes as usize)
     }
 }
 
@@ -81,6 +96,13 @@ pub(super) enum Content {
 }
 
 impl Content {
+    /// The commands that build the value of `payload`, if there are any.
+    pub(super) fn spelt(payload: &Bytes) -> Option<Self> {
+        let mut commands = dump::Content::read(payload).ok()?.commands(&Bytes::new()).ok()?;
+        commands.iter_mut().for_each(|words| drop(words.remove(key_position(&words[0]))));
+        Some(Self::Commands(commands))
+    }
+
     /// Reads the reply to DUMP, or what `spell.lua` returns.
     pub(super) fn of(value: &Value) -> Option<Self> {
         match value.items() {
@@ -128,7 +150,12 @@ impl Image {
         commands.iter().filter(move |words| words[0] == name).map(|words| &words[1..])
     }
 
-    /// Its size in memory.
+    /// Its size in a server's memory. A DUMP is compressed, so that may be ninety times its [`bytes`](Self::bytes).
+    pub(super) fn memory(&self) -> usize {
+        self.dump().map_or_else(|| self.bytes(), dump::memory)
+    }
+
+    /// Its size in weft's memory.
     pub(super) fn bytes(&self) -> usize {
         match &self.content {
             Content::Dump(payload) => payload.len(),
@@ -160,9 +187,16 @@ impl Image {
 /// The request of `words` for `key`.
 pub(super) fn with_key(words: &[impl AsRef<[u8]>], key: &[u8]) -> Request {
     let mut words = Vec::from_iter(words.iter().map(AsRef::as_ref));
-    words.insert(if words[0] == b"XGROUP" { 2 } else { 1 }, key);
+    words.insert(key_position(words[0]), key);
     Request::new(&words)
 }
+
+fn key_position(command: &[u8]) -> usize {
+    if command == b"XGROUP" { 2 } else { 1 }
+}
+
+/// From this size in a server's memory on, weft takes care that no server holds a value twice, or without room for it.
+pub(super) const HEAVY_BYTES: usize = 4 << 20;
 
 /// The elements of `array`, if all are strings.
 pub(super) fn texts(array: &Value) -> Option<Words> {

@@ -6,8 +6,10 @@
 use bytes::Bytes;
 
 use super::image::{Content, Image};
-use super::shim::{Setting, seed};
+use super::sent::{SentScripts, Variant};
+use super::shim::Setting;
 use crate::resp::{Request, Value};
+use crate::topology::ShardId;
 use crate::txn::outcome::ExecError;
 
 /// The notes of one script.
@@ -19,13 +21,13 @@ pub struct Notes {
     pub(super) guesses: Vec<Guess>,
     /// A note has made a full server accept writes that it would have refused.
     pub(super) overdrew: bool,
-    /// Its random choices, for the next run to repeat: for each the command and the packed elements.
-    pub picks: Vec<Bytes>,
-    /// Its first replies to TIME, for the same purpose.
-    pub(super) times: Vec<Bytes>,
+    /// What it has drawn anew, for the next run to repeat.
+    pub(super) draws: Vec<u8>,
+    /// It has ended at a scan for which it lacks pages: the key, and what `cursors.lua` asks of its shard.
+    pub(super) scan: Option<[Bytes; 2]>,
     /// Its calls on excerpts, in order: the name of each, and what `excerpts.lua` notes of it.
     pub(super) calls: Vec<[Bytes; 2]>,
-    /// It has taken as many steps as this run allows.
+    /// It has used up the steps or the memory that this run allows.
     pub(super) was_stopped: bool,
     /// The declared keys that it has used, if weft has asked for them.
     pub(super) used: Vec<Bytes>,
@@ -33,7 +35,7 @@ pub struct Notes {
     pub(super) met_unread: bool,
     /// The script's questions about all keys, as the shim names them.
     pub views: Vec<Bytes>,
-    /// Writes on copies. Of each, two arrays: the keys that it may have written, and its words, cut. Then a reply of the same kind as its own.
+    /// Writes on copies. Of each, two lists: the keys that it may have written, and its words, cut. Then a reply of the same kind as its own.
     pub writes: Vec<[Bytes; 2]>,
     /// What others are to hear of, in order. The messages that it published: PUBLISH or SPUBLISH, the channel and the text. Its calls,
     /// while a client monitors: [`CALL`], the database and the request. What its caller may not do: [`DENIED`].
@@ -61,15 +63,26 @@ impl Guess {
 }
 
 impl Notes {
-    /// Reads and deletes the notes of a script that ran with `setting`.
+    /// Reads and deletes the notes of a script that ran with `setting` where its keys are.
     pub fn request(setting: &Setting) -> Request {
-        Request::new(&[&b"EVAL"[..], TEXT.as_bytes(), b"1", &setting.notes(), &setting.copies(), seed().to_string().as_bytes()])
+        Request::new(&[&b"LPOP"[..], &setting.notes(), b"2147483647"])
+    }
+
+    /// Reads and deletes the notes of a run on copies whose names begin with `copies`, and the copies that the script has added.
+    pub(super) fn request_on(copies: &[u8], sent: Option<(&SentScripts, ShardId)>) -> Request {
+        let [verb, script] = match sent {
+            Some((sent, shard)) => sent.head(Variant { shard, source: String::new(), is_checked: false }, || TEXT.into()),
+            None => ["EVAL", TEXT].map(Bytes::from),
+        };
+        Request::new(&[&verb[..], &script, b"1", copies.strip_suffix(b":").unwrap_or(copies)])
     }
 
     /// Reads the reply to [`request`](Self::request).
     pub fn read(reply: &Bytes) -> Result<Self, ExecError> {
         let value = Value::parse(reply).map_err(|_| ExecError::Unreachable)?;
-        let Some(words) = value.items() else { return Err(ExecError::Refused(reply.clone())) };
+        let Some(words) = value.items().or(matches!(value, Value::Null).then_some(&[][..])) else {
+            return Err(ExecError::Refused(reply.clone()));
+        };
         let (mut words, mut notes) = (words.iter().filter_map(Value::text).cloned(), Self::default());
         while let (Some(kind), Some(name), Some(text)) = (words.next(), words.next(), words.next()) {
             match &kind[..] {
@@ -78,8 +91,8 @@ impl Notes {
                     notes.guesses.push(Guess::read(&text));
                 }
                 b"full" => notes.overdrew = true,
-                b"pick" => notes.picks.extend([name, text]),
-                b"time" => notes.times.push(name),
+                b"draws" => notes.draws.extend_from_slice(&name),
+                b"scan" => notes.scan = Some([name, text]),
                 b"on" => notes.calls.push([name, text]),
                 b"stop" => notes.was_stopped = true,
                 b"used" => notes.used.push(name),

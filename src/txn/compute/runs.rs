@@ -1,6 +1,6 @@
 //! Fetches values and runs the commands at the home, until a run has had all that it needs of its keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -10,7 +10,7 @@ use super::excerpt::{self, Hints, Review, Run};
 use super::home::{self, Given, Worked};
 use super::image::Item;
 use super::steps::Steps;
-use super::{Computations, CrossShardCommand, Round, trial};
+use super::{Computations, CrossShardCommand, Round, Search, trial};
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Place;
@@ -43,6 +43,7 @@ impl Computations {
         done!(self.fetch(hold, items, &mut steps.search.wants).await);
         let mut last = steps.search.confirm(items);
         let (mut is_current, mut runs, mut foreseen) = (last.is_some(), 0, BTreeMap::new());
+        let mut sure = job.commands.iter().position(CrossShardCommand::is_script).map_or(0, |first| first + 1);
         loop {
             done!(self.make_room(steps, items.iter().map(Item::bytes).chain(last.as_ref().map(Worked::noted_bytes))));
             let search = &mut *steps.search;
@@ -51,7 +52,9 @@ impl Computations {
                 Run { commands: job.commands, proto: job.proto, worked: last.as_ref(), looks, is_current, misses: search.misses, soon_ms };
             let review = excerpt::review(run, items, &mut search.wants).await?;
             let is_stale = items.iter().any(|item| search.wants.is_stale(item));
-            if let Some(worked) = last.take_if(|last| !is_stale && is_current && last.hints == review.hints && !last.was_stopped()) {
+            // A script that was stopped after a guess may have looped on it. It needs the keys, and no more steps.
+            let is_over = |last: &Worked| !last.was_stopped() || last.has_guessed();
+            if let Some(worked) = last.take_if(|last| !is_stale && is_current && last.hints == review.hints && is_over(last)) {
                 if !review.effects.is_empty() {
                     self.shards.counts.count(Counter::ComputedOnExcerpts);
                 }
@@ -76,21 +79,22 @@ impl Computations {
                 }
             }
             (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
+            let is_new = job.commands.iter().any(|command| command.is_script() && command.used.is_none());
+            let notes_use = search.stops == 0 && (search.reads_all || is_new);
+            let has_excerpts = items.iter().any(|item| item.excerpt.is_some());
             let given = Given {
                 hints: &review.hints,
                 sent: Some(&self.sent),
-                last: last.as_ref(),
-                keeps_time: hold.is_some() && runs > 1,
-                steps_max: STEPS_MIN.saturating_mul(4_usize.saturating_pow(search.stops)),
-                notes_use: search.stops == 0
-                    && (search.reads_all || job.commands.iter().any(|command| command.is_script() && command.used.is_none())),
+                // No server would kill a script after its note of a used key.
+                sure: if notes_use || has_excerpts { 0 } else { sure },
+                steps_max: STEPS[(search.stops as usize).min(STEPS.len() - 1)],
+                notes_use,
             };
-            let mut worked = done!(self.work(job, items, given).await);
-            if job.commands.iter().zip(&worked.replies).any(|(command, reply)| command.source.is_some() && reply.starts_with(b"-NOSCRIPT"))
-            {
+            let worked = done!(match self.work(job, items, given).await {
                 // The home has forgotten a script. The run has changed only copies.
-                worked = done!(Box::pin(self.work(job, items, Given { sent: None, ..given })).await);
-            }
+                Ok(Round::More) => Box::pin(self.work(job, items, Given { sent: None, ..given })).await,
+                round => round,
+            });
             if let Some((_, error)) = worked.refused.first() {
                 // The home cannot read these values. They may come as commands, or another participant may be the home.
                 let spelt = worked.refused.iter().filter(|(index, _)| search.wants.of_mut(&items[*index]).commands());
@@ -104,15 +108,14 @@ impl Computations {
                 // The next round finds the key expired, or computes at another home.
                 return Ok(Round::Again);
             }
+            search.learn(job.commands, items, &worked);
             if worked.notes.values().any(|notes| notes.met_unread) {
                 search.reads_all = true;
                 return Ok(Round::More);
             }
-            search.stops += u32::from(worked.was_stopped());
-            if search.stops >= STOPS_MAX {
-                items.iter().filter(|item| item.excerpt.is_some()).for_each(|item| search.wants.of_mut(item).whole());
-            }
-            search.used.extend(worked.notes.values().flat_map(|notes| notes.used.iter().cloned()));
+            // If the first script that has ended early had real data, it is just long.
+            let first = worked.notes.iter().find(|(_, notes)| notes.was_stopped || notes.scan.is_some() || notes.lacks_any());
+            sure = first.filter(|_| !has_excerpts).map_or(sure, |(index, _)| index + 1);
             (last, is_current) = (Some(worked), true);
         }
     }
@@ -129,7 +132,7 @@ impl Computations {
         join_all(looks).await.into_iter().flatten().collect()
     }
 
-    /// Computes at the home.
+    /// Computes at the home. [`Round::More`]: it needs the texts of the scripts.
     async fn work(&self, job: Job<'_>, items: &[Item], given: Given<'_>) -> Result<Round<Worked>, ExecError> {
         let (Job { commands, proto, tries }, map) = (job, self.shards.upstreams.map());
         // The commands may consist of a script that uses no key.
@@ -138,10 +141,11 @@ impl Computations {
         let place = place.or_else(|| Place::of(&map, 0, b"")).ok_or(ExecError::Unreachable)?;
         let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
         let node = self.shards.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
-        if let Err(error) = trial::within_bulk_limit(&node, items.iter().map(Item::bytes)).await {
+        let script = home::Script::new(&participant, place, job, items, given).await;
+        let is_taken = trial::within_bulk_limit(&node, items.iter().map(Item::bytes)).await;
+        if let Err(error) = is_taken.and(trial::within_memory(&node, script.memory).await) {
             return if tries + 1 < places.len() { Ok(Round::Again) } else { Err(error) };
         }
-        let script = home::Script::new(&participant, place, job, items, given).await;
         give_way_after(items.len()).await;
         let replies = match commands.iter().any(CrossShardCommand::is_script) {
             false => read_node(&node, place.db, proto, script.requests()).await,
@@ -162,31 +166,71 @@ impl Computations {
         if tries + 1 < places.len() && replies.iter().any(|reply| reply.starts_with(b"-MISCONF ") || reply.starts_with(b"-NOREPLICAS ")) {
             return Ok(Round::Again);
         }
-        if let Some(requests) = script.apart(&replies) {
+        let worked = if let Some(requests) = script.apart(&replies) {
             let leased = node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await;
             let replies = leased.map_err(|_| ExecError::Unreachable)?.call(&requests).await;
             let Ok(replies) = replies else { return Ok(Round::Again) };
-            return match script.read_apart(&replies) {
-                Err(ExecError::Refused(error)) if Redirect::parse(&error).is_some() => Ok(Round::Again),
-                worked => Ok(worked?.map_or(Round::Again, Round::Done)),
-            };
-        }
-        if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
+            match script.read_apart(&replies) {
+                Err(ExecError::Refused(error)) if Redirect::parse(&error).is_some() => Ok(None),
+                worked => worked,
+            }
+        } else if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
             self.shards.follow(redirect, 0).await;
-            return Ok(Round::Again);
+            Ok(None)
+        } else {
+            give_way_after(replies.len()).await;
+            script.read(&replies).map(Some)
+        };
+        give_way_after(replies.len()).await;
+        let is_forgotten = |reply: &Bytes| given.sent.is_some() && reply.starts_with(b"-NOSCRIPT");
+        match worked {
+            Err(ExecError::Refused(error)) if is_forgotten(&error) => {
+                for db in BTreeSet::from_iter(commands.iter().map(|command| command.db)) {
+                    // If this fails, the sweeper deletes them.
+                    let _ = read_node(&node, db, Proto::Resp2, &[script.clearing()]).await;
+                }
+                Ok(Round::More)
+            }
+            Ok(Some(worked))
+                if commands.iter().zip(&worked.replies).any(|(command, reply)| command.source.is_some() && is_forgotten(reply)) =>
+            {
+                Ok(Round::More)
+            }
+            worked => Ok(worked?.map_or(Round::Again, Round::Done)),
         }
-        give_way_after(replies.len()).await;
-        let worked = script.read(&replies);
-        give_way_after(replies.len()).await;
-        worked.map(Round::Done)
+    }
+}
+
+impl Search {
+    /// Keeps what the run `worked` of `commands` on `items` has shown, for the next one.
+    fn learn(&mut self, commands: &[CrossShardCommand], items: &[Item], worked: &Worked) {
+        for (index, notes) in &worked.notes {
+            let command = &commands[*index];
+            command.draws.borrow_mut().extend_from_slice(&notes.draws);
+            self.used.extend(notes.used.iter().cloned());
+            if let Some([key, scan]) = &notes.scan
+                && let Some(item) = items.iter().find(|item| item.place.db == command.db && item.key == key)
+            {
+                self.wants.of_mut(item).scan(scan.clone());
+            }
+        }
+        if worked.notes.values().any(|notes| notes.was_stopped) && (self.stops < GUESSED_STOPS_MAX || !worked.has_guessed()) {
+            self.stops += 1;
+        }
+        if self.stops >= STOPS_MAX {
+            items.iter().filter(|item| item.excerpt.is_some()).for_each(|item| self.wants.of_mut(item).whole());
+        }
     }
 }
 
 /// A computation that only reads takes locks after so many runs.
 const SNAPSHOT_RUNS_MAX: u32 = 3;
 
-/// A script may loop for ever on an excerpt that lacks elements. So its first run ends after so many steps, and each further one later.
-const STEPS_MIN: usize = 100_000;
+/// A script may loop for ever on made-up data. So a run ends after so many steps, by the number of such ends before it.
+const STEPS: [usize; 3] = [100_000, 400_000, 1_600_000];
+
+/// Only so many ends after a guessed key raise the budget.
+const GUESSED_STOPS_MAX: u32 = 1;
 
 /// After so many such ends it gets the whole values. If it only reads, SCRIPT KILL can end it there.
 const STOPS_MAX: u32 = 4;

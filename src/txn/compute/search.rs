@@ -2,8 +2,11 @@
 //!
 //! A run on copies takes each undeclared key for absent, and notes it. The next round locks and reads these keys too. Suppose they are all
 //! absent, and the other keys have the values that the run saw. Then the run is one that a server could have made under the new locks, and
-//! its result counts. That saves a run. For a script that names keys after the time or a new stream ID, it is the only way to end: each
-//! further run would name other keys.
+//! its result counts. That saves a run. For a script that names keys after a new stream ID, it is the only way to end: each further run
+//! would name other keys.
+//!
+//! The search keeps its locks from one round to the next, so other clients cannot lead each run to other keys. That is only for progress:
+//! each round reads all values anew under all of its locks.
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,12 +17,15 @@ use super::excerpt::Wants;
 use super::home::Worked;
 use super::image::{self, Image, Item};
 use super::notes::{Guess, Notes};
+use crate::txn::hold::Hold;
 use crate::txn::outcome::ExecError;
 
 /// What the runs of one call have found so far.
 #[derive(Default)]
 pub struct Search {
     guessed: Option<Guessed>,
+    /// The locks of the last round.
+    pub(super) hold: Option<Hold>,
     pub(super) wants: Wants,
     /// How often the commands have run.
     pub runs: u64,
@@ -47,6 +53,18 @@ struct Guessed {
 type Change = (Option<Image>, Option<i64>, Option<Option<Image>>);
 
 impl Search {
+    /// Releases the locks of the last round.
+    pub async fn release(&mut self) {
+        if let Some(hold) = self.hold.take() {
+            hold.release().await;
+        }
+    }
+
+    /// Whether even commands that only read take locks now. Values that change between snapshots may lead each run to other keys.
+    pub(super) fn needs_locks(&self) -> bool {
+        self.runs >= 2 || self.hold.is_some()
+    }
+
     /// The result of the last run, if it has seen just what `items` hold.
     pub(super) fn confirm(&mut self, items: &[Item]) -> Option<Worked> {
         let Guessed { mut values, worked } = self.guessed.take()?;
@@ -69,6 +87,7 @@ impl Search {
         match worked.final_error.take() {
             error if lacking.is_empty() => return error.map_or(Ok(worked), Err),
             Some(_) => {}
+            None if worked.was_stopped() => {}
             None => self.guessed = changes(commands, items, &worked).map(|values| Guessed { values, worked }),
         }
         self.lacking = lacking;

@@ -12,10 +12,9 @@ use crate::txn::protocol::lua_text::digest;
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct Variant {
     pub(super) shard: ShardId,
-    /// The digest of the client's text.
+    /// The digest of the client's text; empty for weft's script that reads the notes.
     pub(super) source: String,
     pub(super) is_checked: bool,
-    pub(super) is_metered: bool,
 }
 
 /// The digests by which the shards know scripts, unless they have forgotten them.

@@ -33,23 +33,24 @@
 
 mod token;
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use memchr::memmem;
 
 pub use self::token::{Refusal, Remedy, Token};
+use super::CrossShardCommand;
 use super::excerpt::{COUNTING, PLACED};
 use super::sent::{SentScripts, Variant};
 use super::source::Source;
-use super::{CrossShardCommand, meter};
+use super::text::{joined, parted, split};
 use crate::affinity::Affinity;
 use crate::command::{self, Flags};
 use crate::resp::{Request, error_reply};
 use crate::topology::{Mode, ShardId};
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::lua_text::{ARGUMENTS, code, digest, replace, wrapped};
+use crate::txn::protocol::lua_text::{ARGUMENTS, code, digest, replace};
 pub use crate::txn::protocol::lua_text::{NOBODY, keys_of};
 use crate::txn::protocol::{Participant, internal_keys};
 
@@ -89,9 +90,17 @@ impl Sandbox {
 
     /// Puts `source` into the sandbox. If `is_checked`, for callers that may not do everything.
     pub fn hold(&self, source: &Source, is_checked: bool) -> SandboxedScript {
-        let text = wrapped(source.text(), &self.0[usize::from(is_checked)]);
+        let text = joined(source.text(), &self.0[usize::from(is_checked)], false);
         let publishes = source.text().windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH));
-        SandboxedScript { digest: digest(&text), source: source.clone(), text, is_checked, publishes, conduct: AtomicU8::default() }
+        SandboxedScript {
+            digest: digest(&text),
+            source: source.clone(),
+            text,
+            is_checked,
+            publishes,
+            conduct: AtomicU8::default(),
+            has_just_roamed: AtomicBool::default(),
+        }
     }
 
     /// The client's script for `call`, an EVAL or EVALSHA as a server got it, as an EVAL without a sandbox. `known` has texts to find a
@@ -102,10 +111,10 @@ impl Sandbox {
             true => call.arg_bytes(1),
             false if name == NOBODY.as_bytes() => Bytes::new(),
             false => known.find_map(|text| {
-                [text.clone(), wrapped(text, shim)].into_iter().find(|text| name.eq_ignore_ascii_case(digest(text).as_bytes()))
+                [text.clone(), joined(text, shim, false)].into_iter().find(|text| name.eq_ignore_ascii_case(digest(text).as_bytes()))
             })?,
         };
-        let bare = replace(&text, shim, b"");
+        let bare = parted(&text, shim).unwrap_or_else(|| text.clone());
         let for_shim = keys_of(call).filter(|_| bare != text).map(|keys| ARGUMENTS + keys);
         let args = (2..call.argc()).filter(|index| Some(*index) != for_shim).map(|index| call.arg(index));
         memmem::find(&bare, BEGINNING).is_none().then(|| Request::new(&Vec::from_iter([&b"EVAL"[..], &bare].into_iter().chain(args))))
@@ -126,6 +135,7 @@ pub struct SandboxedScript {
     publishes: bool,
     /// The greatest [`Conduct`] of its runs; 0 before the first.
     conduct: AtomicU8,
+    has_just_roamed: AtomicBool,
 }
 
 /// What a run has shown of a script.
@@ -151,6 +161,12 @@ impl SandboxedScript {
     /// Notes what a run has shown.
     pub fn note(&self, conduct: Conduct) {
         self.conduct.fetch_max(conduct as u8, Ordering::Relaxed);
+        self.has_just_roamed.store(conduct == Conduct::Roamed, Ordering::Relaxed);
+    }
+
+    /// Whether its last call has needed copies. A run where its keys are would then probably be undone.
+    pub fn has_just_roamed(&self) -> bool {
+        self.has_just_roamed.load(Ordering::Relaxed)
     }
 
     /// The text that is loaded at the servers.
@@ -188,7 +204,11 @@ impl SandboxedScript {
         };
         let name = if by_text { &self.text[..] } else { self.digest.as_bytes() };
         let publishes = if self.leaves_notes(call) && keys > 0 { "p" } else { "" };
-        let roams = if setting.may_start_again && self.conduct.load(Ordering::Relaxed) == Conduct::Roamed as u8 { "r" } else { "" };
+        let roams = match setting.may_start_again {
+            true if self.conduct.load(Ordering::Relaxed) == Conduct::Roamed as u8 => "ar",
+            true => "a",
+            false => "",
+        };
         let for_shim = setting.argument(&["w", publishes, roams, if self.is_checked { "l" } else { "" }].concat(), 0);
         let mut words: Vec<&[u8]> = vec![verb, name, call.arg(2)];
         words.extend((ARGUMENTS..ARGUMENTS + keys).map(|index| call.arg(index)));
@@ -227,12 +247,14 @@ pub struct Setting {
     pub caller: Option<Arc<Caller>>,
     /// It is no part of a transaction, so it can run again on copies.
     pub may_start_again: bool,
+    /// What earlier runs of this call have [drawn](Token::draws).
+    pub draws: Bytes,
 }
 
 impl Setting {
     /// The parameters of a script that runs at `participant`, in database `db`.
     pub fn new(token: Token, hidden: usize, db: u32, participant: &Participant) -> Self {
-        Self { token, hidden, db, own: internal_keys::beginning(participant), caller: None, may_start_again: false }
+        Self { token, hidden, db, own: internal_keys::beginning(participant), caller: None, may_start_again: false, draws: Bytes::new() }
     }
 
     /// The same for a script of `caller`.
@@ -242,13 +264,13 @@ impl Setting {
 
     /// The argument that the script does not see, with its `rights` and how many undeclared keys it may find.
     fn argument(&self, rights: &str, keys_max: usize) -> Vec<u8> {
-        let Self { token, hidden, db, own, .. } = self;
+        let Self { token, hidden, db, own, draws, .. } = self;
         // weft hides script calls that name an internal key from MONITOR, so the argument leaves out the common prefix.
         let own = own.strip_prefix(internal_keys::PREFIX).unwrap_or_default();
-        [format!("{hidden} {:016x} {db} {rights} {keys_max} ", token.0).as_bytes(), own].concat()
+        [format!("{hidden} {:016x} {db} {rights} {keys_max} ", token.0).as_bytes(), draws, b" ", own].concat()
     }
 
-    /// The key of its notes.
+    /// The key of its notes, if it runs where its keys are.
     pub(super) fn notes(&self) -> Bytes {
         [&self.own[..], format!("n:{:016x}", self.token.0).as_bytes()].concat().into()
     }
@@ -269,25 +291,36 @@ pub fn with_hidden(call: &Request, keys: usize, more: &[Bytes]) -> Request {
     Request::new(&words)
 }
 
-/// A request that runs the script of `command`, whose text is `source`, on copies. Its database had `existed` of the keys before the first
-/// command. The script always writes notes, so it is the shim that keeps a read-only script from other writes.
+/// What `lua/copies.lua` gets for one run of a script.
+pub(super) struct Terms {
+    /// Further letters for weft's argument.
+    pub(super) letters: String,
+    /// The budget of the [meter](super::meter).
+    pub(super) steps_max: usize,
+    pub(super) bytes_max: usize,
+    /// How many of the keys its database had before the first command.
+    pub(super) existed: usize,
+    pub(super) lists: Vec<(&'static str, Vec<Bytes>)>,
+}
+
+/// A request that runs the script of `command`, whose text is `source`, on copies. The script writes notes, so it is the shim that keeps a
+/// read-only script from other writes.
 pub(super) fn request(
     command: &CrossShardCommand,
     source: &Source,
     setting: &Setting,
-    existed: usize,
-    lists: &[(&'static str, Vec<Bytes>)],
-    is_metered: bool,
+    terms: Terms,
     sent: Option<(&SentScripts, ShardId)>,
 ) -> Request {
-    let flags = flags(source.text());
+    let Terms { letters, steps_max, bytes_max, existed, lists } = terms;
+    let (flags, _) = split(source.text());
     let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
     let is_checked = command.caller.is_some();
-    let text = || on_copies(source.text(), is_checked, is_metered);
+    let text = || on_copies(source.text(), is_checked);
     let [verb, script] = match sent {
         // A server refuses EVAL_RO for a script that has flags without `no-writes`.
         _ if is_called_so && !says_so && !flags.is_empty() => ["EVAL_RO".into(), text()],
-        Some((sent, shard)) => sent.head(Variant { shard, source: digest(source.text()), is_checked, is_metered }, text),
+        Some((sent, shard)) => sent.head(Variant { shard, source: digest(source.text()), is_checked }, text),
         None => ["EVAL".into(), text()],
     };
     let most = command.guesses_max.min(GUESSES_MIN.max(4 * command.keys.len()));
@@ -295,13 +328,12 @@ pub(super) fn request(
     let (copies, number) = (setting.copies(), |number: usize| Bytes::from(number.to_string()));
     let mut words = vec![verb, script, number(command.keys.len())];
     words.extend(clients.iter().map(|key| Bytes::from([&copies[..], key].concat())));
-    let rights = [if is_called_so || says_so { "" } else { "wp" }, if command.is_monitored { "m" } else { "" }, "l"].concat();
+    let rights = [if is_called_so || says_so { "" } else { "wp" }, if command.is_monitored { "m" } else { "" }, "l", &letters].concat();
     words.extend(command.caller.as_ref().map(|caller| caller.rights.clone()));
     words.push(setting.argument(&rights, most).into());
-    words.extend(clients.iter().cloned());
-    words.extend([number(command.seed as usize), number(command.stand_ins), number(lists.len() + command.views.len())]);
+    words.extend([format!("{steps_max} {} {}", bytes_max / 1024, command.stand_ins).into(), number(lists.len() + command.views.len())]);
     for (name, list) in lists {
-        words.extend([Bytes::from(*name), number(list.len())].into_iter().chain(list.iter().cloned()));
+        words.extend([Bytes::from(name), number(list.len())].into_iter().chain(list));
     }
     for (name, view) in &command.views {
         let existed = name.starts_with(b"dbsize ").then(|| number(existed));
@@ -312,21 +344,11 @@ pub(super) fn request(
     Request::new(&words)
 }
 
-/// A seed for Lua's random numbers.
-pub(super) fn seed() -> u32 {
-    fastrand::u32(..1 << 31)
-}
-
 /// The text of a script for a run on copies. It writes notes there, so the text must allow writes.
-fn on_copies(source: &[u8], is_checked: bool, is_metered: bool) -> Bytes {
-    let (flags, code) = source.split_at(flags(source).len());
-    let (flags, metered) = (replace(&Bytes::copy_from_slice(flags), NO_WRITES, b"allow-oom"), is_metered.then(|| meter::metered(code)));
-    wrapped(&[&flags[..], metered.as_deref().unwrap_or(code)].concat(), COPIES[usize::from(is_checked)].as_bytes())
-}
-
-/// The first line of a script if it begins with `#!`.
-fn flags(source: &[u8]) -> &[u8] {
-    memchr::memchr(b'\n', source).filter(|_| source.starts_with(b"#!")).map_or(b"", |end| &source[..end])
+fn on_copies(source: &[u8], is_checked: bool) -> Bytes {
+    let (flags, code) = split(source);
+    let flags = replace(&Bytes::copy_from_slice(flags), NO_WRITES, b"allow-oom");
+    joined(&[&flags[..], code].concat(), COPIES[usize::from(is_checked)].as_bytes(), true)
 }
 
 /// The flag of a read-only script.
@@ -344,8 +366,8 @@ pub(super) fn unknown(command: &CrossShardCommand, name: impl Fn(&[u8]) -> Bytes
 }
 
 /// An error of `source` on copies, with the digest or name that the client knows. `is_checked` says whether its caller's rights were checked.
-pub(super) fn in_its_words(error: &Bytes, source: &Source, is_checked: bool, is_metered: bool) -> Bytes {
-    source.in_its_words(error, &digest(&on_copies(source.text(), is_checked, is_metered)))
+pub(super) fn in_its_words(error: &Bytes, source: &Source, is_checked: bool) -> Bytes {
+    source.in_its_words(error, &digest(&on_copies(source.text(), is_checked)))
 }
 
 /// The error that ends the whole transaction, with nothing of `commands` applied. There is one if a reply is a refusal with `token`, or
@@ -363,9 +385,10 @@ pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], tok
 
 /// The shims for a script that runs on copies, without and with a check of its caller's rights.
 static COPIES: LazyLock<[String; 2]> = LazyLock::new(|| {
-    let head = include_str!("lua/copies.lua").replace("@picks@", include_str!("lua/picks.lua"));
+    let head = include_str!("lua/copies.lua").replace("@meter@", include_str!("lua/meter.lua"));
+    let head = head.replace("@cursors@", include_str!("lua/cursors.lua"));
     let head = head.replace("@excerpts@", include_str!("lua/excerpts.lua")).replace("@placed@", PLACED).replace("@counting@", COUNTING);
-    [false, true].map(|is_checked| format!("local {} {}", meter::STEP, line(&head, error_reply::SCRIPT_COMMAND, is_checked)))
+    [false, true].map(|is_checked| line(&head, error_reply::SCRIPT_COMMAND, is_checked))
 });
 
 /// The shim as one line, with `head` for the part that differs. If `is_checked`, it checks the rights of the script's caller.
@@ -376,7 +399,15 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
         ("@answers@", include_str!("lua/acl_check_cmd.lua")),
         ("@denies@", "local denied = permits(name, args, n) if denied then return { err = denied }, n end"),
     ];
-    let text = include_str!("lua/shim.lua").replace("@head@", head).replace("@learn@", include_str!("lua/learn.lua"));
+    let common = [
+        ("@head@", head),
+        ("@chance@", include_str!("lua/chance.lua")),
+        ("@globals@", include_str!("lua/globals.lua")),
+        ("@learn@", include_str!("lua/learn.lua")),
+        ("@options@", include_str!("lua/options.lua")),
+        ("@random@", include_str!("lua/random.lua")),
+    ];
+    let text = common.iter().fold(include_str!("lua/shim.lua").to_owned(), |text, (mark, part)| text.replace(mark, part));
     let text = code(&parts.iter().fold(text, |text, (mark, part)| text.replace(mark, if is_checked { part } else { "" })));
     let needs = if is_checked { command::lua_needs() } else { String::new() };
     let marks = [
@@ -428,8 +459,7 @@ mod tests {
         {
             let text = std::str::from_utf8(shim).unwrap();
             assert!(!text.contains('\n') && !text.contains('@') && !text.contains("--"), "{text}");
-            assert_eq!(wrapped(b"return 1", shim), format!("{text}return 1"));
-            assert_eq!(wrapped(b"#!lua flags=no-writes\nreturn 1", shim), format!("#!lua flags=no-writes\n{text}return 1"));
+            assert!(shim.starts_with(BEGINNING));
         }
     }
 
@@ -440,7 +470,7 @@ mod tests {
         assert_eq!(keys_of(&call), Some(1));
         let call = with_hidden(&call, 1, &[Bytes::from_static(b"h")]);
         assert_eq!(call.bytes(), Request::new(&["evalsha", "digest", "2", "k", "h", "a", "b"]).bytes());
-        let expected = Request::new(&["EVALSHA", held.digest(), "2", "k", "h", "1 00000000000000ff 3 w 0 ", "a", "b"]);
+        let expected = Request::new(&["EVALSHA", held.digest(), "2", "k", "h", "1 00000000000000ff 3 w 0  ", "a", "b"]);
         let setting = Setting::new(Token(0xff), 1, 3, &Participant::Shard { name: "a".into(), db: 3 });
         assert_eq!(held.request(&call, 2, false, &setting).bytes(), expected.bytes());
         assert_eq!(held.request(&Request::new(&["EVAL_RO", "x", "0"]), 0, true, &setting).arg(0), b"EVAL_RO");

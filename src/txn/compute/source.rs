@@ -79,6 +79,11 @@ pub fn function(list: &Value, name: &[u8]) -> Option<(Bytes, Source)> {
     })
 }
 
+/// `code` without what weft has put before a library.
+pub(super) fn own_code(code: &[u8]) -> &[u8] {
+    code.strip_prefix(LIBRARY.as_bytes()).unwrap_or(code)
+}
+
 /// The name and the text of each library in `list`.
 pub fn libraries(list: &Value) -> impl Iterator<Item = (Bytes, Bytes)> {
     let owned = |library, name| text(library, name).map(Bytes::copy_from_slice);

@@ -6,14 +6,15 @@
 //! stores, replicates and announces nothing. No answer is remembered, so an upgrade or a failover between two computations changes nothing.
 //! The keys are held meanwhile, and prepare is refused at a server that does not have these locks.
 //!
-//! If the server refuses a value of one of Redis's own types, the home spells it as commands. A server of the home's version needs no trial
-//! for the types that all servers have.
+//! If the server refuses a value of one of Redis's own types, weft spells it as commands. A server of the home's version needs no trial for
+//! the [plain](Format::is_plain) types. Streams are not among them: Redis 8 refuses its own DUMP of some.
 //!
-//! Two faults do not show in that way:
+//! Three faults do not show in that way:
 //!
 //! | fault | how weft finds it |
 //! |---|---|
 //! | a server closes the connection at an argument above its `proto-max-bulk-len` | it asks for that limit, if a value is above the lowest possible one |
+//! | a value takes a server far beyond its `maxmemory` | it asks INFO, if the values are heavy |
 //! | the DUMP of a time series leaves out its compaction rules | it asks TS.INFO of each series that it would replace or move |
 
 use std::collections::BTreeMap;
@@ -24,15 +25,17 @@ use futures::future::join_all;
 use memchr::memmem;
 
 use super::home::{Worked, forced};
-use super::image::{Content, Image};
+use super::image::{Content, HEAVY_BYTES, Image};
 use super::shim::{Setting, Token};
 use super::written::Change;
 use super::{Computations, Round, payload};
+use crate::dump::{self, Format};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{Place, Site};
+use crate::topology::ShardId;
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::{Participant, Script, part};
+use crate::txn::protocol::part;
 use crate::txn::shards::target::Redirect;
 use crate::upstream::{Node, give_way, read_node};
 
@@ -44,6 +47,11 @@ impl Computations {
     pub(super) async fn try_out(&self, changes: &mut [Change<'_>], worked: &Worked) -> Result<Round<()>, ExecError> {
         // A series that is only deleted loses its rules on a single server, too.
         let (map, writes_series) = (self.shards.upstreams.map(), changes.iter().any(|change| is_series(change.after.as_ref())));
+        let mut growth: BTreeMap<ShardId, isize> = BTreeMap::new();
+        changes.iter().for_each(|change| *growth.entry(change.item.place.followed(&map).shard).or_default() += change.growth());
+        for (shard, bytes) in growth {
+            within_memory(&self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?, bytes.try_into().unwrap_or(0)).await?;
+        }
         let mut sites: BTreeMap<Site, Vec<&mut Change<'_>>> = BTreeMap::new();
         changes.iter_mut().for_each(|change| sites.entry(change.item.place.followed(&map).site()).or_default().push(change));
         let rounds = join_all(sites.into_iter().map(|(site, changes)| self.try_at(site, changes, worked, writes_series))).await;
@@ -57,7 +65,7 @@ impl Computations {
         worked: &Worked,
         writes_series: bool,
     ) -> Result<Round<()>, ExecError> {
-        let (node, (home, version)) = (self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?, worked.home);
+        let (node, version) = (self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?, worked.version);
         // The limit also holds for the length of a string that grows in place.
         let size = |change: &&mut Change<'_>| {
             change.after.as_ref().map_or(0, Image::bytes).max(change.effects.as_ref().map_or(0, |effects| effects.reach))
@@ -71,9 +79,9 @@ impl Computations {
             }
             let Some((payload, after)) = after.as_mut().and_then(|after| Some((after.dump()?.clone(), after))) else { continue };
             if effects.as_ref().is_some_and(|effects| effects.has_expiring_fields) {
-                after.content = done!(self.respell(home, &payload).await).ok_or(ExecError::Unreachable)?;
-            } else if effects.is_none() && (Some(item.version) != version || !payload::is_plain(&payload)) {
-                let name = self.unused_name(item.place)?.1;
+                after.content = Content::spelt(&payload).ok_or(ExecError::Unreachable)?;
+            } else if effects.is_none() && (Some(item.version) != version || !dump::format(&payload).is_some_and(Format::is_plain)) {
+                let name = self.unused_name(item.place)?;
                 requests.push(forced(&name, &[&b"RESTORE"[..], &name, b"1", &payload, b"REPLACE", b"ABSTTL"]));
                 tried.push((payload, after));
             }
@@ -99,7 +107,7 @@ impl Computations {
             return Err(ExecError::Rejected(error_reply::SERIES_WITH_RULES.to_owned()));
         }
         for ((payload, after), error) in tried.into_iter().zip(&replies).filter(|(_, reply)| is_unreadable(reply)) {
-            after.content = done!(self.respell(home, &payload).await).ok_or_else(|| refusal(error))?;
+            after.content = Content::spelt(&payload).ok_or_else(|| refusal(error))?;
             // These are the only commands among them that a server may lack.
             let expiry = after.arguments("HPEXPIREAT").next().map(|_| Request::new(&["HPEXPIREAT", "key", "1", "FIELDS", "1", "field"]));
             match expiry {
@@ -112,24 +120,10 @@ impl Computations {
         Ok(Round::Done(()))
     }
 
-    /// The commands that build the value of `payload`, a DUMP of the `home`. `None` if there are none.
-    async fn respell(&self, home: Place, payload: &Bytes) -> Result<Round<Option<Content>>, ExecError> {
-        let (participant, name) = self.unused_name(home)?;
-        let Some(target) = self.shards.target(&participant, None) else { return Ok(Round::Again) };
-        match target.eval(Proto::Resp2, Script::Respell, &Script::Respell.call(&[name], &[payload])).await {
-            Ok(reply) if Redirect::parse(&reply).is_none() => match Value::parse(&reply) {
-                Ok(Value::Error(_)) if !is_unreadable(&reply) => Err(ExecError::Refused(reply)),
-                value => Ok(Round::Done(value.ok().as_ref().and_then(Content::of))),
-            },
-            Ok(_) | Err(_) => Ok(Round::Again),
-        }
-    }
-
-    /// The participant at `place`, and an internal name there that no key has.
-    fn unused_name(&self, place: Place) -> Result<(Participant, Bytes), ExecError> {
+    /// An internal name at `place` that no key has.
+    fn unused_name(&self, place: Place) -> Result<Bytes, ExecError> {
         let participant = part::participant(&self.shards.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
-        let name = Setting::new(Token::random(), 0, place.db, &participant).copies();
-        Ok((participant, name))
+        Ok(Setting::new(Token::random(), 0, place.db, &participant).copies())
     }
 }
 
@@ -165,6 +159,23 @@ pub(super) async fn within_bulk_limit(node: &Rc<Node>, sizes: impl Iterator<Item
         Some(limit) if longest > limit => Err(ExecError::Rejected(error_reply::value_too_long(longest, limit))),
         _ => Ok(()),
     }
+}
+
+/// Checks that the server of `node` has room for `bytes` more. Any command may take a server a little beyond its limit, so a sixteenth of
+/// that always passes. A server that evicts makes the room itself.
+///
+/// # Errors
+/// [`ExecError::Rejected`] if it has none.
+pub(super) async fn within_memory(node: &Rc<Node>, bytes: usize) -> Result<(), ExecError> {
+    if bytes < HEAVY_BYTES {
+        return Ok(());
+    }
+    let info = read_node(node, 0, Proto::Resp2, &[Request::new(&["INFO", "memory"])]).await.unwrap_or_default().concat();
+    let info = String::from_utf8_lossy(&info);
+    let number = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.parse::<usize>().ok()).unwrap_or(0);
+    let (limit, used) = (number("maxmemory:"), number("used_memory:").saturating_sub(number("mem_not_counted_for_evict:")));
+    let room = if info.contains("maxmemory_policy:noeviction") { limit.saturating_sub(used).max(limit / 16) } else { limit };
+    if limit == 0 || bytes <= room { Ok(()) } else { Err(ExecError::Rejected(error_reply::NO_ROOM_FOR_VALUE.to_owned())) }
 }
 
 /// Whether `info`, the reply to TS.INFO, shows a series that neither has compaction rules nor is the destination of one.

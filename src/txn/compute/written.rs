@@ -7,14 +7,14 @@
 
 use std::collections::HashMap;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes};
 
 use super::excerpt::{Effects, Review};
 use super::home::Worked;
-use super::image::{self, Image, Item, with_key};
+use super::image::{self, HEAVY_BYTES, Image, Item, Words, with_key};
 use super::{CrossShardCommand, on_key};
 use crate::command::{self, Effect, Flags};
-use crate::resp::{Limits, Request, RequestDecoder};
+use crate::resp::Request;
 use crate::route::Routed;
 use crate::txn::outcome::ExecError;
 use crate::upstream::give_way;
@@ -26,6 +26,16 @@ pub(super) struct Change<'a> {
     pub(super) after: Option<Image>,
     /// What goes back in place of that copy, if it is an excerpt.
     pub(super) effects: Option<Effects>,
+}
+
+impl Change<'_> {
+    /// How much more memory its shard needs for a value that goes back whole.
+    pub(super) fn growth(&self) -> isize {
+        match self.effects {
+            Some(_) => 0,
+            None => self.after.as_ref().map_or(0, Image::memory) as isize - self.item.memory() as isize,
+        }
+    }
 }
 
 /// The commands for commit.
@@ -66,12 +76,19 @@ pub(super) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_
     // The home's server has judged the commands by its own memory. A script may need memory at another server.
     let needs_memory = commands.iter().any(|command| command.is_script() || command.spec.flags.contains(Flags::DENYOOM));
     let mut staged = Staged::default();
+    // RESTORE loads a value before it drops the old one, and a value may move between two keys of one shard. So heavy ones go first.
+    if changes.iter().flat_map(|change| &change.after).any(|after| after.memory() >= HEAVY_BYTES) {
+        for Change { item, .. } in changes.iter().filter(|change| change.effects.is_none() && change.item.memory() >= HEAVY_BYTES) {
+            staged.commands.push(on_key(item, with_key(&["UNLINK"], &item.key))?);
+            staged.may_fail.push(false);
+        }
+    }
     for Change { item, after, effects } in changes {
         let (key, may_fail) = (&item.key[..], effects.is_some() && item.expires_ms().is_some());
         let grows = match &effects {
             // A full server judges a script by its first write.
             Some(effects) => effects.commands.iter().take(1).flat_map(command::lookup).any(|spec| spec.flags.contains(Flags::DENYOOM)),
-            None => item.copy.as_ref().map(Image::bytes) < after.as_ref().map(Image::bytes),
+            None => item.copy.as_ref().map(Image::memory) < after.as_ref().map(Image::memory),
         };
         let requests = match (after, effects) {
             (Some(after), Some(effects)) => replay(key, &after, effects),
@@ -95,11 +112,11 @@ pub(super) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_
 fn replay(key: &[u8], after: &Image, effects: Effects) -> Vec<Request> {
     let Effects { mut commands, sets_expiry, mut fields, has_expiring_fields, .. } = effects;
     if has_expiring_fields {
-        let expiries =
-            Vec::from_iter(after.arguments("HPEXPIREAT").filter(|words| words.last().is_some_and(|field| fields.contains(field))));
+        let expiries = after.arguments("HPEXPIREAT").flat_map(|words| words.iter().skip(3).map(move |field| (&words[0], field)));
+        let expiries = Vec::from_iter(expiries.filter(|(_, field)| fields.contains(*field)));
         let values = after.arguments("HSET").flat_map(|words| words.chunks_exact(2)).filter(|pair| fields.remove(&pair[0]));
         commands = values.map(|pair| Request::new(&[b"HSET", key, &pair[0], &pair[1]])).collect();
-        commands.extend(expiries.into_iter().map(|words| with_key(&[&["HPEXPIREAT".into()], words].concat(), key)));
+        commands.extend(expiries.into_iter().map(|(time, field)| Request::new(&[b"HPEXPIREAT", key, time, b"FIELDS", b"1", field])));
         // A field that existed only in between breaks the key's watches all the same.
         commands.extend(fields.iter().flat_map(|field| [Request::new(&[b"HSET", key, field, b""]), Request::new(&[b"HDEL", key, field])]));
     }
@@ -133,14 +150,20 @@ async fn effects(commands: &[CrossShardCommand], worked: &Worked) -> Result<Hash
     }
     for (index, notes) in &worked.notes {
         for [note, reply] in &notes.writes {
-            let (mut decoder, mut note) = (RequestDecoder::default(), BytesMut::from(&note[..]));
-            let mut next = || decoder.decode(&mut note, &Limits::default()).ok().flatten().ok_or(ExecError::Unreachable);
-            let (keys, call) = (next()?, next()?);
-            for key in 0..keys.argc() {
+            let mut note = note.clone();
+            let (keys, call) = list(&mut note).zip(list(&mut note)).ok_or(ExecError::Unreachable)?;
+            let call = Request::new(&call);
+            for key in keys {
                 give_way().await;
-                add(commands[*index].db, keys.arg_bytes(key), &call, reply);
+                add(commands[*index].db, key, &call, reply);
             }
         }
     }
     Ok(effects)
+}
+
+/// Takes a list from the `note` of a write, as `copies.lua` packs it.
+fn list(note: &mut Bytes) -> Option<Words> {
+    let word = |note: &mut Bytes| note.try_get_u32().ok().filter(|len| *len as usize <= note.len()).map(|len| note.split_to(len as usize));
+    (0..note.try_get_u32().ok()?).map(|_| word(note)).collect()
 }

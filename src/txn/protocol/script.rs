@@ -102,8 +102,6 @@ scripts! {
     Tear = "tear", "allow-oom";
     /// Reads values and excerpts for a computation.
     Fetch = "fetch", "no-writes";
-    /// Turns a DUMP into commands.
-    Respell = "respell", "allow-oom";
     /// Gives a chore at a shard to one proxy.
     Turn = "turn", "allow-oom";
     /// Asks whether another proxy has it.

@@ -96,8 +96,8 @@ pub(super) struct Call {
     pub(super) look: Value,
     /// It only reads its one key, so that key's shard can answer it.
     pub(super) may_ask: bool,
-    /// See [`super::driver`].
-    pub(super) driver: Option<Bytes>,
+    /// The look at its [`super::driver`].
+    pub(super) driver: Option<(Bytes, Words)>,
 }
 
 /// The calls of `run` in their order, as far as they use a key for which `is_excerpt` holds.

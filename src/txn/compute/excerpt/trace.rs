@@ -3,9 +3,11 @@
 //! A *rule* takes a call, adds what it wants, records its effects, and returns its hint. `None` means that no excerpt serves the call. A rule
 //! accepts only the options of Redis 7.0, because the key's shard may be older than the home.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use memchr::memmem;
 
 use super::call::{COUNTING, Call, HUGE, Hint};
 use super::wanted::{End, Question, Wanted, Wants};
@@ -36,6 +38,8 @@ pub(super) struct Trace<'a> {
     pub(super) handled: i64,
     /// A call has set where a group stands, which the key's shard does not know.
     pub(super) has_moved_group: bool,
+    /// The first element that the last call has named, if no call had named it before.
+    pub(super) missed: Option<Bytes>,
     /// The earliest time at which the copy was to expire.
     pub(super) expires_ms: Option<i64>,
 }
@@ -57,6 +61,7 @@ impl<'a> Trace<'a> {
             draws: 0,
             handled: 0,
             has_moved_group: false,
+            missed: None,
             expires_ms: item.expires_ms(),
         })
     }
@@ -156,7 +161,24 @@ impl<'a> Trace<'a> {
 
     /// Wants the elements of these `names`. Returns their number.
     pub(super) fn want<'n>(&mut self, names: impl IntoIterator<Item = &'n [u8]>) -> Option<i64> {
-        names.into_iter().map(|name| (name != SPARE).then(|| self.wanted.name(name)).map(|()| 1)).sum()
+        let mut names = names.into_iter().peekable();
+        self.missed = names.peek().filter(|name| !self.wanted.names.contains(**name)).map(|name| Bytes::copy_from_slice(name));
+        names.map(|name| (name != SPARE).then(|| self.wanted.name(name)).map(|()| 1)).sum()
+    }
+
+    /// If the element `missed` is named after an argument of `script`, wants those that the following arguments name in the same way. A
+    /// script that ends at the first missing element would otherwise take a run for each. An argument may also be a list, as in JSON.
+    pub(super) fn want_alike(&mut self, missed: &[u8], script: &Request) {
+        let pieces = script.args_from(3).flat_map(|arg| arg.split(|byte| !byte.is_ascii_graphic() || b"\",;[]{}|".contains(byte)));
+        let is_name = |word: &&[u8]| (1..=NAME_BYTES_MAX).contains(&word.len());
+        let lists = [Vec::from_iter(script.args_from(3).filter(is_name)), pieces.filter(is_name).collect()];
+        let rests = lists.iter().flat_map(|words| (0..words.len()).map(move |first| &words[first..]));
+        let found = rests.filter_map(|rest| Some((rest, memmem::rfind(missed, rest[0])?))).min_by_key(|(rest, _)| Reverse(rest[0].len()));
+        let Some((rest, at)) = found else { return };
+        // With many more, `values.lua` would give the whole value.
+        let room = (self.excerpt.length as usize / 20).max(800).saturating_sub(self.wanted.names.len());
+        let names = rest.iter().take(room).map(|word| [&missed[..at], word, &missed[at + rest[0].len()..]].concat());
+        names.filter(|name| name != SPARE).for_each(|name| self.wanted.name(&name));
     }
 
     /// Wants the `count` elements that are at this `end` now.
@@ -224,11 +246,9 @@ impl<'a> Trace<'a> {
 
     /// The rule for an intersection or a difference: of all sources but one, it needs only the members of that one.
     pub(super) fn combine(&mut self, call: &Call) -> Option<Hint> {
-        let driver = call.driver.clone().filter(|driver| *driver != self.item.key)?;
+        let look = call.driver.clone().filter(|(driver, _)| *driver != self.item.key)?;
         self.want(call.look.items().unwrap_or_default().iter().filter_map(|member| Some(&member.text()?[..])))?;
-        // It lists a set as well as a sorted set.
-        let look = (driver, ["SORT_RO", "ALPHA"].map(Bytes::from).into());
-        call.look.error().is_none().then(|| Hint { look: Some(look), ..Hint::default() })
+        Some(Hint { look: Some(look), ..Hint::default() })
     }
 }
 
@@ -240,6 +260,9 @@ fn has_any(reply: &Value, texts: &HashSet<&[u8]>) -> bool {
 pub(super) fn plain() -> Option<Hint> {
     Some(Hint::default())
 }
+
+/// A longer argument is taken for a value.
+pub(super) const NAME_BYTES_MAX: usize = 256;
 
 /// A read that lies further from both ends goes to the key's shard, if it can.
 const ASKED_DEPTH_MIN: i64 = 16;

@@ -54,6 +54,8 @@ pub(in crate::txn::compute) struct Wanted {
     /// Those that were drawn. Later fetches keep them while they are members, so each run pops the same.
     pub drawn: Words,
     pub questions: BTreeSet<Question>,
+    /// The scans of a whole value whose pages a script needs, as `cursors.lua` names them.
+    pub scans: BTreeSet<Bytes>,
 }
 
 /// A read that the key's own shard answers.
@@ -89,6 +91,10 @@ impl Wanted {
         let is_new = !std::mem::replace(&mut self.as_commands, true);
         self.revision += u32::from(is_new);
         is_new
+    }
+
+    pub(in crate::txn::compute) fn scan(&mut self, scan: Bytes) {
+        self.revision += u32::from(self.scans.insert(scan));
     }
 
     pub(super) fn name(&mut self, name: &[u8]) {
@@ -150,7 +156,7 @@ pub(super) fn generous(count: i64) -> i64 {
     (count.clamp(1, 1 << 61) as u64).next_power_of_two() as i64
 }
 
-/// Most calls on a queue take one element, and one more must stay.
+/// Most calls on a queue take one element, and one more must stay. `fetch.lua` has the same default.
 static LEAST: Wanted = Wanted {
     revision: 0,
     is_whole: false,
@@ -163,4 +169,5 @@ static LEAST: Wanted = Wanted {
     draws: 0,
     drawn: Vec::new(),
     questions: BTreeSet::new(),
+    scans: BTreeSet::new(),
 };

@@ -1,5 +1,5 @@
 -- The server would answer for weft's own user. It still finds out whether there is such a command.
-shown.acl_check_cmd = function(...)
+calls.acl_check_cmd = function(...)
   local args, n = { ... }, select('#', ...)
   if not real.acl_check_cmd(...) then return false end
   local name = lower(args[1])

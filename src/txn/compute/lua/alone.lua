@@ -34,4 +34,4 @@ end
 local function refusal(name) return format([[@own@]], name) end
 local function note(command, args, n) return n end
 local function take_back() end
-local function perform(args, n) return real.pcall(unpack(args, 1, n)) end
+local function perform(_, args, n) return real.pcall(unpack(args, 1, n)) end

@@ -1,57 +1,117 @@
 -- For a script that runs on copies of its keys, at another place than the keys. What the script writes counts only when weft has read it
--- from the copies. KEYS holds the names of the copies. ARGV holds weft's argument, the client's names of the keys, the seed
--- of its random numbers, the number of stand-ins, the views and the client's arguments. The views come as their number, then for each its
--- name, its length and its elements. A key that the script has not declared counts as absent, and a view that was not passed counts as
--- empty. The script notes both, and weft fetches them for the next round.
-local copies, clients, prefix, stays, shift = {}, {}, base .. 'c:' .. token .. ':', false, count + 4
-local seed, stand_ins = ARGV[count + 2], tonumber(ARGV[count + 3])
+-- from the copies. KEYS holds the names of the copies. ARGV holds weft's argument; the `terms`, which are the meter's steps and KiB and the
+-- number of stand-ins; the lists; and the client's arguments. The lists come as their number, then for each its name, its length and its
+-- elements. A key that the script has not declared counts as absent, and a view that is not among the lists counts as empty. The script
+-- notes both, and weft fetches them for the next round.
+-- Further letters in weft's argument say that the data may be made up from the start (`d`), that another command may make this one run
+-- again (`o`), and that weft wants to hear which declared keys it uses (`u`).
+notes = base .. 'c:' .. token
+local copies, clients, prefix, stays, terms, shift = {}, {}, notes .. ':', false, ARGV[2], 3
 for index = 1, count do
-  local copy, name = KEYS[index], ARGV[index + 1]
-  copies[name], clients[copy] = copy, name
-  KEYS[index] = name
+  local copy = KEYS[index]
+  local name = sub(copy, #prefix + 1)
+  copies[name], clients[copy], KEYS[index] = copy, name, name
 end
-local views, guesses, calls, picked = {}, 0, 0, 0
+local lists, guessed, guesses, picked = {}, {}, 0, 0
 for _ = 1, ARGV[shift] do
-  local length, view = tonumber(ARGV[shift + 2]), {}
-  for index = 1, length do view[index] = ARGV[shift + 2 + index] end
-  views[ARGV[shift + 1]] = view
+  local length, list = tonumber(ARGV[shift + 2]), {}
+  for index = 1, length do list[index] = ARGV[shift + 2 + index] end
+  lists[ARGV[shift + 1]] = list
   shift = shift + 2 + length
 end
 -- `omitted`: how many elements each excerpt lacks. `touched`: the excerpts that the present call uses. `unread`: declared keys that weft
 -- has not fetched, since no earlier call has used them. `unused`: declared keys whose first use weft wants to hear of.
-local omitted, touched, unread, unused = {}, {}, {}, {}
-for at = 1, #views.marks, 2 do
-  local name, mark = views.marks[at], views.marks[at + 1]
+local omitted, unread, unused = {}, {}, {}
+for at = 1, lists.marks and #lists.marks or 0, 2 do
+  local name, mark = lists.marks[at], lists.marks[at + 1]
   omitted[name], unread[name] = tonumber(mark), mark == 'unread'
 end
-for index = 1, views.terms[2] == 'true' and math.min(count - hidden, 64) or 0 do unused[KEYS[index]] = true end
-@picks@
-@excerpts@
+for index = 1, find(rights, 'u', 1, true) and math.min(count - hidden, 64) or 0 do unused[KEYS[index]] = true end
+
+-- A note is a write, after which no server kills the script. So its draws are noted only when it may have to run again.
+local meter
+function drew()
+  local fresh = chance and (meter or find(rights, 'o', 1, true)) and chance.take() or ''
+  if fresh ~= '' then tell('draws', fresh, '') end
+end
+-- From here on the run may have made-up data.
+local function doubt()
+  meter = meter or (function()
+    @meter@
+  end)()
+  drew()
+end
+if find(rights, 'd', 1, true) then doubt() end
+
+-- Ends the run like a refusal. The note says why, and by default that the meter has run out.
+local function stop(reason, name, text)
+  if not refused then
+    doubt()
+    tell(reason or 'stop', name or '', text or '')
+    refused = '@mark@' .. token .. ' - '
+  end
+  return { err = refused }
+end
+function step()
+  if meter and not meter.spend(1, 0) then error(stop()) end
+end
+function repeated(...)
+  local text, times = ...
+  local bytes = meter and (times and #tostring(text) or 1) * (tonumber(times or text) or 0)
+  if bytes and bytes > 65536 and not meter.spend(1, bytes) then error(stop()) end
+  return ...
+end
+function admit(args, n)
+  touched = nil
+  return meter and not meter.spend_words(args, n) and stop()
+end
+
+local function carry_out(name, args, n)
+  if meter and not meter.spend_numbers(name, args, n) then return stop() end
+  return real.pcall(unpack(args, 1, n))
+end
+local on_excerpts, paged
+-- Returns the reply to a call, and whether the shard of an excerpt has given it.
+local function perform(name, args, n, writes, id)
+  on_excerpts = on_excerpts or touched and (function()
+    @excerpts@
+  end)()
+  local reply, is_answered = (touched and on_excerpts or carry_out)(name, args, n, writes, id)
+  if is_answered or name ~= 'sscan' and name ~= 'hscan' and name ~= 'zscan' then return reply, is_answered end
+  paged = paged or (function()
+    @cursors@
+  end)()
+  return paged(name, args, n, reply)
+end
+
 -- A script that computes with a value ends at the first key that counts as absent, and would find one key in each run. So some runs give
 -- an unknown key the value of a key that was found before and has a similar name. Such a run only serves to find more keys.
-local models, room, patience = {}, 8388608, 10000
-local function shapes(name)
-  return gsub(name, '%d+', '0') .. '=', gsub(match(name, '^%D*'), '%w+$', '') .. '*'
-end
-for index = count - hidden + 1, stand_ins > 0 and count or 0 do
-  local payload, exact, rough = real.call('DUMP', copies[KEYS[index]]), shapes(KEYS[index])
-  if payload and #payload <= 16384 then models[exact], models[rough] = payload, payload end
-end
-local function stands_in(name)
-  if guesses > stand_ins then return false end
-  local exact, rough = shapes(name)
-  local payload = models[exact] or models[rough]
-  if not payload or #payload > room then return false end
-  room, patience = room - #payload, 1000
-  real.pcall('RESTORE', prefix .. name, 0, payload)
-  return true
-end
+local stands_in = hidden > 0 and (function()
+  local models, room, most = {}, 8388608, tonumber(match(terms, '%d+$'))
+  local function shapes(name)
+    return gsub(name, '%d+', '0') .. '=', gsub(match(name, '^%D*'), '%w+$', '') .. '*'
+  end
+  for index = count - hidden + 1, most > 0 and count or 0 do
+    local payload, exact, rough = real.call('DUMP', copies[KEYS[index]]), shapes(KEYS[index])
+    if payload and #payload <= 16384 then models[exact], models[rough] = payload, payload end
+  end
+  return function(name)
+    if guesses > most then return false end
+    local exact, rough = shapes(name)
+    local payload = models[exact] or models[rough]
+    if not payload or #payload > room then return false end
+    room = room - #payload
+    meter.grant(0, 20000 + 200 * guesses)
+    real.pcall('RESTORE', prefix .. name, 0, payload)
+    return true
+  end
+end)()
 local function known_as(name)
-  -- Stop a loop that waits for a key to appear: it would never end.
-  if guesses > 0 then calls = calls + 1 end
-  if calls > patience + 10 * guesses then return end
-  if unread[name] then return tell('unread', '', '') end
-  if omitted[name] then touched[#touched + 1] = name end
+  if unread[name] then return not stop('unread') end
+  if omitted[name] then
+    touched = touched or {}
+    touched[#touched + 1] = name
+  end
   if unused[name] then
     -- A full server may refuse this note. Without it, a later call only takes one more run.
     real.pcall('RPUSH', notes, 'used', name, '')
@@ -60,8 +120,10 @@ local function known_as(name)
   if copies[name] then return copies[name] end
   if guesses >= limit or is_internal(name) then return end
   guesses = guesses + 1
-  tell('key', name, stands_in(name) and '?' or '')
-  copies[name], clients[prefix .. name] = prefix .. name, name
+  doubt()
+  meter.grant(200)
+  tell('key', name, stands_in and stands_in(name) and '?' or '')
+  copies[name], clients[prefix .. name], guessed[name] = prefix .. name, name, true
   return copies[name]
 end
 -- The server looks for the pattern's keys among the copies, so they have to be there.
@@ -108,11 +170,12 @@ local function survey(command, args, n)
     if option == 'match' then pattern = args[index + 1] elseif option == 'type' then kind = lower(args[index + 1]) end
   end
   local name = (command == 'scan' and 'keys' or command) .. ' ' .. kind .. ' ' .. pattern
-  local view = views[name]
+  local view = lists[name]
   if not view then
+    doubt()
     tell('view', name, '')
     view = {}
-    views[name] = view
+    lists[name] = view
   end
   local found, now = {}, copies_like(pattern)
   if command == 'dbsize' then return (view[1] or 0) - (view[2] or 0) + #now end
@@ -129,7 +192,7 @@ local function survey(command, args, n)
   return command == 'keys' and found or { '0', found }
 end
 -- The kind of a reply, as `command::touch` defines it: a null, a number up to 0, a positive number, anything else.
-local kinds = { '_', ':0', ':1', '+' }
+local kinds = { '_\r\n', ':0\r\n', ':1\r\n', '+\r\n' }
 local function kind_of(reply, is_element)
   if not reply then return 1 end
   if type(reply) == 'number' then return reply > 0 and 3 or 2 end
@@ -141,23 +204,26 @@ local function kind_of(reply, is_element)
   end
   return kind
 end
-local function as_array(words)
-  local strings = {}
-  for index, text in ipairs(words) do strings[index] = '$' .. #text .. '\r\n' .. text .. '\r\n' end
-  return '*' .. #words .. '\r\n' .. table.concat(strings)
-end
--- Notes a write, its keys and the kind of its reply. weft writes back only keys that these notes name. Values are cut, and the like of an
--- earlier write is left out.
+-- Notes a write: the kind of its reply, then its keys and its words. weft writes back only keys that these notes name. Values are cut, and
+-- the like of an earlier write is left out. Each list and each word follows its length in four bytes.
 local noted = {}
 local function note(name, args, n, written)
   return n, written[1] and function(reply)
-    local kind, keys = kinds[kind_of(reply)], as_array(written)
-    local like = name .. n .. kind .. keys
+    -- Such a command may store far more than its words.
+    if meter and (name == 'copy' or name == 'bitop' or find(name, 'store', 1, true)) then
+      meter.spend(0, tonumber(real.pcall('MEMORY', 'USAGE', prefix .. written[1])) or 0)
+    end
+    local kind, pack = kinds[kind_of(reply)], struct.pack
+    for index = 1, #written do written[index] = pack('>I4c0', #written[index], written[index]) end
+    local head = pack('>I4c0I4', #written, written[2] and table.concat(written) or written[1], n)
+    local like = name .. kind .. head
     if noted[like] then return end
     noted[like] = true
-    local words = {}
-    for index = 1, n do words[index] = clients[args[index]] or sub(args[index], 1, 24) end
-    tell('write', kind .. '\r\n', keys .. as_array(words))
+    for index = 1, n do
+      local text = clients[args[index]] or sub(args[index], 1, 24)
+      args[index] = pack('>I4c0', #text, text)
+    end
+    tell('write', kind, head .. table.concat(args))
   end
 end
 local function take_back() end

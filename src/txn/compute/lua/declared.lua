@@ -38,5 +38,16 @@ end
 local function refusal(name)
   @refusal@
 end
-local function perform(args, n) return real.pcall(unpack(args, 1, n)) end
-@undo@
+local function perform(_, args, n) return real.pcall(unpack(args, 1, n)) end
+local undo_log
+local function note(...)
+  undo_log = undo_log or (function()
+    @undo@
+  end)()
+  return undo_log.note(...)
+end
+local function take_back() return undo_log and undo_log.take_back() end
+function finish(...)
+  if undo_log then undo_log.drop() end
+  return ...
+end

@@ -1,16 +1,7 @@
 -- Carries out the calls on excerpts of large values, and notes each for weft to review (`txn/compute/excerpt.rs`). A call's name among the
 -- notes and hints is its command, its first such key, and how many calls had both before.
-local hints, numbers, times, steps = {}, {}, 0, tonumber(views.terms[1])
-for at = 1, #views.hints, 2 do hints[views.hints[at]] = views.hints[at + 1] end
-
--- Each loop and function of the script begins with this (`txn/compute/meter.rs`). It ends the run like a refusal.
-function _weft_step()
-  steps = steps - 1
-  if steps > 0 then return end
-  if not refused then tell('stop', '', '') end
-  refused = refused or '@mark@' .. token .. ' - '
-  error({ err = refused })
-end
+local hints, numbers = {}, {}
+for at = 1, lists.hints and #lists.hints or 0, 2 do hints[lists.hints[at]] = lists.hints[at + 1] end
 
 -- The reply in RESP that begins at position `at` of `text`, as the server hands it to a script, and the position after it.
 local function decoded(text, at)
@@ -49,7 +40,7 @@ local function encoded(value)
 end
 
 -- Returns the reply to the call in `args` as `hint` makes it, and that to the hint's look.
-local function follow(hint, args, n)
+local function follow(hint, name, args, n)
   local look, head, cut, answer = unpack(hint, 1, 4)
   if look then
     real.setresp(2)
@@ -62,39 +53,31 @@ local function follow(hint, args, n)
     args, n = head, #head
   end
   -- A server refuses a script's call in other words than weft's question. But a placeholder lacks the type of its value.
-  local reply = (head or not answer or sub(answer, 1, 1) == '-') and real.pcall(unpack(args, 1, n))
+  local reply = (head or not answer or sub(answer, 1, 1) == '-') and carry_out(name, args, n)
   local is_refused = type(reply) == 'table' and reply.err and (head or not find(reply.err, '^WRONGTYPE'))
   if answer and not is_refused then reply = decoded(answer, 1) end
   return reply, look
 end
 
-local function perform(args, n, writes)
-  local name, keys, words = type(args[1]) == 'string' and lower(args[1]), touched, {}
-  steps = steps - (keys[1] and 100 or 20)
-  if name == 'time' and n == 1 and next(omitted) and times < 8 then
-    -- With a later time, each run would ask for other elements.
-    times = times + 1
-    local time = views.times[times] or encoded(real.call('TIME'))
-    tell('time', time, '')
-    return (decoded(time, 1))
-  end
-  if not keys[1] then return pick(args, n) end
-  touched = {}
+-- A pick brings its own `id`, which is the same whether earlier picks were repeated or not.
+return function(name, args, n, writes, id)
+  local keys, reply, look = touched, name == 'bitfield' and { 0 } or 0, nil
+  meter.spend(80, 0)
+  -- The very words that run here are noted, and commit.
   for index = 1, n do
-    local value = args[index]
-    -- Servers differ in how they spell other numbers.
-    local is_plain = type(value) ~= 'number' or value % 1 == 0 and math.abs(value) < 1e15
-    words[index] = is_plain and word(args, index) or not is_plain and real.call('PING', value)
-    if type(words[index]) ~= 'string' then return real.pcall(unpack(args, 1, n)) end
+    args[index] = word(args, index)
+    if type(args[index]) ~= 'string' then return real.pcall(unpack(args, 1, n)) end
   end
-  local like = name .. ' ' .. keys[1]
-  numbers[like] = (numbers[like] or 0) + 1
-  local id, reply, look = like .. ' ' .. numbers[like], name == 'bitfield' and { 0 } or 0, nil
+  if not id then
+    local like = name .. ' ' .. keys[1]
+    numbers[like] = (numbers[like] or 0) + 1
+    id = like .. ' ' .. numbers[like]
+  end
   local hint = hints[id] and decoded(hints[id], 1)
   -- Without a hint, a write at an offset would make the excerpt as long as the value.
-  if hint or not find(' @placed@ ', ' ' .. name .. ' ', 1, true) then reply, look = follow(hint or {}, args, n) end
+  if hint or not find(' @placed@ ', ' ' .. name .. ' ', 1, true) then reply, look = follow(hint or {}, name, args, n) end
   local more = hint and hint[5] or find(' @counting@ ', ' ' .. name .. ' ', 1, true) and omitted[keys[1]]
   if more and type(reply) == 'number' and reply >= 0 then reply = reply + more end
-  tell('on', id, encoded({ tonumber(resp), words, keys, writes and reply or false, look or false }))
-  return reply
+  tell('on', id, encoded({ resp, args, keys, writes and reply or false, look or false }))
+  return reply, hint and hint[4]
 end

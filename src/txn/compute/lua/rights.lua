@@ -89,7 +89,7 @@ local permits = (function()
       end
       if destination then add(destination, 'w') end
     elseif kind then
-      by_options[kind](args, n, function(index) add(index, kind == 'X' and 'r' or 'w') end, start)
+      by_options()[kind](args, n, function(index) add(index, kind == 'X' and 'r' or 'w') end, start)
     end
     return found, looks
   end

@@ -3,33 +3,41 @@
 -- on one line, so that the script's lines keep their numbers. So every comment has a line of its own. The last `hidden` of KEYS are keys
 -- that the client has not declared; the script does not see them there. The first of ARGV is weft's, and the script does not see it either.
 -- It holds, in this order: the number of hidden keys; the token that tells weft's own errors from errors that the script makes up; the
--- database; whether the script may write (`w`) and publish (`p`), whether a client monitors it (`m`), and whether weft reads what it was
--- denied (`l`), or expects it to need copies (`r`);
--- how many undeclared keys it may find; and the prefix of weft's internal keys here, without the part that all of them share.
+-- database; whether the script may write (`w`) and publish (`p`), whether a client monitors it (`m`), whether weft reads what it was
+-- denied (`l`), can run it again (`a`), or expects to (`r`); how many undeclared keys it may find; the draws of earlier runs; and the prefix
+-- of weft's internal keys here, without the part that all of them share.
 -- `notes` is a list that weft reads after the script has run. If the caller may not do everything, its rights come before that argument,
 -- and `rights.lua` checks each call.
-local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatable = (function()
-  local real, globals, compile = redis, _G, loadstring
+-- A server runs this text at each call. So rare parts stand in functions that make them on demand, and `txn/compute/text.rs` tells by the
+-- three arguments what the script's text names.
+local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatable, math, _weft_step, _weft_rep, _weft_end =
+(function(names_globals, passes_redis, names_random)
+  local real, globals = redis, _G
   local find, sub, match, gsub, lower, upper = string.find, string.sub, string.match, string.gsub, string.lower, string.upper
   local format, byte = string.format, string.byte
   -- ` Command=rule ` for every command; `command::lua` defines the rules. Searching for a capital letter is faster than searching for the
   -- space.
   local rules = '@rules@'
   @granted@
-  local count, hidden, token, db, rights, limit, base = #KEYS, match(ARGV[1], '^(%d+) (%x+) (%d+) (%a*) (%d+) (.*)$')
+  local count, hidden, token, db, rights, limit, draws, base = #KEYS, match(ARGV[1], '^(%d+) (%x+) (%d+) (%a*) (%d+) (%S*) (.*)$')
   hidden, db, limit = tonumber(hidden), tonumber(db), tonumber(limit)
   base = '_' .. '_weft:' .. base
   local notes, resp = base .. 'n:' .. token, 2
   -- `free`: whether the script may use other databases, and change all of them. `refused`: the text of the first refusal.
   local free = false
   local refused = nil
+  -- `chance` is made at the first draw. The others are set by the parts that need them.
+  local chance, drew, touched, admit, step, repeated, finish
   local function is_internal(name) return sub(name, 1, 7) == '_' .. '_weft:' end
 
   -- The word at `index` of `args`, as the server reads it.
   local function word(args, index)
     local value = args[index]
-    if type(value) == 'number' then return format('%.17g', value) end
-    return value
+    if type(value) ~= 'number' then return value end
+    if value % 1 == 0 and value < 1e15 and value > -1e15 and 1 / value ~= -math.huge then return format('%d', value) end
+    -- Servers differ in how they spell other numbers, and -0.
+    local text = real.pcall('pING', value)
+    return type(text) == 'string' and text or format('%.17g', value)
   end
 
   local function option(args, index)
@@ -48,6 +56,13 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
   for index = 1, #ARGV do ARGV[index] = ARGV[index + shift] end
   for index = count, count - hidden + 1, -1 do KEYS[index] = nil end
 
+  local function with_chance()
+    chance = chance or (function()
+      @chance@
+    end)()
+    return chance
+  end
+
   @learn@
   local found = {}
   local function rule_of(name)
@@ -57,60 +72,9 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
     return found[name]
   end
 
-  -- Finds the keys that only the options tell, from argument `start` on. Returns true if some cannot be told, or are in another database.
-  local by_options = {
-    S = function(args, n, key)
-      local index, destination = 3, nil
-      while index <= n do
-        local name, has_value = option(args, index), index < n
-        if name == 'limit' then
-          index = index + 2
-        elseif has_value and (name == 'by' or name == 'get') then
-          index = index + 1
-          args[index] = tostring(word(args, index))
-          if find(args[index], '*', 1, true) and not may_look_by(args, index) then return true end
-        elseif has_value and name == 'store' then
-          index = index + 1
-          destination = index
-        end
-        index = index + 1
-      end
-      if destination then key(destination) end
-    end,
-    G = function(args, n, key, start)
-      local index = start + 1
-      while index < n do
-        local name = option(args, index)
-        if name == 'store' or name == 'storedist' then
-          index = index + 1
-          key(index)
-        elseif name == 'count' then
-          index = index + 1
-        end
-        index = index + 1
-      end
-    end,
-    X = function(args, n, key)
-      local index, values = 2, { count = 1, block = 1, group = 2 }
-      while index <= n do
-        local name = option(args, index)
-        if name == 'streams' then
-          for at = index + 1, index + (n - index) / 2 do key(at) end
-          return
-        end
-        index = index + 1 + (values[name] or 0)
-      end
-    end,
-    C = function(args, n)
-      for index = 4, n do
-        if not free and option(args, index) == 'db' then return true end
-      end
-    end,
-    D = function(args, n)
-      local other = n > 1 and tonumber(word(args, 2))
-      return other and other ~= db
-    end,
-  }
+  local function by_options()
+    @options@
+  end
 
   @permits@
 
@@ -118,6 +82,13 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
   -- wrong it may find none; the server refuses such a command. Returns a key that the script may not use, or true if the command must not
   -- be called at all; then the keys that the command may write.
   local function place(rule, args, n)
+    -- Most commands have one key, their first argument.
+    if rule == 'r1,0,1' or rule == '~r1,0,1' then
+      local name = word(args, 2)
+      if type(name) ~= 'string' then return nil, {} end
+      args[2] = known_as(name)
+      return not args[2] and name, { name }
+    end
     local foreign, written = nil, {}
     local function key(index, only_read)
       local name = word(args, index)
@@ -125,11 +96,6 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
       local known = known_as(name)
       if known then args[index] = known else foreign = foreign or name end
       if not only_read then written[#written + 1] = name end
-    end
-    -- Fast path: most commands have one key, their first argument.
-    if rule == 'r1,0,1' or rule == '~r1,0,1' then
-      if n > 1 then key(2) end
-      return foreign, written
     end
     for kind, first, last, step in string.gmatch(rule, '(%l)(%d+),(%-?%d+),(%d+)') do
       local from, to = first + 1, last + 1
@@ -146,16 +112,17 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
       end
     end
     local kind, start = match(rule, '(%u)(%d*)')
-    return kind and by_options[kind](args, n, key, start) or foreign, written
+    return kind and by_options()[kind](args, n, key, start) or foreign, written
   end
 
   -- Ends the script with an error that the script cannot catch. If it continued, its answer would pretend that the refused command had run.
   -- From then on nothing is carried out, and the script's writes are undone. Before the error's text stands `key`, if the script may run
-  -- again with that key, or an asterisk, if it may run again on copies.
+  -- again with that key, or an asterisk, if it may run again on copies. The call's draws follow a semicolon.
   local function refuse(text, key, on_copies)
+    if refused then return { err = refused } end
     take_back()
     local digits = (on_copies or key and #key > @longest@) and '*' or key and gsub(key, '.', function(c) return format('%02x', byte(c)) end) or '-'
-    refused = '@mark@' .. token .. ' ' .. digits .. ' ' .. text
+    refused = '@mark@' .. token .. ' ' .. digits .. ';' .. (stays and draws .. (chance and chance.take() or '') or '') .. ' ' .. text
     return { err = refused }
   end
 
@@ -177,11 +144,11 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
     tell('call', db, '*' .. n .. '\r\n' .. table.concat(words))
   end
 
+  local may_write, is_monitored = find(rights, 'w', 1, true), find(rights, 'm', 1, true)
+
   -- Returns an answer if the command in `args` must not go to the server. Otherwise it returns the number of words now, whether the reply
   -- may name keys, a function that needs the reply, and whether the command writes.
-  local function prepare(args, n)
-    if type(args[1]) ~= 'string' then return nil, n end
-    local name = lower(args[1])
+  local function prepare(name, args, n)
     local rule = rule_of(name)
     if rule == '>' and type(args[2]) == 'string' then
       name = name .. '|' .. lower(args[2])
@@ -196,8 +163,8 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
     @denies@
     if free and find(rule, '^[!?DM]') then return nil, n end
     local writes = find(rule, '^[%*rnsmMX]')
-    if writes and not find(rights, 'w', 1, true) then return { err = '@read_only@' } end
-    if find(rights, 'm', 1, true) then show(args, n) end
+    if writes and not may_write then return { err = '@read_only@' } end
+    if is_monitored then show(args, n) end
     if rule == 'M' and n == 3 then
       if not find(rights, 'p', 1, true) then return refuse(format([[@command@]], name), nil, true) end
       return publish(name, args)
@@ -207,7 +174,7 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
       if elsewhere then return refuse(format([[@command@]], name), nil, true) end
       return answer, n
     end
-    local foreign, written = rule == '!' or (rule == '?' and not stays), nil
+    local foreign, written = rule == '!', nil
     if not foreign then foreign, written = place(rule, args, n) end
     if foreign == true then return refuse(format([[@command@]], name), nil, find(rule, 'S', 1, true)) end
     if foreign then return refuse(refusal(sub(foreign, 1, 128)), foreign) end
@@ -227,10 +194,18 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
   local function attempt(...)
     if refused then return { err = refused } end
     local args, n = { ... }, select('#', ...)
-    local answer, names, done, writes
-    answer, n, names, done, writes = prepare(args, n)
+    if type(args[1]) ~= 'string' then return real.pcall(...) end
+    local name, key, answer, names, done, writes, reply = lower(args[1]), args[2], admit and admit(args, n), nil, nil, nil, nil
+    if answer then return answer end
+    answer, n, names, done, writes = prepare(name, args, n)
     if answer ~= nil then return answer end
-    local reply = perform(args, n, writes)
+    if not free and (name == 'time' or name == 'spop' or name == 'srandmember' or name == 'hrandfield' or name == 'zrandmember'
+      or name == 'vrandmember') then
+      reply = with_chance().perform(name, args, n, writes, key)
+    else
+      reply = perform(name, args, n, writes)
+    end
+    if refused then return { err = refused } end
     if type(reply) == 'table' and reply.err then
       local at, to = find(reply.err, prefix, 1, true)
       if at then reply.err = sub(reply.err, 1, at - 1) .. sub(reply.err, to + 1) end
@@ -264,47 +239,28 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
   local function catching(catch)
     return function(...) return through(catch(...)) end
   end
-  local pcall, xpcall, coroutines = catching(pcall), catching(xpcall), {}
-  for name, item in pairs(coroutine) do coroutines[name] = item end
-  coroutines.resume = catching(coroutine.resume)
-  setmetatable(coroutines, { __newindex = coroutine, __metatable = false })
+  local own_pcall, own_xpcall = catching(pcall), catching(xpcall)
 
-  local shown, seen = {}, {}
-  for name, item in pairs(real) do shown[name] = item end
-  -- An assignment to these names must reach the real table, which refuses it. So they must not exist here.
-  shown.call, shown.pcall = nil, nil
-  shown.setresp = function(...)
-    resp = ...
-    return real.setresp(...)
-  end
+  local calls = setmetatable({ call = setmetatable(call, calling), pcall = catching(attempt), setresp = function(...)
+    real.setresp(...)
+    resp = tonumber((...))
+  end }, { __index = real })
   @answers@
-  local calls = { call = setmetatable(call, calling), pcall = catching(attempt) }
+  -- An assignment reaches the real table, which refuses it, only for a name that this one lacks. So it is empty unless the script may list it.
+  local shown = {}
+  if passes_redis then
+    for name in pairs(real) do shown[name] = calls[name] end
+  end
   setmetatable(shown, { __index = calls, __newindex = real, __metatable = false })
   local other = rawget(globals, 'server') and shown
 
-  -- Code that is compiled later must not find the real functions either.
-  local function compile_text(text, name)
-    if type(text) ~= 'string' then return compile(text, name) end
-    local head = 'local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatable = ... return function(...) '
-    local chunk, problem = compile(head .. text .. '\nend', name or text)
-    if not chunk then return nil, problem end
-    return chunk(shown, other, seen, seen.loadstring, seen.load, pcall, xpcall, coroutines, seen.setmetatable)
+  local own_math = math
+  if names_random and not free then
+    @random@
   end
-  local function compile_pieces(piece, name)
-    local pieces = {}
-    repeat
-      local text = piece()
-      pieces[#pieces + 1] = text
-    until not text or text == ''
-    return compile_text(table.concat(pieces), name or '=(load)')
+  finish = finish or through
+  if names_globals then
+    @globals@
   end
-  for name, item in pairs(globals) do seen[name] = item end
-  seen.redis, seen.server, seen._G, seen.loadstring, seen.load = shown, other, seen, compile_text, compile_pieces
-  seen.pcall, seen.xpcall, seen.coroutine = pcall, xpcall, coroutines
-  -- The server refuses to give its own tables another metatable. A script gets that error for the tables that replace them.
-  local hidden_by = { [shown] = real, [seen] = globals }
-  seen.setmetatable = function(target, ...) return setmetatable(hidden_by[target] or target, ...) end
-  setmetatable(seen, { __index = globals, __newindex = globals, __metatable = getmetatable(globals) or false })
-
-  return shown, other, seen, compile_text, compile_pieces, pcall, xpcall, coroutines, seen.setmetatable
-end)()
+  return shown, other, nil, nil, nil, own_pcall, own_xpcall, coroutine, setmetatable, own_math, step, repeated, finish
+end)

@@ -2,7 +2,7 @@
 -- write to a small value it notes the whole value, as DUMP returns it. Of a large value it notes what a command changes, if the command is
 -- among `ways` and has only options that are known here. The undo steps run from the last to the first. They leave a key alone that is as
 -- it was, so that its watches hold. Command names have unusual capitals, by which weft recognizes them in the output of MONITOR.
-local steps, kept, counted = {}, {}, {}
+local steps, kept, counted, must_leave = {}, {}, {}, false
 -- For each command a letter for its way, the position of its first element and the distance to the next, and after a slash the most words
 -- that it is known to have.
 local ways = [[ set=g setex=g psetex=g setnx=g getset=g incr=g decr=g incrby=g decrby=g incrbyfloat=g getdel=g getex=g
@@ -10,7 +10,9 @@ local ways = [[ set=g setex=g psetex=g setnx=g getset=g incr=g decr=g incrby=g d
   zpopmin=p/3 zpopmax=p/3 zremrangebyrank=r/4 zremrangebyscore=r/4 lpush=l rpush=l lpushx=l rpushx=l lpop=l/3 rpop=l/3 lset=l/4 ltrim=l/4
   lrem=l/4 rpoplpush=l/3 lmove=l/5 xadd=x expire=t pexpire=t persist=t/2 ts.add=s ts.incrby=s ts.decrby=s
   append=b/3 setrange=b/4 setbit=b/4 smove=m4,1/4 spop=o/3 xack=a xtrim=c xdel=c
-  bitfield=b lmpop=l linsert=l/5 zmpop=p zremrangebylex=r/4 geoadd=z expireat=t pexpireat=t ]]
+  bitfield=b lmpop=l linsert=l/5 zmpop=p zremrangebylex=r/4 geoadd=z expireat=t pexpireat=t
+  hexpire=f3,1 hpexpire=f3,1 hexpireat=f3,1 hpexpireat=f3,1 hpersist=f3,1 hgetdel=f3,1 hgetex=f3,1 hsetex=f3,1
+  del=d unlink=d rename=n/3 renamenx=n/3 xreadgroup=e xclaim=e xautoclaim=e ]]
 local large = { f = 'hashtable', m = 'hashtable', o = 'hashtable', z = 'skiplist', p = 'skiplist', r = 'skiplist', l = 'quicklist', x = 'stream' }
 local expiring_fields = (real.REDIS_VERSION_NUM or 0) >= 0x070400 or (real.VALKEY_VERSION_NUM or 0) >= 0x090000
 local function ask(...)
@@ -73,6 +75,10 @@ local function keep(name, is_text)
   local is_series = not is_text and byte(value or '') == 7 and ask('tYPE', name).ok == 'TSDB-TYPE'
   if is_series then keep_rules(name) end
   local encoding = not is_text and ask('oBJECT', 'ENCODING', name)
+  if encoding == 'stream' and (real.REDIS_VERSION_NUM or 0) >= 0x080000 and find(rights, 'a', 1, true) then
+    -- Redis 8 refuses its own DUMP of some trimmed streams. With an expiry in the past, this trial stores nothing.
+    must_leave = must_leave or find(real.pcall('rESTORE', notes .. '-', 1, value, 'ABSTTL').err or '', 'Bad data', 1, true)
+  end
   steps[#steps + 1] = function()
     local is_same = ask(is_text and 'gET' or 'dUMP', name) == value and (is_text or ask('oBJECT', 'ENCODING', name) == encoding)
     if is_same and not is_series and ask('pEXPIRETIME', name) == expires then return end
@@ -268,17 +274,18 @@ end
 
 -- Notes the entries that a command may remove from a stream. Returns false if only the whole value serves. A script that is likely to be
 -- undone leaves for its run on copies at once, because this undo is slow.
-local must_leave, taken, redelivered = false, {}, {}
+local taken, redelivered = {}, {}
 local function keep_entries(name, entries)
   if not entries or not entries[1] then return entries end
   if not taken[name] then
     local facts = facts_of('xINFO', 'STREAM', name)
     if (facts.length or 0) <= 1000 or facts['first-entry'][1] == '0-1' or (facts['pids-tracked'] or 0) > 0 then return false end
     if not may('xADD', name, '*', '', '') or not may('xRANGE', name, '-', '+') then return false end
-    must_leave, taken[name], redelivered[name] = find(rights, 'r', 1, true), {}, {}
+    local lost, later = {}, {}
+    must_leave, taken[name], redelivered[name] = must_leave or find(rights, 'r', 1, true), lost, later
     steps[#steps + 1] = function()
-      put_back(name, taken[name], facts)
-      for _, redeliver in ipairs(redelivered[name]) do redeliver() end
+      put_back(name, lost, facts)
+      for index = #later, 1, -1 do later[index]() end
     end
   end
   for _, entry in ipairs(entries) do
@@ -350,18 +357,101 @@ local function keep_counters(name)
   return true
 end
 
--- Notes the deliveries that XACK ends. XCLAIM brings one back only if it has a consumer, and its entry exists.
-local function keep_deliveries(name, args, n)
+-- Notes a delivery, as XPENDING gives it. Returns false if XCLAIM cannot bring it back: it needs a consumer, and its entry.
+local function keep_delivery(name, group, before)
   -- A later command may remove the entry, so this undo must follow the one that puts all entries back.
-  local undo = redelivered[name] or steps
-  for index = 4, n do
-    local group, id = args[3], option(args, index)
-    local function delivery() return (ask('xPENDING', name, group, id, id, 1) or {})[1] end
-    local before = delivery()
-    if before and (before[1] ~= id or (before[2] or '') == '' or not ask('xREVRANGE', name, id, id)[1]) then return keep(name) end
-    undo[#undo + 1] = before and function()
-      if not delivery() then ask('xCLAIM', name, group, before[2], 0, id, 'IDLE', before[3], 'RETRYCOUNT', before[4], 'FORCE', 'JUSTID') end
+  local undo, id = redelivered[name] or steps, before[1]
+  if (before[2] or '') == '' or not ask('xREVRANGE', name, id, id)[1] then return false end
+  undo[#undo + 1] = function()
+    local now = (ask('xPENDING', name, group, id, id, 1) or {})[1]
+    if now and now[2] == before[2] and now[3] == before[3] and now[4] == before[4] then return end
+    ask('xCLAIM', name, group, before[2], 0, id, 'IDLE', before[3], 'RETRYCOUNT', before[4], 'FORCE', 'JUSTID')
+  end
+  return true
+end
+
+-- Notes the deliveries of the IDs from `first` to `last` of `args`. Returns false if only the whole value serves.
+local function keep_deliveries(name, args, first, last)
+  for index = first, last do
+    local id = option(args, index)
+    local before = (ask('xPENDING', name, args[3], id, id, 1) or {})[1]
+    if before and (before[1] ~= id or not keep_delivery(name, args[3], before)) then return false end
+  end
+  return true
+end
+
+-- Notes where a group stands, and whether it has a consumer. Returns false if only the whole value serves.
+local function keep_group(name, group, consumer)
+  local undo, last, read, is_new = redelivered[name] or steps, nil, nil, true
+  for _, facts in ipairs(ask('xINFO', 'GROUPS', name) or {}) do
+    if facts[2] == group then last, read = facts[8], facts[10] or -1 end
+  end
+  local consumers = last and ask('xINFO', 'CONSUMERS', name, group)
+  -- A group that was set back delivers entries that are pending already.
+  if not consumers or (ask('xPENDING', name, group, '(' .. last, '+', 1) or { true })[1] then return false end
+  for _, facts in ipairs(consumers) do is_new = is_new and facts[2] ~= consumer end
+  undo[#undo + 1] = function()
+    for _, delivery in ipairs(ask('xPENDING', name, group, '(' .. last, '+', 2 ^ 31)) do ask('xACK', name, group, delivery[1]) end
+    ask('xGROUP', 'SETID', name, group, last, 'ENTRIESREAD', read)
+    if is_new then ask('xGROUP', 'DELCONSUMER', name, group, consumer) end
+  end
+  return true
+end
+
+-- Notes what XREADGROUP, XCLAIM or XAUTOCLAIM changes. Returns false if only the whole value serves.
+local function keep_reading(name, command, args, n)
+  local group, consumer, pending = word(args, 3), word(args, 4), {}
+  if command == 'xreadgroup' and option(args, 2) ~= 'group' or not keep_group(name, group, consumer) then return false end
+  if command == 'xclaim' then
+    for index = 6, n do
+      if not find(option(args, index), '^%d+%-%d+$') and option(args, index) ~= 'justid' then return false end
     end
+    return keep_deliveries(name, args, 6, n)
+  elseif command == 'xautoclaim' then
+    -- It looks at ten deliveries for each that it may take.
+    local count = option(args, 7) == 'count' and integer(args, 8, 0) or 100
+    pending = behind(' justid ', args, option(args, 7) == 'count' and 9 or 7) > n and ask('xPENDING', name, group, args[6], '+', 10 * count)
+  else
+    local at, count = behind(' noack ', args, 5), 0
+    if option(args, at) == 'count' then at, count = behind(' noack ', args, at + 2), integer(args, at + 1, 0) end
+    if option(args, at) ~= 'streams' then return false end
+    for index = at + 1, (n + at) / 2 do
+      local after = gsub(option(args, index + (n - at) / 2), '^%d+$', '%0-0')
+      if args[index] == name and after ~= '>' then
+        pending = pending and not pending[1] and ask('xPENDING', name, group, '(' .. after, '+', count > 0 and count or 2 ^ 31, consumer)
+      end
+    end
+  end
+  for _, before in ipairs(pending or {}) do
+    if not keep_delivery(name, group, before) then return false end
+  end
+  return pending
+end
+
+local function is_large(name) return (ask('mEMORY', 'USAGE', name) or 0) > 16384 end
+
+-- Keeps a value that is about to be deleted under an internal name, and leaves an empty string in its place. Returns false if a client may
+-- hear the key events of that. The time to live is for a script that ends with an error, which never reaches `drop`.
+local spares = {}
+local function set_aside(name)
+  local spare = base .. 'c:' .. token .. ':' .. #spares
+  local is_unheard = ask('pUBSUB', 'NUMPAT') == 0 and not (ask('pUBSUB', 'CHANNELS', '__key*') or { true })[1]
+  if not (is_unheard and may('sET', name, '') and may('pERSIST', name) and may('pEXPIRE', spare, 1) and ask('rENAME', name, spare)) then
+    return false
+  end
+  ask('pEXPIRE', spare, 10000)
+  ask('sET', name, '')
+  step('rENAME', spare, name)
+  spares[#spares + 1], kept[name] = spare, 'all'
+  return true
+end
+
+-- Returns a function that needs the reply to a rename. The value goes back the same way, so all later writes to both names are noted anew.
+local function keep_name(from, to)
+  return function(reply)
+    if reply == 0 then return end
+    step('rENAME', to, from)
+    for _, facts in ipairs({ kept, counted, taken, redelivered }) do facts[from], facts[to] = nil, nil end
   end
 end
 
@@ -373,7 +463,16 @@ local function fits(way, name, command, args, n)
     return command == 'persist' or integer(args, 3, 0) > earliest and behind(' nx xx gt lt ', args, 4) > n
   end
   if way == 'b' then return may('sTRLEN', name) and (ask('sTRLEN', name) or 0) > 1024 and may('sETRANGE', name, 0, '') end
-  if way == 'a' then return may('xPENDING', name, '') and may('xCLAIM', name, '', '', 0, 0) end
+  -- Once a value is set aside, the command must not fail.
+  if way == 'd' then
+    for index = 2, n do
+      if type(args[index]) ~= 'string' then return false end
+    end
+    return is_large(name) and may(unpack(args, 1, n))
+  end
+  if way == 'n' then return is_large(name) and args[2] ~= args[3] and may('rENAME', args[2], args[3]) and ask('eXISTS', args[2]) == 1 end
+  if way == 'e' and not (is_large(name) and may('xACK', name, '', 0) and may('xGROUP', 'SETID', name, '', 0)) then return false end
+  if way == 'a' or way == 'e' then return may('xPENDING', name, '') and may('xCLAIM', name, '', '', 0, 0) end
   if way == 'c' then return ask('xLEN', name) end
   if way == 's' then
     local facts = facts_of('tS.INFO', name)
@@ -413,7 +512,13 @@ local function note(command, args, n, names)
       elseif way == 'o' then
         done = keep_members(name)
       elseif way == 'a' then
-        keep_deliveries(name, args, n)
+        if not keep_deliveries(name, args, 4, n) then keep(name) end
+      elseif way == 'e' then
+        if not keep_reading(name, command, args, n) then keep(name) end
+      elseif way == 'n' and name == args[2] then
+        done = keep_name(name, args[3])
+      elseif way == 'n' or way == 'd' then
+        if command ~= 'renamenx' and not set_aside(name) then keep(name) end
       elseif way == 'c' then
         if not keep_entries(name, removed(name, command, args, n)) then keep(name) end
       elseif way == 'l' then
@@ -449,3 +554,10 @@ local function take_back()
     if type(steps[index]) == 'table' then ask(unpack(steps[index])) else steps[index]() end
   end
 end
+
+-- Called when the script has returned.
+local function drop()
+  for _, spare in ipairs(spares) do ask('uNLINK', spare) end
+end
+
+return { note = note, take_back = take_back, drop = drop }

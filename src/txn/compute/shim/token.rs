@@ -34,16 +34,27 @@ impl Token {
 
     /// Parses `error` as a refusal in a call with this token.
     pub fn refusal(self, error: &Bytes) -> Option<Refusal> {
-        let mark = format!("-{}{:016x} ", error_reply::SCRIPT_REFUSED, self.0);
-        let rest = error.strip_prefix(mark.as_bytes())?;
-        let end = memchr::memchr(b' ', rest)?;
-        let digits = std::str::from_utf8(&rest[..end]).ok()?;
+        let (digits, _, text) = self.parts(error)?;
         let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
         let remedy = match digits {
             "*" => Some(Remedy::Copies),
             _ => (0..digits.len()).step_by(2).map(byte).collect::<Option<Vec<_>>>().map(|key| Remedy::Key(key.into())),
         };
-        Some(Refusal { error: [b"-", &rest[end + 1..]].concat().into(), remedy })
+        Some(Refusal { error: [b"-", text].concat().into(), remedy })
+    }
+
+    /// What the call has drawn by chance and from the clock, if `error` is a refusal. The next run of the call must get that.
+    pub fn draws(self, error: &Bytes) -> Bytes {
+        self.parts(error).map_or_else(Bytes::new, |(_, draws, _)| Bytes::copy_from_slice(draws.as_bytes()))
+    }
+
+    /// The remedy, the draws and the text of a refusal.
+    fn parts(self, error: &[u8]) -> Option<(&str, &str, &[u8])> {
+        let rest = error.strip_prefix(b"-")?.strip_prefix(format!("{}{:016x} ", error_reply::SCRIPT_REFUSED, self.0).as_bytes())?;
+        let end = memchr::memchr(b' ', rest)?;
+        let head = std::str::from_utf8(&rest[..end]).ok()?;
+        let (remedy, draws) = head.split_once(';').unwrap_or((head, ""));
+        Some((remedy, draws, &rest[end + 1..]))
     }
 }
 

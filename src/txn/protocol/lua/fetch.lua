@@ -1,57 +1,74 @@
--- Reads values for a computation, and writes nothing. Answers the server's versions, and for each key an array. It is empty if the key does
--- not exist. Otherwise it begins with a DUMP, or with commands. For an excerpt, these follow: the type, the length of the value, that of
--- the excerpt, the size of the value, the members that were drawn, and the nodes of a stream.
+-- Reads values for a computation, and writes nothing. Answers the server's versions, and for each key an array. It begins with null if the
+-- key does not exist, and else with a DUMP, or with commands. For an excerpt, these follow: the type, the length of the value, that of
+-- the excerpt, the size of the value, the members that were drawn, and the nodes of a stream. Pages of scans may follow any other value.
 -- KEYS: the keys. ARGV: a word that hides the script from clients' MONITOR, the size of a small value, and for each key what
--- `txn/compute/fetch.rs` wants of it.
+-- `txn/compute/fetch.rs` wants of it. That is one empty word at first.
 local values = require('values')
 
-local LENGTHS = { string = 'STRLEN', list = 'LLEN', hash = 'HLEN', set = 'SCARD', zset = 'ZCARD', stream = 'XLEN' }
 local at, small = 2, tonumber(ARGV[2])
-local function word()
-  at = at + 1
-  return ARGV[at]
-end
-local function list(element)
-  local elements = {}
-  for index = 1, word() do elements[index] = element() end
-  return elements
-end
 
-local function excerpt(key, size, part)
-  local kind = redis.call('TYPE', key).ok
-  -- Only its own server can read the value of a module. A placeholder has its time to live.
-  if not LENGTHS[kind] then return size and { { { 'SET', '' } }, kind, 0, 0, size, {}, 0 } end
-  local length = redis.call(LENGTHS[kind], key)
-  size = size or kind == 'string' and length or 64 * length
-  -- A string is cheap to copy, and most calls need all of it.
-  if size <= (kind == 'string' and 8 or 1) * small or part.draws >= length then return end
-  if (kind == 'list' or kind == 'zset') and part.first + part.last >= length then return end
-  local commands, count = values.spell(key, kind, length, part)
-  return count < length and { commands, kind, length, count, size, part.drawn, part.nodes or 0 }
-end
-
-local function fetch(key)
-  local letters, first, last, draws = string.match(word(), '^(%l*) (%d+) (%d+) (%d+)$')
+-- The answer for a key that is large, or of which more is `wanted`.
+local function fetch(key, size, wanted)
+  local function word()
+    at = at + 1
+    return ARGV[at]
+  end
+  local function list(element)
+    local elements = {}
+    for index = 1, wanted == '' and 0 or word() do elements[index] = element() end
+    return elements
+  end
+  local letters, first, last, draws = string.match(wanted == '' and ' 2 2 0' or wanted, '^(%l*) (%d+) (%d+) (%d+)$')
   local part = { has_groups = string.find(letters, 'g'), first = tonumber(first), last = tonumber(last), draws = tonumber(draws) }
   part.names = list(word)
   part.drawn = list(word)
   part.ranges = list(function() return list(word) end)
-  if not string.find(letters, 'w') then
-    local size = redis.pcall('MEMORY', 'USAGE', key)
-    if not size then return {} end
-    if type(size) ~= 'number' or size > small then
-      -- Without the right to some command, the whole value serves.
-      local is_made, made = pcall(excerpt, key, tonumber(size), part)
-      if is_made and made then return made end
-    end
+  local scans = list(word)
+
+  local function excerpt(bytes)
+    local kind = redis.call('TYPE', key).ok
+    local counter = ({ string = 'STRLEN', list = 'LLEN', hash = 'HLEN', set = 'SCARD', zset = 'ZCARD', stream = 'XLEN' })[kind]
+    -- Only its own server can read the value of a module. A placeholder has its time to live.
+    if not counter then return bytes and { { { 'SET', '' } }, kind, 0, 0, bytes, {}, 0 } end
+    local length = redis.call(counter, key)
+    bytes = bytes or kind == 'string' and length or 64 * length
+    -- A string is cheap to copy, and most calls need all of it.
+    if bytes <= (kind == 'string' and 8 or 1) * small or part.draws >= length then return end
+    if (kind == 'list' or kind == 'zset') and part.first + part.last >= length then return end
+    local commands, count = values.spell(key, kind, length, part)
+    return count < length and { commands, kind, length, count, bytes, part.drawn, part.nodes or 0 }
+  end
+  if size and not string.find(letters, 'w') and (type(size) ~= 'number' or size > small) then
+    -- Without the right to some command, the whole value serves.
+    local is_made, made = pcall(excerpt, tonumber(size))
+    if is_made and made then return made end
+  end
+
+  -- Each scan gets all pages from its cursor on, for `txn/compute/lua/cursors.lua`.
+  for index, packed in ipairs(scans) do
+    local pages, scan, cursor, count = {}, cmsgpack.unpack(packed)
+    local name, _, pattern, options = cmsgpack.unpack(scan)
+    repeat
+      local page = redis.pcall(name, key, cursor, 'MATCH', pattern, 'COUNT', count, unpack(options))
+      if page.err and not string.find(page.err, '^WRONGTYPE') then return { page } end
+      pages[cursor] = page.err and { '0', {} } or page
+      cursor = pages[cursor][1]
+    until cursor == '0'
+    scans[index] = cmsgpack.pack(scan, pages)
   end
   if string.find(letters, 'c') then
     local is_spelt, commands = pcall(values.spell, key, redis.call('TYPE', key).ok)
-    if is_spelt then return { commands } end
+    if is_spelt then return { commands, scans } end
   end
-  return { redis.pcall('DUMP', key) or nil }
+  return { redis.pcall('DUMP', key), scans }
 end
 
-local answers = { redis.REDIS_VERSION_NUM or 0, redis.VALKEY_VERSION_NUM or 0 }
-for index, key in ipairs(KEYS) do answers[2 + index] = fetch(key) end
+local answers = { redis.REDIS_VERSION_NUM or 0, redis.VALKEY_VERSION_NUM or 0, false }
+for index = 1, #KEYS do
+  at = at + 1
+  local key, wanted = KEYS[index], ARGV[at]
+  local size = redis.pcall('MEMORY', 'USAGE', key)
+  local is_plain = wanted == '' and (not size or type(size) == 'number' and size <= small)
+  answers[2 + index] = is_plain and { size and redis.pcall('DUMP', key) } or fetch(key, size, wanted)
+end
 return answers

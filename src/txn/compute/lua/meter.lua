@@ -1,0 +1,48 @@
+-- Bounds the time and the memory of a run that may have made-up data (`txn/compute/meter.rs`).
+-- luacheck: read globals real globals terms gcinfo match option word
+local meter, steps, room = {}, match(terms, '^(%d+) (%d+)')
+-- Lua collects garbage when its memory has doubled. Sizes are in KiB.
+local ceiling, due, checked, system = 2 * gcinfo() + room, 256, nil, rawget(globals, 'os')
+
+-- TIME stands still during a script since Redis 7.2, and `os.clock` came with 7.4.
+local function seconds()
+  if system then return system.clock() end
+  local time = real.call('TIME')
+  return time[1] + time[2] / 1e6
+end
+
+-- Takes `count` steps, and `bytes` outside Lua's memory. Returns whether the run may go on. Slow steps count by their time.
+function meter.spend(count, bytes)
+  steps, due, room = steps - count, due - count, room - bytes / 1024
+  if due < 0 then
+    local now = seconds()
+    steps, due, checked = steps - math.max((now - (checked or now)) * 2e5 - 256, 0), 256, now
+  end
+  return steps > 0 and room > 0 and gcinfo() < ceiling
+end
+
+-- Adds `count` steps, up to `most`.
+function meter.grant(count, most)
+  steps = math.min(steps + count, most or math.huge)
+end
+
+-- Spends what the words of a call take.
+function meter.spend_words(args, n)
+  local bytes = 16 * n
+  for index = 3, n do bytes = bytes + (type(args[index]) == 'string' and #args[index] or 0) end
+  return meter.spend(20, bytes)
+end
+
+-- Spends what a call makes the server allocate for an offset, or for a negative count of picks.
+function meter.spend_numbers(name, args, n)
+  local number = tonumber(args[3]) or 0
+  if number < 0 and match(name, '^.rand') then return meter.spend(0, -64 * number) end
+  local reach = name == 'setrange' and number or name == 'setbit' and number / 8 or 0
+  for at = 3, name == 'bitfield' and n or 0 do
+    local width, index = match(option(args, at), '^[iu](%d+)$'), match(option(args, at + 1), '^#(%d+)$')
+    if width then reach = math.max(reach, (index and index * width or tonumber(word(args, at + 1)) or 0) / 8) end
+  end
+  return reach == 0 or meter.spend(0, math.max(reach - (tonumber(real.pcall('STRLEN', args[2])) or reach), 0))
+end
+
+return meter
