@@ -52,6 +52,8 @@ enum Ended {
     Answered(Bytes),
     /// It has changed nothing, and has to run on copies of its keys.
     NeedsCopies(Box<CrossShardCommand>),
+    /// It has not run, because it is known to need copies.
+    Skipped,
 }
 
 impl Executor {
@@ -62,16 +64,19 @@ impl Executor {
             routed.place = Box::pin(self.context.engine.shards.place_without_keys(routed.place)).await;
         }
         let ended = self.context.writing(&mut routed, async |routed| self.script_at_one(routed, first).await).await;
-        if !matches!(&ended, Ok(Ended::Answered(reply)) if reply.starts_with(b"-NOSCRIPT") || reply.starts_with(b"-ERR Function not found"))
+        if !matches!(ended, Ok(Ended::Skipped))
+            && !matches!(&ended, Ok(Ended::Answered(reply)) if reply.starts_with(b"-NOSCRIPT") || reply.starts_with(b"-ERR Function not found"))
         {
             // Each further key has cost a run.
             let (calls, runs) = (u64::from(!matches!(ended, Ok(Ended::NeedsCopies(_)))), 1 + routed.keys.len() - declared);
             self.context.scripts.usages.note(&routed.request, calls, runs as u64, begun.elapsed());
         }
-        match ended? {
-            Ended::Answered(reply) => Ok(reply),
-            Ended::NeedsCopies(command) => self.compute(Ok(*command)).await,
-        }
+        let command = match ended? {
+            Ended::Answered(reply) => return Ok(reply),
+            Ended::NeedsCopies(command) => *command,
+            Ended::Skipped => routed.into(),
+        };
+        self.compute(Ok(command)).await
     }
 
     async fn script_at_one(&self, routed: &mut Routed, first: Option<FirstRun>) -> Result<Ended, ExecError> {
@@ -124,12 +129,17 @@ impl Executor {
     async fn held_script(&self, routed: &mut Routed, held: &SandboxedScript, mut first: Option<FirstRun>) -> Result<Ended, ExecError> {
         let context = &self.context;
         let (declared, limit) = (routed.keys.len(), context.undeclared_keys_max());
+        if first.is_none() && context.expects_copies(routed, held) {
+            return Ok(Ended::Skipped);
+        }
+        let mut draws = Bytes::new();
         loop {
             let (hidden, token) = (routed.keys.len() - declared, first.as_ref().map_or_else(Token::random, |(_, token)| *token));
             let (reply, messages) = match first.take() {
                 Some((reply, _)) => (reply, Vec::new()),
-                None => self.run_held(routed, held, hidden, token).await?,
+                None => self.run_held(routed, held, hidden, token, draws).await?,
             };
+            draws = token.draws(&reply);
             let (reply, remedy) = held.read(&reply, token);
             held.note(conduct(remedy.as_ref()));
             let may_help = |remedy: &Remedy| match remedy {
@@ -156,7 +166,7 @@ impl Executor {
                 Err(error) => return Err(ExecError::Rejected(rescue::route(&error, spec))),
             };
             let spread = context.spread(spec, &request, self.db, &keys).map_err(ExecError::Rejected)?;
-            return Ok(Ended::NeedsCopies(Box::new(spread.hiding(hidden + more.len()))));
+            return Ok(Ended::NeedsCopies(Box::new(spread.hiding(hidden + more.len()).repeating(&draws))));
         }
     }
 
@@ -167,11 +177,12 @@ impl Executor {
         held: &SandboxedScript,
         hidden: usize,
         token: Token,
+        draws: Bytes,
     ) -> Result<(Bytes, Vec<[Bytes; 3]>), ExecError> {
         let (engine, proto, strict) = (&self.context.engine, self.proto, self.context.is_strict());
         let function = is_function(routed.spec).then_some(&routed.request);
         let _running = self.context.scripts.running.begin(routed.place.shard, !routed.keys.is_empty(), function);
-        let setting = Setting { may_start_again: true, ..self.context.setting(routed, token, hidden)?.of(self.caller.clone()) };
+        let setting = Setting { may_start_again: true, draws, ..self.context.setting(routed, token, hidden)?.of(self.caller.clone()) };
         // A script without keys needs no transaction, which a server with a full memory would refuse.
         if routed.keys.is_empty() && !held.notes_denials() {
             return Ok((self.context.single_script(&as_held(routed, held, true, &setting)?, proto, strict).await?, Vec::new()));
@@ -369,6 +380,12 @@ impl Context {
         // A shard that is left out gets a script when a call for it is prepared.
         join_all(loads.iter().map(|load| self.engine.shards.answering_shards(load, Proto::Resp2))).await;
         learnt
+    }
+
+    /// Whether `routed`, a call of `held`, should begin on copies. Keys with a group may give it all that it needs, whatever others did.
+    fn expects_copies(&self, routed: &Routed, held: &SandboxedScript) -> bool {
+        let has_no_group = |key| self.upstreams.map().affinity().group(key).is_none();
+        held.has_just_roamed() && !routed.keys.is_empty() && routed.key_names().all(has_no_group)
     }
 
     /// The sandbox's parameters for the script of `routed`, whose last `hidden` keys are undeclared.

@@ -67,7 +67,7 @@ impl Chained<'_> {
 }
 
 impl ScriptCall {
-    /// `None` for a function, for a script that this process has not seen before, and for one with no keys or very many.
+    /// `None` for a function, for a script that this process has not seen before or that needs copies, and for one with no keys or very many.
     pub(in crate::session) fn new(executor: &Executor, routed: &Routed) -> Option<Self> {
         let (context, Routed { spec, request, place, keys, .. }) = (&executor.context, routed);
         (1..=KEYS_MAX).contains(&keys.len()).then_some(())?;
@@ -76,6 +76,7 @@ impl ScriptCall {
             Called::Unknown => return None,
             Called::AsItIs => (routed.clone(), None, None),
             Called::Literally => (Routed { reach: Reach::Keys, ..routed.clone() }, None, None),
+            Called::SandboxedScript(held) if context.expects_copies(routed, &held) => return None,
             Called::SandboxedScript(held) => {
                 let token = Token::random();
                 let setting = Setting { may_start_again: true, ..context.setting(routed, token, 0).ok()?.of(executor.caller.clone()) };
