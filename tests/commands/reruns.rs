@@ -232,8 +232,13 @@ fn no_text_travels_twice_and_a_forgotten_one_leaves_no_copy() {
     (1..=2).for_each(|count| assert_eq!(call(), count.into()));
     each("SCRIPT FLUSH");
     (3..=4).for_each(|count| assert_eq!(call(), count.into()));
-    each("CONFIG RESETSTAT");
+    each("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 9999");
+    each("SLOWLOG RESET");
     assert_eq!(call(), 5.into());
-    assert!(!each("INFO commandstats").contains("cmdstat_eval:"));
+    for log in shards.servers().iter().map(|server| server.client().call("SLOWLOG GET -1")) {
+        for words in log.items().unwrap().iter().map(|entry| entry.items().unwrap()[3].items().unwrap()) {
+            assert!(words[0] != "EVAL".into() || words.iter().filter_map(Reply::text).all(|word| !word.contains("}c:")), "{words:?}");
+        }
+    }
     eventually(PATIENCE, "no copy is left", || shards.internal_keys().iter().all(|(_, name)| !name.contains("}c:")));
 }
