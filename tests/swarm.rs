@@ -9,6 +9,7 @@
 //! | that order keeps what `pipeline_order` promises | [`orders`] |
 //! | no partition, and no failover that loses writes, tears a transaction | [`marks`] |
 //! | a request on healthy, unlocked keys succeeds promptly, whatever else is ill | [`bystanders`] |
+//! | a script that finds its keys in data that others change never gives up | [`seekers`] |
 //! | every request is answered within its time-outs | [`stage`] |
 //! | weft stays within its memory, and no assertion fires | [`rig`] |
 //! | no lock outlasts a round, and none of weft's keys outlasts the world | [`rig`] |
@@ -29,6 +30,7 @@ mod swarm {
     pub(crate) mod orders;
     pub(crate) mod rig;
     pub(crate) mod run;
+    pub(crate) mod seekers;
     pub(crate) mod shrink;
     pub(crate) mod soak;
     pub(crate) mod stage;
@@ -39,7 +41,7 @@ mod swarm {
 
 use std::time::{Duration, Instant};
 
-use swarm::{bystanders, events, finding, histories, marks, orders, rig, run, shrink, soak, stage, tally, told, world};
+use swarm::{bystanders, events, finding, histories, marks, orders, rig, run, seekers, shrink, soak, stage, tally, told, world};
 
 use finding::Kind;
 use run::Length;
@@ -89,6 +91,14 @@ fn transactions_stay_whole_when_a_primary_is_cut_off_and_replaced() {
 fn an_ill_shard_holds_up_no_bystander() {
     let tally = must_hold(&World::named(26, "SeveralWefts,Partition,Outage"), Length::Usual);
     assert!(tally.of(Count::Prompt) > 0, "no bystander is judged\n{tally}");
+}
+
+#[test]
+fn scripts_find_their_keys_in_data_that_others_change() {
+    for features in ["Seekers,SeveralWefts", "Seekers,Cluster,SeveralWefts,Excerpts,WeftKilled,ScriptFlush"] {
+        let tally = must_hold(&World::named(1, features), Length::Usual);
+        assert!(tally.of(Count::AcrossShards) >= 20, "hardly any script succeeds\n{tally}");
+    }
 }
 
 #[test]

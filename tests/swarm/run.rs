@@ -9,7 +9,7 @@ use crate::rig::Rig;
 use crate::stage::Stage;
 use crate::tally::{Count, Tally};
 use crate::world::{Event, Feature, World};
-use crate::{histories, marks, orders};
+use crate::{histories, marks, orders, seekers};
 
 /// How long a world plays.
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ pub(crate) fn run(world: &World, length: Length) -> (Tally, Vec<Finding>) {
 
 fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>, Finding> {
     let mut rig = Rig::start(world)?;
-    let has_own_clients = world.has(Feature::Histories) || world.has_marks();
+    let has_own_clients = world.has_any(&[Feature::Histories, Feature::Seekers]) || world.has_marks();
     let mut programs = if has_own_clients { None } else { Some(orders::Programs::start(world, &mut rig)?) };
     let began = Instant::now();
     for turn in 0.. {
@@ -75,6 +75,11 @@ fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::
             let tags = marks::tags(rig);
             let (sent, timeline) = perform(rig, &stage, tally, || marks::play(&stage, &tags));
             check(&stage, || marks::judge(&sent?, &stage, rig, tally).err());
+            timeline
+        }
+        None if stage.world.has(Feature::Seekers) => {
+            let (record, timeline) = perform(rig, &stage, tally, || seekers::play(&stage));
+            check(&stage, || seekers::judge(&record?, &stage, rig, tally).err());
             timeline
         }
         None => {

@@ -72,6 +72,8 @@ pub(crate) enum Feature {
 
     /// The clients record long histories in place of short programs.
     Histories,
+    /// The clients call scripts that find their keys, in place of short programs.
+    Seekers,
     /// Up to ten programs run at a time.
     Teams,
     /// Up to 38 clients of a program send the same commands.
@@ -154,7 +156,7 @@ impl World {
         let drawn = CHANCES.iter().filter(|(feature, percent)| plain.dice(&feature.to_string(), 0).u8(..100) < *percent);
         let (needed, harmful) = RECIPES.get((seed % RECIPES_PERIOD) as usize).copied().unwrap_or_default();
         let drawn = drawn.map(|(feature, _)| *feature).filter(|feature| !harmful.contains(feature));
-        let drawn = drawn.filter(|feature| needed.is_empty() || !DOMINANT.contains(feature));
+        let drawn = drawn.filter(|feature| needed.is_empty() || !DOMINANT.contains(feature) && *feature != Seekers);
         Self::fitted(seed, drawn.chain(needed.iter().copied()).collect())
     }
 
@@ -349,7 +351,7 @@ const CHANCES: &[(Feature, u8)] = &[
     (EagerSweeper, 10), (Relaxed, 0), (NoWait, 0), (OrderAll, 30), (OrderNone, 30), (Disorder, 0),
     (Histories, 10), (Teams, 30), (Crowd, 30), (Resp3, 25), (SecondDatabase, 15), (Pipelines, 45), (Transactions, 70), (Watches, 60),
     (Scripts, 40), (Blocking, 40), (ShortLives, 25), (LargeValues, 12), (ManyKeys, 15), (OddBytes, 20), (SharedSlots, 30), (Keyspace, 30),
-    (Congestion, 12), (Keyless, 15), (NewCommands, 25), (Excerpts, 30), (InFlight, 50),
+    (Congestion, 12), (Keyless, 15), (NewCommands, 25), (Excerpts, 30), (InFlight, 50), (Seekers, 8),
     (With(Delay), 25), (With(Cut), 12), (With(WeftKilled), 10), (With(WeftDies), 10), (With(WeftStopped), 6), (With(WeftPaused), 10),
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
     (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
@@ -357,7 +359,7 @@ const CHANCES: &[(Feature, u8)] = &[
 ];
 
 /// Some ways need several features at once, which chance seldom gives. So the first seeds of each period get those on the left, and none
-/// of those on the right. Nor do they draw one of [`DOMINANT`].
+/// of those on the right. Nor do they draw one of [`DOMINANT`], or [`Seekers`].
 #[rustfmt::skip]
 const RECIPES: [(&[Feature], &[Feature]); 7] = [
     // Groups and tracked reads.
@@ -386,7 +388,7 @@ const NOT_WITH_NETWORK: &[Feature] = &[
     OneShard, Name, Eviction, MissingRight, Earlier, TinyLimits, TinyTimeouts, Teams, Crowd, Resp3, SecondDatabase, Pipelines, Transactions,
     Watches, Scripts, Blocking, ShortLives, LargeValues, Congestion, ManyKeys, OddBytes, SharedSlots, Keyspace, Keyless, NewCommands, Mixed,
     With(Delay), With(Cut), With(ShardRestarted), With(ShardPaused), With(Failover), With(MoveByKeys), With(MoveAtOnce), With(Reshard),
-    With(Flush), With(FullMemory), With(Backup), With(Migration),
+    With(Flush), With(FullMemory), With(Backup), With(Migration), Seekers,
 ];
 
 /// Each feature on the left rules out those on its right.
@@ -397,10 +399,12 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
         OneShard, Replicas, Eviction, MissingRight, Earlier, TinyLimits, TinyTimeouts, Histories, Teams, Crowd, Resp3, SecondDatabase,
         Pipelines, Transactions, Watches, Scripts, Blocking, ShortLives, LargeValues, Congestion, ManyKeys, OddBytes, SharedSlots, Keyspace,
         Keyless, NewCommands, Mixed, With(MoveByKeys), With(MoveAtOnce), With(Reshard), With(Flush), With(FullMemory), With(Migration),
-        With(Partition), With(Outage),
+        With(Partition), With(Outage), Seekers,
     ]),
     (With(Partition), NOT_WITH_NETWORK),
     (With(Outage), NOT_WITH_NETWORK),
+    // Their checker knows neither refusals nor flushes, and the release gives up their searches.
+    (Seekers, &[Histories, Earlier, Eviction, MissingRight, TinyLimits, TinyTimeouts, With(Flush), With(FullMemory)]),
     (Cluster, &[OneShard, Sentinel, Name, SecondDatabase, With(Reshard), With(Migration)]),
     (OneShard, &[Mixed, Histories]),
     (Valkey, &[Redis8]),
