@@ -233,4 +233,4 @@ const STEPS: [usize; 3] = [100_000, 400_000, 1_600_000];
 const GUESSED_STOPS_MAX: u32 = 1;
 
 /// After so many such ends it gets the whole values. If it only reads, SCRIPT KILL can end it there.
-const STOPS_MAX: u32 = 4;
+const STOPS_MAX: u32 = STEPS.len() as u32;

@@ -28,8 +28,9 @@ for at = 1, lists.marks and #lists.marks or 0, 2 do
 end
 for index = 1, find(rights, 'u', 1, true) and math.min(count - hidden, 64) or 0 do unused[KEYS[index]] = true end
 
+-- The meter wants a look after `due` steps, or when Lua's memory reaches its `ceiling`.
+local meter, due, ceiling
 -- A note is a write, after which no server kills the script. So its draws are noted only when it may have to run again.
-local meter
 function drew()
   local fresh = chance and (meter or find(rights, 'o', 1, true)) and chance.take() or ''
   if fresh ~= '' then tell('draws', fresh, '') end
@@ -53,7 +54,9 @@ local function stop(reason, name, text)
   return { err = refused }
 end
 function step()
-  if meter and not meter.spend(1, 0) then error(stop()) end
+  if not due then return end
+  due = due - 1
+  if (due < 0 or gcinfo() >= ceiling) and not meter.spend(0, 0) then error(stop()) end
 end
 function repeated(...)
   local text, times = ...

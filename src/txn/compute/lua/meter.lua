@@ -1,8 +1,9 @@
 -- Bounds the time and the memory of a run that may have made-up data (`txn/compute/meter.rs`).
--- luacheck: read globals real globals terms gcinfo match option word
-local meter, steps, room = {}, match(terms, '^(%d+) (%d+)')
+-- luacheck: globals due ceiling, read globals real globals terms gcinfo match option word
+local meter, steps, room = {}, tonumber(match(terms, '^%d+')), match(terms, ' (%d+)')
 -- Lua collects garbage when its memory has doubled. Sizes are in KiB.
-local ceiling, due, checked, system = 2 * gcinfo() + room, 256, nil, rawget(globals, 'os')
+ceiling, due = 2 * gcinfo() + room, 256
+local checked, lasted, system = nil, 0, rawget(globals, 'os')
 
 -- TIME stands still during a script since Redis 7.2, and `os.clock` came with 7.4.
 local function seconds()
@@ -13,10 +14,12 @@ end
 
 -- Takes `count` steps, and `bytes` outside Lua's memory. Returns whether the run may go on. Slow steps count by their time.
 function meter.spend(count, bytes)
-  steps, due, room = steps - count, due - count, room - bytes / 1024
+  due, room = due - count, room - bytes / 1024
   if due < 0 then
     local now = seconds()
-    steps, due, checked = steps - math.max((now - (checked or now)) * 2e5 - 256, 0), 256, now
+    local lasts = now - (checked or now)
+    -- One slow stretch alone may have waited for a core.
+    steps, due, checked, lasted = steps - math.max(math.min(lasts, lasted) * 2e5, 256 - due), 256, now, lasts
   end
   return steps > 0 and room > 0 and gcinfo() < ceiling
 end
