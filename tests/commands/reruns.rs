@@ -216,11 +216,14 @@ fn legal_lua_stays_legal() {
     for script in [
         "(function() redis.call('GET', KEYS[1] .. '') end)() return 1 -- the end",
         &format!("{locals} redis.call('GET', KEYS[1] .. '') return name1"),
+        &format!("{locals} return name1"),
         "local own = {} for name, item in pairs(server) do own[name] = item end own.call('PING') return own.pcall('PING') and 1",
         "return rawget(redis, 'call')('INFO', 'server') and redis.call('LASTSAVE') and select('#', ...) + 1;",
         "local function rep(text) return text end math.randomseed(1) return redis.call('INFO') and rep(math.random(1))",
     ] {
-        [&[&a[..]][..], &[&a, &b]].iter().for_each(|keys| assert_eq!(eval(&mut weft.client(), script, keys, &[]), 1.into(), "{script}"));
+        [&[&a[..]][..], &[&a, &b], &[&a]]
+            .iter()
+            .for_each(|keys| assert_eq!(eval(&mut weft.client(), script, keys, &[]), 1.into(), "{script}"));
     }
 }
 

@@ -23,8 +23,10 @@ pub struct Guarded {
 impl Guarded {
     /// Guards `script`, which a server has compiled before. Otherwise its syntax errors would name the guard's code.
     pub fn new(script: &[u8]) -> Self {
-        static HEAD: LazyLock<String> = LazyLock::new(|| code(include_str!("guard.lua")) + "(function(...) ");
-        let text = Bytes::from([&wrapped(script, HEAD.as_bytes())[..], b"\nend)"].concat());
+        static HEAD: LazyLock<String> = LazyLock::new(|| code(include_str!("guard.lua")));
+        // A function with `...` has one more local, and the script may need all that Lua allows.
+        let open = if memchr::memmem::find(script, b"...").is_some() { "(function(...) " } else { "(function() " };
+        let text = Bytes::from([&wrapped(script, [HEAD.as_str(), open].concat().as_bytes())[..], b"\nend)"].concat());
         Self { digest: digest(&text), text, inner: digest(script), spread: Mutex::default() }
     }
 
