@@ -36,7 +36,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("topology", &["slot", "ring", "affinity", "node_addr", "resp", "config", "transport"]),
     ("route", &["command", "topology", "slot", "affinity", "resp"]),
     ("upstream", &["command", "topology", "slot", "node_addr", "resp", "config", "metrics", "ways", "transport"]),
-    ("txn", &["command", "route", "topology", "slot", "affinity", "resp", "upstream", "node_addr", "config", "metrics", "ways"]),
+    ("txn", &["command", "route", "topology", "slot", "affinity", "resp", "upstream", "node_addr", "config", "dump", "metrics", "ways"]),
     ("clients", &["txn", "upstream", "acl", "command", "route", "topology", "affinity", "resp", "config"]),
     (
         "session",
