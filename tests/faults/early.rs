@@ -116,9 +116,10 @@ fn what_one_proxy_has_told_is_counted_and_listed_by_another() {
 fn a_scan_and_a_flush_begin_behind_what_was_told() {
     for mode in Mode::ALL {
         let wire = Wire::start(mode);
-        let _client = told_before_it_is_done(&wire);
+        // Its start must not use up the lease. It would resolve the transaction then, and the flush would keep the records.
         let other = setup(&wire.shards).start();
         let (mut scanning, mut flushing) = (other.client(), other.client());
+        let _client = told_before_it_is_done(&wire);
         scanning.send("SCAN 0 COUNT 100");
         scanning.must_stay_silent(LEASE / 10);
         flushing.send("FLUSHDB");
