@@ -68,6 +68,7 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Context as TaskContext;
+use std::time::Instant;
 
 use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
@@ -371,7 +372,13 @@ impl Session {
 
     /// What runs a request for the client as it is now.
     fn executor(&self) -> Executor {
-        Executor { context: Rc::clone(&self.context), db: self.client.profile.db, proto: self.client.proto(), caller: self.caller() }
+        Executor {
+            context: Rc::clone(&self.context),
+            db: self.client.profile.db,
+            proto: self.client.proto(),
+            caller: self.caller(),
+            begun: Instant::now(),
+        }
     }
 
     /// The limits of the decoder. They are tighter before the client has authenticated.

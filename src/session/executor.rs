@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
 use super::Context;
 use crate::resp::Proto;
@@ -14,4 +15,6 @@ pub(super) struct Executor {
     pub(super) proto: Proto,
     /// The rights to which scripts are held. `None` if the client may do everything.
     pub(super) caller: Option<Arc<Caller>>,
+    /// When its requests began to run.
+    pub(super) begun: Instant,
 }

@@ -23,6 +23,8 @@ struct Call {
     /// The request, if it calls a function. weft runs that as a script, so the shard takes it for one.
     function: Option<Request>,
     since: Instant,
+    /// The same, or when another script has ended at its shard. Until then it may only have waited.
+    unheard_since: Instant,
     /// The shard's last answer, if that was `BUSY`.
     busy: Option<Bytes>,
 }
@@ -34,9 +36,15 @@ impl Running {
     /// Notes that a script, or a function as a script, runs on `shard` until the returned guard is dropped.
     pub(crate) fn begin(&self, shard: ShardId, names_keys: bool, function: Option<&Request>) -> Guard<'_> {
         let since = Instant::now();
-        self.lock().push(Call { shard, names_keys, function: function.cloned(), since, busy: None });
+        self.lock().push(Call { shard, names_keys, function: function.cloned(), since, unheard_since: since, busy: None });
         self.count.fetch_add(1, Ordering::Relaxed);
         Guard { running: self, shard, since }
+    }
+
+    /// Notes that `shard` has run a script to its end, so none keeps it busy.
+    pub(crate) fn note_progress(&self, shard: ShardId) {
+        let now = Instant::now();
+        self.lock().iter_mut().filter(|call| call.shard == shard).for_each(|call| call.unheard_since = now);
     }
 
     /// Whether any script runs.
@@ -47,17 +55,17 @@ impl Running {
     /// Whether any script has been running for long.
     #[inline]
     pub(crate) fn is_long(&self) -> bool {
-        self.is_any() && self.is_any_long(|_| true)
+        self.is_any() && self.is_any_long(Instant::now(), |_| true)
     }
 
-    /// Whether a script has been running for long on `shard`.
-    pub(crate) fn is_long_at(&self, shard: ShardId) -> bool {
-        self.is_any() && self.is_any_long(|call| call.shard == shard)
+    /// Whether a script had been running for long on `shard` `by` that time.
+    pub(crate) fn is_long_at(&self, shard: ShardId, by: Instant) -> bool {
+        self.is_any() && self.is_any_long(by, |call| call.shard == shard)
     }
 
-    fn is_any_long(&self, counts: impl Fn(&Call) -> bool) -> bool {
-        let before = Instant::now().checked_sub(LONG);
-        self.lock().iter().any(|call| Some(call.since) < before && counts(call))
+    fn is_any_long(&self, by: Instant, counts: impl Fn(&Call) -> bool) -> bool {
+        let before = by.checked_sub(LONG);
+        self.lock().iter().any(|call| Some(call.unheard_since) < before && counts(call))
     }
 
     /// Whether a function runs on `shard` as a script.

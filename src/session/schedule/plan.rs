@@ -158,6 +158,11 @@ impl Planner {
             let mut joined =
                 followed.map(|(earlier, unit)| unit.filter(|unit| earlier.profile.span == profile.span && units[*unit].len() < size_max));
             let unit = match (!is_running).then(|| joined.next()) {
+                // One request over shards costs about as much as many. At one participant, they share a connection anyway.
+                Some(None) if profile.span.place().is_none() => {
+                    let alike = requests.iter().zip(&unit_of).rev().filter(|(earlier, _)| earlier.profile.span == profile.span);
+                    alike.filter_map(|(_, unit)| *unit).find(|unit| units[*unit].len() < size_max).or(Some(units.len()))
+                }
                 Some(None) => Some(units.len()),
                 Some(Some(Some(unit))) if joined.all(|other| other == Some(unit)) => Some(unit),
                 _ => None,
@@ -239,6 +244,7 @@ mod tests {
             (PipelineOrder::Transactions, "M0- S0a S1b S2c S0d", free(&[&[0]])),
             (PipelineOrder::Transactions, "C0a S1b C1c", Round::Computed(vec![0, 1, 2])),
             (PipelineOrder::All, "W0a R1b W2c R0d", Round::Held(vec![0, 1, 2, 3])),
+            (PipelineOrder::None, "C0a C1b C0c", free(&[&[0, 2], &[1]])),
             (PipelineOrder::None, "S0a S1b S0c R0a M0- C0b", free(&[&[0, 3], &[1], &[2], &[4]])),
         ] {
             assert_eq!(plan(order, words, |_| true), expected, "{words}");

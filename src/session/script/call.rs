@@ -154,7 +154,7 @@ impl Executor {
     pub(in crate::session) async fn advance(&self, chain: &[Chained<'_>], holder: Option<TxnId>, form: Form) -> Result<Ran, ExecError> {
         let (context, links, begun) = (&self.context, Vec::from_iter(chain.iter().map(Chained::link)), Instant::now());
         let (running, shard) = (&context.scripts.running, links[0].commands()[0].place.shard);
-        let terms = ChainTerms { holder, proto: self.proto, form, needs_own_conn: running.is_long_at(shard) };
+        let terms = ChainTerms { holder, proto: self.proto, form, needs_own_conn: running.is_long_at(shard, self.begun) };
         let _running = chain.iter().any(|link| matches!(link, Chained::Script(_))).then(|| running.begin(shard, true, None));
         let mut all = context.engine.advance(&links, terms).await?;
         if all.is_empty() {
@@ -168,6 +168,7 @@ impl Executor {
         if all.is_empty() {
             return Err(ExecError::OutcomeUnknown);
         }
+        running.note_progress(shard);
         let mut ran = Ran::default();
         for (link, replies) in chain.iter().zip(all) {
             let (replies, messages) = match link {
