@@ -11,7 +11,7 @@
 //! | `submit` | hands scripts, transactions, commands over shards and all that must follow them to the scheduler |
 //! | `run_exclusive` | runs a request with nothing else in flight |
 //!
-//! `multi`, `blocking`, `pubsub`, `tracking`, `monitor`, `connection`, `all_shards` and `operator` each have one kind of commands that
+//! `multi`, `pubsub`, `monitor`, `connection`, `all_shards` and `operator` each have one kind of commands that
 //! need the connection's state. `placement` moves a session to another worker.
 //!
 //! The lower modules never see the session, and each uses only those below it; `tests/tidy.rs` checks that.
@@ -19,6 +19,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `schedule` | runs a connection's requests together, in the order that `order` demands |
+//! | `blocking`, `tracking`, `subscriptions` | a client that waits for a key; what it caches; its channels |
 //! | `keyed`, `cross_shard`, `script`, `publish` | run one request, for an `executor` |
 //! | `paused`, `barrier` | let reads through while writes are paused; hold commands back while keys move |
 //! | `hub` | the worker's subscriptions |
@@ -57,6 +58,7 @@ mod schedule;
 mod script;
 mod split;
 mod submit;
+mod subscriptions;
 mod task;
 mod tracking;
 mod wake;
@@ -112,10 +114,10 @@ use forward::replica_reads::ReplicaReads;
 use monitor::Monitoring;
 use order::Class;
 use placement::SessionState;
-use pubsub::Subscriptions;
 use queue::Queue;
 use schedule::Schedule;
-use tracking::CacheTracking;
+use subscriptions::Subscriptions;
+use tracking::{CacheTracking, Tracking};
 use weight::Weight;
 use window::{Room, Window};
 
@@ -379,6 +381,10 @@ impl Session {
             caller: self.caller(),
             begun: Instant::now(),
         }
+    }
+
+    fn tracking(&mut self) -> Tracking<'_> {
+        Tracking { tracked: &self.tracked, client: &mut self.client, mode: &self.mode, window: &self.window, context: &self.context }
     }
 
     /// The limits of the decoder. They are tighter before the client has authenticated.

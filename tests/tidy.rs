@@ -261,8 +261,8 @@ fn check_layers(inner: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
 }
 
 /// The modules of `session` that never see a session, the lowest first. All others stand above them.
-const SESSION_LAYERS: &str =
-    "order rescue local weight split wake queue window hub barrier paused executor publish script cross_shard keyed schedule";
+const SESSION_LAYERS: &str = "order rescue local weight split wake queue window hub barrier paused executor publish script cross_shard keyed \
+    subscriptions tracking blocking schedule";
 
 /// Reports a line of `src/session/<inner>` that uses a higher layer of `session`.
 fn check_session_layers(inner: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use tracing::level_filters::LevelFilter;
 
-use super::dispatch::acts_at_once;
+use super::queue::acts_at_once;
 use super::{Mode, Pending, Session, connection, pubsub, rescue};
 use crate::command::{self, CommandSpec, Handling, LookupError};
 use crate::metrics::Counter;

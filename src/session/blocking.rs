@@ -32,10 +32,11 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::form::{Form, Operation, is_nothing};
+use super::executor::Executor;
 use super::tracking::Touched;
 use super::wake::SERVING_MAX;
 use super::weight::LOOKS_AT_ONCE;
-use super::{Context, Pending, Session, rescue};
+use super::{Context, Pending, rescue};
 use crate::clients::budget::Kept;
 use crate::clients::lines::{Family, Line, PlaceInLine, Release, Tokens, WakeToken};
 use crate::command::{self, Handling};
@@ -47,7 +48,7 @@ use crate::txn::ExecError;
 /// A client that waits.
 pub(super) struct Blocked {
     /// What the client has sent, for when its rights change.
-    sent: Pending,
+    pub(super) sent: Pending,
     form: Form,
     place: PlaceInLine,
     deadline: Option<Instant>,
@@ -92,6 +93,15 @@ const CROWD: u32 = 1000;
 const LOOKS: u32 = 16;
 
 impl Blocked {
+    /// Begins to wait, after a first try. False if there is no memory for that.
+    pub(super) fn begin(&mut self) -> bool {
+        let has_room = self.kept.try_set(weight::of_blocked(self.form.keys.len(), &self.sent.request));
+        if has_room {
+            self.place.block();
+        }
+        has_room
+    }
+
     /// When to look again if nothing wakes the client. `None` if other clients are ahead of it at all of its keys. Changes wake a client as
     /// far as the shards report them.
     pub(super) fn next_look(&mut self, context: &Context, db: u32) -> Option<Instant> {
@@ -184,30 +194,23 @@ async fn sleep_until(until: Option<Instant>) {
     }
 }
 
-impl Session {
-    /// Runs a blocking command as far as possible without waiting. `None` if it was answered; otherwise the client waits.
-    pub(super) async fn block(&mut self, Pending { spec, mut request }: Pending) -> Option<Blocked> {
+impl Executor {
+    /// Puts the `client` in line for the keys of its blocking command.
+    pub(super) async fn line_up(&self, client: u64, Pending { spec, mut request }: Pending) -> Result<Blocked, ExecError> {
         request.detach();
         let mut form = match form::form(spec.name, &request) {
             Ok(form) => form,
             Err(text) => {
                 let text = if self.context.is_since_7_2() { form::in_newer_words(text, spec.name, &request) } else { text };
-                self.reply(|reply| reply.error(text));
-                return None;
+                return Err(ExecError::Rejected(text.to_owned()));
             }
         };
-        let db = self.client.profile.db;
+        let db = self.db;
         let lines = form.keys.iter().map(|key| Line { db, key: key.clone(), family: form.family, group: form.group.clone() }).collect();
-        let place = self.context.waiting.join(self.client.id(), lines);
-        let begun = match self.fix_ends(&mut form).await {
-            Ok(fixed) => fixed,
-            Err(error) => {
-                self.deliver(Err(error));
-                return None;
-            }
-        };
-        let mut blocked = Blocked {
-            sent: Pending { spec, request: request.clone() },
+        let place = self.context.waiting.join(client, lines);
+        let begun = self.fix_ends(&mut form).await?;
+        Ok(Blocked {
+            sent: Pending { spec, request },
             place,
             deadline: form.timeout.and_then(|timeout| Instant::now().checked_add(timeout)),
             pause: PAUSE_MIN,
@@ -220,37 +223,18 @@ impl Session {
             touched: Touched::default(),
             kept: Kept::new(&self.context.budget),
             form,
-        };
-        if self.attempt(&mut blocked).await {
-            return None;
-        }
-        if !blocked.kept.try_set(weight::of_blocked(blocked.form.keys.len(), &request)) {
-            self.reply(|reply| reply.error(error_reply::TOO_MUCH_KEPT));
-            return None;
-        }
-        blocked.place.block();
-        Some(blocked)
+        })
     }
 
-    /// Tries once more for a client that waits. Returns true when the waiting is over, because the client was answered.
-    pub(super) async fn attempt_again(&mut self, blocked: &mut Blocked) -> bool {
-        let (mut turn, before) = (self.resume_turn(std::mem::take(&mut blocked.touched)), self.window.out_len());
-        let answered = self.attempt(blocked).await;
-        if !answered && let Some(turn) = &mut turn {
-            blocked.touched = turn.put_off();
-        }
-        self.end_turn(turn, before);
-        answered
-    }
-
-    async fn attempt(&mut self, blocked: &mut Blocked) -> bool {
+    /// Tries the command once, unless the client is `denied` it by now. Returns the reply, or `None` if the client goes on waiting.
+    pub(super) async fn attempt(&self, blocked: &mut Blocked, denied: Option<String>) -> Option<Result<Bytes, ExecError>> {
         let mut tokens = blocked.place.tokens();
-        let mut moving = blocked.destination(self.client.profile.db).map(|place| self.context.waiting.set_out([place]));
+        let mut moving = blocked.destination(self.db).map(|place| self.context.waiting.set_out([place]));
         let is_over = blocked.is_over();
         let result = match blocked.place.released() {
             Some(Release::Error) => Err(ExecError::Rejected(error_reply::UNBLOCKED.to_owned())),
-            Some(Release::TimedOut) => Ok(null(self.client.proto())),
-            None if let Some(text) = self.denied_meanwhile(&blocked.sent) => Err(ExecError::Rejected(text)),
+            Some(Release::TimedOut) => Ok(null(self.proto)),
+            None if let Some(text) = denied => Err(ExecError::Rejected(text)),
             None => match self.try_now(blocked, &mut tokens).await {
                 Some(result) => result,
                 None if is_over => {
@@ -259,25 +243,17 @@ impl Session {
                     if !blocked.is_unsure {
                         tokens = Tokens::default();
                     }
-                    Ok(null(self.client.proto()))
+                    Ok(null(self.proto))
                 }
-                None => return false,
+                None => return None,
             },
         };
-        if !blocked.muted {
-            self.deliver(result);
-        }
         blocked.place.leave(moving.as_ref(), tokens);
-        true
-    }
-
-    /// The error for a client that has lost the right to what it has `sent`.
-    fn denied_meanwhile(&mut self, sent: &Pending) -> Option<String> {
-        (!self.client.is_free && self.context.is_since_7_2()).then(|| self.denied(sent.spec, &sent.request, self.client.profile.db))?
+        Some(result)
     }
 
     /// Tries once. `None` if the client has to wait on.
-    async fn try_now(&mut self, blocked: &mut Blocked, tokens: &mut Tokens) -> Option<Result<Bytes, ExecError>> {
+    async fn try_now(&self, blocked: &mut Blocked, tokens: &mut Tokens) -> Option<Result<Bytes, ExecError>> {
         blocked.is_unsure = false;
         let result = match &blocked.form.operation {
             Operation::Pop(_) | Operation::Move(_) => self.take(blocked, tokens).await,
@@ -302,7 +278,7 @@ impl Session {
 
     /// Reads streams by `request`, which is XREAD or XREADGROUP. A consumer leaves new entries to those of its group that blocked before it.
     async fn read(&self, blocked: &mut Blocked, request: Request, tokens: &mut Tokens) -> Result<Option<Bytes>, ExecError> {
-        let (context, proto, db) = (Rc::clone(&self.context), self.client.proto(), self.client.profile.db);
+        let (context, proto, db) = (Rc::clone(&self.context), self.proto, self.db);
         if blocked.seen.is_some() && !blocked.is_over() && !context.have_changed(blocked, db).await {
             return Ok(None);
         }
@@ -345,7 +321,7 @@ impl Session {
 
     /// Replaces XREAD's `$` by the last id of the stream when the command begins, not at each try. Returns whether there was a `$`. Then
     /// the streams were looked at, and the command has begun.
-    async fn fix_ends(&mut self, form: &mut Form) -> Result<bool, ExecError> {
+    async fn fix_ends(&self, form: &mut Form) -> Result<bool, ExecError> {
         let Operation::Read(request) = &mut form.operation else { return Ok(false) };
         let first = request.argc() - form.keys.len();
         if !request.arg(0).eq_ignore_ascii_case(b"XREAD") || !request.args_from(first).any(|id| id == b"$") {
@@ -354,7 +330,7 @@ impl Session {
         let mut args: Vec<Bytes> = (0..request.argc()).map(|index| request.arg_bytes(index)).collect();
         for (key, id) in form.keys.iter().zip(&mut args[first..]).filter(|(_, id)| id.as_ref() == b"$") {
             let newest = Request::new(&[b"XREVRANGE", &key[..], b"+", b"-", b"COUNT", b"1"]);
-            let reply = self.context.single(&newest, self.client.profile.db, Proto::Resp2, self.context.is_strict()).await?;
+            let reply = self.context.single(&newest, self.db, Proto::Resp2, self.context.is_strict()).await?;
             if reply.starts_with(b"-") {
                 return Err(ExecError::Refused(reply));
             }

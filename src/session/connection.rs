@@ -11,7 +11,7 @@ use super::local::{self, Call, LocalContext, LocalOutcome};
 use super::{Context, Pending, Session};
 use crate::command::{self, CommandSpec, Flags, Handling};
 use crate::metrics::{Counter, ProcessUsage};
-use crate::resp::{Proto, Request, Value};
+use crate::resp::{Proto, Request, Value, error_reply};
 use crate::topology::Mode;
 use crate::txn::ContentionHint;
 
@@ -100,7 +100,10 @@ impl Session {
             LocalOutcome::Info(sections) => self.info(sections).await,
             LocalOutcome::Config if pending.spec.name == "config|set" => self.config_set(&pending.request).await,
             LocalOutcome::Config => self.config_get(&pending.request).await,
-            LocalOutcome::Tracking(wish) => self.track(wish).await,
+            LocalOutcome::Tracking(wish) => match self.tracking().track(wish).await {
+                true => self.reply(|reply| reply.simple("OK")),
+                false => drop(self.refuse(error_reply::TOO_MUCH_KEPT)),
+            },
             LocalOutcome::Monitor => self.monitor().await,
             LocalOutcome::Inquiry(inquiry) => self.inquire(inquiry).await,
             LocalOutcome::NotLocal => {

@@ -1,8 +1,10 @@
 //! Hot path: chooses the path of a command by its row.
 
 use super::local::cluster;
+use super::queue::acts_at_once;
 use super::{Mode, Pending, Session};
 use crate::clients::state::ReplyMode;
+use crate::clients::tracking_options::TrackingOptions;
 use crate::command::{Handling, Scope};
 use crate::resp::error_reply;
 
@@ -30,6 +32,19 @@ impl Session {
         };
         // CLIENT REPLY SKIP means the command after it.
         self.client.reply_mode = self.client.reply_mode.next();
+        step
+    }
+
+    /// Dispatches a request of a client that uses CLIENT TRACKING.
+    #[inline(never)]
+    fn dispatch_tracked(&mut self, pending: Pending, terms: TrackingOptions) -> Step {
+        // This client's EXEC runs exclusively, and its keys are noted then.
+        if matches!(self.mode, Mode::Multi(_)) && (pending.spec.name == "exec" || !acts_at_once(pending.spec.name)) {
+            return self.dispatch_aloud(pending);
+        }
+        let Some(touched) = self.tracking().before_sending(&pending, terms) else { return Step::Alone(pending) };
+        let (spec, step) = (pending.spec, self.dispatch_aloud(pending));
+        self.tracking().after_sending(matches!(step, Step::Sent).then_some(spec), &touched, terms);
         step
     }
 
@@ -73,9 +88,4 @@ impl Session {
 /// Whether the command changes the database or protocol version with which earlier requests were sent.
 fn changes_the_connection(name: &str) -> bool {
     matches!(name, "select" | "hello" | "reset")
-}
-
-/// Whether the command takes effect at once even between MULTI and EXEC.
-pub(super) fn acts_at_once(name: &str) -> bool {
-    matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
 }

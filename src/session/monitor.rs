@@ -32,9 +32,9 @@ use futures::future::join_all;
 use futures::task::AtomicWaker;
 
 use self::scripts::Calls;
-use super::queue::Shown;
+use super::queue::{Shown, acts_at_once};
 use super::window::Window;
-use super::{Context, Mode, Session, dispatch, local};
+use super::{Context, Mode, Session, local};
 use crate::command::{CommandSpec, Flags};
 use crate::resp::{Proto, Request, Value};
 use crate::upstream::MonitorConn;
@@ -204,7 +204,7 @@ impl Session {
         };
         match &mut self.mode {
             Mode::Multi(_) if spec.name == "exec" => {}
-            Mode::Multi(queue) if !dispatch::acts_at_once(spec.name) => queue.note((db, request.clone())),
+            Mode::Multi(queue) if !acts_at_once(spec.name) => queue.note((db, request.clone())),
             _ => context.monitors.show(self.client.peer().addr, [(db, request)]),
         }
     }

@@ -264,6 +264,11 @@ impl Element {
     }
 }
 
+/// Whether the command takes effect at once even between MULTI and EXEC.
+pub(super) fn acts_at_once(name: &str) -> bool {
+    matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
+}
+
 /// So many commands at the start of a queue are weighed only if they have many arguments.
 const LIGHT_COMMANDS: usize = 32;
 

@@ -15,7 +15,7 @@ use super::keyed::Reply;
 use super::local::cluster;
 use super::tracking::TrackedCall;
 use super::window::Sent;
-use super::{Mode, Pending, Session, dispatch, pubsub, rescue};
+use super::{Mode, Pending, Session, pubsub, queue, rescue};
 use crate::clients::slow_log::Words;
 use crate::clients::state::ReplyMode;
 use crate::command::{self, Handling, KeyRef, Scope};
@@ -46,7 +46,7 @@ impl Session {
         let confirms = pubsub::is_confirmed(pending.spec) && matches!(self.mode, Mode::Plain);
         // EXEC mutes its replies one by one, because CLIENT REPLY may be among the commands.
         let is_transaction = pending.spec.name == "exec" && matches!(self.mode, Mode::Multi(_));
-        let (mut turn, spec) = (self.begin_turn(&pending), pending.spec);
+        let (mut turn, spec) = (self.tracking().begin_turn(&pending), pending.spec);
         let (begun, sent) = (Instant::now(), pending.request.clone());
         let mut blocked = self.carry_out(pending).await;
         if fastrand::u64(..ONE_IN) == 0 {
@@ -69,17 +69,17 @@ impl Session {
             blocked.touched = turn.as_mut().map(TrackedCall::put_off).unwrap_or_default();
         }
         match turn {
-            Some(turn) => self.end_turn(Some(turn), before),
+            Some(turn) => self.tracking().end_turn(Some(turn), before),
             // The transaction may have turned CLIENT TRACKING on. What the client has read in it was not recorded.
-            None if spec.name == "exec" => self.invalidate_all(),
+            None if spec.name == "exec" => self.tracking().invalidate_all(),
             None => {}
         }
-        self.forget_caching(spec);
+        self.tracking().forget_caching(spec);
         blocked
     }
 
     async fn carry_out(&mut self, pending: Pending) -> Option<Box<Blocked>> {
-        if matches!(self.mode, Mode::Multi(_)) && !dispatch::acts_at_once(pending.spec.name) {
+        if matches!(self.mode, Mode::Multi(_)) && !queue::acts_at_once(pending.spec.name) {
             match Box::pin(self.context.busy_with(self.client.profile.db, &pending)).await {
                 Some(busy) => {
                     self.flag_aborted();
@@ -149,12 +149,12 @@ impl Session {
             Ok(spec) => Pending { spec, request },
             Err(error) => return self.reply(|reply| rescue::lookup(reply, &error, &request)),
         };
-        let (turn, before, name) = (self.begin_turn(&pending), self.window.out_len(), pending.spec.name);
+        let (turn, before, name) = (self.tracking().begin_turn(&pending), self.window.out_len(), pending.spec.name);
         match pending.spec.handling {
             Handling::PubSub => self.pubsub_alone(pending).await,
             _ => self.keyed_alone(pending).await,
         }
-        self.end_turn(turn, before);
+        self.tracking().end_turn(turn, before);
         self.note_lock_time(name);
     }
 
@@ -182,6 +182,41 @@ impl Session {
             Err(ExecError::Refused(reply)) if !rescue::is_unsent(&reply) => self.window.reply_with([reply]),
             Err(error) => self.reply(|reply| rescue::exec(reply, &error, &self.context.upstreams)),
         }
+    }
+
+    /// Runs a blocking command as far as possible without waiting. `None` if it was answered; otherwise the client waits.
+    async fn block(&mut self, pending: Pending) -> Option<Blocked> {
+        let mut blocked = self.executor().line_up(self.client.id(), pending).await.map_err(|error| self.deliver(Err(error))).ok()?;
+        if self.attempt(&mut blocked).await {
+            return None;
+        }
+        if !blocked.begin() {
+            self.refuse(error_reply::TOO_MUCH_KEPT);
+            return None;
+        }
+        Some(blocked)
+    }
+
+    /// Tries once more for a client that waits. Returns true when the waiting is over, because the client was answered.
+    pub(super) async fn attempt_again(&mut self, blocked: &mut Blocked) -> bool {
+        let (mut turn, before) = (self.tracking().resume_turn(std::mem::take(&mut blocked.touched)), self.window.out_len());
+        let answered = self.attempt(blocked).await;
+        if !answered && let Some(turn) = &mut turn {
+            blocked.touched = turn.put_off();
+        }
+        self.tracking().end_turn(turn, before);
+        answered
+    }
+
+    async fn attempt(&mut self, blocked: &mut Blocked) -> bool {
+        // Since 7.2, a server checks the client's rights at each try.
+        let checks = !self.client.is_free && self.context.is_since_7_2();
+        let denied = checks.then(|| self.denied(blocked.sent.spec, &blocked.sent.request, self.client.profile.db)).flatten();
+        let Some(result) = self.executor().attempt(blocked, denied).await else { return false };
+        if !blocked.muted {
+            self.deliver(result);
+        }
+        true
     }
 
     /// WATCH. The session sends nothing else until every participant has answered. If the client disconnects while it waits in the keys'

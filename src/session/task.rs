@@ -22,7 +22,8 @@ use tokio::net::tcp::OwnedReadHalf;
 
 use self::socket::is_filled;
 use super::blocking::Blocked;
-use super::dispatch::{Step, acts_at_once};
+use super::dispatch::Step;
+use super::queue::acts_at_once;
 use super::weight::Weight;
 use super::window::{Room, Window};
 use super::{Mode, Pending, Session};

@@ -43,13 +43,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::tracker::Tracker;
-use super::dispatch::{Step, acts_at_once};
 use super::hub::Listener;
-use super::{Mode, Pending, Session};
+use super::queue::acts_at_once;
+use super::window::Window;
+use super::{Context, Mode, Pending};
+use crate::clients::ClientState;
 use crate::clients::budget::{Budget, Kept};
 use crate::clients::tracking_options::{Kind, TrackingOptions, TrackingRequest};
 use crate::command::{self, Access, CommandSpec, Flags, Handling, Keys};
-use crate::resp::{Request, error_reply};
+use crate::resp::Request;
 use crate::session::weight;
 use crate::txn::compute::shim::keys_of;
 
@@ -104,36 +106,40 @@ pub(super) struct TrackedCall {
     holds: bool,
 }
 
-impl Session {
-    /// Dispatches a request of a client that uses CLIENT TRACKING.
-    pub(super) fn dispatch_tracked(&mut self, pending: Pending, terms: TrackingOptions) -> Step {
-        // This client's EXEC runs exclusively, and its keys are noted then.
-        if matches!(self.mode, Mode::Multi(_)) && (pending.spec.name == "exec" || !acts_at_once(pending.spec.name)) {
-            return self.dispatch_aloud(pending);
+/// The parts of a session that its tracking concerns.
+pub(super) struct Tracking<'a> {
+    pub(super) tracked: &'a CacheTracking,
+    pub(super) client: &'a mut ClientState,
+    pub(super) mode: &'a Mode,
+    pub(super) window: &'a Window,
+    pub(super) context: &'a Context,
+}
+
+impl Tracking<'_> {
+    /// Notes what `pending` reads, before it is sent beside other requests. `None` if it has to run exclusively.
+    pub(super) fn before_sending(&self, pending: &Pending, terms: TrackingOptions) -> Option<Touched> {
+        let (touched, CacheTracking { tracker, id, .. }) = (self.touched(pending), self.tracked);
+        if !touched.read.is_empty() && !tracker.is_armed() || terms.noloop && !touched.written.is_empty() {
+            return None;
         }
-        let touched = self.touched(&pending);
-        let tracker = Rc::clone(&self.tracked.tracker);
-        let unarmed = !touched.read.is_empty() && !tracker.is_armed();
-        if unarmed || (terms.noloop && !touched.written.is_empty()) {
-            return Step::Alone(pending);
-        }
-        let id = self.client.id();
         if terms.remembers() {
-            tracker.remember(id, &touched.read);
+            tracker.remember(*id, &touched.read);
         } else {
-            tracker.reads(id, &touched.read);
+            tracker.reads(*id, &touched.read);
         }
-        let spec = pending.spec;
-        let step = self.dispatch_aloud(pending);
-        if matches!(step, Step::Sent) {
+        Some(touched)
+    }
+
+    /// Notes what that request writes, if it was `sent`.
+    pub(super) fn after_sending(&mut self, sent: Option<&CommandSpec>, touched: &Touched, terms: TrackingOptions) {
+        if let Some(spec) = sent {
             // With REDIRECT, the other client does not wait for this reply. Its invalidation comes from the shard's report.
             if terms.redirect.is_none() {
-                tracker.changed_by(id, &touched.written);
+                self.tracked.tracker.changed_by(self.tracked.id, &touched.written);
             }
             self.forget_caching(spec);
         }
-        tracker.make_room();
-        step
+        self.tracked.tracker.make_room();
     }
 
     /// Begins to run `pending` exclusively. `None` if the client does not use CLIENT TRACKING.
@@ -195,8 +201,8 @@ impl Session {
         }
     }
 
-    /// Runs CLIENT TRACKING.
-    pub(super) async fn track(&mut self, wish: TrackingRequest) {
+    /// Runs CLIENT TRACKING. False if there is no memory for its prefixes.
+    pub(super) async fn track(&mut self, wish: TrackingRequest) -> bool {
         match wish {
             TrackingRequest::Off => {
                 self.tracked.end();
@@ -204,7 +210,7 @@ impl Session {
             }
             TrackingRequest::On(terms, prefixes) => {
                 if !self.tracked.kept.try_set(prefixes.iter().map(|prefix| weight::of_prefix(prefix)).sum()) {
-                    return self.reply(|reply| reply.error(error_reply::TOO_MUCH_KEPT));
+                    return false;
                 }
                 let tracker = Rc::clone(&self.tracked.tracker);
                 tracker.begin(self.client.id(), terms, &prefixes);
@@ -214,13 +220,13 @@ impl Session {
                 let _ = tokio::time::timeout(self.context.config.upstream.connect_timeout, armed).await;
             }
         }
-        self.reply(|reply| reply.simple("OK"));
+        true
     }
 
     /// What `pending` does to keys if it runs now.
     fn touched(&self, pending: &Pending) -> Touched {
         let mut touched = Touched::default();
-        match &self.mode {
+        match self.mode {
             Mode::Multi(queue) if pending.spec.name == "exec" => {
                 queue.commands().for_each(|(spec, request)| self.touch(&mut touched, spec, request));
                 touched.replaced.clear();
@@ -253,7 +259,7 @@ impl Session {
     /// Whether CLIENT CACHING was queued after MULTI, so that it concerns a command after it.
     fn queue_says_caching(&self) -> bool {
         let is_opt_in = self.client.profile.tracking.is_some_and(|terms| terms.kind == Kind::OptIn);
-        is_opt_in && matches!(&self.mode, Mode::Multi(queue) if queue.commands().any(|(spec, _)| spec.name == "client|caching"))
+        is_opt_in && matches!(self.mode, Mode::Multi(queue) if queue.commands().any(|(spec, _)| spec.name == "client|caching"))
     }
 }
 

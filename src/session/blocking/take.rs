@@ -21,7 +21,8 @@ use super::{Blocked, SERVING_MAX, look_at_each};
 use crate::clients::lines::{Family, Tokens};
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed};
-use crate::session::{Context, Session};
+use crate::session::Context;
+use crate::session::executor::Executor;
 use crate::topology::Version;
 use crate::txn::ExecError;
 
@@ -45,10 +46,10 @@ enum Held {
     Nothing,
 }
 
-impl Session {
+impl Executor {
     /// Tries to take something for a client that holds `tokens`. A client whose time-out is over gets its last try.
     pub(super) async fn take(&self, blocked: &mut Blocked, tokens: &mut Tokens) -> Result<Option<Bytes>, ExecError> {
-        let (context, db, proto) = (Rc::clone(&self.context), self.client.profile.db, self.client.proto());
+        let (context, db, proto) = (Rc::clone(&self.context), self.db, self.proto);
         let last = blocked.is_over().then(|| Instant::now() + SERVING_MAX);
         loop {
             let others = match context.take(blocked, last, db, proto).await? {
@@ -199,7 +200,7 @@ impl Context {
     }
 
     /// Whether all servers have version 7.2 or a later one.
-    pub(super) fn is_since_7_2(&self) -> bool {
+    pub(in crate::session) fn is_since_7_2(&self) -> bool {
         let version = self.topology.facts().values().map(|facts| facts.version).min();
         version.is_some_and(|version| version >= Version { major: 7, minor: 2, patch: 0 })
     }
