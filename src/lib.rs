@@ -49,7 +49,7 @@
 //! - **Layout**: which static shard has which keys, as the shards store it. **Switch**: the moment at which slots get another shard.
 //! - **Standby**: the side of a migration that gets copies. **Mover**: the attempt that may copy and switch. **Cut**: the instant of a backup.
 //! - **Tenure**: the time in which one server is the primary of a static shard.
-//! - **Shared** connections carry the requests of all sessions. **Leased** ones belong to one transaction or script for a while.
+//! - **Shared** connections carry the requests of all sessions. **Leased** ones belong to one transaction or computation for a while.
 //!
 //! Requests and replies:
 //!
