@@ -98,7 +98,7 @@ upstream:
   reply_timeout_ms: 5000
   # A connection that goes unused for so long is closed. An idle weft keeps two to each shard.
   idle_timeout_ms: 30000
-  # Connections that native batches and users' scripts hold for themselves, for each worker and shard. Clients that WATCH have others, one for
+  # Connections that native batches, functions and scripts over shards hold, for each worker and shard. Clients that WATCH have others, one for
   # each shard whose keys they watch, as they would without weft.
   leased_connections_max: 64
   # With so many requests of a worker in flight to a cluster's node, the node reports locks (CLIENT TRACKING), and reads need no check of

@@ -9,7 +9,7 @@ const MOVE: &str = "redis.call('DECR',KEYS[1])return(redis.call('INCR',KEYS[2]))
 /// Counts at its own key, and at the one that its argument names.
 const STRAY: &str = "redis.call('INCR',KEYS[1])return(redis.call('INCR',ARGV[1]))";
 const FAIL: &str = "redis.call('INCR',KEYS[1])return(redis.call('LPOP',KEYS[1]))";
-const FORGE: &str = "redis.call('INCR',KEYS[1])return{err=ARGV[1]..'\\32up'}";
+const FORGE: &str = "redis.call('INCR',KEYS[1])return(({error,assert})[ARGV[2]+0]({err=ARGV[1]..'\\32up'}))";
 const READ: &str = "return(redis.call('GET',KEYS[1]))";
 
 const ORDERS: [&str; 3] = ["transactions", "all", "none"];
@@ -52,7 +52,7 @@ fn random_request(rng: &mut fastrand::Rng, kinds: &[usize], keys: usize) -> Stri
         2 => format!("EVAL {COUNT} 1 {a}"),
         3 => format!("EVAL {TAGGED} 1 {{{a}}}id {{{a}}}; EVAL_RO {READ} 1 {{{a}}}2"),
         4 => format!("EVAL {FAIL} 1 {a}"),
-        5 => format!("EVAL {FORGE} 1 {a} {}", rng.choice(["NOSCRIPT", "MOVED", "TRYAGAIN", "READONLY", "OOM"]).unwrap()),
+        5 => format!("EVAL {FORGE} 1 {a} {} {}", rng.choice(["NOSCRIPT", "MOVED", "READONLY", "OOM"]).unwrap(), rng.u8(1..=2)),
         6 => format!("MULTI; INCR {a}; LPOP {a}; GET {a}; EXEC"),
         7 => format!("MULTI; HINCRBY h{a} f 1; HGETALL h{a}; EXEC; ZINCRBY z{b} 0.5 m"),
         8 => format!("MGET {a} {b} {c}"),
@@ -248,6 +248,20 @@ fn commands_about_the_connection_keep_their_place_and_a_client_may_leave_at_once
     send(&mut weft.client(), counts(&keys).chain(["SET job 1; LPUSH jobs job".to_owned()]));
     eventually(PATIENCE, "the last request has run", || client.call("LLEN jobs") == Reply::Integer(1));
     client.must_bulk(&["GET", &keys[5]], "3");
+}
+
+#[test]
+fn a_message_behind_a_read_that_meets_a_lock_is_published_once() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let (weft, key) = (setup(&shards, "transactions").start(), shards.key_on(0, "k"));
+    let [mut client, mut other] = [weft.client(), weft.client()];
+    shards.lock(&key, OWNER, u64::MAX / 2);
+    client.must_int("PUBLISH news first", 0);
+    send(&mut client, [format!("GET {key}; PUBLISH news second")]);
+    eventually(PATIENCE, "the read waits", || statistic(&mut other, "lock_waits") > 0);
+    shards.unlock(&key, OWNER);
+    assert_eq!([client.receive(), client.receive()], [Reply::Nil, Reply::Integer(0)]);
+    assert_eq!(shards.servers()[0].calls("publish"), 2);
 }
 
 #[test]

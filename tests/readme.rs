@@ -357,9 +357,7 @@ fn how(spec: &CommandSpec) -> String {
         Handling::Move => "where its keys are; over two shards, as one transaction".to_owned(),
         Handling::Blocking => "waits in weft, never at a shard; over all shards".to_owned(),
         Handling::PubSub => "publish and subscribe, across shards and proxies".to_owned(),
-        Handling::Script => {
-            "a script or function: where its keys are; over shards, as one transaction on copies".to_owned()
-        }
+        Handling::Script => "a script or function: where its keys are; over shards, as one transaction on copies".to_owned(),
         Handling::Transaction => "transactions, over all shards".to_owned(),
         Handling::Local if matches!(spec.name, "config|get" | "config|set") => {
             "weft itself, and every shard for what it does with data".to_owned()

@@ -96,7 +96,7 @@ impl Session {
         }
         let Some(node) = context.upstreams.primary(place.shard) else { return self.refuse(error_reply::UPSTREAM_UNAVAILABLE) };
         let shape = Shape::Published { excess: context.hub.census().excess_receivers(&topic) };
-        let ticket = self.window.push(shape, place, RequestClass::Read, request.clone());
+        let ticket = self.window.push(shape, place, RequestClass::Message, request.clone());
         let sink: Rc<dyn ReplySink> = Rc::<Window>::clone(&self.window);
         node.shared(0, self.client.proto()).send(sink, ticket, 1, |out| out.extend_from_slice(request.bytes()));
         Step::Sent

@@ -25,7 +25,9 @@ impl Session {
     /// Whether all requests have ended that others had to follow.
     #[inline(never)]
     fn unbar(&mut self) -> bool {
-        let has_ended = if self.order == PipelineOrder::All { self.window.is_settled() } else { !self.window.has_writes() };
+        // With `all`, the rest of a pipeline would wait a round trip for its first request.
+        let has_ended =
+            if self.order == PipelineOrder::All { self.window.is_settled() && !self.is_followed } else { !self.window.has_writes() };
         let is_clear = has_ended && self.schedule.is_none();
         if is_clear {
             self.barred = Class::empty();

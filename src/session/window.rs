@@ -325,6 +325,7 @@ impl Window {
         for entry in entries.iter().filter(|entry| entry.place.is_some_and(|other| other.slot == place.slot)) {
             match entry.class {
                 _ if matches!(entry.state, State::Done(_)) => {}
+                RequestClass::Message => {}
                 RequestClass::Read => exact.reads = true,
                 RequestClass::TrackedRead => exact.tracked = true,
                 RequestClass::Write | RequestClass::RunRead => exact.writes = true,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::early::EarlyReply;
 use super::output::Output;
-use super::{Entry, Inner, Sent, State, Window};
+use super::{Entry, Inner, RequestClass, Sent, State, Window};
 use crate::metrics::Counter;
 use crate::resp::{Proto, ReplyWriter, Value, error_reply};
 use crate::session::rescue;
@@ -26,7 +26,11 @@ pub(in crate::session) fn add_receivers(reply: &[u8], excess: i64) -> Bytes {
 
 impl Entry {
     fn pipelined(&self) -> Pipelined {
-        Pipelined { place: self.place, writes: self.class.is_write(), is_repeated: matches!(self.state, State::Again) }
+        Pipelined {
+            place: self.place,
+            writes: self.class.is_write() || self.class == RequestClass::Message,
+            is_repeated: matches!(self.state, State::Again),
+        }
     }
 }
 

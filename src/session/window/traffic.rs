@@ -18,12 +18,14 @@ pub(in crate::session) enum RequestClass {
     Batched,
     /// It changes nothing, and keeps its place among the writes on the write batcher.
     BatchedRead,
+    /// A message, which has no order with the keys of its shard.
+    Message,
 }
 
 impl RequestClass {
     /// Whether it is ordered like a write.
     pub(in crate::session) fn is_write(self) -> bool {
-        !matches!(self, Self::Read | Self::TrackedRead)
+        !matches!(self, Self::Read | Self::TrackedRead | Self::Message)
     }
 
     /// Whether it may change something.
@@ -38,6 +40,7 @@ impl RequestClass {
             Self::Write | Self::RunRead => 1,
             Self::Batched | Self::BatchedRead => 2,
             Self::TrackedRead => 3,
+            Self::Message => 4,
         }
     }
 }
@@ -45,7 +48,7 @@ impl RequestClass {
 /// How many requests are in flight to each participant, by a hash of it. Two participants with the same hash only wait unnecessarily.
 #[derive(Default)]
 pub(super) struct Traffic {
-    counts: [[Count; 4]; ROWS],
+    counts: [[Count; 5]; ROWS],
 }
 
 #[derive(Clone, Copy, Default)]
@@ -73,7 +76,7 @@ impl Traffic {
     /// What may be in flight to `place`.
     #[inline]
     pub(super) fn in_flight(&self, place: Place) -> InFlight {
-        let [reads, writes, batched, tracked] = self.counts[Self::row(place)];
+        let [reads, writes, batched, tracked, _] = self.counts[Self::row(place)];
         InFlight { reads: reads.is_any(), writes: writes.is_any(), batched: batched.is_any(), tracked: tracked.is_any() }
     }
 

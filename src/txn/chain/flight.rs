@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{CLIENT_MARK, Form, Guarded, Link};
 use crate::affinity::Affinity;
-use crate::resp::{Proto, Request, elements};
+use crate::resp::{Proto, Request};
 use crate::txn::one_phase::{guarded_answer, refused};
 use crate::txn::protocol::lock::named;
 use crate::txn::protocol::lua_text::ARGUMENTS;
@@ -33,9 +33,6 @@ pub(super) struct Flight<'a> {
     token: String,
     /// The answer of a check that finds the keys free, or still held.
     clear: &'static [u8],
-    /// The scripts that it calls, and the request that asks whether the server has them.
-    digests: Vec<&'a str>,
-    exists: usize,
 }
 
 /// Links that run together or not at all: a client's script, or adjacent plain commands.
@@ -86,7 +83,7 @@ impl<'a> Flight<'a> {
         let (tid, db) =
             (course.holder.map(|tid| tid.to_string()).unwrap_or_default(), course.db.map(|db| db.to_string()).unwrap_or_default());
         let last_script = steps.iter().rposition(|step| step.script.is_some());
-        let (mut requests, mut digests, mut awaited, mut locks) = (Vec::new(), Vec::new(), String::new(), Vec::new());
+        let (mut requests, mut awaited, mut locks) = (Vec::new(), String::new(), Vec::new());
         for (index, step) in steps.iter_mut().enumerate() {
             let (start, before) = (requests.len(), locks.len());
             if course.holder.is_none() {
@@ -104,9 +101,6 @@ impl<'a> Flight<'a> {
                 if is_clients {
                     requests.extend(own.skip(1).flat_map(|notes| migration_guard::reminder(at).into_iter().chain([notes])));
                 }
-                if !digests.contains(&script.digest.as_str()) {
-                    digests.push(script.digest.as_str());
-                }
                 if !passed.is_empty() {
                     awaited = passed;
                 }
@@ -116,14 +110,10 @@ impl<'a> Flight<'a> {
             }
             step.requests = start..requests.len();
         }
-        let exists = requests.len();
-        if !digests.is_empty() {
-            requests.push(Request::new(&[&["SCRIPT", "EXISTS"][..], &digests[..]].concat()));
-        }
         if !awaited.is_empty() {
             requests.extend(migration_guard::reminder(at).into_iter().chain([named(b"DEL", [&baton].into_iter())]));
         }
-        Self { requests, steps, token, clear: if course.holder.is_some() { b":1\r\n" } else { b":0\r\n" }, digests, exists }
+        Self { requests, steps, token, clear: if course.holder.is_some() { b":1\r\n" } else { b":0\r\n" } }
     }
 
     /// What has to run for any progress.
@@ -165,17 +155,14 @@ impl<'a> Flight<'a> {
                 None => Attempt::Locked(None),
             };
         };
-        // A script may make up any error, so the server is asked.
-        let is_missing = || {
-            let found = elements(&replies[self.exists]).ok().flatten().unwrap_or_default();
-            self.digests.iter().zip(found).any(|(digest, found)| *digest == script.digest && found == ":0\r\n")
-        };
+        // A script may make up that error. The guard marks one that it returns, and the server names the script in one that it raises.
+        let is_missing = || ![&self.token, &script.digest].iter().any(|mark| memchr::memmem::find(first, mark.as_bytes()).is_some());
         if first.strip_prefix(b"+").is_some_and(|status| status.starts_with(self.token.as_bytes())) {
             Attempt::Locked(None)
         } else if first.starts_with(b"-NOSCRIPT") && is_missing() {
             Attempt::Done(Vec::new())
         } else if step.links[0].script.is_some() {
-            Attempt::Done([script.unguarded(first), last.clone()].into_iter().take(step.batch.commands.len()).collect())
+            Attempt::Done([script.unguarded(first, &self.token), last.clone()].into_iter().take(step.batch.commands.len()).collect())
         } else {
             guarded_answer(first, &step.batch)
         }

@@ -16,8 +16,13 @@ return (function(script)
   if tid == '' and call('eXISTS', unpack(KEYS, first, last - 1)) ~= 0 then return { ok = token } end
   for index = last, first, -1 do KEYS[index] = nil end
   local reply = script()
+  local failure = type(reply) == 'table' and rawget(reply, 'err')
+  -- The server's own NOSCRIPT says that nothing has run, so the script's gets a mark.
+  if type(failure) == 'string' and string.find(failure, '^%-?NOSCRIPT') then
+    return { err = (string.gsub(failure, 'NOSCRIPT', '%0 ' .. token, 1)) }
+  end
   -- The baton is written last: after its first write, a script cannot be killed, and a full server lets it write more.
-  if passed ~= '' and not (type(reply) == 'table' and rawget(reply, 'err')) then
+  if passed ~= '' and not failure then
     if db ~= '' then call('sELECT', db) end
     call('sET', baton, passed)
   end

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::CLIENT_MARK;
 use crate::resp::Request;
 use crate::txn::protocol::lua_text::{code, digest, replace, wrapped};
 use crate::txn::protocol::{Batch, Script, memory};
@@ -46,8 +47,11 @@ impl Guarded {
         })
     }
 
-    /// `reply` as the script would have given it without the guard.
-    pub(super) fn unguarded(&self, reply: &Bytes) -> Bytes {
-        if reply.starts_with(b"-") { replace(reply, self.digest.as_bytes(), self.inner.as_bytes()) } else { reply.clone() }
+    /// `reply` as the script would have given it without the guard, which had this `token`.
+    pub(super) fn unguarded(&self, reply: &Bytes, token: &str) -> Bytes {
+        if !reply.starts_with(b"-") {
+            return reply.clone();
+        }
+        replace(&replace(reply, format!(" {token}{CLIENT_MARK}").as_bytes(), b""), self.digest.as_bytes(), self.inner.as_bytes())
     }
 }
