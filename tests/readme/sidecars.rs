@@ -38,6 +38,18 @@ fn its_sidecars_are_those_on_record() {
 }
 
 #[test]
+fn its_rates_of_one_connection_are_those_on_record() {
+    let record = Record::read("one-connection");
+    let rate =
+        |title: &str, column: &str| record.rows().find(|row| row["title"] == title && row["column"] == column)?.pointer(RATE)?.as_f64();
+    let columns = ["direct", "twemproxy", "envoy", "earlier", "transactions", "all", "none"];
+    let titles = record.rows().filter(|row| row["column"] == "direct").map(|row| row["title"].as_str().unwrap());
+    let rows = titles.map(|title| line(title, columns.map(|column| number(rate(title, column).map(|rate| rate / 1e3)))));
+    let head = line("thousands in a second", ["one server", "twemproxy", "Envoy", "weft 0.2.0", "`transactions`", "`all`", "`none`"]);
+    must_show("one connection", &table(&record.origin("bench ARGS='one-connection "), &head, rows));
+}
+
+#[test]
 fn its_idle_wefts_are_those_on_record() {
     let record = Record::read("idle");
     let figures = [
