@@ -265,6 +265,36 @@ fn a_message_behind_a_read_that_meets_a_lock_is_published_once() {
 }
 
 #[test]
+fn requests_between_scripts_over_shards_run_as_they_are_and_one_kill_ends_a_script() {
+    const SPIN: &str = "while(ARGV[1])do(tostring)(1)end";
+    let shards = Shards::start_with(Mode::Static, Flavor::Redis, 3, &["--busy-reply-threshold", "50"]);
+    let weft = setup(&shards, "transactions").start();
+    let ([mut client, mut other], keys) = ([weft.client(), weft.client()], keys(&shards, "k", 6));
+    let [first, second] = [0, 1].map(|at| format!("EVAL {MOVE} 2 {} {}", keys[at], keys[at + 1]));
+    let spin = format!("EVAL {SPIN} 1 {}", keys[4]);
+    pipeline(&mut client, [first.clone(), spin.clone()]);
+    let replies = pipeline(&mut client, [first.clone(), format!("APPEND {} 1", keys[5]), second.clone()]);
+    assert_eq!((replies, shards.servers()[2].calls("append")), ([2, 1, 1].map(Reply::Integer).to_vec(), 1));
+    send(&mut client, [first, spin + " for-ever", second]);
+    eventually(PATIENCE, "the script is killed", || other.call("SCRIPT KILL") == Reply::ok());
+    let replies = [(); 3].map(|()| client.receive());
+    assert!(matches!(&replies, [Reply::Integer(2), Reply::Error(text), Reply::Integer(2)] if text.contains("killed")), "{replies:?}");
+}
+
+#[test]
+fn a_large_value_is_gone_when_the_script_that_deleted_it_has_failed() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let weft = setup(&shards, "transactions").start();
+    let mut client = weft.client();
+    // The second call goes in a chain.
+    for _ in 0..2 {
+        client.must_ok(&["SET", "{a}large", &"x".repeat(100_000)]);
+        client.must_err(&["EVAL", "redis.call('DEL', KEYS[1] .. 'large') error('late')", "1", "{a}"], "ERR");
+        client.must_int("DBSIZE", 0);
+    }
+}
+
+#[test]
 fn publish_counts_each_subscriber_of_another_weft() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
     let [one, other] = [(); 2].map(|()| setup(&shards, "transactions").start());

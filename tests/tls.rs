@@ -220,5 +220,5 @@ fn a_node_that_answers_late_need_not_greet_another_connection() {
     eventually(PATIENCE, "the nodes count as silent", || logged("gives no usable answer") > 0);
     (0..3).for_each(|index| shards.server(index).process().resume());
     eventually(PATIENCE, "they answer again", || logged("answers again") > 0);
-    assert_eq!(accepted(), before);
+    assert_eq!(accepted(), before, "{}", secured.weft.process().log());
 }

@@ -65,6 +65,8 @@ struct Inner {
 pub(crate) struct ChainedScript {
     pub(crate) guarded: Arc<Guarded>,
     pub(crate) origins: Option<Vec<Origin>>,
+    /// It uses only KEYS, and not the clock, which could go backwards between the scripts of a computation that runs again.
+    pub(crate) is_simple: bool,
 }
 
 /// How weft calls a script.
@@ -176,7 +178,9 @@ impl Scripts {
         if let Some(chained) = self.lock().chained.get(digest) {
             return Arc::clone(chained);
         }
-        let chained = Arc::new(ChainedScript { guarded: Arc::new(Guarded::new(text)), origins: command::origins(source) });
+        let (origins, is_time) = (command::origins(source), |word: &[u8]| word.eq_ignore_ascii_case(b"time"));
+        let is_simple = origins.as_ref().is_some_and(Vec::is_empty) && !source.split(|byte| b"'\"".contains(byte)).any(is_time);
+        let chained = Arc::new(ChainedScript { guarded: Arc::new(Guarded::new(text)), origins, is_simple });
         let mut inner = self.lock();
         if inner.chained.len() >= SCRIPTS_MAX || inner.chained_bytes + text.len() > SCRIPTS_BYTES_MAX {
             (inner.chained, inner.chained_bytes) = Default::default();

@@ -3,6 +3,7 @@
 //! Most scripts take each name from KEYS or ARGV, perhaps by way of a variable, and perhaps append something. For a call of such a script,
 //! weft knows beforehand whether it will keep to the groups of its keys. The sandbox still checks that while the script runs.
 
+use super::columns::Handling;
 use super::literal::find;
 use super::lua::rule;
 
@@ -25,13 +26,16 @@ pub fn origins(source: &[u8]) -> Option<Vec<Origin>> {
         match script.token(at) {
             b"_G" | b"load" | b"loadstring" | b"getfenv" | b"setfenv" | b"rawset" => return None,
             b"redis" | b"server" if after != b"." => return None,
-            b"KEYS" | b"ARGV" if after == b"[" && script.token(script.behind(at + 1)) != b"=" => {}
+            b"KEYS" | b"ARGV" if after == b"[" && !script.is_target(at) => {}
             b"KEYS" | b"ARGV" if before == b"#" || matches!(script.token(at.wrapping_sub(2)), b"unpack" | b"ipairs" | b"pairs") => {}
             b"KEYS" | b"ARGV" => return None,
             b"pcall" | b"xpcall" if before != b"." => {}
             name if name.ends_with(b"call") && after == b"(" => script.call(at + 2)?,
             // Only `local rcall = redis.call` and the like pass the function on in sight.
-            name if name.ends_with(b"call") => (after == b"=" || script.token(at.checked_sub(4)?).ends_with(b"call")).then_some(())?,
+            name if name.ends_with(b"call") && after != b"=" => {
+                let [keyword, alias, operator] = [5, 4, 3].map(|back| script.token(at.wrapping_sub(back)));
+                (keyword == b"local" && alias.ends_with(b"call") && !alias.ends_with(b"pcall") && operator == b"=").then_some(())?;
+            }
             _ => {}
         }
     }
@@ -88,10 +92,30 @@ impl<'a> Script<'a> {
         std::iter::successors(Some(at), next).collect()
     }
 
+    /// Whether an assignment may change the expression `at`.
+    fn is_target(&self, at: usize) -> bool {
+        self.list(at).last().is_some_and(|last| self.token(self.expression(*last).0) == b"=")
+    }
+
+    /// Whether `(KEYS)` begins `at`.
+    fn is_keys(&self, at: usize) -> bool {
+        self.token(at + 1) == b"KEYS" && self.behind(at) == at + 3
+    }
+
+    /// Traces the argument `index` of each call of the local function whose name stands `at`.
+    fn parameter(&mut self, at: usize, index: usize, is_prefix: bool) -> Option<()> {
+        (self.token(at.checked_sub(2)?) == b"local" && self.token(at - 1) == b"function").then_some(())?;
+        for call in Vec::from_iter((0..self.tokens.len()).filter(|call| *call != at && self.token(*call) == self.token(at))) {
+            (self.token(call + 1) == b"(").then_some(())?;
+            self.name(*self.list(call + 2).get(index)?, is_prefix)?;
+        }
+        Some(())
+    }
+
     /// Traces the keys of the command whose words begin `at`.
     fn call(&mut self, at: usize) -> Option<()> {
         let ([b'\'' | b'"', name @ .., _], b"," | b")") = (self.token(at), self.token(at + 1)) else { return None };
-        let keys = match rule(find(name)?).trim_start_matches('~') {
+        let keys = match rule(find(name).filter(|spec| !matches!(spec.handling, Handling::Learnt(_)))?).trim_start_matches('~') {
             "-" | "M" => 0,
             "r1,0,1" => 1,
             "r1,0,1r2,0,1" => 2,
@@ -109,7 +133,7 @@ impl<'a> Script<'a> {
         let is_prefix = is_prefix || term < end;
         match first {
             b"KEYS" if !is_prefix => Some(()),
-            b"unpack" => (!is_prefix && self.token(at + 2) == b"KEYS").then_some(()),
+            b"unpack" => (!is_prefix && self.is_keys(at + 1)).then_some(()),
             b"KEYS" | b"ARGV" => {
                 let number = std::str::from_utf8(self.token(at + 2)).ok().filter(|_| term == at + 4)?.parse::<u16>().ok()?.into();
                 self.origins.push(Origin { is_key: first == b"KEYS", number, is_prefix });
@@ -140,11 +164,13 @@ impl<'a> Script<'a> {
                 .rev()
                 .map(|at| self.token(at))
                 .take_while(|word| is_name(word) || matches!(*word, b"." | b":"));
+            let is_head = head.any(|word| word == b"function");
             match (self.token(first.wrapping_sub(1)), self.token(last + 1)) {
-                (b"(", b")") if head.any(|word| word == b"function") => return None,
-                (b"for", b"in") if !is_prefix && at > first && self.token(last + 4) == b"KEYS" => {}
+                (b"(", b")") if is_head => self.parameter(first - 2, (at - first) / 2, is_prefix)?,
+                (b"for", b"in") if !is_prefix && at > first && self.token(last + 2).ends_with(b"pairs") && self.is_keys(last + 3) => {}
                 (b"for", _) | (b",", b"=") => return None,
                 (_, b"=") => self.name(*self.list(last + 2).get((at - first) / 2)?, is_prefix)?,
+                _ if self.is_target(at) => return None,
                 _ => continue,
             }
             is_bound = true;
@@ -208,6 +234,7 @@ mod tests {
         for (source, expected) in [
             ("local key, most = KEYS[1], tonumber(ARGV[1]) return redis.call('INCR', key) <= most", Vec::new()),
             ("for _, key in ipairs(KEYS) do redis.call('DEL', key, KEYS[#KEYS]) end -- redis.call(x)", Vec::new()),
+            ("local function get(_, key) return redis.call('GET', key) end get(1, KEYS[1]) get(2, ARGV[1] .. 2)", prefix(false, 1)),
             ("local id = redis.call('INCR', KEYS[1]) redis.call('HSET', ARGV[2] .. id, 'a', 'b')", prefix(false, 2)),
             ("local rcall = redis.call local base = KEYS[1] .. ':' local key = base .. 1 rcall('GET', key)", prefix(true, 1)),
         ] {
@@ -226,7 +253,11 @@ mod tests {
             "redis.call('DEL', KEYS[1], unpack(ARGV))",
             "redis.call(ARGV[1], KEYS[1])",
             "local key = KEYS[1] if ARGV[1] then key = 'other' end redis.call('GET', key)",
-            "local key = KEYS[1] local function get(key) return redis.call('GET', key) end",
+            "local key = KEYS[1] local function get(key) return redis.call('GET', key) end get('other')",
+            "redis.call('GET', KEYS[1]) pcall(redis.call, 'GET', ARGV[1])",
+            "local t, key = {}, KEYS[1] key, t.x = ARGV[1], 1 redis.call('GET', key)",
+            "local x KEYS[1], x = 'other', 1 redis.call('GET', KEYS[1])",
+            "for _, key in ipairs(KEYS[2] and {} or { 'other' }) do redis.call('GET', key) end",
             "local key = KEYS[1] for _, key in ipairs(ARGV) do redis.call('GET', key) end",
             "KEYS[1] = 'other' redis.call('GET', KEYS[1])",
             "table.insert(KEYS, 'other') redis.call('GET', KEYS[2])",

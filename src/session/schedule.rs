@@ -31,7 +31,6 @@ use self::job::Stage;
 use self::plan::{Planner, Round, Span, Waiting};
 use self::unit::Unit;
 use crate::clients::budget::Claim;
-use crate::metrics::Counter;
 use crate::session::Context;
 use crate::session::barrier::Running;
 use crate::session::executor::Executor;
@@ -123,7 +122,7 @@ impl Schedule {
         let round = planner.next(&Vec::from_iter(waiting), |number| may_lock(&context, &self.jobs[number].0, now));
         let units = match &round {
             Round::Free(units) => &units[..],
-            Round::Held(group) | Round::Computed(group) => std::slice::from_ref(group),
+            Round::Held(group) => std::slice::from_ref(group),
         };
         if units.is_empty() {
             self.has_changed = false;
@@ -148,16 +147,11 @@ impl Schedule {
 async fn run(executor: &Executor, round: &Round, units: &[Vec<Rc<Job>>], claim: &Rc<Claim>) {
     let run = async |jobs: &[Rc<Job>]| {
         let unit = Unit::new(executor, jobs, claim, true);
-        if let Round::Computed(_) = round {
-            executor.context.counts.count(Counter::WayComputedPipeline);
-            unit.supervise(Box::pin(unit.compute())).await;
-        } else {
-            unit.supervise(unit.run()).await;
-        }
+        unit.supervise(unit.run()).await;
     };
     match round {
         Round::Held(_) => Box::pin(held::run(executor, &units[0], claim)).await,
-        Round::Free(_) | Round::Computed(_) => drop(join_all(units.iter().map(|jobs| run(jobs))).await),
+        Round::Free(_) => drop(join_all(units.iter().map(|jobs| run(jobs))).await),
     }
 }
 
@@ -166,7 +160,7 @@ fn may_lock(context: &Context, job: &Job, now: Instant) -> bool {
     let shards = &context.engine.shards;
     let locks_anyway = job.writes && matches!(job.profile.span, Span::Transaction(_) | Span::Computed(_));
     job.places().all(|place| shards.is_well(place.shard))
-        && (!shards.abilities().evicts || !job.writes && job.call.is_none() || shards.may_lock(job.places()))
+        && (!shards.abilities().evicts || job.is_plain_read() || shards.may_lock(job.places()))
         && (locks_anyway || !job.profile.keys.iter().any(|key| context.contention.is_popular(*key, now)))
 }
 

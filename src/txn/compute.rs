@@ -62,6 +62,7 @@ mod text;
 mod trial;
 mod written;
 
+use std::cell::Cell;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -119,6 +120,8 @@ pub struct CrossShardCommand {
     pub views: Vec<(Bytes, Rc<[Bytes]>)>,
     /// The caller of the script, if that client may not do everything.
     pub caller: Option<Arc<Caller>>,
+    /// Set when SCRIPT KILL ends it, for a caller that has to know which of the commands that was.
+    pub was_killed: Option<Rc<Cell<bool>>>,
 }
 
 impl CrossShardCommand {
@@ -138,6 +141,7 @@ impl CrossShardCommand {
             is_monitored: false,
             views: Vec::new(),
             caller: None,
+            was_killed: None,
         }
     }
 
@@ -290,6 +294,9 @@ impl Computations {
         mut items: Vec<Item>,
         watch: &mut Option<Watch>,
     ) -> Result<Round<Executed>, ExecError> {
+        if steps.search.is_bound && steps.search.hold.is_none() {
+            return Err(ExecError::LockWait);
+        }
         let outset = watch.as_ref().map(Outset::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
         let keys = keys(job.commands).map(|(place, key, write, _)| (place, key, write));
@@ -358,7 +365,7 @@ impl Computations {
 }
 
 /// Each key of each of `commands` with its place, whether that command may write it, and whether it is likely to use it.
-fn keys(commands: &[CrossShardCommand]) -> impl Iterator<Item = (Place, Bytes, bool, bool)> {
+pub(super) fn keys(commands: &[CrossShardCommand]) -> impl Iterator<Item = (Place, Bytes, bool, bool)> {
     commands.iter().flat_map(|command| {
         command.keys.iter().enumerate().map(|(position, (key, place))| {
             (

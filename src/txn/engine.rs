@@ -1,6 +1,7 @@
 //! The engine of one worker. It owns the parts of [`txn`](super), and sends each transaction to the part that carries it out.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,14 +16,14 @@ use crate::resp::{Limits, Proto};
 use crate::route::{Place, Routed};
 use crate::topology::Topology;
 use crate::txn::chain::{self, ChainTerms, Link};
-use crate::txn::compute::Computations;
+use crate::txn::compute::{self, Computations, CrossShardCommand};
 use crate::txn::coordinator::COMMANDS_AT_ONCE;
 use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::group::Groups;
 use crate::txn::hold::Hold;
 use crate::txn::keyspace::Keyspace;
 use crate::txn::outcome::{ExecError, Executed};
-use crate::txn::protocol::part::divide;
+use crate::txn::protocol::part::{self, divide};
 use crate::txn::protocol::{LockKeys, TxnIds, denial};
 use crate::txn::recovery::Recovery;
 use crate::txn::shards::Shards;
@@ -126,9 +127,22 @@ impl Engine {
         Hold::of_keys(&self.waits, keys)
     }
 
-    /// One hold for each of the `sets` of commands, if all can be had soon.
-    pub async fn hold_each(&self, sets: &[Vec<&Routed>]) -> Option<Vec<Hold>> {
-        Hold::of_each(&self.waits, sets).await
+    /// One hold for each of the `sets` of commands, and one more if any are `computed`. `None` unless all can be had soon.
+    pub async fn hold_each(&self, sets: &[Vec<&Routed>], computed: &[CrossShardCommand]) -> Option<Vec<Hold>> {
+        let (map, mut locks, mut copied) = (self.shards.upstreams.map(), Vec::new(), BTreeMap::<Place, Vec<_>>::new());
+        for set in sets {
+            let mut places = BTreeMap::<Place, Vec<&Routed>>::new();
+            set.iter().for_each(|command| places.entry(command.place).or_default().push(command));
+            let keys = places
+                .into_iter()
+                .map(|(place, all)| Some((place, self.shards.batch_of(place, all.into_iter(), &[], Proto::Resp2).ok()?.keys)));
+            locks.push(keys.collect::<Option<Vec<_>>>()?);
+        }
+        compute::keys(computed).for_each(|(place, key, writes, _)| copied.entry(place).or_default().push((key, writes)));
+        if !copied.is_empty() {
+            locks.push(copied.into_iter().map(|(place, keys)| (place, part::locks(map.affinity(), keys))).collect());
+        }
+        Hold::of_each(&self.waits, &locks).await
     }
 
     /// Asks at once whether a lock is in the way of `command`.

@@ -407,10 +407,10 @@ impl Listens for Subscriber {
     }
 
     fn end(&self) {
-        let mut topics = self.state.take().topics;
+        let State { mut topics, shared, last_shared, .. } = self.state.take();
         topics.retain(|_, wish| wish.wanted > 0);
         topics.values_mut().for_each(|wish| (wish.held, wish.asked) = (0, None));
-        self.state.borrow_mut().topics = topics;
+        self.state.replace(State { topics, shared, last_shared, ..State::default() });
         self.sink.answered();
     }
 }

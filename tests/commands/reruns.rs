@@ -75,6 +75,7 @@ fn no_run_on_missing_data_hangs_a_shard_or_fills_its_memory() {
         "local text = ('x'):rep(2e5) while n == 0 do redis.sha1hex(text) end",
         "local text = ('x'):rep(1e6) while n == 0 do redis.call('RPUSH', KEYS[1], text) end",
         "local text = string.rep('xx', (1 - n) * 1e9)",
+        "local many = string.rep local text = many('xx', (1 - n) * 1e9)",
         "redis.call('SETBIT', KEYS[1], (1 - n) * 4e9, 1)",
     ] {
         let script = format!("local n = redis.call('LLEN', ARGV[1]) {spin} return n");

@@ -20,8 +20,8 @@ fn stage(mode: Mode, isolation: &str) -> (Wire, Client, [String; 2]) {
     // Only a transaction that ran without a script shows that weft has heard the answer to its check of the gate.
     eventually(PATIENCE, "it is armed", || {
         let before = scripts();
-        client.send_raw(pipeline(&[format!("SET {} 0", wire.keys[1])], "PING"));
-        client.must_receive("+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n+PONG\r\n");
+        client.send_raw(pipeline(&[format!("SET {} 0", wire.keys[1])], ""));
+        client.must_receive("+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n");
         mode == Mode::Cluster || scripts() == before
     });
     (wire, client, keys)
@@ -32,10 +32,10 @@ fn begins(mode: Mode) -> String {
     if mode == Mode::Static { "$4\r\nMSET\r\n".to_owned() } else { call_of(Script::Runs) }
 }
 
-/// `MULTI`, `commands`, `EXEC` and the command `behind`, in one write.
+/// `MULTI`, `commands`, `EXEC` and the command `behind`, in one write. Only without that does EXEC take the fast path.
 fn pipeline(commands: &[String], behind: &str) -> Vec<u8> {
     let all = std::iter::once("MULTI").chain(commands.iter().map(String::as_str)).chain(["EXEC", behind]);
-    all.flat_map(encode).collect()
+    all.filter(|command| !command.is_empty()).flat_map(encode).collect()
 }
 
 fn sets([a, b]: &[String; 2], value: usize) -> Vec<String> {
@@ -75,8 +75,9 @@ fn what_comes_behind_it_comes_after_it() {
     for (mode, isolation) in [(Mode::Static, "strict"), (Mode::Static, "relaxed"), (Mode::Cluster, "strict"), (Mode::Cluster, "relaxed")] {
         let (wire, mut client, keys) = stage(mode, isolation);
         wire.proxy.set(Way::Requests, begins(mode), Fault::Hold);
-        client.send_raw(pipeline(&sets(&keys, 1), &format!("GET {}", keys[1])));
+        client.send_raw(pipeline(&sets(&keys, 1), ""));
         wire.proxy.must_spring();
+        client.send(&["GET", &keys[1]]);
         client.send_raw(encode(&format!("SET {} 2", keys[1])));
         client.must_stay_silent(Duration::from_millis(50));
         wire.proxy.release();
@@ -90,8 +91,9 @@ fn it_waits_for_a_lock_that_was_taken_before_it_arrived() {
     for mode in Mode::ALL {
         let (wire, mut client, keys) = stage(mode, "strict");
         wire.proxy.set(Way::Requests, begins(mode), Fault::Hold);
-        client.send_raw(pipeline(&sets(&keys, 1), &format!("GET {}", keys[1])));
+        client.send_raw(pipeline(&sets(&keys, 1), ""));
         wire.proxy.must_spring();
+        client.send(&["GET", &keys[1]]);
         wire.shards.lock(&keys[1], "1-1-1-1", 9_999_999_999_999);
         wire.proxy.release();
         // Another transaction begins before the first is done.

@@ -60,7 +60,18 @@ impl Context {
         proto: Proto,
         caller: Option<Arc<Caller>>,
     ) -> Result<Executed, ExecError> {
-        let mut commands = commands;
+        self.compute_from(Search::default(), commands, watch, proto, caller).await
+    }
+
+    /// Like [`compute`](Self::compute), with what `search` has already.
+    pub(in crate::session) async fn compute_from(
+        &self,
+        search: Search,
+        mut commands: Vec<CrossShardCommand>,
+        watch: &mut Option<Watch>,
+        proto: Proto,
+        caller: Option<Arc<Caller>>,
+    ) -> Result<Executed, ExecError> {
         for command in &mut commands {
             command.source = self.source(command).await?;
             if let Some(source) = &command.source {
@@ -74,19 +85,21 @@ impl Context {
             command.caller = caller.clone().filter(|_| command.is_script());
         }
         let _running = self.running(&commands);
-        self.writing(&mut commands, async |commands| self.compute_finding_keys(commands, watch, proto, caller.as_deref()).await).await
+        self.writing(&mut commands, async |commands| self.compute_finding_keys(search, commands, watch, proto, caller.as_deref()).await)
+            .await
     }
 
     /// Runs `commands` again and again, until their scripts have all keys that they use.
     async fn compute_finding_keys(
         &self,
+        mut search: Search,
         commands: &mut [CrossShardCommand],
         watch: &mut Option<Watch>,
         proto: Proto,
         caller: Option<&Caller>,
     ) -> Result<Executed, ExecError> {
         let (begun, patience) = (Instant::now(), self.config.transactions.patience);
-        let (mut search, mut runs) = (Search::default(), 0);
+        let mut runs = 0;
         let computed = loop {
             // A run with stand-ins cannot count, so every other run has none.
             self.allow_guesses(commands, runs >= PLAIN_RUNS && runs % 2 == 0);

@@ -3,8 +3,9 @@
 //! The group first holds all of its keys. No other client can then see in which order its jobs run, so only those with a common key need
 //! one. The group is not atomic: each shard runs its chains and releases its keys by itself, and no record is written for them.
 //!
-//! Writes over several participants must be atomic. They commit as one transaction, with the jobs that share their keys. That goes first,
-//! because a refusal releases its locks. Nothing of the group is applied then, and it can start again in smaller parts.
+//! Writes over several participants must be atomic. They commit as one transaction, with the jobs that share their keys, and on
+//! copies if one of them needs that. It goes first, because a refusal releases its locks. Nothing of the group is applied then,
+//! and it can start again in smaller parts.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,13 +14,12 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use foldhash::HashMap;
 use futures::future::{join, join_all};
 use tokio::time::timeout;
 
 use super::job::{Job, Stage, key_id};
-use super::plan::Span;
-use super::unit::{Unit, counter, may_be_applied, set_apart};
+use super::plan::{Span, components};
+use super::unit::{Unit, counter, may_be_applied, replies_of, set_apart};
 use crate::clients::budget::Claim;
 use crate::metrics::Counter;
 use crate::route::{Place, Routed};
@@ -27,13 +27,14 @@ use crate::session::executor::Executor;
 use crate::session::script::call::{Chained, FirstRun};
 use crate::topology::ShardId;
 use crate::txn::chain::{self, Form, Link};
+use crate::txn::compute::{CrossShardCommand, Search};
 use crate::txn::hold::Hold;
 use crate::txn::{ExecError, Executed, TxnId, lock_time, part};
 
 /// Runs `jobs`. Those that it leaves unanswered have changed nothing.
 pub(super) async fn run(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<Claim>) {
     let (context, begun) = (&executor.context, Instant::now());
-    if jobs.iter().all(|job| !job.writes && job.call.is_none()) {
+    if jobs.iter().all(|job| job.is_plain_read()) {
         let unit = Unit::new(executor, jobs, claim, true);
         unit.supervise(Box::pin(snapshot(&unit))).await;
     }
@@ -94,18 +95,32 @@ impl<'a> Group<'a> {
     async fn run(&self) {
         let (jobs, context) = (self.unit.jobs, &self.unit.executor.context);
         let (staged, shards) = self.divide();
-        let commands = Vec::from_iter(staged.iter().flat_map(|number| staged_commands(&jobs[*number])));
+        let (commands, computed) = match jobs.iter().any(|job| job.is_computed()) {
+            true => (Vec::new(), Vec::from_iter(staged.iter().flat_map(|number| jobs[*number].spread()))),
+            false => (Vec::from_iter(staged.iter().flat_map(|number| staged_commands(&jobs[*number]))), Vec::new()),
+        };
         let sets = shards.values().map(|chains| chains.values().flat_map(|chain| &chain.links).flat_map(|one| one.link().commands()));
-        let sets = Vec::from_iter(sets.map(Vec::from_iter).chain((!staged.is_empty()).then(|| commands.iter().collect())));
+        let sets = Vec::from_iter(sets.map(Vec::from_iter).chain((!commands.is_empty()).then(|| commands.iter().collect())));
         self.find_popular_keys();
-        let Some(mut holds) = context.engine.hold_each(&sets).await else { return };
+        let Some(mut holds) = context.engine.hold_each(&sets, &computed).await else { return };
         if !lock_time().is_zero() {
             context.contention.note_wait(Instant::now());
         }
         context.counts.count(Counter::WayHeldPipeline);
-        let mut commit = pin!(self.commit(holds.split_off(shards.len()).pop(), &staged, commands));
+        let hold = holds.split_off(shards.len()).pop();
+        let mut commit = pin!(async {
+            let result = match hold {
+                Some(hold) if computed.is_empty() => Box::pin(self.commit(hold, &staged, commands)).await,
+                Some(hold) => Box::pin(self.compute(hold, &staged, computed)).await,
+                None => Ok(()),
+            };
+            let Err(error) = result else { return Ok(()) };
+            let failed = staged.iter().map(|number| &jobs[*number]).filter(|job| may_be_applied(&error) || job.was_killed.get());
+            failed.for_each(|job| job.fail(&error, &context.upstreams));
+            if may_be_applied(&error) { Ok(()) } else { Err(error) }
+        });
         // The other jobs need not wait for a shard that has failed under the transaction.
-        let early = timeout(context.config.transactions.lease, &mut commit).await;
+        let early = if shards.is_empty() { Ok((&mut commit).await) } else { timeout(context.config.transactions.lease, &mut commit).await };
         if let Ok(Err(error)) = &early {
             if !matches!(error, ExecError::LockWait) {
                 set_apart(jobs);
@@ -116,7 +131,8 @@ impl<'a> Group<'a> {
             if early.is_err()
                 && let Err(error) = commit.await
             {
-                staged.iter().for_each(|number| jobs[*number].fail(&error, &context.upstreams));
+                let failed = staged.iter().map(|number| &jobs[*number]).filter(|job| job.stage.get() == Stage::Running);
+                failed.for_each(|job| job.fail(&error, &context.upstreams));
             }
         };
         let shards = shards.values().zip(holds).map(async |(chains, hold)| {
@@ -129,17 +145,11 @@ impl<'a> Group<'a> {
 
     /// The jobs for the transaction, and the chains of the others.
     fn divide(&self) -> (Vec<usize>, BTreeMap<ShardId, Chains<'a>>) {
-        let (jobs, map, proto) = (self.unit.jobs, self.unit.executor.context.upstreams.map(), self.unit.executor.proto);
-        let components = components(jobs);
-        let (mut is_staged, mut has_script) = (vec![false; jobs.len()], vec![false; jobs.len()]);
-        for (job, component) in jobs.iter().zip(&components) {
-            is_staged[*component] |= match job.profile.span {
-                Span::Scattered => job.writes && !job.commands().all(|command| part::reply_survives_lua(command, proto)),
-                span => matches!(span, Span::Transaction(_) | Span::Native(_)),
-            };
-            has_script[*component] |= job.call.is_some();
-        }
-        let (staged, chained): (Vec<usize>, Vec<usize>) = (0..jobs.len()).partition(|number| is_staged[components[*number]]);
+        let (jobs, map) = (self.unit.jobs, self.unit.executor.context.upstreams.map());
+        let ((components, is_staged), mut has_script) =
+            (components(&Vec::from_iter(jobs.iter().map(|job| &job.profile))), vec![false; jobs.len()]);
+        jobs.iter().zip(&components).for_each(|(job, component)| has_script[*component] |= job.call.is_some());
+        let (staged, chained): (Vec<usize>, Vec<usize>) = (0..jobs.len()).partition(|number| is_staged[*number]);
         let mut shards: BTreeMap<ShardId, Chains<'a>> = BTreeMap::new();
         for number in chained {
             for (place, part) in part::divide(jobs[number].commands().cloned().collect()) {
@@ -176,24 +186,29 @@ impl<'a> Group<'a> {
         });
     }
 
-    /// Commits the `staged` jobs. An error says that nothing was applied.
-    async fn commit(&self, hold: Option<Hold>, staged: &[usize], commands: Vec<Routed>) -> Result<(), ExecError> {
-        let (Some(hold), Unit { executor, jobs, .. }, begun) = (hold, &self.unit, Instant::now()) else { return Ok(()) };
-        let mut replies = match Box::pin(hold.exec(commands, None, executor.proto, None)).await {
-            Ok(Some(Executed::Replies(replies))) => replies.into_iter(),
-            Ok(Some(Executed::WatchBroken) | None) => return Err(ExecError::LockWait),
-            Err(error) if !may_be_applied(&error) => return Err(error),
-            Err(error) => {
-                staged.iter().for_each(|number| jobs[*number].fail(&error, &executor.context.upstreams));
-                return Ok(());
-            }
+    /// Runs the `staged` jobs on copies, and commits the result.
+    async fn compute(&self, hold: Hold, staged: &[usize], commands: Vec<CrossShardCommand>) -> Result<(), ExecError> {
+        let Executor { context, proto, caller, .. } = self.unit.executor;
+        context.counts.count(Counter::WayComputedPipeline);
+        let mut replies =
+            replies_of(context.compute_from(Search::under(hold), commands, &mut None, *proto, caller.clone()).await)?.into_iter();
+        staged.iter().for_each(|number| self.unit.jobs[*number].answer(&mut replies));
+        Ok(())
+    }
+
+    /// Commits the `staged` jobs as they are.
+    async fn commit(&self, hold: Hold, staged: &[usize], commands: Vec<Routed>) -> Result<(), ExecError> {
+        let (Unit { executor, jobs, .. }, begun) = (&self.unit, Instant::now());
+        let Some(Executed::Replies(replies)) = hold.exec(commands, None, executor.proto, None).await? else {
+            return Err(ExecError::LockWait);
         };
+        let mut replies = replies.into_iter();
         // The coordinator has counted one transaction.
         let counted = staged.iter().find(|number| matches!(jobs[**number].profile.span, Span::Transaction(_)));
         for number in staged {
             let (job, mut gathered) = (&jobs[*number], self.gathered[*number].borrow_mut());
             let count = job.call.as_ref().map_or(gathered.missing, |call| call.link.commands().len());
-            gathered.replies = replies.by_ref().take(count).collect();
+            (gathered.replies, gathered.missing) = (replies.by_ref().take(count).collect(), 0);
             match job.call.as_ref().map(|call| call.read(executor, &gathered.replies, begun)) {
                 Some(Ok((reply, messages))) => (gathered.replies, gathered.messages) = (vec![reply], messages),
                 Some(Err(strayed)) => gathered.strayed = Some(*strayed),
@@ -228,6 +243,8 @@ impl<'a> Group<'a> {
                     }
                     if ran.strayed.is_some() {
                         gather(&mut |gathered, _| gathered.strayed = ran.strayed.take());
+                        // The jobs behind it wait again.
+                        return;
                     }
                 }
                 // The server may refuse one link only, or only the MULTI around them.
@@ -254,11 +271,15 @@ impl<'a> Group<'a> {
         let mut gathered = Vec::from_iter(self.gathered.iter().map(RefCell::take));
         let messages = gathered.iter_mut().flat_map(|gathered| gathered.messages.drain(..)).collect();
         executor.context.pass_on(messages, executor.caller.as_deref()).await;
-        for (job, Gathered { replies, strayed, .. }) in jobs.iter().zip(gathered).filter(|(job, _)| job.stage.get() == Stage::Running) {
+        for (job, Gathered { replies, strayed, missing, .. }) in
+            jobs.iter().zip(gathered).filter(|(job, _)| job.stage.get() == Stage::Running)
+        {
             match strayed {
-                // The sandbox has stopped it although it kept to its keys, and later jobs have passed it.
+                // Its text has misled the plan, so later jobs with other keys have passed it. That happens once to a script.
                 Some((script, run)) => self.unit.deliver(job, Box::pin(executor.script_after(script, Some(run))).await),
-                None => job.answer(&mut replies.into_iter()),
+                None if missing == 0 => job.answer(&mut replies.into_iter()),
+                None if job.writes && missing < replies.len() => job.fail(&ExecError::OutcomeUnknown, &executor.context.upstreams),
+                None => {}
             }
         }
     }
@@ -267,22 +288,4 @@ impl<'a> Group<'a> {
 /// What a record keeps of `job`.
 fn staged_commands(job: &Job) -> Vec<Routed> {
     job.call.as_ref().map_or_else(|| job.commands().cloned().collect(), |call| call.by_text())
-}
-
-/// For each job, the number of one that stands for all that common keys connect with it.
-fn components(jobs: &[Rc<Job>]) -> Vec<usize> {
-    let (mut parents, mut users) = (Vec::from_iter(0..jobs.len()), HashMap::<u64, usize>::default());
-    let root = |parents: &[usize], mut at: usize| {
-        while parents[at] != at {
-            at = parents[at];
-        }
-        at
-    };
-    for (number, job) in jobs.iter().enumerate() {
-        for key in &job.profile.keys {
-            let (own, other) = (root(&parents, number), root(&parents, *users.entry(*key).or_insert(number)));
-            parents[own.max(other)] = own.min(other);
-        }
-    }
-    (0..jobs.len()).map(|number| root(&parents, number)).collect()
 }

@@ -22,6 +22,7 @@ use crate::session::split;
 use crate::session::wake::{Effect, Writer};
 use crate::session::window::Window;
 use crate::topology::SlotMap;
+use crate::txn::compute::CrossShardCommand;
 use crate::txn::{ExecError, part};
 use crate::upstream::Upstreams;
 
@@ -33,6 +34,8 @@ pub(in crate::session) struct Job {
     pub(super) call: Option<ScriptCall>,
     pub(super) profile: Profile,
     pub(super) writes: bool,
+    /// SCRIPT KILL has ended it, and with it the computation that it shared with others.
+    pub(super) was_killed: Rc<Cell<bool>>,
     pub(super) stage: Cell<Stage>,
     /// The [placement](crate::topology::Moves::placement) by which it was routed.
     pub(super) placement: u64,
@@ -80,31 +83,42 @@ impl Job {
             [Element::Single(plain)] if call.is_none() && !is_exec => Class::of(plain.spec, writes),
             _ => Class::ATOMIC,
         };
-        let publishes = match (&call, &elements[..]) {
-            (Some(call), _) => call.publishes,
+        let (publishes, is_confined, may_copy) = match (&call, &elements[..]) {
+            (Some(call), _) => (call.publishes, call.is_confined, call.may_copy),
             (None, [Element::CrossShardCommand(script)]) if script.is_script() => {
-                may_publish(&context.known_text(script.spec, &script.request)?.1, &script.request)
+                let (digest, text) = context.known_text(script.spec, &script.request)?;
+                let (publishes, is_simple) =
+                    (may_publish(&text, &script.request), context.scripts.chained(&digest, &text, &text).is_simple);
+                (publishes, is_simple && !publishes, true)
             }
-            (None, _) => span == Span::Published,
+            (None, _) => (span == Span::Published, true, requests().all(|(spec, _)| !tells_of_server(spec))),
         };
-        let profile = Profile {
-            class,
-            keys,
-            span,
-            publishes,
-            is_confined: !matches!(span, Span::Computed(_) | Span::Serving(_)) && call.as_ref().is_none_or(|call| call.is_confined),
-            may_copy: !matches!(span, Span::Serving(_))
-                && call.as_ref().is_none_or(ScriptCall::may_copy)
-                && requests().all(|(spec, _)| !tells_of_server(spec)),
-        };
+        let profile = Profile { class, keys, span, publishes, is_confined: is_confined && !matches!(span, Span::Serving(_)), may_copy };
         let (stage, placement, weight) = (Cell::new(Stage::Waiting), context.barrier.placement(), bytes + (count + 1) * KEY_BYTES);
         let (ticket, window, proto) = (window.next(), Rc::clone(window), executor.proto);
-        Some(Self { elements, is_exec, call, profile, writes, stage, placement, weight, ticket, window, proto })
+        Some(Self { elements, is_exec, call, profile, writes, was_killed: Rc::default(), stage, placement, weight, ticket, window, proto })
     }
 
     /// Whether it is a script that may publish.
     pub(in crate::session) fn is_publishing_script(&self) -> bool {
         self.profile.publishes && self.profile.class == Class::ATOMIC
+    }
+
+    /// Whether a snapshot can answer it.
+    pub(super) fn is_plain_read(&self) -> bool {
+        !self.writes && self.call.is_none() && !self.is_computed()
+    }
+
+    pub(super) fn is_computed(&self) -> bool {
+        matches!(self.profile.span, Span::Computed(_))
+    }
+
+    /// Its commands for a computation on copies.
+    pub(super) fn spread(&self) -> impl Iterator<Item = CrossShardCommand> {
+        self.elements.iter().flat_map(Element::spread).map(|mut command| {
+            command.was_killed = Some(Rc::clone(&self.was_killed));
+            command
+        })
     }
 
     /// Its commands for participants.
@@ -183,8 +197,11 @@ fn span(executor: &Executor, elements: &[Element], is_exec: bool) -> Option<Span
         }
         [Element::Split(plan)] => match context.multi_key(plan.commands.first()?.spec) {
             MultiKey::Reject => return None,
-            MultiKey::Split if !commands().any(|part| context.serves(part)) => return Some(Span::Scattered),
-            MultiKey::Split | MultiKey::Atomic => {}
+            MultiKey::Split => {
+                let fits = |one: &Routed| !context.serves(one) && (!one.writes() || part::reply_survives_lua(one, executor.proto));
+                return commands().all(fits).then_some(Span::Scattered);
+            }
+            MultiKey::Atomic => {}
         },
         _ => {}
     }
@@ -206,7 +223,7 @@ fn span(executor: &Executor, elements: &[Element], is_exec: bool) -> Option<Span
 /// Whether a command may tell a copy from the key itself, or has a cheaper way over shards than copies.
 fn tells_of_server(spec: &CommandSpec) -> bool {
     matches!(spec.handling, Handling::Learnt(_) | Handling::Move)
-        || matches!(spec.name, "dump" | "touch" | "msetnx" | "xread" | "xreadgroup" | "sort" | "sort_ro")
+        || matches!(spec.name, "dump" | "touch" | "msetnx" | "xread" | "xreadgroup" | "sort" | "sort_ro" | "hkeys" | "hvals")
         || spec.name.ends_with("scan")
         || spec.name.contains('|')
 }

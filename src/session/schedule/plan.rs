@@ -2,6 +2,7 @@
 //!
 //! Order is free where requests wait for each other, or travel together. Locks are taken only where that would cost more round trips.
 
+use foldhash::HashMap;
 use smallvec::SmallVec;
 
 use crate::config::PipelineOrder;
@@ -20,6 +21,13 @@ pub(super) struct Profile {
     pub(super) is_confined: bool,
     /// It does the same on copies of its keys.
     pub(super) may_copy: bool,
+}
+
+impl Profile {
+    /// Whether both can be in one unit. A script that has to find its keys would make all others of its computation run again.
+    fn goes_with(&self, other: &Self) -> bool {
+        self.span == other.span && (!matches!(self.span, Span::Computed(_)) || self.is_confined && other.is_confined)
+    }
 }
 
 /// Where and how a request runs. Requests of an equal span can travel together, and no shard can fail for one that the others do not need.
@@ -73,8 +81,6 @@ pub(super) enum Round {
     Free(Vec<Vec<usize>>),
     /// A group that holds all of its keys before any request runs.
     Held(Vec<usize>),
-    /// A group that runs as one computation on copies.
-    Computed(Vec<usize>),
 }
 
 /// The settings that a plan follows.
@@ -116,33 +122,34 @@ impl Planner {
         let mut has_message = false;
         let fits = |request: &&Waiting<'_>| {
             has_message |= is_message(request);
-            is_message(request) || !(has_message && request.profile.publishes) && may_lock(request.number)
+            is_message(request) || !(has_message && request.profile.publishes) && request.profile.is_confined && may_lock(request.number)
         };
-        let group = Vec::from_iter(requests.iter().take_while(fits).filter(|request| !is_message(request)).take(self.group_max).copied());
-        let copied = prefix(&group, |profile| profile.may_copy);
-        if copied.iter().any(|request| !request.profile.is_confined) && exceeds(copied, COMPUTED_TRIPS, |rest| self.in_place(rest)) {
-            return Round::Computed(numbers(copied));
+        let mut group =
+            Vec::from_iter(requests.iter().take_while(fits).filter(|request| !is_message(request)).take(self.group_max).copied());
+        let is_computed = |request: &Waiting<'_>| matches!(request.profile.span, Span::Computed(_));
+        if let Some(computed) = group.iter().position(is_computed) {
+            let (_, staged) = components(&Vec::from_iter(group.iter().map(|request| request.profile)));
+            let unfit = group.iter().zip(staged).position(|(request, is_staged)| is_staged && !request.profile.may_copy);
+            group.truncate(unfit.map_or(usize::MAX, |unfit| unfit.max(computed)));
         }
-        self.held(&group).map_or(Round::Free(units), Round::Held)
+        match self.exceeds(&group, if group.iter().any(is_computed) { COMPUTED_TRIPS } else { HELD_TRIPS }) {
+            true => Round::Held(group.iter().map(|request| request.number).collect()),
+            false => Round::Free(units),
+        }
     }
 
-    /// The first of `requests`, if holding their keys saves round trips.
-    fn held(self, requests: &[Waiting<'_>]) -> Option<Vec<usize>> {
-        let group = prefix(requests, |profile| profile.is_confined);
-        exceeds(group, HELD_TRIPS, |rest| self.free(rest)).then(|| numbers(group))
-    }
-
-    /// Which of `requests` the next round finishes if no group runs on copies, and its round trips.
-    fn in_place(self, requests: &[Waiting<'_>]) -> (Vec<usize>, usize) {
-        self.held(requests).map_or_else(|| self.free(requests), |group| (group, HELD_TRIPS + 1))
-    }
-
-    /// The same without any group.
-    fn free(self, requests: &[Waiting<'_>]) -> (Vec<usize>, usize) {
-        let done = self.units(requests).concat();
-        let trips =
-            requests.iter().filter(|request| done.contains(&request.number)).map(|request| request.profile.span.round_trips()).max();
-        (done, trips.unwrap_or(1))
+    /// Whether `requests` take more round trips than `limit` without a group.
+    fn exceeds(self, requests: &[Waiting<'_>], limit: usize) -> bool {
+        let (mut rest, mut sum) = (requests.to_vec(), 0);
+        while !rest.is_empty() && sum <= limit {
+            let next = self.units(&rest).concat();
+            sum += rest
+                .extract_if(.., |request| next.contains(&request.number))
+                .map(|request| request.profile.span.round_trips())
+                .max()
+                .unwrap_or(1);
+        }
+        sum > limit
     }
 
     /// The units that can begin now. A request can if all that it must follow is in its own unit.
@@ -156,11 +163,11 @@ impl Planner {
             };
             let followed = requests.iter().zip(&unit_of).rev().filter(|(earlier, _)| self.follows(earlier.profile, profile));
             let mut joined =
-                followed.map(|(earlier, unit)| unit.filter(|unit| earlier.profile.span == profile.span && units[*unit].len() < size_max));
+                followed.map(|(earlier, unit)| unit.filter(|unit| earlier.profile.goes_with(profile) && units[*unit].len() < size_max));
             let unit = match (!is_running).then(|| joined.next()) {
                 // One request over shards costs about as much as many. At one participant, they share a connection anyway.
                 Some(None) if profile.span.place().is_none() => {
-                    let alike = requests.iter().zip(&unit_of).rev().filter(|(earlier, _)| earlier.profile.span == profile.span);
+                    let alike = requests.iter().zip(&unit_of).rev().filter(|(earlier, _)| earlier.profile.goes_with(profile));
                     alike.filter_map(|(_, unit)| *unit).find(|unit| units[*unit].len() < size_max).or(Some(units.len()))
                 }
                 Some(None) => Some(units.len()),
@@ -179,30 +186,34 @@ impl Planner {
     }
 }
 
-/// Whether `requests` take more round trips than `limit` in the rounds that `round` chooses.
-fn exceeds(requests: &[Waiting<'_>], limit: usize, round: impl Fn(&[Waiting<'_>]) -> (Vec<usize>, usize)) -> bool {
-    let (mut rest, mut sum) = (requests.to_vec(), 0);
-    while !rest.is_empty() && sum <= limit {
-        let (done, trips) = round(&rest);
-        rest.retain(|request| !done.contains(&request.number));
-        sum += trips;
+/// For each request of a group, the number of one that stands for all that common keys connect with it. Also whether it is *staged*:
+/// one of these needs a transaction.
+pub(super) fn components(group: &[&Profile]) -> (Vec<usize>, Vec<bool>) {
+    let (mut parents, mut users) = (Vec::from_iter(0..group.len()), HashMap::<u64, usize>::default());
+    let root = |parents: &[usize], mut at: usize| {
+        while parents[at] != at {
+            at = parents[at];
+        }
+        at
+    };
+    for (number, profile) in group.iter().enumerate() {
+        for key in &profile.keys {
+            let (own, other) = (root(&parents, number), root(&parents, *users.entry(*key).or_insert(number)));
+            parents[own.max(other)] = own.min(other);
+        }
     }
-    sum > limit
-}
-
-fn prefix<'r, 'a>(requests: &'r [Waiting<'a>], fits: fn(&Profile) -> bool) -> &'r [Waiting<'a>] {
-    &requests[..requests.iter().take_while(|request| fits(request.profile)).count()]
-}
-
-fn numbers(requests: &[Waiting<'_>]) -> Vec<usize> {
-    requests.iter().map(|request| request.number).collect()
+    let (roots, mut is_staged) = (Vec::from_iter((0..group.len()).map(|number| root(&parents, number))), vec![false; group.len()]);
+    for (profile, root) in group.iter().zip(&roots) {
+        is_staged[*root] |= matches!(profile.span, Span::Native(_) | Span::Transaction(_) | Span::Computed(_));
+    }
+    roots.iter().map(|root| (*root, is_staged[*root])).unzip()
 }
 
 /// A held group takes its locks, runs, and releases them.
 const HELD_TRIPS: usize = 3;
 
-/// Copies cost the shards most, so they must save more than their own five round trips.
-const COMPUTED_TRIPS: usize = 9;
+/// The same with a computation in between.
+const COMPUTED_TRIPS: usize = 7;
 
 #[cfg(test)]
 mod tests {
@@ -223,7 +234,7 @@ mod tests {
                 _ => (Class::MESSAGE, Span::Published),
             };
             let keys = (kind != b'M').then_some(u64::from(key)).into_iter().collect();
-            Profile { class, keys, span, publishes: kind == b'M', is_confined: kind != b'C', may_copy: true }
+            Profile { class, keys, span, publishes: kind == b'M', is_confined: true, may_copy: kind != b'R' }
         };
         let profiles = Vec::from_iter(words.split(' ').map(profile));
         let requests = Vec::from_iter(profiles.iter().enumerate().map(|(number, profile)| Waiting { number, profile, is_running: false }));
@@ -242,7 +253,8 @@ mod tests {
             (PipelineOrder::Transactions, "W1a P0q W2b P0q W1c M0- P0q", free(&[&[0, 4], &[2]])),
             (PipelineOrder::Transactions, "S0a S1b M0- S2c S0d", Round::Held(vec![0, 1, 3, 4])),
             (PipelineOrder::Transactions, "M0- S0a S1b S2c S0d", free(&[&[0]])),
-            (PipelineOrder::Transactions, "C0a S1b C1c", Round::Computed(vec![0, 1, 2])),
+            (PipelineOrder::Transactions, "C0a S1b C1c", Round::Held(vec![0, 1, 2])),
+            (PipelineOrder::Transactions, "C0a C1b R0c R0a", Round::Held(vec![0, 1, 2])),
             (PipelineOrder::All, "W0a R1b W2c R0d", Round::Held(vec![0, 1, 2, 3])),
             (PipelineOrder::None, "C0a C1b C0c", free(&[&[0, 2], &[1]])),
             (PipelineOrder::None, "S0a S1b S0c R0a M0- C0b", free(&[&[0, 3], &[1], &[2], &[4]])),

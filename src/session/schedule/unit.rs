@@ -13,7 +13,6 @@ use crate::metrics::Counter;
 use crate::resp::error_reply;
 use crate::session::executor::Executor;
 use crate::session::paused::or_detour;
-use crate::session::queue::Element;
 use crate::session::rescue;
 use crate::session::script::call::{Chained, Ran};
 use crate::txn::chain::{self, Form, Link};
@@ -83,10 +82,9 @@ impl<'a> Unit<'a> {
         }
     }
 
-    /// Runs any jobs as one computation on copies.
-    pub(super) async fn compute(&self) {
+    async fn compute(&self) {
         let Executor { context, proto, caller, .. } = self.executor;
-        let commands = self.jobs.iter().flat_map(|job| &job.elements).flat_map(Element::spread).collect();
+        let commands = self.jobs.iter().flat_map(|job| job.spread()).collect();
         self.conclude(replies_of(context.compute(commands, &mut None, *proto, caller.clone()).await));
     }
 
@@ -149,7 +147,7 @@ impl<'a> Unit<'a> {
         let is_ill = |job: &Job| is_outage && job.places().any(|place| !context.engine.shards.is_well(place.shard));
         let is_final = may_be_applied(error) || jobs.len() == 1 && (!self.share.was_refused() || jobs[0].profile.span == Span::Scattered);
         for job in jobs {
-            if is_final || is_ill(job) {
+            if is_final || is_ill(job) || job.was_killed.get() {
                 job.fail(error, &context.upstreams);
             } else {
                 job.stage.set(Stage::Apart);
@@ -181,7 +179,7 @@ pub(super) fn counter(job: &Job) -> Option<Counter> {
     }
 }
 
-fn replies_of(executed: Result<Executed, ExecError>) -> Result<Vec<Bytes>, ExecError> {
+pub(super) fn replies_of(executed: Result<Executed, ExecError>) -> Result<Vec<Bytes>, ExecError> {
     match executed? {
         Executed::Replies(replies) => Ok(replies),
         // Nothing is watched.

@@ -33,6 +33,8 @@ pub(in crate::session) struct ScriptCall {
     /// It will keep to its keys and their groups.
     pub(in crate::session) is_confined: bool,
     pub(in crate::session) publishes: bool,
+    /// It can share a computation with others, and its keys are not known to be too large for that.
+    pub(in crate::session) may_copy: bool,
 }
 
 /// The reply of a run that the sandbox has stopped and undone, and the token of that run.
@@ -86,16 +88,12 @@ impl ScriptCall {
         };
         let (name, text) = sandbox.as_ref().map_or((&digest[..], &source), |(held, _)| (held.digest().as_bytes(), held.text()));
         let (chained, text) = (context.scripts.chained(name, text, &source), text.clone());
-        let is_confined =
-            sandbox.is_none() || chained.origins.as_ref().is_some_and(|all| all.iter().all(|one| context.covers(routed, *one)));
+        let is_covered = || chained.origins.as_ref().is_some_and(|all| all.iter().all(|one| context.covers(routed, *one)));
+        let is_confined = sandbox.as_ref().is_none_or(|(held, _)| !held.has_strayed() && is_covered());
         let publishes = notes.is_some() && may_publish(&source, request);
+        let may_copy = chained.is_simple && !publishes && sandbox.as_ref().is_none_or(|(held, _)| !held.is_trusted(false));
         let link = Link::of_script(Arc::clone(&chained.guarded), call, notes, routed.writes() && !pause::says_no_writes(&source));
-        Some(Self { routed: routed.clone(), digest, text, sandbox, link, is_confined, publishes })
-    }
-
-    /// Whether its keys are not known to be too large to copy for each call.
-    pub(in crate::session) fn may_copy(&self) -> bool {
-        self.sandbox.as_ref().is_none_or(|(held, _)| !held.is_trusted(false))
+        Some(Self { routed: routed.clone(), digest, text, sandbox, link, is_confined, publishes, may_copy })
     }
 
     /// The commands of its link for a record, from which any proxy can run them on any server.
@@ -174,7 +172,12 @@ impl Executor {
             let (replies, messages) = match link {
                 Chained::Commands(_) => (replies, Vec::new()),
                 Chained::Script(call) => match call.read(self, &replies, begun) {
-                    Ok((reply, messages)) => (vec![reply], messages),
+                    Ok((reply, messages)) => {
+                        if let Some((held, token)) = &call.sandbox {
+                            context.clean_up_after(&call.routed, held, *token, &reply).await;
+                        }
+                        (vec![reply], messages)
+                    }
                     // It has passed no baton, so only reads have run behind it.
                     Err(strayed) => return Ok(Ran { strayed: Some(*strayed), ..ran }),
                 },

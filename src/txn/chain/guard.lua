@@ -5,6 +5,7 @@
 -- - `db`: the baton's database, if the script may select another one.
 -- - `token`: the answer if the script does not run.
 -- MONITOR hides calls that are spelt like these.
+-- luacheck: globals KEYS
 return (function(script)
   local call, last = redis.pcall, #KEYS
   -- A call without keys only brings the text.

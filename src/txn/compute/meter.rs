@@ -13,6 +13,10 @@ pub(super) fn metered(code: &[u8]) -> Vec<u8> {
     // What follows the end of each open parenthesis.
     let (mut ends, mut last) = (Vec::new(), &b""[..]);
     for token in tokens(code) {
+        // Under another name, its calls could not be found.
+        if last == b"rep" && !is_blank(token) && !matches!(token, b"(" | b"=") {
+            wrap_rep(&mut out);
+        }
         out.extend_from_slice(token);
         match token {
             b"function" => is_in_head = true,
@@ -29,6 +33,14 @@ pub(super) fn metered(code: &[u8]) -> Vec<u8> {
         last = if is_blank(token) { last } else { token };
     }
     out
+}
+
+/// If `code` ends with `string.rep`, puts a function in its place that checks the arguments.
+fn wrap_rep(code: &mut Vec<u8>) {
+    let end = code.trim_ascii_end().len();
+    if let Some([.., b' ' | b'=' | b'(' | b'{' | b',']) = code[..end].strip_suffix(b"string.rep") {
+        code.splice(end - "string.rep".len()..end, *b"(function(...) return string.rep(_weft_rep(...)) end)");
+    }
 }
 
 const STEP: &str = " _weft_step();";

@@ -26,6 +26,8 @@ pub struct Search {
     guessed: Option<Guessed>,
     /// The locks of the last round.
     pub(super) hold: Option<Hold>,
+    /// The commands have their place in an order by these locks, and must not run under later ones.
+    pub(super) is_bound: bool,
     pub(super) wants: Wants,
     /// How often the commands have run.
     pub runs: u64,
@@ -53,6 +55,11 @@ struct Guessed {
 type Change = (Option<Image>, Option<i64>, Option<Option<Image>>);
 
 impl Search {
+    /// For commands that run under `hold`, or not at all.
+    pub fn under(hold: Hold) -> Self {
+        Self { hold: Some(hold), is_bound: true, ..Self::default() }
+    }
+
     /// Releases the locks of the last round.
     pub async fn release(&mut self) {
         if let Some(hold) = self.hold.take() {
@@ -62,7 +69,7 @@ impl Search {
 
     /// Whether even commands that only read take locks now. Values that change between snapshots may lead each run to other keys.
     pub(super) fn needs_locks(&self) -> bool {
-        self.runs >= 2 || self.hold.is_some()
+        self.runs >= 2 || self.is_bound || self.hold.is_some()
     }
 
     /// The result of the last run, if it has seen just what `items` hold.

@@ -164,6 +164,11 @@ impl SandboxedScript {
         self.has_just_roamed.store(conduct == Conduct::Roamed, Ordering::Relaxed);
     }
 
+    /// Whether any of its calls has needed more than its keys and their groups.
+    pub fn has_strayed(&self) -> bool {
+        self.conduct.load(Ordering::Relaxed) >= Conduct::Strayed as u8
+    }
+
     /// Whether its last call has needed copies. A run where its keys are would then probably be undone.
     pub fn has_just_roamed(&self) -> bool {
         self.has_just_roamed.load(Ordering::Relaxed)
@@ -275,6 +280,12 @@ impl Setting {
         [&self.own[..], format!("n:{:016x}", self.token.0).as_bytes()].concat().into()
     }
 
+    /// Deletes the first values that the undo log has set aside. A script that ends with an error leaves them until they expire.
+    pub fn drop_spares(&self) -> Request {
+        let names = (0..16).map(|number| [&self.copies()[..], number.to_string().as_bytes()].concat());
+        Request::new(&Vec::from_iter([b"UNLINK".to_vec()].into_iter().chain(names)))
+    }
+
     /// The prefix of the copies' names.
     pub(super) fn copies(&self) -> Bytes {
         [&self.own[..], format!("c:{:016x}:", self.token.0).as_bytes()].concat().into()
@@ -373,12 +384,15 @@ pub(super) fn in_its_words(error: &Bytes, source: &Source, is_checked: bool) -> 
 /// The error that ends the whole transaction, with nothing of `commands` applied. There is one if a reply is a refusal with `token`, or
 /// says that a user has killed the script. A killed script must not start again, whatever has happened to its keys.
 pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], token: Token) -> Option<ExecError> {
-    commands.iter().zip(replies).filter(|(command, _)| command.is_script()).find_map(|(_, reply)| {
+    commands.iter().zip(replies).filter(|(command, _)| command.is_script()).find_map(|(command, reply)| {
         let text = |error: &[u8]| String::from_utf8_lossy(&error[1..]).trim_end().to_owned();
         match token.refusal(reply) {
             Some(Refusal { error, .. }) => Some(ExecError::Rejected(text(&error))),
             None if reply.first() != Some(&b'-') => None,
-            None => memmem::find(reply, error_reply::SCRIPT_KILLED).map(|_| ExecError::Rejected(text(reply))),
+            None => memmem::find(reply, error_reply::SCRIPT_KILLED).map(|_| {
+                command.was_killed.iter().for_each(|was_killed| was_killed.set(true));
+                ExecError::Rejected(text(reply))
+            }),
         }
     })
 }

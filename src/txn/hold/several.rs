@@ -8,10 +8,9 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
 
 use super::Hold;
-use crate::resp::Proto;
-use crate::route::{Place, Routed};
+use crate::route::Place;
 use crate::txn::coordinator::BRIEFLY;
-use crate::txn::protocol::TxnId;
+use crate::txn::protocol::{KeyLock, TxnId};
 use crate::txn::shards::health::Need;
 use crate::txn::wait::Waits;
 
@@ -21,19 +20,13 @@ impl Hold {
         self.terms.tid
     }
 
-    /// One hold for each of the `sets` of commands, which have no key in common. `None` if not all can be had soon. That also ends a
+    /// One hold for each of the `sets` of locks, which have no key in common. `None` if not all can be had soon. That also ends a
     /// deadlock with another client that wants several.
-    pub(in crate::txn) async fn of_each(waits: &Rc<Waits>, sets: &[Vec<&Routed>]) -> Option<Vec<Self>> {
+    pub(in crate::txn) async fn of_each(waits: &Rc<Waits>, sets: &[Vec<(Place, Vec<KeyLock>)>]) -> Option<Vec<Self>> {
         let (shards, mut deadline) = (&waits.shards, Instant::now() + waits.shards.config.lock_wait_timeout);
-        let places = sets.iter().flatten().map(|command| &command.place);
+        let places = sets.iter().flatten().map(|(place, _)| place);
         timeout_at(Instant::now() + shards.config.lease / 2, shards.admit(places, Need::Replies, &mut deadline)).await.ok()?.ok()?;
-        let take = async |index: usize| {
-            let mut places: BTreeMap<Place, Vec<&Routed>> = BTreeMap::new();
-            sets[index].iter().for_each(|command| places.entry(command.place).or_default().push(command));
-            let locks =
-                places.into_iter().map(|(place, all)| Some((place, shards.batch_of(place, all.into_iter(), &[], Proto::Resp2).ok()?.keys)));
-            Some((index, Self::of_locks(waits, locks.collect::<Option<_>>()?, deadline).await.ok()?))
-        };
+        let take = async |index: usize| Some((index, Self::of_locks(waits, sets[index].clone(), deadline).await.ok()?));
         let (start, mut taking, mut holds) = (Instant::now(), (0..sets.len()).map(&take).collect::<FuturesUnordered<_>>(), BTreeMap::new());
         let mut end = start + shards.config.lease / 2;
         while let Some(taken) = timeout_at(end, taking.next()).await.ok()? {
