@@ -356,7 +356,7 @@ fn check_health(index: usize, context: &Context, now: Instant) {
     let (map, silent) = (context.upstreams.map(), context.topology.silent());
     // The lease says how long others may be kept waiting for a lock.
     context.upstreams.set_patience(context.config.transactions.lease / 2);
-    context.upstreams.distrust(|shard| silent.contains(&shard.address) || context.metrics.health(&shard.name) >= Health::Refused);
+    context.upstreams.distrust(|shard| silent.contains(&shard.address), |shard| context.metrics.health(&shard.name) >= Health::Refused);
     context.upstreams.check_timeouts(now);
     if index == 0 {
         // Without a client, nothing else would find out what ails a server that the control plane misses.

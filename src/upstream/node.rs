@@ -55,6 +55,8 @@ pub struct Node {
     closed: Cell<bool>,
     /// Its whole cluster has lost the keys, so it would not redirect anything.
     is_abandoned: Cell<bool>,
+    /// It leaves the control plane unanswered too.
+    pub(super) is_missed: Cell<bool>,
     failed_calls: Cell<u64>,
     leases: Arc<Semaphore>,
     /// Permits for connections on which clients WATCH keys. They are unlimited, as at a server itself, and separate from `leases`, so that
@@ -101,6 +103,7 @@ impl Node {
             complaints: Rc::default(),
             closed: Cell::new(false),
             is_abandoned: Cell::new(false),
+            is_missed: Cell::new(false),
             failed_calls: Cell::new(0),
             leases,
             watches: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),

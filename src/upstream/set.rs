@@ -185,9 +185,14 @@ impl Upstreams {
 
     /// Lets no transaction rely on earlier replies of a shard that `is_ill` for others. Must be called before each
     /// [`check_timeouts`](Self::check_timeouts), which notes the replies since the last one.
-    pub fn distrust(&self, is_ill: impl Fn(&Shard) -> bool) {
+    pub fn distrust(&self, is_missed: impl Fn(&Shard) -> bool, is_ill: impl Fn(&Shard) -> bool) {
         let (map, nodes) = (self.map.borrow(), self.primaries.borrow());
-        map.shards().iter().zip(&*nodes).filter(|(shard, _)| is_ill(shard)).for_each(|(_, node)| node.meter.breaker.distrust());
+        for (shard, node) in map.shards().iter().zip(&*nodes) {
+            node.is_missed.set(is_missed(shard));
+            if node.is_missed.get() || is_ill(shard) {
+                node.meter.breaker.distrust();
+            }
+        }
     }
 
     /// Closes the connections that have gone unused; see [`Node::close_idle`]. Tells the control plane which static shards clients
