@@ -112,7 +112,7 @@ use executor::Executor;
 use forward::WriteRuns;
 use forward::replica_reads::ReplicaReads;
 use monitor::Monitoring;
-use order::Class;
+use order::Lane;
 use placement::SessionState;
 use queue::Queue;
 use schedule::Schedule;
@@ -247,8 +247,7 @@ struct Session {
     /// The client has sent more behind the request that is being dispatched.
     is_followed: bool,
     order: PipelineOrder,
-    /// The classes of requests that may have to follow one in flight.
-    barred: Class,
+    lane: Lane,
     /// Writes that were dispatched but not sent yet.
     runs: WriteRuns,
     client: ClientState,
@@ -332,7 +331,7 @@ fn begin(
         weight: Weight::default(),
         watch_kept: Kept::new(&context.budget),
         order: context.config.pipeline_order,
-        barred: Class::empty(),
+        lane: Lane::EMPTY,
         schedule: None,
         is_followed: false,
         context,

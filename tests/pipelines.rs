@@ -1,7 +1,9 @@
 //! One connection with many requests in flight: they share their round trips, keep their order, and each has its own fate.
 
+use weft::txn::Script;
+
 use crate::admin::Administered;
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Weft, encode, eventually};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, encode, eventually};
 
 const COUNT: &str = "return(redis.call('INCR',KEYS[1]))";
 const TAGGED: &str = "return(redis.call('INCR',ARGV[1]..redis.call('INCR',KEYS[1])))";
@@ -213,6 +215,22 @@ fn a_shard_that_has_just_frozen_or_died_fails_no_request_of_another() {
         let reply = client.receive();
         assert!(if number % 3 == 2 { matches!(reply, Reply::Error(_)) } else { reply == Reply::Integer(2) }, "{number}: {reply:?}");
     }
+}
+
+#[test]
+fn a_release_that_a_shard_leaves_unanswered_holds_up_no_later_request() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let proxy = FaultProxy::start(shards.servers()[2].address());
+    let weft = setup(&shards, "transactions").through(&proxy, &shards.servers()[2]).set("upstream.reply_timeout_ms", 60_000).start();
+    let (mut client, keys) = (weft.client(), keys(&shards, "k", 12));
+    // The shard has the script before one of its connections stalls.
+    (0..2).for_each(|_| client.must_nil(&format!("EVAL_RO {READ} 1 {}", keys[2])));
+    proxy.set(Way::Requests, format!("EVALSHA\r\n$40\r\n{}", Script::Unlock.sha1()), Fault::Hold);
+    // A slow group may give up and release its keys first. Shared locks that stay do not stop the same reads then.
+    let requests = keys.iter().map(|key| if shards.shard_of(key) == 2 { format!("EVAL_RO {READ} 1 {key}") } else { format!("INCR {key}") });
+    assert_eq!(pipeline(&mut client, requests)[9..], [Reply::Integer(1), Reply::Integer(1), Reply::Nil]);
+    proxy.must_spring();
+    client.must_int(&["INCR", &keys[0]], 2);
 }
 
 #[test]

@@ -103,7 +103,7 @@ impl Session {
             (Some(Path::Batched), Some(batcher), _) => {
                 self.send_batched(&batcher, routed, if write { RequestClass::Batched } else { RequestClass::BatchedRead })
             }
-            (Some(Path::Scripted), ..) => self.join_run(routed, in_flight.writes),
+            (Some(Path::Scripted), ..) => self.join_run(routed, write, in_flight.writes),
             (Some(Path::Native | Path::Batched), ..) => self.submit(routed.into()),
             (Some(path), _, conn) => {
                 let read = if path.is_tracked() { RequestClass::TrackedRead } else { RequestClass::Read };
@@ -180,10 +180,10 @@ impl Session {
 
     /// Adds a command to the run for its participant. There can only be one already if the command `follows_writes`.
     #[inline(always)]
-    fn join_run(&mut self, routed: Routed, follows_writes: bool) -> Step {
+    fn join_run(&mut self, routed: Routed, writes: bool, follows_writes: bool) -> Step {
         let place = routed.place;
         let open = if follows_writes { self.runs.0.iter().rposition(|run| run.place == place) } else { None };
-        let class = if routed.writes() { RequestClass::Write } else { RequestClass::RunRead };
+        let class = if writes { RequestClass::Write } else { RequestClass::RunRead };
         let ticket = self.window.push(Shape::Command(Path::Scripted), place, class, routed.request.clone());
         if !self.context.slow_log.is_quick([&routed]) {
             self.window.time(ticket, Instant::now());
@@ -226,7 +226,7 @@ impl Session {
     /// Sends `commands` to `place` as one run. `members` of the window get the replies: one each, or one all of them.
     pub(super) fn send_run(&mut self, place: Place, members: &[u64], commands: &[Routed]) {
         let (map, proto) = (self.context.upstreams.map(), self.client.proto());
-        let Some(node) = self.context.upstreams.primary(place.shard) else {
+        let Some(conn) = self.context.upstreams.with_primary(place.shard, |node| node.shared(place.db, proto)) else {
             return members.iter().for_each(|member| self.window.failed(*member, UpstreamError::NotSent));
         };
         if !self.context.engine.shards.abilities().allow_undeclared_slots() {
@@ -234,7 +234,7 @@ impl Session {
             return members.iter().for_each(|member| self.window.gated(*member));
         }
         assert!(members.len() == 1 || members.len() == commands.len(), "a run has one member, or one for each command");
-        let (conn, sink): (_, Rc<dyn ReplySink>) = (node.shared(place.db, proto), Rc::<Window>::clone(&self.window));
+        let sink: Rc<dyn ReplySink> = Rc::<Window>::clone(&self.window);
         let tickets = members.iter().cycle().zip(commands).map(|(ticket, command)| (*ticket, runs::coding(command, proto)));
         conn.send_run(runs::script(proto), &sink, tickets, |out| runs::write(out, map.affinity(), commands, proto));
         self.note_sent(&conn);

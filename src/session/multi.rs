@@ -112,7 +112,7 @@ impl Session {
             }
         }
         self.client.profile.queued = None;
-        self.barred = Class::ATOMIC.followers(self.order);
+        self.lane.enter(Class::ATOMIC, self.order);
         self.leave_replicas();
         true
     }

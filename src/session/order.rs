@@ -49,6 +49,36 @@ impl Class {
     }
 }
 
+/// What the fast path may send without waiting, by the classes of what it has sent since it was last empty.
+#[derive(Clone, Copy)]
+pub(super) struct Lane {
+    barred: Class,
+    /// The classes that it has sent, and that are not barred. Another such request changes nothing.
+    open: Class,
+}
+
+impl Lane {
+    pub(super) const EMPTY: Self = Self { barred: Class::empty(), open: Class::empty() };
+    pub(super) const CLOSED: Self = Self { barred: Class::all(), open: Class::empty() };
+
+    #[inline(always)]
+    pub(super) fn is_open_to(self, class: Class) -> bool {
+        self.open.intersects(class)
+    }
+
+    pub(super) fn bars(self, class: Class) -> bool {
+        self.barred.intersects(class)
+    }
+
+    /// Notes a request of `class`. Returns whether it may be sent.
+    pub(super) fn enter(&mut self, class: Class, order: PipelineOrder) -> bool {
+        let may = !self.bars(class);
+        self.barred |= class.followers(order);
+        self.open = (self.open | class) - self.barred;
+        may
+    }
+}
+
 /// Whether the write `name` can create a list or a sorted set, or give a stream's readers more to read.
 fn may_create_queue(name: &str) -> bool {
     matches!(name, "lpush" | "rpush" | "zadd" | "xadd" | "zincrby" | "geoadd" | "lmove" | "rpoplpush" | "xgroup|setid")

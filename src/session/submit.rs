@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use super::dispatch::Step;
-use super::order::Class;
+use super::order::{Class, Lane};
 use super::queue::Element;
 use super::schedule::{Job, Schedule};
 use super::window::{Room, Sent};
@@ -17,22 +17,23 @@ impl Session {
     /// Hot: whether the fast path may send a request of `class` now. If so, this notes what will have to follow it.
     #[inline(always)]
     pub(super) fn may_pass(&mut self, class: Class) -> bool {
-        let may = !self.barred.contains(class) || self.unbar();
-        self.barred |= class.followers(self.order);
-        may
+        self.lane.is_open_to(class) || self.opens_to(class)
+    }
+
+    #[inline(never)]
+    fn opens_to(&mut self, class: Class) -> bool {
+        if self.lane.bars(class) && self.has_drained() {
+            self.lane = Lane::EMPTY;
+        }
+        self.lane.enter(class, self.order)
     }
 
     /// Whether all requests have ended that others had to follow.
-    #[inline(never)]
-    fn unbar(&mut self) -> bool {
+    fn has_drained(&self) -> bool {
         // With `all`, the rest of a pipeline would wait a round trip for its first request.
         let has_ended =
             if self.order == PipelineOrder::All { self.window.is_settled() && !self.is_followed } else { !self.window.has_writes() };
-        let is_clear = has_ended && self.schedule.is_none();
-        if is_clear {
-            self.barred = Class::empty();
-        }
-        is_clear
+        has_ended && self.schedule.is_none()
     }
 
     /// Like [`submit`](Self::submit), for a request of `class` that may not [pass](Self::may_pass).
@@ -65,7 +66,7 @@ impl Session {
         let sent = self.leave_multi().map_or(Sent::Command(pending.request), Sent::Transaction);
         self.window.push_scheduled(sent);
         self.schedule.get_or_insert_with(|| Box::new(Schedule::new(Rc::clone(&self.window), Rc::clone(&self.claim)))).push(job);
-        self.barred = Class::all();
+        self.lane = Lane::CLOSED;
         self.leave_replicas();
         Step::Sent
     }

@@ -9,14 +9,14 @@
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 /// A free port of the loopback address, different at each call.
 pub(crate) fn free_port() -> u16 {
     // Until its user listens there, another process that searches the same ports would find it free.
     static RECENT: Mutex<VecDeque<Reservation>> = Mutex::new(VecDeque::new());
-    let ((port, reservation), mut recent) = (reserved_port(), RECENT.lock().unwrap());
+    let ((port, reservation), mut recent) = (reserved_port(), RECENT.lock().unwrap_or_else(PoisonError::into_inner));
     recent.push_front(reservation);
     recent.truncate(64);
     port

@@ -11,10 +11,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
+use tokio::task::{spawn_local, yield_now};
 use tokio::time::timeout;
 
 use super::job::{Job, Stage, key_id};
@@ -102,7 +103,14 @@ impl<'a> Group<'a> {
         let sets = shards.values().map(|chains| chains.values().flat_map(|chain| &chain.links).flat_map(|one| one.link().commands()));
         let sets = Vec::from_iter(sets.map(Vec::from_iter).chain((!commands.is_empty()).then(|| commands.iter().collect())));
         self.find_popular_keys();
-        let Some(mut holds) = context.engine.hold_each(&sets, &computed).await else { return };
+        let begun = Instant::now();
+        let Some(mut holds) = context.engine.hold_each(&sets, &computed).await else {
+            // The locks that it has got are released first, or the next round would meet them.
+            return yield_now().await;
+        };
+        // The next round waits for a release, but not for a shard that has failed since its last reply.
+        let patience = 4 * begun.elapsed() + RELEASE_PATIENCE;
+        let release = |hold: Hold| timeout(patience, spawn_local(hold.release()));
         if !lock_time().is_zero() {
             context.contention.note_wait(Instant::now());
         }
@@ -125,7 +133,7 @@ impl<'a> Group<'a> {
             if !matches!(error, ExecError::LockWait) {
                 set_apart(jobs);
             }
-            return drop(join_all(holds.into_iter().map(Hold::release)).await);
+            return drop(join_all(holds.into_iter().map(release)).await);
         }
         let late = async {
             if early.is_err()
@@ -137,7 +145,7 @@ impl<'a> Group<'a> {
         };
         let shards = shards.values().zip(holds).map(async |(chains, hold)| {
             join_all(chains.values().map(|chain| self.run_chain(chain, hold.tid()))).await;
-            hold.release().await;
+            drop(release(hold).await);
         });
         join(late, join_all(shards)).await;
         self.publish().await;
@@ -177,7 +185,7 @@ impl<'a> Group<'a> {
             |command: &Routed| (Vec::from_iter(command.key_names().map(|name| key_id(&map, name))), context.engine.is_locked(command));
         let asked = Vec::from_iter(self.unit.jobs.iter().flat_map(|job| job.commands()).map(ask));
         // The group must not keep its locks for the answer of a silent shard.
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             for (keys, is_locked) in asked {
                 if is_locked.await {
                     context.contention.note_locked(&keys, Instant::now());
@@ -284,6 +292,8 @@ impl<'a> Group<'a> {
         }
     }
 }
+
+const RELEASE_PATIENCE: Duration = Duration::from_millis(50);
 
 /// What a record keeps of `job`.
 fn staged_commands(job: &Job) -> Vec<Routed> {
