@@ -213,6 +213,10 @@ fn a_sort_sees_one_moment_and_stores_one() {
                 });
             }
         });
+        // An MSET is answered before its commits have released its locks. A read waits for them.
+        for (n, key) in weights.iter().enumerate() {
+            client.must_bulk(&format!("GET {key}"), &(590 + ELEMENTS - n).to_string());
+        }
         let left: Vec<_> = shards.internal_keys().into_iter().filter(|(_, name)| name.contains("x:") || name.contains("s:")).collect();
         assert!(left.is_empty(), "{left:?}");
     }
