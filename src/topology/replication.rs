@@ -46,6 +46,8 @@ struct Known {
     servers: BTreeMap<NodeAddr, Server>,
     /// The last times in which a server may have acknowledged writes that its successor lacks.
     breaks: VecDeque<RangeInclusive<Instant>>,
+    /// The first report of each of the last histories. A server names only the one before its own.
+    lineage: VecDeque<Report>,
 }
 
 /// One primary.
@@ -163,12 +165,13 @@ impl Replication {
 
     /// Takes in what the primary at `address` has reported, unless a later report is known.
     pub fn observe(&self, address: &NodeAddr, report: &Report) {
-        let now = Instant::now();
+        let (now, mut is_first) = (Instant::now(), false);
         let broken = self.with(address, |server| {
             if server.heard.is_some_and(|heard| heard >= report.asked) {
                 return None;
             }
-            let is_other = server.history.as_ref().is_some_and(|history| *history != report.history);
+            is_first = server.history.as_ref() != Some(&report.history);
+            let is_other = is_first && server.history.is_some();
             let broken = server.doubtful(now).filter(|_| is_other);
             if is_other {
                 server.since = now;
@@ -179,7 +182,22 @@ impl Replication {
             server.replicas.observe(report, now);
             broken
         });
-        self.note_breaks(&mut self.lock(), broken.flatten());
+        let mut known = self.lock();
+        if is_first {
+            known.lineage.push_front(report.clone());
+            known.lineage.truncate(BREAKS_MAX);
+        }
+        self.note_breaks(&mut known, broken.flatten());
+    }
+
+    /// Each history that a server has a part of, and up to which offset, if it has `history` up to `reach`. The newest comes first.
+    pub fn ancestry(&self, history: &str, reach: u64) -> Vec<(String, u64)> {
+        let known = self.lock();
+        let before = |(history, reach): &(String, u64)| {
+            let first = known.lineage.iter().find(|first| first.history == *history)?;
+            Some((first.predecessor.clone()?, first.inherited.min(*reach)))
+        };
+        std::iter::successors(Some((history.to_owned(), reach)), before).take(BREAKS_MAX).collect()
     }
 
     /// Takes over the primaries of `map`.
@@ -271,6 +289,20 @@ mod tests {
         replication.observe(&address(name), &Report::read(&before, asked).unwrap());
         replication.observe(&address(name), &Report::read("role:master\r\nmaster_replid:y", Instant::now()).unwrap());
         replication.with(&address(name), |server| server.since).unwrap()
+    }
+
+    #[test]
+    fn a_history_is_followed_through_failovers_in_a_row() {
+        let shard = (Shard { name: "a".to_owned(), address: address("a"), replicas: vec![] }, vec![]);
+        let (replication, now) = (Replication::of(&SlotMap::new(Mode::Static, vec![shard])), Instant::now());
+        for (second, (history, predecessor, next)) in (0..).zip([("x", "0", -1), ("y", "x", 101), ("z", "y", 201)]) {
+            let info = format!("role:master\r\nmaster_replid:{history}\r\nmaster_replid2:{predecessor}\r\nsecond_repl_offset:{next}");
+            replication.observe(&address("a"), &Report::read(&info, now + Duration::from_secs(second)).unwrap());
+        }
+        let owned = |(history, reach): (&str, u64)| (history.to_owned(), reach);
+        assert_eq!(replication.ancestry("z", 300), [("z", 300), ("y", 200), ("x", 100)].map(owned));
+        assert_eq!(replication.ancestry("z", 150), [("z", 150), ("y", 150), ("x", 100)].map(owned));
+        assert_eq!(replication.ancestry("unseen", 300), [("unseen", 300)].map(owned));
     }
 
     #[test]

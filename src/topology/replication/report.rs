@@ -13,6 +13,8 @@ pub struct Report {
     pub(super) history: String,
     /// The replication ID of the run whose history it has taken over.
     pub(super) predecessor: Option<String>,
+    /// Up to which offset it has that history.
+    pub(super) inherited: u64,
     /// How many bytes it has written for replicas.
     pub offset: u64,
     /// The replicas that have got their first copy.
@@ -35,13 +37,15 @@ pub(super) struct Listed {
 impl Report {
     /// Reads the text of `INFO`; `None` unless it is a primary's.
     pub fn read(info: &str, asked: Instant) -> Option<Self> {
-        let mut report = Self { asked, history: String::new(), predecessor: None, offset: 0, online: Vec::new(), readers: Vec::new() };
+        let mut report =
+            Self { asked, history: String::new(), predecessor: None, inherited: 0, offset: 0, online: Vec::new(), readers: Vec::new() };
         let mut is_primary = false;
         for (name, value) in info.lines().filter_map(|line| line.split_once(':')) {
             match name {
                 "role" => is_primary = value != "slave",
                 "master_replid" => value.clone_into(&mut report.history),
                 "master_replid2" => report.predecessor = value.bytes().any(|digit| digit != b'0').then(|| value.to_owned()),
+                "second_repl_offset" => report.inherited = value.parse().map_or(0, |next: u64| next.saturating_sub(1)),
                 "master_repl_offset" => report.offset = value.parse().unwrap_or(0),
                 _ if name.starts_with("slave") && value.contains(",port=0,") => {
                     report.readers.extend(listed(value).map(|tool| tool.offset))

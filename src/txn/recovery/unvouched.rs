@@ -6,6 +6,7 @@
 //! | the new primary | has |
 //! |---|---|
 //! | continues the old history, as a promoted replica or from a snapshot | all before its `second_repl_offset` |
+//! | continues a history that this process has seen continue the old one | all before the lower of the two offsets |
 //! | is the same process, which takes a new ID for its first replica | all |
 //! | has restarted with an append-only file | all, because records stay for longer than that file is behind |
 //! | is any other | nothing that weft can prove |
@@ -56,17 +57,21 @@ struct Stretch {
 }
 
 /// What a primary's INFO says about the origin of its data.
-struct Origin(String);
+struct Origin {
+    info: String,
+    /// The histories before its own, and up to which offset it has each.
+    ancestry: Vec<(String, u64)>,
+}
 
 impl Origin {
     fn field(&self, name: &str) -> &str {
-        self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()
+        self.info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()
     }
 
     /// Up to which offset it has `history`, if it continues that one.
     fn reach_in(&self, history: &str) -> Option<u64> {
-        let next: Option<u64> = self.field("second_repl_offset").parse().ok().filter(|_| self.field("master_replid2") == history);
-        if self.field("master_replid") == history { Some(u64::MAX) } else { next?.checked_sub(1) }
+        let inherited = self.ancestry.iter().find(|(ancestor, _)| ancestor == history).map(|(_, reach)| *reach);
+        if self.field("master_replid") == history { Some(u64::MAX) } else { inherited }
     }
 
     fn has_predecessor(&self) -> bool {
@@ -172,7 +177,10 @@ impl Recovery {
     async fn origin(&self, shard: ShardId) -> Option<Origin> {
         let info = Request::new(&["INFO", "server", "persistence", "replication"]);
         let reply = self.shards.one_shard(shard, &info, 0, Proto::Resp2).await.ok()?;
-        let origin = Origin(String::from_utf8_lossy(Value::parse(&reply).ok()?.text()?).into_owned());
+        let mut origin = Origin { info: String::from_utf8_lossy(Value::parse(&reply).ok()?.text()?).into_owned(), ancestry: Vec::new() };
+        if let Ok(next @ 1..) = origin.field("second_repl_offset").parse::<u64>() {
+            origin.ancestry = self.shards.topology.replication().ancestry(origin.field("master_replid2"), next - 1);
+        }
         // A server takes over the history of its snapshot when it has loaded that.
         (origin.field("role") != "slave" && origin.field("loading") != "1").then_some(origin)
     }
