@@ -19,7 +19,7 @@ use self::source::{Source, discover};
 use crate::config::{Config, ConfigError, LogConfig, LogFormat, LogLevel, Running, Sidecar, TopologyConfig, UPSTREAM_VARIABLE};
 use crate::dev::DevOptions;
 use crate::doctor::{self, Report};
-use crate::reshard::{Order, Pace};
+use crate::ops::reshard::{Order, Pace};
 use crate::topology::{Disagreement, Mode, UnfitShards};
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("WEFT_BUILT_FROM"), ")");
@@ -144,7 +144,7 @@ impl Cli {
                     return report(&doctor::examine(running.current())?, false);
                 }
                 if shards {
-                    return crate::reshard::run(running.current(), Order::Check, Pace::default())
+                    return crate::ops::reshard::run(running.current(), Order::Check, Pace::default())
                         .map_err(located(running.current(), &config));
                 }
                 print(&running.current().to_string())
@@ -156,7 +156,7 @@ impl Cli {
             (Some(Command::Backup(args)), _) => args.run(),
             (Some(Command::Restore(args)), _) => args.run(),
             (Some(Command::DeclareLost { config, shards, apply }), _) => {
-                with_config(&config, |config| crate::reshard::declare_lost(config, &shards, apply))
+                with_config(&config, |config| crate::ops::declare_lost(config, &shards, apply))
             }
             (Some(Command::Check { .. }), _) => anyhow::bail!("nothing to do; see weft --help"),
             (None, Some(path)) => {

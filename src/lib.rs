@@ -9,8 +9,8 @@
 //!
 //! | layer | modules | |
 //! |---|---|---|
-//! | operator's commands | [`cli`], [`dev`], [`reshard`], [`migrate`], [`backup`] | the command line, and what it starts |
-//! | | `fleet`, `copier`, `job` | changing the layout; copying keys that change; progress and retries |
+//! | operator's commands | [`cli`], [`dev`], [`ops::reshard`], [`ops::migrate`], [`ops::backup`] | the command line, and what it starts |
+//! | | `ops::fleet`, `ops::copier`, `ops::job` | changing the layout; copying keys that change; progress and retries |
 //! | process | [`server`], [`telemetry`] | threads, listeners, signals; logging |
 //! | | [`doctor`] | what is wrong with the shards |
 //! | client side | [`session`] | one task for each client: order of replies, MULTI, commands that weft answers itself |
@@ -81,24 +81,24 @@
 //! | why is a transaction atomic? | [`txn`], the header |
 //! | what happens when a primary dies? | `txn/shards/durable.rs` |
 //! | what happens when a primary is cut off from its replica? | `txn/shards/semi_sync.rs`, `topology/replication/evidence.rs` |
-//! | what keeps an ill shard from holding up the others? | `upstream/breaker.rs`, `txn/shards/health.rs` |
+//! | what keeps an ill shard from holding up the others? | `upstream/conn/breaker.rs`, `txn/shards/health.rs` |
 //! | what ends an overload? | [`upstream::overload`] |
-//! | what happens when a static shard has another server? | `topology/primaries.rs` |
-//! | which sentinels are believed? | `topology/sentinels.rs` |
-//! | which nodes are those of the cluster, and where are they? | `topology/census.rs`, `topology/cluster.rs` |
-//! | what does a shard keep when slots move? | `topology/numbering.rs`, `session/all_shards/cursor.rs` |
-//! | how are static shards added while clients work? | `reshard/step.rs` |
-//! | how do all proxies change over at once? | `fleet/switch.rs`, `topology/follower.rs`, `session/barrier.rs` |
-//! | what keeps a copy of a shard from the live servers? | `topology/register/copies.rs`, `topology/register/inquest.rs` |
-//! | why is a backup one instant? | `backup/cut.rs`, `backup/pending.rs` |
+//! | what happens when a static shard has another server? | `topology/standalone/primaries.rs` |
+//! | which sentinels are believed? | `topology/standalone/sentinels.rs` |
+//! | which nodes are those of the cluster, and where are they? | `topology/cluster/census.rs`, `topology/cluster.rs` |
+//! | what does a shard keep when slots move? | `topology/cluster/numbering.rs`, `session/all_shards/cursor.rs` |
+//! | how are static shards added while clients work? | `ops/reshard/step.rs` |
+//! | how do all proxies change over at once? | `ops/fleet/switch.rs`, `topology/layout/follower.rs`, `session/barrier.rs` |
+//! | what keeps a copy of a shard from the live servers? | `topology/layout/register/copies.rs`, `topology/layout/register/inquest.rs` |
+//! | why is a backup one instant? | `ops/backup/cut.rs`, `ops/backup/pending.rs` |
 //! | when does a replica answer a read? | `session/forward/replica_reads.rs`, `upstream/replicas.rs` |
-//! | what keeps writes from a server that the keys have left? | `topology/register.rs`; while it loads, `upstream/screen.rs` |
+//! | what keeps writes from a server that the keys have left? | `topology/layout/register.rs`; while it loads, `upstream/conn/screen.rs` |
 //! | what happens when a proxy dies? | `txn/recovery/resolve.rs`, `txn/recovery/sweeper.rs`, `txn/state/resolver.rs` |
 //! | what do operators see? | `txn/recovery/overview.rs`, `session/operator.rs`, `server/admin/console.rs` |
 //! | why does FLUSHDB never delete only part of a transaction? | `txn/keyspace/flush.rs` |
 //! | in which way does a participant prepare and commit? | `txn/plan.rs`; what load decides, `txn/policy.rs` |
 //! | what if idle watches use up the connections? | `txn/watch/parking.rs` |
-//! | when does a read in a cluster need no lock check? | `upstream/free_slots.rs`, `upstream/shared/tracked.rs` |
+//! | when does a read in a cluster need no lock check? | `upstream/pipeline/free_slots.rs`, `upstream/pipeline/shared/tracked.rs` |
 //! | which requests of a connection may pass which? | `session/order.rs`, `session/schedule/plan.rs` |
 //! | how does a client's script check its locks? | `txn/chain.rs` |
 //! | what wakes a blocked client? | `session/wake.rs`; after writes of other proxies, `session/blocking/alarm.rs` |
@@ -119,7 +119,7 @@
 //! | what is the default of a setting? | [`config`] |
 //! | which settings change while weft runs? | `config/running.rs` |
 //! | how much memory may clients take? | `clients/budget.rs`, `session/weight.rs`, [`config::LimitsConfig`] |
-//! | how are the subscribers of all proxies counted? | `upstream/subscriber/topic.rs`, `session/pubsub/questions.rs` |
+//! | how are the subscribers of all proxies counted? | `upstream/feed/subscriber/topic.rs`, `session/pubsub/questions.rs` |
 //! | which clients are told that a key has changed? | `session/tracking.rs` |
 //! | what may a client do? | [`acl`], `session/permission.rs`; in scripts `txn/compute/lua/rights.lua` |
 //! | which clients see the commands of others? | `session/monitor.rs` |
@@ -130,22 +130,17 @@
 
 pub mod acl;
 pub mod affinity;
-pub mod backup;
 pub mod cli;
 pub mod clients;
 pub mod command;
 pub mod config;
-mod copier;
 pub mod dev;
 pub mod doctor;
 pub mod dump;
-mod fleet;
 pub mod glob;
-mod job;
 pub mod metrics;
-pub mod migrate;
 pub mod node_addr;
-pub mod reshard;
+pub mod ops;
 pub mod resp;
 pub mod ring;
 pub mod route;

@@ -82,12 +82,29 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("copier", &["job", "dump", "txn", "upstream", "route", "topology", "slot", "resp", "config", "metrics"]),
     ("fleet", &["copier", "job", "doctor", "txn", "upstream", "topology", "resp", "config", "metrics"]),
     ("reshard", &["fleet", "copier", "job", "doctor", "txn", "transport", "route", "topology", "resp", "config"]),
+    ("declare_lost", &["fleet", "job", "txn", "transport", "topology", "resp", "config"]),
     ("migrate", &["fleet", "copier", "job", "doctor", "dump", "route", "topology", "slot", "config"]),
     (
         "backup",
         &["fleet", "copier", "job", "server", "doctor", "txn", "route", "topology", "command", "slot", "node_addr", "resp", "config"],
     ),
-    ("cli", &["backup", "migrate", "dev", "doctor", "reshard", "node_addr", "server", "telemetry", "topology", "config", "ways"]),
+    (
+        "cli",
+        &[
+            "backup",
+            "declare_lost",
+            "migrate",
+            "dev",
+            "doctor",
+            "reshard",
+            "node_addr",
+            "server",
+            "telemetry",
+            "topology",
+            "config",
+            "ways",
+        ],
+    ),
 ];
 
 /// Files, and folders of files, that contain only plain functions over values.
@@ -107,13 +124,17 @@ const PURE: &[&str] = &[
     "src/acl.rs",
     "src/acl/",
     "src/topology/slot_map.rs",
-    "src/topology/placement.rs",
+    "src/topology/layout/placement.rs",
     "src/topology/layout.rs",
-    "src/topology/layout/",
-    "src/topology/discovery.rs",
+    "src/topology/layout/location.rs",
+    "src/topology/layout/migration.rs",
+    "src/topology/layout/plan.rs",
+    "src/topology/layout/sample.rs",
+    "src/topology/layout/stored.rs",
+    "src/topology/cluster/discovery.rs",
     "src/route.rs",
     "src/route/",
-    "src/upstream/free_slots.rs",
+    "src/upstream/pipeline/free_slots.rs",
     "src/txn/plan.rs",
     "src/txn/policy.rs",
     "src/txn/state.rs",
@@ -212,7 +233,8 @@ fn check(path: &str, text: &str) -> Vec<String> {
             flaw(number, "methods of `Engine` outside its file", "give them to the part that owns the state");
         }
         if let Some(module) = module_of(path) {
-            check_imports(module, line, |problem, remedy| flaw(number, problem, remedy));
+            // Each module of `ops` has a row of its own.
+            check_imports(module, &line.replace("crate::ops::", "crate::"), |problem, remedy| flaw(number, problem, remedy));
         }
     }
     flaws
@@ -283,7 +305,7 @@ fn check_session_layers(inner: &str, line: &str, mut flaw: impl FnMut(&str, &str
 
 /// The module of the library that a file belongs to. The crate's roots, tests and benches are outside the layers.
 fn module_of(path: &str) -> Option<&str> {
-    let name = identifier(path.strip_prefix("src/")?);
+    let name = identifier(path.strip_prefix("src/ops/").or(path.strip_prefix("src/"))?);
     (!["lib", "main"].contains(&name)).then_some(name)
 }
 

@@ -31,9 +31,9 @@ impl BackupArgs {
     pub(super) fn run(self) -> Result<()> {
         match &self.to {
             Some(to) => {
-                with_config(&self.config, |config| crate::backup::backup(config, to, self.rate, Duration::from_millis(self.hold_ms)))
+                with_config(&self.config, |config| crate::ops::backup::backup(config, to, self.rate, Duration::from_millis(self.hold_ms)))
             }
-            None => crate::backup::verify(&self.verify.unwrap_or_default(), self.rate),
+            None => crate::ops::backup::verify(&self.verify.unwrap_or_default(), self.rate),
         }
     }
 }
@@ -53,6 +53,6 @@ pub(super) struct RestoreArgs {
 
 impl RestoreArgs {
     pub(super) fn run(self) -> Result<()> {
-        with_config(&self.config, |config| crate::backup::restore(config, &self.from, self.rate))
+        with_config(&self.config, |config| crate::ops::backup::restore(config, &self.from, self.rate))
     }
 }

@@ -6,8 +6,8 @@ use clap::{ArgGroup, Args, value_parser};
 
 use super::reshard::shard;
 use crate::config::{Config, StaticShard};
-use crate::migrate::{ACCEPTABLE, Order, Target, Terms};
 use crate::node_addr::NodeAddr;
+use crate::ops::migrate::{ACCEPTABLE, Order, Target, Terms};
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("order").required(true).multiple(true)), group(ArgGroup::new("step")))]
@@ -57,7 +57,7 @@ impl MigrateArgs {
         let all = [Order::Verify, Order::Switch, Order::Back, Order::Finish, Order::Cancel, Order::Status];
         let orders = Vec::from_iter(flags.into_iter().zip(all).filter_map(|(is_given, order)| is_given.then_some(order)));
         let terms = Terms { to: self.to, rate: self.rate, hold_ms: self.hold_ms, accepted: self.accept };
-        crate::migrate::run(config, if orders.is_empty() { &[Order::Follow] } else { &orders }, &terms)
+        crate::ops::migrate::run(config, if orders.is_empty() { &[Order::Follow] } else { &orders }, &terms)
     }
 }
 

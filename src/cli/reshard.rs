@@ -6,7 +6,7 @@ use clap::{ArgGroup, Args, value_parser};
 
 use crate::config::{Config, SentinelConfig, StaticShard, TopologyConfig};
 use crate::node_addr::NodeAddr;
-use crate::reshard::{Order, Pace};
+use crate::ops::reshard::{Order, Pace};
 use crate::topology::layout::Change;
 
 #[derive(Debug, Args)]
@@ -68,7 +68,7 @@ impl ReshardArgs {
             () if self.forget => Order::Forget,
             () => Order::Begin(Change { add: self.add, remove: self.remove, weights: self.weights }),
         };
-        crate::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms, deletes_strays: self.delete_strays })
+        crate::ops::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms, deletes_strays: self.delete_strays })
     }
 }
 

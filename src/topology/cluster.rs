@@ -11,6 +11,10 @@
 //! at the seeds replaces the known one, as after a restart of weft. That finds a cluster that was built anew. If the known one was only
 //! down, weft goes back to it when it answers at a seed again.
 
+pub(super) mod census;
+pub(super) mod discovery;
+pub(super) mod numbering;
+
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,13 +23,13 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::census::{Census, Round};
+use super::cluster::census::{Census, Round};
 use super::facts::ServerFacts;
 use super::inquiry::{AskError, Inquiry, Question};
 use super::layout::Mark;
-use super::primaries::IDLE_AFTER;
 use super::published::{Facts, Published};
 use super::slot_map::{Mode, Moves, SlotMap};
+use super::standalone::primaries::IDLE_AFTER;
 use crate::config::{ClusterConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::slot::SLOT_COUNT;

@@ -4,8 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::layout::Mark;
+use super::layout::register::Disagreement;
 use super::probe::Probed;
-use super::register::Disagreement;
 use super::slot_map::Mode;
 
 /// A server's report about itself.

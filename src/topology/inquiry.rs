@@ -15,12 +15,12 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::discovery::{self, DiscoveryError, Report};
+use super::cluster::discovery::{self, DiscoveryError, Report};
 use super::facts::{ServerFacts, Unfit};
 use super::layout::{Mark, key_in};
 use super::probe::Probe;
-use super::sentinels::Sentinels;
 use super::slot_map::{Mode, SlotMap};
+use super::standalone::sentinels::Sentinels;
 use crate::config::{Renewal, StaticShard, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::slot::Slot;

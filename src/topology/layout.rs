@@ -7,10 +7,14 @@
 //! Pools of twemproxy that share a server have one *shared* layout, whose members are the servers of them all. So every proxy can resolve
 //! each transaction that it meets. Each proxy places keys by the pool of its own file, and no reshard is possible.
 
+pub(super) mod follower;
 mod location;
 mod migration;
+pub(super) mod placement;
 mod plan;
+pub(super) mod register;
 mod sample;
+pub(super) mod sides;
 mod stored;
 
 use std::ops::RangeInclusive;
@@ -23,7 +27,7 @@ pub use self::migration::{CLUSTER, Cluster, Migration, Side, Standing};
 pub use self::plan::Change;
 pub use self::sample::{Sample, key_text};
 pub use self::stored::{Head, KEY, Mark, SEAL, STORE, Stamp, key_in};
-use super::placement::share;
+use super::layout::placement::share;
 use super::slot_map::{Mode, Shard, SlotMap};
 use crate::affinity::{Affinity, Rule};
 use crate::config::{StaticConfig, StaticShard};

@@ -1,6 +1,6 @@
 //! The control plane: keeps the current [`SlotMap`] and the servers' reports about themselves.
 //!
-//! For static shards, see [`primaries`](super::primaries). For a cluster, see [`cluster`](super::cluster).
+//! For static shards, see [`primaries`](super::standalone::primaries). For a cluster, see [`cluster`](super::cluster).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use tokio::task::JoinSet;
 
 use super::cluster::Control;
 use super::facts::Unfit;
-use super::follower::Follower;
 use super::inquiry::AskError;
+use super::layout::follower::Follower;
+use super::layout::placement;
+use super::layout::register::{Disagreement, Register};
+use super::layout::sides::connect_cluster;
 use super::layout::{CLUSTER, Mark};
-use super::placement;
 use super::published::{Facts, Published};
-use super::register::{Disagreement, Register};
 use super::replication::{Replication, hold_inquests};
-use super::sides::connect_cluster;
 use super::slot_map::{Mode, SlotMap};
-use super::tenure::Tenure;
+use super::standalone::tenure::Tenure;
 use crate::config::{ClusterConfig, StaticConfig, TopologyConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 

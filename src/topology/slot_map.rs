@@ -5,8 +5,8 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::numbering::{self, Order};
-use super::tenure::Tenure;
+use super::cluster::numbering::{self, Order};
+use super::standalone::tenure::Tenure;
 use crate::affinity::Affinity;
 use crate::node_addr::NodeAddr;
 use crate::ring::{Pool, Ring};

@@ -8,14 +8,14 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
+use super::conn::server_run::ServerRun;
 use super::delimiter;
 use super::error::UpstreamError;
 use super::node::Node;
 use super::overflow;
+use super::pipeline::shared::{ReplySink, SharedConn};
+use super::pipeline::write_batcher::WriteBatcher;
 use super::reply_room::{self, ReplyRoom};
-use super::server_run::ServerRun;
-use super::shared::{ReplySink, SharedConn};
-use super::write_batcher::WriteBatcher;
 use crate::resp::{Frame, Proto, to_owned_frame};
 use crate::topology::OutputLimit;
 

@@ -17,10 +17,10 @@ use std::cell::Cell;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::leased::FramedStream;
-use super::link::{Link, connect};
+use super::conn::leased::FramedStream;
+use super::conn::link::{Link, connect};
+use super::conn::server_run::ServerRun;
 use super::reply_room;
-use super::server_run::ServerRun;
 use crate::command::{CommandSpec, lookup, returns_data};
 use crate::resp::{Proto, Request, Value};
 use crate::topology::OutputLimit;

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::handshake::Handshake;
+use super::conn::handshake::Handshake;
 use super::node::Node;
 use crate::config::UpstreamConfig;
 use crate::metrics::{Counter, WorkerMetrics};

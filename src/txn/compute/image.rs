@@ -164,7 +164,7 @@ impl Image {
     }
 
     /// An XGROUP HELP for each XSETID and XGROUP CREATE among its commands. A backup or a migration knows of these only by a server's
-    /// counts, and subtracts weft's own (`copier/streams.rs`).
+    /// counts, and subtracts weft's own (`ops/copier/streams.rs`).
     pub(super) fn tally(&self) -> impl Iterator<Item = Request> {
         let shaping = self.arguments("XSETID").chain(self.arguments("XGROUP").filter(|words| words[0] == "CREATE"));
         shaping.map(|_| Request::new(&["XGROUP", "HELP"]))

@@ -1,4 +1,4 @@
-//! Reads a node's [breaker](crate::upstream::breaker), and sends its probes.
+//! Reads a node's [breaker](crate::upstream::conn::breaker), and sends its probes.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};

@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use super::ConnIndex;
 use crate::resp::Proto;
-use crate::upstream::replica_wait_conn::ReplicaWaitConn;
-use crate::upstream::shared::SharedConn;
-use crate::upstream::step_batcher::StepBatcher;
-use crate::upstream::write_batcher::WriteBatcher;
+use crate::upstream::pipeline::replica_wait_conn::ReplicaWaitConn;
+use crate::upstream::pipeline::shared::SharedConn;
+use crate::upstream::pipeline::step_batcher::StepBatcher;
+use crate::upstream::pipeline::write_batcher::WriteBatcher;
 
 /// The connections in the order in which they were opened. They are so few that a search is the fastest lookup.
 #[derive(Default)]

@@ -14,7 +14,7 @@ use crate::config::{SentinelConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, connect};
 use crate::topology::replication::evidence::{Candidates, Stance, Testimony};
-use crate::topology::sentinels::{Instance, address_of};
+use crate::topology::standalone::sentinels::{Instance, address_of};
 
 /// Asks the sentinels of `config` for ever. If one of them knows more sentinels than the file lists, those are the deciders.
 pub(super) async fn ask(inquest: &Inquest, config: &SentinelConfig) {

@@ -19,7 +19,7 @@ local function ask(...)
   local reply = real.pcall(...)
   if type(reply) ~= 'table' or not reply.err then return reply end
 end
--- XGROUP HELP tells a backup or a migration that this XSETID is weft's own (`copier/streams.rs`).
+-- XGROUP HELP tells a backup or a migration that this XSETID is weft's own (`ops/copier/streams.rs`).
 local function set_id(...) return ask('xSETID', ...) and ask('xGROUP', 'HELP') end
 local function step(...) steps[#steps + 1] = { ... } end
 

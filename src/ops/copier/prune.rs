@@ -1,0 +1,41 @@
+//! Finds and deletes the keys that a target should not have.
+
+use anyhow::Result;
+use bytes::Bytes;
+
+use super::{Scan, Servers};
+use crate::ops::job::Progress;
+use crate::resp::Request;
+use crate::route::is_internal;
+use crate::topology::layout::key_text;
+
+impl Servers {
+    /// Tells that server `at` has a key that is not weft's own, if it has.
+    pub(crate) async fn find_data(&mut self, at: usize) -> Result<Option<String>> {
+        let (server, progress) = (&mut self.all[at], Progress::new("keys", 0, None));
+        let mut scan = Scan::new(&["SCAN"], &[], server).await?;
+        while let Some((db, keys)) = scan.next(server, &progress).await? {
+            if let Some(key) = keys.iter().find(|key| !is_internal(key)) {
+                return Ok(Some(format!("`{}` is not empty: it has {}", server.name, key_text(db, key))));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Lists all keys, and deletes those that `choose` returns. It gets the server, the database and a page of names.
+    pub(crate) async fn prune(
+        &mut self,
+        progress: &Progress,
+        mut choose: impl AsyncFnMut(&Self, usize, u32, Vec<Bytes>) -> Result<Vec<Bytes>>,
+    ) -> Result<()> {
+        for at in 0..self.all.len() {
+            let mut scan = Scan::new(&["SCAN"], &[], &mut self.all[at]).await?;
+            while let Some((db, keys)) = scan.next(&mut self.all[at], progress).await? {
+                progress.advance(keys.len(), keys.len()).await;
+                let chosen = choose(self, at, db, keys).await?;
+                self.ask(db, chosen.iter().map(|key| (at, vec![Request::new(&[&b"UNLINK"[..], key])])).collect()).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,205 @@
+//! The copier's one connection to a primary, and what that has said about itself.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Error, Result, anyhow, ensure};
+use bytes::Bytes;
+
+use crate::ops::job::{Lasting, say};
+use crate::resp::{Request, Value};
+use crate::topology::{Report, ShardId};
+use crate::upstream::Leased;
+
+/// A replica of this primary has not confirmed in time. The copies are as good as before.
+#[derive(Debug, thiserror::Error)]
+#[error("a replica of `{0}` is behind or gone")]
+pub(crate) struct Lagging(String);
+
+/// A primary. It is never connected to again, so all of its replies are from one run of one server.
+pub(crate) struct Server {
+    pub(crate) shard: ShardId,
+    /// What an operator calls it.
+    pub(crate) name: String,
+    conn: Leased,
+    db: u32,
+    /// Its INFO at the last look.
+    info: String,
+}
+
+impl Server {
+    /// The server of `conn`, which speaks RESP3.
+    pub(crate) async fn new(shard: ShardId, name: String, mut conn: Leased) -> Result<Self> {
+        conn.poison();
+        conn.take_pushes();
+        let mut this = Self { shard, name, conn, db: 0, info: String::new() };
+        this.look().await.map(|()| this)
+    }
+
+    /// Goes on in database `db`. This waits for the reply, because writes behind a refused SELECT would go to another one.
+    pub(crate) async fn select(&mut self, db: u32) -> Result<()> {
+        if self.db != db {
+            self.call(&["SELECT", &db.to_string()]).await.with_context(|| format!("database {db}"))?;
+            self.db = db;
+        }
+        Ok(())
+    }
+
+    /// The reply to `words`, unless it is an error.
+    pub(crate) async fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value> {
+        let reply = self.exchange(&[Request::new(words)]).await?.pop().context("a reply is missing")?;
+        reply.error().map(|error| self.refusal(error)).map_or(Ok(reply), Err)
+    }
+
+    /// The same as text.
+    pub(crate) async fn text(&mut self, words: &[&str]) -> Result<String> {
+        Ok(String::from_utf8_lossy(&self.call(words).await?.text().cloned().unwrap_or_default()).into_owned())
+    }
+
+    /// The replies to `requests`, errors too.
+    pub(super) async fn exchange(&mut self, requests: &[Request]) -> Result<Vec<Value>> {
+        let replies = self.conn.write(requests).await.map_err(|_| anyhow!("the connection to `{}` is lost", self.name))?;
+        Ok(replies.iter().map(Value::parse).collect::<Result<_, _>>()?)
+    }
+
+    /// What it means that the server has answered `error`.
+    pub(super) fn refusal(&self, error: &[u8]) -> Error {
+        let text = format!("`{}` answers {}", self.name, String::from_utf8_lossy(error).replace(char::is_control, " "));
+        if LASTING.iter().any(|code| error.starts_with(code.as_bytes())) { Lasting(text).into() } else { anyhow!(text) }
+    }
+
+    /// The keys that it has reported as changed since the last call, as far as the replies so far have brought them.
+    pub(super) fn take_changes(&mut self) -> Result<Vec<Bytes>> {
+        let mut changed = Vec::new();
+        for push in self.conn.take_pushes() {
+            let Value::Push(parts) = Value::parse(&push)? else { continue };
+            let keys = parts.get(1).and_then(Value::items).with_context(|| format!("a database of `{}` was flushed", self.name))?;
+            changed.extend(keys.iter().filter_map(Value::text).cloned());
+        }
+        Ok(changed)
+    }
+
+    /// Asks for its INFO.
+    ///
+    /// # Errors
+    /// Keys may have changed since the last look in a way that no tracker names.
+    pub(crate) async fn look(&mut self) -> Result<()> {
+        let now =
+            self.text(&["INFO", "server", "memory", "persistence", "stats", "replication", "modules", "commandstats", "keyspace"]).await?;
+        ensure!(
+            now.contains("# Commandstats") && now.contains("# Keyspace"),
+            Lasting(format!("the INFO of `{}` lacks sections", self.name))
+        );
+        let before = std::mem::replace(&mut self.info, now);
+        ensure!(self.field("role") != "slave", "`{}` is a replica now", self.name);
+        let [then, now] = [&before, &self.info].map(|info| BTreeSet::from_iter(statistics(info, &EMPTYING)));
+        ensure!(before.is_empty() || then == now, "the databases of `{}` were flushed or swapped", self.name);
+        Ok(())
+    }
+
+    /// A field of its INFO; empty if it lacks that.
+    pub(crate) fn field(&self, name: &str) -> &str {
+        self.info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()
+    }
+
+    /// A figure of its INFO; 0 if it lacks that.
+    pub(crate) fn number(&self, name: &str) -> u64 {
+        self.field(name).parse().unwrap_or(0)
+    }
+
+    /// How often it has run the commands whose names begin like one of `commands`, without an error.
+    pub(crate) fn calls(&self, commands: &[&str]) -> u64 {
+        let count = |line: &str, name| line.split([':', ',']).find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok()).unwrap_or(0);
+        statistics(&self.info, commands)
+            .map(|line| count(line, "calls=").saturating_sub(count(line, "failed_calls=")))
+            .fold(0, u64::wrapping_add)
+    }
+
+    /// The databases that have keys, each with their number.
+    pub(crate) fn sizes(&self) -> impl Iterator<Item = (u32, u64)> {
+        crate::txn::sizes(&self.info).map(|(db, count)| (db, count.unsigned_abs()))
+    }
+
+    /// How many keys it has.
+    pub(crate) fn size(&self) -> u64 {
+        self.sizes().map(|(_, count)| count).fold(0, u64::saturating_add)
+    }
+
+    /// The names of its modules. Valkey's engine for scripts has no values.
+    pub(crate) fn modules(&self) -> impl Iterator<Item = &str> {
+        self.info.lines().filter_map(|line| line.strip_prefix("module:name=")?.split(',').next()).filter(|name| *name != "lua")
+    }
+
+    /// The value of a setting. Managed services refuse CONFIG.
+    pub(crate) async fn setting(&mut self, name: &str) -> Option<Bytes> {
+        self.call(&["CONFIG", "GET", name]).await.ok()?.pairs()?.first()?.1.text().cloned()
+    }
+
+    /// Returns when it has its keys in a snapshot, if it relies on these. Otherwise a crash would take keys that were safe elsewhere.
+    pub(crate) async fn save(&mut self, mut meanwhile: impl AsyncFnMut() -> Result<()>) -> Result<()> {
+        if self.setting("save").await.is_none_or(|points| points.is_empty()) || self.number("aof_enabled") > 0 {
+            return Ok(());
+        }
+        self.await_snapshot(&mut meanwhile).await?;
+        match self.call(&["BGSAVE"]).await {
+            // The server has begun one by itself just now.
+            Err(error) if error.to_string().contains("already in progress") => {}
+            Err(error) if error.is::<Lasting>() => say(&format!("warning: there is no new snapshot: {error}")),
+            begun => _ = begun?,
+        }
+        self.await_snapshot(&mut meanwhile).await?;
+        ensure!(self.field("rdb_last_bgsave_status") == "ok", Lasting(format!("`{}` cannot save a snapshot", self.name)));
+        Ok(())
+    }
+
+    /// Returns when it writes no snapshot.
+    async fn await_snapshot(&mut self, meanwhile: &mut impl AsyncFnMut() -> Result<()>) -> Result<()> {
+        while self.look().await.map(|()| self.number("rdb_bgsave_in_progress") > 0)? {
+            meanwhile().await?;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
+    }
+
+    /// Returns when its replicas have what it has. `trace` is a key of weft's own that it may write.
+    pub(super) async fn replicate(&mut self, trace: &[u8]) -> Result<()> {
+        let replicas = Report::read(&self.info, Instant::now()).map_or(0, |report| report.online());
+        if replicas == 0 {
+            return Ok(());
+        }
+        // While the key's slot moves, WAIT covers only the copier's own writes.
+        self.exchange(&[Request::new(&[b"EVAL", TRACE.as_bytes(), b"1", trace])]).await?;
+        let written = self.replication().await?;
+        let confirmed = self.call(&["WAIT", &replicas.to_string(), &LAG_MAX.as_millis().to_string()]).await?.integer();
+        ensure!(confirmed >= Some(replicas as i64), Lagging(self.name.clone()));
+        // It also counts the tools that read the stream.
+        while written.readers() > 0 && self.replication().await?.having(written.offset) < replicas {
+            ensure!(written.asked.elapsed() < LAG_MAX, Lagging(self.name.clone()));
+            // Only a WAIT that blocks asks the replicas to acknowledge at once.
+            self.call(&["WAIT", &i32::MAX.to_string(), "1"]).await?;
+        }
+        Ok(())
+    }
+
+    async fn replication(&mut self) -> Result<Report> {
+        let (asked, info) = (Instant::now(), self.text(&["INFO", "replication"]).await?);
+        Report::read(&info, asked).with_context(|| format!("`{}` is a replica now", self.name))
+    }
+}
+
+/// The lines of `info` about the commands whose names begin like one of `commands`.
+fn statistics<'a>(info: &'a str, commands: &[&str]) -> impl Iterator<Item = &'a str> {
+    info.lines().filter(|line| line.strip_prefix("cmdstat_").is_some_and(|rest| commands.iter().any(|name| rest.starts_with(name))))
+}
+
+/// Commands that change whole databases. Resetting the counts may hide one.
+const EMPTYING: [&str; 3] = ["flush", "swapdb", "config|resetstat"];
+
+/// Errors that an operator has to remedy.
+const LASTING: [&str; 3] = ["ERR", "OOM", "NOPERM"];
+
+/// How long a replica may take to confirm.
+const LAG_MAX: Duration = Duration::from_secs(2);
+
+/// A write for WAIT to wait for.
+const TRACE: &str = "#!lua flags=allow-oom\nredis.call('SET', KEYS[1], '') redis.call('DEL', KEYS[1])";

@@ -1,0 +1,240 @@
+//! From a node's reply to a [`Report`]: `CLUSTER SHARDS` (7.0 and later), or `CLUSTER SLOTS` where the former is denied.
+//!
+//! The reply is input like any other. A reply that cannot be interpreted is an error, never a panic or a guess. These cases occur with real
+//! nodes:
+//!
+//! - A node that has met no other does not know its own address (empty ip). One with an unknown endpoint reports an empty one or null. In both
+//!   cases the node is reached at the host that was just asked.
+//! - A node without a hostname, where hostnames are preferred, reports `?`. It is reached at its IP address.
+//! - A node whose address another one has taken is reported without any.
+//! - A primary stays the owner of its slots while it fails, because no other node may serve them.
+//! - CLUSTER SHARDS names a node's port for TLS beside the other one, and CLUSTER SLOTS the port of the kind that it was asked on.
+//! - Replicas that are not online are left out of the map.
+//! - Primaries without slots are kept, because an ASK may lead there, unless they have failed or have no address. A failed one whose
+//!   replica took over stays in the cluster's memory until it comes back. It must not block commands for every shard.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use redis::Value;
+
+use crate::node_addr::NodeAddr;
+use crate::topology::slot_map::{Mode, Shard, SlotMap};
+
+/// The reply does not have the command's form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{command} answered something else: {what}")]
+pub struct DiscoveryError {
+    command: &'static str,
+    what: &'static str,
+}
+
+/// What one node says about its cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::topology) struct Report {
+    /// Every node by its ID, whatever its health, and where it is said to be.
+    pub(in crate::topology) nodes: BTreeMap<String, Option<NodeAddr>>,
+    /// In the order of their first slots. Nodes report them in any order, so this makes two reports comparable.
+    pub(in crate::topology) shards: Vec<Group>,
+}
+
+/// A shard, by the IDs of its nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::topology) struct Group {
+    pub(in crate::topology) primary: String,
+    replicas: Vec<String>,
+    /// The replicas that are not online. A node that is cut off may think so of the one that is about to replace it.
+    offline: Vec<String>,
+    ranges: Vec<RangeInclusive<u16>>,
+}
+
+impl Group {
+    /// Its replicas, whatever their health.
+    pub(in crate::topology) fn followers(&self) -> impl Iterator<Item = &String> {
+        self.replicas.iter().chain(&self.offline)
+    }
+}
+
+impl Report {
+    /// The map with each node where `address_of` says. A node without an address is left out.
+    pub(in crate::topology) fn map(&self, address_of: impl Fn(&str) -> Option<NodeAddr>) -> SlotMap {
+        let shard = |group: &Group| {
+            let mut replicas: Vec<NodeAddr> = group.replicas.iter().filter_map(|id| address_of(id)).collect();
+            replicas.sort_unstable();
+            Some((Shard { name: group.primary.clone(), address: address_of(&group.primary)?, replicas }, group.ranges.clone()))
+        };
+        SlotMap::new(Mode::Cluster, self.shards.iter().filter_map(shard).collect())
+    }
+
+    /// How many slots have an owner.
+    pub(in crate::topology) fn covered(&self) -> usize {
+        self.shards.iter().flat_map(|group| &group.ranges).map(ExactSizeIterator::len).sum()
+    }
+
+    /// How many nodes `other` names too.
+    pub(in crate::topology) fn shared_with(&self, other: &Self) -> usize {
+        self.nodes.keys().filter(|id| other.nodes.contains_key(*id)).count()
+    }
+
+    /// Whether this names more than half of the nodes of `known`, or of its owners of slots.
+    pub(in crate::topology) fn continues(&self, known: &Self) -> bool {
+        let owners = known.shards.iter().filter(|group| !group.ranges.is_empty());
+        let named = owners.clone().filter(|group| self.nodes.contains_key(&group.primary));
+        2 * self.shared_with(known) > known.nodes.len() || 2 * named.count() > owners.count()
+    }
+
+    fn sorted(mut self) -> Self {
+        self.shards.iter_mut().flat_map(|group| [&mut group.replicas, &mut group.offline]).for_each(|ids| ids.sort_unstable());
+        let first = |group: &Group| group.ranges.iter().map(|range| *range.start()).min().unwrap_or(u16::MAX);
+        self.shards.sort_by(|a, b| (first(a), &a.primary).cmp(&(first(b), &b.primary)));
+        self
+    }
+}
+
+/// Reads the reply to `CLUSTER SHARDS` from the node `asked`. `is_tls` says which of a node's two ports to use.
+pub(in crate::topology) fn from_shards(reply: &Value, asked: &NodeAddr, is_tls: bool) -> Result<Report, DiscoveryError> {
+    let fail = |what| DiscoveryError { command: "CLUSTER SHARDS", what };
+    let mut report = Report::default();
+    for entry in items(reply).ok_or(fail("not an array"))? {
+        let bounds = items(field(entry, "slots").ok_or(fail("no slots"))?).ok_or(fail("slots are not an array"))?;
+        let (pairs, []) = bounds.as_chunks::<2>() else { return Err(fail("an odd number of slot bounds")) };
+        let ranges = pairs.iter().map(|[first, last]| range(first, last)).collect::<Option<Vec<_>>>().ok_or(fail("not a slot range"))?;
+        let nodes = items(field(entry, "nodes").ok_or(fail("no nodes"))?).ok_or(fail("nodes are not an array"))?;
+        let nodes = nodes.iter().map(|node| Node::of_shards(node, asked, is_tls)).collect::<Option<Vec<_>>>().ok_or(fail("not a node"))?;
+        // A shard that lost its last node is reported without a primary. Its slots then have no owner.
+        report.shards.extend(group(&nodes, ranges));
+        report.nodes.extend(nodes.into_iter().map(|node| (node.id, node.address)));
+    }
+    Ok(report.sorted())
+}
+
+/// Reads the reply to `CLUSTER SLOTS` from the node `asked`.
+pub(in crate::topology) fn from_slots(reply: &Value, asked: &NodeAddr) -> Result<Report, DiscoveryError> {
+    let fail = |what| DiscoveryError { command: "CLUSTER SLOTS", what };
+    let mut report = Report::default();
+    for entry in items(reply).ok_or(fail("not an array"))? {
+        let Some([first, last, primary, replicas @ ..]) = items(entry) else { return Err(fail("an entry without a primary")) };
+        let range = range(first, last).ok_or(fail("not a slot range"))?;
+        let (primary, address) = node_of_slots(primary, asked).ok_or(fail("not a node"))?;
+        if let Some(group) = report.shards.iter_mut().find(|group| group.primary == primary) {
+            group.ranges.push(range);
+            continue;
+        }
+        let replicas: Vec<_> = replicas.iter().map(|node| node_of_slots(node, asked)).collect::<Option<_>>().ok_or(fail("not a node"))?;
+        report.nodes.insert(primary.clone(), address);
+        report.shards.push(Group {
+            primary,
+            replicas: replicas.iter().map(|(id, _)| id.clone()).collect(),
+            offline: Vec::new(),
+            ranges: vec![range],
+        });
+        report.nodes.extend(replicas);
+    }
+    Ok(report.sorted())
+}
+
+/// One node of `CLUSTER SHARDS`.
+struct Node {
+    id: String,
+    address: Option<NodeAddr>,
+    primary: bool,
+    health: Health,
+}
+
+/// A node's health in the cluster's view, best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    Online,
+    Loading,
+    Failed,
+}
+
+impl Node {
+    fn of_shards(node: &Value, asked: &NodeAddr, is_tls: bool) -> Option<Self> {
+        let (port, other) = if is_tls { ("tls-port", "port") } else { ("port", "tls-port") };
+        let port = field(node, port).or_else(|| field(node, other)).unwrap_or(&Value::Int(0));
+        // The endpoint is the address that the cluster wants clients to use.
+        let host = match field(node, "endpoint").and_then(text).unwrap_or_default() {
+            "?" => field(node, "ip").and_then(text).unwrap_or_default(),
+            endpoint => endpoint,
+        };
+        Some(Self {
+            id: text(field(node, "id")?)?.to_owned(),
+            address: address(host, port, asked)?,
+            primary: text(field(node, "role")?)? == "master",
+            health: match field(node, "health").and_then(text) {
+                Some("online") | None => Health::Online,
+                Some("loading") => Health::Loading,
+                Some(_) => Health::Failed,
+            },
+        })
+    }
+}
+
+/// The healthiest primary with its online replicas. A failed primary may be reported next to the one that took over, or in a shard of its
+/// own without slots.
+fn group(nodes: &[Node], ranges: Vec<RangeInclusive<u16>>) -> Option<Group> {
+    let is_gone = |node: &Node| ranges.is_empty() && (node.health == Health::Failed || node.address.is_none());
+    let primary = nodes.iter().filter(|node| node.primary && !is_gone(node)).min_by_key(|node| node.health)?;
+    let ids = |online: bool| {
+        let replicas = nodes.iter().filter(|node| !node.primary && online == (node.health == Health::Online && node.address.is_some()));
+        replicas.map(|node| node.id.clone()).collect()
+    };
+    Some(Group { primary: primary.id.clone(), replicas: ids(true), offline: ids(false), ranges })
+}
+
+/// One node of `CLUSTER SLOTS`: endpoint, port, id, metadata.
+fn node_of_slots(node: &Value, asked: &NodeAddr) -> Option<(String, Option<NodeAddr>)> {
+    let [endpoint, port, id, more @ ..] = items(node)? else { return None };
+    let host = match text(endpoint).unwrap_or_default() {
+        "?" => more.first().and_then(|more| field(more, "ip")).and_then(text).unwrap_or_default(),
+        endpoint => endpoint,
+    };
+    Some((text(id)?.to_owned(), address(host, port, asked)?))
+}
+
+/// The address of a node, which has none if its port is 0. The outer `None` is for what is no address.
+fn address(host: &str, port: &Value, asked: &NodeAddr) -> Option<Option<NodeAddr>> {
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let host = if host.is_empty() { asked.host() } else { host };
+    match number(port)? {
+        0 => Some(None),
+        port => NodeAddr::new(host, port).map(Some),
+    }
+}
+
+fn range(first: &Value, last: &Value) -> Option<RangeInclusive<u16>> {
+    Some(number(first)?..=number(last)?).filter(|range| !range.is_empty())
+}
+
+/// The value of `name` in a map, which RESP2 sends as an array of keys and values.
+fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
+    match map {
+        Value::Map(pairs) => pairs.iter().find(|(key, _)| text(key) == Some(name)).map(|(_, value)| value),
+        Value::Array(items) => items.as_chunks::<2>().0.iter().find(|[key, _]| text(key) == Some(name)).map(|[_, value]| value),
+        _ => None,
+    }
+}
+
+fn items(value: &Value) -> Option<&[Value]> {
+    if let Value::Array(items) = value { Some(items) } else { None }
+}
+
+fn text(value: &Value) -> Option<&str> {
+    match value {
+        Value::BulkString(bytes) => str::from_utf8(bytes).ok(),
+        Value::SimpleString(text) => Some(text),
+        _ => None,
+    }
+}
+
+fn number(value: &Value) -> Option<u16> {
+    match value {
+        Value::Int(number) => u16::try_from(*number).ok(),
+        // CLUSTER SHARDS of some versions sends slots as text.
+        other => text(other)?.parse().ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,5 @@
+//! Shards that are no cluster: which server is the primary of each.
+
+pub(super) mod primaries;
+pub(super) mod sentinels;
+pub(super) mod tenure;

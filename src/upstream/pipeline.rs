@@ -1,0 +1,9 @@
+//! Connections that carry the requests of all sessions of a worker, many at a time.
+
+pub(super) mod batch;
+pub(super) mod flush_delay;
+pub(super) mod free_slots;
+pub(super) mod replica_wait_conn;
+pub(super) mod shared;
+pub(super) mod step_batcher;
+pub(super) mod write_batcher;
