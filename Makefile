@@ -7,7 +7,7 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 MINUTES := 20
 # Debian has no package of ruff. If the machine lacks it, it is installed beside the build.
 RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
-SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/tls/*.sh fuzz/*.sh)
+SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/server/tls/*.sh fuzz/*.sh)
 
 .DEFAULT_GOAL := help
 .PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
@@ -119,7 +119,7 @@ bench-reshard: ## Move ten million keys to a fourth shard at full load; needs 8 
 bench-migrate: ## Take five million keys to a cluster and back under load, with backups and a restore; ARGS='--keys 20000' is a short run
 	@deploy/need.sh cargo cc redis-server redis-cli node time
 	@tests/setup.sh --test swarm
-	@cmp -s tests/clients/node/package-lock.json tests/clients/node/node_modules/made-from || tests/setup.sh bullmq
+	@cmp -s tests/libraries/clients/node/package-lock.json tests/libraries/clients/node/node_modules/made-from || tests/setup.sh bullmq
 	cargo build --release --bin weft
 	@tests/.venv/bin/python benches/migrate/run.py --weft $(TARGET_DIR)/release/weft $(ARGS)
 
@@ -184,4 +184,4 @@ $(TARGET_DIR)/ruff/bin/ruff:
 
 clean: ## Remove what was built and the tests' packages of Python and Node
 	cargo clean
-	rm -rf tests/.venv tests/clients/node/node_modules
+	rm -rf tests/.venv tests/libraries/clients/node/node_modules

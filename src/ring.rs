@@ -1,6 +1,6 @@
 //! Places keys as twemproxy does, so that weft can take its place without moving any.
 //!
-//! The arithmetic is that of twemproxy 0.5 (`nc_ketama.c`, `nc_modula.c`), with its rounding. `tests/twemproxy.rs` compares both programs.
+//! The arithmetic is that of twemproxy 0.5 (`nc_ketama.c`, `nc_modula.c`), with its rounding. `tests/topology/twemproxy.rs` compares both programs.
 
 mod hash;
 

@@ -3,17 +3,33 @@
 //! Most of these tests send the same commands to a plain server. Every reply must be the same byte for byte, in RESP2 and RESP3, one by one
 //! and pipelined.
 
+mod blocking;
+mod busy;
+mod command_table;
 mod compute;
+mod configuring;
 mod connection;
 mod excerpts;
 mod groups;
 mod heavy;
+mod keyspace;
+mod learnt_commands;
+mod managing_clients;
+mod monitor;
+mod paused_writes;
 mod pipeline;
+mod pipelines;
 mod protocol;
+mod pubsub;
 mod reruns;
+mod script_reply;
 mod scripts;
 mod scripts_over_shards;
+mod server_commands;
 mod several_keys;
+mod slow_log;
 mod sort;
+mod tracking;
+mod users;
 mod values;
 mod write_back;

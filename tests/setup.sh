@@ -3,7 +3,7 @@
 # there.
 #
 # Interpreters and libraries come from the system's packages. The clients for Python and Node are installed here, not in the system.
-# tests/.venv contains the packages of tests/requirements.txt, and tests/clients/node/node_modules those of the lock file beside it. Each
+# tests/.venv contains the packages of tests/requirements.txt, and tests/libraries/clients/node/node_modules those of the lock file beside it. Each
 # has a copy of the file that it was made from, and is made again when that file changes.
 #
 # The servers of Valkey and of Redis 8 are conda-forge's builds, or copies in Python packages where micromamba is missing. They are linked
@@ -22,7 +22,7 @@ case " $* " in
     *) chosen=$(cargo test --test main "$@" --list) ;;
 esac
 
-# The names of the tests in tests/clients.rs tell which clients are needed. tests/bullmq.rs needs Node.
+# The names of the tests in tests/libraries/clients.rs tell which clients are needed. tests/libraries/bullmq.rs needs Node.
 needed='python3 python3-venv'
 node=
 case $chosen in *phpredis*) needed="$needed php php-redis" ;; esac
@@ -30,7 +30,7 @@ case $chosen in *redis_rb*) needed="$needed ruby ruby-redis" ;; esac
 case $chosen in *twemproxy*) needed="$needed nutcracker" ;; esac
 case $chosen in *tls::listed*) needed="$needed openssl" ;; esac
 case $chosen in *hiredis*) needed="$needed libhiredis-dev" ;; esac
-case $chosen in *node_redis* | *ioredis* | *bullmq*) needed="$needed node npm" node=tests/clients/node ;; esac
+case $chosen in *node_redis* | *ioredis* | *bullmq*) needed="$needed node npm" node=tests/libraries/clients/node ;; esac
 # shellcheck disable=SC2086 # they are words
 deploy/need.sh $needed
 

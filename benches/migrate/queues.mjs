@@ -5,7 +5,7 @@ import { subscribe } from "node:diagnostics_channel";
 import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
 
-const { Queue, Worker } = createRequire(new URL("../../tests/clients/node/", import.meta.url))("bullmq");
+const { Queue, Worker } = createRequire(new URL("../../tests/libraries/clients/node/", import.meta.url))("bullmq");
 
 const QUEUES = [
   { name: "tagged", prefix: "{bull}", perSecond: 20 },

@@ -1,4 +1,4 @@
-//! Damaged payloads. `tests/dumps.rs` checks intact ones against real servers.
+//! Damaged payloads. `tests/ops/dumps.rs` checks intact ones against real servers.
 
 use bytes::Bytes;
 

@@ -31,6 +31,6 @@ node_packages() {
     cp "$1/package-lock.json" "$2/node_modules/made-from"
 }
 node_packages tests/applications "$folder/node"
-node_packages tests/clients/node "$folder/bullmq"
+node_packages tests/libraries/clients/node "$folder/bullmq"
 # An ES module finds packages only in the folders above its own file.
-cp tests/clients/node/bullmq_*.js "$folder/bullmq"
+cp tests/libraries/clients/node/bullmq_*.js "$folder/bullmq"

@@ -1,6 +1,6 @@
 #!/bin/sh
 # BullMQ with its default names of keys, and workers behind each port: `with_bullmq.sh FOLDER PORT PORT`. FOLDER has BullMQ and the programs
-# of tests/clients/node, which send the jobs and check each one's state and result.
+# of tests/libraries/clients/node, which send the jobs and check each one's state and result.
 set -eu
 export TAGGED=no
 

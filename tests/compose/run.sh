@@ -14,9 +14,11 @@ docker compose version >/dev/null 2>&1 || fail "Docker has no Compose plugin of 
 said=$(docker ps 2>&1) || fail "no Docker engine answers. Start one, or get the right to use it. Docker says: $said"
 
 # The modules whose tests share their servers. Tests there that start a server or a weft of their own are left to `make test`.
-shared=$(cargo test --test main -- --list | sed -En 's/^((clients|commands|multi|python)::.*): test$/\1/p')
+modules=(libraries/{clients,python} txn/multi commands/{compute,connection,excerpts,groups,heavy,pipeline,protocol,reruns}
+    commands/{scripts,scripts_over_shards,several_keys,sort,values,write_back})
+shared=$(cargo test --test main -- --list | sed -n 's/: test$//p' | grep -e "$(printf '^%s::\n' "${modules[@]//\//::}")")
 own=$(awk '/^fn / { name = $2; sub(/\(.*/, "", name) }
-    /on_each_(alone|isolation)\(|(Fleet|Server|Shards|Weft)::/ { print "::" name "$" }' tests/{clients,commands,multi}/*.rs tests/python.rs)
+    /on_each_(alone|isolation)\(|(Fleet|Server|Shards|Weft)::/ { print "::" name "$" }' tests/{libraries/clients,commands,txn/multi}/*.rs tests/libraries/python.rs)
 # So is the test of RESET, which expects no password. In a container weft has one.
 mapfile -t chosen < <(grep -v -e "$own" -e ::reset_forgets_everything -e "${SKIP:-^$}" <<<"$shared")
 [ ${#chosen[@]} -gt 0 ] || fail "no tests are chosen"

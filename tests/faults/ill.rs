@@ -1,7 +1,7 @@
 //! An ill shard holds up no request that needs none of its keys.
 
 use super::{increments, integers, keys, must_have_no_locks, send_transaction, static_shards};
-use crate::admin::Administered;
+use crate::server::admin::Administered;
 use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Weft, eventually};
 
 const BOTH: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";

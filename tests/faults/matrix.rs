@@ -177,7 +177,7 @@ const MATRIX: &[(&str, Cells)] = &[
             REFUSED_PREPARE,
             &["refusal::a_commit_runs_although_the_memory_is_full"],
             &["refusal::a_commit_runs_although_the_memory_is_full"],
-            &["scripts::a_full_memory_refuses_prepare_and_writes_but_neither_what_needs_none_nor_anything_that_finishes"],
+            &["lua::a_full_memory_refuses_prepare_and_writes_but_neither_what_needs_none_nor_anything_that_finishes"],
         ],
     ),
     (
@@ -223,9 +223,9 @@ const MATRIX: &[(&str, Cells)] = &[
     (
         "a prepare comes late, or twice",
         [
-            &["wire::a_prepare_that_arrives_late_meets_the_fence", "scripts::prepare_refuses_a_start_that_is_five_minutes_off"],
-            &["wire::a_prepare_that_arrives_late_meets_the_fence", "scripts::a_fence_keeps_a_late_prepare_out"],
-            &["scripts::a_fence_leaves_prepared_as_it_is_and_tells_what_a_resolver_needs"],
+            &["wire::a_prepare_that_arrives_late_meets_the_fence", "lua::prepare_refuses_a_start_that_is_five_minutes_off"],
+            &["wire::a_prepare_that_arrives_late_meets_the_fence", "lua::a_fence_keeps_a_late_prepare_out"],
+            &["lua::a_fence_leaves_prepared_as_it_is_and_tells_what_a_resolver_needs"],
             &["resolvers::a_prepare_that_was_given_up_and_arrives_after_its_successor_is_refused"],
             &["resolvers::a_prepare_that_was_given_up_and_arrives_after_its_successor_is_refused"],
         ],
@@ -290,11 +290,11 @@ fn every_fault_in_every_phase_has_a_test_or_a_reason() {
     }
 }
 
-/// Whether `name` is a test. Its form is `module::test`, with a module in this folder or the one above.
+/// Whether `name` is a test. Its form is `module::test`, with a module in this folder or one beside it.
 fn exists(name: &str) -> bool {
     let (module, test) = name.split_once("::").expect("a module and a test");
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
-    let sources = [tests.join("faults").join(module), tests.join(module)];
+    let sources = ["faults", "txn", "commands", "server", "topology"].map(|folder| tests.join(folder).join(module));
     let text = sources.iter().find_map(|path| std::fs::read_to_string(path.with_extension("rs")).ok()).unwrap_or_default();
     text.contains(&format!("#[test]\nfn {test}() {{"))
 }

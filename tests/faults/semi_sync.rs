@@ -2,7 +2,7 @@
 
 use super::durable::must_have_a_replica;
 use super::*;
-use crate::admin::Administered;
+use crate::server::admin::Administered;
 use crate::support::{Fault, FaultProxy, Lag, Lagging, PATIENCE, Server, Way, eventually};
 
 /// The counter `name` in INFO.

@@ -1,7 +1,7 @@
 //! The sweeper: after a while, no shard holds internal keys of weft.
 
 use super::*;
-use crate::admin::Administered;
+use crate::server::admin::Administered;
 use crate::support::{Fault, FaultProxy, PATIENCE, Server, Way, eventually};
 
 /// A weft that sweeps often, and treats everything older than `age_ms` as old.

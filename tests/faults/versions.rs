@@ -142,13 +142,13 @@ fn the_first_release_hides_the_layout_and_serves_what_a_reshard_prints() {
     client.must_int("DBSIZE", 0);
     client.must_reply("KEYS *", Reply::Array(Vec::new()));
     client.must_ok("FLUSHALL");
-    eventually(PATIENCE, "the layout is back", || shards.servers().iter().all(|server| crate::reshard::layout_at(server).is_some()));
+    eventually(PATIENCE, "the layout is back", || shards.servers().iter().all(|server| crate::ops::reshard::layout_at(server).is_some()));
     (0..300).for_each(|number| client.must_ok(&format!("SET k{number} v")));
-    let mut refused = crate::reshard::begin(ours.folder(), "--remove s1");
+    let mut refused = crate::ops::reshard::begin(ours.folder(), "--remove s1");
     assert!(!refused.must_exit().success() && refused.log().contains("upgrade it first"), "{}", refused.log());
 
     drop(earlier);
-    let listed = crate::reshard::must_reshard(&ours, "--remove s1").split_once("shards:").unwrap().1.replace('\n', "\n    ");
+    let listed = crate::ops::reshard::must_reshard(&ours, "--remove s1").split_once("shards:").unwrap().1.replace('\n', "\n    ");
     let earlier = theirs.before(&format!("\n  static:\n    shards:{listed}")).start();
     let mut client = earlier.client();
     (0..300).for_each(|number| client.must_bulk(&format!("GET k{number}"), "v"));
@@ -186,7 +186,7 @@ fn the_later_releases_follow_a_reshard_and_lead_one() {
     let wefts = versions.map(Setup::start);
     let mut clients = wefts.each_ref().map(Weft::client);
     (0..300).for_each(|number| clients[number % 2].must_ok(&format!("SET k{number} {number}")));
-    crate::reshard::must_reshard(&wefts[0], "--remove s1");
+    crate::ops::reshard::must_reshard(&wefts[0], "--remove s1");
     let mut reshard = std::process::Command::new(earlier());
     let led = reshard.args(["reshard", "--config", "proxy.yaml", "--remove", "s2"]).current_dir(wefts[1].folder()).output().unwrap();
     assert!(led.status.success(), "{led:?}");
@@ -241,7 +241,7 @@ fn the_later_releases_neither_count_nor_delete_the_turns_of_sweepers() {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn the_second_release_stops_a_migration_and_serves_again_when_one_is_finished() {
     let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 2));
-    let (operator, theirs, begin) = (Operator::of(&source), setup(&source).of(earlier()), crate::migrate::to(&target));
+    let (operator, theirs, begin) = (Operator::of(&source), setup(&source).of(earlier()), crate::ops::migrate::to(&target));
     let running = theirs.clone().start();
     running.client().must_ok("MSET a 1 b 2");
     operator.must_fail(&begin, "cannot follow a migration");
@@ -392,7 +392,7 @@ fn the_third_release_follows_a_migration() {
     let theirs = setup(&source).of(earlier()).start();
     let mut client = theirs.client();
     client.must_ok("MSET a 1 b 2");
-    Operator::of(&source).must_run(&format!("{} --switch", crate::migrate::to(&target)));
+    Operator::of(&source).must_run(&format!("{} --switch", crate::ops::migrate::to(&target)));
     client.must_ok("SET c 3");
     client.must_reply("MGET a b c", Reply::array(["1", "2", "3"]));
     assert_eq!(target.client_keys().len(), 3);

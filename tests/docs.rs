@@ -1,0 +1,415 @@
+//! Checks the documentation against the program. Its table of commands is the command table, and its figures are those of the last
+//! measurement. Its configuration keys have the defaults and ranges that weft accepts, and its links lead somewhere.
+//!
+//! This test writes the tables of commands and figures itself: `WEFT_WRITE_README=1 cargo test docs::` puts them between their marks, on
+//! whichever page has these.
+
+mod deploy;
+mod runs;
+mod sidecars;
+mod tutorial;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use serde_json::Value;
+use weft::command::{self, CommandSpec, Handling, SplitKind, Survey};
+use weft::config::Config;
+
+#[test]
+fn its_table_of_commands_is_the_command_table() {
+    must_show("commands", &commands());
+}
+
+#[test]
+fn its_figures_are_those_of_the_last_measurement() {
+    must_show("bench", &figures("latest", ""));
+    must_show("cluster", &figures("cluster", "--cluster "));
+}
+
+#[test]
+fn its_plots_are_those_of_the_sweeps() {
+    must_show("sweeps", &sweeps());
+}
+
+#[test]
+fn its_growing_work_is_that_on_record() {
+    must_show("scale", &scale());
+}
+
+#[test]
+fn its_costs_are_those_on_record() {
+    must_show("cost", &costs());
+}
+
+/// Checks that one page shows `table` between the marks named `place`. With `WEFT_WRITE_README`, writes it there.
+#[track_caller]
+fn must_show(place: &str, table: &str) {
+    static WRITING: Mutex<()> = Mutex::new(());
+    let _one_at_a_time = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+    let (begin, end) = (format!("<!-- {place} -->"), format!("<!-- end of {place} -->"));
+    let (page, text) = pages().into_iter().find(|(_, text)| text.contains(&begin)).unwrap_or_else(|| panic!("no page has {begin}"));
+    let (before, rest) = text.split_once(&begin).unwrap();
+    let (shown, after) = rest.split_once(&end).expect("the place where the table ends");
+    if std::env::var_os("WEFT_WRITE_README").is_some() {
+        fs::write(path(&page), format!("{before}{begin}\n{table}{end}{after}")).unwrap();
+    } else {
+        assert!(shown.trim() == table.trim(), "the {place} in {page} are out of date: WEFT_WRITE_README=1 cargo test docs::");
+    }
+}
+
+/// All pages with their texts, the README first.
+fn pages() -> Vec<(String, String)> {
+    let mut names: Vec<String> =
+        fs::read_dir(path("docs")).unwrap().map(|file| format!("docs/{}", file.unwrap().file_name().to_string_lossy())).collect();
+    names.retain(|name| name.ends_with(".md"));
+    names.sort_unstable();
+    let names = ["README.md", "CONTRIBUTING.md"].map(str::to_owned).into_iter().chain(names);
+    names.map(|name| (name.clone(), read(&name))).collect()
+}
+
+#[test]
+fn its_first_page_is_short() {
+    assert!(read("README.md").len() < 8 * 1024, "what is for looking up belongs on a page under docs/");
+}
+
+#[test]
+fn it_names_what_acts() {
+    for (page, text) in pages() {
+        for (line, number) in text.lines().zip(1..) {
+            let mut words = line.split(|c: char| !c.is_alphanumeric()).map(str::to_lowercase);
+            let vague = words.find(|word| ["who", "whom", "whoever", "somebody", "someone", "nobody"].contains(&&word[..]));
+            assert_eq!(vague, None, "{page}:{number}: name the client, the proxy or the shard that it is");
+        }
+    }
+}
+
+#[test]
+fn its_table_of_keys_is_the_sample_configuration() {
+    let shown: BTreeSet<String> = keys().into_iter().map(|[key, ..]| key).collect();
+    assert_eq!(shown.into_iter().collect::<Vec<_>>(), sample_keys().into_iter().collect::<Vec<_>>());
+}
+
+#[test]
+fn its_keys_have_the_defaults_and_ranges_that_weft_accepts() {
+    let mut numbers = 0;
+    for [key, default, range, _] in keys() {
+        let Some([least, most, usual]) = bounds(&key) else { continue };
+        let is_size = key.contains("bytes");
+        let written = |number: u64| if is_size { size(number) } else { number.to_string() };
+        let usually = if is_size && usual > 0 { format!("{usual} ({})", size(usual)) } else { usual.to_string() };
+        assert_eq!(default, usually, "the default of {key}");
+        let accepted = format!("{} to {}", written(least), written(most));
+        assert!(range == accepted || range == format!("0, or {accepted}"), "the range of {key} is {accepted}");
+        numbers += 1;
+    }
+    assert!(numbers > 30, "{numbers} keys are numbers");
+}
+
+/// The rows of the tables of configuration keys: key, default, range, meaning.
+fn keys() -> Vec<[String; 4]> {
+    let page = read("docs/configuration.md");
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.strip_suffix(" |")?.split_once('`'));
+    rows.filter_map(|(key, rest)| {
+        let cells: Vec<String> = std::iter::once(key).chain(rest.split(" | ").skip(1)).map(str::to_owned).collect();
+        cells.try_into().ok()
+    })
+    .collect()
+}
+
+/// The least and the largest value of a numeric key, and its default. The function gives weft a number that is too large, and reads the
+/// error.
+fn bounds(key: &str) -> Option<[u64; 3]> {
+    let (much, shards) = (u64::MAX, "shards: [{name: a, address: '127.0.0.1:1'}]");
+    let text = match key {
+        "topology.cluster.refresh_interval_ms" | "topology.cluster.databases" => {
+            format!("topology: {{cluster: {{seeds: ['127.0.0.1:1'], {}: {much}}}}}", key.trim_start_matches("topology.cluster."))
+        }
+        "topology.static.databases" => format!("topology: {{static: {{databases: {much}, {shards}}}}}"),
+        _ if key.starts_with("topology.") => return None,
+        _ => {
+            let (section, value) = match key.split_once('.') {
+                Some((section, name)) => (section, format!("{{{name}: {much}}}")),
+                None => (key, much.to_string()),
+            };
+            format!("topology: {{static: {{{shards}}}}}\n{section}: {value}")
+        }
+    };
+    let error = Config::parse(&text, "").err()?.to_string();
+    let (_, told) = error.split_once(" is not between ")?;
+    let numbers = told.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse().ok());
+    numbers.collect::<Vec<u64>>().try_into().ok()
+}
+
+/// A number of bytes in the largest unit that it is a multiple of.
+fn size(bytes: u64) -> String {
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let unit = units.into_iter().find(|(bits, _)| bytes > 0 && bytes.trailing_zeros() >= *bits);
+    unit.map_or(bytes.to_string(), |(bits, name)| format!("{} {name}", bytes >> bits))
+}
+
+#[test]
+fn what_it_points_at_is_there() {
+    for (page, text) in pages() {
+        for link in text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link) {
+            if link.starts_with("https://") {
+                continue;
+            }
+            let (file, heading) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { path(&page) } else { path(&page).parent().unwrap().join(file) };
+            assert!(target.exists(), "{page}: {link}");
+            assert!(heading.is_empty() || headings(&target).any(|it| it == heading), "{page}: {link} names no heading");
+        }
+        for file in text.split('`').skip(1).step_by(2).filter(|word| word.starts_with("src/") || word.starts_with("tests/")) {
+            assert!(path(file.split(' ').next().unwrap()).exists(), "{page}: {file}");
+        }
+        for target in text.split("make ").skip(1).map(|rest| rest.split(|c: char| c != '-' && !c.is_ascii_lowercase()).next().unwrap()) {
+            assert!(read("Makefile").contains(&format!("\n{target}:")), "{page}: make {target}");
+        }
+    }
+}
+
+/// The headings of a page, as links name them.
+fn headings(page: &Path) -> impl Iterator<Item = String> {
+    let text = fs::read_to_string(page).unwrap();
+    let titles: Vec<String> =
+        text.lines().filter_map(|line| Some(line.trim_start_matches('#').strip_prefix(' ')?.to_lowercase())).collect();
+    titles.into_iter().map(|title| title.replace(|c: char| !c.is_alphanumeric() && !" -_".contains(c), "").replace(' ', "-"))
+}
+
+/// The keys of `proxy.yaml` by their paths, also those that are commented out.
+fn sample_keys() -> BTreeSet<String> {
+    let sample = read("proxy.yaml");
+    let mut keys = BTreeSet::new();
+    let mut parents: Vec<(usize, String)> = Vec::new();
+    for line in sample.lines().map(|line| line.replacen("# ", "", 1)).map(|line| line.trim_end().to_owned()) {
+        let depth = line.len() - line.trim_start().len();
+        let Some((name, rest)) = line.trim_start().trim_start_matches("# ").split_once(':') else { continue };
+        let is_key = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+        if !is_key || !(rest.is_empty() || rest.starts_with(' ')) || !known(name) {
+            continue;
+        }
+        parents.retain(|(other, _)| *other < depth);
+        parents.push((depth, name.to_owned()));
+        let path: Vec<&str> = parents.iter().map(|(_, name)| name.as_str()).collect();
+        keys.insert(path.join("."));
+    }
+    let sections: Vec<String> = keys.iter().filter(|key| keys.iter().any(|other| other.starts_with(&format!("{key}.")))).cloned().collect();
+    sections.iter().for_each(|section| assert!(keys.remove(section)));
+    keys
+}
+
+/// Whether `name` is a key, and not a word with a colon in a comment.
+fn known(name: &str) -> bool {
+    read("src/config/raw.rs").contains(&format!(" {name}:")) || ["static"].contains(&name)
+}
+
+/// The table of commands, in Markdown.
+fn commands() -> String {
+    let mut rows: Vec<(String, Vec<String>)> = Vec::new();
+    for spec in command::all().filter(|spec| spec.subcommands.is_empty() || spec.name == "command") {
+        let how = how(spec);
+        let name = spec.name.to_uppercase().replace('|', " ");
+        match rows.iter_mut().find(|(other, _)| *other == how) {
+            Some((_, names)) => names.push(name),
+            None => rows.push((how, vec![name])),
+        }
+    }
+    rows.sort_by_key(|(how, _)| order(how));
+    let mut table = "| how | commands |\n|---|---|\n".to_owned();
+    for (how, names) in rows {
+        table.push_str(&format!("| {how} | {} |\n", names.join(", ")));
+    }
+    table
+}
+
+/// The last results of `make bench`, in Markdown: operations in a second, and the proxy's processor time for each.
+fn figures(record: &str, option: &str) -> String {
+    let results: Value = serde_json::from_str(&read(&format!("benches/results/{record}.json"))).unwrap();
+    let (machine, settings) = (&results["machine"], &results["settings"]);
+    let mut table = format!(
+        "Taken {} on {} cores ({}), with {} clients and {}-byte values, by `make bench ARGS='{option}--rounds {} --seconds {}'`.\n\
+         Each cell has thousands of operations in a second, and in brackets the proxy's CPU time for each in µs. All are medians.\n\n| |",
+        machine["date"].as_str().unwrap().split('T').next().unwrap(),
+        machine["cores"],
+        machine["cpu"].as_str().unwrap(),
+        settings["clients"],
+        settings["value_bytes"],
+        settings["rounds"],
+        settings["seconds"],
+    );
+    let cells = results["cells"].as_array().unwrap();
+    let names = |key: &str| {
+        let mut names: Vec<&str> = Vec::new();
+        cells.iter().map(|cell| cell[key].as_str().unwrap()).for_each(|name| {
+            if !names.contains(&name) {
+                names.push(name)
+            }
+        });
+        names
+    };
+    let targets = names("target");
+    targets.iter().for_each(|target| table.push_str(&format!(" {target} |")));
+    table.push_str(&format!("\n|---|{}\n", "---|".repeat(targets.len())));
+    for workload in names("workload") {
+        table.push_str(&format!("| {workload} |"));
+        for target in &targets {
+            let cell = cells.iter().find(|cell| cell["workload"] == workload && cell["target"] == *target).unwrap();
+            table.push_str(&format!(" {} |", figure(&cell["figures"])));
+        }
+        table.push('\n');
+    }
+    let together = |target: &str| {
+        let cell = cells.iter().find(|cell| cell["workload"] == "multi-1" && cell["target"] == target).unwrap();
+        cell["versus_baseline"]["serving_cpu_us_per_operation"]["median"].as_f64().unwrap()
+    };
+    table.push_str(&format!(
+        "\nFor `multi-1`, weft and the shard together take {:.2} × the CPU time of the server alone; {:.2} × with relaxed isolation.\n",
+        together("weft-strict"),
+        together("weft-relaxed"),
+    ));
+    table
+}
+
+fn figure(figures: &Value) -> String {
+    let median = |name: &str| figures[name]["median"].as_f64();
+    match (median("operations_per_s"), median("proxy_cpu_us_per_operation")) {
+        (None, _) => "—".to_owned(),
+        (Some(rate), Some(cpu)) if cpu > 0.0 => format!("{:.1} ({cpu:.1})", rate / 1000.0),
+        (Some(rate), _) => format!("{:.1}", rate / 1000.0),
+    }
+}
+
+/// The plots of `make sweep`, each below the command that repeats it.
+fn sweeps() -> String {
+    let mut found: Vec<String> =
+        fs::read_dir(path("benches/results")).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
+    found.retain(|name| name.starts_with("sweep-") && name.ends_with(".json"));
+    found.sort_unstable();
+    let show = |name: &String| {
+        let results: Value = serde_json::from_str(&read(&format!("benches/results/{name}"))).unwrap();
+        let (axis, command) = (results["axis"].as_str().unwrap(), results["command"].as_str().unwrap());
+        let date = results["machine"]["date"].as_str().unwrap().split('T').next().unwrap();
+        format!("`{command}` ({date}):\n\n![{axis}](../benches/results/{})\n\n", name.replace(".json", ".svg"))
+    };
+    found.iter().map(show).collect()
+}
+
+/// The last results of `make scale` at the largest size, in Markdown. Each cell has the plain server, static shards and the cluster.
+fn scale() -> String {
+    let results: Value = serde_json::from_str(&read("benches/results/scale.json")).unwrap();
+    let machine = &results["machine"];
+    let (date, cores) = (machine["date"].as_str().unwrap().split('T').next().unwrap(), &machine["cores"]);
+    let mut text = format!(
+        "Taken {date} on {cores} cores ({}), by `make scale ARGS='--rounds {}'`.\n\
+         Each cell has three figures: a plain server · weft before static shards · weft before a cluster.\n\n\
+         | work | how many | time in ms | ÷ time of a tenth as many | peak memory in MB | longest wait of another client in ms |\n\
+         |---|---|---|---|---|---|\n",
+        machine["cpu"].as_str().unwrap(),
+        results["rounds"]
+    );
+    for row in results["rows"].as_array().unwrap() {
+        text += &format!("| {} | {} |", row["title"].as_str().unwrap(), row["sizes"][2]);
+        for (figure, is_growth) in [("time_ms", false), ("time_ms", true), ("memory_mb", false), ("others_waited_ms", false)] {
+            let cell = |outcome: &Value| {
+                let [Some(tenth), Some(whole)] = [1, 2].map(|size| outcome["figures"][size][figure].as_f64()) else {
+                    return outcome["failed"].as_str().unwrap().to_owned();
+                };
+                let value = if is_growth { whole / tenth } else { whole };
+                format!("{value:.*}", usize::from(value < 10.0))
+            };
+            text += &format!(" {} |", row["outcomes"].as_array().unwrap().iter().map(cell).collect::<Vec<_>>().join(" · "));
+        }
+        text.push('\n');
+    }
+    text
+}
+
+/// The last counts of `make cost ARGS=--record`, in Markdown.
+fn costs() -> String {
+    let record: Value = serde_json::from_str(&read("benches/results/cost.json")).unwrap();
+    let tools = &record["tools"];
+    let mut table = format!("Counted with {} and {}:\n\n", tools["rustc"].as_str().unwrap(), tools["valgrind"].as_str().unwrap());
+    table += "| | instructions |\n|---|---|\n";
+    for subject in record["subjects"].as_array().unwrap() {
+        let title = subject["title"].as_str().unwrap();
+        table += &format!("| {title} | {} |\n", subject["instructions"]);
+    }
+    table += &format!("\nAt two shards of Redis {}, together:\n\n", tools["redis"].as_str().unwrap());
+    table += "| | instructions | bytes received |\n|---|---|---|\n";
+    for cost in record["shards"].as_array().unwrap() {
+        table += &format!("| {} | {} | {} |\n", cost["name"].as_str().unwrap(), cost["instructions"], cost["bytes"]);
+    }
+    table
+}
+
+/// A short description of how weft handles a command.
+fn how(spec: &CommandSpec) -> String {
+    match spec.handling {
+        Handling::Keyed if spec.name == "sort" || spec.name == "sort_ro" => {
+            "where its keys are, and what its patterns name anywhere; as one snapshot, or one transaction with STORE".to_owned()
+        }
+        Handling::Keyed if takes_several_keys(spec) => "where its keys are; over shards, as one transaction on copies".to_owned(),
+        Handling::Keyed => "where its key is".to_owned(),
+        Handling::Split(SplitKind::Values | SplitKind::Count) if !spec.is_write() => "over all shards, as one snapshot".to_owned(),
+        Handling::Split(_) => "over all shards, as one transaction".to_owned(),
+        Handling::Move => "where its keys are; over two shards, as one transaction".to_owned(),
+        Handling::Blocking => "waits in weft, never at a shard; over all shards".to_owned(),
+        Handling::PubSub => "publish and subscribe, across shards and proxies".to_owned(),
+        Handling::Script => "a script or function: where its keys are; over shards, as one transaction on copies".to_owned(),
+        Handling::Transaction => "transactions, over all shards".to_owned(),
+        Handling::Local if matches!(spec.name, "config|get" | "config|set") => {
+            "weft itself, and every shard for what it does with data".to_owned()
+        }
+        Handling::Local => "weft itself".to_owned(),
+        Handling::AnyShard => "any shard".to_owned(),
+        Handling::Everywhere if spec.name == "swapdb" => {
+            "a single static shard, when nothing is prepared there; refused by several, which would have to swap at the same instant"
+                .to_owned()
+        }
+        Handling::Everywhere if matches!(spec.name, "flushall" | "flushdb") => "every shard, between transactions".to_owned(),
+        Handling::Everywhere => "every shard, one reply; not atomic".to_owned(),
+        Handling::Keyspace(Survey::Size | Survey::Names | Survey::Random | Survey::Scan) => {
+            "every shard, without weft's own keys; not atomic".to_owned()
+        }
+        Handling::Learnt(_) => "learnt from the shards".to_owned(),
+        Handling::Disabled(_) => "an error, as from a server that has it switched off".to_owned(),
+        Handling::Refused(reason) => format!("refused: {reason}"),
+        Handling::Later(what) => format!("not there yet: {what}"),
+    }
+}
+
+/// Whether a command may have more than one key.
+fn takes_several_keys(spec: &CommandSpec) -> bool {
+    let one = |key: &command::KeySpec| matches!(key.find, command::FindKeys::Range { last_key: 0, .. });
+    spec.keys.len() > 1 || spec.name == "move" || spec.keys.iter().any(|key| !one(key))
+}
+
+/// The sort order: the most common commands first, unsupported ones last.
+fn order(how: &str) -> usize {
+    const BEGINNINGS: [&str; 12] = [
+        "where its keys",
+        "over all",
+        "waits",
+        "transactions",
+        "a script",
+        "a function",
+        "publish",
+        "every shard",
+        "any shard",
+        "weft itself",
+        "an error",
+        "refused",
+    ];
+    BEGINNINGS.iter().position(|beginning| how.starts_with(beginning)).unwrap_or(BEGINNINGS.len())
+}
+
+fn read(name: &str) -> String {
+    fs::read_to_string(path(name)).unwrap()
+}
+
+fn path(name: &str) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(name)
+}

@@ -1,0 +1,8 @@
+//! The operator's commands.
+
+mod backup;
+mod doctor;
+mod dumps;
+pub(crate) mod migrate;
+pub(crate) mod reshard;
+mod switch_model;

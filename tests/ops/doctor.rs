@@ -1,0 +1,189 @@
+//! `weft doctor`, and what a weft that serves says of the same.
+
+use std::process::{Command, Output};
+
+use serde_json::Value;
+
+use crate::faults::troubled_servers::full_disk::fill_disk;
+use crate::server::admin::Administered;
+use crate::support::{Clock, Flavor, Mode, PATIENCE, Server, Shards, Weft, binary, eventually, in_tests};
+
+fn run(shards: &Shards, args: &[&str]) -> Output {
+    run_with(shards, "", args)
+}
+
+fn run_with(shards: &Shards, settings: &str, args: &[&str]) -> Output {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, format!("topology: {}\n{settings}", shards.topology())).unwrap();
+    Command::new(binary()).args(args).arg("--config").arg(file.path()).output().unwrap()
+}
+
+/// Each finding as `severity check: problem`. The servers of the tests have no replica and no file, which is left out.
+fn findings(shards: &Shards) -> Vec<String> {
+    findings_with(shards, "")
+}
+
+fn findings_with(shards: &Shards, settings: &str) -> Vec<String> {
+    let output = run_with(shards, settings, &["doctor", "--json"]);
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    let all =
+        report["findings"].as_array().unwrap().iter().map(|one| ["severity", "check", "problem"].map(|key| one[key].as_str().unwrap()));
+    assert_eq!(output.status.code(), Some(all.clone().any(|[severity, ..]| severity == "fatal").into()), "{report}");
+    let unusual = all.filter(|[_, check, _]| !["replicas", "persistence"].contains(check));
+    unusual.map(|[severity, check, problem]| format!("{severity} {check}: {problem}")).collect()
+}
+
+#[test]
+fn healthy_shards_pass_and_get_no_write() {
+    for (mode, flavor) in
+        Mode::ALL.into_iter().flat_map(|mode| [Flavor::Redis, Flavor::Redis8, Flavor::Valkey].map(|flavor| (mode, flavor)))
+    {
+        let shards = Shards::start(mode, flavor, 2);
+        assert_eq!(findings(&shards), [""; 0], "{mode:?} {flavor:?}");
+        assert!(run(&shards, &["check", "--shards"]).status.success());
+        shards.servers().iter().for_each(|server| server.client().must_int("DBSIZE", 0));
+        let weft = Weft::start(&shards);
+        weft.client().must_int(&["DEL", &shards.key_on(0, "k"), &shards.key_on(1, "k")], 0);
+        weft.client().must_ok("SET k v");
+        assert_eq!(findings(&shards), [""; 0], "weft's own connections are no other writers");
+    }
+}
+
+#[test]
+fn an_address_is_enough() {
+    let mut shards = Shards::cluster(Flavor::Redis, 2);
+    let url = format!("redis://{}", shards.servers()[0].address());
+    let told = || String::from_utf8(Command::new(binary()).args(["doctor", "--upstream", &url]).output().unwrap().stdout).unwrap();
+    for part in [": it has no replica\n  meaning: ", ": it has no append-only file\n", "weft can serve before 2 shards of Redis "] {
+        assert_eq!(told().matches(part).count(), 1, "{}", told());
+    }
+    shards.server(0).process().kill();
+    assert!(told().starts_with("fatal: cannot use 127.0.0.1:"), "{}", told());
+}
+
+#[test]
+fn each_fault_of_a_shard_is_found() {
+    let clock = Clock::ahead_by(0);
+    let mut shards = Shards::with_clocks(Mode::Static, [clock.clone(), Clock::ahead_by(0)]);
+    let must_find = |shards: &Shards, expected: &str| {
+        let found = findings(shards);
+        assert!(matches!(&found[..], [one] if one.starts_with(expected)), "{expected}: {found:?}");
+    };
+    let mut client = shards.servers()[0].client();
+    let writer = format!("warning writers: clients write past weft, such as {}", client.local_address());
+    for (fault, expected) in [
+        ("ACL SETUSER default -@scripting", "fatal scripts: it runs no scripts"),
+        ("ACL SETUSER default -mset -multi", "fatal rights: weft's user lacks +mset +multi"),
+        ("ACL SETUSER default -dump -client|tracking", "warning rights: weft's user lacks +dump +client|tracking"),
+        ("ACL SETUSER default -client|list", "warning unasked: cannot check other clients"),
+        ("CONFIG SET maxmemory-policy allkeys-lfu", "warning eviction: maxmemory-policy is allkeys-lfu"),
+        ("CONFIG SET maxclients 50", "warning maxclients: "),
+        ("DEL k", &writer),
+    ] {
+        client.call(fault);
+        must_find(&shards, expected);
+        client.must_ok("ACL SETUSER default +@all");
+        client.must_ok("CONFIG SET maxmemory-policy noeviction maxclients 500");
+    }
+    for (seconds, expected) in [(30, "warning clock: "), (400, "fatal clock: ")] {
+        clock.set(seconds);
+        must_find(&shards, expected);
+    }
+    clock.set(0);
+    client.must_nil(&["EVAL", "for n = 1, 1000 do redis.call('SET', n, n) end", "0"]);
+    // A connection whose last command is a script counts as a writer.
+    client.must_int("EXISTS 1", 1);
+    must_find(&shards, "fatal strays: ");
+    shards.server(0).process().kill();
+    must_find(&shards, "fatal access: ");
+}
+
+#[track_caller]
+fn must_name(shards: &Shards, settings: &str, check: &str, cause: &str) {
+    let found = findings_with(shards, settings);
+    assert!(found.iter().any(|one| one.starts_with(check) && one.contains(cause)), "{check}, {cause}: {found:?}");
+}
+
+#[test]
+fn a_shard_that_takes_no_writes_is_fatal() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let mut client = shards.servers()[1].client();
+        for (fault, cause) in [
+            ("CONFIG SET maxmemory 1", "OOM"),
+            ("CONFIG SET min-replicas-to-write 1", "NOREPLICAS"),
+            ("CLIENT PAUSE 60000 WRITE", "no answer"),
+        ] {
+            client.must_ok(fault);
+            must_name(&shards, "upstream: {reply_timeout_ms: 2000}", "fatal writes", cause);
+            client.must_ok("CONFIG SET maxmemory 0 min-replicas-to-write 0");
+        }
+        client.must_ok("CLIENT UNPAUSE");
+        fill_disk(&shards.servers()[1]);
+        must_name(&shards, "", "fatal writes", "MISCONF");
+    }
+}
+
+#[test]
+fn what_stops_or_slows_a_wait_is_named() {
+    let synced = "transactions: {wait_fsync: primary}";
+    must_name(&Shards::fixed_with(Flavor::Redis, 1, &["--appendonly", "yes"]), synced, "fatal wait", "WAITAOF");
+    must_name(&Shards::fixed(Flavor::Redis8, 1), synced, "fatal wait", "appendonly");
+    for mode in Mode::ALL {
+        let shards = Shards::start_with(mode, Flavor::Redis8, 1, &["--appendonly", "yes", "--appendfsync", "always", "--io-threads", "2"]);
+        assert_eq!(findings_with(&shards, synced), [""; 0]);
+        let port = shards.servers()[0].address().port().to_string();
+        shards.servers()[0].client().must_ok("CONFIG SET repl-diskless-sync-delay 0");
+        let _replica = match mode {
+            Mode::Cluster => shards.replica_of(0, Flavor::Redis8),
+            Mode::Static => Server::start(Flavor::Redis8, &["--replicaof", "127.0.0.1", &port]),
+        };
+        eventually(PATIENCE, "the replica is found without a file", || {
+            findings_with(&shards, "transactions: {wait_fsync: all, wait_replicas: 1}").iter().any(|one| one.starts_with("fatal wait"))
+        });
+        shards.servers()[0].client().must_ok("CONFIG SET repl-disable-tcp-nodelay yes appendfsync no");
+        must_name(&shards, synced, "fatal wait", "appendfsync is no");
+        must_name(&shards, "", "warning wait", "io-threads");
+        must_name(&shards, "", "warning wait", "repl-disable-tcp-nodelay");
+        assert_eq!(findings_with(&shards, "transactions: {wait_replicas: 0}"), [""; 0]);
+    }
+}
+
+#[test]
+fn a_shard_without_scripts_is_logged_and_fails_the_probe_and_the_check() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    shards.servers()[1].client().must_ok("ACL SETUSER default -@scripting");
+    assert_eq!(run(&shards, &["check", "--shards"]).status.code(), Some(1));
+    let (mut administered, cause) =
+        (Administered::with(Weft::setup(&shards)), format!("{}: it runs no scripts", shards.servers()[1].address()));
+    let (status, reason) = administered.answer("GET /readyz");
+    assert!(status == 503 && reason.starts_with(&cause) && administered.weft.process().log().contains(&cause), "{reason}");
+    shards.servers()[1].client().must_ok("ACL SETUSER default +@all");
+    eventually(PATIENCE, "weft is ready", || administered.answer("GET /readyz").0 == 200);
+}
+
+#[test]
+fn the_start_logs_what_the_doctor_finds_and_a_missing_right_fails_the_probe() {
+    let shards = Shards::with_clocks(Mode::Cluster, [Clock::ahead_by(30), Clock::ahead_by(0)]);
+    shards.servers()[1].client().must_ok("ACL SETUSER default -smove -dump");
+    let mut administered = Administered::with(Weft::setup(&shards));
+    let (status, reason) = administered.answer("GET /readyz");
+    assert!(status == 503 && reason.contains("lacks +smove"), "{reason}");
+    shards.servers()[1].client().must_ok("ACL SETUSER default +@all");
+    eventually(PATIENCE, "weft is ready", || administered.answer("GET /readyz").0 == 200);
+    let log = administered.weft.process().log();
+    for problem in ["lacks +smove", "lacks +dump", "its clock is ", "it has no replica", "it has no append-only file"] {
+        assert!(log.contains(problem), "{problem}: {log}");
+    }
+}
+
+#[test]
+fn it_asks_for_the_rights_of_the_manual() {
+    let manual = std::fs::read_to_string(in_tests("../docs/running.md")).unwrap();
+    let line = manual.lines().find(|line| line.starts_with("ACL SETUSER weft on")).unwrap();
+    let documented = line.split(' ').filter_map(|word| word.strip_prefix('+')?.split('|').next());
+    assert_eq!(
+        Vec::from_iter(documented),
+        Vec::from_iter(weft::topology::rights::RIGHTS.split(' ').filter_map(|name| name.split('|').next()))
+    );
+}

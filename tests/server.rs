@@ -1,0 +1,13 @@
+//! The process: its settings, sockets, credentials and memory, from start to exit.
+
+pub(crate) mod admin;
+mod hand_over;
+mod memory;
+mod permissions;
+mod placement;
+mod proxy_protocol;
+mod settings;
+mod stopping;
+mod tls;
+mod tokens;
+mod without_file;

@@ -1,0 +1,8 @@
+//! How weft finds its shards, and follows them when they change.
+
+mod primaries;
+mod replicas;
+mod services;
+mod sidecars;
+mod starting;
+mod twemproxy;

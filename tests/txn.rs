@@ -1,0 +1,9 @@
+//! Transactions and scripts over shards while nothing fails. `faults` has the rest.
+
+mod affinity;
+mod contention;
+mod flush;
+mod full_memory;
+mod lua;
+mod multi;
+pub(crate) mod operators;
