@@ -106,10 +106,10 @@
 //! | what works while a shard's memory is full? | `txn/one_phase/full.rs` |
 //! | what if a shard closes connections for their large replies? | `upstream/overflow.rs` |
 //! | which keys are kept on one shard? | [`affinity`] |
-//! | how does a script find keys of other shards? | `txn/compute/shim.rs`, `txn/compute/lua/copies.lua` |
-//! | why can a script run again? | `txn/compute/search.rs`, `txn/compute/meter.rs`, `txn/compute/lua/chance.lua` |
-//! | what keeps a script to its keys? | `session/script.rs`, `txn/compute/shim.rs`, `txn/compute/lua/declared.lua` |
-//! | how does a function run where scripts are sandboxed? | `txn/compute/source.rs`, `txn/compute/lua/function.lua` |
+//! | how does a script find keys of other shards? | `txn/compute/sandbox.rs`, `txn/compute/sandbox/lua/copies.lua` |
+//! | why can a script run again? | `txn/compute/search.rs`, `txn/compute/sandbox/meter.rs`, `txn/compute/sandbox/lua/chance.lua` |
+//! | what keeps a script to its keys? | `session/script.rs`, `txn/compute/sandbox.rs`, `txn/compute/sandbox/lua/declared.lua` |
+//! | how does a function run where scripts are sandboxed? | `txn/compute/sandbox/source.rs`, `txn/compute/sandbox/lua/function.lua` |
 //! | what runs at the shards? | `txn/protocol/lua/`, put together by `txn/protocol/script.rs` |
 //! | which keys are weft's own? | [`txn::internal_keys`] |
 //! | how are replies of several shards merged? | `route/merge.rs`, `session/split.rs` |
@@ -121,7 +121,7 @@
 //! | how much memory may clients take? | `clients/budget.rs`, `session/weight.rs`, [`config::LimitsConfig`] |
 //! | how are the subscribers of all proxies counted? | `upstream/feed/subscriber/topic.rs`, `session/pubsub/questions.rs` |
 //! | which clients are told that a key has changed? | `session/tracking.rs` |
-//! | what may a client do? | [`acl`], `session/permission.rs`; in scripts `txn/compute/lua/rights.lua` |
+//! | what may a client do? | [`acl`], `session/permission.rs`; in scripts `txn/compute/sandbox/lua/rights.lua` |
 //! | which clients see the commands of others? | `session/monitor.rs` |
 //! | what is counted? | [`metrics`] |
 //! | how does a new weft take over from the old one? | `server/hand_over.rs`, `server/sockets.rs` |

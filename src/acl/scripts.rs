@@ -1,6 +1,6 @@
-//! A user's rights in the form in which a script checks them: text that `txn/compute/lua/rights.lua` reads.
+//! A user's rights in the form in which a script checks them: text that `txn/compute/sandbox/lua/rights.lua` reads.
 //!
-//! Scripts run at the shards as weft's own user. So the sandbox before a script (`txn/compute/shim.rs`) checks each call of the script against
+//! Scripts run at the shards as weft's own user. So the sandbox before a script (`txn/compute/sandbox.rs`) checks each call of the script against
 //! the rights of its caller. Patterns become Lua's own, which match faster than Lua code for Redis's.
 //!
 //! The text consists of fields, each with its length before it. First comes the number of selectors, then for each: `+` and the table's commands

@@ -24,8 +24,8 @@ use crate::resp::Request;
 use crate::topology::SlotMap;
 use crate::txn::chain::Guarded;
 use crate::txn::compute::CrossShardCommand;
-use crate::txn::compute::shim::{Conduct, Sandbox, SandboxedScript, keys_of};
-use crate::txn::compute::source::Source;
+use crate::txn::compute::sandbox::source::Source;
+use crate::txn::compute::sandbox::{Conduct, Sandbox, SandboxedScript, keys_of};
 use crate::txn::internal_keys;
 
 /// The scripts that the clients of this process have used.

@@ -69,7 +69,7 @@ fn is_set(request: &Request, kind: Kind) -> bool {
     if gets { condition.unwrap_or(true) } else { kind != Kind::Null }
 }
 
-/// The kind of a reply. That of an array is the greatest among its elements. `txn/compute/lua/copies.lua` tells the same kinds apart.
+/// The kind of a reply. That of an array is the greatest among its elements. `txn/compute/sandbox/lua/copies.lua` tells the same kinds apart.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Null,

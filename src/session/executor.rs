@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::Context;
 use crate::resp::Proto;
-use crate::txn::compute::shim::Caller;
+use crate::txn::compute::sandbox::Caller;
 
 /// Runs commands with keys for one client, and returns their replies.
 pub(super) struct Executor {

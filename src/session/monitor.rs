@@ -62,7 +62,7 @@ impl Monitors {
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    /// Shows what a script has called on copies: a database and a request, as in [`Notes`](crate::txn::compute::notes::Notes).
+    /// Shows what a script has called on copies: a database and a request, as in [`Notes`](crate::txn::compute::sandbox::notes::Notes).
     pub(super) fn show_call(&self, db: &[u8], request: &Bytes) {
         let db = std::str::from_utf8(db).ok().and_then(|db| db.parse().ok());
         let words = Value::parse(request).ok().and_then(|request| Some(request.items()?.iter().filter_map(Value::text).cloned().collect()));

@@ -8,7 +8,7 @@
 //! | EXEC | the same for each queued command, because the rights may have changed |
 //! | a blocked client tries again | the same, if the shards are of 7.2 or later, which do that too |
 //! | SORT BY or GET | whether the user may read all keys, since patterns can name any |
-//! | a script calls a command | the same as for a request, in the sandbox of the script: `txn/compute/lua/rights.lua` |
+//! | a script calls a command | the same as for a request, in the sandbox of the script: `txn/compute/sandbox/lua/rights.lua` |
 //! | a user's rules change | whether its subscribers may still hear their channels |
 
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::clients::users::Account;
 use crate::command::{CommandSpec, sort_patterns};
 use crate::resp::Request;
 use crate::resp::error_reply::{self, acl as texts};
-use crate::txn::compute::shim::Caller;
+use crate::txn::compute::sandbox::Caller;
 
 impl Session {
     /// Whether the session is to end now, after it has looked at what others want of it.

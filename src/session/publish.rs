@@ -20,8 +20,8 @@ use crate::session::hub::home_slot;
 use crate::session::window::add_receivers;
 use crate::topology::{Mode, ShardId};
 use crate::txn::ExecError;
-use crate::txn::compute::notes::{CALL, DENIED};
-use crate::txn::compute::shim::Caller;
+use crate::txn::compute::sandbox::Caller;
+use crate::txn::compute::sandbox::notes::{CALL, DENIED};
 use crate::txn::path::is_redirect;
 use crate::upstream::{SHARING_LEASE, Topic, TopicKind, UpstreamError, call_node};
 

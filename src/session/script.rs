@@ -1,7 +1,7 @@
 //! Users' scripts whose keys are at one place, alone and in a transaction.
 //!
 //! Before a single server, scripts run there unchanged. Before several shards, a script that may make up key names runs in a sandbox that
-//! restricts it to its own keys ([`shim`]). A cluster needs that too. The node with the script's slot has thousands of other slots, and
+//! restricts it to its own keys ([`sandbox`]). A cluster needs that too. The node with the script's slot has thousands of other slots, and
 //! would let it use keys there without a check of their locks.
 //!
 //! weft sends a sandboxed script as EVALSHA of its text with the shim in front. The shard learns that text from an EVAL. Clients still use
@@ -41,9 +41,9 @@ use crate::resp::{Proto, Request, Value};
 use crate::route::{self, Place, Reach, Route, Routed};
 use crate::topology::ShardId;
 use crate::txn::compute::CrossShardCommand;
-use crate::txn::compute::notes::Notes;
-use crate::txn::compute::shim::{self, Conduct, Remedy, SandboxedScript, Setting, Token};
-use crate::txn::compute::source::{self, Source};
+use crate::txn::compute::sandbox::notes::Notes;
+use crate::txn::compute::sandbox::source::{self, Source};
+use crate::txn::compute::sandbox::{self, Conduct, Remedy, SandboxedScript, Setting, Token};
 use crate::txn::{ExecError, part};
 use crate::upstream;
 
@@ -155,7 +155,7 @@ impl Executor {
                 return Ok(Ended::Answered(reply));
             };
             let more = if let Remedy::Key(key) = remedy { vec![key] } else { Vec::new() };
-            let (spec, request) = (routed.spec, shim::with_hidden(&routed.request, routed.keys.len(), &more));
+            let (spec, request) = (routed.spec, sandbox::with_hidden(&routed.request, routed.keys.len(), &more));
             let map = context.upstreams.map();
             let keys = match route::route(&map, self.db, spec, &request) {
                 Ok(Route::One(next)) if more.iter().any(|key| map.affinity().group(key).is_some()) => {
@@ -338,7 +338,7 @@ fn as_held(routed: &Routed, held: &SandboxedScript, by_text: bool, setting: &Set
 
 /// `routed`, a call of a script whose text weft lacks, as the call of a script that no server has.
 fn as_unknown(routed: Routed) -> Routed {
-    let words: Vec<&[u8]> = [routed.request.arg(0), shim::NOBODY.as_bytes()].into_iter().chain(routed.request.args_from(2)).collect();
+    let words: Vec<&[u8]> = [routed.request.arg(0), sandbox::NOBODY.as_bytes()].into_iter().chain(routed.request.args_from(2)).collect();
     Routed { request: Request::new(&words), ..routed }
 }
 

@@ -53,7 +53,7 @@ use crate::clients::tracking_options::{Kind, TrackingOptions, TrackingRequest};
 use crate::command::{self, Access, CommandSpec, Flags, Handling, Keys};
 use crate::resp::Request;
 use crate::session::weight;
-use crate::txn::compute::shim::keys_of;
+use crate::txn::compute::sandbox::keys_of;
 
 /// A client's entry in the tracker. Dropping it removes the client.
 pub(super) struct CacheTracking {

@@ -19,7 +19,7 @@
 //! `written` tells which keys go back, by what the commands have done. `trial` has their servers try these values before the decision.
 //!
 //! `home` builds that MULTI and reads its result. It also handles a server with full memory, which accepts the commands but no MULTI.
-//! [`shim`] shows a script the clients' names of the keys, and confines the script to them. [`Search`] tells whether a run
+//! [`sandbox`] shows a script the clients' names of the keys, and confines the script to them. [`Search`] tells whether a run
 //! that has guessed at undeclared keys may count.
 //!
 //! `sort` works differently: SORT with patterns has keys that the request does not name, and no server of a cluster computes it. Inside a
@@ -43,24 +43,14 @@ macro_rules! done {
     };
 }
 
+mod copy;
 mod excerpt;
-mod fetch;
-mod home;
-mod image;
-mod meter;
-pub mod notes;
-mod payload;
 pub mod room;
 mod runs;
+pub mod sandbox;
 mod search;
-mod sent;
-pub mod shim;
 mod sort;
-pub mod source;
 mod steps;
-mod text;
-mod trial;
-mod written;
 
 use std::cell::Cell;
 use std::cell::RefCell;
@@ -71,13 +61,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use self::image::{Image, Item};
+use self::copy::image::{Image, Item};
+use self::copy::written::{self, Staged};
 use self::runs::Job;
+use self::sandbox::Caller;
+use self::sandbox::sent::SentScripts;
+use self::sandbox::source::Source;
 pub use self::search::Search;
-use self::shim::Caller;
-use self::source::Source;
 use self::steps::Steps;
-use self::written::Staged;
 use crate::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, error_reply};
@@ -155,7 +146,7 @@ impl CrossShardCommand {
         Self { hidden, ..self }
     }
 
-    /// The same script, after a refused run that has made these [`draws`](shim::Token::draws).
+    /// The same script, after a refused run that has made these [`draws`](sandbox::Token::draws).
     pub fn repeating(self, draws: &[u8]) -> Self {
         Self { draws: Rc::new(draws.to_vec().into()), ..self }
     }
@@ -192,7 +183,7 @@ impl From<Routed> for CrossShardCommand {
 }
 
 /// The result of one try.
-enum Round<T> {
+pub(crate) enum Round<T> {
     Done(T),
     /// A slot is moving, or a connection was lost: nothing was applied.
     Again,
@@ -221,12 +212,12 @@ pub struct Computations {
     shards: Rc<Shards>,
     waits: Rc<Waits>,
     snapshots: Rc<Snapshots>,
-    sent: sent::SentScripts,
+    sent: SentScripts,
 }
 
 impl Computations {
     pub(super) fn new(waits: Rc<Waits>, snapshots: Rc<Snapshots>) -> Self {
-        Self { shards: Rc::clone(&waits.shards), waits, snapshots, sent: sent::SentScripts::default() }
+        Self { shards: Rc::clone(&waits.shards), waits, snapshots, sent: SentScripts::default() }
     }
 
     /// Carries out `commands` in order as one transaction, if no key of `watch` has changed. Also returns the messages that their scripts

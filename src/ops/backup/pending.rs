@@ -14,7 +14,7 @@ use crate::ops::copier::{Code, Servers};
 use crate::resp::{Request, Value};
 use crate::route::is_internal;
 use crate::topology::Mode;
-use crate::txn::compute::shim::Sandbox;
+use crate::txn::compute::sandbox::Sandbox;
 use crate::txn::protocol::record::Prepared;
 use crate::txn::{Participant, TxnId, internal_keys};
 

@@ -11,7 +11,7 @@ use super::{Server, Servers};
 use crate::ops::job::Lasting;
 use crate::resp::{Request, Value};
 use crate::route::Place;
-use crate::txn::compute::source;
+use crate::txn::compute::sandbox::source;
 use crate::txn::{internal_keys, part};
 
 /// Texts by their names or digests.

@@ -25,9 +25,9 @@ use crate::session::executor::Executor;
 use crate::session::script::{is_function, is_loaded_by};
 use crate::session::{Context, local};
 use crate::topology::{ShardId, SlotMap};
-use crate::txn::compute::notes::Notes;
-use crate::txn::compute::shim::{self, Caller, Conduct};
-use crate::txn::compute::source::Source;
+use crate::txn::compute::sandbox::notes::Notes;
+use crate::txn::compute::sandbox::source::Source;
+use crate::txn::compute::sandbox::{self, Caller, Conduct};
 use crate::txn::compute::{CrossShardCommand, Search};
 use crate::txn::watch::Watch;
 use crate::txn::{ExecError, Executed};
@@ -191,7 +191,7 @@ impl Context {
             return Err(ExecError::Rejected(error_reply::undeclared_limit(max)));
         }
         let mut keys = Keys::new();
-        let request = shim::with_hidden(&command.request, command.keys.len(), &notes.keys);
+        let request = sandbox::with_hidden(&command.request, command.keys.len(), &notes.keys);
         command::keys(command.spec, &request, &mut keys).map_err(|_| ExecError::Unreachable)?;
         let (map, new) = (self.upstreams.map(), &keys[command.keys.len()..]);
         for (key, name) in new.iter().zip(&notes.keys) {

@@ -16,8 +16,8 @@ use crate::session::Context;
 use crate::session::executor::Executor;
 use crate::session::paused::or_detour;
 use crate::txn::chain::{ChainTerms, Form, Link};
-use crate::txn::compute::notes::Notes;
-use crate::txn::compute::shim::{SandboxedScript, Setting, Token};
+use crate::txn::compute::sandbox::notes::Notes;
+use crate::txn::compute::sandbox::{SandboxedScript, Setting, Token};
 use crate::txn::{ExecError, TxnId};
 use crate::upstream::by_text;
 

@@ -36,16 +36,16 @@ pub(super) use self::call::{COUNTING, Hint, Hints, PLACED};
 use self::trace::{NAME_BYTES_MAX, Trace};
 pub(super) use self::wanted::{Question, Wanted, Wants};
 use super::CrossShardCommand;
-use super::fetch::SMALL_BYTES_DEFAULT;
-use super::home::Worked;
-use super::image::{Item, Name, Words};
+use super::copy::fetch::SMALL_BYTES_DEFAULT;
+use super::copy::home::Worked;
+use super::copy::image::{Item, Name, Words};
 use crate::resp::{Proto, Request};
 use crate::txn::outcome::ExecError;
 use crate::upstream::give_way;
 
 /// What is known of a value beside its excerpt.
 #[derive(Clone, Debug)]
-pub(super) struct Excerpt {
+pub(crate) struct Excerpt {
     pub(super) kind: Kind,
     /// The value's elements, or the bytes of a string.
     pub(super) length: i64,
@@ -88,7 +88,7 @@ impl Kind {
 
 /// What the calls of a run need and do.
 #[derive(Default)]
-pub(super) struct Review {
+pub(crate) struct Review {
     pub(super) hints: Hints,
     /// What each key gets at commit, by its index among the items. A key that a call has replaced is missing: its copy is whole.
     pub(super) effects: BTreeMap<usize, Effects>,
@@ -96,7 +96,7 @@ pub(super) struct Review {
 
 /// What a run has done to a key of which it had an excerpt.
 #[derive(Default)]
-pub(super) struct Effects {
+pub(crate) struct Effects {
     pub(super) commands: Vec<Request>,
     /// A call has set or removed its time to live.
     pub(super) sets_expiry: bool,

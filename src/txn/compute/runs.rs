@@ -6,11 +6,12 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::copy::home::{self, Given, Worked};
+use super::copy::image::Item;
+use super::copy::trial;
 use super::excerpt::{self, Hints, Review, Run};
-use super::home::{self, Given, Worked};
-use super::image::Item;
 use super::steps::Steps;
-use super::{Computations, CrossShardCommand, Round, Search, trial};
+use super::{Computations, CrossShardCommand, Round, Search};
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Place;
@@ -22,7 +23,7 @@ use crate::upstream::{UpstreamError, give_way_after, read_node};
 
 /// What all runs of a round share.
 #[derive(Clone, Copy)]
-pub(super) struct Job<'a> {
+pub(crate) struct Job<'a> {
     pub(super) commands: &'a [CrossShardCommand],
     pub(super) proto: Proto,
     /// How many rounds have failed. Any participant can be the home, so each retry picks another: the slot of the first may be moving.

@@ -13,10 +13,10 @@ use std::collections::{HashMap, HashSet};
 use bytes::Bytes;
 
 use super::CrossShardCommand;
+use super::copy::home::Worked;
+use super::copy::image::{self, Image, Item};
 use super::excerpt::Wants;
-use super::home::Worked;
-use super::image::{self, Image, Item};
-use super::notes::{Guess, Notes};
+use super::sandbox::notes::{Guess, Notes};
 use crate::txn::hold::Hold;
 use crate::txn::outcome::ExecError;
 

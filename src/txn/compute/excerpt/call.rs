@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Run;
 use crate::command::{self, Flags, Keys};
 use crate::resp::{Proto, ReplyWriter, Request, Value, elements};
-use crate::txn::compute::image::{Name, Words, texts, with_key};
+use crate::txn::compute::copy::image::{Name, Words, texts, with_key};
 use crate::txn::outcome::ExecError;
 use crate::upstream::give_way;
 
@@ -15,11 +15,11 @@ use crate::upstream::give_way;
 type CallId = (usize, Bytes);
 
 /// The hints for a run.
-pub(in crate::txn::compute) type Hints = BTreeMap<CallId, Hint>;
+pub(crate) type Hints = BTreeMap<CallId, Hint>;
 
 /// How the home carries out a call, so that it acts on an excerpt as on the whole value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::txn::compute) struct Hint {
+pub(crate) struct Hint {
     /// A key and a read of its copy. It runs just before the call, and the review gets its reply.
     pub look: Option<(Bytes, Words)>,
     /// These words and the key replace so many of the call's first words.
@@ -32,18 +32,18 @@ pub(in crate::txn::compute) struct Hint {
 
 impl Hint {
     /// The request of its look, if the names of copies begin with `prefix`.
-    pub(in crate::txn::compute) fn look(&self, prefix: &[u8]) -> Option<Request> {
+    pub(crate) fn look(&self, prefix: &[u8]) -> Option<Request> {
         self.look.as_ref().map(|(key, words)| with_key(words, &[prefix, key].concat()))
     }
 
     /// What the home runs for `request`, a command outside scripts.
-    pub(in crate::txn::compute) fn request(&self, request: Request) -> Request {
+    pub(crate) fn request(&self, request: Request) -> Request {
         let Some((head, cut)) = &self.head else { return request };
         with_key(&Vec::from_iter(head.iter().map(|word| &word[..]).chain(request.args_from(*cut))), request.arg(1))
     }
 
     /// The client's reply, if the home has given `reply` to the command `name` on an excerpt that has `omitted` so many elements.
-    pub(in crate::txn::compute) fn reply(&self, name: &str, omitted: Option<i64>, reply: Bytes) -> Bytes {
+    pub(crate) fn reply(&self, name: &str, omitted: Option<i64>, reply: Bytes) -> Bytes {
         let reply = self.answer.clone().filter(|_| self.head.is_none() || !reply.starts_with(b"-")).unwrap_or(reply);
         match self.more.or_else(|| omitted.filter(|_| is_among(name, COUNTING))) {
             Some(more @ 1..) if let Ok(Value::Integer(count @ 0..)) = Value::parse(&reply) => format!(":{}\r\n", count + more).into(),
@@ -52,7 +52,7 @@ impl Hint {
     }
 
     /// As `excerpts.lua` reads it.
-    pub(in crate::txn::compute) fn encoded(&self, prefix: &[u8]) -> Bytes {
+    pub(crate) fn encoded(&self, prefix: &[u8]) -> Bytes {
         let mut out = b"*5\r\n".to_vec();
         for request in [self.look(prefix), self.head.as_ref().map(|(head, _)| with_key(head, b""))] {
             out.extend_from_slice(request.as_ref().map_or(&b"$-1\r\n"[..], |request| request.bytes()));
@@ -72,10 +72,10 @@ impl Hint {
 }
 
 /// The commands that answer the length of their key.
-pub(in crate::txn::compute) const COUNTING: &str = "append hlen linsert llen lpush lpushx rpush rpushx scard strlen xlen zcard";
+pub(crate) const COUNTING: &str = "append hlen linsert llen lpush lpushx rpush rpushx scard strlen xlen zcard";
 
 /// The commands that write at an offset. A script's call of one runs only with a hint.
-pub(in crate::txn::compute) const PLACED: &str = "bitfield setbit setrange";
+pub(crate) const PLACED: &str = "bitfield setbit setrange";
 
 /// A command that has used an excerpt.
 pub(super) struct Call {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::call::{Call, Hint};
 use super::trace::{Trace, plain};
 use crate::resp::ReplyWriter;
-use crate::txn::compute::image::Words;
+use crate::txn::compute::copy::image::Words;
 
 pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     match call.name {

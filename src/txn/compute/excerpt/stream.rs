@@ -6,7 +6,7 @@ use super::call::{Call, HUGE, Hint};
 use super::digits;
 use super::trace::{Trace, plain};
 use crate::resp::{Request, Value};
-use crate::txn::compute::image::Words;
+use crate::txn::compute::copy::image::Words;
 
 pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     if call.name.starts_with("xgroup") || call.is_among("xack xautoclaim xclaim xpending xreadgroup") {

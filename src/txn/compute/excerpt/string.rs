@@ -3,7 +3,7 @@
 use super::call::{Call, Hint};
 use super::digits;
 use super::trace::{Trace, plain};
-use crate::txn::compute::image::Words;
+use crate::txn::compute::copy::image::Words;
 
 pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     let mut head = Words::from([call.request.arg_bytes(0)]);

@@ -14,8 +14,8 @@ use super::wanted::{End, Question, Wanted, Wants};
 use super::{Effects, Excerpt, Kind, SPARE, digits, hash, key, list, set, sorted_set, stream, string};
 use crate::command::{self, Effect};
 use crate::resp::{Request, Value};
-use crate::txn::compute::home::Worked;
-use crate::txn::compute::image::{Item, Words, with_key};
+use crate::txn::compute::copy::home::Worked;
+use crate::txn::compute::copy::image::{Item, Words, with_key};
 use crate::txn::protocol::denial;
 
 /// A key with an excerpt, after some of the calls.

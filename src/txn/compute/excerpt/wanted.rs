@@ -6,34 +6,34 @@ use bytes::Bytes;
 
 use super::digits;
 use crate::resp::Proto;
-use crate::txn::compute::image::{Item, Name, Words};
+use crate::txn::compute::copy::image::{Item, Name, Words};
 
 /// What is wanted of all keys.
 #[derive(Default)]
-pub(in crate::txn::compute) struct Wants {
+pub(crate) struct Wants {
     keys: HashMap<Name, Wanted>,
     /// The protocol version of the answers to all questions.
     pub proto: Option<Proto>,
 }
 
 impl Wants {
-    pub(in crate::txn::compute) fn of(&self, item: &Item) -> &Wanted {
+    pub(crate) fn of(&self, item: &Item) -> &Wanted {
         self.keys.get(&item.name()).unwrap_or(&LEAST)
     }
 
-    pub(in crate::txn::compute) fn of_mut(&mut self, item: &Item) -> &mut Wanted {
+    pub(crate) fn of_mut(&mut self, item: &Item) -> &mut Wanted {
         self.keys.entry(item.name()).or_insert_with(|| LEAST.clone())
     }
 
     /// Whether `item` lacks something that is wanted.
-    pub(in crate::txn::compute) fn is_stale(&self, item: &Item) -> bool {
+    pub(crate) fn is_stale(&self, item: &Item) -> bool {
         item.revision != Some(self.of(item).revision)
     }
 }
 
 /// What is wanted of one key, if it is large.
 #[derive(Clone, Debug)]
-pub(in crate::txn::compute) struct Wanted {
+pub(crate) struct Wanted {
     /// How often this has grown.
     pub revision: u32,
     pub is_whole: bool,
@@ -60,7 +60,7 @@ pub(in crate::txn::compute) struct Wanted {
 
 /// A read that the key's own shard answers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::txn::compute) struct Question {
+pub(crate) struct Question {
     /// With the key.
     pub words: Vec<Bytes>,
     /// Tells equal reads apart that pick at random.
@@ -82,18 +82,18 @@ impl End {
 }
 
 impl Wanted {
-    pub(in crate::txn::compute) fn whole(&mut self) {
+    pub(crate) fn whole(&mut self) {
         *self = Self { revision: self.revision + 1, is_whole: true, as_commands: self.as_commands, ..LEAST.clone() };
     }
 
     /// Returns whether that is new.
-    pub(in crate::txn::compute) fn commands(&mut self) -> bool {
+    pub(crate) fn commands(&mut self) -> bool {
         let is_new = !std::mem::replace(&mut self.as_commands, true);
         self.revision += u32::from(is_new);
         is_new
     }
 
-    pub(in crate::txn::compute) fn scan(&mut self, scan: Bytes) {
+    pub(crate) fn scan(&mut self, scan: Bytes) {
         self.revision += u32::from(self.scans.insert(scan));
     }
 
@@ -134,7 +134,7 @@ impl Wanted {
     }
 
     /// Takes what the shard has `drawn`. A server may list new members in the order of its hash table, so weft shuffles them.
-    pub(in crate::txn::compute) fn note_drawn(&mut self, mut drawn: Words) {
+    pub(crate) fn note_drawn(&mut self, mut drawn: Words) {
         let earlier = HashSet::<&Bytes>::from_iter(&self.drawn);
         let kept = drawn.iter().take_while(|member| earlier.contains(member)).count();
         fastrand::shuffle(&mut drawn[kept..]);

@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 
-use super::image::{Content, Image};
+use super::Setting;
 use super::sent::{SentScripts, Variant};
-use super::shim::Setting;
 use crate::resp::{Request, Value};
 use crate::topology::ShardId;
+use crate::txn::compute::copy::image::{Content, Image};
 use crate::txn::outcome::ExecError;
 
 /// The notes of one script.
@@ -18,21 +18,21 @@ pub struct Notes {
     /// Keys that the script used but did not declare.
     pub keys: Vec<Bytes>,
     /// What it took each of them for.
-    pub(super) guesses: Vec<Guess>,
+    pub(in crate::txn::compute) guesses: Vec<Guess>,
     /// A note has made a full server accept writes that it would have refused.
-    pub(super) overdrew: bool,
+    pub(in crate::txn::compute) overdrew: bool,
     /// What it has drawn anew, for the next run to repeat.
-    pub(super) draws: Vec<u8>,
+    pub(in crate::txn::compute) draws: Vec<u8>,
     /// It has ended at a scan for which it lacks pages: the key, and what `cursors.lua` asks of its shard.
-    pub(super) scan: Option<[Bytes; 2]>,
+    pub(in crate::txn::compute) scan: Option<[Bytes; 2]>,
     /// Its calls on excerpts, in order: the name of each, and what `excerpts.lua` notes of it.
-    pub(super) calls: Vec<[Bytes; 2]>,
+    pub(in crate::txn::compute) calls: Vec<[Bytes; 2]>,
     /// It has used up the steps or the memory that this run allows.
-    pub(super) was_stopped: bool,
+    pub(in crate::txn::compute) was_stopped: bool,
     /// The declared keys that it has used, if weft has asked for them.
-    pub(super) used: Vec<Bytes>,
+    pub(in crate::txn::compute) used: Vec<Bytes>,
     /// It has ended at a declared key that was not fetched.
-    pub(super) met_unread: bool,
+    pub(in crate::txn::compute) met_unread: bool,
     /// The script's questions about all keys, as the shim names them.
     pub views: Vec<Bytes>,
     /// Writes on copies. Of each, two lists: the keys that it may have written, and its words, cut. Then a reply of the same kind as its own.
@@ -44,7 +44,7 @@ pub struct Notes {
 
 /// What a script took an undeclared key for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Guess {
+pub(crate) enum Guess {
     /// For absent. It has left this value there.
     Absent(Option<Image>),
     /// For a copy of another key.
@@ -69,7 +69,7 @@ impl Notes {
     }
 
     /// Reads and deletes the notes of a run on copies whose names begin with `copies`, and the copies that the script has added.
-    pub(super) fn request_on(copies: &[u8], sent: Option<(&SentScripts, ShardId)>) -> Request {
+    pub(in crate::txn::compute) fn request_on(copies: &[u8], sent: Option<(&SentScripts, ShardId)>) -> Request {
         let [verb, script] = match sent {
             Some((sent, shard)) => sent.head(Variant { shard, source: String::new(), is_checked: false }, || TEXT.into()),
             None => ["EVAL", TEXT].map(Bytes::from),

@@ -46,7 +46,7 @@ impl Source {
     }
 
     /// Restores the client's name in `error`, from a server that knows the text as `as_run`.
-    pub(super) fn in_its_words(&self, error: &Bytes, as_run: &str) -> Bytes {
+    pub(in crate::txn::compute) fn in_its_words(&self, error: &Bytes, as_run: &str) -> Bytes {
         match &self.function {
             None => replace(error, as_run.as_bytes(), digest(&self.text).as_bytes()),
             Some(name) => {
@@ -80,7 +80,7 @@ pub fn function(list: &Value, name: &[u8]) -> Option<(Bytes, Source)> {
 }
 
 /// `code` without what weft has put before a library.
-pub(super) fn own_code(code: &[u8]) -> &[u8] {
+pub(in crate::txn::compute) fn own_code(code: &[u8]) -> &[u8] {
     code.strip_prefix(LIBRARY.as_bytes()).unwrap_or(code)
 }
 

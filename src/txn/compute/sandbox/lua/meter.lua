@@ -1,4 +1,4 @@
--- Bounds the time and the memory of a run that may have made-up data (`txn/compute/meter.rs`).
+-- Bounds the time and the memory of a run that may have made-up data (`txn/compute/sandbox/meter.rs`).
 -- luacheck: globals due ceiling, read globals real globals terms gcinfo match option word
 local meter, steps, room = {}, tonumber(match(terms, '^%d+')), match(terms, ' (%d+)')
 -- Lua collects garbage when its memory has doubled. Sizes are in KiB.

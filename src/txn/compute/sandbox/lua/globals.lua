@@ -9,7 +9,7 @@ local function all()
   return shown, other, seen, seen.loadstring, seen.load, own_pcall, own_xpcall, coroutines, seen.setmetatable, own_math, step, repeated, finish
 end
 
--- Does to `code`, which compiles, what `txn/compute/meter.rs` does to loops and functions.
+-- Does to `code`, which compiles, what `txn/compute/sandbox/meter.rs` does to loops and functions.
 local function metered(code)
   local pieces, at, is_in_head = {}, 1, false
   while at <= #code do

@@ -1,6 +1,6 @@
 //! Makes a script count its steps, so that the shim can end it.
 //!
-//! A run may get replies that the real data would not give: an [excerpt](super::excerpt) lacks elements, an undeclared key counts as absent,
+//! A run may get replies that the real data would not give: an [excerpt](crate::txn::compute::excerpt) lacks elements, an undeclared key counts as absent,
 //! or an earlier script of the transaction has had such replies. It may loop for ever on them, or fill the memory. A server cannot kill a
 //! script that has written, and gives scripts no hooks. So weft puts calls into the text, and `lua/meter.lua` keeps the budget.
 
@@ -8,7 +8,7 @@ use super::text::{is_blank, tokens};
 
 /// The Lua `code` with a step after each `do`, `repeat` and list of parameters, and a check of the arguments of `string.rep`. Its lines
 /// keep their numbers.
-pub(super) fn metered(code: &[u8]) -> Vec<u8> {
+pub(crate) fn metered(code: &[u8]) -> Vec<u8> {
     let (mut out, mut is_in_head) = (Vec::with_capacity(code.len() + code.len() / 8), false);
     // What follows the end of each open parenthesis.
     let (mut ends, mut last) = (Vec::new(), &b""[..]);

@@ -9,7 +9,7 @@ use super::{meter, source};
 ///
 /// The code becomes a function of its own. So it has all 200 locals that Lua allows, and the shim learns when it returns. Code that is
 /// cut short stays as it is, because the server's error names what follows it.
-pub(super) fn joined(source: &[u8], shim: &[u8], is_metered: bool) -> Bytes {
+pub(crate) fn joined(source: &[u8], shim: &[u8], is_metered: bool) -> Bytes {
     let (flags, code) = split(source);
     let (open, close) = match is_complete(code) {
         true if memmem::find(code, b"...").is_some() => (OPEN[1], CLOSE),
@@ -21,7 +21,7 @@ pub(super) fn joined(source: &[u8], shim: &[u8], is_metered: bool) -> Bytes {
 }
 
 /// The source that was [`joined`] with `shim` to make `text`; `None` if it has no such shim.
-pub(super) fn parted(text: &[u8], shim: &[u8]) -> Option<Bytes> {
+pub(crate) fn parted(text: &[u8], shim: &[u8]) -> Option<Bytes> {
     let (flags, code) = split(text);
     let code = code.strip_prefix(shim)?;
     let code = &code[memchr(b';', code)? + 1..];
@@ -30,7 +30,7 @@ pub(super) fn parted(text: &[u8], shim: &[u8]) -> Option<Bytes> {
 }
 
 /// The first line of `source` if it begins with `#!`, and the code.
-pub(super) fn split(source: &[u8]) -> (&[u8], &[u8]) {
+pub(crate) fn split(source: &[u8]) -> (&[u8], &[u8]) {
     source.split_at(if source.starts_with(b"#!") { memchr(b'\n', source).map_or(source.len(), |end| end + 1) } else { 0 })
 }
 
@@ -62,12 +62,12 @@ fn is_complete(code: &[u8]) -> bool {
 }
 
 /// Whether `token` is white space or a comment.
-pub(super) fn is_blank(token: &[u8]) -> bool {
+pub(crate) fn is_blank(token: &[u8]) -> bool {
     token.trim_ascii().is_empty() || token.starts_with(b"--")
 }
 
 /// The words, strings, comments and other bytes of `code`.
-pub(super) fn tokens(mut code: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn tokens(mut code: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let token;
         (token, code) = code.split_at_checked(token_len(code).unwrap_or(code.len()))?;

@@ -1,19 +1,19 @@
 //! The sandbox of a user's script: Lua text before the script, which confines it to the keys that it may use.
 //!
 //! On one server a script may use any key, whether KEYS names it or not. Behind weft, such a key may live at another shard, or a
-//! transaction may have locked it and no check has looked for that lock. So the shim (`lua/shim.lua`) goes before the script and hides the
+//! transaction may have locked it and no check has looked for that lock. So the shim (`sandbox/lua/shim.lua`) goes before the script and hides the
 //! server's `redis` behind its own. It knows from the command table which words of a command are keys, and asks the server about other
 //! commands. Before a command runs, it refuses keys that are not the script's, and commands that are not about keys. There are three kinds:
 //!
 //! - **Declared keys.** A script whose keys are at one place runs there, on the keys themselves. It may use the keys that it declares and
 //!   those of their groups ([`affinity`](crate::affinity)). These live there too, and the group's lock guards them
 //!   (`txn/protocol/part.rs`). Its writes stay unless a command is refused: the shim notes before each write how to undo it
-//!   (`lua/undo.lua`).
+//!   (`sandbox/lua/undo.lua`).
 //! - **Copies.** A script whose keys are on several participants runs on copies of those that it declares ([`compute`](super)). The copies'
 //!   names replace the keys' names. In the first run other keys count as absent, and questions about all keys stay unanswered. Then weft
-//!   fetches what the script has [noted](super::notes).
+//!   fetches what the script has [noted](self::notes).
 //! - **A single server.** The shim only keeps the script from weft's internal keys, and only if the script may reach them
-//!   (`lua/alone.lua`).
+//!   (`sandbox/lua/alone.lua`).
 //!
 //! If a script ends with a refusal, nothing of it is applied. Any other error has Redis's semantics: earlier writes stay. A refusal ends
 //! the script, and no Lua function can catch it. A script that continued would answer as if the refused command had run.
@@ -22,15 +22,20 @@
 //! the script once more with that key as if the client had declared it, wherever the key is. Such a key is **hidden**: it is the last of
 //! KEYS for the server, and the script does not see it.
 //!
-//! If the caller of the script may not do everything, the shim also checks each call against the caller's rights (`lua/rights.lua`): at the
+//! If the caller of the script may not do everything, the shim also checks each call against the caller's rights (`sandbox/lua/rights.lua`): at the
 //! shards, the script runs as weft's own user. Such a refusal is an error as on one server, and the script goes on after it.
 //!
 //! A script can tell this `redis` from the server's only by its type: `redis.call` is a table that can be called.
 //!
 //! The shim is one line of text. It goes on the first line of the script, after the line that begins with `#!` if there is one. So the
 //! lines in errors stay the client's. This module also restores the client's digest in errors. A function becomes a script first:
-//! [`source`](super::source).
+//! [`source`](self::source).
 
+pub(super) mod meter;
+pub mod notes;
+pub(super) mod sent;
+pub mod source;
+pub(super) mod text;
 mod token;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -39,12 +44,12 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use memchr::memmem;
 
+use self::sent::{SentScripts, Variant};
+use self::source::Source;
+use self::text::{joined, parted, split};
 pub use self::token::{Refusal, Remedy, Token};
 use super::CrossShardCommand;
 use super::excerpt::{COUNTING, PLACED};
-use super::sent::{SentScripts, Variant};
-use super::source::Source;
-use super::text::{joined, parted, split};
 use crate::affinity::Affinity;
 use crate::command::{self, Flags};
 use crate::resp::{Request, error_reply};
@@ -75,17 +80,20 @@ impl Sandbox {
     pub fn new(affinity: &Affinity, mode: Mode) -> Self {
         let patterns: Vec<String> = affinity.lua_patterns().collect();
         let refusal = match mode {
-            Mode::Static => include_str!("lua/refuse_by_rule.lua"),
-            Mode::Cluster => include_str!("lua/refuse_by_tag.lua"),
+            Mode::Static => include_str!("sandbox/lua/refuse_by_rule.lua"),
+            Mode::Cluster => include_str!("sandbox/lua/refuse_by_tag.lua"),
         };
-        let head = include_str!("lua/declared.lua").replace("@refusal@", refusal).replace("@patterns@", &patterns.join(", "));
-        let head = head.replace("@tags@", &affinity.has_tags().to_string()).replace("@undo@", include_str!("lua/undo.lua"));
+        let head = include_str!("sandbox/lua/declared.lua").replace("@refusal@", refusal).replace("@patterns@", &patterns.join(", "));
+        let head = head.replace("@tags@", &affinity.has_tags().to_string()).replace("@undo@", include_str!("sandbox/lua/undo.lua"));
         Self([false, true].map(|is_checked| line(&head, error_reply::SCRIPT_COMMAND_HERE, is_checked).into()))
     }
 
     /// For a single server, which has all keys: it only keeps scripts from weft's internal keys.
     pub fn alone() -> Self {
-        Self([false, true].map(|is_checked| line(include_str!("lua/alone.lua"), error_reply::SCRIPT_COMMAND_HERE, is_checked).into()))
+        Self(
+            [false, true]
+                .map(|is_checked| line(include_str!("sandbox/lua/alone.lua"), error_reply::SCRIPT_COMMAND_HERE, is_checked).into()),
+        )
     }
 
     /// Puts `source` into the sandbox. If `is_checked`, for callers that may not do everything.
@@ -302,11 +310,11 @@ pub fn with_hidden(call: &Request, keys: usize, more: &[Bytes]) -> Request {
     Request::new(&words)
 }
 
-/// What `lua/copies.lua` gets for one run of a script.
+/// What `sandbox/lua/copies.lua` gets for one run of a script.
 pub(super) struct Terms {
     /// Further letters for weft's argument.
     pub(super) letters: String,
-    /// The budget of the [meter](super::meter).
+    /// The budget of the [meter](self::meter).
     pub(super) steps_max: usize,
     pub(super) bytes_max: usize,
     /// How many of the keys its database had before the first command.
@@ -399,9 +407,10 @@ pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], tok
 
 /// The shims for a script that runs on copies, without and with a check of its caller's rights.
 static COPIES: LazyLock<[String; 2]> = LazyLock::new(|| {
-    let head = include_str!("lua/copies.lua").replace("@meter@", include_str!("lua/meter.lua"));
-    let head = head.replace("@cursors@", include_str!("lua/cursors.lua"));
-    let head = head.replace("@excerpts@", include_str!("lua/excerpts.lua")).replace("@placed@", PLACED).replace("@counting@", COUNTING);
+    let head = include_str!("sandbox/lua/copies.lua").replace("@meter@", include_str!("sandbox/lua/meter.lua"));
+    let head = head.replace("@cursors@", include_str!("sandbox/lua/cursors.lua"));
+    let head =
+        head.replace("@excerpts@", include_str!("sandbox/lua/excerpts.lua")).replace("@placed@", PLACED).replace("@counting@", COUNTING);
     [false, true].map(|is_checked| line(&head, error_reply::SCRIPT_COMMAND, is_checked))
 });
 
@@ -409,19 +418,19 @@ static COPIES: LazyLock<[String; 2]> = LazyLock::new(|| {
 fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
     let parts = [
         ("@granted@", "local granted = table.remove(ARGV, 1)"),
-        ("@permits@", include_str!("lua/rights.lua")),
-        ("@answers@", include_str!("lua/acl_check_cmd.lua")),
+        ("@permits@", include_str!("sandbox/lua/rights.lua")),
+        ("@answers@", include_str!("sandbox/lua/acl_check_cmd.lua")),
         ("@denies@", "local denied = permits(name, args, n) if denied then return { err = denied }, n end"),
     ];
     let common = [
         ("@head@", head),
-        ("@chance@", include_str!("lua/chance.lua")),
-        ("@globals@", include_str!("lua/globals.lua")),
-        ("@learn@", include_str!("lua/learn.lua")),
-        ("@options@", include_str!("lua/options.lua")),
-        ("@random@", include_str!("lua/random.lua")),
+        ("@chance@", include_str!("sandbox/lua/chance.lua")),
+        ("@globals@", include_str!("sandbox/lua/globals.lua")),
+        ("@learn@", include_str!("sandbox/lua/learn.lua")),
+        ("@options@", include_str!("sandbox/lua/options.lua")),
+        ("@random@", include_str!("sandbox/lua/random.lua")),
     ];
-    let text = common.iter().fold(include_str!("lua/shim.lua").to_owned(), |text, (mark, part)| text.replace(mark, part));
+    let text = common.iter().fold(include_str!("sandbox/lua/shim.lua").to_owned(), |text, (mark, part)| text.replace(mark, part));
     let text = code(&parts.iter().fold(text, |text, (mark, part)| text.replace(mark, if is_checked { part } else { "" })));
     let needs = if is_checked { command::lua_needs() } else { String::new() };
     let marks = [

@@ -2,70 +2,71 @@
 
 use bytes::Bytes;
 
-use super::excerpt::Excerpt;
-use super::{integer, payload};
+use super::payload;
 use crate::dump;
 use crate::resp::{Request, Value};
 use crate::route::Place;
+use crate::txn::compute::excerpt::Excerpt;
+use crate::txn::compute::integer;
 use crate::txn::outcome::ExecError;
 
 /// A key, and its value.
 #[derive(Clone, Debug)]
-pub(super) struct Item {
-    pub(super) place: Place,
-    pub(super) key: Bytes,
+pub(crate) struct Item {
+    pub place: Place,
+    pub key: Bytes,
     /// The commands may write it.
-    pub(super) write: bool,
+    pub write: bool,
     /// The client watches it.
-    pub(super) is_watched: bool,
+    pub is_watched: bool,
     /// `None`: the key does not exist.
-    pub(super) copy: Option<Image>,
+    pub copy: Option<Image>,
     /// What the copy lacks, if it is not the whole value.
-    pub(super) excerpt: Option<Box<Excerpt>>,
-    /// What its shard has answered to the [scans](super::excerpt::Wanted::scans) of a whole value.
-    pub(super) pages: Words,
-    /// The [revision](super::excerpt::Wanted::revision) for which it was fetched.
-    pub(super) revision: Option<u32>,
+    pub excerpt: Option<Box<Excerpt>>,
+    /// What its shard has answered to the [scans](crate::txn::compute::excerpt::Wanted::scans) of a whole value.
+    pub pages: Words,
+    /// The [revision](crate::txn::compute::excerpt::Wanted::revision) for which it was fetched.
+    pub revision: Option<u32>,
     /// The version of its server.
-    pub(super) version: Version,
+    pub version: Version,
 }
 
 /// What a server tells scripts as its version of Redis, and of Valkey.
-pub(super) type Version = [i64; 2];
+pub(crate) type Version = [i64; 2];
 
 /// A database, and a key's name in it.
-pub(super) type Name = (u32, Bytes);
+pub(crate) type Name = (u32, Bytes);
 
 /// The words of a command without its key.
-pub(super) type Words = Vec<Bytes>;
+pub(crate) type Words = Vec<Bytes>;
 
 impl Item {
     /// A key that was not fetched yet.
-    pub(super) fn new(place: Place, key: Bytes, write: bool, is_watched: bool) -> Self {
+    pub(crate) fn new(place: Place, key: Bytes, write: bool, is_watched: bool) -> Self {
         Self { place, key, write, is_watched, copy: None, excerpt: None, pages: Vec::new(), revision: None, version: Version::default() }
     }
 
-    pub(super) fn name(&self) -> Name {
+    pub(crate) fn name(&self) -> Name {
         (self.place.db, self.key.clone())
     }
 
     /// When it expires, if it does.
-    pub(super) fn expires_ms(&self) -> Option<i64> {
+    pub(crate) fn expires_ms(&self) -> Option<i64> {
         self.copy.as_ref().map(|copy| copy.expires_ms).filter(|expires_ms| *expires_ms > 0)
     }
 
     /// How much longer the value is than its copy, if that is an excerpt.
-    pub(super) fn omitted(&self) -> Option<i64> {
+    pub(crate) fn omitted(&self) -> Option<i64> {
         self.excerpt.as_ref().map(|excerpt| excerpt.omitted)
     }
 
     /// The bytes that were fetched of it.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let answers = self.excerpt.iter().flat_map(|excerpt| excerpt.answers.values());
         self.copy.as_ref().map_or(0, Image::bytes) + answers.chain(&self.pages).map(Bytes::len).sum::<usize>()
     }
 
-    pub(super) fn is_set(&self) -> bool {
+    pub(crate) fn is_set(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| match copy.dump() {
             Some(payload) => dump::format(payload).is_some_and(dump::Format::is_set),
             None => copy.arguments("SADD").next().is_some(),
@@ -73,22 +74,22 @@ impl Item {
     }
 
     /// The memory that its value takes at its shard.
-    pub(super) fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.excerpt.as_ref().map_or_else(|| self.copy.as_ref().map_or(0, Image::memory), |excerpt| excerpt.bytes as usize)
     }
 }
 
 /// A value, and when it expires.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Image {
-    pub(super) content: Content,
+pub(crate) struct Image {
+    pub content: Content,
     /// Milliseconds since 1970; 0 is never.
-    pub(super) expires_ms: i64,
+    pub expires_ms: i64,
 }
 
 /// How a value travels.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Content {
+pub(crate) enum Content {
     /// As DUMP returns it. Older servers refuse that.
     Dump(Bytes),
     /// As commands that build it (`spell.lua`).
@@ -97,14 +98,14 @@ pub(super) enum Content {
 
 impl Content {
     /// The commands that build the value of `payload`, if there are any.
-    pub(super) fn spelt(payload: &Bytes) -> Option<Self> {
+    pub(crate) fn spelt(payload: &Bytes) -> Option<Self> {
         let mut commands = dump::Content::read(payload).ok()?.commands(&Bytes::new()).ok()?;
         commands.iter_mut().for_each(|words| drop(words.remove(key_position(&words[0]))));
         Some(Self::Commands(commands))
     }
 
     /// Reads the reply to DUMP, or what `spell.lua` returns.
-    pub(super) fn of(value: &Value) -> Option<Self> {
+    pub(crate) fn of(value: &Value) -> Option<Self> {
         match value.items() {
             Some(commands) => {
                 let command = |command| texts(command).filter(|words: &Words| words.len() > 1);
@@ -117,7 +118,7 @@ impl Content {
 
 impl Image {
     /// `None` for a hash without fields, which no server restores. Valkey's COPY makes one of a hash whose fields have all expired.
-    pub(super) fn new(content: Content, expires_ms: i64) -> Option<Self> {
+    pub(crate) fn new(content: Content, expires_ms: i64) -> Option<Self> {
         let is_empty = match &content {
             Content::Dump(payload) => payload::is_empty_hash(payload),
             Content::Commands(commands) => commands.is_empty(),
@@ -126,7 +127,7 @@ impl Image {
     }
 
     /// Reads a `value` as [`Content::of`] does, and the reply to a PEXPIRETIME after it.
-    pub(super) fn of(value: &Value, expires: &Bytes) -> Result<Option<Self>, ExecError> {
+    pub(crate) fn of(value: &Value, expires: &Bytes) -> Result<Option<Self>, ExecError> {
         let content = match value {
             Value::Error(text) => return Err(ExecError::Refused([b"-", &text[..], b"\r\n"].concat().into())),
             _ if expires.starts_with(b"-") => return Err(ExecError::Refused(expires.clone())),
@@ -140,23 +141,23 @@ impl Image {
         }
     }
 
-    pub(super) fn dump(&self) -> Option<&Bytes> {
+    pub(crate) fn dump(&self) -> Option<&Bytes> {
         if let Content::Dump(payload) = &self.content { Some(payload) } else { None }
     }
 
     /// The arguments of its commands that are called `name`.
-    pub(super) fn arguments<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a [Bytes]> {
+    pub(crate) fn arguments<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a [Bytes]> {
         let commands = if let Content::Commands(commands) = &self.content { &commands[..] } else { &[] };
         commands.iter().filter(move |words| words[0] == name).map(|words| &words[1..])
     }
 
     /// Its size in a server's memory. A DUMP is compressed, so that may be ninety times its [`bytes`](Self::bytes).
-    pub(super) fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.dump().map_or_else(|| self.bytes(), dump::memory)
     }
 
     /// Its size in weft's memory.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         match &self.content {
             Content::Dump(payload) => payload.len(),
             Content::Commands(commands) => commands.iter().flatten().map(|word| size_of::<Bytes>() + word.len()).sum(),
@@ -165,13 +166,13 @@ impl Image {
 
     /// An XGROUP HELP for each XSETID and XGROUP CREATE among its commands. A backup or a migration knows of these only by a server's
     /// counts, and subtracts weft's own (`ops/copier/streams.rs`).
-    pub(super) fn tally(&self) -> impl Iterator<Item = Request> {
+    pub(crate) fn tally(&self) -> impl Iterator<Item = Request> {
         let shaping = self.arguments("XSETID").chain(self.arguments("XGROUP").filter(|words| words[0] == "CREATE"));
         shaping.map(|_| Request::new(&["XGROUP", "HELP"]))
     }
 
     /// The requests that give it to `key`, whatever that has held.
-    pub(super) fn requests(&self, key: &[u8]) -> Vec<Request> {
+    pub(crate) fn requests(&self, key: &[u8]) -> Vec<Request> {
         let expires = self.expires_ms.to_string();
         match &self.content {
             Content::Dump(payload) => vec![Request::new(&[b"RESTORE", key, expires.as_bytes(), payload, b"REPLACE", b"ABSTTL"])],
@@ -185,7 +186,7 @@ impl Image {
 }
 
 /// The request of `words` for `key`.
-pub(super) fn with_key(words: &[impl AsRef<[u8]>], key: &[u8]) -> Request {
+pub(crate) fn with_key(words: &[impl AsRef<[u8]>], key: &[u8]) -> Request {
     let mut words = Vec::from_iter(words.iter().map(AsRef::as_ref));
     words.insert(key_position(words[0]), key);
     Request::new(&words)
@@ -196,15 +197,15 @@ fn key_position(command: &[u8]) -> usize {
 }
 
 /// From this size in a server's memory on, weft takes care that no server holds a value twice, or without room for it.
-pub(super) const HEAVY_BYTES: usize = 4 << 20;
+pub(crate) const HEAVY_BYTES: usize = 4 << 20;
 
 /// The elements of `array`, if all are strings.
-pub(super) fn texts(array: &Value) -> Option<Words> {
+pub(crate) fn texts(array: &Value) -> Option<Words> {
     array.items()?.iter().map(|word| word.text().cloned()).collect()
 }
 
 /// Whether two images certainly hold the same value.
-pub(super) fn is_same(one: Option<&Image>, other: Option<&Image>) -> bool {
+pub(crate) fn is_same(one: Option<&Image>, other: Option<&Image>) -> bool {
     match (one, other) {
         (Some(one), Some(other)) if let Some((own, others)) = one.dump().zip(other.dump()) => {
             one.expires_ms == other.expires_ms && payload::is_same(own, others)

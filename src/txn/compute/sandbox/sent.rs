@@ -10,20 +10,20 @@ use crate::txn::protocol::lua_text::digest;
 
 /// A client's script in one of its sandboxes, at a shard.
 #[derive(PartialEq, Eq, Hash)]
-pub(super) struct Variant {
-    pub(super) shard: ShardId,
+pub(crate) struct Variant {
+    pub shard: ShardId,
     /// The digest of the client's text; empty for weft's script that reads the notes.
-    pub(super) source: String,
-    pub(super) is_checked: bool,
+    pub source: String,
+    pub is_checked: bool,
 }
 
 /// The digests by which the shards know scripts, unless they have forgotten them.
 #[derive(Default)]
-pub(super) struct SentScripts(RefCell<HashMap<Variant, Bytes>>);
+pub(crate) struct SentScripts(RefCell<HashMap<Variant, Bytes>>);
 
 impl SentScripts {
     /// The first two words of a call of `variant`: its `text` the first time, and then its digest.
-    pub(super) fn head(&self, variant: Variant, text: impl FnOnce() -> Bytes) -> [Bytes; 2] {
+    pub(crate) fn head(&self, variant: Variant, text: impl FnOnce() -> Bytes) -> [Bytes; 2] {
         let mut digests = self.0.borrow_mut();
         if let Some(digest) = digests.get(&variant) {
             return ["EVALSHA".into(), digest.clone()];

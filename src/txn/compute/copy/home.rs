@@ -27,90 +27,91 @@ use std::ops::Range;
 use bytes::Bytes;
 use memchr::memmem;
 
-use super::excerpt::{Hint, Hints, digits};
 use super::image::{Content, HEAVY_BYTES, Image, Item, Name, Version, Words, texts};
-use super::notes::Notes;
-use super::runs::Job;
-use super::sent::SentScripts;
-use super::shim::{self, Setting, Terms, Token};
-use super::{CrossShardCommand, integer, room, trial};
+use super::trial;
 use crate::command::{Flags, Handling, KeyRef, may_wait, with_least_wait};
 use crate::dump;
 use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use crate::route::Place;
 use crate::topology::ShardId;
+use crate::txn::compute::excerpt::{Hint, Hints, digits};
+use crate::txn::compute::runs::Job;
+use crate::txn::compute::sandbox::notes::Notes;
+use crate::txn::compute::sandbox::sent::SentScripts;
+use crate::txn::compute::sandbox::{self, Setting, Terms, Token};
+use crate::txn::compute::{CrossShardCommand, integer, room};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Participant, denial, memory};
 use crate::upstream::give_way;
 
 /// What a run gets beside the copies.
 #[derive(Clone, Copy)]
-pub(super) struct Given<'a> {
-    pub(super) hints: &'a Hints,
+pub(crate) struct Given<'a> {
+    pub hints: &'a Hints,
     /// The scripts before this index begin with real data. They are metered only from their own first guess on.
-    pub(super) sure: usize,
-    /// How many [steps](super::meter) a script may take, if it is metered.
-    pub(super) steps_max: usize,
+    pub sure: usize,
+    /// How many [steps](crate::txn::compute::sandbox::meter) a script may take, if it is metered.
+    pub steps_max: usize,
     /// Scripts note which of their declared keys they use.
-    pub(super) notes_use: bool,
+    pub notes_use: bool,
     /// Scripts among these go by their digests.
-    pub(super) sent: Option<&'a SentScripts>,
+    pub sent: Option<&'a SentScripts>,
 }
 
 /// The result of a run.
-pub(super) struct Worked {
+pub(crate) struct Worked {
     /// The version of the server that has made the DUMPs, if the keys tell it.
-    pub(super) version: Option<Version>,
-    pub(super) hints: Hints,
+    pub version: Option<Version>,
+    pub hints: Hints,
     /// The reply to each command.
-    pub(super) replies: Vec<Bytes>,
+    pub replies: Vec<Bytes>,
     /// The replies to the looks of hints, by the index of their command.
-    pub(super) looks: BTreeMap<usize, Bytes>,
+    pub looks: BTreeMap<usize, Bytes>,
     /// The DUMP before the commands of each whole value that came as commands, for a comparison with the one after them.
-    pub(super) before: BTreeMap<Name, Option<Image>>,
+    pub before: BTreeMap<Name, Option<Image>>,
     /// For each item, its new value if the commands may have written it.
-    pub(super) after: Vec<Option<Option<Image>>>,
+    pub after: Vec<Option<Option<Image>>>,
     /// The notes of each script, by its index among the commands.
-    pub(super) notes: BTreeMap<usize, Notes>,
+    pub notes: BTreeMap<usize, Notes>,
     /// The items whose copies the home could not make, each with its error. Then nothing else counts.
-    pub(super) refused: Vec<(usize, Bytes)>,
+    pub refused: Vec<(usize, Bytes)>,
     /// The error of a script after which nothing may be applied.
-    pub(super) final_error: Option<ExecError>,
+    pub final_error: Option<ExecError>,
     /// The home's clock at the end, if there is an excerpt, or a watched key with a time to live.
-    pub(super) now_ms: Option<i64>,
+    pub now_ms: Option<i64>,
 }
 
 impl Worked {
     /// The messages that the scripts have published.
-    pub(super) fn messages(&self) -> Vec<[Bytes; 3]> {
+    pub(crate) fn messages(&self) -> Vec<[Bytes; 3]> {
         self.notes.values().flat_map(|notes| notes.messages.iter().cloned()).collect()
     }
 
     /// Whether a script has ended early, for the meter or for the pages of a scan.
-    pub(super) fn was_stopped(&self) -> bool {
+    pub(crate) fn was_stopped(&self) -> bool {
         self.notes.values().any(|notes| notes.was_stopped || notes.scan.is_some())
     }
 
     /// Whether a script has taken something for absent that may exist.
-    pub(super) fn has_guessed(&self) -> bool {
+    pub(crate) fn has_guessed(&self) -> bool {
         self.notes.values().any(Notes::lacks_any)
     }
 
     /// The memory for reviewing the calls of its scripts.
-    pub(super) fn noted_bytes(&self) -> usize {
+    pub(crate) fn noted_bytes(&self) -> usize {
         self.notes.values().flat_map(|notes| &notes.calls).flatten().map(|text| room::ELEMENT_BYTES + text.len()).sum()
     }
 
     /// Whether the copy of a watched key has expired at the home. The key itself may live on, and its watch hold: its shard has another
     /// clock, and RESTORE drops a value one millisecond early.
-    pub(super) fn has_missed_watched(&self, items: &[Item]) -> bool {
+    pub(crate) fn has_missed_watched(&self, items: &[Item]) -> bool {
         items.iter().filter(|item| item.is_watched).filter_map(Item::expires_ms).any(|expires_ms| self.now_ms >= Some(expires_ms))
     }
 }
 
 /// Where to compute, and where next after each failure. The latest server comes first, since it has most commands and reads most DUMPs. Then
 /// comes the shard that would hold the fewest heavy values twice, and then the participant with most of the bytes.
-pub(super) fn places(items: &[Item]) -> Vec<Place> {
+pub(crate) fn places(items: &[Item]) -> Vec<Place> {
     let mut copied: BTreeMap<ShardId, usize> = BTreeMap::new();
     items.iter().for_each(|item| *copied.entry(item.place.shard).or_default() += item.copy.as_ref().map_or(0, Image::memory));
     let weigh = |alike: &[Item]| {
@@ -123,14 +124,14 @@ pub(super) fn places(items: &[Item]) -> Vec<Place> {
 }
 
 /// The requests, and the role of each reply.
-pub(super) struct Script<'a> {
+pub(crate) struct Script<'a> {
     participant: &'a Participant,
     place: Place,
     commands: &'a [CrossShardCommand],
     items: &'a [Item],
     given: Given<'a>,
     /// The memory that the copies take at the home.
-    pub(super) memory: usize,
+    pub memory: usize,
     /// The values that the home does not get, by their placeholders.
     withheld: BTreeMap<Bytes, &'a Content>,
     requests: Vec<Bytes>,
@@ -166,7 +167,7 @@ enum Role {
 
 impl<'a> Script<'a> {
     /// The commands of `job` on copies of `items`, at `participant`, which is at `place`.
-    pub(super) async fn new(participant: &'a Participant, place: Place, job: Job<'a>, items: &'a [Item], given: Given<'a>) -> Self {
+    pub(crate) async fn new(participant: &'a Participant, place: Place, job: Job<'a>, items: &'a [Item], given: Given<'a>) -> Self {
         let (Job { commands, proto, .. }, db, requests, token) = (job, place.db, vec![MULTI.clone()], Token::random());
         let copies = Setting::new(token, 0, 0, participant).copies();
         let has_excerpts = items.iter().any(|item| item.excerpt.is_some());
@@ -251,7 +252,7 @@ impl<'a> Script<'a> {
     }
 
     /// The request that deletes what the scripts have left, if the server had forgotten the script that does so.
-    pub(super) fn clearing(&self) -> Request {
+    pub(crate) fn clearing(&self) -> Request {
         Notes::request_on(&self.copies, None)
     }
 
@@ -260,13 +261,13 @@ impl<'a> Script<'a> {
     }
 
     /// The requests, to be sent all at once.
-    pub(super) fn requests(&self) -> &[Bytes] {
+    pub(crate) fn requests(&self) -> &[Bytes] {
         &self.requests
     }
 
     /// The requests to send without MULTI, on a connection of its own. `None` unless `replies` say that the server's memory is full, and
     /// the commands may run all the same.
-    pub(super) fn apart(&self, replies: &[Bytes]) -> Option<Vec<Bytes>> {
+    pub(crate) fn apart(&self, replies: &[Bytes]) -> Option<Vec<Bytes>> {
         let may_run = self.commands.iter().all(|command| !command.spec.flags.contains(Flags::DENYOOM));
         // A server checks that it has and allows a command before it checks its memory.
         let is_denied = replies.iter().any(|reply| denial::is_denial(reply));
@@ -281,7 +282,7 @@ impl<'a> Script<'a> {
     ///
     /// # Errors
     /// As [`read`](Self::read).
-    pub(super) fn read_apart(&self, replies: &[Bytes]) -> Result<Option<Worked>, ExecError> {
+    pub(crate) fn read_apart(&self, replies: &[Bytes]) -> Result<Option<Worked>, ExecError> {
         let lacks = |(role, reply): (&Role, &Bytes)| matches!(*role, Role::Deleted(least @ 1..) if integer(reply) != Some(least as i64));
         Ok(Some(self.worked(replies)?).filter(|worked| !worked.refused.is_empty() || !self.roles.iter().zip(replies).any(lacks)))
     }
@@ -290,7 +291,7 @@ impl<'a> Script<'a> {
     ///
     /// # Errors
     /// When the server has refused the computation itself.
-    pub(super) fn read(&self, replies: &[Bytes]) -> Result<Worked, ExecError> {
+    pub(crate) fn read(&self, replies: &[Bytes]) -> Result<Worked, ExecError> {
         let [_, queued @ .., executed] = replies else { return Err(ExecError::Unreachable) };
         match queued.iter().zip(&self.roles).find(|(reply, _)| reply.starts_with(b"-")) {
             Some((error, Role::Copy(index))) if trial::is_unreadable(error) => {
@@ -342,7 +343,7 @@ impl<'a> Script<'a> {
                 Role::After(index) => worked.after[*index] = Some(image(at)?.map(|image| self.revealed(image))),
             }
         }
-        Ok(Worked { final_error: shim::final_error(self.commands, &worked.replies, self.token), ..worked })
+        Ok(Worked { final_error: sandbox::final_error(self.commands, &worked.replies, self.token), ..worked })
     }
 
     /// `request`, which has this role, for a server whose memory is full. A copy is allowed there because it is deleted soon.
@@ -425,8 +426,8 @@ impl<'a> Script<'a> {
     fn on_copies(&self, index: usize) -> Request {
         let command = &self.commands[index];
         match (command.spec.handling, &command.source) {
-            (Handling::Script, Some(source)) => shim::request(command, source, &self.setting(command), self.terms(index), self.sent()),
-            (Handling::Script, None) => shim::unknown(command, |key| self.name(key)),
+            (Handling::Script, Some(source)) => sandbox::request(command, source, &self.setting(command), self.terms(index), self.sent()),
+            (Handling::Script, None) => sandbox::unknown(command, |key| self.name(key)),
             _ => {
                 let mut args: Vec<Bytes> = (0..command.request.argc()).map(|index| command.request.arg_bytes(index)).collect();
                 // MOVE names one argument twice.
@@ -470,7 +471,7 @@ impl<'a> Script<'a> {
         }
         let reply = if rest == 0 { reply.clone() } else { [&out, &reply[rest..]].concat().into() };
         match &command.source {
-            Some(source) if is_error => shim::in_its_words(&reply, source, command.caller.is_some()),
+            Some(source) if is_error => sandbox::in_its_words(&reply, source, command.caller.is_some()),
             _ => reply,
         }
     }
@@ -494,7 +495,7 @@ const METERED_BYTES_MIN: usize = 16 << 20;
 const UNLINKED_MAX: usize = 128;
 
 /// The command of these `words`, whose one key is `key`, in a form that a full memory does not refuse.
-pub(super) fn forced(key: &[u8], words: &[impl AsRef<[u8]>]) -> Request {
+pub(crate) fn forced(key: &[u8], words: &[impl AsRef<[u8]>]) -> Request {
     const TEXT: &[u8] = b"#!lua flags=allow-oom\nreturn redis.pcall(unpack(ARGV))";
     Request::new(&Vec::from_iter([b"EVAL", TEXT, b"1", key].into_iter().chain(words.iter().map(AsRef::as_ref))))
 }

@@ -1,4 +1,4 @@
-//! Reads the values of a computation at their shards: small ones whole, and of large ones [what is wanted](super::excerpt::Wanted).
+//! Reads the values of a computation at their shards: small ones whole, and of large ones [what is wanted](crate::txn::compute::excerpt::Wanted).
 //!
 //! The key's own server tells them apart (`txn/protocol/lua/fetch.lua`), so that takes no round trip of its own. For tests, `WEFT_SMALL_BYTES`
 //! in the environment sets another limit between the two.
@@ -7,12 +7,12 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use super::excerpt::{Excerpt, Kind, Question, Wanted, Wants, digits};
 use super::image::{self, Content, Image, Item, Words, texts};
-use super::{Computations, Round, on_key};
 use crate::command::{self, Access, KeyRef};
 use crate::resp::{Proto, Request, Value};
 use crate::route::Routed;
+use crate::txn::compute::excerpt::{Excerpt, Kind, Question, Wanted, Wants, digits};
+use crate::txn::compute::{Computations, Round, on_key};
 use crate::txn::hold::Hold;
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Script, internal_keys};
@@ -23,7 +23,7 @@ impl Computations {
     /// Brings `items` up to their `wants`. Returns whether a copy has changed.
     ///
     /// Under a `hold` the values stand still, so it reads only what is missing. Without one it reads everything, as a snapshot.
-    pub(super) async fn fetch(&self, hold: Option<&Hold>, items: &mut [Item], wants: &mut Wants) -> Result<Round<bool>, ExecError> {
+    pub(crate) async fn fetch(&self, hold: Option<&Hold>, items: &mut [Item], wants: &mut Wants) -> Result<Round<bool>, ExecError> {
         if hold.is_none() {
             reply_room::start_over();
             items.iter_mut().filter_map(|item| item.excerpt.as_mut()).for_each(|excerpt| excerpt.answers.clear());
@@ -143,7 +143,7 @@ fn is_safe_in_snapshot(item: &Item) -> bool {
 }
 
 /// Up to this size in its server's memory, a value costs less to copy than a second run would.
-pub(super) const SMALL_BYTES_DEFAULT: i64 = 8 * 1024;
+pub(crate) const SMALL_BYTES_DEFAULT: i64 = 8 * 1024;
 
 static SMALL_BYTES: LazyLock<i64> =
     LazyLock::new(|| std::env::var("WEFT_SMALL_BYTES").ok().and_then(|bytes| bytes.parse().ok()).unwrap_or(SMALL_BYTES_DEFAULT));

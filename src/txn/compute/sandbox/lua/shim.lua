@@ -8,7 +8,7 @@
 -- of weft's internal keys here, without the part that all of them share.
 -- `notes` is a list that weft reads after the script has run. If the caller may not do everything, its rights come before that argument,
 -- and `rights.lua` checks each call.
--- A server runs this text at each call. So rare parts stand in functions that make them on demand, and `txn/compute/text.rs` tells by the
+-- A server runs this text at each call. So rare parts stand in functions that make them on demand, and `txn/compute/sandbox/text.rs` tells by the
 -- three arguments what the script's text names.
 local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatable, math, _weft_step, _weft_rep, _weft_end =
 (function(names_globals, passes_redis, names_random)

@@ -3,34 +3,34 @@
 //! A comparison of all DUMPs would not do. The same value may have other bytes after a RESTORE, and a DUMP may leave out a part of the key.
 //! So the commands and their replies decide ([`command::effect`]). weft compares values only where a reply leaves it open.
 //!
-//! A key whose copy is an [excerpt](super::excerpt) gets the effects of the calls instead.
+//! A key whose copy is an [excerpt](crate::txn::compute::excerpt) gets the effects of the calls instead.
 
 use std::collections::HashMap;
 
 use bytes::{Buf as _, Bytes};
 
-use super::excerpt::{Effects, Review};
 use super::home::Worked;
 use super::image::{self, HEAVY_BYTES, Image, Item, Words, with_key};
-use super::{CrossShardCommand, on_key};
 use crate::command::{self, Effect, Flags};
 use crate::resp::Request;
 use crate::route::Routed;
+use crate::txn::compute::excerpt::{Effects, Review};
+use crate::txn::compute::{CrossShardCommand, on_key};
 use crate::txn::outcome::ExecError;
 use crate::upstream::give_way;
 
 /// A key that was written.
-pub(super) struct Change<'a> {
-    pub(super) item: &'a Item,
+pub(crate) struct Change<'a> {
+    pub item: &'a Item,
     /// Its copy afterwards. `None`: the key is gone.
-    pub(super) after: Option<Image>,
+    pub after: Option<Image>,
     /// What goes back in place of that copy, if it is an excerpt.
-    pub(super) effects: Option<Effects>,
+    pub effects: Option<Effects>,
 }
 
 impl Change<'_> {
     /// How much more memory its shard needs for a value that goes back whole.
-    pub(super) fn growth(&self) -> isize {
+    pub(crate) fn growth(&self) -> isize {
         match self.effects {
             Some(_) => 0,
             None => self.after.as_ref().map_or(0, Image::memory) as isize - self.item.memory() as isize,
@@ -40,14 +40,14 @@ impl Change<'_> {
 
 /// The commands for commit.
 #[derive(Default)]
-pub(super) struct Staged {
-    pub(super) commands: Vec<Routed>,
+pub(crate) struct Staged {
+    pub commands: Vec<Routed>,
     /// For each, whether it is an effect on a key that may have expired by then. Its error is then no fault.
-    pub(super) may_fail: Vec<bool>,
+    pub may_fail: Vec<bool>,
 }
 
 /// The keys among `items` that `commands` and their scripts have written.
-pub(super) async fn changes<'a>(
+pub(crate) async fn changes<'a>(
     commands: &[CrossShardCommand],
     items: &'a [Item],
     worked: &Worked,
@@ -72,7 +72,7 @@ pub(super) async fn changes<'a>(
 }
 
 /// The commands that make `changes`, the result of `commands`.
-pub(super) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_>>) -> Result<Staged, ExecError> {
+pub(crate) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_>>) -> Result<Staged, ExecError> {
     // The home's server has judged the commands by its own memory. A script may need memory at another server.
     let needs_memory = commands.iter().any(|command| command.is_script() || command.spec.flags.contains(Flags::DENYOOM));
     let mut staged = Staged::default();

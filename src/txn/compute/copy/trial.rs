@@ -26,14 +26,15 @@ use memchr::memmem;
 
 use super::home::{Worked, forced};
 use super::image::{Content, HEAVY_BYTES, Image};
-use super::shim::{Setting, Token};
+use super::payload;
 use super::written::Change;
-use super::{Computations, Round, payload};
 use crate::dump::{self, Format};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{Place, Site};
 use crate::topology::ShardId;
+use crate::txn::compute::sandbox::{Setting, Token};
+use crate::txn::compute::{Computations, Round};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::part;
 use crate::txn::shards::target::Redirect;
@@ -44,7 +45,7 @@ impl Computations {
     ///
     /// # Errors
     /// [`ExecError::Rejected`] if a server cannot.
-    pub(super) async fn try_out(&self, changes: &mut [Change<'_>], worked: &Worked) -> Result<Round<()>, ExecError> {
+    pub(crate) async fn try_out(&self, changes: &mut [Change<'_>], worked: &Worked) -> Result<Round<()>, ExecError> {
         // A series that is only deleted loses its rules on a single server, too.
         let (map, writes_series) = (self.shards.upstreams.map(), changes.iter().any(|change| is_series(change.after.as_ref())));
         let mut growth: BTreeMap<ShardId, isize> = BTreeMap::new();
@@ -132,13 +133,13 @@ fn is_series(image: Option<&Image>) -> bool {
 }
 
 /// Whether `reply` says that a server cannot read a DUMP, or has no fields that expire.
-pub(super) fn is_unreadable(reply: &Bytes) -> bool {
+pub(crate) fn is_unreadable(reply: &Bytes) -> bool {
     let texts = ["DUMP payload version", "Bad data format", "unknown command 'HPEXPIREAT'"];
     reply.starts_with(b"-") && texts.iter().any(|text| memmem::find(reply, text.as_bytes()).is_some())
 }
 
 /// The client's error if a server has answered such an `error`, and nothing helps.
-pub(super) fn refusal(error: &Bytes) -> ExecError {
+pub(crate) fn refusal(error: &Bytes) -> ExecError {
     let text = String::from_utf8_lossy(&error[1..]);
     // The arguments would show the name of a copy.
     ExecError::Rejected(error_reply::value_not_taken(text.split(", with args").next().unwrap_or_default().trim_end()))
@@ -148,7 +149,7 @@ pub(super) fn refusal(error: &Bytes) -> ExecError {
 ///
 /// # Errors
 /// [`ExecError::Rejected`] if one is too long.
-pub(super) async fn within_bulk_limit(node: &Rc<Node>, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {
+pub(crate) async fn within_bulk_limit(node: &Rc<Node>, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {
     let longest = sizes.max().unwrap_or(0);
     if longest <= BULK_LIMIT_MIN {
         return Ok(());
@@ -166,7 +167,7 @@ pub(super) async fn within_bulk_limit(node: &Rc<Node>, sizes: impl Iterator<Item
 ///
 /// # Errors
 /// [`ExecError::Rejected`] if it has none.
-pub(super) async fn within_memory(node: &Rc<Node>, bytes: usize) -> Result<(), ExecError> {
+pub(crate) async fn within_memory(node: &Rc<Node>, bytes: usize) -> Result<(), ExecError> {
     if bytes < HEAVY_BYTES {
         return Ok(());
     }

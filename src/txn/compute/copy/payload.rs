@@ -8,19 +8,19 @@ use bytes::Bytes;
 use crate::dump::{self, Content, Format};
 
 /// Whether two payloads hold the same value.
-pub(super) fn is_same(one: &Bytes, other: &Bytes) -> bool {
+pub(crate) fn is_same(one: &Bytes, other: &Bytes) -> bool {
     let sorted = |payload| Content::read(payload).ok()?.comparable(0);
     let are_tables = one.first() == other.first() && dump::format(one).is_some_and(Format::is_hash_table);
     body(one) == body(other) || are_tables && sorted(one).is_some_and(|one| sorted(other) == Some(one))
 }
 
 /// Whether `payload` holds a hash without fields.
-pub(super) fn is_empty_hash(payload: &[u8]) -> bool {
+pub(crate) fn is_empty_hash(payload: &[u8]) -> bool {
     matches!(body(payload), [_, 0]) && dump::format(payload).is_some_and(Format::is_hash_table)
 }
 
 /// Whether `payload` holds a series of the module RedisTimeSeries.
-pub(super) fn is_time_series(payload: &[u8]) -> bool {
+pub(crate) fn is_time_series(payload: &[u8]) -> bool {
     // A module's type has a name of nine letters with six bits each. Its version fills the last ten bits.
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let Some(id) = payload.strip_prefix(&[MODULE, 0x81]).and_then(<[u8]>::first_chunk).copied().map(u64::from_be_bytes) else {
