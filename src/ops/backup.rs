@@ -8,10 +8,7 @@ mod baseline;
 mod cut;
 mod file;
 mod pending;
-mod replay;
 mod restore;
-mod seal;
-mod shift;
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,5 +1,9 @@
 //! `weft restore`. It reads the backup twice: first to find all that could be refused, and then to write it.
 
+mod replay;
+mod seal;
+mod shift;
+
 use std::collections::HashMap;
 use std::fmt::{self, Display, Formatter};
 use std::path::Path;
@@ -8,9 +12,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 
+use self::replay::Replay;
 use super::file::{Reader, Record};
-use super::replay::Replay;
-use super::{INCOMPLETE, connect, seal};
+use super::{INCOMPLETE, connect};
 use crate::config::{ClusterConfig, Config, TopologyConfig, UpstreamConfig};
 use crate::doctor::find_shards;
 use crate::ops::copier::{Code, Entry, Server, Servers, Sink as _, Trial};
