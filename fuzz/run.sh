@@ -10,7 +10,7 @@ rustup toolchain list | grep -q '^nightly' || rustup toolchain install nightly -
 
 # package.toml says why it has another name.
 ln -sf package.toml fuzz/Cargo.toml
-if [ $# = 0 ]; then set -- requests replies answers config clients shards; fi
+if [ $# = 0 ]; then set -- requests replies answers config clients shards snapshots; fi
 mkdir -p fuzz/corpus/config
 cp proxy.yaml fuzz/corpus/config/
 for target in "$@"; do

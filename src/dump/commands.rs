@@ -144,8 +144,8 @@ fn batches<const N: usize>(items: impl Iterator<Item = [Bytes; N]>) -> impl Iter
     })
 }
 
-/// These two keep a command from delaying the server's other clients.
+/// These two keep a command from delaying the server's other clients, and within the lowest `client-query-buffer-limit`.
 const BATCH_WORDS_MAX: usize = 1000;
-const BATCH_BYTES_MAX: usize = 1 << 20;
+const BATCH_BYTES_MAX: usize = 1 << 19;
 /// The limit of Redis, in the year 4199. Valkey accepts later times.
 const FIELD_EXPIRY_MAX_MS: u64 = (1 << 46) - 1;

@@ -10,7 +10,7 @@ use super::{DAMAGED, Unreadable, commands, format};
 
 /// The value in a DUMP. Compare only results of [`Self::comparable`].
 #[derive(Clone, Debug, PartialEq)]
-pub struct Content(Value);
+pub struct Content(pub(super) Value);
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Value {
@@ -79,6 +79,7 @@ impl Value {
     fn read(encoding: Encoding, reader: &mut Reader) -> Option<Self> {
         Some(match encoding {
             Encoding::String => Self::String(reader.string()?),
+            Encoding::List => Self::List(reader.counted(Reader::string)?),
             Encoding::Quicklist => Self::List(quicklist(reader)?),
             Encoding::Set => Self::Set(reader.counted(Reader::string)?),
             Encoding::Intset => Self::Set(intset(&reader.string()?)?),

@@ -15,6 +15,7 @@ pub struct Format {
 #[derive(Clone, Copy)]
 pub(super) enum Encoding {
     String,
+    List,
     Quicklist,
     Set,
     Intset,
@@ -68,10 +69,12 @@ impl Format {
     pub(super) fn encoding(self) -> Result<Encoding, Unreadable> {
         Ok(match (self.kind, self.version) {
             (0, _) => Encoding::String,
+            (1, _) => Encoding::List,
             (2, _) => Encoding::Set,
             (4, _) => Encoding::Hash,
             (5, _) => Encoding::SortedSet,
             (6 | 7, _) => return Err(Unreadable("it is the value of a module")),
+            (3 | 9 | 10 | 12..=15, _) => return Err(Unreadable("its encoding is from before Redis 7.0")),
             (11, _) => Encoding::Intset,
             (16, _) => Encoding::HashListpack,
             (17, _) => Encoding::SortedSetListpack,
@@ -94,4 +97,4 @@ impl Format {
 /// Two bytes of the version and eight of a checksum.
 pub(super) const FOOTER_BYTES: usize = 10;
 /// The first version that is Valkey's own.
-const VALKEY: u16 = 80;
+pub(super) const VALKEY: u16 = 80;

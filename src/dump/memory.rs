@@ -16,7 +16,7 @@ fn inflated(dump: &Bytes) -> Option<u64> {
     // An element or node may begin with a number. Its strings follow, and then some bytes.
     let (has_number, strings, rest) = match format(dump)?.encoding().ok()? {
         Encoding::Quicklist => (true, 1, 0),
-        Encoding::Set => (false, 1, 0),
+        Encoding::List | Encoding::Set => (false, 1, 0),
         Encoding::SortedSet => (false, 1, 8),
         Encoding::Hash | Encoding::Stream(_) => (false, 2, 0),
         Encoding::ValkeyExpiringHash => (false, 2, 8),

@@ -9,8 +9,10 @@ use super::lzf;
 
 /// A position in a buffer. Strings that are stored verbatim are returned as slices of it.
 pub(super) struct Reader<'a> {
-    buffer: &'a Bytes,
+    /// `None` if strings are copied instead.
+    buffer: Option<&'a Bytes>,
     rest: &'a [u8],
+    lacking: u64,
 }
 
 /// A string as it is stored.
@@ -22,7 +24,16 @@ enum Stored<'a> {
 
 impl<'a> Reader<'a> {
     pub(super) fn new(buffer: &'a Bytes, range: Range<usize>) -> Option<Self> {
-        Some(Self { buffer, rest: buffer.get(range)? })
+        Some(Self { buffer: Some(buffer), ..Self::copying(buffer.get(range)?) })
+    }
+
+    pub(super) fn copying(rest: &'a [u8]) -> Self {
+        Self { buffer: None, rest, lacking: 0 }
+    }
+
+    /// How many more bytes the last read needed, if it failed at the end of the input.
+    pub(super) fn lacking(&self) -> Option<u64> {
+        (self.lacking > 0).then_some(self.lacking)
     }
 
     /// Reads what is between the type and the footer.
@@ -35,18 +46,20 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn take(&mut self, length: u64) -> Option<&'a [u8]> {
+        self.lacking = length.saturating_sub(self.rest.len() as u64);
         self.rest.split_off(..usize::try_from(length).ok()?)
     }
 
     pub(super) fn slice(&mut self, length: u64) -> Option<Bytes> {
-        Some(self.buffer.slice_ref(self.take(length)?))
+        self.take(length).map(|text| self.owned(text))
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.rest.split_off(..N)?.try_into().ok()
+        self.take(N as u64)?.try_into().ok()
     }
 
     pub(super) fn byte(&mut self) -> Option<u8> {
+        self.lacking = self.rest.is_empty().into();
         self.rest.split_off_first().copied()
     }
 
@@ -74,7 +87,7 @@ impl<'a> Reader<'a> {
 
     pub(super) fn string(&mut self) -> Option<Bytes> {
         match self.stored()? {
-            Stored::Verbatim(text) => Some(self.buffer.slice_ref(text)),
+            Stored::Verbatim(text) => Some(self.owned(text)),
             Stored::Integer(number) => Some(digits(number)),
             Stored::Compressed { input, length } => lzf::decompress(input, length.try_into().ok()?).map(Bytes::from),
         }
@@ -93,8 +106,12 @@ impl<'a> Reader<'a> {
         })
     }
 
+    fn owned(&self, text: &[u8]) -> Bytes {
+        self.buffer.map_or_else(|| Bytes::copy_from_slice(text), |buffer| buffer.slice_ref(text))
+    }
+
     fn stored(&mut self) -> Option<Stored<'a>> {
-        if *self.rest.first()? < 0xc0 {
+        if self.rest.first().is_none_or(|first| *first < 0xc0) {
             let length = self.length()?;
             return self.take(length).map(Stored::Verbatim);
         }
