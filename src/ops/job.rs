@@ -1,13 +1,16 @@
 //! What the operator's long commands share: their runtime, their output, their pace, and when they give up.
 
+mod terminal;
+
 use std::cell::Cell;
 use std::fmt::{self, Display, Formatter};
-use std::io::Write as _;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Error, Result};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::time::{Instant, sleep, sleep_until};
+
+pub(crate) use self::terminal::{leave_stdout, say};
 
 /// A failure that another attempt would meet too.
 #[derive(Debug, thiserror::Error)]
@@ -17,11 +20,6 @@ pub(crate) struct Lasting(pub(crate) String);
 /// Runs `job` on this thread.
 pub(crate) fn run(job: impl Future<Output = Result<()>>) -> Result<()> {
     Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?.block_on(Box::pin(job))
-}
-
-/// Prints `line`. The work goes on without a reader.
-pub(crate) fn say(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 /// The time of day in milliseconds since 1970.
@@ -77,7 +75,15 @@ impl Progress {
     /// A pass over about `total` of `what`, which treats at most `rate` keys in a second.
     pub(crate) fn new(what: &str, total: u64, rate: Option<u64>) -> Self {
         let (start, rate) = (Instant::now(), rate.filter(|rate| *rate > 0));
-        Self { what: what.to_owned(), total, done: Cell::new(0), rate, start, due: Cell::new(start), report: Cell::new(start + REPORT) }
+        Self {
+            what: what.to_owned(),
+            total,
+            done: Cell::new(0),
+            rate,
+            start,
+            due: Cell::new(start),
+            report: Cell::new(start + report_interval()),
+        }
     }
 
     /// How many keys to take at once.
@@ -93,9 +99,16 @@ impl Progress {
             sleep_until(self.due.get()).await;
         }
         if Instant::now() >= self.report.get() {
-            self.report.set(Instant::now() + REPORT);
-            say(&self.to_string());
+            self.report.set(Instant::now() + report_interval());
+            let percent = (self.done.get() * 100 / self.total.max(1)).min(100);
+            if terminal::can_draw() { terminal::draw_bar(percent as usize, &self.to_string()) } else { say(&self.to_string()) }
         }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        terminal::erase_bar();
     }
 }
 
@@ -112,6 +125,10 @@ impl Display for Progress {
     }
 }
 
+fn report_interval() -> Duration {
+    Duration::from_millis(if terminal::can_draw() { 100 } else { 2000 })
+}
+
 /// How long a job is tried again. A restart or a failover takes less.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
 
@@ -120,4 +137,3 @@ const PAGE: u64 = 500;
 
 /// How far the work may catch up with its rate.
 const BURST: Duration = Duration::from_millis(50);
-const REPORT: Duration = Duration::from_secs(2);
