@@ -83,7 +83,7 @@ enum Command {
     Migrate(migrate::MigrateArgs),
     /// Write one instant of all shards into a folder, while clients work
     Backup(backup::BackupArgs),
-    /// Fill empty shards of any shape from a backup
+    /// Restore a backup or RDB files into any topology, or get some keys back
     Restore(backup::RestoreArgs),
     /// List the transactions of a shard that is lost for good, and free their keys at the other shards
     DeclareLost {

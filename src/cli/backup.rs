@@ -1,5 +1,6 @@
 //! The arguments of `weft backup` and `weft restore`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -7,16 +8,17 @@ use anyhow::Result;
 use clap::{Args, value_parser};
 
 use super::with_config;
+use crate::ops::backup::{Order, Selection};
 
 #[derive(Debug, Args)]
 pub(super) struct BackupArgs {
     /// The file with which the proxies serve
     #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
     config: PathBuf,
-    /// The folder for the backup; it is made if it is missing
+    /// The folder for the backup; it is made if it is missing. `-` is the standard output
     #[arg(long, value_name = "DIR", required_unless_present = "verify")]
     to: Option<PathBuf>,
-    /// Read the backup in this folder through instead; that needs no file and no server
+    /// Read the backup in this folder or file through instead, without a server. `-` is the standard input
     #[arg(long, value_name = "DIR", conflicts_with_all = ["to", "hold_ms"])]
     verify: Option<PathBuf>,
     /// Read at most so many keys in a second, apart from those that clients change [default: 0, no limit]
@@ -40,12 +42,21 @@ impl BackupArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
-    /// The file with the empty shards: static ones, a cluster, or one server
+    /// The file with the target shards: static ones, a cluster, or one server
     #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
     config: PathBuf,
-    /// The folder of the backup, or the file that a failed backup has left
-    #[arg(long, value_name = "DIR")]
-    from: PathBuf,
+    /// The folder or file of a backup, or one or more RDB files. `-` is the standard input
+    #[arg(long, value_name = "PATH", required = true, num_args = 1..)]
+    from: Vec<PathBuf>,
+    /// Restore only the keys that match this pattern, as in SCAN; can be repeated
+    #[arg(long = "match", value_name = "PATTERN")]
+    patterns: Vec<OsString>,
+    /// Restore only the keys of these databases
+    #[arg(long, value_name = "NUMBER,...", value_delimiter = ',')]
+    db: Vec<u32>,
+    /// Restore into shards that serve clients, and replace keys of the same names. Without it the shards must be empty
+    #[arg(long)]
+    live: bool,
     /// Write at most so many keys in a second [default: 0, no limit]
     #[arg(long, value_name = "KEYS")]
     rate: Option<u64>,
@@ -53,6 +64,8 @@ pub(super) struct RestoreArgs {
 
 impl RestoreArgs {
     pub(super) fn run(self) -> Result<()> {
-        with_config(&self.config, |config| crate::ops::backup::restore(config, &self.from, self.rate))
+        let selection = Selection { patterns: self.patterns.into_iter().map(OsString::into_encoded_bytes).collect(), databases: self.db };
+        let order = Order { from: self.from, selection, is_live: self.live, rate: self.rate };
+        with_config(&self.config, |config| crate::ops::backup::restore(config, &order))
     }
 }

@@ -17,9 +17,8 @@ use anyhow::{Context as _, Result, ensure};
 
 use self::baseline::Baseline;
 use self::cut::Backup;
-use self::file::{Folder, Reader};
-use self::restore::Contents;
-pub use self::restore::restore;
+use self::file::Folder;
+pub use self::restore::{Order, Selection, restore, verify};
 use crate::config::Config;
 use crate::doctor::find_shards;
 use crate::ops::copier::Servers;
@@ -62,20 +61,7 @@ pub fn backup(config: &Config, to: &Path, rate: Option<u64>, hold: Duration) -> 
             say(&format!("{} has the keys that were read before the failure; `weft restore --from` takes that file", kept.display()));
         }
         let summary = outcome.context("there is no backup")?;
-        say(&format!("{} has the backup, after {:.1} s: {summary}", to.display(), start.elapsed().as_secs_f64()));
-        Ok(())
-    })
-}
-
-/// Reads the backup in the folder `from` through, at most `rate` keys in a second.
-///
-/// # Errors
-/// It is not whole.
-pub fn verify(from: &Path, rate: Option<u64>) -> Result<()> {
-    job::run(async {
-        let contents = Contents::read(&mut Reader::open(from)?, rate).await?;
-        ensure!(!contents.is_incomplete, "{} {INCOMPLETE}", from.display());
-        say(&format!("{} has a whole backup: {contents}", from.display()));
+        say(&format!("{folder} has the backup, after {:.1} s: {summary}", start.elapsed().as_secs_f64()));
         Ok(())
     })
 }
@@ -101,5 +87,3 @@ async fn connect(config: &Config, topology: &Topology, name: &str) -> Result<Ser
 }
 
 const NAME: &str = "weft-backup";
-
-const INCOMPLETE: &str = "is what a failed backup had read: keys may be missing, and transactions half applied";

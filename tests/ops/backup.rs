@@ -1,10 +1,14 @@
 //! A backup is one instant of all shards, and a restore brings it into any shape.
 
 mod bank;
+mod files;
 mod instant;
+mod limits;
+mod live;
 mod refusals;
 mod restarts;
 pub(crate) mod values;
+mod writes;
 
 use std::path::Path;
 

@@ -1,26 +1,35 @@
-//! The file of a backup, format 1. `docs/backup.md` describes its bytes.
+//! The file of a backup. Format 2 is written, and format 1 is read too. `docs/backup.md` describes its bytes.
 //!
-//! Records lie in blocks of a bounded size. No byte of a block is used before its checksum is right, and each checksum covers the one before.
-//! The file gets its name only when it is whole and on the disk.
+//! Records lie in compressed blocks of a bounded size. No byte of a block is used before its checksum is right, and each checksum covers
+//! the one before. The file gets its name only when it is whole and on the disk. A pipe cannot take a failed attempt back, so a mark
+//! there tells the reader to begin again.
 
 use std::cell::Cell;
+use std::fmt::{self, Display, Formatter};
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Seek as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Error, Result, bail, ensure};
 use bytes::{Buf as _, Bytes};
 use crc::{CRC_64_XZ, Crc, Table};
+use zstd::bulk::{Compressor, Decompressor};
 
+use crate::dump;
 use crate::ops::copier::Entry;
-use crate::ops::job::{Lasting, unix_ms};
+use crate::ops::job::{Lasting, leave_stdout, unix_ms};
 
 /// One fact of a backup. A number before the others is a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Record {
-    /// The state of a key. The last one counts.
+    /// The state of a key. It replaces what earlier records say of it.
     Key(u32, Entry),
+    /// The words of a command that a server has passed on to its replicas.
+    Write(u32, Vec<Bytes>),
+    /// Which server the keys and writes are of from here on; at first 0.
+    Source(u32),
     /// The name and the text of a library of functions.
     Library(Bytes, Bytes),
     /// The digest and the text of a script of SCRIPT LOAD, and of one of EVAL.
@@ -39,7 +48,12 @@ impl Record {
     fn into_words(self) -> (u8, Vec<Bytes>) {
         let text = |number: u64| Bytes::from(number.to_string());
         match self {
-            Self::Key(db, Entry { key, expiry, dump, .. }) => (b'K', vec![text(db.into()), key, text(expiry), dump]),
+            // The checksum of a DUMP would be most of a small key after compression.
+            Self::Key(db, Entry { key, expiry, dump, .. }) => {
+                (b'V', vec![text(db.into()), key, text(expiry), dump.slice(..dump.len().saturating_sub(8))])
+            }
+            Self::Write(db, words) => (b'W', [vec![text(db.into())], words].concat()),
+            Self::Source(source) => (b'O', vec![text(source.into())]),
             Self::Library(name, text) => (b'F', vec![name, text]),
             Self::Loaded(digest, text) => (b'S', vec![digest, text]),
             Self::Run(digest, text) => (b'R', vec![digest, text]),
@@ -51,12 +65,14 @@ impl Record {
     }
 
     fn of(kind: u8, words: &[Bytes]) -> Option<Self> {
-        let number = |word: &Bytes| u64::try_from(str::from_utf8(word).ok()?.parse::<i64>().ok()?).ok();
         let db = || number(words.first()?).filter(|db| *db <= u16::MAX.into()).map(|db| db as u32);
         Some(match (kind, words) {
-            (b'K', [_, key, expiry, dump]) => {
-                Self::Key(db()?, Entry { expiry: number(expiry)?, dump: dump.clone(), ..Entry::absent(key.clone()) })
+            (b'K' | b'V', [_, key, expiry, dump]) => {
+                let dump = if kind == b'K' || dump.is_empty() { dump.clone() } else { [&dump[..], &dump::checksum(dump)].concat().into() };
+                Self::Key(db()?, Entry { expiry: number(expiry)?, dump, ..Entry::absent(key.clone()) })
             }
+            (b'W', [_, words @ ..]) if !words.is_empty() => Self::Write(db()?, words.to_vec()),
+            (b'O', [source]) => Self::Source(number(source)?.try_into().ok()?),
             (b'F', [name, text]) => Self::Library(name.clone(), text.clone()),
             (b'S', [digest, text]) => Self::Loaded(digest.clone(), text.clone()),
             (b'R', [digest, text]) => Self::Run(digest.clone(), text.clone()),
@@ -69,11 +85,12 @@ impl Record {
     }
 }
 
-/// The folder of a backup that this process writes. Dropping it deletes a file that has no end.
+/// The folder of a backup that this process writes, or the standard output. Dropping it deletes a file that has no end.
 pub(super) struct Folder {
     path: PathBuf,
-    /// Has the lock.
+    /// Has the lock of a folder.
     handle: File,
+    is_begun: Cell<bool>,
     /// The file of the failed attempt that has got furthest, and its number of keys. A shard may have lost these since.
     incomplete: PathBuf,
     keys_kept: Cell<u64>,
@@ -82,12 +99,19 @@ pub(super) struct Folder {
 impl Folder {
     /// Makes the folder at `path` if it is missing, and keeps other backups out of it.
     pub(super) fn claim(path: &Path) -> Result<Self> {
-        let opened = DirBuilder::new().recursive(true).mode(0o700).create(path).and_then(|()| File::open(path));
-        let handle = opened.with_context(|| format!("cannot use the folder {}", path.display()))?;
-        ensure!(!matches!(handle.try_lock(), Err(fs::TryLockError::WouldBlock)), "another backup writes to {}", path.display());
-        ensure!(path.join(NAME).symlink_metadata().is_err(), "{} has a backup already; name another folder", path.display());
+        let handle = if is_standard(path) {
+            ensure!(!io::stdout().is_terminal(), "the standard output is a terminal; send the backup to a pipe or a file");
+            leave_stdout();
+            io::stdout().as_fd().try_clone_to_owned()?.into()
+        } else {
+            let opened = DirBuilder::new().recursive(true).mode(0o700).create(path).and_then(|()| File::open(path));
+            let handle = opened.with_context(|| format!("cannot use the folder {}", path.display()))?;
+            ensure!(!matches!(handle.try_lock(), Err(fs::TryLockError::WouldBlock)), "another backup writes to {}", path.display());
+            ensure!(path.join(NAME).symlink_metadata().is_err(), "{} has a backup already; name another folder", path.display());
+            handle
+        };
         let incomplete = path.join(format!("incomplete-{}.weft", unix_ms()));
-        Ok(Self { path: path.to_owned(), handle, incomplete, keys_kept: Cell::new(0) })
+        Ok(Self { path: path.to_owned(), handle, is_begun: Cell::new(false), incomplete, keys_kept: Cell::new(0) })
     }
 
     /// The file that a failed attempt has left.
@@ -97,21 +121,33 @@ impl Folder {
 
     /// Begins the file anew.
     pub(super) fn writer(&self) -> Result<Writer<'_>> {
-        let partial = self.path.join(PARTIAL);
-        let _ = fs::remove_file(&partial);
-        let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(partial);
-        let file = created.and_then(|mut file| file.write_all(HEAD).map(|()| file)).map_err(|error| self.failure(&error))?;
-        Ok(Writer { folder: self, file, block: Vec::new(), checksum: 0, keys: 0 })
+        let (opened, head) = if is_standard(&self.path) {
+            (self.handle.try_clone(), if self.is_begun.replace(true) { AGAIN } else { HEAD })
+        } else {
+            let _ = fs::remove_file(self.path.join(PARTIAL));
+            (OpenOptions::new().write(true).create_new(true).mode(0o600).open(self.path.join(PARTIAL)), HEAD)
+        };
+        let file = opened.and_then(|mut file| file.write_all(head).map(|()| file)).map_err(|error| self.failure(&error))?;
+        let (compressor, size) = (Compressor::new(LEVEL)?, head.len() as u64);
+        Ok(Writer { folder: self, file, compressor, block: Vec::new(), checksum: 0, size, keys: 0, source: 0 })
     }
 
     fn failure(&self, error: &io::Error) -> Error {
-        Lasting(format!("cannot write to {}: {error}", self.path.display())).into()
+        Lasting(format!("cannot write to {self}: {error}")).into()
+    }
+}
+
+impl Display for Folder {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        if is_standard(&self.path) { f.write_str("the standard output") } else { self.path.display().fmt(f) }
     }
 }
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        let _ = fs::remove_file(self.path.join(PARTIAL));
+        if !is_standard(&self.path) {
+            let _ = fs::remove_file(self.path.join(PARTIAL));
+        }
     }
 }
 
@@ -119,13 +155,19 @@ impl Drop for Folder {
 pub(super) struct Writer<'a> {
     folder: &'a Folder,
     file: File,
+    compressor: Compressor<'static>,
     block: Vec<u8>,
     checksum: u64,
+    size: u64,
     keys: u64,
+    source: u32,
 }
 
 impl Writer<'_> {
     pub(super) fn write(&mut self, record: Record) -> Result<()> {
+        if matches!(record, Record::Source(source) if std::mem::replace(&mut self.source, source) == source) {
+            return Ok(());
+        }
         self.keys += u64::from(matches!(record, Record::Key(..)));
         let (kind, words) = record.into_words();
         let len = |len: usize| u32::try_from(len).map(u32::to_le_bytes).map_err(|_| io::Error::other("a value has over 4 GiB"));
@@ -148,7 +190,7 @@ impl Writer<'_> {
 
     /// Keeps what an attempt has read until it failed at `time`, unless an earlier one has read more.
     pub(super) fn keep(mut self, time: u64) -> Result<()> {
-        if self.keys > self.folder.keys_kept.get() {
+        if self.keys > self.folder.keys_kept.get() && !is_standard(&self.folder.path) {
             self.write(Record::Incomplete)?;
             self.end(time, &self.folder.incomplete)?;
             self.folder.keys_kept.set(self.keys);
@@ -162,10 +204,14 @@ impl Writer<'_> {
         let Folder { path, handle, .. } = self.folder;
         let mut finish = || {
             self.end_block()?;
-            self.file.sync_all()?;
-            fs::rename(path.join(PARTIAL), name)?;
-            handle.sync_all()?;
-            self.file.stream_position()
+            if self.file.metadata()?.is_file() {
+                self.file.sync_all()?;
+            }
+            if !is_standard(path) {
+                fs::rename(path.join(PARTIAL), name)?;
+                handle.sync_all()?;
+            }
+            io::Result::Ok(self.size)
         };
         finish().map_err(|error| self.folder.failure(&error))
     }
@@ -181,93 +227,122 @@ impl Writer<'_> {
     }
 
     fn end_block(&mut self) -> io::Result<()> {
-        self.checksum = checksum(self.checksum, &self.block);
-        self.file.write_all(&[&(self.block.len() as u32).to_le_bytes()[..], &self.checksum.to_le_bytes()].concat())?;
-        self.file.write_all(&self.block).map(|()| self.block.clear())
+        let content = self.compressor.compress(&self.block)?;
+        self.checksum = checksum(self.checksum, &content);
+        let block = [&(content.len() as u32).to_le_bytes()[..], &self.checksum.to_le_bytes(), &content].concat();
+        self.size += block.len() as u64;
+        self.file.write_all(&block).map(|()| self.block.clear())
     }
 }
 
 /// Reads records.
-pub(super) struct Reader {
-    path: PathBuf,
-    file: File,
+pub(super) struct Reader<'a> {
+    name: &'a str,
+    file: &'a File,
+    /// `None` for format 1.
+    decompressor: Option<Decompressor<'static>>,
     /// The length of the file, and where the next block begins.
-    pub(super) len: u64,
+    len: u64,
     pub(super) position: u64,
     /// What is left of the present block.
     block: Bytes,
     checksum: u64,
 }
 
-impl Reader {
-    /// Opens the backup in `folder`, or that file.
-    pub(super) fn open(folder: &Path) -> Result<Self> {
-        let path = if folder.is_file() { folder.to_owned() } else { folder.join(NAME) };
-        ensure!(path.is_file() || !folder.join(PARTIAL).exists(), "the backup in {} was not finished", folder.display());
-        let about = fs::metadata(&path).with_context(|| format!("{} has no backup", folder.display()))?;
-        ensure!(about.is_file(), "{} is no file", path.display());
-        let file = File::open(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        let mut this = Self { path, file, len: about.len(), position: 0, block: Bytes::new(), checksum: 0 };
-        this.rewind().map(|()| this)
-    }
-
-    /// Goes to the first record.
-    pub(super) fn rewind(&mut self) -> Result<()> {
-        self.file.rewind()?;
-        (self.position, self.block, self.checksum) = (0, Bytes::new(), 0);
-        let head = self.bytes(HEAD.len())?;
-        ensure!(head.starts_with(b"weft backup "), "{} is no backup of weft's, or is damaged", self.path.display());
-        ensure!(head == HEAD, "{} has a format that this version does not know, or is damaged", self.path.display());
-        Ok(())
+impl<'a> Reader<'a> {
+    /// Begins at the first record of the last attempt in `file`, which is called `name`.
+    pub(super) fn new(name: &'a str, file: &'a File) -> Result<Self> {
+        let mut this = Self { name, file, decompressor: None, len: file.metadata()?.len(), position: 0, block: Bytes::new(), checksum: 0 };
+        let head = this.bytes(HEAD.len())?;
+        ensure!(head.starts_with(MAGIC), "{name} is no backup of weft's and no RDB file, or is damaged");
+        if head == HEAD_1 {
+            return Ok(this);
+        }
+        ensure!(head == HEAD, "{name} has a format that this version does not know, or is damaged");
+        let mut position = this.position;
+        while this.position < this.len {
+            if this.block_head()?.map(|(len, _)| this.position += len as u64).is_none() {
+                position = this.position;
+            }
+        }
+        Ok(Self { position, decompressor: Some(Decompressor::new()?), ..this })
     }
 
     /// The next record. It gives [`Record::End`] only at the end of a whole file.
     pub(super) fn next(&mut self) -> Result<Record> {
-        let (kind, count) = (self.take(1)?[0], self.take(4)?.get_u32_le());
-        ensure!(count <= if kind == b'C' { WORDS_MAX } else { 4 }, self.damage());
-        let words =
-            (0..count).map(|_| self.take(4).and_then(|mut len| self.take(len.get_u32_le() as usize))).collect::<Result<Vec<_>>>()?;
+        let (kind, count) = (self.take(1)?[0], self.length()?);
+        ensure!(count <= if matches!(kind, b'C' | b'W') { WORDS_MAX } else { 4 }, self.damage());
+        let (mut words, mut room) = (Vec::new(), RECORD_BYTES_MAX);
+        for _ in 0..count {
+            let len = self.length()?;
+            room = room.checked_sub(len.into()).with_context(|| self.damage())?;
+            words.push(self.take(len as usize)?);
+        }
         let is_last = self.block.is_empty() && self.position == self.len;
         Record::of(kind, &words).filter(|record| is_last || !matches!(record, Record::End(_))).with_context(|| self.damage())
     }
 
-    /// The next `count` bytes of the blocks. Memory is taken only for those that are there.
+    fn length(&mut self) -> Result<u32> {
+        self.block.try_get_u32_le().or_else(|_| Ok(self.take(4)?.get_u32_le()))
+    }
+
+    /// A copy of the next `count` bytes of the blocks. Memory is taken only for those that are there.
     fn take(&mut self, count: usize) -> Result<Bytes> {
-        if count <= self.block.len() {
-            return Ok(self.block.split_to(count));
-        }
-        ensure!((count - self.block.len()) as u64 <= self.len.saturating_sub(self.position), self.truncation());
-        let mut taken = self.block.to_vec();
+        let mut taken = self.block.split_to(count.min(self.block.len())).to_vec();
         while taken.len() < count {
-            let mut head = self.bytes(12)?;
-            let (len, stored) = (head.get_u32_le() as usize, head.get_u64_le());
-            ensure!((1..=BLOCK_BYTES).contains(&len), self.damage());
+            let (len, stored) = self.block_head()?.with_context(|| self.damage())?;
             self.block = self.bytes(len)?;
             self.checksum = checksum(self.checksum, &self.block);
             ensure!(self.checksum == stored, self.damage());
-            taken.extend_from_slice(&self.block.split_to(len.min(count - taken.len())));
+            if let Some(decompressor) = &mut self.decompressor {
+                self.block = decompressor.decompress(&self.block, BLOCK_BYTES).with_context(|| self.damage())?.into();
+            }
+            taken.extend_from_slice(&self.block.split_to(self.block.len().min(count - taken.len())));
         }
         Ok(taken.into())
+    }
+
+    /// The length and the checksum of the next block. `None` where an attempt begins again.
+    fn block_head(&mut self) -> Result<Option<(usize, u64)>> {
+        let mut head = self.bytes(AGAIN.len())?;
+        let block = (head != AGAIN).then(|| (head.get_u32_le() as usize, head.get_u64_le()));
+        ensure!(block.is_none_or(|(len, _)| (1..=2 * BLOCK_BYTES).contains(&len)), self.damage());
+        Ok(block)
     }
 
     /// The next `count` bytes of the file.
     fn bytes(&mut self, count: usize) -> Result<Bytes> {
         let mut bytes = vec![0; count];
-        match self.file.read_exact(&mut bytes) {
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => bail!(self.truncation()),
-            read => read.with_context(|| format!("cannot read {}", self.path.display()))?,
+        match self.file.read_exact_at(&mut bytes, self.position) {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => bail!("{} is truncated or damaged: it ends too early", self.name),
+            read => read.with_context(|| format!("cannot read {}", self.name))?,
         }
         self.position += count as u64;
         Ok(bytes.into())
     }
 
     fn damage(&self) -> String {
-        format!("{} is damaged before byte {}", self.path.display(), self.position)
+        format!("{} is damaged before byte {}", self.name, self.position)
     }
+}
 
-    fn truncation(&self) -> String {
-        format!("{} is truncated or damaged: it ends too early", self.path.display())
-    }
+/// Whether `path` stands for the standard input or output.
+pub(super) fn is_standard(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+/// The backup in the folder at `path`, or the file there.
+pub(super) fn locate(path: &Path) -> Result<PathBuf> {
+    let file = if path.is_dir() { path.join(NAME) } else { path.to_owned() };
+    ensure!(file.exists() || !path.join(PARTIAL).exists(), "the backup in {} was not finished", path.display());
+    let about = fs::metadata(&file).with_context(|| format!("{} has no backup", path.display()))?;
+    ensure!(about.is_file() || file == path, "{} is no file", file.display());
+    Ok(file)
+}
+
+/// The decimal number in `word`.
+pub(super) fn number(word: &[u8]) -> Option<u64> {
+    str::from_utf8(word).ok()?.parse::<i64>().ok()?.try_into().ok()
 }
 
 fn checksum(before: u64, block: &[u8]) -> u64 {
@@ -280,8 +355,18 @@ fn checksum(before: u64, block: &[u8]) -> u64 {
 
 const NAME: &str = "backup.weft";
 const PARTIAL: &str = "backup.partial";
-const HEAD: &[u8] = b"weft backup 1\n";
-const BLOCK_BYTES: usize = 64 * 1024;
+pub(super) const MAGIC: &[u8] = b"weft backup ";
+const HEAD_1: &[u8] = b"weft backup 1\n";
+const HEAD: &[u8] = b"weft backup 2\n";
+/// It stands in the place of a block's length and checksum.
+const AGAIN: &[u8] = b"begin again\n";
+
+const BLOCK_BYTES: usize = 256 * 1024;
+/// The fastest of zstd's usual levels keeps up with a server that sends its snapshot.
+const LEVEL: i32 = 1;
+
+/// The longest value with the longest key.
+const RECORD_BYTES_MAX: u64 = 5 << 30;
 
 /// More words than a transaction's queue has room for by default.
 const WORDS_MAX: u32 = 1 << 26;
@@ -292,7 +377,7 @@ mod tests {
     use super::*;
 
     fn records(dump_bytes: usize) -> Vec<Record> {
-        let entry = Entry { expiry: 7, dump: vec![b'v'; dump_bytes].into(), ..Entry::absent("k".into()) };
+        let entry = Entry { expiry: 7, dump: dump::with_footer(vec![b'v'; dump_bytes], 9), ..Entry::absent("k".into()) };
         let command = Record::Command(3, vec!["INCR".into(), "".into()]);
         vec![Record::Key(3, entry), Record::Library("l".into(), "t".into()), Record::Locked(0, "".into()), command]
     }
@@ -307,26 +392,26 @@ mod tests {
     }
 
     fn read(bytes: &[u8]) -> Result<Vec<Record>> {
-        let temporary = tempfile::tempdir()?;
-        fs::write(temporary.path().join(NAME), bytes)?;
-        let mut reader = Reader::open(temporary.path())?;
+        let mut file = tempfile::tempfile()?;
+        file.write_all(bytes)?;
+        let mut reader = Reader::new("it", &file)?;
         std::iter::repeat_with(|| reader.next()).take_while(|record| !matches!(record, Ok(Record::End(9)))).collect()
     }
 
     fn in_one_block(block: &[u8]) -> Vec<u8> {
-        [HEAD, &(block.len() as u32).to_le_bytes(), &checksum(0, block).to_le_bytes(), block].concat()
+        [HEAD_1, &(block.len() as u32).to_le_bytes(), &checksum(0, block).to_le_bytes(), block].concat()
     }
 
     #[test]
     fn format_1_stays_as_it_is() {
         let block = b"L\x02\0\0\0\x01\0\0\x003\x01\0\0\0kE\x01\0\0\0\x01\0\0\x009";
-        assert_eq!(written(&[Record::Locked(3, "k".into())]), in_one_block(block));
+        assert_eq!(read(&in_one_block(block)).unwrap(), [Record::Locked(3, "k".into())]);
         assert_eq!(checksum(u64::from_le_bytes(*b"12345678"), b"9"), 0x995d_c9bb_df19_39fa);
     }
 
     #[test]
     fn records_are_read_back_wherever_a_block_ends() {
-        for size in (BLOCK_BYTES - 100..BLOCK_BYTES).chain([0, 3 * BLOCK_BYTES]) {
+        for size in (BLOCK_BYTES - 105..BLOCK_BYTES).chain([0, 3 * BLOCK_BYTES]) {
             assert_eq!(read(&written(&records(size))).unwrap(), records(size));
         }
     }
@@ -345,7 +430,8 @@ mod tests {
     #[test]
     fn a_missing_block_is_refused_although_its_neighbours_fit() {
         let mut bytes = written(&vec![Record::Locked(0, vec![b'k'; BLOCK_BYTES - 14].into()); 3]);
-        bytes.drain(HEAD.len()..HEAD.len() + 12 + BLOCK_BYTES);
+        let len = (&bytes[HEAD.len()..]).get_u32_le() as usize;
+        bytes.drain(HEAD.len()..HEAD.len() + 12 + len);
         assert!(read(&bytes).unwrap_err().to_string().contains("is damaged"));
     }
 

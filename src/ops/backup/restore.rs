@@ -1,136 +1,298 @@
-//! `weft restore`. It reads the backup twice: first to find all that could be refused, and then to write it.
+//! `weft restore`. It reads its `input` three times, and finds all that could be refused before it writes.
+//!
+//! 1. The `log` gives the history of each key, and the `plan` notes which steps count.
+//! 2. The `needs` of the selected keys are compared with the `target`.
+//! 3. Each key goes to the `output` once, as it was at the cut. One that clients wrote during the backup is first rebuilt in `scratch`,
+//!    and one of a pending transaction by its `replay`.
+//!
+//! Empty shards are written behind a `seal`, and shards that serve through a `proxy`.
 
+mod input;
+mod log;
+mod needs;
+mod output;
+mod plan;
+mod proxy;
 mod replay;
+mod scratch;
 mod seal;
+mod seen;
 mod shift;
+mod target;
 
-use std::collections::HashMap;
-use std::fmt::{self, Display, Formatter};
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
+use redis::aio::MultiplexedConnection;
 
-use self::replay::Replay;
-use super::file::{Reader, Record};
-use super::{INCOMPLETE, connect};
+use self::input::Input;
+use self::log::{Log, Step};
+use self::needs::Needs;
+use self::output::{Counts, Output};
+use self::plan::Plan;
+use self::scratch::Scratch;
+use self::shift::Shift;
+use self::target::Target;
+use super::connect;
+use super::file::Record;
+use crate::command;
 use crate::config::{ClusterConfig, Config, TopologyConfig, UpstreamConfig};
 use crate::doctor::find_shards;
-use crate::ops::copier::{Code, Entry, Server, Servers, Sink as _, Trial};
+use crate::glob;
+use crate::ops::copier::{Code, Entry, Servers};
 use crate::ops::fleet::proxies;
-use crate::ops::job::{self, Progress, new_attempt, say, unix_ms};
+use crate::ops::job::{self, Lasting, Progress, new_attempt, say};
+use crate::resp::Value;
 use crate::route::is_internal;
 use crate::slot::Slot;
 use crate::topology::layout::{KEY, Layout, key_in};
+use crate::txn::internal_keys;
 
-/// Restores the backup in the folder `from` into the shards of `config`, at most `rate` keys in a second.
+/// What to restore, and how.
+#[derive(Debug)]
+pub struct Order {
+    /// A backup's folder or file, or RDB files. `-` is the standard input.
+    pub from: Vec<PathBuf>,
+    /// Which keys.
+    pub selection: Selection,
+    /// Whether the shards serve. The keys then replace those of the same names.
+    pub is_live: bool,
+    /// The most keys to write in a second.
+    pub rate: Option<u64>,
+}
+
+/// The keys that match one of the patterns in one of the databases. An empty list stands for all.
+#[derive(Debug)]
+pub struct Selection {
+    /// As for SCAN.
+    pub patterns: Vec<Vec<u8>>,
+    /// Their numbers.
+    pub databases: Vec<u32>,
+}
+
+impl Selection {
+    fn has(&self, db: u32, key: &[u8]) -> bool {
+        let matches = self.patterns.is_empty() || self.patterns.iter().any(|pattern| pattern == b"*" || glob::matches(pattern, key));
+        matches && (self.databases.is_empty() || self.databases.contains(&db)) && !is_internal(key)
+    }
+}
+
+/// Carries out `order` at the shards of `config`.
 ///
 /// # Errors
-/// The backup is not whole, or the shards have data or cannot hold it: nothing is written then. After a later failure they stay sealed.
-pub fn restore(config: &Config, from: &Path, rate: Option<u64>) -> Result<()> {
-    let config = Config { upstream: UpstreamConfig { passes_seal: true, ..config.upstream.clone() }, ..config.clone() };
+/// The backup is not whole, or the shards have data or cannot hold it: nothing is restored then. If a server fails, they stay sealed.
+pub fn restore(config: &Config, order: &Order) -> Result<()> {
+    let config = Config { upstream: UpstreamConfig { passes_seal: !order.is_live, ..config.upstream.clone() }, ..config.clone() };
     job::run(async {
-        let (start, mut reader) = (Instant::now(), Reader::open(from)?);
-        let contents = Contents::read(&mut reader, None).await?;
-        if contents.is_incomplete {
-            say(&format!("warning: {} {INCOMPLETE}", from.display()));
+        let (start, input) = (Instant::now(), Input::open(&order.from)?);
+        let from = Vec::from_iter(order.from.iter().map(|path| input::name(path))).join(" with ");
+        let plan = Plan::read(&input, BTreeSet::new(), None).await?;
+        if plan.is_incomplete {
+            say(&format!("warning: {from} {INCOMPLETE}"));
         }
-        let (mut target, layout) = admit(&config, &contents).await.context("nothing is restored")?;
-        let written = write(&config, &mut target, &mut reader, contents, rate).await;
-        written.context("the restore is not complete, and no weft serves these shards; run it again")?;
-        // One server needs no layout, and may be meant for clients without weft.
-        if layout.is_some_and(|layout| layout.epoch == 1 && layout.members.len() == 1) {
-            target.call(0, &["UNLINK", KEY, "__weft:l:loaded", "__weft:l:run", "__weft:u", "__weft:r"].map(str::as_bytes)).await?;
-        } else {
-            seal::remove(&mut target).await?;
-        }
-        target.save().await.context("the restore is complete, but a crash would lose it")?;
-        say(&format!("{} is restored, after {:.1} s", from.display(), start.elapsed().as_secs_f64()));
+        plan.warnings.iter().for_each(|warning| say(&format!("warning: {warning}")));
+        let mut restore = Restore { config: &config, order, input, plan, keys: 0 };
+        let (mut target, layout) = restore.admit().await.context("nothing is restored")?;
+        let counts = if order.is_live { restore.replace(&mut target).await? } else { restore.fill(&mut target, layout).await? };
+        say(&format!("{from} is restored, after {:.1} s", start.elapsed().as_secs_f64()));
+        say(&counts.to_string());
         Ok(())
     })
 }
 
-/// What a backup has, apart from the keys themselves.
-#[derive(Default)]
-pub(super) struct Contents {
-    /// How many states of keys.
-    records: u64,
-    trial: Trial,
-    code: Code,
-    replay: Replay,
-    time: u64,
-    pub(super) is_incomplete: bool,
+/// Reads the backup or the RDB file at `from` through, at most `rate` keys in a second.
+///
+/// # Errors
+/// It is not whole.
+pub fn verify(from: &Path, rate: Option<u64>) -> Result<()> {
+    job::run(async {
+        let plan = Plan::read(&Input::open(&[from.to_owned()])?, BTreeSet::new(), rate).await?;
+        ensure!(!plan.is_incomplete, "{} {INCOMPLETE}", from.display());
+        say(&format!("{} has a whole backup: {plan}", input::name(from)));
+        Ok(())
+    })
 }
 
-impl Contents {
-    /// Reads a backup through, at most `rate` keys in a second.
-    pub(super) async fn read(reader: &mut Reader, rate: Option<u64>) -> Result<Self> {
-        let (mut this, progress) = (Self::default(), Progress::new("bytes of the backup checked", reader.len, rate));
-        let mut position = 0;
-        loop {
-            match reader.next()? {
-                Record::Key(db, entry) => {
-                    ensure!(!is_internal(&entry.key), "the backup is damaged: it has a key of weft's own");
-                    this.trial.note(db, &entry);
-                    this.records += 1;
-                    if this.records % progress.page() == 0 {
-                        progress
-                            .advance(
-                                (reader.position - std::mem::replace(&mut position, reader.position)) as usize,
-                                progress.page() as usize,
-                            )
-                            .await;
-                    }
-                }
-                Record::Library(name, text) => _ = this.code.libraries.insert(name, text),
-                Record::Loaded(digest, text) => _ = this.code.loaded.insert(digest, text),
-                Record::Run(digest, text) => _ = this.code.run.insert(digest, text),
-                Record::Locked(db, key) => this.replay.lock(db, key),
-                Record::Command(db, words) => this.replay.add(db, words, &mut this.trial),
-                Record::Incomplete => this.is_incomplete = true,
-                Record::End(time) => return Ok(Self { time, ..this }),
+struct Restore<'a> {
+    config: &'a Config,
+    order: &'a Order,
+    input: Input,
+    plan: Plan,
+    /// About how many keys it writes.
+    keys: u64,
+}
+
+impl Restore<'_> {
+    /// Checks that the shards can take the keys, and seals them unless they serve. Returns them with their layout.
+    async fn admit(&mut self) -> Result<(Target, Option<Layout>)> {
+        let (config, is_live) = (self.config, self.order.is_live);
+        let (topology, name) = (find_shards(config).await?, format!("{NAME}{}", new_attempt()));
+        let layout = topology.register().map(|register| Layout::clone(&register.layout()));
+        ensure!(
+            layout.iter().all(|layout| layout.reshard.is_none() && layout.migration.is_none()),
+            "a reshard or a migration is under way"
+        );
+        let mut servers = connect(config, &topology, &name).await?;
+        if let Some(other) =
+            proxies::at(&mut servers).await?.iter().flatten().find(|other| other.name.starts_with(NAME) && other.name != name)
+        {
+            bail!("another `weft restore` works at these shards, from {}", other.address);
+        }
+        let sealed = seal::find(&mut servers).await?;
+        self.learn_commands(&mut servers).await?;
+        self.plan.select(&self.order.selection)?;
+        if is_live { self.plan.replay.ensure_declared() } else { ensure_empty(&mut servers, &sealed).await }?;
+
+        let needs = Needs::read(&self.input, &self.plan, &self.order.selection, &servers).await?;
+        if let Some(db) = needs.trial.databases.last().filter(|db| **db >= config.topology.databases().into()) {
+            bail!("the backup has keys in database {db}, and `databases` of this file is {}", config.topology.databases());
+        }
+        // The keys that a server has may be replaced.
+        needs.ensure_memory(&servers, |at, server| {
+            server.number(if is_live || sealed[at] { "used_memory_startup" } else { "used_memory" })
+        })?;
+        let dump_bytes_max = needs.try_lengths(!is_live, async || connect(config, &topology, &name).await).await?;
+        needs.trial.judge(&mut servers).await?;
+        self.keys = needs.keys;
+        if !is_live {
+            claim(config, &mut servers, layout.as_ref(), &sealed).await?;
+        }
+        Ok((Target::new(servers, dump_bytes_max), layout))
+    }
+
+    /// Asks `servers` about the commands of the backup, and plans again if they lack one, or know the keys of a module's.
+    async fn learn_commands(&mut self, servers: &mut Servers) -> Result<()> {
+        let (mut lacking, mut has_news) = (BTreeSet::new(), false);
+        for name in &self.plan.commands {
+            has_news |= command::named(name).is_none();
+            for row in servers.each(async |_, server| server.call(&[&b"COMMAND"[..], b"INFO", name]).await).await.unwrap_or_default() {
+                command::learn(&row);
+                lacking.extend(matches!(row.items(), Some([Value::Null])).then(|| name.clone()));
             }
         }
+        if has_news || !lacking.is_empty() {
+            self.plan = Plan::read(&self.input, lacking, None).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes to the sealed `target`, and opens it.
+    async fn fill(&self, target: &mut Target, layout: Option<Layout>) -> Result<Counts> {
+        let is_data = |key: &Bytes| !(key == KEY || is_internal(key) && *key == key_in(Slot::of(key)));
+        let written = async {
+            target.clear(is_data).await?;
+            self.plan.code.write(&Code::default(), &mut target.servers).await?;
+            let counts = self.write(target, None).await?;
+            target.ensure_nothing_lost().await.map(|()| counts)
+        };
+        let written = match written.await {
+            // Only a server knows exactly how much memory the keys take. Another run would fail too, so the shards are given back.
+            Err(error) if error.is::<Lasting>() && target.clear(is_data).await.is_ok() => Err(error.context("nothing is restored")),
+            written => Ok(written.context("the restore is not complete, and no weft serves these shards; run it again")?),
+        };
+        // One server needs no layout, and may be meant for clients without weft.
+        if layout.is_some_and(|layout| layout.epoch == 1 && layout.members.len() == 1) {
+            target.servers.call(0, &["UNLINK", KEY, "__weft:l:loaded", "__weft:l:run", "__weft:u", "__weft:r"].map(str::as_bytes)).await?;
+        } else {
+            seal::remove(&mut target.servers).await?;
+        }
+        let counts = written?;
+        target.servers.save().await.context("the restore is complete, but a crash would lose it").map(|()| counts)
+    }
+
+    /// Writes to the `target` that serves.
+    async fn replace(&self, target: &mut Target) -> Result<Counts> {
+        let is_draft = |key: &Bytes| internal_keys::is_draft(key);
+        target.clear(is_draft).await.context("nothing is restored")?;
+        let written = proxy::through(self.config, async |proxy| self.write(target, Some(proxy)).await).await;
+        if written.is_err() {
+            let _ = target.clear(is_draft).await;
+        }
+        written.context("the restore is not complete, and some keys may be replaced")
+    }
+
+    async fn write(&self, target: &mut Target, proxy: Option<&mut MultiplexedConnection>) -> Result<Counts> {
+        let (plan, selection) = (&self.plan, &self.order.selection);
+        let mut output = Output::new(selection, proxy, Progress::new("records restored", self.keys, self.order.rate));
+        let mut locked = Vec::new();
+        let left_out = self
+            .rebuild(target, async |db, entry, target| {
+                if !plan.replay.uses(db, &entry.key) {
+                    return output.put(db, entry, target).await;
+                }
+                locked.push((db, entry));
+                Ok(())
+            })
+            .await?;
+        output.flush(target).await?;
+        let finished = match output.proxy {
+            Some(_) => plan.replay.run_on_drafts(locked, plan.time, target).await?,
+            None => plan.replay.run_in_place(locked, plan.time, self.config, target).await?,
+        };
+        for (db, entry) in finished {
+            output.put(db, entry, target).await?;
+        }
+        output.flush(target).await?;
+        output.counts.left_out += left_out;
+        target.servers.await_replicas().await.map(|()| output.counts)
+    }
+
+    /// Has `take` take the keys as they were before the pending transactions. Returns the number of others.
+    async fn rebuild(&self, target: &mut Target, mut take: impl AsyncFnMut(u32, Entry, &mut Target) -> Result<()>) -> Result<u64> {
+        let (plan, mut repeated) = (&self.plan, 0);
+        let (mut log, mut scratch) = (Log::new(&self.input, &plan.lacking)?, Scratch::new(Shift::before(plan.time)));
+        loop {
+            match log.next().await? {
+                Step::State(space, entry) => {
+                    if let Some(draft) = plan.draft(&(space, entry.key.clone()), log.position) {
+                        scratch.put(draft, entry.clone(), target).await?;
+                    }
+                    match plan.final_database(space, &entry, log.position) {
+                        Some(db) => take(db, entry, target).await?,
+                        None => repeated += u64::from(self.input.is_rdb && !is_internal(&entry.key)),
+                    }
+                }
+                Step::Write(write) => {
+                    let keys = write.keys.iter().map(|(at, name, _)| Some((*at, plan.draft(name, log.position)?)));
+                    if let Some(keys) = keys.collect::<Option<Vec<_>>>() {
+                        let request = scratch.request(write.words, &keys);
+                        scratch.run(keys[0].1, vec![request], target).await?;
+                    }
+                }
+                Step::Other(Record::End(_)) => break,
+                Step::Other(_) => {}
+            }
+        }
+        if repeated > 0 {
+            say(&format!("warning: {repeated} keys are left out because a later file has them too"));
+        }
+        let mut wanted = Vec::from_iter(plan.written().filter_map(|(db, key, draft)| Some((db, key, draft?))));
+        let skipped = plan.written().count() - wanted.len();
+        while !wanted.is_empty() {
+            for (db, entry) in scratch.take(&mut wanted, target).await? {
+                take(db, entry, target).await?;
+            }
+        }
+        scratch.clear(target).await.map(|()| repeated + skipped as u64)
     }
 }
 
-impl Display for Contents {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Self { records, trial, code, replay, time, .. } = self;
-        write!(f, "its cut was {} s ago, at {} in Unix time. ", unix_ms().saturating_sub(*time) / 1000, time / 1000)?;
-        write!(f, "Records of keys: {records}; databases: {}; libraries: {}; ", trial.databases.len(), code.libraries.len())?;
-        write!(f, "scripts: {}; pending commands: {}", code.loaded.len() + code.run.len(), replay.len())
-    }
-}
-
-/// Checks that the shards of `config` can take `contents`, and seals them. Returns them with their layout.
-async fn admit(config: &Config, contents: &Contents) -> Result<(Servers, Option<Layout>)> {
-    let (topology, name) = (find_shards(config).await?, format!("{NAME}{}", new_attempt()));
-    let layout = topology.register().map(|register| Layout::clone(&register.layout()));
-    ensure!(layout.iter().all(|layout| layout.reshard.is_none() && layout.migration.is_none()), "a reshard or a migration is under way");
-    let mut target = connect(config, &topology, &name).await?;
-    if let Some(other) = proxies::at(&mut target).await?.iter().flatten().find(|other| other.name.starts_with(NAME) && other.name != name) {
-        bail!("another `weft restore` works at these shards, from {}", other.address);
-    }
-    let sealed = seal::find(&mut target).await?;
-    ensure_empty(&mut target, &sealed).await?;
-    if let Some(db) = contents.trial.databases.last().filter(|db| **db >= config.topology.databases().into()) {
-        bail!("the backup has keys in database {db}, and `databases` of this file is {}", config.topology.databases());
-    }
-    contents.trial.judge(&mut target).await?;
-    contents.replay.judge(&mut target).await?;
-    seal::set(&mut target, layout.as_ref()).await?;
+/// Seals `servers`, of which an earlier restore has `sealed` some, and waits until no weft uses them.
+async fn claim(config: &Config, servers: &mut Servers, layout: Option<&Layout>, sealed: &[bool]) -> Result<()> {
+    seal::set(servers, layout).await?;
     // Until the wefts have left, their clients may write.
     let alone = async {
-        seal::await_wefts(&mut target, refresh_interval(config)).await?;
-        ensure_empty(&mut target, &sealed).await
+        seal::await_wefts(servers, refresh_interval(config)).await?;
+        ensure_empty(servers, sealed).await
     };
     let alone = alone.await;
     if alone.is_err() && !sealed.contains(&true) {
-        seal::remove(&mut target).await?;
+        seal::remove(servers).await?;
     }
-    alone.map(|()| (target, layout))
+    alone
 }
 
 fn refresh_interval(config: &Config) -> Duration {
@@ -138,61 +300,16 @@ fn refresh_interval(config: &Config) -> Duration {
 }
 
 /// Fails if a server has data that no earlier restore has `sealed`.
-async fn ensure_empty(target: &mut Servers, sealed: &[bool]) -> Result<()> {
+async fn ensure_empty(servers: &mut Servers, sealed: &[bool]) -> Result<()> {
     for at in (0..sealed.len()).filter(|at| !sealed[*at]) {
-        target.find_data(at).await?.map_or(Ok(()), |finding| bail!("{finding}"))?;
+        servers.find_data(at).await?.map_or(Ok(()), |finding| bail!("{finding}; --live replaces keys at shards that serve"))?;
     }
     Ok(())
-}
-
-async fn write(config: &Config, target: &mut Servers, reader: &mut Reader, contents: Contents, rate: Option<u64>) -> Result<()> {
-    let Contents { records, trial, code, mut replay, time, .. } = contents;
-    let is_seal = |key: &Bytes| key == KEY || is_internal(key) && *key == key_in(Slot::of(key));
-    let progress = Progress::new("keys of an earlier restore deleted", target.sum(Server::size), rate);
-    target.prune(&progress, async |_, _, _, keys| Ok(keys.into_iter().filter(|key| !is_seal(key)).collect())).await?;
-    let evicted = target.sum(|server| server.number("evicted_keys"));
-    code.write(&Code::default(), target).await?;
-
-    let (progress, mut batch) = (Progress::new("records restored", records, rate), Batch::default());
-    reader.rewind()?;
-    loop {
-        match reader.next()? {
-            Record::Key(db, entry) if trial.databases.contains(&db) => {
-                if batch.db != db || batch.entries.len() as u64 >= progress.page() || batch.bytes > BATCH_BYTES {
-                    std::mem::replace(&mut batch, Batch { db, ..Batch::default() }).write(target, &progress).await?;
-                }
-                replay.note(db, &entry);
-                batch.bytes += entry.dump.len();
-                batch.entries.insert(entry.key.clone(), entry);
-            }
-            Record::End(_) => break,
-            _ => {}
-        }
-    }
-    batch.write(target, &progress).await?;
-    replay.run(config, target, time).await?;
-    target.await_replicas().await?;
-    target.look().await?;
-    ensure!(target.sum(|server| server.number("evicted_keys")) == evicted, "the servers lack memory, and have evicted keys");
-    Ok(())
-}
-
-/// The last state of each of some keys. One that is sent again must not overtake a later one.
-#[derive(Default)]
-struct Batch {
-    db: u32,
-    entries: HashMap<Bytes, Entry>,
-    bytes: usize,
-}
-
-impl Batch {
-    async fn write(self, target: &mut Servers, progress: &Progress) -> Result<()> {
-        progress.advance(self.entries.len(), self.entries.len()).await;
-        target.put(self.db, self.entries.into_values().collect()).await
-    }
 }
 
 /// How the names of a restore's connections begin.
 const NAME: &str = "weft-restore-";
+
+const INCOMPLETE: &str = "is what a failed backup had read: keys may be missing, and transactions half applied";
 
 const BATCH_BYTES: usize = 1024 * 1024;

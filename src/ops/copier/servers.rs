@@ -256,7 +256,7 @@ impl Servers {
     }
 
     /// For each of `errands`, the server that has answered it after all redirects, and its replies.
-    pub(super) async fn send(&mut self, db: u32, errands: Vec<Errand>) -> Result<Vec<(usize, Vec<Value>)>> {
+    pub(crate) async fn send(&mut self, db: u32, errands: Vec<Errand>) -> Result<Vec<(usize, Vec<Value>)>> {
         let mut answers = vec![(0, Vec::new()); errands.len()];
         let mut open = Vec::from_iter(errands.iter().enumerate().map(|(index, (at, _))| (index, *at, false)));
         for round in 0..REDIRECTS_MAX {
@@ -297,24 +297,33 @@ impl Servers {
 }
 
 impl Sink for Servers {
-    async fn put(&mut self, db: u32, mut entries: Vec<Entry>) -> Result<()> {
+    async fn put(&mut self, db: u32, entries: Vec<Entry>) -> Result<()> {
         if self.lacks(db) {
             let present = entries.iter().find(|entry| !entry.dump.is_empty()).map(|entry| key_text(db, &entry.key));
             return present.map_or(Ok(()), |key| bail!(Lasting(format!("cannot copy {key}, which the cluster lacks"))));
         }
+        let placed = entries.into_iter().map(|entry| Ok((self.owner(&entry.key)?, entry))).collect::<Result<_>>()?;
+        self.put_at(db, placed, &[]).await
+    }
+}
+
+impl Servers {
+    /// Writes each of `entries` at the server before it. Commands build a value above that server's `dump_bytes_max`, if it has one.
+    pub(crate) async fn put_at(&mut self, db: u32, mut entries: Vec<(usize, Entry)>, dump_bytes_max: &[usize]) -> Result<()> {
         for is_again in [false, true] {
-            let errand = |entry: &Entry| {
-                let commands = entry.commands(is_again || entry.format().is_some_and(|format| self.refused.contains(&format)));
-                Ok((self.owner(&entry.key)?, commands.iter().map(|words| Request::new(words)).collect()))
+            let errand = |(at, entry): &(usize, Entry)| {
+                let is_long = dump_bytes_max.get(*at).is_some_and(|max| entry.dump.len() > *max);
+                let commands = entry.commands(is_again || is_long || entry.format().is_some_and(|format| self.refused.contains(&format)));
+                (*at, commands.iter().map(|words| Request::new(words)).collect())
             };
-            let errands = entries.iter().map(errand).collect::<Result<_>>()?;
-            for (entry, (at, replies)) in std::mem::take(&mut entries).into_iter().zip(self.send(db, errands).await?) {
+            let errands = entries.iter().map(errand).collect();
+            for ((_, entry), (at, replies)) in std::mem::take(&mut entries).into_iter().zip(self.send(db, errands).await?) {
                 let Some(error) = replies.iter().find_map(Value::error) else { continue };
                 if is_again || !is_refusal_of_dump(error) {
                     return Err(self.all[at].refusal(error).context(format!("cannot copy {}", key_text(db, &entry.key))));
                 }
                 self.refused.extend(entry.format().filter(|_| error.starts_with(b"ERR DUMP payload")));
-                entries.push(entry);
+                entries.push((at, entry));
             }
         }
         Ok(())

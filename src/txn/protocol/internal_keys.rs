@@ -68,6 +68,16 @@ pub fn is_copy(key: &[u8]) -> bool {
     behind_tag(key).is_some_and(|name| name.starts_with(b"c:"))
 }
 
+/// A key in `slot` on which a restore replays writes.
+pub fn draft(slot: Slot, number: usize) -> Bytes {
+    internal(&Participant::Slot(slot, 0), b"v:", number.to_string().as_bytes())
+}
+
+/// Whether `key` is a [`draft`].
+pub fn is_draft(key: &[u8]) -> bool {
+    behind_tag(key).is_some_and(|name| name.starts_with(b"v:"))
+}
+
 /// The key that stores the texts of clients' scripts: those that were `loaded`, or those that were `run`.
 pub fn texts(participant: &Participant, which: &str) -> Bytes {
     internal(participant, b"l:", which.as_bytes())

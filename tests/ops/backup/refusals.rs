@@ -9,7 +9,7 @@ use crate::ops::reshard::{fill, must_be_filled};
 use crate::support::binary;
 
 /// The backup `b` of one server, after `write`.
-fn backup_of(flavor: Flavor, write: impl FnOnce(&mut Client)) -> Operator {
+pub(super) fn backup_of(flavor: Flavor, write: impl FnOnce(&mut Client)) -> Operator {
     let shards = Shards::fixed(flavor, 1);
     write(&mut shards.servers()[0].client());
     let operator = Operator::of(&shards);
@@ -19,7 +19,7 @@ fn backup_of(flavor: Flavor, write: impl FnOnce(&mut Client)) -> Operator {
 }
 
 #[track_caller]
-fn must_refuse(backup: &Operator, target: &Shards, words: &str) {
+pub(super) fn must_refuse(backup: &Operator, target: &Shards, words: &str) {
     let sizes = || Vec::from_iter(target.servers().iter().map(|server| server.client().call("INFO keyspace")));
     let before = sizes();
     Operator::of(target).must_fail(&format!("restore --from {}", backup.path("b")), words);
@@ -79,7 +79,7 @@ fn a_file_that_cannot_grow_leaves_no_backup() {
     let shards = Shards::fixed(Flavor::Redis, 1);
     fill(&mut shards.servers()[0].client());
     let operator = Operator::of(&shards);
-    let limited = format!("trap '' XFSZ; ulimit -f 70; exec \"$0\" {BACKUP} b");
+    let limited = format!("trap '' XFSZ; ulimit -f 1; exec \"$0\" {BACKUP} b");
     let ended = Command::new("bash").args(["-c", &limited]).arg(binary()).current_dir(operator.path("")).output().unwrap();
     assert!(ended.status.code() == Some(1) && String::from_utf8_lossy(&ended.stderr).contains("cannot write to b"), "{ended:?}");
     assert_eq!(fs::read_dir(operator.path("b")).unwrap().count(), 0);

@@ -1,4 +1,4 @@
-//! Lets pending commands run as at the time of the cut, although a server only has the present.
+//! Lets the commands of a backup run as at their time, although a server only has the present.
 //!
 //! All expiries of their keys and fields, and those that they set, are moved forward by the same time, and back afterwards. So nothing
 //! expires between two commands, and options such as GT compare what they would have. A script's own expiries are not moved.
@@ -7,9 +7,14 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
+use crate::dump;
+use crate::ops::copier::Entry;
+
 /// The times that were moved. All are milliseconds since 1970.
 pub(super) struct Shift {
     pub(super) cut: u64,
+    /// Times up to this one have passed, and stay.
+    past: u64,
     by: u64,
     originals: HashMap<u64, u64>,
 }
@@ -17,19 +22,29 @@ pub(super) struct Shift {
 impl Shift {
     /// Moves the time of the `cut` to `then`.
     pub(super) fn new(cut: u64, then: u64) -> Self {
-        Self { cut, by: then.saturating_sub(cut), originals: HashMap::new() }
+        Self { cut, past: cut, by: then.saturating_sub(cut), originals: HashMap::new() }
+    }
+
+    /// For the writes before the `cut`. No time has passed for them, because a source sends each expiry as a deletion.
+    pub(super) fn before(cut: u64) -> Self {
+        Self { cut, past: 0, by: CENTURY_MS, originals: HashMap::new() }
+    }
+
+    /// `entry` with its times moved forward.
+    pub(super) fn entry(&mut self, entry: Entry) -> Entry {
+        with_times(entry, |time| self.forward(time))
     }
 
     /// What stands for `time`. The past stays, and so does what would exceed a field's limit.
-    pub(super) fn forward(&mut self, time: u64) -> u64 {
-        let Some(moved) = time.checked_add(self.by).filter(|moved| time > self.cut && *moved < 1 << 46) else { return time };
+    fn forward(&mut self, time: u64) -> u64 {
+        let Some(moved) = time.checked_add(self.by).filter(|moved| time > self.past && *moved < 1 << 46) else { return time };
         self.originals.insert(moved, time);
         moved
     }
 
-    /// What `time` stands for, if it was moved.
-    pub(super) fn back(&self, time: u64) -> Option<Bytes> {
-        self.originals.get(&time).map(|original| original.to_string().into())
+    /// `entry` with its times moved back.
+    pub(super) fn back(&self, entry: Entry) -> Entry {
+        with_times(entry, |time| self.originals.get(&time).copied().unwrap_or(time))
     }
 
     /// The command `words`, with its expiry as a time that is moved forward. One that a server refuses stays as it is.
@@ -78,6 +93,12 @@ impl Shift {
     }
 }
 
+fn with_times(entry: Entry, mut moved: impl FnMut(u64) -> u64) -> Entry {
+    Entry { expiry: moved(entry.expiry), dump: dump::with_field_times(&entry.dump, moved).unwrap_or(entry.dump), ..entry }
+}
+
+const CENTURY_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -97,6 +118,6 @@ mod tests {
         ] {
             assert_eq!(shift.command(&Vec::from_iter(command.split(' ').map(Bytes::from))), Vec::from_iter(moved.split(' ')));
         }
-        assert_eq!([107_000, 4000].map(|time| shift.back(time)), [Some("7000".into()), None]);
+        assert_eq!([107_000, 4000].map(|expiry| shift.back(Entry { expiry, ..Entry::default() }).expiry), [7000, 4000]);
     }
 }

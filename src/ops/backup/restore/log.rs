@@ -1,0 +1,160 @@
+//! Reads the records of a backup as steps in the histories of keys.
+//!
+//! A key lives in a *space*: one database of one source, until that is flushed. So FLUSHDB and SWAPDB only change which space a database
+//! is. A write that does not depend on the former value, such as SET or DEL, is a state like those of the snapshot.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+
+use anyhow::{Context as _, Result};
+use bytes::Bytes;
+
+use super::input::{Input, Records};
+use crate::command::{self, Access, Handling, KeyError, Keys, LookupError};
+use crate::dump;
+use crate::ops::backup::file::{Record, number};
+use crate::ops::copier::Entry;
+use crate::resp::Request;
+
+/// A space, and a key in it.
+pub(super) type Name = (usize, Bytes);
+
+pub(super) enum Step {
+    /// A key of this space is as the entry says.
+    State(usize, Entry),
+    Write(Write),
+    Other(Record),
+}
+
+/// A command whose effect depends on the values of its keys.
+pub(super) struct Write {
+    pub(super) words: Vec<Bytes>,
+    /// Each with its position among the words. There is at least one.
+    pub(super) keys: Vec<(usize, Name, Access)>,
+}
+
+/// One pass.
+pub(super) struct Log<'a> {
+    pub(super) records: Records<'a>,
+    /// The commands that the target lacks, and all that have been met.
+    lacking: &'a BTreeSet<Bytes>,
+    pub(super) commands: BTreeSet<Bytes>,
+    source: u32,
+    /// The space of each source's databases, and how many there have been.
+    pub(super) spaces: HashMap<(u32, u32), usize>,
+    space_count: usize,
+    /// The keys whose value depends on a command that cannot be replayed, with that command. Their writes are skipped until the next state.
+    pub(super) unknown: HashMap<Name, Bytes>,
+    steps: VecDeque<Step>,
+    /// The number of the last step.
+    pub(super) position: u64,
+}
+
+impl<'a> Log<'a> {
+    pub(super) fn new(input: &'a Input, lacking: &'a BTreeSet<Bytes>) -> Result<Self> {
+        let (commands, spaces, unknown, steps) = Default::default();
+        Ok(Self { records: input.records()?, lacking, commands, source: 0, spaces, space_count: 0, unknown, steps, position: 0 })
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Step> {
+        self.position += 1;
+        // Other tasks keep the connections alive.
+        tokio::task::consume_budget().await;
+        loop {
+            if let Some(step) = self.steps.pop_front() {
+                return Ok(step);
+            }
+            match self.records.next()? {
+                Record::Source(source) => self.source = source,
+                Record::Key(db, entry) => self.state(db, entry),
+                Record::Write(db, words) => self.write(db, words).context("the backup is damaged: it has a write that no server takes")?,
+                other => return Ok(Step::Other(other)),
+            }
+        }
+    }
+
+    fn write(&mut self, db: u32, mut words: Vec<Bytes>) -> Option<()> {
+        words[0] = words[0].to_ascii_uppercase().into();
+        let database = |word: &Bytes| u32::try_from(number(word)?).ok();
+        let string = |key: &Bytes, text: &Bytes, expiry| Entry { expiry, dump: dump::of_string(text), ..Entry::absent(key.clone()) };
+        match (&words[0][..], &words[1..]) {
+            (b"FLUSHDB", _) => _ = self.spaces.remove(&(self.source, db)),
+            (b"FLUSHALL", _) => self.spaces.retain(|(source, _), _| *source != self.source),
+            (b"SWAPDB", [one, other]) => {
+                let (one, other) = (database(one)?, database(other)?);
+                let swapped = [((self.source, one), self.space(other)), ((self.source, other), self.space(one))];
+                self.spaces.extend(swapped);
+            }
+            (b"DEL" | b"UNLINK", keys) => keys.iter().for_each(|key| self.state(db, Entry::absent(key.clone()))),
+            (b"MSET" | b"MSETNX", pairs) | (b"SET", pairs @ [_, _]) => {
+                pairs.as_chunks().0.iter().for_each(|[key, text]| self.state(db, string(key, text, 0)));
+            }
+            (b"SET", [key, text, option, time]) if option.eq_ignore_ascii_case(b"PXAT") => self.state(db, string(key, text, number(time)?)),
+            (b"MSETEX", [count, rest @ ..]) => {
+                let (pairs, options) = rest.split_at_checked(usize::try_from(number(count)?).ok()?.checked_mul(2)?)?;
+                let options =
+                    Vec::from_iter(options.iter().filter(|word| !matches!(&word.to_ascii_uppercase()[..], b"NX" | b"XX")).cloned());
+                pairs.chunks(2).try_for_each(|pair| self.write(db, [&["SET".into()], pair, &options[..]].concat()))?;
+            }
+            // A server passes the expiry on as a time of day.
+            (b"RESTORE" | b"RESTORE-ASKING", [key, time, dump, ..]) => {
+                self.state(db, Entry { expiry: number(time)?, dump: dump.clone(), ..Entry::absent(key.clone()) });
+            }
+            (b"MOVE", [key, to]) => self.rename((db, key), (database(to)?, key)),
+            (b"RENAME" | b"RENAMENX", [from, to]) if from != to => self.rename((db, from), (db, to)),
+            (b"COPY", [from, to, options @ ..]) => {
+                let keys = [(1, db, Access::Read), (2, options.iter().rev().find_map(database).unwrap_or(db), Access::Write)];
+                self.command(vec!["COPY".into(), from.clone(), to.clone(), "REPLACE".into()], keys, true);
+            }
+            _ => {
+                let (keys, are_all) = keys_of(&words);
+                self.command(words, keys.into_iter().map(|(at, access)| (at, db, access)), are_all);
+            }
+        }
+        Some(())
+    }
+
+    fn rename(&mut self, from: (u32, &Bytes), to: (u32, &Bytes)) {
+        self.command(vec!["RENAME".into(), from.1.clone(), to.1.clone()], [(1, from.0, Access::Write), (2, to.0, Access::Write)], true);
+        self.state(from.0, Entry::absent(from.1.clone()));
+    }
+
+    fn state(&mut self, db: u32, entry: Entry) {
+        let space = self.space(db);
+        if !self.unknown.is_empty() {
+            self.unknown.remove(&(space, entry.key.clone()));
+        }
+        self.steps.push_back(Step::State(space, entry));
+    }
+
+    /// Adds the command `words`, whose `keys` are at these positions and in these databases, if they `are_all` that it uses.
+    fn command(&mut self, words: Vec<Bytes>, keys: impl IntoIterator<Item = (usize, u32, Access)>, are_all: bool) {
+        let keys = Vec::from_iter(keys.into_iter().map(|(at, db, access)| (at, (self.space(db), words[at].clone()), access)));
+        self.commands.insert(words[0].clone());
+        let own = (!are_all || self.lacking.contains(&words[0])).then_some(&words[0]);
+        if let Some(cause) = own.or_else(|| keys.iter().find_map(|(_, name, _)| self.unknown.get(name))).cloned() {
+            self.unknown.extend(keys.into_iter().filter(|(.., access)| *access == Access::Write).map(|(_, name, _)| (name, cause.clone())));
+        } else if !keys.is_empty() {
+            self.steps.push_back(Step::Write(Write { words, keys }));
+        }
+    }
+
+    fn space(&mut self, db: u32) -> usize {
+        *self.spaces.entry((self.source, db)).or_insert_with(|| {
+            self.space_count += 1;
+            self.space_count
+        })
+    }
+}
+
+/// The positions of the keys in `words`, and whether the command is known to use no others.
+pub(super) fn keys_of(words: &[Bytes]) -> (Vec<(usize, Access)>, bool) {
+    let (request, mut keys) = (Request::new(words), Keys::new());
+    let spec = match command::lookup(&request) {
+        Ok(spec) => spec,
+        Err(LookupError::UnknownSubcommand(_)) if words.len() > 2 => return (vec![(2, Access::Write)], false),
+        Err(_) => return (Vec::from_iter(words.get(1).map(|_| (1, Access::Write))), false),
+    };
+    let found = command::keys(spec, &request, &mut keys);
+    let are_all = matches!(found, Ok(()) | Err(KeyError::Get)) && spec.handling != Handling::Script && !spec.needs_one_shard();
+    (keys.iter().map(|key| (key.index as usize, key.access)).collect(), are_all)
+}

@@ -1,0 +1,39 @@
+//! Some keys of a backup go back into shards that serve.
+
+use super::refusals::backup_of;
+use super::*;
+
+#[test]
+fn selected_keys_replace_those_that_serve_and_wait_for_their_locks() {
+    let backup = backup_of(Flavor::Redis8, |client| client.must_ok("MSET user:1 10 user:2 20 other old"));
+    for mode in Mode::ALL {
+        let target = Shards::start(mode, Flavor::Redis, 3);
+        let far = target.key_on((target.shard_of("user:1") + 1) % 3, "far");
+        abandon(&target, "before-commit", &["SET other new".into(), "SET user:3 3".into()], &["INCR user:1".into(), format!("INCR {far}")]);
+        let (operator, restore) = (Operator::of(&target), format!("restore --from {} --match user:*", backup.path("b")));
+        operator.must_fail(&restore, "--live");
+        assert!(operator.must_run(&format!("{restore} --live")).contains("2 keys restored, 0 expired, 1 left out"));
+        // A write past the lock would have been incremented.
+        Weft::start(&target)
+            .client()
+            .must_reply(&format!("MGET user:1 user:2 user:3 other {far}"), Reply::array(["10", "20", "3", "new", "1"]));
+    }
+}
+
+#[test]
+fn a_pending_transaction_is_finished_for_the_selected_keys_only() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let far = shards.key_on(1 - shards.shard_of("k"), "far");
+    let commands = ["INCR {k}from".into(), "RENAME {k}from k".into(), "LPOP k".into(), format!("INCR {far}")];
+    abandon(&shards, "before-commit", &["SET {k}from 5 PXAT 4000000000000".into()], &commands);
+    let operator = Operator::of(&shards);
+    operator.must_run(&format!("{BACKUP} b"));
+    for flag in ["", " --live"] {
+        let target = Shards::fixed(Flavor::Redis, 3);
+        Operator::of(&target).must_run(&format!("restore --from {} --match k{flag}", operator.path("b")));
+        let weft = Weft::start(&target);
+        weft.client().must_bulk("GET k", "6");
+        weft.client().must_int("PEXPIRETIME k", 4_000_000_000_000);
+        weft.client().must_int("DBSIZE", 1);
+    }
+}
