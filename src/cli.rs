@@ -31,16 +31,16 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("WEFT_BUILT_
 pub struct Cli {
     #[command(flatten)]
     source: Source,
-    /// Without a file: where clients connect [env: WEFT_LISTEN] [default: 127.0.0.1:6380]
+    /// Address for clients, if there is no --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]
     #[arg(long, value_name = "ADDR", conflicts_with = "config")]
     listen: Vec<String>,
-    /// Without a file: the port of the console, metrics and probes [env: WEFT_ADMIN]
+    /// Address or port of the console, metrics and probes, if there is no --config [env: WEFT_ADMIN]
     #[arg(long, value_name = "ADDR", conflicts_with = "config")]
     admin: Option<String>,
-    /// Take the listening sockets over from the weft that serves now; it drains and ends. Needs `hand_over` in the file
+    /// Take over the listening sockets of the running weft, which drains and exits. Needs `hand_over` in the configuration
     #[arg(long)]
     take_over: bool,
-    /// Store a first layout at static shards although many of their keys lie where weft will not look for them
+    /// Start on static shards even if many existing keys are on the wrong shard, where clients will not find them
     #[arg(long)]
     accept_strays: bool,
     #[command(subcommand)]
@@ -49,25 +49,25 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Check a configuration and print what it means, defaults included
+    /// Validate a configuration file, and print it with all defaults
     Check {
         /// The file to check
         #[arg(long, value_name = "FILE", required_unless_present = "import")]
         config: Option<PathBuf>,
-        /// Ask the static shards whether they and their keys agree with the file, and print their layout instead. For a cluster, as `doctor`
+        /// Compare the file with the layout and keys of the static shards, and print the layout. For a cluster, run `doctor`
         #[arg(long, conflicts_with = "import")]
         shards: bool,
-        /// Only warn if many keys of the shards lie where weft does not look for them
+        /// Only warn if many keys are on the wrong shard
         #[arg(long, requires = "shards")]
         accept_strays: bool,
-        /// Print the configuration with which weft takes the place of the twemproxy of this file
+        /// Convert this twemproxy configuration, and print the result
         #[arg(long, value_name = "FILE", conflicts_with = "config")]
         import: Option<PathBuf>,
         /// The pool to import, if the file has several
         #[arg(long, value_name = "NAME", requires = "import")]
         pool: Option<String>,
     },
-    /// Ask the shards whether weft can serve before them, and print what is wrong with its remedy. It writes no key
+    /// Check the shards for problems, and suggest fixes. Writes no key
     Doctor {
         #[command(flatten)]
         source: Source,
@@ -75,19 +75,19 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Start real shards in a temporary folder and serve before them
+    /// Start temporary shards with weft in front of them, for development
     Dev(DevArgs),
-    /// Add static shards, remove them or change their shares, while clients work
+    /// Add, remove or rebalance static shards, online
     Reshard(reshard::ReshardArgs),
-    /// Take all keys from static shards to a cluster or other servers while clients work, with a way back
+    /// Move all keys from static shards to a cluster or to other servers, online and reversibly
     Migrate(migrate::MigrateArgs),
     /// Write one instant of all shards into a folder, while clients work
     Backup(backup::BackupArgs),
     /// Restore a backup or RDB files into any topology, or get some keys back
     Restore(backup::RestoreArgs),
-    /// List the transactions of a shard that is lost for good, and free their keys at the other shards
+    /// List the transactions of a permanently lost shard, and release their locks on the other shards
     DeclareLost {
-        /// The file with which the proxies serve
+        /// The configuration file of the running wefts
         #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
         config: PathBuf,
         /// The name or the address of each lost shard
@@ -101,22 +101,22 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct DevArgs {
-    /// How many shards
+    /// Number of shards
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     shards: u16,
-    /// Single servers, or a Redis Cluster
+    /// Independent servers, or a Redis Cluster
     #[arg(long, value_enum, default_value_t = ModeArg::Static)]
     mode: ModeArg,
     /// Where to listen, on loopback
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6380")]
     listen: SocketAddr,
-    /// How many worker threads; one takes the commands of all clients in the order in which they come [default: one for each core]
+    /// Number of worker threads; a single one handles all clients' commands in arrival order [default: one per core]
     #[arg(long, value_name = "COUNT")]
     workers: Option<NonZeroUsize>,
     /// The server to run [default: redis-server or valkey-server from PATH]
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
-    /// Move money between accounts on different shards, then go on serving
+    /// Run some transfers across shards, then keep serving
     #[arg(long)]
     demo: bool,
 }

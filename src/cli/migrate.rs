@@ -12,41 +12,41 @@ use crate::ops::migrate::{ACCEPTABLE, Order, Target, Terms};
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("order").required(true).multiple(true)), group(ArgGroup::new("step")))]
 pub(super) struct MigrateArgs {
-    /// The file with which the proxies serve
+    /// The configuration file of the running wefts
     #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
     pub(super) config: PathBuf,
-    /// Check, copy, and follow the changes until --finish. A node of an empty cluster as redis://host:6379; or once for each empty
-    /// server, also as NAME=URL, and with Sentinel as NAME=MASTER@SENTINEL,SENTINEL
+    /// Start copying, and replicate changes until --finish. Give one node of an empty cluster as redis://host:6379, or repeat for each
+    /// empty server: URL, NAME=URL, or with Sentinel NAME=MASTER@SENTINEL,SENTINEL
     #[arg(long, value_name = "URL", value_parser = target, group = "order")]
     to: Vec<Target>,
-    /// Copy and follow again, after the command that did so has ended
+    /// Restart copying and replication after an interruption
     #[arg(long, groups = ["step", "order"])]
     resume: bool,
-    /// Compare all keys at both sides, and name those that differ
+    /// Compare all keys on both sides, and list those that differ
     #[arg(long, group = "order", conflicts_with_all = ["resume", "finish", "cancel", "status"])]
     verify: bool,
-    /// Move all wefts to the target at one instant; changes then flow back to the source
+    /// Switch all wefts to the target at once; changes then replicate back to the source
     #[arg(long, groups = ["step", "order"])]
     switch: bool,
-    /// Move all wefts back to the source
+    /// Switch all wefts back to the source
     #[arg(long, groups = ["step", "order"])]
     back: bool,
-    /// End the migration where clients work now; after that there is no way back
+    /// End the migration on the side that serves clients now; this cannot be undone
     #[arg(long, groups = ["step", "order"])]
     finish: bool,
-    /// End it only if they work at the source
+    /// End the migration only if the source serves clients
     #[arg(long, groups = ["step", "order"])]
     cancel: bool,
-    /// Print where it stands
+    /// Print the state of the migration
     #[arg(long, groups = ["step", "order"])]
     status: bool,
-    /// Copy or compare at most so many keys in a second, apart from those that clients change [default: 0, no limit]
+    /// Maximum keys to copy or compare per second, not counting those that clients change [default: 0, no limit]
     #[arg(long, value_name = "KEYS")]
     rate: Option<u64>,
-    /// Give a switch up, and try it again, if it holds clients for longer
+    /// Abort and retry a switch that pauses clients for longer than this
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = value_parser!(u64).range(50..=60_000))]
     hold_ms: u64,
-    /// Go on although these checks fail
+    /// Continue even if these checks fail
     #[arg(long, value_name = "CHECK,...", value_delimiter = ',', value_parser = ACCEPTABLE)]
     accept: Vec<String>,
 }

@@ -13,43 +13,43 @@ use crate::topology::layout::Change;
 #[command(group(ArgGroup::new("change").multiple(true)), group(ArgGroup::new("control").conflicts_with("change")))]
 #[command(group(ArgGroup::new("order").required(true).multiple(true)))]
 pub(super) struct ReshardArgs {
-    /// The file with which the proxies serve
+    /// The configuration file of the running wefts
     #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
     pub(super) config: PathBuf,
-    /// Give an empty server its share of the keys; with Sentinel, NAME=MASTER@SENTINEL,SENTINEL
+    /// Add an empty server as a shard; with Sentinel, NAME=MASTER@SENTINEL,SENTINEL
     #[arg(long, value_name = "NAME=HOST:PORT", value_parser = shard, groups = ["change", "order"])]
     add: Vec<StaticShard>,
-    /// Give the keys of a shard to the others
+    /// Remove a shard, and move its keys to the others
     #[arg(long, value_name = "NAME", groups = ["change", "order"])]
     remove: Vec<String>,
-    /// Divide the slots in these proportions; a shard that is not named has 1
+    /// Distribute the slots by these weights; shards that are not listed have weight 1
     #[arg(long, value_name = "NAME=WEIGHT,...", value_delimiter = ',', value_parser = weight, groups = ["change", "order"])]
     weights: Vec<(String, u16)>,
-    /// Go from twemproxy's placement to slots; every other change does that too
+    /// Convert twemproxy's key distribution to slots; any other change does that too
     #[arg(long, groups = ["change", "order"])]
     to_slots: bool,
-    /// Print the layout, and how far a change is
+    /// Print the layout and the progress
     #[arg(long, groups = ["control", "order"])]
     status: bool,
-    /// Stop the run that moves keys, wherever it was started
+    /// Pause the running reshard, from any machine
     #[arg(long, groups = ["control", "order"])]
     pause: bool,
-    /// Go on with a change that was paused or interrupted
+    /// Continue a paused or interrupted reshard
     #[arg(long, groups = ["control", "order"])]
     resume: bool,
-    /// End a change with the slots where they are now
+    /// Stop resharding, and leave the slots where they are now
     #[arg(long, groups = ["control", "order"])]
     cancel: bool,
-    /// Delete the layout at the shards, so that the next proxy places keys as its file says. Moves no key
+    /// Delete the stored layout, so that the next weft uses that of its file. Moves no key
     #[arg(long, groups = ["control", "order"])]
     forget: bool,
-    /// Copy or delete at most so many keys in a second [default: 0, no limit]
+    /// Maximum keys to copy or delete per second [default: 0, no limit]
     #[arg(long, value_name = "KEYS")]
     rate: Option<u64>,
-    /// Give a switch up, and try it again, if it holds clients for longer [default: 1000]
+    /// Abort and retry a switch that pauses clients for longer than this [default: 1000]
     #[arg(long, value_name = "MS", value_parser = value_parser!(u64).range(50..=60_000))]
     hold_ms: Option<u64>,
-    /// Also delete keys of the moving slots that lie on the wrong shard and are no copies of this reshard
+    /// Also delete existing keys of the moving slots that are on the wrong shard
     #[arg(long, conflicts_with_all = ["status", "pause", "forget"])]
     delete_strays: bool,
 }

@@ -14,11 +14,11 @@ use crate::topology::introduce;
 
 #[derive(Debug, Args)]
 pub(super) struct Source {
-    /// The configuration; `proxy.yaml` of the repository documents every key
+    /// The configuration file; the sample `proxy.yaml` documents every key
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
-    /// Without a file: one server, or nodes of a cluster, as redis://host:6379 or rediss://user@host:6379. Each key of the file then has a
-    /// variable, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]
+    /// Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings
+    /// come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]
     #[arg(long, value_name = "URL", conflicts_with = "config")]
     pub(super) upstream: Vec<String>,
 }

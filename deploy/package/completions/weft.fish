@@ -24,72 +24,72 @@ function __fish_weft_using_subcommand
     contains -- $cmd[1] $argv
 end
 
-complete -c weft -n "__fish_weft_needs_command" -l config -d 'The configuration; `proxy.yaml` of the repository documents every key' -r -F
-complete -c weft -n "__fish_weft_needs_command" -l upstream -d 'Without a file: one server, or nodes of a cluster, as redis://host:6379 or rediss://user@host:6379. Each key of the file then has a variable, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
-complete -c weft -n "__fish_weft_needs_command" -l listen -d 'Without a file: where clients connect [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
-complete -c weft -n "__fish_weft_needs_command" -l admin -d 'Without a file: the port of the console, metrics and probes [env: WEFT_ADMIN]' -r
-complete -c weft -n "__fish_weft_needs_command" -l take-over -d 'Take the listening sockets over from the weft that serves now; it drains and ends. Needs `hand_over` in the file'
-complete -c weft -n "__fish_weft_needs_command" -l accept-strays -d 'Store a first layout at static shards although many of their keys lie where weft will not look for them'
+complete -c weft -n "__fish_weft_needs_command" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
+complete -c weft -n "__fish_weft_needs_command" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_needs_command" -l listen -d 'Address for clients, if there is no --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_needs_command" -l admin -d 'Address or port of the console, metrics and probes, if there is no --config [env: WEFT_ADMIN]' -r
+complete -c weft -n "__fish_weft_needs_command" -l take-over -d 'Take over the listening sockets of the running weft, which drains and exits. Needs `hand_over` in the configuration'
+complete -c weft -n "__fish_weft_needs_command" -l accept-strays -d 'Start on static shards even if many existing keys are on the wrong shard, where clients will not find them'
 complete -c weft -n "__fish_weft_needs_command" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_needs_command" -s V -l version -d 'Print version'
-complete -c weft -n "__fish_weft_needs_command" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
-complete -c weft -n "__fish_weft_needs_command" -f -a "doctor" -d 'Ask the shards whether weft can serve before them, and print what is wrong with its remedy. It writes no key'
-complete -c weft -n "__fish_weft_needs_command" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
-complete -c weft -n "__fish_weft_needs_command" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
-complete -c weft -n "__fish_weft_needs_command" -f -a "migrate" -d 'Take all keys from static shards to a cluster or other servers while clients work, with a way back'
+complete -c weft -n "__fish_weft_needs_command" -f -a "check" -d 'Validate a configuration file, and print it with all defaults'
+complete -c weft -n "__fish_weft_needs_command" -f -a "doctor" -d 'Check the shards for problems, and suggest fixes. Writes no key'
+complete -c weft -n "__fish_weft_needs_command" -f -a "dev" -d 'Start temporary shards with weft in front of them, for development'
+complete -c weft -n "__fish_weft_needs_command" -f -a "reshard" -d 'Add, remove or rebalance static shards, online'
+complete -c weft -n "__fish_weft_needs_command" -f -a "migrate" -d 'Move all keys from static shards to a cluster or to other servers, online and reversibly'
 complete -c weft -n "__fish_weft_needs_command" -f -a "backup" -d 'Write one instant of all shards into a folder, while clients work'
 complete -c weft -n "__fish_weft_needs_command" -f -a "restore" -d 'Fill empty shards of any shape from a backup'
-complete -c weft -n "__fish_weft_needs_command" -f -a "declare-lost" -d 'List the transactions of a shard that is lost for good, and free their keys at the other shards'
+complete -c weft -n "__fish_weft_needs_command" -f -a "declare-lost" -d 'List the transactions of a permanently lost shard, and release their locks on the other shards'
 complete -c weft -n "__fish_weft_needs_command" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c weft -n "__fish_weft_using_subcommand check" -l config -d 'The file to check' -r -F
-complete -c weft -n "__fish_weft_using_subcommand check" -l import -d 'Print the configuration with which weft takes the place of the twemproxy of this file' -r -F
+complete -c weft -n "__fish_weft_using_subcommand check" -l import -d 'Convert this twemproxy configuration, and print the result' -r -F
 complete -c weft -n "__fish_weft_using_subcommand check" -l pool -d 'The pool to import, if the file has several' -r
-complete -c weft -n "__fish_weft_using_subcommand check" -l shards -d 'Ask the static shards whether they and their keys agree with the file, and print their layout instead. For a cluster, as `doctor`'
-complete -c weft -n "__fish_weft_using_subcommand check" -l accept-strays -d 'Only warn if many keys of the shards lie where weft does not look for them'
+complete -c weft -n "__fish_weft_using_subcommand check" -l shards -d 'Compare the file with the layout and keys of the static shards, and print the layout. For a cluster, run `doctor`'
+complete -c weft -n "__fish_weft_using_subcommand check" -l accept-strays -d 'Only warn if many keys are on the wrong shard'
 complete -c weft -n "__fish_weft_using_subcommand check" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand doctor" -l config -d 'The configuration; `proxy.yaml` of the repository documents every key' -r -F
-complete -c weft -n "__fish_weft_using_subcommand doctor" -l upstream -d 'Without a file: one server, or nodes of a cluster, as redis://host:6379 or rediss://user@host:6379. Each key of the file then has a variable, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_using_subcommand doctor" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
+complete -c weft -n "__fish_weft_using_subcommand doctor" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
 complete -c weft -n "__fish_weft_using_subcommand doctor" -l json -d 'Print JSON'
 complete -c weft -n "__fish_weft_using_subcommand doctor" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand dev" -l shards -d 'How many shards' -r
-complete -c weft -n "__fish_weft_using_subcommand dev" -l mode -d 'Single servers, or a Redis Cluster' -r -f -a "static\t''
+complete -c weft -n "__fish_weft_using_subcommand dev" -l shards -d 'Number of shards' -r
+complete -c weft -n "__fish_weft_using_subcommand dev" -l mode -d 'Independent servers, or a Redis Cluster' -r -f -a "static\t''
 cluster\t''"
 complete -c weft -n "__fish_weft_using_subcommand dev" -l listen -d 'Where to listen, on loopback' -r
-complete -c weft -n "__fish_weft_using_subcommand dev" -l workers -d 'How many worker threads; one takes the commands of all clients in the order in which they come [default: one for each core]' -r
+complete -c weft -n "__fish_weft_using_subcommand dev" -l workers -d 'Number of worker threads; a single one handles all clients\' commands in arrival order [default: one per core]' -r
 complete -c weft -n "__fish_weft_using_subcommand dev" -l server -d 'The server to run [default: redis-server or valkey-server from PATH]' -r -F
-complete -c weft -n "__fish_weft_using_subcommand dev" -l demo -d 'Move money between accounts on different shards, then go on serving'
+complete -c weft -n "__fish_weft_using_subcommand dev" -l demo -d 'Run some transfers across shards, then keep serving'
 complete -c weft -n "__fish_weft_using_subcommand dev" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l config -d 'The file with which the proxies serve' -r -F
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l add -d 'Give an empty server its share of the keys; with Sentinel, NAME=MASTER@SENTINEL,SENTINEL' -r
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l remove -d 'Give the keys of a shard to the others' -r
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l weights -d 'Divide the slots in these proportions; a shard that is not named has 1' -r
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l rate -d 'Copy or delete at most so many keys in a second [default: 0, no limit]' -r
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l hold-ms -d 'Give a switch up, and try it again, if it holds clients for longer [default: 1000]' -r
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l to-slots -d 'Go from twemproxy\'s placement to slots; every other change does that too'
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l status -d 'Print the layout, and how far a change is'
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l pause -d 'Stop the run that moves keys, wherever it was started'
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l resume -d 'Go on with a change that was paused or interrupted'
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l cancel -d 'End a change with the slots where they are now'
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l forget -d 'Delete the layout at the shards, so that the next proxy places keys as its file says. Moves no key'
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l delete-strays -d 'Also delete keys of the moving slots that lie on the wrong shard and are no copies of this reshard'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l config -d 'The configuration file of the running wefts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l add -d 'Add an empty server as a shard; with Sentinel, NAME=MASTER@SENTINEL,SENTINEL' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l remove -d 'Remove a shard, and move its keys to the others' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l weights -d 'Distribute the slots by these weights; shards that are not listed have weight 1' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l rate -d 'Maximum keys to copy or delete per second [default: 0, no limit]' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l hold-ms -d 'Abort and retry a switch that pauses clients for longer than this [default: 1000]' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l to-slots -d 'Convert twemproxy\'s key distribution to slots; any other change does that too'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l status -d 'Print the layout and the progress'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l pause -d 'Pause the running reshard, from any machine'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l resume -d 'Continue a paused or interrupted reshard'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l cancel -d 'Stop resharding, and leave the slots where they are now'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l forget -d 'Delete the stored layout, so that the next weft uses that of its file. Moves no key'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l delete-strays -d 'Also delete existing keys of the moving slots that are on the wrong shard'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l config -d 'The file with which the proxies serve' -r -F
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l to -d 'Check, copy, and follow the changes until --finish. A node of an empty cluster as redis://host:6379; or once for each empty server, also as NAME=URL, and with Sentinel as NAME=MASTER@SENTINEL,SENTINEL' -r
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l rate -d 'Copy or compare at most so many keys in a second, apart from those that clients change [default: 0, no limit]' -r
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l hold-ms -d 'Give a switch up, and try it again, if it holds clients for longer' -r
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l accept -d 'Go on although these checks fail' -r -f -a "affinity\t''
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l config -d 'The configuration file of the running wefts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l to -d 'Start copying, and replicate changes until --finish. Give one node of an empty cluster as redis://host:6379, or repeat for each empty server: URL, NAME=URL, or with Sentinel NAME=MASTER@SENTINEL,SENTINEL' -r
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l rate -d 'Maximum keys to copy or compare per second, not counting those that clients change [default: 0, no limit]' -r
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l hold-ms -d 'Abort and retry a switch that pauses clients for longer than this' -r
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l accept -d 'Continue even if these checks fail' -r -f -a "affinity\t''
 databases\t''
 deletions\t''
 room\t''
 strays\t''
 writers\t''"
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l resume -d 'Copy and follow again, after the command that did so has ended'
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l verify -d 'Compare all keys at both sides, and name those that differ'
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l switch -d 'Move all wefts to the target at one instant; changes then flow back to the source'
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l back -d 'Move all wefts back to the source'
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l finish -d 'End the migration where clients work now; after that there is no way back'
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l cancel -d 'End it only if they work at the source'
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l status -d 'Print where it stands'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l resume -d 'Restart copying and replication after an interruption'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l verify -d 'Compare all keys on both sides, and list those that differ'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l switch -d 'Switch all wefts to the target at once; changes then replicate back to the source'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l back -d 'Switch all wefts back to the source'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l finish -d 'End the migration on the side that serves clients now; this cannot be undone'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l cancel -d 'End the migration only if the source serves clients'
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l status -d 'Print the state of the migration'
 complete -c weft -n "__fish_weft_using_subcommand migrate" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand backup" -l config -d 'The file with which the proxies serve' -r -F
 complete -c weft -n "__fish_weft_using_subcommand backup" -l to -d 'The folder for the backup; it is made if it is missing' -r -F
@@ -101,15 +101,15 @@ complete -c weft -n "__fish_weft_using_subcommand restore" -l config -d 'The fil
 complete -c weft -n "__fish_weft_using_subcommand restore" -l from -d 'The folder of the backup, or the file that a failed backup has left' -r -F
 complete -c weft -n "__fish_weft_using_subcommand restore" -l rate -d 'Write at most so many keys in a second [default: 0, no limit]' -r
 complete -c weft -n "__fish_weft_using_subcommand restore" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l config -d 'The file with which the proxies serve' -r -F
+complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l config -d 'The configuration file of the running wefts' -r -F
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l apply -d 'Finish the transactions; without this, nothing is changed'
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "check" -d 'Check a configuration and print what it means, defaults included'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "doctor" -d 'Ask the shards whether weft can serve before them, and print what is wrong with its remedy. It writes no key'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "dev" -d 'Start real shards in a temporary folder and serve before them'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "reshard" -d 'Add static shards, remove them or change their shares, while clients work'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "migrate" -d 'Take all keys from static shards to a cluster or other servers while clients work, with a way back'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "check" -d 'Validate a configuration file, and print it with all defaults'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "doctor" -d 'Check the shards for problems, and suggest fixes. Writes no key'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "dev" -d 'Start temporary shards with weft in front of them, for development'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "reshard" -d 'Add, remove or rebalance static shards, online'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "migrate" -d 'Move all keys from static shards to a cluster or to other servers, online and reversibly'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "backup" -d 'Write one instant of all shards into a folder, while clients work'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "restore" -d 'Fill empty shards of any shape from a backup'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "declare-lost" -d 'List the transactions of a shard that is lost for good, and free their keys at the other shards'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "declare-lost" -d 'List the transactions of a permanently lost shard, and release their locks on the other shards'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'

@@ -28,21 +28,21 @@ pub(super) fn text(shared: &Shared) -> String {
         }
         sample(&mut out, last, counter.labels(), snapshot[counter]);
     }
-    head(&mut out, "weft_assertions_failed_total", "counter", "Faults in weft that have ended a transaction or a connection.");
+    head(&mut out, "weft_assertions_failed_total", "counter", "Bugs in weft that have ended a transaction or a connection.");
     sample(&mut out, "weft_assertions_failed_total", "", FAILED_ASSERTIONS.load(Ordering::Relaxed));
     [Timed::Command, Timed::Phase, Timed::LockWait].into_iter().for_each(|timed| latencies(&mut out, shared, timed));
     let (map, silent) = (shared.topology.current(), shared.topology.silent());
-    head(&mut out, "weft_upstream_up", "gauge", "Whether the shard's primary has answered the last look at it.");
+    head(&mut out, "weft_upstream_up", "gauge", "Whether the shard's primary answered the last health check.");
     for shard in map.shards() {
         let labels = format!("shard=\"{}\",address=\"{}\"", escaped(&shard.name), escaped(&shard.address.to_string()));
         sample(&mut out, "weft_upstream_up", &labels, u8::from(!silent.contains(&shard.address)));
     }
     let label = |shard: &Shard| format!("shard=\"{}\"", escaped(&shard.name));
-    head(&mut out, "weft_shard_unprotected", "gauge", "Whether the shard has or had replicas, and none is in step.");
+    head(&mut out, "weft_shard_unprotected", "gauge", "Whether the shard has or had replicas, and none is in sync.");
     for shard in map.shards() {
         sample(&mut out, "weft_shard_unprotected", &label(shard), u8::from(shared.topology.replication().is_unprotected(&shard.address)));
     }
-    head(&mut out, "weft_shard_health", "gauge", "1 for the shard's present state: healthy, unable to commit, refused or silent.");
+    head(&mut out, "weft_shard_health", "gauge", "1 for the shard's current state: healthy, unable to commit, refused or silent.");
     for shard in map.shards() {
         let health = shared.metrics.health(&shard.name);
         for state in Health::ALL {
@@ -71,9 +71,13 @@ pub(super) fn process_gauges(shared: &Shared, snapshot: &Snapshot) -> impl Itera
     let gauges: [(&str, &str, f64); 9] = [
         ("weft_slots_covered", "Hash slots that have a shard, of 16384.", shared.topology.current().covered() as f64),
         ("weft_client_connections", "Clients that are connected.", shared.registry.connected() as f64),
-        ("weft_client_connections_max", "Clients that may be connected.", shared.registry.clients_max() as f64),
+        ("weft_client_connections_max", "The limit on connected clients.", shared.registry.clients_max() as f64),
         ("weft_txn_in_doubt", "Transactions that hold locks at the shards after their lease.", snapshot.doubts.count as f64),
-        ("weft_txn_in_doubt_oldest_seconds", "The age of the oldest of them, or 0.", snapshot.doubts.oldest_age().as_secs_f64()),
+        (
+            "weft_txn_in_doubt_oldest_seconds",
+            "The age of the oldest in-doubt transaction, or 0.",
+            snapshot.doubts.oldest_age().as_secs_f64(),
+        ),
         ("weft_workers", "Worker threads.", shared.identity.workers as f64),
         ("process_resident_memory_bytes", "Memory in use.", usage.resident as f64),
         ("process_start_time_seconds", "When the process started, in seconds since 1970.", started.as_secs_f64()),
@@ -110,7 +114,7 @@ fn latencies(out: &mut String, shared: &Shared, timed: Timed) {
 /// The failures and round trips of each shard.
 fn shards(out: &mut String, shared: &Shared) {
     let shards = Vec::from_iter(shared.metrics.shards().into_iter().map(|(name, shard)| (format!("shard=\"{}\"", escaped(&name)), shard)));
-    head(out, "weft_shard_errors_total", "counter", "Connections to the shard that could not be had, or were lost while a reply was due.");
+    head(out, "weft_shard_errors_total", "counter", "Connections to the shard that could not be obtained, or broke with a reply pending.");
     for (label, shard) in &shards {
         for (failure, kind) in Failure::ALL {
             sample(out, "weft_shard_errors_total", &format!("{label},kind=\"{kind}\""), shard.failures[failure as usize]);
@@ -120,7 +124,7 @@ fn shards(out: &mut String, shared: &Shared) {
         out,
         "weft_shard_round_trip_seconds",
         "histogram",
-        "How long the shard took to answer. Each worker times ten round trips a second.",
+        "How long the shard took to answer. Each worker samples up to ten round trips per second.",
     );
     shards.iter().for_each(|(label, shard)| histogram(out, "weft_shard_round_trip_seconds", label, &shard.latency));
 }
@@ -143,9 +147,9 @@ fn scripts(out: &mut String, shared: &Shared) {
     };
     if !scripts.is_empty() {
         counter("weft_script_calls_total", "Calls of a script or function.", |usage| usage.calls as f64);
-        counter("weft_script_spanning_calls_total", "Those with keys on several shards or slots.", |usage| usage.spanning as f64);
-        counter("weft_script_runs_total", "How often a shard has run it.", |usage| usage.runs as f64);
-        counter("weft_script_seconds_total", "How long its calls have taken.", |usage| usage.time.as_secs_f64());
+        counter("weft_script_spanning_calls_total", "Script calls that crossed shards or slots.", |usage| usage.spanning as f64);
+        counter("weft_script_runs_total", "How often a shard has run the script, with reruns.", |usage| usage.runs as f64);
+        counter("weft_script_seconds_total", "Total duration of the script's calls.", |usage| usage.time.as_secs_f64());
     }
 }
 
@@ -157,7 +161,7 @@ fn certificates(out: &mut String, config: &Config) {
     let end = |validity: Option<Validity>| Some(validity?.end.duration_since(UNIX_EPOCH).ok()?.as_secs());
     let ends = sides.iter().filter_map(|(side, validity, _)| Some((*side, end(*validity)?)));
     gauges(out, "weft_tls_certificate_expiry_timestamp_seconds", "When weft's certificate expires, in seconds since 1970.", ends);
-    let help = "Whether TLS files have changed and cannot be used, so that the former ones still count.";
+    let help = "Whether TLS files have changed and cannot be used, so that weft keeps the previous ones.";
     gauges(out, "weft_tls_files_broken", help, sides.iter().map(|(side, _, is_broken)| (*side, u64::from(*is_broken))));
 }
 
@@ -198,7 +202,7 @@ fn help(metric: &str) -> &'static str {
         "weft_client_connections_rejected_total" => "Clients that were refused, by the reason.",
         "weft_client_bytes_total" => "Bytes read from clients and written to them.",
         "weft_upstream_connections_total" => {
-            "Connections to shards that were opened, failed, were lost, or were screened at an unready server."
+            "Connections to shards that were opened, failed, were lost, or reached a server that was loading or busy."
         }
         "weft_upstream_nudges_total" => "PINGs to a Valkey 9 whose replies had stopped within a pipeline.",
         "weft_compute_retries_total" => "Commands over several shards that were computed again because a key had changed.",
@@ -206,22 +210,22 @@ fn help(metric: &str) -> &'static str {
         "weft_txn_total" => "Transactions by their kind and outcome.",
         "weft_txn_in_doubt_total" => "Attempts of this process to resolve a transaction that began, and that ended.",
         "weft_txn_recovered_total" => "Transactions of other coordinators that this process finished.",
-        "weft_txn_unvouched_spans_total" => "Spans of time in which transactions may be torn without being listed.",
-        "weft_txn_reapplied_total" => "Committed batches that were applied again at a shard that had lost them.",
+        "weft_txn_unvouched_spans_total" => "Periods in which transactions may be torn without being listed.",
+        "weft_txn_reapplied_total" => "Parts of committed transactions that were reapplied on a shard that had lost them.",
         "weft_wait_rounds_total" => "Times that a shard was asked whether its replicas or its file have all writes.",
         "weft_wait_timeouts_total" => "Times that replicas or files did not confirm in time.",
         "weft_txn_torn_total" => "Committed transactions of which a shard lost its part for good.",
         "weft_txn_swept_total" => "Records that were deleted for their age.",
         "weft_locks_orphaned_total" => "Locks without a record that were taken away.",
         "weft_watch_aborts_total" => "EXECs that answered nil because a watched key had changed.",
-        "weft_watches_lost_total" => "Those among them whose watch was lost with its connection, server or slot.",
+        "weft_watches_lost_total" => "EXECs that answered nil because their watch was lost with its connection, server or slot.",
         "weft_watches_tracked_total" => "Always 0: WATCH loops share no connection.",
         "weft_ways_total" => "How often each way to prepare, commit or watch was taken, and each optimization.",
-        "weft_lock_waits_total" => "Commands that met a lock and waited.",
-        "weft_lane_waits_total" => "Transactions that waited to run together with others over the same shards.",
-        "weft_doubted_first_total" => "Transactions that locked at a shard with late replies before the others.",
+        "weft_lock_waits_total" => "Waits for a lock. A command counts again each time that it finds the key still locked.",
+        "weft_lane_waits_total" => "Transactions that waited for a group commit with others on the same shards.",
+        "weft_doubted_first_total" => "Transactions that locked on one shard first because its replies were late.",
         "weft_requests_shed_total" => "Requests that an overloaded queue has refused, with nothing applied.",
-        "weft_lock_timeouts_total" => "Commands that waited for a lock until their time-out.",
+        "weft_lock_timeouts_total" => "Commands that timed out waiting for a lock.",
         "weft_errors_total" => "Error replies by their code.",
         _ => "",
     }
