@@ -1,4 +1,4 @@
-# A Redis Cluster of three primaries and their replicas, weft before it, and a client that moves money between the shards through weft:
+# A Redis Cluster of three primaries and their replicas, weft in front, and a client that moves money between the shards through weft:
 #
 #   docker compose up --build          everything; the client's lines show the transfer
 #   redis-cli -p 6380 -a sesame        from another terminal

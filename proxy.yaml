@@ -74,7 +74,7 @@ topology:
 # Which keys live together on static shards, whatever else is in their names: for scripts that build names of keys by themselves. Each
 # entry is a rule, text with a capture, or the name of known ones: bullmq ("bull:{queue}:*"), dramatiq ("dramatiq", "dramatiq:*"),
 # channels_redis ("asgi*"). Keys up to the capture's end are one group; a key that fits no rule is grouped by its hash tag. Every weft
-# before the same shards must have the same rules. Never change one while there is data that it is about.
+# of the same shards must have the same rules. Never change one while there is data that it is about.
 affinity: []
 
 # Connections to the shards.
@@ -135,7 +135,7 @@ transactions:
   # MGET, MSET, DEL, RENAME ... over several shards. atomic; split, where it is possible: each shard for itself, in one round trip;
   # reject: CROSSSLOT. For all of them, or by class: {reads: split, writes: atomic, deletes: split, computed: atomic, scripts: reject}.
   multi_key: atomic
-  # Which replicas a transaction waits for (WAIT); the same for all proxies before the same shards. auto: one over several shards waits
+  # Which replicas a transaction waits for (WAIT); the same for all proxies of the same shards. auto: one over several shards waits
   # for the replicas that are in step, so that a failover does not tear it. A number: every transaction needs so many, or fails. 0: none.
   wait_replicas: auto
   # With auto, a replica that takes longer is not waited for until it has caught up. At most half of reply_timeout_ms counts.

@@ -2,7 +2,7 @@
 //!
 //! `WEFT_WAYS=groups=on,gate=off` forces them. With `off`, weft never takes the optimization. With `on`, it takes it whenever that is safe,
 //! whatever the load. Replies are the same either way, except that a flush may fail the EXEC of a parked watch.
-//! `docs/optimizations.md` has a row for each.
+//! `docs/internals/optimizations.md` has a row for each.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

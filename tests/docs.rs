@@ -1,12 +1,12 @@
 //! Checks the documentation against the program. Its table of commands is the command table, and its figures are those of the last
 //! measurement. Its configuration keys have the defaults and ranges that weft accepts, and its links lead somewhere.
 //!
-//! This test writes the tables of commands and figures itself: `WEFT_WRITE_README=1 cargo test docs::` puts them between their marks, on
+//! This test writes the generated tables itself: `WEFT_WRITE_README=1 cargo test docs::` puts them between their marks, on
 //! whichever page has these.
 
 mod deploy;
-mod runs;
-mod sidecars;
+mod figures;
+mod reference;
 mod tutorial;
 
 use std::collections::BTreeSet;
@@ -14,34 +14,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use serde_json::Value;
+use clap::Parser as _;
+use weft::cli::Cli;
 use weft::command::{self, CommandSpec, Handling, SplitKind, Survey};
 use weft::config::Config;
 
 #[test]
 fn its_table_of_commands_is_the_command_table() {
     must_show("commands", &commands());
-}
-
-#[test]
-fn its_figures_are_those_of_the_last_measurement() {
-    must_show("bench", &figures("latest", ""));
-    must_show("cluster", &figures("cluster", "--cluster "));
-}
-
-#[test]
-fn its_plots_are_those_of_the_sweeps() {
-    must_show("sweeps", &sweeps());
-}
-
-#[test]
-fn its_growing_work_is_that_on_record() {
-    must_show("scale", &scale());
-}
-
-#[test]
-fn its_costs_are_those_on_record() {
-    must_show("cost", &costs());
 }
 
 /// Checks that one page shows `table` between the marks named `place`. With `WEFT_WRITE_README`, writes it there.
@@ -60,19 +40,72 @@ fn must_show(place: &str, table: &str) {
     }
 }
 
-/// All pages with their texts, the README first.
-fn pages() -> Vec<(String, String)> {
-    let mut names: Vec<String> =
-        fs::read_dir(path("docs")).unwrap().map(|file| format!("docs/{}", file.unwrap().file_name().to_string_lossy())).collect();
-    names.retain(|name| name.ends_with(".md"));
-    names.sort_unstable();
-    let names = ["README.md", "CONTRIBUTING.md"].map(str::to_owned).into_iter().chain(names);
-    names.map(|name| (name.clone(), read(&name))).collect()
+/// All pages with their texts.
+pub(crate) fn pages() -> Vec<(String, String)> {
+    let mut names = Vec::from(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(str::to_owned));
+    for folder in GUIDES.into_iter().chain(["docs", "docs/reference", "docs/internals"]) {
+        names.extend(fs::read_dir(path(folder)).unwrap().map(|file| format!("{folder}/{}", file.unwrap().file_name().to_string_lossy())));
+    }
+    names.into_iter().filter(|name| name.ends_with(".md")).map(|name| (name.clone(), read(&name))).collect()
+}
+
+/// The parts of the manual that users read from top to bottom.
+const GUIDES: [&str; 3] = ["docs/start", "docs/use", "docs/operate"];
+
+#[test]
+fn its_first_page_and_its_guides_are_short() {
+    for (page, text) in pages().into_iter().filter(|(page, _)| page == "README.md" || GUIDES.iter().any(|part| page.starts_with(part))) {
+        assert!(text.len() < 8 * 1024, "{page}: what is for looking up belongs under docs/reference");
+    }
 }
 
 #[test]
-fn its_first_page_is_short() {
-    assert!(read("README.md").len() < 8 * 1024, "what is for looking up belongs on a page under docs/");
+fn its_contents_list_every_page() {
+    let contents = read("docs/README.md");
+    for page in pages().iter().filter_map(|(page, _)| page.strip_prefix("docs/")).filter(|page| *page != "README.md") {
+        assert!(contents.contains(&format!("]({page})")), "docs/README.md needs a link to {page}");
+    }
+}
+
+#[test]
+fn it_has_every_optimization() {
+    let page = read("docs/internals/optimizations.md");
+    for name in weft::ways::Optimization::ALL.iter().map(|optimization| optimization.name()) {
+        assert!(page.contains(&format!("| `{name}` |")), "docs/internals/optimizations.md needs a row for {name}");
+    }
+}
+
+#[test]
+fn its_command_lines_are_understood() {
+    for (page, block) in blocks("sh") {
+        for line in block.lines().filter(|line| line.starts_with("weft ")) {
+            let parsed = Cli::try_parse_from(line.split_whitespace().take_while(|word| !["#", ">", "<", "|", "&"].contains(word)));
+            assert!(parsed.is_ok(), "{page}: {line}: {:?}", parsed.err());
+        }
+    }
+}
+
+#[test]
+fn its_configurations_are_valid() {
+    let authority = crate::support::Authority::new();
+    authority.issue("weft");
+    ["weft.password", "shards.password"].iter().for_each(|name| fs::write(authority.file(name), "secret").unwrap());
+    fs::write(authority.file("users.acl"), "").unwrap();
+    for (page, block) in blocks("yaml") {
+        let topology = if block.contains("topology:") { "" } else { "topology: {static: {shards: [{name: a, address: '127.0.0.1:1'}]}}" };
+        fs::write(authority.file("proxy.yaml"), block + topology).unwrap();
+        Config::load(&authority.file("proxy.yaml")).unwrap_or_else(|error| panic!("{page}: {error}"));
+    }
+}
+
+/// The code blocks in `language`, each with the name of its page.
+fn blocks(language: &str) -> Vec<(String, String)> {
+    let (opening, mut blocks) = (format!("```{language}\n"), Vec::new());
+    for (page, text) in pages() {
+        blocks.extend(text.split(&opening).skip(1).map(|rest| (page.clone(), rest.split_once("```").unwrap().0.to_owned())));
+    }
+    assert!(!blocks.is_empty());
+    blocks
 }
 
 #[test]
@@ -110,7 +143,7 @@ fn its_keys_have_the_defaults_and_ranges_that_weft_accepts() {
 
 /// The rows of the tables of configuration keys: key, default, range, meaning.
 fn keys() -> Vec<[String; 4]> {
-    let page = read("docs/configuration.md");
+    let page = read("docs/reference/configuration.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.strip_suffix(" |")?.split_once('`'));
     rows.filter_map(|(key, rest)| {
         let cells: Vec<String> = std::iter::once(key).chain(rest.split(" | ").skip(1)).map(str::to_owned).collect();
@@ -165,7 +198,8 @@ fn what_it_points_at_is_there() {
         for file in text.split('`').skip(1).step_by(2).filter(|word| word.starts_with("src/") || word.starts_with("tests/")) {
             assert!(path(file.split(' ').next().unwrap()).exists(), "{page}: {file}");
         }
-        for target in text.split("make ").skip(1).map(|rest| rest.split(|c: char| c != '-' && !c.is_ascii_lowercase()).next().unwrap()) {
+        let commands = ["`make ", "\nmake "].into_iter().flat_map(|make| text.split(make).skip(1));
+        for target in commands.map(|rest| rest.split(|c: char| c != '-' && !c.is_ascii_lowercase()).next().unwrap()) {
             assert!(read("Makefile").contains(&format!("\n{target}:")), "{page}: make {target}");
         }
     }
@@ -218,129 +252,9 @@ fn commands() -> String {
         }
     }
     rows.sort_by_key(|(how, _)| order(how));
-    let mut table = "| how | commands |\n|---|---|\n".to_owned();
+    let mut table = "| Where it runs | Commands |\n|---|---|\n".to_owned();
     for (how, names) in rows {
         table.push_str(&format!("| {how} | {} |\n", names.join(", ")));
-    }
-    table
-}
-
-/// The last results of `make bench`, in Markdown: operations in a second, and the proxy's processor time for each.
-fn figures(record: &str, option: &str) -> String {
-    let results: Value = serde_json::from_str(&read(&format!("benches/results/{record}.json"))).unwrap();
-    let (machine, settings) = (&results["machine"], &results["settings"]);
-    let mut table = format!(
-        "Taken {} on {} cores ({}), with {} clients and {}-byte values, by `make bench ARGS='{option}--rounds {} --seconds {}'`.\n\
-         Each cell has thousands of operations in a second, and in brackets the proxy's CPU time for each in µs. All are medians.\n\n| |",
-        machine["date"].as_str().unwrap().split('T').next().unwrap(),
-        machine["cores"],
-        machine["cpu"].as_str().unwrap(),
-        settings["clients"],
-        settings["value_bytes"],
-        settings["rounds"],
-        settings["seconds"],
-    );
-    let cells = results["cells"].as_array().unwrap();
-    let names = |key: &str| {
-        let mut names: Vec<&str> = Vec::new();
-        cells.iter().map(|cell| cell[key].as_str().unwrap()).for_each(|name| {
-            if !names.contains(&name) {
-                names.push(name)
-            }
-        });
-        names
-    };
-    let targets = names("target");
-    targets.iter().for_each(|target| table.push_str(&format!(" {target} |")));
-    table.push_str(&format!("\n|---|{}\n", "---|".repeat(targets.len())));
-    for workload in names("workload") {
-        table.push_str(&format!("| {workload} |"));
-        for target in &targets {
-            let cell = cells.iter().find(|cell| cell["workload"] == workload && cell["target"] == *target).unwrap();
-            table.push_str(&format!(" {} |", figure(&cell["figures"])));
-        }
-        table.push('\n');
-    }
-    let together = |target: &str| {
-        let cell = cells.iter().find(|cell| cell["workload"] == "multi-1" && cell["target"] == target).unwrap();
-        cell["versus_baseline"]["serving_cpu_us_per_operation"]["median"].as_f64().unwrap()
-    };
-    table.push_str(&format!(
-        "\nFor `multi-1`, weft and the shard together take {:.2} × the CPU time of the server alone; {:.2} × with relaxed isolation.\n",
-        together("weft-strict"),
-        together("weft-relaxed"),
-    ));
-    table
-}
-
-fn figure(figures: &Value) -> String {
-    let median = |name: &str| figures[name]["median"].as_f64();
-    match (median("operations_per_s"), median("proxy_cpu_us_per_operation")) {
-        (None, _) => "—".to_owned(),
-        (Some(rate), Some(cpu)) if cpu > 0.0 => format!("{:.1} ({cpu:.1})", rate / 1000.0),
-        (Some(rate), _) => format!("{:.1}", rate / 1000.0),
-    }
-}
-
-/// The plots of `make sweep`, each below the command that repeats it.
-fn sweeps() -> String {
-    let mut found: Vec<String> =
-        fs::read_dir(path("benches/results")).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
-    found.retain(|name| name.starts_with("sweep-") && name.ends_with(".json"));
-    found.sort_unstable();
-    let show = |name: &String| {
-        let results: Value = serde_json::from_str(&read(&format!("benches/results/{name}"))).unwrap();
-        let (axis, command) = (results["axis"].as_str().unwrap(), results["command"].as_str().unwrap());
-        let date = results["machine"]["date"].as_str().unwrap().split('T').next().unwrap();
-        format!("`{command}` ({date}):\n\n![{axis}](../benches/results/{})\n\n", name.replace(".json", ".svg"))
-    };
-    found.iter().map(show).collect()
-}
-
-/// The last results of `make scale` at the largest size, in Markdown. Each cell has the plain server, static shards and the cluster.
-fn scale() -> String {
-    let results: Value = serde_json::from_str(&read("benches/results/scale.json")).unwrap();
-    let machine = &results["machine"];
-    let (date, cores) = (machine["date"].as_str().unwrap().split('T').next().unwrap(), &machine["cores"]);
-    let mut text = format!(
-        "Taken {date} on {cores} cores ({}), by `make scale ARGS='--rounds {}'`.\n\
-         Each cell has three figures: a plain server · weft before static shards · weft before a cluster.\n\n\
-         | work | how many | time in ms | ÷ time of a tenth as many | peak memory in MB | longest wait of another client in ms |\n\
-         |---|---|---|---|---|---|\n",
-        machine["cpu"].as_str().unwrap(),
-        results["rounds"]
-    );
-    for row in results["rows"].as_array().unwrap() {
-        text += &format!("| {} | {} |", row["title"].as_str().unwrap(), row["sizes"][2]);
-        for (figure, is_growth) in [("time_ms", false), ("time_ms", true), ("memory_mb", false), ("others_waited_ms", false)] {
-            let cell = |outcome: &Value| {
-                let [Some(tenth), Some(whole)] = [1, 2].map(|size| outcome["figures"][size][figure].as_f64()) else {
-                    return outcome["failed"].as_str().unwrap().to_owned();
-                };
-                let value = if is_growth { whole / tenth } else { whole };
-                format!("{value:.*}", usize::from(value < 10.0))
-            };
-            text += &format!(" {} |", row["outcomes"].as_array().unwrap().iter().map(cell).collect::<Vec<_>>().join(" · "));
-        }
-        text.push('\n');
-    }
-    text
-}
-
-/// The last counts of `make cost ARGS=--record`, in Markdown.
-fn costs() -> String {
-    let record: Value = serde_json::from_str(&read("benches/results/cost.json")).unwrap();
-    let tools = &record["tools"];
-    let mut table = format!("Counted with {} and {}:\n\n", tools["rustc"].as_str().unwrap(), tools["valgrind"].as_str().unwrap());
-    table += "| | instructions |\n|---|---|\n";
-    for subject in record["subjects"].as_array().unwrap() {
-        let title = subject["title"].as_str().unwrap();
-        table += &format!("| {title} | {} |\n", subject["instructions"]);
-    }
-    table += &format!("\nAt two shards of Redis {}, together:\n\n", tools["redis"].as_str().unwrap());
-    table += "| | instructions | bytes received |\n|---|---|---|\n";
-    for cost in record["shards"].as_array().unwrap() {
-        table += &format!("| {} | {} | {} |\n", cost["name"].as_str().unwrap(), cost["instructions"], cost["bytes"]);
     }
     table
 }
@@ -351,17 +265,19 @@ fn how(spec: &CommandSpec) -> String {
         Handling::Keyed if spec.name == "sort" || spec.name == "sort_ro" => {
             "where its keys are, and what its patterns name anywhere; as one snapshot, or one transaction with STORE".to_owned()
         }
-        Handling::Keyed if takes_several_keys(spec) => "where its keys are; over shards, as one transaction on copies".to_owned(),
+        Handling::Keyed if spec.name == "xread" => "across shards, as one snapshot".to_owned(),
+        Handling::Keyed if spec.name == "xreadgroup" => "across shards, as one transaction".to_owned(),
+        Handling::Keyed if takes_several_keys(spec) => "where its keys are; across shards, as one transaction on copies".to_owned(),
         Handling::Keyed => "where its key is".to_owned(),
-        Handling::Split(SplitKind::Values | SplitKind::Count) if !spec.is_write() => "over all shards, as one snapshot".to_owned(),
-        Handling::Split(_) => "over all shards, as one transaction".to_owned(),
+        Handling::Split(SplitKind::Values | SplitKind::Count) if !spec.is_write() => "across shards, as one snapshot".to_owned(),
+        Handling::Split(_) => "across shards, as one transaction".to_owned(),
         Handling::Move => "where its keys are; over two shards, as one transaction".to_owned(),
-        Handling::Blocking => "waits in weft, never at a shard; over all shards".to_owned(),
+        Handling::Blocking => "waits in weft, never at a shard; across shards".to_owned(),
         Handling::PubSub => "publish and subscribe, across shards and proxies".to_owned(),
-        Handling::Script => "a script or function: where its keys are; over shards, as one transaction on copies".to_owned(),
-        Handling::Transaction => "transactions, over all shards".to_owned(),
+        Handling::Script => "a script or function: where its keys are; across shards, as one transaction on copies".to_owned(),
+        Handling::Transaction => "transactions, across shards".to_owned(),
         Handling::Local if matches!(spec.name, "config|get" | "config|set") => {
-            "weft itself, and every shard for what it does with data".to_owned()
+            "weft itself, and every shard for settings about data".to_owned()
         }
         Handling::Local => "weft itself".to_owned(),
         Handling::AnyShard => "any shard".to_owned(),
@@ -377,7 +293,7 @@ fn how(spec: &CommandSpec) -> String {
         Handling::Learnt(_) => "learnt from the shards".to_owned(),
         Handling::Disabled(_) => "an error, as from a server that has it switched off".to_owned(),
         Handling::Refused(reason) => format!("refused: {reason}"),
-        Handling::Later(what) => format!("not there yet: {what}"),
+        Handling::Later(what) => format!("not supported: {what}"),
     }
 }
 
@@ -390,8 +306,8 @@ fn takes_several_keys(spec: &CommandSpec) -> bool {
 /// The sort order: the most common commands first, unsupported ones last.
 fn order(how: &str) -> usize {
     const BEGINNINGS: [&str; 12] = [
-        "where its keys",
-        "over all",
+        "where its key",
+        "across",
         "waits",
         "transactions",
         "a script",

@@ -371,15 +371,7 @@ fn every_file_that_is_named_is_there() {
     for folder in ["src", "tests", "benches"] {
         visit(top, folder, &mut look);
     }
-    for page in fs::read_dir(top.join("docs"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .chain([top.join("CONTRIBUTING.md"), top.join("README.md")])
-    {
-        if page.extension().is_some_and(|end| end == "md") {
-            look(&page.strip_prefix(top).unwrap().to_string_lossy(), &fs::read_to_string(&page).unwrap());
-        }
-    }
+    crate::docs::pages().iter().for_each(|(page, text)| look(page, text));
     assert!(missing.is_empty(), "not there:\n{}", missing.join("\n"));
 }
 

@@ -85,7 +85,7 @@ touch "$root/var/lib/dpkg/status" "$root/var/lib/dpkg/available"
 in_root() { dpkg --root="$root" --log=/dev/null --force-script-chrootless --force-depends --force-not-root "$@" >>"$work/dpkg.log" 2>&1; }
 in_root --install "$folder"/weft_"$version"_*.deb || fail "the package cannot be installed"
 must_serve "$root/usr/bin/weft" "$root/etc/weft/proxy.yaml" 4
-for file in lib/systemd/system/weft.socket share/doc/weft/docs/running.md share/doc/weft/deploy/prometheus-alerts.yaml \
+for file in lib/systemd/system/weft.socket share/doc/weft/docs/operate/deploy.md share/doc/weft/deploy/prometheus-alerts.yaml \
     share/doc/weft/deploy/grafana-dashboard.json; do
     [ -s "$root/usr/$file" ] || fail "the package lacks $file"
 done

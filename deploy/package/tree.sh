@@ -16,7 +16,7 @@ gzip -9nf "$to"/share/man/man1/*.1
 cp "$here/completions/weft.bash" "$to/share/bash-completion/completions/weft"
 cp "$here/completions/_weft" "$to/share/zsh/vendor-completions/_weft"
 cp "$here/completions/weft.fish" "$to/share/fish/vendor_completions.d/weft.fish"
-cp "$here/../../README.md" "$here/../../LICENSE-MIT" "$here/../../LICENSE-APACHE" "$to/share/doc/weft/"
+cp "$here/../../README.md" "$here/../../CHANGELOG.md" "$here/../../LICENSE-MIT" "$here/../../LICENSE-APACHE" "$to/share/doc/weft/"
 # In the layout of the repository, so that the manual's links to them hold.
 mkdir -p "$to/share/doc/weft/deploy"
 cp -R "$here/../../docs" "$here/../../proxy.yaml" "$to/share/doc/weft/"

@@ -14,7 +14,7 @@ pub(super) fn of(config: &Config, facts: &ServerFacts) -> impl Iterator<Item = F
 
 fn scripts(found: &Probed) -> Option<Finding> {
     let problem = format!("it runs no scripts: {}", found.script_refusal.as_ref()?);
-    let remedy = "allow weft's user +eval +evalsha +script ~__weft:*, or see docs/services.md";
+    let remedy = "allow weft's user +eval +evalsha +script ~__weft:*, or see docs/reference/services.md";
     Some(Fatal.of("scripts", problem, "transactions over shards are refused, and much else", remedy))
 }
 
@@ -22,7 +22,7 @@ fn endpoint(facts: &ServerFacts) -> Option<Finding> {
     let problem = "it refuses a script without keys, or does not check the slots of undeclared ones";
     let meaning = "each request of weft keeps to one slot, which is slower";
     let is_endpoint = facts.cluster_enabled && facts.probed.kind == Some(ServerKind::Endpoint);
-    is_endpoint.then(|| Warning.of("undeclared", problem, meaning, "none is needed; docs/services.md has the limits"))
+    is_endpoint.then(|| Warning.of("undeclared", problem, meaning, "none is needed; docs/reference/services.md has the limits"))
 }
 
 /// The missing rights that are `essential`, or the others.
@@ -32,7 +32,7 @@ fn missing(found: &Probed, essential: bool) -> Option<Finding> {
         true => (Fatal, "transactions fail, or keep their keys locked"),
         false => (Warning, "what needs them fails or takes longer; without WAIT, a failover can tear a transaction"),
     };
-    let remedy = "grant them, and the keys ~__weft:*; see \"Rights at the shards\" in docs/running.md";
+    let remedy = "grant them, and the keys ~__weft:*; see \"Permissions on the shards\" in docs/reference/access.md";
     (!names.is_empty()).then(|| severity.of("rights", format!("weft's user lacks +{}", names.join(" +")), meaning, remedy))
 }
 
@@ -55,7 +55,8 @@ fn clock(found: &Probed) -> Option<Finding> {
 
 fn connections(found: &Probed) -> Option<Finding> {
     let (open, max) = found.scarce_connections?;
-    let (meaning, remedy) = ("each client that watches needs one more, and may get UNAVAILABLE", "raise maxclients; see docs/sizing.md");
+    let (meaning, remedy) =
+        ("each client that watches needs one more, and may get UNAVAILABLE", "raise maxclients; see docs/operate/sizing.md");
     Some(Warning.of("maxclients", format!("{open} of {max} connections are in use"), meaning, remedy))
 }
 
@@ -74,7 +75,7 @@ fn replicas(config: &Config, found: &Probed) -> Option<Finding> {
         }
         (0, _) => {
             let meaning = "while it is down, its unfinished transactions keep keys of other shards locked";
-            Some(Warning.of("replicas", "it has no replica", meaning, "add one; see docs/durability.md"))
+            Some(Warning.of("replicas", "it has no replica", meaning, "add one; see docs/operate/failover.md"))
         }
         _ => None,
     }
@@ -84,5 +85,5 @@ fn persistence(found: &Probed) -> Option<Finding> {
     let meaning = "a restart loses its part of transactions that other shards keep";
     found
         .lacks_aof
-        .then(|| Warning.of("persistence", "it has no append-only file", meaning, "set `appendonly yes`; see docs/durability.md"))
+        .then(|| Warning.of("persistence", "it has no append-only file", meaning, "set `appendonly yes`; see docs/use/guarantees.md"))
 }

@@ -1,6 +1,6 @@
 //! The commands that weft needs at a server. The probe asks for them in a script, so none runs, and ACL LOG stays empty.
 
-/// The rights of `docs/running.md`. One subcommand stands for its container.
+/// The rights of `docs/reference/access.md`. One subcommand stands for its container.
 pub const RIGHTS: &str = "asking bgsave client|setname cluster|slots command|info config|get dbsize del discard dump echo eval evalsha \
     exec exists flushall flushdb get getdel getrange hdel hexists hget hgetall hkeys hlen hrandfield hset \
     info keys lindex linsert llen lmpop lpop lpos lpush lrange lrem lset memory|usage mset msetnx multi \

@@ -8,29 +8,45 @@ use std::path::Path;
 use std::process::Command;
 
 use super::read;
-use crate::support::{PATIENCE, Process, binary, eventually, reserved_port};
+use crate::support::{PATIENCE, Process, binary, eventually, in_tests, reserved_port};
 
 #[test]
 fn the_tutorial_shows_what_its_commands_print() {
-    must_print_what_it_shows("docs/tutorial.md", "WEFT_FAILPOINT");
+    must_print_what_it_shows(read("docs/start/tutorial.md"), "WEFT_FAILPOINT");
 }
 
 #[test]
 fn the_guide_from_one_redis_to_shards_does() {
-    must_print_what_it_shows("docs/migrate.md", "--finish");
+    must_print_what_it_shows(read("docs/operate/migrate.md"), "--finish");
 }
 
 #[test]
 fn the_guide_to_backup_and_restore_does() {
-    must_print_what_it_shows("docs/backup.md", "weft restore");
+    must_print_what_it_shows(read("docs/operate/backup.md"), "weft restore");
+}
+
+#[test]
+fn the_examples_for_applications_work() {
+    let pages = ["keys", "scripts", "clients", "transactions"].map(|name| read(&format!("docs/use/{name}.md")));
+    must_print_what_it_shows(tutorial_until("## 2.") + &pages.concat(), "import redis");
+}
+
+#[test]
+fn troubleshooting_finds_the_cause_of_a_lockwait() {
+    let fault = "```console\n$ redis-cli -p 7002 SHUTDOWN NOSAVE > shutdown.log\n```\n";
+    must_print_what_it_shows(tutorial_until("## 4.") + fault + &read("docs/operate/troubleshooting.md"), "LIST PREPARED");
+}
+
+/// The first steps of the tutorial, which start the servers for a page that has none of its own.
+fn tutorial_until(heading: &str) -> String {
+    read("docs/start/tutorial.md").split_once(heading).unwrap().0.to_owned()
 }
 
 /// One of the commands of `page` contains `words`.
-fn must_print_what_it_shows(page: &str, words: &str) {
+fn must_print_what_it_shows(mut page: String, words: &str) {
     let (folder, ports) = (tempfile::tempdir().unwrap(), PORTS.map(|_| reserved_port()));
     std::os::unix::fs::symlink(binary().canonicalize().unwrap(), folder.path().join("weft")).unwrap();
     // A free port is between 10000 and 32000, so it begins like none of the page's, and is not replaced again.
-    let mut page = read(page);
     for (shown, (port, _)) in PORTS.iter().zip(&ports) {
         page = page.replace(&format!(" {shown} "), &format!(" {port} ")).replace(&format!(":{shown}"), &format!(":{port}"));
     }
@@ -65,8 +81,16 @@ struct Step {
 
 fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
-    for block in page.split("```console\n").skip(1) {
-        let mut lines = block.split_inclusive('\n').take_while(|line| !line.starts_with("```"));
+    for (language, block) in page.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n')) {
+        // A block of Python that connects is a whole program. It asserts its results, and prints nothing.
+        if language == "python" && block.contains("redis://") {
+            let command = format!("'{}' <<'END'\n{block}END\n", in_tests(".venv/bin/python").display());
+            steps.push(Step { command, shown: String::new() });
+        }
+        if language != "console" {
+            continue;
+        }
+        let mut lines = block.split_inclusive('\n');
         while let Some(line) = lines.next() {
             let Some(mut command) = line.strip_prefix("$ ").map(str::to_owned) else {
                 steps.last_mut().expect("output follows a command").shown.push_str(line);

@@ -179,7 +179,7 @@ fn the_start_logs_what_the_doctor_finds_and_a_missing_right_fails_the_probe() {
 
 #[test]
 fn it_asks_for_the_rights_of_the_manual() {
-    let manual = std::fs::read_to_string(in_tests("../docs/running.md")).unwrap();
+    let manual = std::fs::read_to_string(in_tests("../docs/reference/access.md")).unwrap();
     let line = manual.lines().find(|line| line.starts_with("ACL SETUSER weft on")).unwrap();
     let documented = line.split(' ').filter_map(|word| word.strip_prefix('+')?.split('|').next());
     assert_eq!(

@@ -27,7 +27,7 @@ FLUSHALL";
 
 /// The command that makes the user.
 fn described_user() -> String {
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/running.md")).unwrap();
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/access.md")).unwrap();
     manual.lines().find(|line| line.starts_with("ACL SETUSER weft on >password ")).expect("the manual says it").to_owned()
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct Stage<'a> {
     pub(crate) interlude: Interlude,
     /// An event asks the round's flusher for a flush.
     pub(crate) wants_flush: AtomicBool,
-    /// The slots that have moved in this round. A move and a flush each hold this lock, as `docs/guarantees.md` asks of operators.
+    /// The slots that have moved in this round. A move and a flush each hold this lock, as `docs/reference/differences.md` asks.
     pub(crate) moved: Mutex<Vec<Slot>>,
     /// When the last pause of a weft ends. Its time-outs do not run before that.
     pub(crate) paused_until: Mutex<Duration>,
@@ -137,7 +137,7 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// The longest time that a request may take. By `docs/running.md` it may wait for a lock, for a frozen shard and for an outcome.
+    /// The longest time of a request. By `docs/reference/limits.md` it may wait for a lock, for a frozen shard and for an outcome.
     fn answer_time(&self) -> Duration {
         let [lock_wait, patience, reply] = crate::rig::time_outs(self.world);
         Duration::from_millis(lock_wait + patience + 4 * reply) + STARVATION

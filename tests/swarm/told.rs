@@ -1,4 +1,4 @@
-//! What an error tells a client about its operation: the errors of `docs/guarantees.md`, as the checkers use them.
+//! What an error tells a client about its operation: the errors of `docs/use/errors.md`, as the checkers use them.
 
 use crate::histories::history::Outcome;
 use crate::world::Event::FullMemory;

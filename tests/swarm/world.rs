@@ -261,7 +261,7 @@ impl World {
         }
     }
 
-    /// The command that [`MissingRight`] takes away. weft's user needs none of them, by `docs/running.md`.
+    /// The command that [`MissingRight`] takes away. weft's user needs none of them, by `docs/reference/access.md`.
     pub(crate) fn denied(&self) -> Option<&'static str> {
         const SPARE: [&str; 12] =
             ["append", "incr", "incrby", "setnx", "getex", "pfadd", "zincrby", "hincrby", "hsetnx", "lrem", "ltrim", "client|tracking"];

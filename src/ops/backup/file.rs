@@ -1,4 +1,4 @@
-//! The file of a backup. Format 2 is written, and format 1 is read too. `docs/backup.md` describes its bytes.
+//! The file of a backup. Format 2 is written, and format 1 is read too. `docs/reference/backup.md` describes its bytes.
 //!
 //! Records lie in compressed blocks of a bounded size. No byte of a block is used before its checksum is right, and each checksum covers
 //! the one before. The file gets its name only when it is whole and on the disk. A pipe cannot take a failed attempt back, so a mark

@@ -16,7 +16,7 @@ impl Conductor<'_, '_> {
     pub(super) fn fail_over(&mut self, shard: usize) -> Result<(), Finding> {
         let world = self.stage.world;
         let shard = if world.has_any(&[Sentinel, Name]) { 0 } else { shard };
-        // `docs/running.md` asks that a server is demoted before its name moves. A backup would end the pause in `take_over`.
+        // `docs/operate/failover.md` demotes a server before its name moves. A backup would end the pause in `take_over`.
         let must_agree = world.has(Name) || self.open.contains(&Backup);
         let would_agree = must_agree || !world.has(Sentinel) && self.rng.bool();
         if would_agree && !has_stood_for_election(&self.rig.servers.replicas[shard]) {

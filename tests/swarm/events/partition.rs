@@ -1,7 +1,7 @@
 //! Partitions and outages: some parties cannot reach some others for seconds. Sentinels and nodes decide by themselves what follows.
 //!
 //! All cuts of a partition begin at one moment, while each shard is protected, and then only heal. A shard that loses its replica first and
-//! its primary later may tear transactions, by `docs/durability.md`.
+//! its primary later may tear transactions, by `docs/reference/durability.md`.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Where `docs/guarantees.md` and the pages that it links let weft differ from a single server. The search allows nothing else.
+//! Where `docs/reference/differences.md` and the pages that it links let weft differ from one server. The search allows nothing else.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl Circumstances<'_> {
             "OOM" => command.is_script() && self.world.has(With(FullMemory)),
             // SCRIPT LOAD has failed, or the server has lost the script since.
             "NOSCRIPT" => command.is_script() && !self.world.is_calm(),
-            // The script needs more keys than `undeclared_keys_max` allows, and weft has undone it: `docs/scripts.md`.
+            // The script needs more keys than `undeclared_keys_max` allows, and weft has undone it: `docs/reference/scripts.md`.
             "CROSSSLOT" => self.world.has(TinyLimits) && command.hidden_keys() > 1,
             // The stream or its group was deleted while the client waited.
             "UNBLOCKED" | "NOGROUP" => command.wait().is_some() && text.contains("no longer exists"),
@@ -61,7 +61,7 @@ impl Circumstances<'_> {
         }
     }
 
-    /// "Commands for all shards", and "When a shard's server changes" in `docs/running.md`.
+    /// "Commands for all shards", and "When a shard's server changes" in `docs/reference/failures.md`.
     pub(super) fn may_miss(&self, key: &[u8], is_scan: bool) -> bool {
         self.moved.contains(&Slot::of(key)) || is_scan && self.world.has_any(&[With(ShardRestarted), With(Failover)])
     }

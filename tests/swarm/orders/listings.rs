@@ -26,7 +26,7 @@ pub(super) fn check(record: &Record, known: &Circumstances<'_>, stage: &Stage<'_
     let wrong = |gist: &str, evidence: String| Err(Finding::new(Kind::Unexplained, gist, evidence));
     let staying: Vec<&Vec<u8>> =
         record.bystanders.iter().filter(|key| record.flushes.is_empty() && !known.moved.contains(&Slot::of(key))).collect();
-    // `docs/guarantees.md` lets DBSIZE be wrong by some records after such a move.
+    // `docs/reference/differences.md` lets DBSIZE be wrong by some records after such a move.
     let counts_exactly = !known.world.has(With(MoveByKeys));
     for request in record.plays.iter().flat_map(|(_, requests)| requests) {
         let when = format!("from {:.3?} to {:.3?}, through weft {}", request.invoked, request.completed, request.door);

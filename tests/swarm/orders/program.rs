@@ -222,7 +222,7 @@ impl<'a> Author<'a> {
         let may_be_script = place == Place::Alone || place == Place::InTransaction && !world.has(ShortLives);
         if may_be_script && self.sometimes(Scripts, 20) {
             let inner = (0..self.filler.rng.usize(1..4)).map(|_| self.command(Place::InScript, favoured)).collect();
-            // In a transaction, such a script may fail alone (`docs/scripts.md`). Only the reply tells that, so it must not get lost.
+            // In a transaction, such a script may fail alone (`docs/reference/scripts.md`). Only its reply tells, which must arrive.
             let may_hide = (place == Place::Alone || world.is_calm()) && !world.has(Earlier);
             let declared = if may_hide && self.filler.rng.u8(..3) == 0 { self.filler.rng.u128(..) } else { Keys::MAX };
             return Command::script(inner, declared, &mut self.filler.rng);

@@ -173,7 +173,7 @@ impl<'a> Case<'a> {
         if let Some(Reply::Array(replies)) =
             step.reply.take_if(|reply| matches!(reply, Reply::Array(items) if items.len() == commands.len()))
         {
-            // A script that lacks an undeclared key fails alone in a transaction: `docs/scripts.md`.
+            // A script that lacks an undeclared key fails alone in a transaction: `docs/reference/scripts.md`.
             let has_run = |(command, reply): &(&Command, Reply)| match reply {
                 Reply::Error(text) if text.starts_with("CROSSSLOT a script") => !command.hides_keys(),
                 Reply::Error(text) => !self.known.has_failed_alone(command, text),

@@ -285,7 +285,7 @@ fn options(world: &World, index: usize, wire: Option<&FaultProxy>) -> Vec<String
         text.extend(wire.map(|wire| format!(" --cluster-announce-port {}", wire.address().port())));
     }
     if world.has(Eviction) {
-        // With `allkeys-*`, a full server would evict weft's records, and `docs/guarantees.md` then promises nothing.
+        // With `allkeys-*`, a full server would evict weft's records, and `docs/use/guarantees.md` then promises nothing.
         let keys = if world.has(With(FullMemory)) || world.dice("policy", 0).bool() { "volatile" } else { "allkeys" };
         text += &format!(" --maxmemory 1gb --maxmemory-policy {keys}-lru");
     }

@@ -1,0 +1,251 @@
+//! The tables of figures, which are written from `benches/results`.
+
+use serde_json::Value;
+
+use super::{must_show, read};
+
+#[test]
+fn its_headline_has_one_connection_and_sidecars_beside_a_peer() {
+    let (one, many) = (Record::read("one-connection"), Record::read("sidecars"));
+    let of_one = ["scripts of one key", "MGETs of three keys", "transfers in MULTI"].map(|title| {
+        line(&format!("One connection: {title}"), ["direct", "twemproxy", "transactions"].map(|column| one.thousands(title, column)))
+    });
+    let of_many = [("get", "GETs"), ("mget", "MGETs of ten keys"), ("transfer", "transfers in MULTI")].map(|(work, title)| {
+        let rows = || many.rows().filter(|row| row["work"] == work && row["is_distant"] == false);
+        let row = |target: &str| rows().find(|row| row["target"] == target && row["shards"] != "cluster" && row["proxies"] != 1);
+        line(&format!("16 sidecars: {title}"), ["direct", "twemproxy", "weft-strict"].map(|target| thousands(row(target))))
+    });
+    let mut builds = vec![one.build(), many.build()];
+    builds.dedup();
+    let intro = format!(
+        "Thousands of operations per second on three shards. The one connection has 64 requests in flight, and the servers are 1 ms \
+         away.\nThe sidecars serve 48 clients. Measured by `make bench` with {}; all processes share {} cores.",
+        builds.join(" and "),
+        one.0["machine"]["cores"]
+    );
+    must_show("headline", &table(&intro, &line("", ["One Redis, no proxy", "twemproxy", "weft"]), of_one.into_iter().chain(of_many)));
+}
+
+#[test]
+fn its_comparison_is_that_on_record() {
+    let record = Record::read("latest");
+    let (cells, settings) = (record.0["cells"].as_array().unwrap(), &record.0["settings"]);
+    let targets = ["direct", "twemproxy", "envoy", "weft-strict", "weft-relaxed"];
+    let cell = |work: &str, target: &str| {
+        let figures = &cells.iter().find(|cell| cell["workload"] == work && cell["target"] == target)?["figures"];
+        let shown = [("operations_per_s", 1e3), ("p99_us", 1e3), ("proxy_cpu_us_per_operation", 1.0)];
+        let shown = shown.iter().map(|(name, unit)| figures[*name]["median"].as_f64().map(|figure| number(Some(figure / unit))));
+        Some(shown.collect::<Option<Vec<_>>>()?.join(" · "))
+    };
+    let works = [
+        ("get-p1", "GET"),
+        ("set-p1", "SET"),
+        ("get-p16", "GET, pipelines of 16"),
+        ("set-p16", "SET, pipelines of 16"),
+        ("multi-1", "MULTI of two SETs, one shard"),
+        ("multi-2", "MULTI of two SETs, two shards"),
+    ];
+    let rows = works.map(|(work, title)| line(title, targets.map(|target| cell(work, target).unwrap_or_else(|| number(None)))));
+    let [rounds, seconds, clients, bytes] = ["rounds", "seconds", "clients", "value_bytes"].map(|name| &settings[name]);
+    let intro = format!(
+        "{}, by `make bench ARGS='--rounds {rounds} --seconds {seconds}'`.\n\nThousands of operations per second · p99 in ms · the proxy's \
+         CPU time per operation in µs, for {clients} clients and {bytes}-byte values:",
+        record.measured()
+    );
+    must_show("bench", &table(&intro, &line("", targets), rows));
+}
+
+#[test]
+fn its_sidecars_are_those_on_record() {
+    let record = Record::read("sidecars");
+    let of_works = |intro: &str, cell: &dyn Fn(&str, Place) -> String| {
+        let rows = record.works(false).map(|(work, title)| line(title, PLACES.map(|(_, place)| cell(work, place))));
+        table(intro, &line("", PLACES.map(|(title, _)| title)), rows)
+    };
+    let rates = of_works("Thousands of operations per second, and in brackets weft's rate ÷ that of as many peers:", &|work, place| {
+        let ratio = record.figure(work, place, "/versus_peer/median").map(|ratio| format!(" ({ratio:.2})"));
+        number(record.figure(work, place, RATE).map(|rate| rate / 1e3)) + &ratio.unwrap_or_default()
+    });
+    let costs = of_works("For each operation, the wefts' CPU time in µs · the shards' · the commands at the shards:", &|work, place| {
+        ["/proxy_cpu_us", SHARD_CPU, "/commands"].map(|figure| number(record.figure(work, place, figure))).join(" · ")
+    });
+    let places = [PLACES[0], PLACES[1], PLACES[3]];
+    let latency = |work, place| number(record.cell(work, place, true)["p50_us"].as_f64().map(|time| time / 1e3));
+    let rows = record.works(true).map(|(work, title)| line(title, places.map(|(_, place)| latency(work, place))));
+    let intro = "The median latency of one client in ms, with a relay that adds at least 1 ms to each round trip to a server:";
+    let latencies = table(intro, &line("", places.map(|(title, _)| title)), rows);
+    must_show("sidecars", &format!("{}\n\n{rates}\n{costs}\n{latencies}", record.origin("bench ARGS='sidecars ")));
+}
+
+#[test]
+fn its_rates_of_one_connection_are_those_on_record() {
+    let record = Record::read("one-connection");
+    let columns = ["direct", "twemproxy", "envoy", "transactions", "all", "none"];
+    let titles = record.rows().filter(|row| row["column"] == "direct").map(|row| row["title"].as_str().unwrap());
+    let rows = titles.map(|title| line(title, columns.map(|column| record.thousands(title, column))));
+    let head = line("thousands per second", ["one server", "twemproxy", "Envoy", "`transactions`", "`all`", "`none`"]);
+    must_show("one connection", &table(&record.origin("bench ARGS='one-connection "), &head, rows));
+}
+
+#[test]
+fn its_idle_wefts_are_those_on_record() {
+    let record = Record::read("idle");
+    let figures = [
+        ("start: seconds until all wefts serve", "/start/seconds"),
+        ("start: longest PING at a shard, in ms", "/start/ping_ms"),
+        ("idle: % of a shard's core, for all wefts", "/shard_cpu_percent"),
+        ("idle: connections of a weft at a shard", "/connections_per_weft"),
+        ("idle: its commands there per second", "/commands_per_weft_and_s"),
+        ("idle: its RSS in MB", "/rss_mb"),
+        ("idle: its PSS in MB", "/pss_mb"),
+        ("outage: % of another shard's core", "/outage/shard_cpu_percent"),
+        ("outage: longest PING at another shard, in ms", "/outage/ping_ms"),
+        ("seconds from the shard's return until all wefts serve", "/outage/return_seconds"),
+    ];
+    let rows = figures.map(|(title, figure)| line(title, record.rows().map(|row| number(row.pointer(figure).unwrap().as_f64()))));
+    let head = line("", record.rows().map(|row| row["setup"].as_str().unwrap()));
+    must_show("idle", &table(&record.origin("bench-idle ARGS='"), &head, rows));
+}
+
+#[test]
+fn its_numbers_of_shards_follow_from_their_cpu_time() {
+    let record = Record::read("sidecars");
+    let cpu = |work, place| record.figure(work, place, SHARD_CPU);
+    let row = |title: &str, cost: &dyn Fn(Place) -> Option<f64>| {
+        line(title, PLACES[1..].iter().map(|(_, place)| number(cost(*place).zip(cost(PLACES[0].1)).map(|(ours, alone)| ours / alone))))
+    };
+    let rows = [("0 %", "mix-0"), ("5 %", "mix-5"), ("100 %", "transfer")].map(|(title, work)| row(title, &|place| cpu(work, place)));
+    let head = line("Transfers", PLACES[1..].iter().map(|(title, _)| *title));
+    let intro = format!("The shards' total CPU time, as a multiple of one server's for the same load. Measured with {}:", record.build());
+    must_show("shards needed", &table(&intro, &head, rows));
+}
+
+#[test]
+fn its_costs_are_those_on_record() {
+    must_show("cost", &costs());
+}
+
+/// The last counts of `make cost ARGS=--record`, in Markdown.
+fn costs() -> String {
+    let record: Value = serde_json::from_str(&read("benches/results/cost.json")).unwrap();
+    let tools = &record["tools"];
+    let mut table = format!("Counted with {} and {}:\n\n", tools["rustc"].as_str().unwrap(), tools["valgrind"].as_str().unwrap());
+    table += "| | instructions |\n|---|---|\n";
+    for subject in record["subjects"].as_array().unwrap() {
+        let title = subject["title"].as_str().unwrap();
+        table += &format!("| {title} | {} |\n", subject["instructions"]);
+    }
+    table += &format!("\nAt two shards of Redis {}, together:\n\n", tools["redis"].as_str().unwrap());
+    table += "| | instructions | bytes received |\n|---|---|---|\n";
+    for cost in record["shards"].as_array().unwrap() {
+        table += &format!("| {} | {} | {} |\n", cost["name"].as_str().unwrap(), cost["instructions"], cost["bytes"]);
+    }
+    table
+}
+
+#[test]
+fn its_proof_is_the_last_long_run() {
+    must_show("soak", &proof());
+}
+
+/// The last results of `make soak`, in Markdown.
+fn proof() -> String {
+    let results: Value = serde_json::from_str(&read("benches/results/soak.json")).unwrap();
+    let (tally, minutes) = (&results["tally"], results["seconds"].as_u64().unwrap() / 60);
+    let [worlds, abandoned, operations, unknown, programs, given_up] =
+        ["Worlds", "Abandoned", "Operations", "Unknown", "Programs", "GivenUp"].map(|name| tally["counts"][name].as_u64().unwrap_or(0));
+    let (date, cores, seed) = (results["date"].as_str().unwrap(), &results["cores"], &results["first_seed"]);
+    let mut text = format!("Taken {date} on {cores} cores by `make soak MINUTES={minutes} SEED={seed}`, without a finding.\n\n");
+    text += &format!("- It ran {worlds} worlds, and abandoned {abandoned} of them because their servers failed.\n");
+    text += &format!("- Clients sent {operations} commands and transactions, {unknown} of them with an unknown outcome.\n");
+    text += &format!("- The search was given up for {given_up} of {programs} programs.\n\n");
+    text += "| event | times | longest request in its rounds |\n|---|---|---|\n";
+    for event in tally["events"].as_array().unwrap() {
+        let seconds = event["longest_ms"].as_f64().unwrap() / 1000.0;
+        text += &format!("| {} | {} | {seconds:.1} s |\n", event["name"].as_str().unwrap(), event["times"]);
+    }
+    text
+}
+
+/// The kind of shards, and the number of wefts before them.
+type Place = (&'static str, u64);
+
+struct Record(Value);
+
+impl Record {
+    fn read(name: &str) -> Self {
+        Self(serde_json::from_str(&read(&format!("benches/results/{name}.json"))).unwrap())
+    }
+
+    /// When and how it was taken. `command` ends where the options begin.
+    fn origin(&self, command: &str) -> String {
+        let settings = self.0["settings"].as_object().unwrap();
+        let options: Vec<String> = settings.iter().map(|(name, value)| format!("--{} {value}", name.replace('_', "-"))).collect();
+        format!("{}, by `make {command}{}'`.", self.measured(), options.join(" "))
+    }
+
+    fn measured(&self) -> String {
+        let [date, cpu] = ["date", "cpu"].map(|key| self.0["machine"][key].as_str().unwrap());
+        format!("Measured {date:.10} with {} on {} cores ({cpu})", self.build(), self.0["machine"]["cores"])
+    }
+
+    /// What the measured program has printed for `--version`.
+    fn build(&self) -> String {
+        format!("`{}`", self.0["machine"]["versions"]["weft-strict"].as_str().unwrap())
+    }
+
+    /// A rate of one connection.
+    fn thousands(&self, title: &str, column: &str) -> String {
+        thousands(self.rows().find(|row| row["title"] == title && row["column"] == column))
+    }
+
+    fn rows(&self) -> impl Iterator<Item = &Value> {
+        self.0["rows"].as_array().unwrap().iter()
+    }
+
+    /// The name and the title of each work.
+    fn works(&self, is_distant: bool) -> impl Iterator<Item = (&str, &str)> {
+        let direct = self.rows().filter(move |row| row["target"] == "direct" && row["is_distant"] == is_distant);
+        direct.map(|row| (row["work"].as_str().unwrap(), row["title"].as_str().unwrap()))
+    }
+
+    fn cell(&self, work: &str, (shards, wefts): Place, is_distant: bool) -> &Value {
+        let mut ours = self.rows().filter(|row| row["target"] == "direct" || row["target"] == "weft-strict");
+        ours.find(|row| row["work"] == work && row["shards"] == shards && row["proxies"] == wefts && row["is_distant"] == is_distant)
+            .unwrap()
+    }
+
+    fn figure(&self, work: &str, place: Place, pointer: &str) -> Option<f64> {
+        self.cell(work, place, false).pointer(pointer)?.as_f64()
+    }
+}
+
+fn table(intro: &str, head: &str, rows: impl IntoIterator<Item = String>) -> String {
+    format!("{intro}\n\n{head}|{}\n{}", "---|".repeat(head.matches('|').count() - 1), String::from_iter(rows))
+}
+
+fn line(title: &str, cells: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
+    cells.into_iter().fold(format!("| {title} |"), |line, cell| format!("{line} {cell} |")) + "\n"
+}
+
+/// The rate of a `row`, or a dash.
+fn thousands(row: Option<&Value>) -> String {
+    number(row.and_then(|row| row.pointer(RATE)?.as_f64()).map(|rate| rate / 1e3))
+}
+
+/// At least two digits, or a dash.
+fn number(figure: Option<f64>) -> String {
+    let decimals = |figure: f64| [0.995, 9.95].iter().filter(|bound| figure > 0.0 && figure < **bound).count();
+    figure.map_or("—".to_owned(), |figure| format!("{figure:.*}", decimals(figure)))
+}
+
+const PLACES: [(&str, Place); 5] = [
+    ("one server, no weft", ("server", 0)),
+    ("static shards, 1 weft", ("static", 1)),
+    ("static shards, 16 wefts", ("static", 16)),
+    ("a cluster, 1 weft", ("cluster", 1)),
+    ("a cluster, 16 wefts", ("cluster", 16)),
+];
+
+const RATE: &str = "/rate/median";
+const SHARD_CPU: &str = "/shard_cpu_us";
