@@ -7,7 +7,7 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 MINUTES := 20
 # Debian has no package of ruff. If the machine lacks it, it is installed beside the build.
 RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
-SCRIPTS := .ci/run $(wildcard benches/*.sh deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/server/tls/*.sh fuzz/*.sh)
+SCRIPTS := .ci/run $(wildcard deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/server/tls/*.sh fuzz/*.sh)
 
 .DEFAULT_GOAL := help
 .PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
@@ -18,7 +18,7 @@ help: ## Print this list
 # A build without optimisation, TLS and line numbers takes a fraction of the time that a release takes. `make test` reuses most of its
 # packages. The same with a release:
 #   cargo build --release && target/release/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
-run: ## Start three shards and weft before them, show a transfer across shards, serve until Ctrl-C
+run: ## Start three shards and weft in front of them, show a transfer across shards, serve until Ctrl-C
 	@deploy/need.sh cargo cc redis-server redis-cli
 	CARGO_INCREMENTAL=0 cargo build --bin weft --no-default-features --config profile.dev.package.weft.debug=false
 	@exec $(TARGET_DIR)/debug/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
@@ -91,13 +91,12 @@ soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is
 	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
 	cargo test --test swarm -- --exact soak --ignored --nocapture
 
-BESIDE_RELEASE = WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851 release)} && export WEFT_EARLIER &&
-bench: ## Compare weft with direct Redis, twemproxy and Envoy, then before a cluster, as 16 sidecars, and on one connection; ARGS='--only get-p1' or ARGS=sidecars narrows it
-	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv git
-	$(if $(filter one-connection,$(ARGS)),$(BESIDE_RELEASE)) cargo bench --bench compare -- $(ARGS)
+bench: ## Compare weft with direct Redis, twemproxy and Envoy, then in front of a cluster, as 16 sidecars, and on one connection; ARGS='--only get-p1' or ARGS=sidecars narrows it
+	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
+	cargo bench --bench compare -- $(ARGS)
 	$(if $(ARGS),,cargo bench --bench compare -- --cluster)
 	$(if $(ARGS),,cargo bench --bench compare -- sidecars)
-	$(if $(ARGS),,$(BESIDE_RELEASE) cargo bench --bench compare -- one-connection)
+	$(if $(ARGS),,cargo bench --bench compare -- one-connection)
 
 sweep: ## The same from 1 to 1,000 clients, and so on for pipelines, values, shards, commands; ARGS='--only clients' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv

@@ -109,7 +109,7 @@ if ! install >"$log" 2>&1; then
     exit 1
 fi
 if have systemctl; then
-    for service in redis-server nutcracker haproxy; do
+    for service in redis-server nutcracker; do
         case " $missing " in *" $service "*) as_root systemctl --quiet disable "$service" || true ;; esac
     done
 fi

@@ -61,7 +61,7 @@ pub(crate) struct CompareArgs {
     /// Workloads and targets to keep; see --list.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Where the figures and the plots go [default: benches/results, for a complete run only].
+    /// Where the figures go [default: benches/results, for a complete run without --cluster only].
     #[arg(long)]
     out: Option<PathBuf>,
     /// Print the names of workloads and targets.
@@ -118,7 +118,7 @@ pub(crate) struct SweepArgs {
     #[arg(long, value_delimiter = ',', value_parser = SWEEPS.map(|sweep| sweep.name))]
     pub(crate) only: Vec<String>,
     /// Where the figures and the plots go.
-    #[arg(long, default_value_os_t = results_directory())]
+    #[arg(long, default_value_os_t = samples_directory())]
     pub(crate) out: PathBuf,
 }
 
@@ -129,7 +129,7 @@ pub(crate) struct ReshardArgs {
     #[arg(long, default_value_t = 40_000_000)]
     pub(crate) keys: u32,
     /// Where the figures go.
-    #[arg(long, default_value = "benches/results")]
+    #[arg(long, default_value_os_t = samples_directory())]
     pub(crate) out: PathBuf,
 }
 
@@ -149,13 +149,13 @@ pub(crate) struct WaysArgs {
     #[arg(long, requires = "only")]
     pub(crate) no_transfers: bool,
     /// Where the figures go.
-    #[arg(long, default_value_os_t = results_directory())]
+    #[arg(long, default_value_os_t = samples_directory())]
     pub(crate) out: PathBuf,
 }
 
 /// Options of `sidecars`.
 #[derive(clap::Args, Debug)]
-#[command(mut_arg("seconds", |seconds| seconds.default_value("1")))]
+#[command(mut_arg("seconds", |seconds| seconds.default_value("2")))]
 pub(crate) struct SidecarsArgs {
     #[command(flatten)]
     pub(crate) window: Window,
@@ -169,7 +169,7 @@ pub(crate) struct SidecarsArgs {
 
 /// Options of `one-connection`.
 #[derive(clap::Args, Debug)]
-#[command(mut_arg("seconds", |seconds| seconds.default_value("0.5")))]
+#[command(mut_arg("seconds", |seconds| seconds.default_value("2")))]
 pub(crate) struct OneConnectionArgs {
     #[command(flatten)]
     pub(crate) window: Window,
@@ -216,7 +216,7 @@ pub(crate) struct ScaleArgs {
     #[arg(long, value_delimiter = ',', value_parser = WORKS.map(|work| work.name))]
     pub(crate) only: Vec<String>,
     /// Where the JSON of a complete run goes.
-    #[arg(long, default_value_os_t = results_directory())]
+    #[arg(long, default_value_os_t = samples_directory())]
     pub(crate) out: PathBuf,
 }
 
@@ -256,7 +256,7 @@ impl CompareArgs {
 
     /// The directory for the results; `None` if they are not written.
     pub(crate) fn output_directory(&self) -> Option<PathBuf> {
-        output_directory(self.out.as_deref(), &self.only)
+        if self.stage.cluster { self.out.clone() } else { output_directory(self.out.as_deref(), &self.only) }
     }
 
     fn wants(&self, name: &str) -> bool {
@@ -269,12 +269,12 @@ pub(crate) fn output_directory(out: Option<&Path>, only: &[String]) -> Option<Pa
     out.map(Path::to_owned).or_else(|| only.is_empty().then(results_directory))
 }
 
-/// The directory of the figures and plots that the documentation shows.
+/// The directory of the figures that the documentation shows.
 pub(crate) fn results_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/results")
 }
 
-/// The directory of the samples behind the figures, below `target`. The next run overwrites them.
+/// The directory of samples and of all other figures, below `target`. The next run overwrites them.
 pub(crate) fn samples_directory() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("samples")
 }

@@ -12,7 +12,7 @@
 //! - **The shards**: plain `redis-server` processes without persistence. For single commands, all proxies stand before the *same* server.
 //!   For transactions, every proxy stands before two servers of its own, since each proxy places keys its own way. The bench asks the
 //!   servers where a key lives instead of imitating a proxy's hash. With `--cluster`, all proxies stand before the same cluster of
-//!   three nodes, and `cluster.json` gets the figures.
+//!   three nodes, and `cluster.json` in the directory of `--out` gets the figures.
 //! - **The proxies**: logs off, no TLS, two worker threads (`--workers`) for those that have threads; twemproxy has one by design. Each
 //!   `target/*.rs` explains its configuration.
 //!
@@ -32,7 +32,7 @@
 //! and [`sidecars`] 16 wefts with a few clients each. [`sidecars::one_connection`] measures one client with many requests in flight.
 //!
 //! The bench tests whether a target supports a workload instead of assuming it ([`probe`]). A complete run writes the figures that the
-//! documentation shows (`latest.json`) and a plot for each group to `benches/results/`. A run narrowed by `--only` writes only to the
+//! documentation shows (`latest.json`) to `benches/results/`. A run narrowed by `--only` writes only to the
 //! directory of `--out`. Both write their samples to `target/tmp/samples/`.
 
 #![cfg_attr(
@@ -52,7 +52,6 @@ mod keyspace;
 mod load;
 mod machine;
 mod operation;
-mod plot;
 mod probe;
 mod process;
 mod procfs;
@@ -79,7 +78,6 @@ use clap::Parser;
 
 use crate::args::{Args, CompareArgs, Job};
 use crate::results::Results;
-use crate::workload::Group;
 
 fn main() -> anyhow::Result<ExitCode> {
     match std::env::args().nth(1).as_deref() {
@@ -118,16 +116,11 @@ fn compare(args: &CompareArgs) -> anyhow::Result<()> {
 }
 
 fn write(results: &Results, is_cluster: bool, directory: &std::path::Path) -> anyhow::Result<()> {
-    let (name, plots) = if is_cluster { ("cluster.json", &[][..]) } else { ("latest.json", &Group::ALL[..]) };
+    let name = if is_cluster { "cluster.json" } else { "latest.json" };
     let samples = args::samples_directory();
     fs::create_dir_all(&samples)?;
     fs::write(samples.join(name), results.to_json().to_string())?;
     fs::create_dir_all(directory)?;
     fs::write(directory.join(name), results.record())?;
-    for &group in plots {
-        if let Some(svg) = plot::render(results, group) {
-            fs::write(directory.join(format!("{}.svg", group.name())), svg)?;
-        }
-    }
     Ok(())
 }

@@ -47,6 +47,7 @@ pub(crate) fn run(args: &ReshardArgs) -> Result<()> {
     // One of the new shard's keys is the layout.
     let figures = json!({"machine": machine, "keys": args.keys, "moved": moved? - 1, "phases": phases});
     println!("{:#}", figures["phases"]);
+    fs::create_dir_all(&args.out)?;
     Ok(fs::write(args.out.join("reshard.json"), format!("{figures:#}\n"))?)
 }
 

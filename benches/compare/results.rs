@@ -185,7 +185,6 @@ impl Results {
     fn cell_to_json(&self, cell: &Cell) -> Value {
         json!({
             "workload": cell.workload.name,
-            "group": cell.workload.group,
             "target": cell.target.name(),
             "unavailable": cell.unavailable,
             "figures": spreads(&Figure::ALL, |figure| cell.spread(figure)),

@@ -14,7 +14,6 @@ mod keyspace;
 mod load;
 mod machine;
 mod operation;
-mod plot;
 mod probe;
 mod process;
 mod procfs;

@@ -1,7 +1,5 @@
 //! The workloads of the comparison, one row each: data only. [`crate::load`] turns a row into bytes.
 
-use serde::Serialize;
-
 use crate::fleet::Behind;
 use crate::operation::Step::{Exec, Get, Multi, Set, WatchBoth};
 use crate::operation::{A, B, Draw, Operation, Step};
@@ -13,7 +11,6 @@ pub(crate) struct Workload {
     pub(crate) name: &'static str,
     /// The label in the table.
     pub(crate) title: &'static str,
-    pub(crate) group: Group,
     /// The operation as hops. The requests of a hop leave together, and the next hop waits for all their replies.
     pub(crate) hops: &'static [&'static [Step]],
     /// Operations in flight on one connection (more than one only where the operation is a single hop).
@@ -22,15 +19,6 @@ pub(crate) struct Workload {
     /// How many proxies stand side by side before the shards. Connections are assigned to them in turn.
     pub(crate) proxies: usize,
     pub(crate) baseline: Baseline,
-}
-
-/// The workloads of one plot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Group {
-    Commands,
-    Transactions,
-    Contention,
 }
 
 /// What a workload's figures are divided by.
@@ -86,19 +74,6 @@ impl Workload {
     }
 }
 
-impl Group {
-    pub(crate) const ALL: [Self; 3] = [Self::Commands, Self::Transactions, Self::Contention];
-
-    /// The name of the group's plot.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Commands => "commands",
-            Self::Transactions => "transactions",
-            Self::Contention => "contention",
-        }
-    }
-}
-
 impl Baseline {
     /// The column's heading, as in "× direct".
     pub(crate) fn label(self) -> &'static str {
@@ -111,7 +86,7 @@ impl Baseline {
 }
 
 const fn command(name: &'static str, title: &'static str, hops: &'static [&'static [Step]], pipeline: usize) -> Workload {
-    Workload { name, title, group: Group::Commands, hops, pipeline, draw: Draw::OneServer, proxies: 1, baseline: Baseline::Direct }
+    Workload { name, title, hops, pipeline, draw: Draw::OneServer, proxies: 1, baseline: Baseline::Direct }
 }
 
 const fn transaction(
@@ -121,11 +96,11 @@ const fn transaction(
     draw: Draw,
     baseline: Baseline,
 ) -> Workload {
-    Workload { name, title, group: Group::Transactions, hops, pipeline: 1, draw, proxies: 1, baseline }
+    Workload { name, title, hops, pipeline: 1, draw, proxies: 1, baseline }
 }
 
 const fn contention(name: &'static str, title: &'static str, hops: &'static [&'static [Step]], draw: Draw) -> Workload {
-    Workload { name, title, group: Group::Contention, hops, pipeline: 1, draw, proxies: 2, baseline: Baseline::Apart("apart-2") }
+    Workload { name, title, hops, pipeline: 1, draw, proxies: 2, baseline: Baseline::Apart("apart-2") }
 }
 
 #[cfg(test)]
