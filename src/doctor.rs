@@ -1,8 +1,9 @@
 //! `weft doctor`: what stands between the shards and weft's guarantees. It writes no key.
 //!
-//! `described` judges what the control plane knows anyway, so a weft that serves logs the same. `checkup` and `commits` ask each
-//! primary for more.
+//! `described` judges what the control plane knows anyway, so a weft that serves logs the same. `checkup`, `commits` and `backups`
+//! ask each primary for more.
 
+mod backups;
 mod checkup;
 mod commits;
 mod described;
@@ -31,7 +32,8 @@ pub fn examine(config: &Config) -> std::io::Result<Report> {
             Ok(topology) => {
                 let (report, map, facts) = (report(config, &topology).await, topology.current(), topology.facts());
                 let asked = join_all(map.shards().iter().map(|shard| commits::of(config, shard, facts.get(&shard.address)))).await;
-                report.with(asked.concat())
+                let unsaved = join_all(map.shards().iter().map(|shard| backups::of(config, &topology, shard))).await;
+                report.with(Vec::from_iter(asked.into_iter().flatten().chain(unsaved.into_iter().flatten())))
             }
             Err(problem) => Report::unreachable(problem.to_string()),
         }

@@ -187,3 +187,10 @@ fn it_asks_for_the_rights_of_the_manual() {
         Vec::from_iter(weft::topology::rights::RIGHTS.split(' ').filter_map(|name| name.split('|').next()))
     );
 }
+
+#[test]
+fn a_server_that_withholds_the_pause_can_have_no_backup() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    shards.servers()[1].client().must_ok("ACL SETUSER default -client|pause");
+    assert_eq!(findings(&shards), ["warning backup: it refuses CLIENT PAUSE"]);
+}

@@ -1,0 +1,23 @@
+//! Whether `weft backup` can work at a primary.
+
+use super::Finding;
+use super::Severity::Warning;
+use crate::config::Config;
+use crate::topology::{ServerKind, Shard, Topology, introduce};
+
+/// Why there can be no backup of `shard`.
+pub(super) async fn of(config: &Config, topology: &Topology, shard: &Shard) -> Option<Finding> {
+    let problem = if topology.facts().get(&shard.address)?.probed.kind == Some(ServerKind::Endpoint) {
+        "the service hides its servers"
+    } else if topology.register().is_some_and(|register| register.layout().is_shared()) {
+        "several pools share it"
+    } else {
+        let (mut server, _) = introduce(&config.upstream, &shard.address).await.ok()?;
+        // Even a pause of no length cancels a move of slots. A server that allows the command complains of its timeout instead.
+        let error = redis::cmd("CLIENT").arg(&["PAUSE", "never", "WRITE"]).exec_async(&mut server).await.err()?;
+        let is_refused = matches!(error.code()?, "ERR" | "NOPERM") && !error.to_string().contains("timeout");
+        is_refused.then_some("it refuses CLIENT PAUSE")?
+    };
+    let remedy = "allow CLIENT PAUSE and UNPAUSE where you can; otherwise use the servers' own snapshots, which `weft restore` reads";
+    Some(Warning.of("backup", problem, "`weft backup` is not possible", remedy).at(&shard.address))
+}
