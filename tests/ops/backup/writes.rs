@@ -70,9 +70,9 @@ fn a_write_that_the_target_lacks_matters_only_to_the_keys_that_depend_on_it() {
 }
 
 #[test]
-fn a_flush_or_a_swap_is_of_one_source() {
+fn a_flush_is_of_one_source() {
     let target = Shards::fixed(Flavor::Redis, 2);
-    let records = "W 0 SET a 1,O 1,W 0 MSET b 2 c 3,W 0 MOVE b 1,W 1 COPY b d DB 2,W 2 MOVE d 1,W 0 FLUSHDB,W 0 SWAPDB 0 1,O 2,W 5 INCR e,W 0 FLUSHALL";
+    let records = "W 0 SET a 1,O 1,W 0 MSET b 2 c 3,W 0 FLUSHDB,W 0 INCRBY b 2,W 0 COPY b d,O 2,W 5 INCR e,W 0 FLUSHALL";
     let operator = with_file(&target, 2, &Vec::from_iter(records.split(',').map(words)));
     assert!(operator.must_run("restore --from b").contains("3 keys restored, 0 expired, 0 left out"));
     Weft::start(&target).client().must_reply("MGET a b d", Reply::array(["1", "2", "2"]));

@@ -1,7 +1,7 @@
 //! Reads the records of a backup as steps in the histories of keys.
 //!
-//! A key lives in a *space*: one database of one source, until that is flushed. So FLUSHDB and SWAPDB only change which space a database
-//! is. A write that does not depend on the former value, such as SET or DEL, is a state like those of the snapshot.
+//! A key lives in a *space*: one database of one source, until that is flushed. So a flush only gives the database a new space.
+//! A write that does not depend on the former value, such as SET or DEL, is a state like those of the snapshot.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -74,16 +74,10 @@ impl<'a> Log<'a> {
 
     fn write(&mut self, db: u32, mut words: Vec<Bytes>) -> Option<()> {
         words[0] = words[0].to_ascii_uppercase().into();
-        let database = |word: &Bytes| u32::try_from(number(word)?).ok();
         let string = |key: &Bytes, text: &Bytes, expiry| Entry { expiry, dump: dump::of_string(text), ..Entry::absent(key.clone()) };
         match (&words[0][..], &words[1..]) {
             (b"FLUSHDB", _) => _ = self.spaces.remove(&(self.source, db)),
             (b"FLUSHALL", _) => self.spaces.retain(|(source, _), _| *source != self.source),
-            (b"SWAPDB", [one, other]) => {
-                let (one, other) = (database(one)?, database(other)?);
-                let swapped = [((self.source, one), self.space(other)), ((self.source, other), self.space(one))];
-                self.spaces.extend(swapped);
-            }
             (b"DEL" | b"UNLINK", keys) => keys.iter().for_each(|key| self.state(db, Entry::absent(key.clone()))),
             (b"MSET" | b"MSETNX", pairs) | (b"SET", pairs @ [_, _]) => {
                 pairs.as_chunks().0.iter().for_each(|[key, text]| self.state(db, string(key, text, 0)));
@@ -96,26 +90,16 @@ impl<'a> Log<'a> {
                 pairs.chunks(2).try_for_each(|pair| self.write(db, [&["SET".into()], pair, &options[..]].concat()))?;
             }
             // A server passes the expiry on as a time of day.
-            (b"RESTORE" | b"RESTORE-ASKING", [key, time, dump, ..]) => {
+            (b"RESTORE", [key, time, dump, ..]) => {
                 self.state(db, Entry { expiry: number(time)?, dump: dump.clone(), ..Entry::absent(key.clone()) });
             }
-            (b"MOVE", [key, to]) => self.rename((db, key), (database(to)?, key)),
-            (b"RENAME" | b"RENAMENX", [from, to]) if from != to => self.rename((db, from), (db, to)),
-            (b"COPY", [from, to, options @ ..]) => {
-                let keys = [(1, db, Access::Read), (2, options.iter().rev().find_map(database).unwrap_or(db), Access::Write)];
-                self.command(vec!["COPY".into(), from.clone(), to.clone(), "REPLACE".into()], keys, true);
+            (b"RENAME" | b"RENAMENX", [from, to]) if from != to => {
+                self.command(db, words.clone());
+                self.state(db, Entry::absent(from.clone()));
             }
-            _ => {
-                let (keys, are_all) = keys_of(&words);
-                self.command(words, keys.into_iter().map(|(at, access)| (at, db, access)), are_all);
-            }
+            _ => self.command(db, words),
         }
         Some(())
-    }
-
-    fn rename(&mut self, from: (u32, &Bytes), to: (u32, &Bytes)) {
-        self.command(vec!["RENAME".into(), from.1.clone(), to.1.clone()], [(1, from.0, Access::Write), (2, to.0, Access::Write)], true);
-        self.state(from.0, Entry::absent(from.1.clone()));
     }
 
     fn state(&mut self, db: u32, entry: Entry) {
@@ -126,9 +110,9 @@ impl<'a> Log<'a> {
         self.steps.push_back(Step::State(space, entry));
     }
 
-    /// Adds the command `words`, whose `keys` are at these positions and in these databases, if they `are_all` that it uses.
-    fn command(&mut self, words: Vec<Bytes>, keys: impl IntoIterator<Item = (usize, u32, Access)>, are_all: bool) {
-        let keys = Vec::from_iter(keys.into_iter().map(|(at, db, access)| (at, (self.space(db), words[at].clone()), access)));
+    fn command(&mut self, db: u32, words: Vec<Bytes>) {
+        let (keys, are_all) = keys_of(&words);
+        let keys = Vec::from_iter(keys.into_iter().map(|(at, access)| (at, (self.space(db), words[at].clone()), access)));
         self.commands.insert(words[0].clone());
         let own = (!are_all || self.lacking.contains(&words[0])).then_some(&words[0]);
         if let Some(cause) = own.or_else(|| keys.iter().find_map(|(_, name, _)| self.unknown.get(name))).cloned() {
@@ -146,7 +130,7 @@ impl<'a> Log<'a> {
     }
 }
 
-/// The positions of the keys in `words`, and whether the command is known to use no others.
+/// The positions of the keys in `words`, and whether the command has some and is known to use no others.
 pub(super) fn keys_of(words: &[Bytes]) -> (Vec<(usize, Access)>, bool) {
     let (request, mut keys) = (Request::new(words), Keys::new());
     let spec = match command::lookup(&request) {
@@ -156,5 +140,5 @@ pub(super) fn keys_of(words: &[Bytes]) -> (Vec<(usize, Access)>, bool) {
     };
     let found = command::keys(spec, &request, &mut keys);
     let are_all = matches!(found, Ok(()) | Err(KeyError::Get)) && spec.handling != Handling::Script && !spec.needs_one_shard();
-    (keys.iter().map(|key| (key.index as usize, key.access)).collect(), are_all)
+    (keys.iter().map(|key| (key.index as usize, key.access)).collect(), are_all && !keys.is_empty())
 }
