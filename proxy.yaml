@@ -91,6 +91,10 @@ upstream:
   # tls_key_file: weft.key
   # The name in their certificates, if that is not each shard's host. "*" accepts any name, as Redis itself does.
   # tls_server_name: redis.internal
+  # Servers with another login or TLS, such as the target of a migration. An entry takes the keys above, and inherits none of them. The first
+  # whose addresses match counts; * stands for any text.
+  # overrides:
+  #   - {addresses: ["*.cache.example.com:6379"], username: weft, password_file: target.password, tls: true}
   # Until a connection is established. The greeting on it may take as long as a reply: a server in a long command greets late.
   connect_timeout_ms: 1000
   # Until a reply; then the connection is given up, unless the server is busy: a script is waited for as long as it runs, a server that

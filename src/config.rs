@@ -11,6 +11,7 @@ mod endpoint;
 mod error;
 mod import;
 mod log;
+mod overrides;
 mod raw;
 mod read;
 mod renewal;
@@ -35,6 +36,7 @@ pub use endpoint::Endpoint;
 pub use error::ConfigError;
 pub use import::import;
 pub use log::{LogConfig, LogFormat, LogLevel};
+pub use overrides::{Override, Overrides};
 pub use renewal::Renewal;
 pub use replicas::{ReadFrom, ReplicaConfig};
 pub use running::{Current, Reloaded, Running};
@@ -273,6 +275,8 @@ pub struct UpstreamConfig {
     pub credentials: Credentials,
     /// How to speak TLS to the shards; `None` if weft does not.
     pub tls: Option<ClientTls>,
+    /// The servers for which these two differ. [`at`](Self::at) applies them.
+    pub overrides: Overrides,
     /// How long a connection may take to be established, including its handshake.
     pub connect_timeout: Duration,
     /// How long a reply may take before the connection is given up. Blocking commands never wait at a shard, so none is exempt.
@@ -294,6 +298,7 @@ impl Default for UpstreamConfig {
         Self {
             credentials: Credentials::default(),
             tls: None,
+            overrides: Overrides::default(),
             // A server in the same network answers within milliseconds. A lost SYN is sent again after a second.
             connect_timeout: Duration::from_secs(1),
             // Redis's own busy-reply-threshold. A server on which a script runs longer answers BUSY.

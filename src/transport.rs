@@ -70,13 +70,18 @@ async fn dialled<'a>(
 }
 
 impl Dialled<'_> {
+    /// Where it leads.
+    pub fn address(&self) -> &NodeAddr {
+        self.address
+    }
+
     /// Begins TLS if the configuration says so. A server that runs a long command answers only after it, so callers limit the time as that
     /// of a reply.
     ///
     /// # Errors
     /// The server does not speak TLS, or its certificate or weft's is refused.
     pub async fn secure(self) -> io::Result<ShardStream> {
-        let Some(tls) = &self.config.tls else { return Ok(ShardStream::Plain(self.stream)) };
+        let Some(tls) = self.config.at(self.address).tls else { return Ok(ShardStream::Plain(self.stream)) };
         let name = tls.settings().name_of(self.address.host()).ok_or_else(|| io::Error::other("the host is no name for a certificate"))?;
         let stream = BufReader::with_capacity(READ_BYTES, self.stream);
         match TlsConnector::from(tls.current()).connect(name, stream).await {

@@ -28,7 +28,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("ways", &[]),
     ("tls", &[]),
-    ("config", &["slot", "ring", "affinity", "node_addr", "tls"]),
+    ("config", &["glob", "slot", "ring", "affinity", "node_addr", "tls"]),
     ("transport", &["node_addr", "config"]),
     ("telemetry", &["config", "metrics"]),
     ("command", &["resp", "slot"]),

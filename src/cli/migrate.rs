@@ -71,7 +71,7 @@ fn target(text: &str) -> Result<Target, &'static str> {
     }
     let (is_tls, server) = match url.split_once("://") {
         Some((_, rest)) if rest.contains('@') => {
-            return Err("wefts log in at both sides as `upstream` of their file says; add that user there");
+            return Err("each weft needs the login, so put it into their file: under `upstream.overrides` if it differs from `upstream`");
         }
         Some(("redis" | "valkey", rest)) => (Some(false), rest),
         Some(("rediss" | "valkeys", rest)) => (Some(true), rest),

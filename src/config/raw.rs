@@ -112,6 +112,20 @@ pub(super) enum RawSlots {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
+pub(super) struct RawOverride {
+    pub(super) addresses: Vec<Text>,
+    pub(super) username: Option<Text>,
+    pub(super) password: Option<Secret>,
+    pub(super) password_file: Option<Text>,
+    pub(super) tls: Option<Loose<bool>>,
+    pub(super) tls_ca_cert_file: Option<Text>,
+    pub(super) tls_cert_file: Option<Text>,
+    pub(super) tls_key_file: Option<Text>,
+    pub(super) tls_server_name: Option<Text>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct RawUpstream {
     pub(super) username: Option<Text>,
     pub(super) password: Option<Secret>,
@@ -121,6 +135,7 @@ pub(super) struct RawUpstream {
     pub(super) tls_cert_file: Option<Text>,
     pub(super) tls_key_file: Option<Text>,
     pub(super) tls_server_name: Option<Text>,
+    pub(super) overrides: Option<Vec<RawOverride>>,
     pub(super) connect_timeout_ms: Option<Loose<u64>>,
     pub(super) reply_timeout_ms: Option<Loose<u64>>,
     pub(super) idle_timeout_ms: Option<Loose<u64>>,
@@ -291,10 +306,15 @@ pub(super) fn blank_password(text: &str, section: &str) -> Option<&'static str> 
         password: Verbatim,
         password_file: Verbatim,
         upstream: Option<Box<Self>>,
+        overrides: Option<Vec<Self>>,
     }
 
     let top: Section = serde_yaml::from_str(text).unwrap_or_default();
-    let section = if section.is_empty() { top } else { *top.upstream.unwrap_or_default() };
+    let section = match section.strip_prefix("upstream.overrides[") {
+        Some(index) => top.upstream?.overrides?.into_iter().nth(index.strip_suffix("].")?.parse().ok()?)?,
+        None if section.is_empty() => top,
+        None => *top.upstream.unwrap_or_default(),
+    };
     let is_blank = |value: &Verbatim| value.0.as_ref().is_some_and(String::is_empty);
     match () {
         () if is_blank(&section.password) => Some("password"),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::error::ConfigError;
 use super::raw::{self, RawConfig, RawLimits, RawListen, RawLog, RawMultiKey, RawSweep, RawTransactions, RawUpstream};
 use super::secret::{self, Origin};
-use super::value::{self, Loose, Text};
+use super::value::{self, Loose};
 use super::*;
 
 /// Reads `text` and the password files that it names.
@@ -107,16 +107,22 @@ impl Reader<'_> {
         }
     }
 
+    /// The user and the password in `section`.
+    pub(super) fn login(&self, section: &str, raw: &RawUpstream) -> Result<Credentials, ConfigError> {
+        let password = self.password(section, raw.password.as_ref(), raw.password_file.as_deref())?;
+        if raw.username.is_some() && password.is_none() {
+            return Err(self.fail(&format!("{section}username"), "a user without a password".into(), format!("set `{section}password`")));
+        }
+        Ok(password.map(|password| Login { username: raw.username.as_deref().map(str::to_owned), password }).into())
+    }
+
     fn upstream(&self, raw: RawUpstream) -> Result<UpstreamConfig, ConfigError> {
         let default = UpstreamConfig::default();
-        let password = self.password("upstream.", raw.password.as_ref(), raw.password_file.as_deref())?;
-        if raw.username.is_some() && password.is_none() {
-            return Err(self.fail("upstream.username", "a user without a password".into(), "set `upstream.password`".into()));
-        }
         Ok(UpstreamConfig {
             passes_seal: false,
-            tls: self.client_tls(&raw)?,
-            credentials: password.map(|password| Login { username: raw.username.map(|Text(name)| name), password }).into(),
+            credentials: self.login("upstream.", &raw)?,
+            tls: self.client_tls("upstream.", &raw)?,
+            overrides: self.overrides(raw.overrides.unwrap_or_default())?,
             connect_timeout: self.millis("upstream.connect_timeout_ms", raw.connect_timeout_ms, 10..=60_000, default.connect_timeout)?,
             reply_timeout: self.millis("upstream.reply_timeout_ms", raw.reply_timeout_ms, 10..=600_000, default.reply_timeout)?,
             idle_timeout: self.millis("upstream.idle_timeout_ms", raw.idle_timeout_ms, 100..=86_400_000, default.idle_timeout)?,

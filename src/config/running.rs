@@ -157,6 +157,10 @@ impl Running {
         }) {
             take_over(&format!("password of the sentinels of {name}"), &now.credentials, &wanted.credentials, true);
         }
+        if before.upstream.overrides != wanted.upstream.overrides {
+            before.upstream.overrides.replace(&wanted.upstream.overrides);
+            reloaded.changed.push("upstream.overrides".to_owned());
+        }
         // The credentials of sentinels are among the settings of the shards, and count from now on.
         reloaded.kept.splice(0..0, differences(&wanted, &after));
         if after.log.level != before.log.level {

@@ -5,6 +5,7 @@ use std::fmt::{self, Display, Formatter};
 use super::secret::Origin;
 use super::tls::{ClientLines, ServerLines};
 use super::*;
+use crate::tls::ClientTls;
 
 impl Display for Config {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -100,10 +101,7 @@ impl Display for SentinelConfig {
 impl Display for UpstreamConfig {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         writeln!(f, "upstream:")?;
-        let username = self.credentials.login().and_then(|login| login.username);
-        writeln!(f, "  username: {}", username.as_deref().unwrap_or("# none"))?;
-        writeln!(f, "  {}", password(&self.credentials))?;
-        write!(f, "{}", ClientLines(self))?;
+        write!(f, "{}{}", access(&self.credentials, self.tls.as_ref()), self.overrides)?;
         writeln!(f, "  connect_timeout_ms: {}", self.connect_timeout.as_millis())?;
         writeln!(f, "  reply_timeout_ms: {}", self.reply_timeout.as_millis())?;
         writeln!(f, "  idle_timeout_ms: {}", self.idle_timeout.as_millis())?;
@@ -185,6 +183,12 @@ fn password(credentials: &Credentials) -> String {
         Origin::Here => String::new(),
     };
     format!("password: \"***\"{origin}")
+}
+
+/// The lines about a server's login and TLS.
+pub(super) fn access(credentials: &Credentials, tls: Option<&ClientTls>) -> String {
+    let username = credentials.login().and_then(|login| login.username);
+    format!("  username: {}\n  {}\n{}", username.as_deref().unwrap_or("# none"), password(credentials), ClientLines(tls))
 }
 
 /// A variant's name as the file has it.

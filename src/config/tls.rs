@@ -13,7 +13,7 @@ use super::error::ConfigError;
 use super::raw::{RawConfig, RawUpstream};
 use super::read::Reader;
 use super::value::{Loose, Text};
-use super::{Config, ListenConfig, UpstreamConfig};
+use super::{Config, ListenConfig};
 use crate::tls::{AuthClients, ClientSettings, ClientTls, Flaw, Identity, Protocols, ServerSettings, ServerTls, ShardName};
 
 impl Reader<'_> {
@@ -46,8 +46,8 @@ impl Reader<'_> {
         ServerTls::new(settings).map(Some).map_err(|flaw| self.flaw("", flaw))
     }
 
-    /// TLS to the shards.
-    pub(super) fn client_tls(&self, raw: &RawUpstream) -> Result<Option<ClientTls>, ConfigError> {
+    /// TLS to the shards, by the settings whose names begin with `section`.
+    pub(super) fn client_tls(&self, section: &str, raw: &RawUpstream) -> Result<Option<ClientTls>, ConfigError> {
         let files =
             [("tls_ca_cert_file", &raw.tls_ca_cert_file), ("tls_cert_file", &raw.tls_cert_file), ("tls_key_file", &raw.tls_key_file)];
         if !matches!(raw.tls, Some(Loose(true))) {
@@ -55,17 +55,17 @@ impl Reader<'_> {
             return match idle {
                 Some((key, _)) => {
                     let problem = "weft does not speak TLS to the shards".into();
-                    Err(self.fail(&format!("upstream.{key}"), problem, "set `upstream.tls: true`, or remove the line".into()))
+                    Err(self.fail(&format!("{section}{key}"), problem, format!("set `{section}tls: true`, or remove the line")))
                 }
                 None => Ok(None),
             };
         }
-        let key = "upstream.tls_server_name";
+        let key = &format!("{section}tls_server_name");
         let server_name = match raw.tls_server_name.as_deref() {
             None => ShardName::Host,
             Some("*") if raw.tls_ca_cert_file.is_none() => {
                 let problem = "any name would do, of any certificate that this system trusts".into();
-                return Err(self.fail(key, problem, "set `upstream.tls_ca_cert_file` to the shards' own authority".into()));
+                return Err(self.fail(key, problem, format!("set `{section}tls_ca_cert_file` to the shards' own authority")));
             }
             Some("*") => ShardName::Any,
             Some(name) => ShardName::Fixed(name.to_owned().try_into().map_err(|_| {
@@ -73,14 +73,18 @@ impl Reader<'_> {
             })?),
         };
         if raw.tls_key_file.is_some() && raw.tls_cert_file.is_none() {
-            return Err(self.fail("upstream.tls_key_file", "a key without a certificate".into(), "set `upstream.tls_cert_file`".into()));
+            return Err(self.fail(
+                &format!("{section}tls_key_file"),
+                "a key without a certificate".into(),
+                format!("set `{section}tls_cert_file`"),
+            ));
         }
         let settings = ClientSettings {
             identity: raw.tls_cert_file.as_ref().map(|certificate| self.identity(certificate, raw.tls_key_file.as_ref())),
             ca_cert_file: raw.tls_ca_cert_file.as_ref().map(|path| self.path(path)),
             server_name,
         };
-        ClientTls::new(settings).map(Some).map_err(|flaw| self.flaw("upstream.", flaw))
+        ClientTls::new(settings).map(Some).map_err(|flaw| self.flaw(section, flaw))
     }
 
     /// Without a file for the key, it is in the certificate's.
@@ -100,11 +104,11 @@ impl Config {
     /// # Errors
     /// One has expired, or is not valid yet.
     pub fn check_certificates(&self, file: &Path) -> Result<(), ConfigError> {
-        let server = self.listen.tls.as_ref().and_then(ServerTls::validity).map(|validity| ("tls_cert_file", validity));
-        let client = self.upstream.tls.as_ref().and_then(ClientTls::validity).map(|validity| ("upstream.tls_cert_file", validity));
+        let server = self.listen.tls.as_ref().and_then(ServerTls::validity).map(|validity| ("tls_cert_file".to_owned(), validity));
+        let client = self.upstream.all_tls().into_iter().filter_map(|(section, tls)| Some((section + "tls_cert_file", tls.validity()?)));
         server.into_iter().chain(client).try_for_each(|(key, validity)| {
             let checked = validity.check(SystemTime::now());
-            checked.map_err(|flaw| ConfigError::new(&file.display().to_string(), None, key, flaw.problem, flaw.remedy))
+            checked.map_err(|flaw| ConfigError::new(&file.display().to_string(), None, &key, flaw.problem, flaw.remedy))
         })
     }
 }
@@ -154,11 +158,11 @@ impl Display for ServerLines<'_> {
 }
 
 /// The lines of `weft check` for TLS to the shards.
-pub(super) struct ClientLines<'a>(pub(super) &'a UpstreamConfig);
+pub(super) struct ClientLines<'a>(pub(super) Option<&'a ClientTls>);
 
 impl Display for ClientLines<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Some(tls) = &self.0.tls else { return writeln!(f, "  tls: false") };
+        let Some(tls) = self.0 else { return writeln!(f, "  tls: false") };
         let ClientSettings { identity, ca_cert_file, server_name } = tls.settings();
         writeln!(f, "  tls: true")?;
         ca_cert_file.iter().try_for_each(|path| writeln!(f, "  tls_ca_cert_file: {path:?}"))?;

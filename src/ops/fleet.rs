@@ -67,7 +67,8 @@ impl Fleet {
             }
             return Ok(server);
         }
-        self.renewals.borrow_mut().insert(shard.to_owned(), Renewal::new(&self.config.upstream.credentials));
+        let renewal = self.register.renewal(shard).await?;
+        self.renewals.borrow_mut().insert(shard.to_owned(), renewal);
         let server = match map.shard_named(shard).and_then(|id| map.shard(id)) {
             // Just after a switch, the search for its primary is not over.
             _ if self.layout().migration.is_some() && tenure.as_ref().is_some_and(|it| it.server().is_none()) => {

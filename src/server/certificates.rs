@@ -1,5 +1,6 @@
 //! Notices when certificates change, and when they expire.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::config::Config;
@@ -7,18 +8,21 @@ use crate::tls::{Change, Settings, Tls};
 
 /// Looks at the files for as long as the process runs, if there are any.
 pub(super) async fn follow(config: &'static Config) {
-    if config.listen.tls.is_none() && config.upstream.tls.is_none() {
-        return;
-    }
-    let mut reminded = [None; 2];
+    let mut reminded = HashMap::new();
     loop {
+        // A reload may bring the first.
+        while config.listen.tls.is_none() && config.upstream.all_tls().is_empty() {
+            tokio::time::sleep(10 * LOOK).await;
+        }
         // A folder of another machine may take its time.
         let looked = tokio::task::spawn_blocking(move || {
-            look(config.listen.tls.as_ref(), "", &mut reminded[0]);
-            look(config.upstream.tls.as_ref(), "upstream.", &mut reminded[1]);
+            look(config.listen.tls.as_ref(), "", reminded.entry(String::new()).or_default());
+            for (section, tls) in config.upstream.all_tls() {
+                look(Some(&tls), &section, reminded.entry(section.clone()).or_default());
+            }
             reminded
         });
-        reminded = looked.await.unwrap_or(reminded);
+        reminded = looked.await.unwrap_or_default();
         tokio::time::sleep(LOOK).await;
     }
 }

@@ -168,7 +168,7 @@ impl Asking {
 /// How long the control plane waits before it gives a connection up. A handshake with TLS takes a server milliseconds. If hundreds of
 /// proxies gave theirs up early and began again, it would finish none.
 pub(super) fn patience(upstream: &UpstreamConfig) -> Duration {
-    if upstream.tls.is_some() { upstream.connect_timeout.max(2 * upstream.reply_timeout) } else { upstream.connect_timeout }
+    if upstream.all_tls().is_empty() { upstream.connect_timeout } else { upstream.connect_timeout.max(2 * upstream.reply_timeout) }
 }
 
 /// The ID and the first slot of the primary that should be at an address.
@@ -297,7 +297,7 @@ async fn ask_node(
     let (mut connection, mut id, mut probe, mut renewal) = match line {
         Some(line) => line,
         None => {
-            let renewal = Renewal::new(&upstream.credentials);
+            let renewal = Renewal::new(&upstream.at(node).credentials);
             (connect(upstream, node).await?, None, Probe::default(), renewal)
         }
     };
@@ -345,7 +345,7 @@ pub(super) async fn ask_facts(connection: &mut MultiplexedConnection, mode: Mode
 pub(super) async fn ask_view(upstream: &UpstreamConfig, connection: MultiplexedConnection, node: &NodeAddr) -> Result<View, AskError> {
     let (shards, info) = join(ask_cluster::<Value>(&connection, "SHARDS"), ask_cluster::<String>(&connection, "INFO")).await;
     let report = match shards {
-        Ok(reply) => discovery::from_shards(&reply, node, upstream.tls.is_some())?,
+        Ok(reply) => discovery::from_shards(&reply, node, upstream.at(node).tls.is_some())?,
         Err(error) if error.is_io_error() => return Err(error.into()),
         // The command is denied or renamed, as in some managed services.
         Err(_) => discovery::from_slots(&ask_cluster(&connection, "SLOTS").await?, node)?,
@@ -388,9 +388,10 @@ async fn open(
     protocol: ProtocolVersion,
     config: AsyncConnectionConfig,
 ) -> Result<MultiplexedConnection, AskError> {
-    let stream = async { dialled?.secure().await }.await.map_err(RedisError::from)?;
+    let dialled = dialled.map_err(RedisError::from)?;
+    let (login, stream) = (login(&upstream.at(dialled.address())), dialled.secure().await.map_err(RedisError::from)?);
     let config = config.set_response_timeout(Some(upstream.reply_timeout));
-    let (connection, driver) = MultiplexedConnection::new_with_config(&login(upstream).set_protocol(protocol), stream, config).await?;
+    let (connection, driver) = MultiplexedConnection::new_with_config(&login.set_protocol(protocol), stream, config).await?;
     // It ends with the last clone of the connection.
     tokio::spawn(driver);
     Ok(connection)
@@ -425,7 +426,7 @@ pub async fn set_name(connection: &mut MultiplexedConnection, name: &str) -> Res
 /// A connection that hears what `node` publishes.
 pub(super) async fn subscriber(upstream: &UpstreamConfig, node: &NodeAddr) -> Result<PubSub, AskError> {
     let stream = async { dial(node, upstream).await?.secure().await }.await.map_err(RedisError::from)?;
-    Ok(PubSub::new(&login(upstream), stream).await?)
+    Ok(PubSub::new(&login(&upstream.at(node)), stream).await?)
 }
 
 fn login(upstream: &UpstreamConfig) -> RedisConnectionInfo {

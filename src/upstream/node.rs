@@ -87,6 +87,8 @@ impl Node {
         config: UpstreamConfig,
         counts: Arc<WorkerMetrics>,
     ) -> Rc<Self> {
+        let credentials = config.overrides.find(&address).map_or(handshake.credentials, |own| own.credentials);
+        let handshake = Handshake { credentials, ..handshake };
         let leases = Arc::new(Semaphore::new(config.leased_connections_max));
         Rc::new(Self {
             meter: Meter::new(&handshake.shard, &counts),

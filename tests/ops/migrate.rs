@@ -1,5 +1,6 @@
 //! All keys go to a cluster or to other servers, and back, while clients work.
 
+mod access;
 mod bystanders;
 mod checks;
 mod copies;

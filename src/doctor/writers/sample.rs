@@ -46,7 +46,7 @@ pub(super) async fn writers(
 
 async fn monitor(upstream: &UpstreamConfig, address: &NodeAddr, feed: &mut Vec<u8>) -> io::Result<()> {
     let (mut stream, mut requests) = (dial(address, upstream).await?.secure().await?, redis::pipe());
-    if let Some(login) = upstream.credentials.login() {
+    if let Some(login) = upstream.at(address).credentials.login() {
         requests.cmd("AUTH").arg(login.username.as_deref().unwrap_or("default")).arg(&*login.password.expose());
     }
     stream.write_all(&requests.cmd("MONITOR").get_packed_pipeline()).await?;

@@ -117,8 +117,9 @@ async fn find(fleet: &Fleet, layout: &Layout, to: &[Target]) -> Result<(Side, To
     let mut shards: Vec<StaticShard> = Vec::new();
     for Target { shard, is_tls } in to {
         ensure!(
-            is_tls.is_none_or(|is_tls| is_tls == upstream.tls.is_some()),
-            "wefts reach both sides with `upstream.tls` as it is; use the same at both"
+            is_tls.is_none_or(|is_tls| is_tls == upstream.at(&shard.address).tls.is_some()),
+            "the URL of {} does not fit `upstream.tls`; give it its own `tls` under `upstream.overrides`, in the file of each weft",
+            shard.address
         );
         let is_taken = layout.member(&shard.name).is_some() || shards.iter().any(|other| other.name == shard.name);
         let is_listed = file.shards.iter().any(|other| other.name == shard.name && other.address != shard.address);
@@ -145,6 +146,9 @@ async fn find(fleet: &Fleet, layout: &Layout, to: &[Target]) -> Result<(Side, To
     }
     ensure!(maps.iter().all(|map| map.shard_named(&maps[0].shards()[0].name).is_some()), "--to names nodes of several clusters");
     let others = Vec::from_iter(maps[0].shards().iter().map(|shard| shard.address.clone()).filter(|node| !seeds.contains(node)));
+    if let Some(node) = seeds.iter().chain(&others).find(|node| upstream.at(node) != upstream.at(&seeds[0])) {
+        bail!("the cluster has a node at {node}, which needs the same entry of `upstream.overrides` as {}", seeds[0]);
+    }
     seeds.extend(others.into_iter().take(SEEDS_MAX));
     let cluster = Some(Cluster { seeds: seeds.clone(), databases: 1 });
     Ok((Side { cluster, ..Side::default() }, TopologyConfig::Cluster(ClusterConfig::of(seeds))))

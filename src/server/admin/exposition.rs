@@ -156,7 +156,9 @@ fn scripts(out: &mut String, shared: &Shared) {
 /// The certificates that weft has, by the side that sees them.
 fn certificates(out: &mut String, config: &Config) {
     let server = config.listen.tls.as_ref().map(|tls| ("side=\"clients\"", tls.validity(), tls.is_broken()));
-    let client = config.upstream.tls.as_ref().map(|tls| ("side=\"shards\"", tls.validity(), tls.is_broken()));
+    let all = config.upstream.all_tls();
+    let first_to_end = all.iter().filter_map(|(_, tls)| tls.validity()).min_by_key(|validity| validity.end);
+    let client = (!all.is_empty()).then(|| ("side=\"shards\"", first_to_end, all.iter().any(|(_, tls)| tls.is_broken())));
     let sides: Vec<_> = server.into_iter().chain(client).collect();
     let end = |validity: Option<Validity>| Some(validity?.end.duration_since(UNIX_EPOCH).ok()?.as_secs());
     let ends = sides.iter().filter_map(|(side, validity, _)| Some((*side, end(*validity)?)));

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::register::{Register, key};
 use super::{CLUSTER, Cluster, Layout, Mark, Phase};
-use crate::config::{ClusterConfig, Renewal};
+use crate::config::ClusterConfig;
 use crate::node_addr::NodeAddr;
 use crate::slot::Slot;
 use crate::topology::cluster::{Control, Failures};
@@ -269,7 +269,7 @@ async fn report(register: Arc<Register>, published: Arc<Published>) {
 async fn report_to_decider(register: &Register, published: &Published) -> Result<(), AskError> {
     let (map, decider) = (Arc::clone(&published.map.borrow()), register.layout().decider().to_owned());
     let tenure = |map: &SlotMap| map.tenure(map.shard_named(&decider)?).cloned();
-    let mut renewal = Renewal::new(&register.upstream.credentials);
+    let mut renewal = register.renewal(&decider).await?;
     let mut server =
         if decider == CLUSTER { register.connect(CLUSTER).await? } else { connect_primary(&register.upstream, &map, &decider).await? };
     let (mut obeyed, mut reported, mut switching_since) = (register.obeyed.subscribe(), String::new(), None);

@@ -73,6 +73,20 @@ impl Register {
         }
     }
 
+    /// For a connection that is about to be made to `keeper`, or to any node of the cluster.
+    ///
+    /// # Errors
+    /// Its login depends on its address, and its sentinels do not answer.
+    pub async fn renewal(&self, keeper: &str) -> Result<Renewal, AskError> {
+        let (layout, upstream) = (self.layout(), &self.upstream);
+        let address = match (layout.keeper(keeper), layout.cluster.as_ref().or_else(|| layout.standby()?.cluster.as_ref())) {
+            _ if upstream.overrides.is_empty() => None,
+            (Some(member), _) => Some(primary_of(upstream, &self.shard(member)).await?),
+            (None, cluster) => cluster.and_then(|cluster| cluster.seeds.first().cloned()),
+        };
+        Ok(Renewal::new(&address.map_or_else(|| upstream.clone(), |address| upstream.at(&address)).credentials))
+    }
+
     /// Whether a connection to a cluster's node may be used, which has its name by now.
     ///
     /// A node has no layout of its own. So while a switch is possible, this waits for a new look at the cluster's.
@@ -121,7 +135,7 @@ impl Register {
             let (mut server, mut renewal) = match line.take() {
                 Some(line) => line,
                 None => {
-                    let (renewal, mut server) = (Renewal::new(&self.upstream.credentials), self.connect(keeper).await?);
+                    let (renewal, mut server) = (self.renewal(keeper).await?, self.connect(keeper).await?);
                     // A switch then waits for this proxy although no client uses it.
                     set_name(&mut server, self.name()).await?;
                     (server, renewal)

@@ -75,7 +75,7 @@ impl Replication {
 async fn ask(address: &NodeAddr, history: &str, roll: Option<&Roll>, upstream: &UpstreamConfig) -> Result<Identity, AskError> {
     let mut connection = match named(roll, address).await {
         Some(named) => connect(upstream, named).await?,
-        None => connect(&UpstreamConfig { credentials: Credentials::default(), ..upstream.clone() }, address).await?,
+        None => connect(&UpstreamConfig { credentials: Credentials::default(), ..upstream.at(address) }, address).await?,
     };
     let info: String = redis::cmd("INFO").arg("replication").query_async(&mut connection).await?;
     if let Some(report) = Report::read(&info, Instant::now()) {

@@ -306,7 +306,7 @@ impl Primary {
         }
         for (at, server) in servers.iter().enumerate() {
             let asked = async {
-                let renewal = Renewal::new(&self.upstream.credentials);
+                let renewal = Renewal::new(&self.upstream.at(&self.address).credentials);
                 let (mut connection, facts) = ask_server(&self.upstream, &self.address, *server).await?;
                 timeout(limit, self.register.compare(&self.name, &facts.run_id, &mut connection)).await.unwrap_or(Ok(()))?;
                 Ok(Contact::new(*server, connection, renewal, facts))

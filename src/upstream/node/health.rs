@@ -115,7 +115,7 @@ impl Node {
         loop {
             tokio::time::sleep(self.meter.breaker.second_opinion_interval()).await;
             // A server that answers on no connection may be overloaded, and a handshake of TLS by each proxy would add to that.
-            if !(self.is_hard_to_reach() || self.is_missed.get() && self.config.tls.is_some())
+            if !(self.is_hard_to_reach() || self.is_missed.get() && self.config.at(&self.address).tls.is_some())
                 && let Ok(mut leased) = self.lease_to_watch(0, Proto::Resp2, Duration::ZERO).await
             {
                 // Without the check of the role, which a pause holds back like a write.
