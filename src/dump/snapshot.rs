@@ -117,7 +117,7 @@ impl Snapshot {
             AUX => return Some(Some(Item::Aux { name: reader.string()?, value: reader.string()? })),
             MODULE_AUX => return Some(Some(Item::ModuleAux(type_name(reader.length()?)))),
             LIBRARY => return reader.string().and_then(|text| Some(Some(Item::Library { name: library_name(&text)?, text }))),
-            SLOT_IMPORT.. => {}
+            RAM_LRU | SLOT | SLOT_IMPORT.. => {}
             kind => {
                 let (key, value) = (reader.string()?, &bytes[bytes.len() - reader.remaining()..]);
                 let (expiry, mut body) = (std::mem::take(&mut self.expiry), std::mem::take(&mut self.metadata));
@@ -140,7 +140,7 @@ fn extent(first: u8, version: u16) -> Option<Extent> {
         (END | EXPIRY, _) => &[Fixed(8)],
         (EXPIRY_SECONDS, _) => &[Fixed(4)],
         (FREQUENCY, _) => &[Fixed(1)],
-        (SELECT | IDLE, _) => &[Length],
+        (SELECT | IDLE | RAM_LRU | SLOT, _) => &[Length],
         (SIZES, _) => &[Length, Length],
         (SLOT_SIZES, _) => &[Length, Length, Length],
         (AUX, _) => &[Text, Text],
@@ -166,7 +166,10 @@ fn type_name(number: u64) -> String {
 
 const HEADER_BYTES: usize = 9;
 
-/// Redis and Valkey each have their own use for the lowest opcode.
+/// Only the exports of Redis Enterprise have these two.
+const RAM_LRU: u8 = 107;
+const SLOT: u8 = 121;
+/// Redis and Valkey each have their own use for this opcode.
 const KEY_METADATA: u8 = 243;
 const SLOT_IMPORT: u8 = 243;
 const SLOT_SIZES: u8 = 244;
