@@ -218,7 +218,7 @@ fn examine(source: &Source) -> anyhow::Result<Report> {
 
 fn report(report: &Report, is_json: bool) -> anyhow::Result<()> {
     print(&if is_json { serde_json::to_string_pretty(report)? + "\n" } else { report.to_string() })?;
-    anyhow::ensure!(report.ok, "mend what is fatal before clients rely on weft");
+    anyhow::ensure!(report.ok, "fix the fatal findings before clients rely on weft");
     Ok(())
 }
 

@@ -12,16 +12,16 @@ use crate::ops::backup::{Order, Selection};
 
 #[derive(Debug, Args)]
 pub(super) struct BackupArgs {
-    /// The file with which the proxies serve
+    /// The configuration file of the running wefts
     #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
     config: PathBuf,
-    /// The folder for the backup; it is made if it is missing. `-` is the standard output
+    /// The folder for the backup; it is created if missing. `-` is the standard output
     #[arg(long, value_name = "DIR", required_unless_present = "verify")]
     to: Option<PathBuf>,
-    /// Read the backup in this folder or file through instead, without a server. `-` is the standard input
+    /// Check the backup in this folder or file instead, without a server. `-` is the standard input
     #[arg(long, value_name = "DIR", conflicts_with_all = ["to", "hold_ms"])]
     verify: Option<PathBuf>,
-    /// Read at most so many keys in a second, apart from those that clients change [default: 0, no limit]
+    /// Read at most this many keys per second, apart from those that clients change [default: 0, no limit]
     #[arg(long, value_name = "KEYS")]
     rate: Option<u64>,
     /// Pause writes for at most so long at a time; a cut that needs longer is tried again
@@ -42,7 +42,7 @@ impl BackupArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
-    /// The file with the target shards: static ones, a cluster, or one server
+    /// The configuration file that names the target: static shards, a cluster, or one server
     #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
     config: PathBuf,
     /// The folder or file of a backup, or one or more RDB files. `-` is the standard input
@@ -57,7 +57,7 @@ pub(super) struct RestoreArgs {
     /// Restore into shards that serve clients, and replace keys of the same names. Without it the shards must be empty
     #[arg(long)]
     live: bool,
-    /// Write at most so many keys in a second [default: 0, no limit]
+    /// Write at most this many keys per second [default: 0, no limit]
     #[arg(long, value_name = "KEYS")]
     rate: Option<u64>,
 }
