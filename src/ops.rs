@@ -8,4 +8,5 @@ mod job;
 pub mod migrate;
 pub mod reshard;
 
+pub use copier::Reading;
 pub use declare_lost::declare_lost;

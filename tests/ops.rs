@@ -1,6 +1,7 @@
 //! The operator's commands.
 
 mod backup;
+mod copier;
 mod doctor;
 mod dumps;
 pub(crate) mod migrate;

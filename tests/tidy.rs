@@ -79,11 +79,14 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         ],
     ),
     ("dev", &["server", "telemetry", "topology", "node_addr", "slot", "config"]),
-    ("copier", &["job", "dump", "txn", "upstream", "route", "topology", "slot", "resp", "config", "metrics"]),
+    (
+        "copier",
+        &["job", "dump", "command", "transport", "node_addr", "txn", "upstream", "route", "topology", "slot", "resp", "config", "metrics"],
+    ),
     ("fleet", &["copier", "job", "doctor", "txn", "upstream", "topology", "resp", "config", "metrics"]),
     ("reshard", &["fleet", "copier", "job", "doctor", "txn", "transport", "route", "topology", "resp", "config"]),
     ("declare_lost", &["fleet", "job", "txn", "transport", "topology", "resp", "config"]),
-    ("migrate", &["fleet", "copier", "job", "doctor", "dump", "route", "topology", "slot", "config"]),
+    ("migrate", &["fleet", "copier", "job", "doctor", "dump", "route", "topology", "slot", "resp", "config"]),
     (
         "backup",
         &[

@@ -8,6 +8,7 @@ use anyhow::Result;
 use clap::{Args, value_parser};
 
 use super::with_config;
+use crate::ops::Reading;
 use crate::ops::backup::{Order, Selection};
 
 #[derive(Debug, Args)]
@@ -27,14 +28,17 @@ pub(super) struct BackupArgs {
     /// Pause writes for at most so long at a time; a cut that needs longer is tried again
     #[arg(long, value_name = "MS", default_value_t = 500, value_parser = value_parser!(u64).range(10..=60_000))]
     hold_ms: u64,
+    /// How to read the keys and their changes
+    #[arg(long, value_name = "HOW", value_enum, default_value_t, conflicts_with = "verify")]
+    read: Reading,
 }
 
 impl BackupArgs {
     pub(super) fn run(self) -> Result<()> {
         match &self.to {
-            Some(to) => {
-                with_config(&self.config, |config| crate::ops::backup::backup(config, to, self.rate, Duration::from_millis(self.hold_ms)))
-            }
+            Some(to) => with_config(&self.config, |config| {
+                crate::ops::backup::backup(config, to, self.rate, Duration::from_millis(self.hold_ms), self.read)
+            }),
             None => crate::ops::backup::verify(&self.verify.unwrap_or_default(), self.rate),
         }
     }

@@ -7,6 +7,7 @@ use clap::{ArgGroup, Args, value_parser};
 use super::reshard::shard;
 use crate::config::{Config, StaticShard};
 use crate::node_addr::NodeAddr;
+use crate::ops::Reading;
 use crate::ops::migrate::{ACCEPTABLE, Order, Target, Terms};
 
 #[derive(Debug, Args)]
@@ -49,6 +50,9 @@ pub(super) struct MigrateArgs {
     /// Continue even if these checks fail
     #[arg(long, value_name = "CHECK,...", value_delimiter = ',', value_parser = ACCEPTABLE)]
     accept: Vec<String>,
+    /// How to read the keys and their changes, if this command is the one that copies
+    #[arg(long, value_name = "HOW", value_enum, default_value_t)]
+    read: Reading,
 }
 
 impl MigrateArgs {
@@ -56,7 +60,7 @@ impl MigrateArgs {
         let flags = [self.verify, self.switch, self.back, self.finish, self.cancel, self.status];
         let all = [Order::Verify, Order::Switch, Order::Back, Order::Finish, Order::Cancel, Order::Status];
         let orders = Vec::from_iter(flags.into_iter().zip(all).filter_map(|(is_given, order)| is_given.then_some(order)));
-        let terms = Terms { to: self.to, rate: self.rate, hold_ms: self.hold_ms, accepted: self.accept };
+        let terms = Terms { to: self.to, rate: self.rate, hold_ms: self.hold_ms, accepted: self.accept, reading: self.read };
         crate::ops::migrate::run(config, if orders.is_empty() { &[Order::Follow] } else { &orders }, &terms)
     }
 }

@@ -64,6 +64,17 @@ impl Content {
         Some(self)
     }
 
+    /// Without what a server does not tell its replicas: consumers that have nothing pending, and how often one has read its own history.
+    pub fn replicated(mut self) -> Self {
+        if let Value::Stream(stream) = &mut self.0 {
+            for group in stream.groups.values_mut() {
+                group.consumers.clear();
+                group.pending.values_mut().for_each(|delivery| delivery.count = 0);
+            }
+        }
+        self
+    }
+
     /// The value, if it is a string.
     pub fn into_string(self) -> Option<Bytes> {
         if let Value::String(text) = self.0 { Some(text) } else { None }

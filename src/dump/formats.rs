@@ -56,6 +56,11 @@ impl Format {
         matches!(self.encoding(), Ok(Encoding::RedisExpiringHash | Encoding::RedisExpiringHashListpack | Encoding::ValkeyExpiringHash))
     }
 
+    /// Whether it is a stream.
+    pub fn is_stream(self) -> bool {
+        matches!(self.encoding(), Ok(Encoding::Stream(_)))
+    }
+
     /// Whether it is a set.
     pub fn is_set(self) -> bool {
         matches!(self.encoding(), Ok(Encoding::Set | Encoding::Intset | Encoding::SetListpack))

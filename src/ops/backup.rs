@@ -1,12 +1,13 @@
 //! `weft backup` and `weft restore`: one instant of all shards in a file, and from there into shards of any shape.
 //!
-//! The copier appends keys to the `file` while clients work. A short pause of writes at all primaries is the `cut`. The transactions that
+//! The copier appends keys and writes to the `log` while clients work. A short pause of writes at all primaries is the `cut`. The transactions that
 //! are decided at that instant but not applied everywhere are `pending`, and go into the file as commands. A `restore` writes behind a `seal`,
 //! and `replay`s these commands last. The `baseline` tells whether a shard has lost data during a backup.
 
 mod baseline;
 mod cut;
 mod file;
+mod log;
 mod pending;
 mod restore;
 
@@ -21,7 +22,7 @@ use self::file::Folder;
 pub use self::restore::{Order, Selection, restore, verify};
 use crate::config::Config;
 use crate::doctor::find_shards;
-use crate::ops::copier::Servers;
+use crate::ops::copier::{Method, Reading, Servers};
 use crate::ops::job::{self, Lasting, Retries, say};
 use crate::topology::{ServerKind, Topology, cluster_map};
 
@@ -30,11 +31,12 @@ use crate::topology::{ServerKind, Topology, cluster_map};
 ///
 /// # Errors
 /// The folder has a backup or cannot take one, a shard loses data, or the shards fail for long. The folder has no new backup then.
-pub fn backup(config: &Config, to: &Path, rate: Option<u64>, hold: Duration) -> Result<()> {
+pub fn backup(config: &Config, to: &Path, rate: Option<u64>, hold: Duration, reading: Reading) -> Result<()> {
     job::run(async {
         let (start, topology) = (Instant::now(), find_shards(config).await?);
         let (servers, folder) = (connect(config, &topology, NAME).await?, Folder::claim(to)?);
         let (mut baseline, retries, mut is_first) = (Baseline::take(servers).await, Retries::default(), true);
+        let method = Method::new(&config.upstream, reading);
         let outcome = loop {
             let reconnect = async |baseline: &Baseline| {
                 let mut servers = connect(config, &topology, NAME).await?;
@@ -44,11 +46,11 @@ pub fn backup(config: &Config, to: &Path, rate: Option<u64>, hold: Duration) -> 
                 if !std::mem::take(&mut is_first) {
                     baseline = Baseline::take(reconnect(&baseline).await?).await;
                 }
-                Backup::begin(reconnect(&baseline), &topology, &folder).await?.complete(rate, hold).await
+                Backup::begin(reconnect(&baseline), &method, &topology, &folder).await?.complete(rate, hold).await
             };
             match attempt.await {
                 Ok(summary) => break Ok(summary),
-                Err(error) => match retries.pause(error).await {
+                Err(error) => match retries.pause(method.judge(error)).await {
                     Ok(()) => topology.request_refresh(),
                     Err(error) => break Err(error),
                 },

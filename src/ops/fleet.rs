@@ -10,14 +10,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use redis::aio::MultiplexedConnection;
 
 use crate::config::{Config, Renewal};
 use crate::doctor::{Finding, writers_at};
 use crate::metrics::Metrics;
-use crate::ops::copier::{Server, Servers};
-use crate::resp::Proto;
+use crate::ops::copier::{HEARTBEAT, Server, Servers};
 use crate::topology::layout::{CLUSTER, Layout, Side};
 use crate::topology::{AskError, Register, ServerFacts, Tenure, Topology, connect_primary, introduce, renew_login, set_name};
 use crate::txn::{Engine, TxnIds, gate};
@@ -30,17 +29,21 @@ pub(crate) struct Fleet {
     pub(crate) engine: Rc<Engine>,
     upstreams: Rc<Upstreams>,
     /// One connection to each shard. A reshard makes none again within an attempt: another server may lack what that relies on.
-    controls: RefCell<HashMap<String, (MultiplexedConnection, Option<Tenure>)>>,
+    controls: Rc<Controls>,
     /// How they are authenticated. The caller that sends AUTH takes the entry out meanwhile.
     renewals: RefCell<HashMap<String, Renewal>>,
 }
 
+type Controls = RefCell<HashMap<String, (MultiplexedConnection, Option<Tenure>)>>;
+
 impl Fleet {
-    /// Its task ends with the runtime.
+    /// Its tasks end with the runtime.
     pub(crate) fn new(config: &'static Config, topology: Topology) -> Result<Self> {
         let register = Arc::clone(topology.register().context("the shards are not static")?);
         let (engine, upstreams) = engine(config, &topology);
-        Ok(Self { config, topology, register, engine, upstreams, controls: RefCell::default(), renewals: RefCell::default() })
+        let controls = Rc::default();
+        tokio::task::spawn_local(keep_alive(Rc::clone(&controls)));
+        Ok(Self { config, topology, register, engine, upstreams, controls, renewals: RefCell::default() })
     }
 
     pub(crate) fn layout(&self) -> Arc<Layout> {
@@ -89,8 +92,8 @@ impl Fleet {
         self.upstreams.apply(self.topology.current());
         let (id, node) =
             self.upstreams.map().shard_named(shard).and_then(|id| Some((id, self.upstreams.primary(id)?))).context("a shard is gone")?;
-        let leased = node.lease_to_watch(0, Proto::Resp3, self.config.upstream.connect_timeout).await;
-        Server::new(id, shard.to_owned(), leased.with_context(|| format!("shard `{shard}`"))?).await
+        let server = Server::connect(id, shard.to_owned(), node, self.config.upstream.connect_timeout).await?;
+        server.with_context(|| format!("cannot connect to the shard `{shard}`"))
     }
 
     /// Connections under `name` for the keys and values of `side`. No fence stops them.
@@ -176,6 +179,15 @@ impl Fleet {
         let (map, silent) = (self.topology.current(), self.topology.silent());
         let live = map.shards().iter().filter(|shard| map.is_serving(&shard.address) || !silent.contains(&shard.address));
         live.map(|shard| shard.name.clone()).collect()
+    }
+}
+
+/// Keeps a server's `timeout` from closing one of `controls`.
+async fn keep_alive(controls: Rc<Controls>) {
+    loop {
+        let servers = Vec::from_iter(controls.borrow().values().map(|(server, _)| server.clone()));
+        let beats = servers.into_iter().map(async |mut server| redis::cmd("TIME").exec_async(&mut server).await);
+        let _ = tokio::join!(tokio::time::timeout(HEARTBEAT, join_all(beats)), tokio::time::sleep(HEARTBEAT));
     }
 }
 

@@ -32,9 +32,21 @@ pub(crate) fn new_attempt() -> u64 {
     getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)) >> 16 | 1
 }
 
-/// The failures in a row of a job that begins again by itself.
+/// Notes that the present attempt has copied so many more `keys`.
+pub(crate) fn note_progress(keys: usize) {
+    COPIED.set(COPIED.get() + keys);
+}
+
+thread_local! {
+    static COPIED: Cell<usize> = const { Cell::new(0) };
+}
+
+/// The failures of a job that begins again by itself. They count from the last attempt that has got clearly further than all before.
 #[derive(Default)]
-pub(crate) struct Retries(Cell<Option<Instant>>);
+pub(crate) struct Retries {
+    since: Cell<Option<Instant>>,
+    furthest: Cell<usize>,
+}
 
 impl Retries {
     /// Returns when the job may begin again after `error`.
@@ -42,19 +54,26 @@ impl Retries {
     /// # Errors
     /// `error`, if it is [`Lasting`] or the job has been failing for long.
     pub(crate) async fn pause(&self, error: Error) -> Result<()> {
-        let since = self.0.get().unwrap_or_else(Instant::now);
-        if error.is::<Lasting>() || since.elapsed() > PATIENCE {
-            return Err(error);
-        }
-        self.0.set(Some(since));
+        let Some(since) = self.admit(&error) else { return Err(error) };
         say(&format!("{error:#}; beginning again"));
         sleep((since.elapsed() / 4).clamp(Duration::from_millis(200), Duration::from_secs(5))).await;
         Ok(())
     }
 
+    /// Since when the job has been failing, if it may begin again after `error`.
+    pub(crate) fn admit(&self, error: &Error) -> Option<Instant> {
+        let copied = COPIED.take();
+        if self.since.get().is_none() || copied > self.furthest.get() + self.furthest.get() / 10 {
+            self.since.set(Some(Instant::now()));
+            self.furthest.set(copied);
+        }
+        self.since.get().filter(|since| !error.is::<Lasting>() && since.elapsed() <= PATIENCE)
+    }
+
     /// Notes that the job has got somewhere.
     pub(crate) fn reset(&self) {
-        self.0.set(None);
+        self.since.set(None);
+        COPIED.set(0);
     }
 }
 

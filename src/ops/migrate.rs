@@ -6,6 +6,7 @@
 mod checks;
 mod mirror;
 mod mover;
+mod standby;
 mod verify;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use tokio::time::sleep;
 pub use self::checks::{ACCEPTABLE, Target};
 use crate::config::{Config, StaticConfig};
 use crate::doctor::find_shards;
+use crate::ops::copier::Reading;
 use crate::ops::fleet::{Fleet, proxies};
 use crate::ops::job::{self, Lasting, Retries, say, unix_ms};
 use crate::topology::layout::{Layout, Migration, Phase};
@@ -51,6 +53,8 @@ pub struct Terms {
     pub hold_ms: u64,
     /// The checks that only warn; some of [`ACCEPTABLE`].
     pub accepted: Vec<String>,
+    /// How to read the side that serves.
+    pub reading: Reading,
 }
 
 impl Terms {

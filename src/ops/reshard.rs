@@ -12,12 +12,12 @@ mod step;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::config::{Config, StaticConfig, StaticShard, TopologyConfig};
 use crate::doctor::Finding;
 use crate::ops::fleet::{Fleet, proxies};
-use crate::ops::job::{self, Lasting, PATIENCE, new_attempt, say};
+use crate::ops::job::{self, Lasting, Retries, new_attempt, say};
 use crate::topology::layout::{Change, Head, KEY, Layout};
 use crate::topology::{Topology, connect_shard};
 
@@ -129,7 +129,7 @@ async fn admit(fleet: &Fleet, shard: &StaticShard, runs: &mut Vec<String>) -> Re
 
 /// Carries out one step after the other, and begins a step again after a failure.
 async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace) -> Result<()> {
-    let (mut failing_since, mut next) = (None, mover);
+    let (retries, mut has_failed, mut next) = (Retries::default(), false, mover);
     loop {
         let layout = fleet.layout();
         // A change whose reply was lost may have been made.
@@ -140,7 +140,7 @@ async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace) -> Result<()> {
             return Ok(());
         }
         let attempt = async {
-            if failing_since.is_some() {
+            if has_failed {
                 // Requests of the failed attempt may still arrive.
                 next = if next == mover { new_attempt() } else { next };
                 fleet.reconnect();
@@ -148,11 +148,11 @@ async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace) -> Result<()> {
             }
             step::carry_out(fleet, next, pace.deletes_strays).await
         };
-        match attempt.await {
-            Ok(()) => failing_since = None,
-            Err(error) if error.is::<Lasting>() || failing_since.get_or_insert_with(Instant::now).elapsed() > PATIENCE => {
-                return Err(error);
-            }
+        let outcome = attempt.await;
+        has_failed = outcome.is_err();
+        match outcome {
+            Ok(()) => retries.reset(),
+            Err(error) if retries.admit(&error).is_none() => return Err(error),
             Err(error) => {
                 sleep(Duration::from_millis(500)).await;
                 if [mover, next].contains(&fleet.layout().mover()) {

@@ -2,7 +2,7 @@
 
 mod bank;
 mod files;
-mod instant;
+pub(crate) mod instant;
 mod limits;
 mod live;
 mod refusals;
@@ -15,11 +15,11 @@ use std::path::Path;
 use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, Operator, PATIENCE, Process, Reply, Shards, Way, Weft, eventually};
 
 /// The command before its folder. A machine that runs many tests needs a long pause.
-const BACKUP: &str = "backup --hold-ms 4000 --to";
+pub(crate) const BACKUP: &str = "backup --hold-ms 4000 --to";
 
 /// A weft before `target`, after the backup in `folder` is restored there.
 #[track_caller]
-fn restored(folder: &str, target: &Shards) -> Weft {
+pub(crate) fn restored(folder: &str, target: &Shards) -> Weft {
     let printed = Operator::of(target).must_run(&format!("restore --from {folder}"));
     assert!(!printed.contains("warning"), "{printed}");
     Weft::start(target)

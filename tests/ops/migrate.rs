@@ -8,14 +8,15 @@ mod interrupted;
 mod restarts;
 
 use crate::ops::backup::values;
+use crate::ops::copier::WAYS;
 use crate::ops::reshard::{FILLED, fill, must_be_filled, scan_on, while_counting};
 use crate::server::admin::Administered;
 use crate::support::{Flavor, Mode, Operator, PATIENCE, Process, Reply, Shards, Weft, eventually};
 
 /// A machine that runs many tests needs a long hold.
-const SWITCH: &str = "migrate --switch --hold-ms 5000";
-const BACK: &str = "migrate --back --hold-ms 5000";
-const FOLLOWS: &str = "following the changes";
+pub(crate) const SWITCH: &str = "migrate --switch --hold-ms 5000";
+pub(crate) const BACK: &str = "migrate --back --hold-ms 5000";
+pub(crate) const FOLLOWS: &str = "following the changes";
 
 /// The command that begins a migration to `target`.
 pub(crate) fn to(target: &Shards) -> String {
@@ -49,13 +50,15 @@ fn directly(shards: &Shards, command: &str) -> Reply {
 
 #[test]
 fn keys_go_there_back_and_there_again_and_no_client_notices() {
-    for (flavor, count, mode) in [(Flavor::Redis, 1, Mode::Cluster), (Flavor::Redis8, 2, Mode::Static)] {
+    for (flavor, count, mode, way) in
+        WAYS.into_iter().flat_map(|way| [(Flavor::Redis, 1, Mode::Cluster, way), (Flavor::Redis8, 2, Mode::Static, way)])
+    {
         let (mut source, target) = (Shards::fixed(flavor, count), Shards::start(mode, Flavor::Valkey, 3));
         let (operator, wefts) = (Operator::of(&source), [0, 1].map(|_| Weft::start(&source)));
         fill(&mut wefts[0].client());
         let (before, mut printed) = (values::fill(&mut wefts[0].client(), flavor == Flavor::Redis8), String::new());
         while_counting(&wefts.each_ref(), || {
-            let mut mover = operator.until(&to(&target), FOLLOWS);
+            let mut mover = operator.until(&format!("{} {way}", to(&target)), FOLLOWS);
             for (order, side) in [(SWITCH, "target"), (BACK, "source"), (SWITCH, "target")] {
                 let told = operator.must_run(&format!("{order} --verify"));
                 assert!(told.contains("No key differs") && told.contains(&format!("Clients work at the {side}")), "{told}");

@@ -185,7 +185,18 @@ impl Server {
 
 fn spawn(flavor: Flavor, options: &[String], environment: &[(String, String)], port: u16, folder: &Path) -> Process {
     let mut command = Command::new(flavor.program());
-    command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
+    command.args([
+        "--port",
+        &port.to_string(),
+        "--bind",
+        "127.0.0.1",
+        "--save",
+        "",
+        "--appendonly",
+        "no",
+        "--repl-diskless-sync-delay",
+        "0",
+    ]);
     command.args(["--enable-debug-command", "yes"]).arg("--dir").arg(folder).args(options);
     command.envs(environment.iter().cloned());
     Process::start(&format!("{flavor:?} on port {port}"), command, folder.join("log"))

@@ -107,7 +107,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__backup)
-            opts="-h --config --to --verify --rate --hold-ms --help"
+            opts="-h --config --to --verify --rate --hold-ms --read --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -131,6 +131,10 @@ _weft() {
                     ;;
                 --hold-ms)
                     COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --read)
+                    COMPREPLY=($(compgen -W "auto stream replicas scan" -- "${cur}"))
                     return 0
                     ;;
                 *)
@@ -381,7 +385,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__migrate)
-            opts="-h --config --to --resume --verify --switch --back --finish --cancel --status --rate --hold-ms --accept --help"
+            opts="-h --config --to --resume --verify --switch --back --finish --cancel --status --rate --hold-ms --accept --read --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -405,6 +409,10 @@ _weft() {
                     ;;
                 --accept)
                     COMPREPLY=($(compgen -W "affinity databases deletions room strays writers" -- "${cur}"))
+                    return 0
+                    ;;
+                --read)
+                    COMPREPLY=($(compgen -W "auto stream replicas scan" -- "${cur}"))
                     return 0
                     ;;
                 *)
@@ -453,7 +461,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__restore)
-            opts="-h --config --from --rate --help"
+            opts="-h --config --from --match --db --live --rate --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -464,6 +472,14 @@ _weft() {
                     return 0
                     ;;
                 --from)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --match)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --db)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

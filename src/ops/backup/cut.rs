@@ -9,7 +9,6 @@
 //! | a shard has another server, or the layout has switched | the attempt fails |
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -18,15 +17,15 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::file::{Folder, Record, Writer};
+use super::file::{Folder, Record};
+use super::log::{Log, gate_of};
 use super::pending;
-use crate::ops::copier::{Code, Copier, Entry, Server, Servers, Sink, clients_keys};
+use crate::ops::copier::{Code, Copier, Method, Server, Servers, busiest, clients_keys};
 use crate::ops::job::{Lasting, Progress, say, unix_ms};
 use crate::route::is_internal;
 use crate::slot::Slot;
 use crate::topology::layout::{KEY, Layout, key_in};
 use crate::topology::{Mode, Topology};
-use crate::txn::{Participant, internal_keys};
 
 /// Why a cut does not count. The keys that it has copied stay good for the next one.
 #[derive(Debug, thiserror::Error)]
@@ -45,30 +44,18 @@ pub(super) struct Backup<'a> {
     stray: Rc<RefCell<Option<Vec<u8>>>>,
 }
 
-/// Takes the copies. A cluster has too many gates to read all during the pause, so the copier follows them like clients' keys.
-struct Log<'a> {
-    file: Writer<'a>,
-    gated: BTreeSet<Participant>,
-}
-
-impl Sink for Log<'_> {
-    async fn put(&mut self, db: u32, entries: Vec<Entry>) -> Result<()> {
-        for entry in entries {
-            match gate_of(db, &entry.key) {
-                Some(participant) if entry.dump.is_empty() => _ = self.gated.remove(&participant),
-                Some(participant) => _ = self.gated.insert(participant),
-                None => self.file.write(Record::Key(db, entry))?,
-            }
-        }
-        Ok(())
-    }
-}
-
 impl<'a> Backup<'a> {
     /// An attempt at the servers that `connect` leads to.
-    pub(super) async fn begin(connect: impl Future<Output = Result<Servers>>, topology: &'a Topology, folder: &'a Folder) -> Result<Self> {
+    pub(super) async fn begin(
+        connect: impl Future<Output = Result<Servers>>,
+        method: &Method<'_>,
+        topology: &'a Topology,
+        folder: &'a Folder,
+    ) -> Result<Self> {
         let switches = topology.register().map(|register| register.layout().switches);
         let (mut source, stray) = (connect.await?, Rc::<RefCell<Option<Vec<u8>>>>::default());
+        await_moves(&mut source).await?;
+        source.ask_owners().await?;
         // A server that withholds the pause says so before the long part.
         source.each(async |_, server| server.call(&["CLIENT", "PAUSE", "0", "WRITE"]).await).await?;
         let found = Rc::clone(&stray);
@@ -79,14 +66,15 @@ impl<'a> Backup<'a> {
             }
             is_wanted || map.mode() == Mode::Cluster && gate_of(0, key).is_some()
         });
-        let log = Log { file: folder.writer()?, gated: BTreeSet::new() };
-        Ok(Self { topology, switches, copier: Copier::new(source).await?, log, code: Code::default(), stray })
+        let mut code = Code::default();
+        code.read(&mut source).await?;
+        let log = Log::new(folder.writer()?, &source);
+        Ok(Self { topology, switches, copier: Copier::new(source, method).await?, log, code, stray })
     }
 
     /// Makes the file whole. Returns what to tell of it. After a failure of the shards, the folder keeps what was read.
     pub(super) async fn complete(mut self, rate: Option<u64>, hold: Duration) -> Result<String> {
         let read = async {
-            self.code.read(&mut self.copier.source).await?;
             let progress = Progress::new("keys read", self.copier.source.sum(Server::size), rate);
             anyhow::Ok((self.copier.copy_all(&mut self.log, &progress).await?, self.find_cut(hold).await?))
         };
@@ -108,6 +96,7 @@ impl<'a> Backup<'a> {
             ));
         }
         let bytes = file.finish(self.copier.source.all[0].number("server_time_usec") / 1000)?;
+        say(&busiest());
         Ok(format!("about {keys} keys in {bytes} bytes; writes were held for {} ms", held.as_millis()))
     }
 
@@ -116,7 +105,11 @@ impl<'a> Backup<'a> {
         let (mut longest, mut tries) = (Duration::ZERO, 0);
         loop {
             self.code.read(&mut self.copier.source).await?;
-            self.copier.catch_up(&mut self.log).await?;
+            await_moves(&mut self.copier.source).await?;
+            self.copier.catch_up(&mut self.log, hold).await?.map_or(Ok(()), Err)?;
+            if has_moves(&mut self.copier.source).await? {
+                continue;
+            }
             let (owners, start) = (self.copier.source.ask_owners().await?, Instant::now());
             let cut = self.cut(hold, &owners).await;
             let resumed = self.copier.source.each(async |_, server| server.call(&["CLIENT", "UNPAUSE"]).await).await;
@@ -139,13 +132,13 @@ impl<'a> Backup<'a> {
     async fn cut(&mut self, hold: Duration, owners: &[usize]) -> Result<Vec<Record>> {
         let (start, unpauses) = (Instant::now(), self.unpauses());
         self.pause(hold).await?;
-        ensure!(self.copier.finish(&mut self.log).await?, Dropped("a stream has got its first group"));
+        ensure!(self.copier.finish(&mut self.log).await?, Dropped("some keys have to be read again"));
         let source = &mut self.copier.source;
         self.code.read(source).await?;
         let pending = pending::read(source, &self.log.gated, &self.code, unix_ms()).await?;
         ensure!(source.ask_owners().await? == owners, Dropped("a slot has moved"));
         self.ensure_serving().await?;
-        let is_exact = self.copier.is_exact().await? && self.unpauses() == unpauses;
+        let is_exact = self.copier.is_exact(&mut self.log).await? && self.unpauses() == unpauses;
         // A server counts whole milliseconds.
         ensure!(start.elapsed() + Duration::from_millis(2) < hold, Dropped("the pause ran out; a higher --hold-ms allows more"));
         ensure!(is_exact, Dropped("a key has changed, or another client has ended the pause"));
@@ -190,10 +183,24 @@ impl<'a> Backup<'a> {
     }
 }
 
-/// The slot whose gate `key` is.
-fn gate_of(db: u32, key: &[u8]) -> Option<Participant> {
-    let participant = (key.ends_with(b"}g") && is_internal(key)).then(|| Participant::Slot(Slot::of(key), db));
-    participant.filter(|participant| internal_keys::gate(participant) == key)
+/// Returns when Redis moves no slots in one piece. A pause would cancel that.
+async fn await_moves(source: &mut Servers) -> Result<()> {
+    if has_moves(source).await? {
+        say("waiting for the end of a move of slots, which a pause would cancel");
+        while has_moves(source).await? {
+            source.listen().await?;
+            sleep(BREATH).await;
+        }
+    }
+    Ok(())
+}
+
+async fn has_moves(source: &mut Servers) -> Result<bool> {
+    if source.map.mode() == Mode::Static {
+        return Ok(false);
+    }
+    let views = source.each(async |_, server| Ok(server.text(&["CLUSTER", "INFO"]).await.unwrap_or_default())).await?;
+    Ok(views.concat().lines().filter_map(|line| line.strip_prefix("cluster_slot_migration_active_tasks:")).any(|count| count != "0"))
 }
 
 const CUTS_TRIED: u32 = 30;

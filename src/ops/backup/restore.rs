@@ -42,7 +42,7 @@ use crate::command;
 use crate::config::{ClusterConfig, Config, TopologyConfig, UpstreamConfig};
 use crate::doctor::find_shards;
 use crate::glob;
-use crate::ops::copier::{Code, Entry, Servers};
+use crate::ops::copier::{Code, Entry, Servers, busiest};
 use crate::ops::fleet::proxies;
 use crate::ops::job::{self, Lasting, Progress, new_attempt, say};
 use crate::resp::Value;
@@ -99,6 +99,7 @@ pub fn restore(config: &Config, order: &Order) -> Result<()> {
         let counts = if order.is_live { restore.replace(&mut target).await? } else { restore.fill(&mut target, layout).await? };
         say(&format!("{from} is restored, after {:.1} s", start.elapsed().as_secs_f64()));
         say(&counts.to_string());
+        say(&busiest());
         Ok(())
     })
 }

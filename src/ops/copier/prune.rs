@@ -26,10 +26,20 @@ impl Servers {
     pub(crate) async fn prune(
         &mut self,
         progress: &Progress,
+        choose: impl AsyncFnMut(&Self, usize, u32, Vec<Bytes>) -> Result<Vec<Bytes>>,
+    ) -> Result<()> {
+        self.prune_within(None, progress, choose).await
+    }
+
+    /// The same in `only` one database, if that is given.
+    pub(crate) async fn prune_within(
+        &mut self,
+        only: Option<u32>,
+        progress: &Progress,
         mut choose: impl AsyncFnMut(&Self, usize, u32, Vec<Bytes>) -> Result<Vec<Bytes>>,
     ) -> Result<()> {
         for at in 0..self.all.len() {
-            let mut scan = Scan::new(&["SCAN"], &[], &mut self.all[at]).await?;
+            let mut scan = Scan::new(&["SCAN"], &[], &mut self.all[at]).await?.within(only);
             while let Some((db, keys)) = scan.next(&mut self.all[at], progress).await? {
                 progress.advance(keys.len(), keys.len()).await;
                 let chosen = choose(self, at, db, keys).await?;

@@ -24,6 +24,12 @@ impl<'a> Scan<'a> {
         Ok(Self { command, options, databases: server.sizes().map(|(db, _)| db).collect(), cursor: "0".into() })
     }
 
+    /// The same in `only` one database, if that is given.
+    pub(super) fn within(mut self, only: Option<u32>) -> Self {
+        self.databases.retain(|db| only.is_none_or(|only| only == *db));
+        self
+    }
+
     /// The next page, of the size that `progress` asks for, with its database.
     pub(crate) async fn next(&mut self, server: &mut Server, progress: &Progress) -> Result<Option<(u32, Vec<Bytes>)>> {
         let Some(&db) = self.databases.last() else { return Ok(None) };

@@ -1,39 +1,120 @@
 //! The copier's one connection to a primary, and what that has said about itself.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Error, Result, anyhow, ensure};
 use bytes::Bytes;
+use tokio::sync::Mutex;
+use tokio::task::{AbortHandle, spawn_local};
+use tokio::time::sleep;
 
+use super::busy;
+use super::read::LARGE_BYTES;
+use crate::node_addr::NodeAddr;
 use crate::ops::job::{Lasting, say};
-use crate::resp::{Request, Value};
-use crate::topology::{Report, ShardId};
-use crate::upstream::Leased;
+use crate::resp::{Proto, Request, Value};
+use crate::topology::{OutputLimit, Report, ShardId};
+use crate::upstream::{Leased, Node};
 
 /// A replica of this primary has not confirmed in time. The copies are as good as before.
 #[derive(Debug, thiserror::Error)]
 #[error("a replica of `{0}` is behind or gone")]
 pub(crate) struct Lagging(String);
 
-/// A primary. It is never connected to again, so all of its replies are from one run of one server.
+/// A primary. All of its replies are from one run of one server.
 pub(crate) struct Server {
     pub(crate) shard: ShardId,
     /// What an operator calls it.
     pub(crate) name: String,
-    conn: Leased,
+    node: Rc<Node>,
+    conn: Conn,
     db: u32,
     /// Its INFO at the last look.
     info: String,
+    /// Whether it closes connections whose buffers hold a large value.
+    pub(super) is_tight: bool,
+    pub(super) role: Role,
+    /// Whether it has told of a flush that nobody has dealt with.
+    pub(super) is_flushed: bool,
+}
+
+/// How changes at a server are noticed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// They are not, but a flush is an error.
+    Plain,
+    /// It names the keys that change, and a flush is an error.
+    Guarded,
+    /// It names the keys that change, and tells of flushes.
+    Tracked,
+    /// By its replication stream. The connection carries neither copies nor news then, so a lost one is made again.
+    Followed,
+}
+
+/// A connection that is never idle for as long as a server's `timeout`.
+struct Conn {
+    leased: Rc<Mutex<Leased>>,
+    pushes: Vec<Bytes>,
+    heartbeat: AbortHandle,
+}
+
+impl Conn {
+    async fn open(node: &Rc<Node>, wait: Duration) -> Result<Self> {
+        let mut leased = node.lease_to_watch(0, Proto::Resp3, wait).await?;
+        leased.poison();
+        leased.take_pushes();
+        // A server may lack or withhold it.
+        leased.write(&[Request::new(&["CLIENT", "NO-TOUCH", "ON"])]).await?;
+        let leased = Rc::new(Mutex::new(leased));
+        let beating = Rc::clone(&leased);
+        let heartbeat = spawn_local(async move {
+            loop {
+                sleep(HEARTBEAT).await;
+                // The next call finds out if this one has failed.
+                let _ = beating.lock().await.write(&[Request::new(&["TIME"])]).await;
+            }
+        });
+        Ok(Self { leased, pushes: Vec::new(), heartbeat: heartbeat.abort_handle() })
+    }
+
+    async fn exchange(&mut self, requests: &[Request]) -> Option<Vec<Bytes>> {
+        let (mut leased, start) = (self.leased.lock().await, Instant::now());
+        let replies = leased.write(requests).await.ok()?;
+        if requests.first().is_some_and(|request| request.arg(0) != b"WAIT") {
+            busy::note(start.elapsed());
+        }
+        self.pushes.extend(leased.take_pushes());
+        Some(replies)
+    }
+}
+
+impl Drop for Conn {
+    fn drop(&mut self) {
+        self.heartbeat.abort();
+    }
 }
 
 impl Server {
-    /// The server of `conn`, which speaks RESP3.
-    pub(crate) async fn new(shard: ShardId, name: String, mut conn: Leased) -> Result<Self> {
-        conn.poison();
-        conn.take_pushes();
-        let mut this = Self { shard, name, conn, db: 0, info: String::new() };
-        this.look().await.map(|()| this)
+    /// Connects to `node`, within `wait`. `None` if that fails.
+    pub(crate) async fn connect(shard: ShardId, name: String, node: Rc<Node>, wait: Duration) -> Result<Option<Self>> {
+        let Ok(conn) = Conn::open(&node, wait).await else { return Ok(None) };
+        let mut this = Self { shard, name, node, conn, db: 0, info: String::new(), role: Role::Plain, is_flushed: false, is_tight: false };
+        let limits = this.call(&OutputLimit::QUESTION).await.unwrap_or(Value::Null);
+        let words = limits.pairs().unwrap_or_default().into_iter().flat_map(|(name, value)| [name, value]).filter_map(Value::text);
+        this.is_tight = OutputLimit::read(&Vec::from_iter(words.map(|word| String::from_utf8_lossy(word)))) == OutputLimit::Tight;
+        this.look().await.map(|()| Some(this))
+    }
+
+    /// Goes on in `role`.
+    pub(super) async fn assume(&mut self, role: Role) -> Result<()> {
+        let tracks = |role| matches!(role, Role::Guarded | Role::Tracked);
+        match (tracks(std::mem::replace(&mut self.role, role)), tracks(role)) {
+            (false, true) => self.call(&["CLIENT", "TRACKING", "ON", "BCAST", "NOLOOP"]).await.map(drop),
+            (true, false) => self.call(&["CLIENT", "TRACKING", "OFF"]).await.map(|_| self.conn.pushes.clear()),
+            _ => Ok(()),
+        }
     }
 
     /// Goes on in database `db`. This waits for the reply, because writes behind a refused SELECT would go to another one.
@@ -58,8 +139,26 @@ impl Server {
 
     /// The replies to `requests`, errors too.
     pub(super) async fn exchange(&mut self, requests: &[Request]) -> Result<Vec<Value>> {
-        let replies = self.conn.write(requests).await.map_err(|_| anyhow!("the connection to `{}` is lost", self.name))?;
+        let mut replies = self.conn.exchange(requests).await;
+        if replies.is_none() && self.role == Role::Followed && self.reconnect().await.is_some() {
+            replies = self.conn.exchange(requests).await;
+        }
+        let replies = replies.with_context(|| format!("the connection to `{}` is lost", self.name))?;
         Ok(replies.iter().map(Value::parse).collect::<Result<_, _>>()?)
+    }
+
+    /// Replaces the connection, if the same run of the server answers soon.
+    async fn reconnect(&mut self) -> Option<()> {
+        let start = Instant::now();
+        let mut conn = loop {
+            match Conn::open(&self.node, OUTAGE_MAX.checked_sub(start.elapsed())?).await {
+                Ok(conn) => break conn,
+                Err(_) => sleep(Duration::from_millis(50)).await,
+            }
+        };
+        let replies = conn.exchange(&[Request::new(&["SELECT", &self.db.to_string()]), Request::new(&["INFO", "server"])]).await?;
+        let run = format!("\nrun_id:{}\r", self.field("run_id"));
+        (replies[0].starts_with(b"+") && memchr::memmem::find(&replies[1], run.as_bytes()).is_some()).then(|| self.conn = conn)
     }
 
     /// What it means that the server has answered `error`.
@@ -71,10 +170,12 @@ impl Server {
     /// The keys that it has reported as changed since the last call, as far as the replies so far have brought them.
     pub(super) fn take_changes(&mut self) -> Result<Vec<Bytes>> {
         let mut changed = Vec::new();
-        for push in self.conn.take_pushes() {
+        for push in std::mem::take(&mut self.conn.pushes) {
             let Value::Push(parts) = Value::parse(&push)? else { continue };
-            let keys = parts.get(1).and_then(Value::items).with_context(|| format!("a database of `{}` was flushed", self.name))?;
-            changed.extend(keys.iter().filter_map(Value::text).cloned());
+            let keys = parts.get(1).and_then(Value::items);
+            ensure!(keys.is_some() || self.role == Role::Tracked, "a database of `{}` was flushed", self.name);
+            self.is_flushed |= keys.is_none();
+            changed.extend(keys.unwrap_or_default().iter().filter_map(Value::text).cloned());
         }
         Ok(changed)
     }
@@ -92,7 +193,10 @@ impl Server {
         );
         let before = std::mem::replace(&mut self.info, now);
         ensure!(self.field("role") != "slave", "`{}` is a replica now", self.name);
-        let [then, now] = [&before, &self.info].map(|info| BTreeSet::from_iter(statistics(info, &EMPTYING)));
+        // It waits for its replicas then, and a reader of its stream never catches up.
+        ensure!(self.field("shutdown_in_milliseconds").is_empty(), "`{}` shuts down", self.name);
+        let unnoticed = &EMPTYING[usize::from(matches!(self.role, Role::Tracked | Role::Followed))..];
+        let [then, now] = [&before, &self.info].map(|info| BTreeSet::from_iter(statistics(info, unnoticed)));
         ensure!(before.is_empty() || then == now, "the databases of `{}` were flushed or swapped", self.name);
         Ok(())
     }
@@ -123,6 +227,21 @@ impl Server {
     /// How many keys it has.
     pub(crate) fn size(&self) -> u64 {
         self.sizes().map(|(_, count)| count).fold(0, u64::saturating_add)
+    }
+
+    /// A longer DUMP has to come as several commands.
+    pub(crate) fn dump_bytes_max(&self) -> usize {
+        if self.is_tight { LARGE_BYTES as usize } else { usize::MAX }
+    }
+
+    /// Whether a field of any hash expires.
+    pub(super) fn has_expiring_fields(&self) -> bool {
+        ["subexpiry=", "volatile_items="].iter().any(|name| self.info.split(name).skip(1).any(|count| !count.starts_with('0')))
+    }
+
+    /// The replica that has most of its writes.
+    pub(super) fn replica(&self) -> Option<NodeAddr> {
+        Report::read(&self.info, Instant::now())?.foremost().cloned()
     }
 
     /// The names of its modules. Valkey's engine for scripts has no values.
@@ -156,7 +275,7 @@ impl Server {
     async fn await_snapshot(&mut self, meanwhile: &mut impl AsyncFnMut() -> Result<()>) -> Result<()> {
         while self.look().await.map(|()| self.number("rdb_bgsave_in_progress") > 0)? {
             meanwhile().await?;
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            sleep(Duration::from_millis(50)).await;
         }
         Ok(())
     }
@@ -172,8 +291,8 @@ impl Server {
         let written = self.replication().await?;
         let confirmed = self.call(&["WAIT", &replicas.to_string(), &LAG_MAX.as_millis().to_string()]).await?.integer();
         ensure!(confirmed >= Some(replicas as i64), Lagging(self.name.clone()));
-        // It also counts the tools that read the stream.
-        while written.readers() > 0 && self.replication().await?.having(written.offset) < replicas {
+        // It also counts the tools that read the stream, and a new connection has written nothing.
+        while (written.readers() > 0 || self.role == Role::Followed) && self.replication().await?.having(written.offset) < replicas {
             ensure!(written.asked.elapsed() < LAG_MAX, Lagging(self.name.clone()));
             // Only a WAIT that blocks asks the replicas to acknowledge at once.
             self.call(&["WAIT", &i32::MAX.to_string(), "1"]).await?;
@@ -192,14 +311,20 @@ fn statistics<'a>(info: &'a str, commands: &[&str]) -> impl Iterator<Item = &'a 
     info.lines().filter(|line| line.strip_prefix("cmdstat_").is_some_and(|rest| commands.iter().any(|name| rest.starts_with(name))))
 }
 
-/// Commands that change whole databases. Resetting the counts may hide one.
-const EMPTYING: [&str; 3] = ["flush", "swapdb", "config|resetstat"];
+/// Commands that change whole databases or slots; a copier can follow the first. Resetting the counts may hide one.
+const EMPTYING: [&str; 5] = ["flush", "swapdb", "sflush", "cluster|flushslot", "config|resetstat"];
 
 /// Errors that an operator has to remedy.
 const LASTING: [&str; 3] = ["ERR", "OOM", "NOPERM"];
+
+/// For how long a lost connection is tried again before the attempt fails.
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(5);
+
+/// The least `timeout` of a server is a second.
+pub(crate) const HEARTBEAT: Duration = Duration::from_millis(500);
 
 /// How long a replica may take to confirm.
 const LAG_MAX: Duration = Duration::from_secs(2);
 
 /// A write for WAIT to wait for.
-const TRACE: &str = "#!lua flags=allow-oom\nredis.call('SET', KEYS[1], '') redis.call('DEL', KEYS[1])";
+pub(super) const TRACE: &str = "#!lua flags=allow-oom\nredis.call('SET', KEYS[1], '') redis.call('DEL', KEYS[1])";

@@ -4,16 +4,18 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use futures::future::join_all;
 
+use super::read::Effort;
+use super::server::{Role, TRACE};
 use super::{Entry, Lagging, Server, Sink, is_refusal_of_dump};
 use crate::config::UpstreamConfig;
 use crate::dump::Format;
 use crate::metrics::Metrics;
 use crate::ops::job::{Lasting, PATIENCE, say};
-use crate::resp::{Proto, Request, Value};
+use crate::resp::{Request, Value};
 use crate::route::is_internal;
 use crate::slot::{SLOT_COUNT, Slot};
 use crate::topology::layout::key_text;
@@ -39,10 +41,28 @@ pub(crate) struct Servers {
     pub(crate) databases: BTreeSet<u32>,
     /// How many databases they have, if the other side may have more.
     pub(crate) database_count: Option<u16>,
+    pub(super) effort: Effort,
     /// The server that had each slot of a cluster when they were asked. Empty for static shards.
     owners: Vec<usize>,
     /// DUMPs of these formats are too new for one of the servers.
     refused: HashSet<Format>,
+}
+
+/// Which server had each key at one moment.
+pub(crate) struct Homes {
+    map: SlotMap,
+    shards: Vec<ShardId>,
+    /// As in [`Servers`].
+    pub(super) owners: Vec<usize>,
+}
+
+impl Homes {
+    pub(crate) fn of(&self, key: &[u8]) -> Option<usize> {
+        match self.map.mode() {
+            Mode::Cluster => self.owners.get(Slot::of(key).index()).copied(),
+            Mode::Static => self.map.locate(key).and_then(|(_, owner)| self.shards.iter().position(|shard| *shard == owner)),
+        }
+    }
 }
 
 /// Requests about one key, and the server that probably has it. They can be sent again from the first one on.
@@ -56,10 +76,9 @@ impl Servers {
         let mut all = Vec::new();
         for ((id, shard), node) in map.ids().zip(map.shards()).zip(upstreams.primaries()) {
             let name = if map.mode() == Mode::Cluster { shard.address.to_string() } else { shard.name.clone() };
-            match node.lease_to_watch(0, Proto::Resp3, upstream.connect_timeout).await {
-                Ok(conn) => all.push(Server::new(id, name, conn).await?),
-                Err(_) if map.is_serving(&shard.address) => bail!("cannot connect to {}", shard.address),
-                Err(_) => {}
+            match Server::connect(id, name, node, upstream.connect_timeout).await? {
+                None if map.is_serving(&shard.address) => bail!("cannot connect to {}", shard.address),
+                server => all.extend(server),
             }
         }
         let mut this = Self::new(map, all, Box::new(clients_keys));
@@ -69,14 +88,32 @@ impl Servers {
     /// Some servers of `map`.
     pub(crate) fn new(map: SlotMap, all: Vec<Server>, wanted: Wanted) -> Self {
         let databases = all.iter().flat_map(Server::sizes).map(|(db, _)| db).collect();
-        Self { all, map, wanted, changed: HashSet::new(), databases, database_count: None, owners: Vec::new(), refused: HashSet::new() }
+        Self {
+            all,
+            map,
+            wanted,
+            changed: HashSet::new(),
+            databases,
+            database_count: None,
+            effort: Effort::default(),
+            owners: Vec::new(),
+            refused: HashSet::new(),
+        }
     }
 
     pub(crate) fn wants(&self, at: usize, key: &[u8]) -> bool {
         (self.wanted)(&self.map, self.all[at].shard, key)
     }
 
-    fn lacks(&self, db: u32) -> bool {
+    pub(crate) fn homes(&self) -> Homes {
+        Homes { map: self.map.clone(), shards: self.all.iter().map(|server| server.shard).collect(), owners: self.owners.clone() }
+    }
+
+    pub(super) fn is_flushed(&self) -> bool {
+        self.all.iter().any(|server| server.is_flushed)
+    }
+
+    pub(crate) fn lacks(&self, db: u32) -> bool {
         self.database_count.is_some_and(|count| db >= count.into())
     }
 
@@ -114,7 +151,11 @@ impl Servers {
 
     /// Has the servers report the keys that others change from now on.
     pub(crate) async fn track(&mut self) -> Result<()> {
-        self.each(async |_, server| server.call(&["CLIENT", "TRACKING", "ON", "BCAST", "NOLOOP"]).await).await?;
+        self.assume(Role::Guarded).await
+    }
+
+    pub(super) async fn assume(&mut self, role: Role) -> Result<()> {
+        self.each(async |_, server| server.assume(role).await).await?;
         self.look().await
     }
 
@@ -140,7 +181,7 @@ impl Servers {
         self.look().await
     }
 
-    fn note_changes(&mut self) -> Result<()> {
+    pub(super) fn note_changes(&mut self) -> Result<()> {
         for server in &mut self.all {
             let wanted = server.take_changes()?.into_iter().filter(|key| (self.wanted)(&self.map, server.shard, key));
             self.changed.extend(wanted.map(|key| Bytes::copy_from_slice(&key)));
@@ -187,42 +228,13 @@ impl Servers {
         self.each(async |_, server| server.save(async || Ok(())).await).await.map(drop)
     }
 
-    /// Takes some of `keys` off, and reads them in database `db`: about a megabyte from each server, or one larger value.
-    pub(crate) async fn read(&mut self, db: u32, keys: &mut Vec<Bytes>) -> Result<Vec<Entry>> {
-        if self.lacks(db) {
-            return Ok(keys.drain(..).map(Entry::absent).collect());
-        }
-        let mut batches = vec![Vec::new(); self.all.len()];
-        while let Some(key) = keys.pop() {
-            let batch = &mut batches[self.owner(&key)?];
-            batch.push(key);
-            if batch.len() == BATCH {
-                break;
-            }
-        }
-        let read = async |at: usize, server: &mut Server| {
-            if batches[at].is_empty() {
-                return Ok(Value::Null);
-            }
-            server.select(db).await?;
-            server.call(&[&["EVAL".into(), include_str!("read.lua").into(), "0".into()], &batches[at][..]].concat()).await
-        };
-        let (mut entries, mut elsewhere) = (Vec::new(), Vec::new());
-        for (reply, batch) in self.each(read).await?.iter().zip(batches) {
-            let mut found = reply.items().unwrap_or_default().chunks(3);
-            ensure!(batch.is_empty() || found.len() > 0, "DUMP has an unknown reply");
-            for key in batch {
-                match found.next().map(|replies| Entry::of(&key, replies)) {
-                    Some(Some(entry)) => entries.push(entry),
-                    Some(None) => elsewhere.push(key),
-                    None => keys.push(key),
-                }
-            }
-        }
-        for (key, replies) in elsewhere.iter().zip(self.ask_about(db, &elsewhere, &["TYPE", "PEXPIRETIME", "DUMP"]).await?) {
-            entries.push(Entry::of(key, &replies).context("DUMP has an unknown reply")?);
-        }
-        Ok(entries)
+    /// Has each server pass a write in database 0 on to its replicas.
+    pub(super) async fn trace(&mut self) -> Result<()> {
+        let trace = |at| vec![Request::new(&[b"EVAL", TRACE.as_bytes(), b"1", &internal_keys::replication_probe(&at)])];
+        let errands = self.participants(0).into_iter().map(|(server, at)| (server, trace(at))).collect();
+        let answers = self.send(0, errands).await?;
+        let has_written = |at| answers.iter().any(|(other, replies)| *other == at && replies.iter().all(|reply| reply.error().is_none()));
+        (0..self.all.len()).find(|at| !has_written(*at)).map_or(Ok(()), |at| bail!("`{}` takes no write", self.all[at].name))
     }
 
     /// Those of `keys` that database `db` lacks.
@@ -247,6 +259,19 @@ impl Servers {
         Ok(self.ask(db, vec![errand]).await?.remove(0).remove(0))
     }
 
+    /// The replies of each server to its pipeline, errors and redirects too.
+    pub(crate) async fn exchange(&mut self, db: u32, pipelines: &[Vec<Request>]) -> Result<Vec<std::vec::IntoIter<Value>>> {
+        let exchange = async |at: usize, server: &mut Server| {
+            let mut replies = Vec::new();
+            for requests in pipelines[at].chunks(PIPELINE_MAX) {
+                server.select(db).await?;
+                replies.extend(server.exchange(requests).await?);
+            }
+            Ok(replies.into_iter())
+        };
+        self.each(exchange).await
+    }
+
     /// The replies to each of `errands`, unless one is an error.
     pub(crate) async fn ask(&mut self, db: u32, errands: Vec<Errand>) -> Result<Vec<Vec<Value>>> {
         let answers = self.send(db, errands).await?.into_iter();
@@ -265,15 +290,7 @@ impl Servers {
                 let asking = is_asking.then(|| Request::new(&["ASKING"]));
                 pipelines[*at].extend(errands[*index].1.iter().flat_map(|request| asking.iter().chain([request])).cloned());
             }
-            let exchange = async |at: usize, server: &mut Server| {
-                let mut replies = Vec::new();
-                for requests in pipelines[at].chunks(PIPELINE_MAX) {
-                    server.select(db).await?;
-                    replies.extend(server.exchange(requests).await?);
-                }
-                Ok(replies.into_iter())
-            };
-            let mut all = self.each(exchange).await?;
+            let mut all = self.exchange(db, &pipelines).await?;
             for (index, at, is_asking) in std::mem::take(&mut open) {
                 let replies = Vec::from_iter(errands[index].1.iter().filter_map(|_| all[at].nth(is_asking.into())));
                 match replies.iter().filter_map(Value::error).find_map(|error| redirect(error)) {
@@ -303,7 +320,8 @@ impl Sink for Servers {
             return present.map_or(Ok(()), |key| bail!(Lasting(format!("cannot copy {key}, which the cluster lacks"))));
         }
         let placed = entries.into_iter().map(|entry| Ok((self.owner(&entry.key)?, entry))).collect::<Result<_>>()?;
-        self.put_at(db, placed, &[]).await
+        let limits = Vec::from_iter(self.all.iter().map(Server::dump_bytes_max));
+        self.put_at(db, placed, &limits).await
     }
 }
 

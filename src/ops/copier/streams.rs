@@ -32,6 +32,12 @@ impl Streams {
         Self { known: BTreeMap::new(), others: 0, consumed, shaped }
     }
 
+    /// For a copy that others have made. It needs a search.
+    pub(super) fn unknown(source: &Servers) -> Self {
+        let this = Self::new(source);
+        Self { others: 1, shaped: this.shaped ^ (1 << 63), ..this }
+    }
+
     /// Notes that the copies are those of `source` at its last look.
     pub(super) fn count_at(&mut self, source: &Servers) {
         (self.consumed, self.shaped) = counts(source);
@@ -48,11 +54,6 @@ impl Streams {
             }
         }
         before.is_none_or(|(checksum, _)| checksum != entry.checksum())
-    }
-
-    /// The names of those with groups.
-    pub(super) fn grouped(&self) -> impl Iterator<Item = &Bytes> {
-        self.known.values().flatten().filter(|(_, (_, has_groups))| *has_groups).map(|(key, _)| key)
     }
 
     pub(super) fn are_current(&self, source: &Servers) -> bool {

@@ -19,8 +19,8 @@ pub(crate) trait Copies {
     /// What makes them.
     fn copier(&self) -> &Copier;
 
-    /// Makes them nearly exact, while clients work.
-    async fn catch_up(&mut self) -> Result<()>;
+    /// Makes them nearly exact, while clients work. Returns why the rest would take longer than `hold`, if it would.
+    async fn catch_up(&mut self, hold: Duration) -> Result<Option<Lasting>>;
 
     /// Makes them exact under the `fenced` layout. Returns how many keys move, or `None` if they have to catch up once more.
     async fn finish(&mut self, fenced: &Layout) -> Result<Option<u64>>;
@@ -46,7 +46,7 @@ pub(crate) async fn change_over(fleet: &Fleet, mover: u64, copies: &mut impl Cop
         let expected = proxies::attentive(fleet, &layout).await?;
         // Transactions of dead proxies take a lease to resolve. Clients should not wait for that.
         let _ = fleet.engine.keyspace.settle(None).await;
-        copies.catch_up().await.context(Spoilt)?;
+        copies.catch_up(layout.hold_max()).await.context(Spoilt)?.map_or(Ok(()), Err)?;
         let start = Instant::now();
         let error = match switch(fleet, &layout, &expected, copies).await {
             Ok(switched) => return Ok((switched, start.elapsed())),
@@ -81,7 +81,7 @@ async fn switch(fleet: &Fleet, layout: &Layout, expected: &Proxies, copies: &mut
         proxies::cut_off(fleet, &source, &drained).await?;
     }
     fleet.engine.keyspace.settle(None).await.context("a transaction is not finished")?;
-    let switched = fenced.switched(copies.finish(&fenced).await.context(Spoilt)?.context("a stream has got its first group")?);
+    let switched = fenced.switched(copies.finish(&fenced).await.context(Spoilt)?.context("some keys have to be read again")?);
     fleet.decide(&fenced, &switched).await?;
     // Proxies hold their clients until they have found new servers, which takes them as long as this process.
     let _ = timeout(layout.hold_max(), fleet.topology.subscribe().wait_for(|map| map.moves().hold.is_none())).await;

@@ -9,10 +9,10 @@ use super::{Terms, migration};
 use crate::config::{ClusterConfig, Config, StaticConfig, StaticShard, TopologyConfig};
 use crate::doctor::Severity::{Fatal, Warning};
 use crate::doctor::{self, Finding, find_shards};
-use crate::ops::copier::{Copier, Server, Servers, Trial};
+use crate::ops::copier::{Copier, Method, Server, Servers, Trial};
 use crate::ops::fleet::Fleet;
 use crate::ops::fleet::proxies::{self, Connection};
-use crate::ops::job::{Lasting, Progress, say};
+use crate::ops::job::{Lasting, Progress, Retries, say};
 use crate::route::is_internal;
 use crate::slot::Slot;
 use crate::topology::layout::{Cluster, KEY, Layout, Member, SEAL, Side, key_in};
@@ -104,11 +104,23 @@ async fn check(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Side> {
     findings.extend(offered(&fleet.register.file, &side, databases).into_iter().chain(notifications(&mut source, &mut target).await));
     judge(findings, terms)?;
     if needs_trial {
-        let (mut trial, progress) = (Trial::default(), Progress::new("keys checked for their types", source.sum(Server::size), terms.rate));
-        Copier::new(source).await?.copy_all(&mut trial, &progress).await?;
-        trial.judge(&mut target).await?;
+        trial(fleet, layout, terms).await?.judge(&mut target).await?;
     }
     Ok(side)
+}
+
+/// What the values of the side that serves in `layout` need.
+async fn trial(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Trial> {
+    let (method, retries) = (Method::new(&fleet.config.upstream, terms.reading), Retries::default());
+    loop {
+        let source = fleet.connect(&layout.serving(), NAME).await?;
+        let (mut trial, progress) = (Trial::default(), Progress::new("keys checked for their types", source.sum(Server::size), terms.rate));
+        let read = async { Copier::new(source, &method).await?.copy_all(&mut trial, &progress).await };
+        match read.await {
+            Ok(_) => return Ok(trial),
+            Err(error) => retries.pause(method.judge(error)).await?,
+        }
+    }
 }
 
 /// The servers of `to`, as a layout and as a file would have them.

@@ -8,9 +8,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::{Instant, sleep};
 
-use super::mirror::Mirror;
+use super::mirror::{Mirror, prune};
+use super::standby::{Standby, gone_max};
 use super::{POLL, Terms, migration};
-use crate::ops::copier::{Code, Lagging, Server, Servers};
+use crate::ops::copier::{Code, Lagging, Method, OUTAGE_MAX, Server, Servers, busiest};
 use crate::ops::fleet::switch::{Spoilt, change_over};
 use crate::ops::fleet::{Fleet, proxies};
 use crate::ops::job::{Lasting, Progress, Retries, new_attempt, say, unix_ms};
@@ -19,17 +20,19 @@ use crate::topology::layout::{Layout, Migration, Side, Standing};
 /// Takes the migration over, and goes on until it is finished.
 pub(super) async fn run(fleet: &Fleet, terms: &Terms) -> Result<()> {
     let (retries, predecessor) = (Retries::default(), fleet.layout().mover());
+    let method = &Method::new(&fleet.config.upstream, terms.reading);
     loop {
-        let Err(error) = Attempt { fleet, terms, mover: new_attempt() }.run(predecessor, &retries).await;
+        let Err(error) = Attempt { fleet, terms, method, mover: new_attempt() }.run(predecessor, &retries).await;
         fleet.reconnect();
         // This also shows others that the mover lives.
         let layout = fleet.ask().await.unwrap_or_else(|_| fleet.layout());
         if layout.migration.is_none() {
+            say(&busiest());
             say("The migration has ended.");
             return Ok(());
         }
         ensure_turn(fleet, &layout, predecessor)?;
-        retries.pause(error).await.context("the copy has stopped, and clients stay where they are; go on with --resume")?;
+        retries.pause(method.judge(error)).await.context("the copy has stopped, and clients stay where they are; go on with --resume")?;
     }
 }
 
@@ -43,6 +46,7 @@ fn ensure_turn(fleet: &Fleet, layout: &Layout, predecessor: u64) -> Result<()> {
 struct Attempt<'a> {
     fleet: &'a Fleet,
     terms: &'a Terms,
+    method: &'a Method<'a>,
     mover: u64,
 }
 
@@ -60,13 +64,14 @@ impl Attempt<'_> {
         fleet.spread(&layout).await?;
         let (mut mirror, runs) = self.copy_all(&layout).await?;
         self.report(|it| (it.standing.progress, it.whole) = (None, Some((unix_ms(), runs.clone())))).await?;
+        say(&busiest());
         say(&format!("all keys are copied, after {:.1} s; following the changes until --finish", start.elapsed().as_secs_f64()));
         retries.reset();
         self.follow(&mut mirror).await
     }
 
     /// Makes the standby of `layout` whole. Returns it with the run IDs of all servers.
-    async fn copy_all(&self, layout: &Layout) -> Result<(Mirror, Vec<String>)> {
+    async fn copy_all(&self, layout: &Layout) -> Result<(Mirror<'_>, Vec<String>)> {
         let (Migration { standby, whole, .. }, terms) = (migration(layout)?, self.terms);
         let (mut serving, mut other) = (self.connect(&layout.serving()).await?, self.connect(standby).await?);
         let [count, copies] = [&serving, &other].map(|servers| servers.sum(Server::size));
@@ -83,18 +88,22 @@ impl Attempt<'_> {
             self.reporting(&Progress::new("keys copied", count, None), serving.save()).await?;
         }
         let code = if whole.is_some() { Code::left_at(&mut other).await? } else { Code::default() };
-        let (mut mirror, gone_max) = (Mirror::new(serving, other, code, terms.accepts("room")).await?, count / 10 + GONE_MAX);
+        let gone_max = gone_max(count);
+        other.track().await?;
         // The sizes include weft's own keys.
         if guarded.is_some() && copies.saturating_sub(count) > gone_max {
             let progress = Progress::new("earlier copies counted", copies, terms.rate);
-            let gone = self.reporting(&progress, mirror.prune(&progress, true)).await?;
+            let gone = self.reporting(&progress, prune(&mut serving, &mut other, &progress, true)).await?;
             ensure!(gone <= gone_max, loss(format!("{gone} keys are gone where clients work")));
         }
         say(&format!("copying {count} keys from {} to {}", layout.serving().text(), standby.text()));
         let progress = Progress::new("earlier copies checked", copies, terms.rate);
-        self.reporting(&progress, mirror.prune(&progress, false)).await?;
+        self.reporting(&progress, prune(&mut serving, &mut other, &progress, false)).await?;
         let progress = Progress::new("keys copied", count, terms.rate);
+        let mirror = Mirror::new(serving, Standby::new(other, guarded.is_some()), self.method, code, terms.accepts("room"));
+        let mut mirror = self.reporting(&progress, mirror).await?;
         self.reporting(&progress, mirror.copy_all(&progress)).await?;
+        mirror.standby.is_guarded = !terms.accepts("deletions");
         Ok((mirror, runs))
     }
 
@@ -112,10 +121,10 @@ impl Attempt<'_> {
         Ok(servers)
     }
 
-    async fn follow(&self, mirror: &mut Mirror) -> Result<Infallible> {
+    async fn follow(&self, mirror: &mut Mirror<'_>) -> Result<Infallible> {
         let (mut reported, mut previous) = (Instant::now(), Instant::now());
         loop {
-            self.fleet.ask().await?;
+            self.ask().await?;
             let (layout, start) = (self.fleet.own(self.mover)?, Instant::now());
             let Migration { switch, asked, standing, .. } = migration(&layout)?;
             if switch.is_some() {
@@ -124,12 +133,13 @@ impl Attempt<'_> {
                 continue;
             }
             let is_asked = *asked != standing.answered;
-            if is_asked {
-                self.reporting(None, mirror.copy_changes()).await?
+            let (is_all, reading) = if is_asked {
+                self.reporting(None, mirror.copy_changes()).await.map(|()| (true, Duration::ZERO))?
             } else {
-                mirror.follow().await?
-            }
-            let lag_ms = std::mem::replace(&mut previous, start).elapsed().as_millis() as u64;
+                self.reporting(None, mirror.follow()).await?
+            };
+            let lag_ms = previous.elapsed().as_millis() as u64;
+            previous = if is_all { start } else { previous };
             if is_asked || reported.elapsed() >= if mirror.has_bypasses() { Migration::REPORTS / 5 } else { Migration::REPORTS } {
                 let bypassed = mirror.tell_bypasses().await?;
                 mirror.copy_code().await?;
@@ -139,13 +149,24 @@ impl Attempt<'_> {
                 .await?;
                 reported = Instant::now();
             }
-            // A large key that changes all the time must not keep its server busy.
-            sleep((3 * start.elapsed()).clamp(POLL, REST_MAX)).await;
+            // Clients have most of their servers' time.
+            sleep((3 * reading).clamp(POLL, REST_MAX)).await;
         }
     }
 
+    /// Reads the layout. A short outage need not end the attempt: the mirror notices by itself if it has missed something.
+    async fn ask(&self) -> Result<()> {
+        let start = Instant::now();
+        while let Err(error) = self.fleet.ask().await {
+            ensure!(start.elapsed() < OUTAGE_MAX, error);
+            self.fleet.reconnect();
+            sleep(POLL).await;
+        }
+        Ok(())
+    }
+
     /// Carries out the order to switch, or tells why not. The layout has had so many `switches`.
-    async fn switch(&self, mirror: &mut Mirror, switches: u64) -> Result<()> {
+    async fn switch(&self, mirror: &mut Mirror<'_>, switches: u64) -> Result<()> {
         // A report would disturb the switch, so what may take long comes before it.
         self.reporting(None, mirror.copy_changes()).await?;
         let outcome = match change_over(self.fleet, self.mover, mirror).await {
@@ -153,6 +174,7 @@ impl Attempt<'_> {
                 self.fleet.spread(&switched).await?;
                 self.reporting(None, mirror.reverse()).await?;
                 say(&format!("switched to {}; changes flow the other way now", switched.serving().text()));
+                say(&busiest());
                 Ok(held.as_millis() as u64)
             }
             Err(error) if error.is::<Lasting>() && !error.is::<Spoilt>() => Err(format!("{error:#}")),
@@ -169,6 +191,9 @@ impl Attempt<'_> {
         let reports = async {
             loop {
                 sleep(Migration::REPORTS / 2).await;
+                if progress.is_some() {
+                    self.ask().await?;
+                }
                 self.report(|it| it.standing.progress = progress.map(ToString::to_string)).await?;
             }
         };
@@ -186,7 +211,11 @@ impl Attempt<'_> {
             it.whole.iter_mut().filter(|_| it.standing.progress.is_none()).for_each(|(at_ms, _)| *at_ms = it.standing.at_ms);
         };
         let layout = self.fleet.amend(|_| Ok(self.fleet.own(self.mover)?.with_migration(stamp))).await?;
-        self.fleet.spread(&layout).await.map(|()| layout)
+        if self.fleet.spread(&layout).await.is_err() {
+            self.fleet.reconnect();
+            self.fleet.spread(&layout).await?;
+        }
+        Ok(layout)
     }
 }
 
@@ -200,9 +229,6 @@ fn has_forgotten(server: &Server, at_ms: u64, runs: &[String]) -> bool {
     let is_young = server.number("uptime_in_seconds") <= unix_ms().saturating_sub(at_ms) / 1000 + 2;
     is_young && !runs.contains(&run_of(server)) && server.number("aof_enabled") == 0
 }
-
-/// So many keys, and a tenth of all, may be gone without a question.
-const GONE_MAX: u64 = 1000;
 
 /// How the names of a mover's connections begin.
 pub(super) const NAME: &str = "weft-mover-";

@@ -1,7 +1,7 @@
 //! `weft migrate --verify`: compares the contents and the expiries of all keys at both sides, while clients write.
 //!
 //! The standby is always a little behind, so a key that differs is only a *suspect*. It is named if it still differs when the mover has
-//! copied all changes so far, and no client has changed it meanwhile. If one has, the mover copies it anew anyway.
+//! copied all changes so far, and no client has changed it meanwhile. If one has, it is only counted.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::{POLL, following, migration};
 use crate::dump::Content;
-use crate::ops::copier::{Entry, Scan, Server, Servers};
+use crate::ops::copier::{Entry, Scan, Server, Servers, busiest};
 use crate::ops::fleet::Fleet;
 use crate::ops::job::{Lasting, Progress, say, unix_ms};
 use crate::topology::layout::{Layout, key_text};
@@ -27,10 +27,8 @@ pub(super) async fn run(fleet: &Fleet, rate: Option<u64>) -> Result<()> {
     check.pass(STANDBY, "copies checked for their originals", rate).await?;
     check.judge().await?;
     let Check { busy, opaque, differing, .. } = check;
-    say(&format!(
-        "{compared} keys are compared, after {:.1} s; {busy} were being written, and are copied anew",
-        start.elapsed().as_secs_f64()
-    ));
+    say(&format!("{compared} keys are compared, after {:.1} s; {busy} were being written", start.elapsed().as_secs_f64()));
+    say(&busiest());
     if opaque > 0 {
         say(&format!("warning: weft cannot read {opaque} values, as those of modules, whose DUMPs are not the same; their expiries are"));
     }
@@ -158,7 +156,7 @@ fn difference(original: &Entry, copy: &Entry, horizon: u64) -> Difference {
     }
     let content = |entry: &Entry| match entry.dump.is_empty() || (1..=horizon).contains(&entry.expiry) {
         true => None,
-        false => Content::read(&entry.dump).map(|content| content.comparable(horizon)).transpose(),
+        false => Content::read(&entry.dump).map(|content| content.replicated().comparable(horizon)).transpose(),
     };
     Difference::Some(match (content(original), content(copy)) {
         (None, None) => return Difference::None,

@@ -1,13 +1,14 @@
 //! The copies of a step at its targets. Each write checks that the layout still names the attempt, and keeps the [inventory] right.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use futures::future::try_join_all;
 
 use super::inventory;
-use crate::ops::copier::{BATCH, Code, Copier, Entry, Scan, Server, Servers, Sink, Wanted, is_refusal_of_dump};
+use crate::ops::copier::{BATCH, Code, Copier, Entry, Method, Reading, Scan, Server, Servers, Sink, Wanted, is_refusal_of_dump};
 use crate::ops::fleet::Fleet;
 use crate::ops::fleet::switch::Copies;
 use crate::ops::job::{Lasting, Progress, say};
@@ -107,7 +108,9 @@ impl StepCopy {
         let moves: Wanted =
             Box::new(move |before, shard, key| owner(&step, before, key) == Some(shard) && owner(&step, &after, key) != Some(shard));
         let sources = try_join_all(self.step.sources.iter().map(|name| fleet.lease(name))).await?;
-        let mut copier = Copier::new(Servers::new(self.servers.map.clone(), sources, moves)).await?;
+        let mut copier =
+            Copier::new(Servers::new(self.servers.map.clone(), sources, moves), &Method::new(&fleet.config.upstream, Reading::Scan))
+                .await?;
         let progress = Progress::new("keys copied or passed over", copier.source.sum(Server::size), self.rate);
         let copied = copier.copy_all(self, &progress).await?;
         for target in self.targets() {
@@ -151,6 +154,18 @@ impl StepCopy {
         self.server(shard)?.call(&[head, words].concat()).await
     }
 
+    /// Writes the copies in `words` at `target`, unless it has a stray of such a name.
+    async fn write(&mut self, target: ShardId, db: u32, from: &str, words: Vec<Bytes>) -> Result<()> {
+        if let Some(stray) = self.change(WRITE, target, db, from, words).await?.text() {
+            let (key, to) = (key_text(db, stray), &self.server(target)?.name);
+            bail!(Lasting(format!(
+                "clients use {key} at `{from}`, and `{to}` has a stray key of that name; rename or delete it there, \
+                 or pass --delete-strays to delete all strays of the moving slots"
+            )));
+        }
+        Ok(())
+    }
+
     fn targets(&self) -> Vec<ShardId> {
         self.step.targets.iter().filter_map(|name| self.servers.map.shard_named(name)).collect()
     }
@@ -172,20 +187,19 @@ impl Sink for StepCopy {
             let [source, target] = [&self.servers.map, &self.after].map(|map| owner(&self.step, map, &entry.key));
             ways.entry(source.zip(target).context("a key has no target")?).or_default().push(entry);
         }
-        for ((source, target), entries) in ways {
-            let from = self.server(source)?.name.clone();
-            let written = match self.change(WRITE, target, db, &from, words(&entries, false)).await {
-                Err(error) if is_refusal_of_dump(error.to_string().as_bytes()) => {
-                    self.change(WRITE, target, db, &from, words(&entries, true)).await
+        for ((source, target), mut entries) in ways {
+            let (from, bytes_max) = (self.server(source)?.name.clone(), self.server(target)?.dump_bytes_max());
+            for large in entries.extract_if(.., |entry| entry.dump.len() > bytes_max) {
+                for command in large.commands(true) {
+                    let head = vec![large.key.clone(), "1".into(), command.len().to_string().into()];
+                    self.write(target, db, &from, [head, command].concat()).await?;
                 }
-                written => written,
-            };
-            if let Some(stray) = written?.text() {
-                let (key, to) = (key_text(db, stray), &self.server(target)?.name);
-                bail!(Lasting(format!(
-                    "clients use {key} at `{from}`, and `{to}` has a stray key of that name; rename or delete it there, \
-                     or pass --delete-strays to delete all strays of the moving slots"
-                )));
+            }
+            match self.write(target, db, &from, words(&entries, false)).await {
+                Err(error) if is_refusal_of_dump(error.to_string().as_bytes()) => {
+                    self.write(target, db, &from, words(&entries, true)).await?
+                }
+                written => written?,
             }
         }
         Ok(())
@@ -197,9 +211,9 @@ impl Copies for Following<'_> {
         &self.copier
     }
 
-    async fn catch_up(&mut self) -> Result<()> {
+    async fn catch_up(&mut self, hold: Duration) -> Result<Option<Lasting>> {
         self.copy.replicate().await?;
-        self.copier.catch_up(self.copy).await
+        self.copier.catch_up(self.copy, hold).await
     }
 
     async fn finish(&mut self, _: &Layout) -> Result<Option<u64>> {

@@ -4,6 +4,7 @@ use anyhow::Result;
 
 use super::copy::StepCopy;
 use super::{inventory, progress};
+use crate::ops::copier::busiest;
 use crate::ops::fleet::Fleet;
 use crate::ops::fleet::proxies::attentive;
 use crate::ops::fleet::switch::change_over;
@@ -42,6 +43,7 @@ pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool) -
     if deletes_strays || !has_inventory {
         copier.sweep(&layout, &[step.sources, step.targets].concat()).await?;
     }
+    say(&busiest());
     // Nor may it bring them back once the inventory is gone.
     copier.replicate().await?;
     fleet.decide(&layout, &layout.with(|reshard| reshard.step = None)).await

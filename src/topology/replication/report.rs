@@ -62,6 +62,11 @@ impl Report {
         self.online.len()
     }
 
+    /// The address of the replica that has acknowledged most.
+    pub fn foremost(&self) -> Option<&NodeAddr> {
+        self.online.iter().max_by_key(|replica| replica.offset)?.address.as_ref()
+    }
+
     /// How many tools read the stream. WAIT counts them like replicas, but no failover promotes one.
     pub fn readers(&self) -> usize {
         self.readers.len()

@@ -3,6 +3,7 @@
 use super::bank::{Bank, TELLERS, must_be_prefix};
 use super::*;
 use crate::faults::moves::Move;
+use crate::ops::copier::WAYS;
 
 /// Makes backups of shards in `mode`, while `trouble` acts on the shards, a weft and the command. Then restores and checks each.
 fn must_be_instants(mode: Mode, may_fail: bool, trouble: impl Fn(usize, &mut Shards, &mut Weft, &mut Process)) {
@@ -11,9 +12,9 @@ fn must_be_instants(mode: Mode, may_fail: bool, trouble: impl Fn(usize, &mut Sha
     let (operator, mut wefts) = (Operator::of(&shards), [0, 1].map(|_| Weft::setup(&shards).set("workers", 1).start()));
     let mut backups: Vec<(String, [i64; TELLERS])> = Vec::new();
     Bank::run(wefts.each_ref().map(Weft::address), may_fail, |bank| {
-        for turn in 0..std::env::var("WEFT_BACKUPS").map_or(3, |count| count.parse().unwrap()) {
+        for turn in 0..std::env::var("WEFT_BACKUPS").map_or(6, |count| count.parse().unwrap()) {
             let (folder, before) = (operator.path(&turn.to_string()), bank.acknowledged());
-            let mut run = operator.begin(&format!("{BACKUP} {folder} --rate 200"));
+            let mut run = operator.begin(&format!("{BACKUP} {folder} --rate 200 {}", WAYS[turn % 2]));
             eventually(PATIENCE, "it has begun", || Path::new(&folder).exists());
             trouble(turn, &mut shards, &mut wefts[0], &mut run);
             if run.exit_status().is_none_or(|status| status.code().is_some()) {
@@ -83,12 +84,12 @@ fn a_slot_that_is_half_moved_is_read_and_written_at_both_nodes() {
 #[test]
 fn what_trackers_do_not_hear_is_in_the_backup() {
     // With many streams, the copier does not keep all names.
-    for streams in [3, 11_000] {
+    for (streams, way) in [(3, "--read stream"), (3, "--read scan"), (11_000, "--read scan")] {
         let (shards, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 1));
         let mut client = shards.servers()[0].client();
         let mut each = |call: &str| client.must_nil(&["EVAL", &format!("for i = 1, {streams} do redis.call({call}) end"), "0"]);
         each("'XADD', i, 1, 'a', 1");
-        let (wire, operator, mut run) = held_before_cut(&shards);
+        let (wire, operator, mut run) = held_before_cut(&shards, way);
         each("'XSETID', i, 7");
         client.must_ok("XGROUP CREATE 2 group 0");
         client.call("XREADGROUP GROUP group me STREAMS 2 >");
@@ -106,7 +107,7 @@ fn a_script_over_shards_with_a_long_stream_causes_no_search_for_streams() {
     let (weft, [stream, other]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
     let fill = "for i = 1, 11000 do redis.call('XADD', '{' .. KEYS[1] .. '}' .. i, 1, 'a', 1) redis.call('XADD', KEYS[1], i, 'a', i) end";
     shards.servers()[0].client().must_nil(&["EVAL", fill, "1", &stream]);
-    let (wire, _operator, mut run) = held_before_cut(&shards);
+    let (wire, _operator, mut run) = held_before_cut(&shards, "--read scan");
     weft.client()
         .must_int(&["EVAL", "redis.call('XADD', KEYS[1], '*', 'a', 1) return redis.call('INCR', KEYS[2])", "2", &stream, &other], 1);
     assert!(shards.servers().iter().any(|server| server.calls("xsetid") > 0));
@@ -119,7 +120,7 @@ fn a_script_over_shards_with_a_long_stream_causes_no_search_for_streams() {
 fn swapped_databases_make_it_begin_again() {
     let (shards, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 1));
     shards.servers()[0].client().must_ok("SET k v");
-    let (wire, operator, mut run) = held_before_cut(&shards);
+    let (wire, operator, mut run) = held_before_cut(&shards, "--read auto");
     shards.servers()[0].client().must_ok("SWAPDB 0 4");
     wire.release();
     run.must_succeed(PATIENCE);
@@ -147,15 +148,15 @@ fn a_pause_ends_by_itself_and_its_cut_is_dropped() {
 }
 
 /// A backup into `b` that has copied all keys, and is about to pause.
-pub(super) fn held_before_cut(shards: &Shards) -> (FaultProxy, Operator, Process) {
+pub(crate) fn held_before_cut(shards: &Shards, way: &str) -> (FaultProxy, Operator, Process) {
     let (wire, operator) = behind_wire(shards);
     wire.set(Way::Requests, "4000\r\n$5\r\nWRITE", Fault::Hold);
-    let run = operator.begin(&format!("{BACKUP} b"));
+    let run = operator.begin(&format!("{BACKUP} b {way}"));
     wire.must_spring();
     (wire, operator, run)
 }
 
-fn behind_wire(shards: &Shards) -> (FaultProxy, Operator) {
+pub(crate) fn behind_wire(shards: &Shards) -> (FaultProxy, Operator) {
     let wire = FaultProxy::start(shards.servers()[0].address());
     let file = format!("topology: {}", shards.topology().replace(&shards.servers()[0].address().to_string(), &wire.address().to_string()));
     (wire, Operator::with(&file))

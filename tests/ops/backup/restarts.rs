@@ -1,13 +1,15 @@
 //! A backup of shards that restart, fail over, or cannot save.
 
 use super::*;
+use crate::ops::copier::WAYS;
 use crate::ops::reshard::{FILLED, must_be_filled};
 
 /// A backup into `b` that is stopped when it has read the first of `shards`.
-fn stopped_midway(shards: &Shards) -> (Operator, Process) {
+fn stopped_midway(shards: &Shards, way: &str) -> (Operator, Process) {
     let operator = Operator::of(shards);
-    let run = operator.begin(&format!("{BACKUP} b --rate 1000"));
-    eventually(PATIENCE, "it reads the second shard", || shards.servers()[1].calls("dump") > 0);
+    let run = operator.begin(&format!("{BACKUP} b --rate 1000 {way}"));
+    let has_snapshots = || shards.servers().iter().all(|server| server.calls("replconf") > 1) && run.log().contains("reading ");
+    eventually(PATIENCE, "it reads the second shard", || shards.servers()[1].calls("dump") > 0 || has_snapshots());
     run.pause();
     (operator, run)
 }
@@ -28,10 +30,10 @@ fn must_report_loss(operator: &Operator, run: &mut Process) {
 
 #[test]
 fn a_shard_that_restarts_empty_ends_the_backup_and_its_keys_are_kept() {
-    for mode in Mode::ALL {
+    for (mode, way) in Mode::ALL.into_iter().flat_map(|mode| WAYS.map(|way| (mode, way))) {
         let (mut shards, target) = (filled(mode, &[]), Shards::fixed(Flavor::Redis, 1));
         let lost = Vec::from_iter(shards.client_keys().into_iter().filter(|(shard, _)| *shard == 0).map(|(_, key)| key));
-        let (operator, mut run) = stopped_midway(&shards);
+        let (operator, mut run) = stopped_midway(&shards, way);
         shards.server(0).restart();
         must_report_loss(&operator, &mut run);
         let kept = run.log().lines().find_map(|line| Some(operator.path(line.split_once(" has the keys that were read")?.0))).unwrap();
@@ -46,7 +48,7 @@ fn a_shard_that_restarts_empty_ends_the_backup_and_its_keys_are_kept() {
 fn so_does_an_older_snapshot_with_as_many_keys_at_a_shard_that_was_not_read_yet() {
     let mut shards = filled(Mode::Static, &[]);
     ["SAVE", &format!("SET {} new XX", shards.key_on(2, "k:"))].into_iter().for_each(|words| shards.servers()[2].client().must_ok(words));
-    let (operator, mut run) = stopped_midway(&shards);
+    let (operator, mut run) = stopped_midway(&shards, "--read scan");
     shards.server(2).restart();
     must_report_loss(&operator, &mut run);
 }
@@ -54,17 +56,17 @@ fn so_does_an_older_snapshot_with_as_many_keys_at_a_shard_that_was_not_read_yet(
 #[test]
 fn so_does_a_new_append_only_file() {
     let mut shards = filled(Mode::Static, &["--appendonly", "yes"]);
-    let (operator, mut run) = stopped_midway(&shards);
+    let (operator, mut run) = stopped_midway(&shards, "--read stream");
     shards.server(1).restart_with(&["--appenddirname", "new"]);
     must_report_loss(&operator, &mut run);
 }
 
 #[test]
 fn shards_that_restart_with_all_their_keys_do_not() {
-    for mode in Mode::ALL {
+    for (mode, way) in Mode::ALL.into_iter().flat_map(|mode| WAYS.map(|way| (mode, way))) {
         let (mut shards, target) = (filled(mode, &[]), Shards::fixed(Flavor::Redis, 1));
         shards.servers()[0].client().must_ok("SAVE");
-        let (operator, mut run) = stopped_midway(&shards);
+        let (operator, mut run) = stopped_midway(&shards, way);
         shards.servers()[2].client().must_ok("SAVE");
         [0, 2].into_iter().for_each(|index| shards.server(index).restart());
         run.resume();
@@ -100,7 +102,7 @@ fn a_promoted_replica_must_have_the_writes_of_before_the_backup() {
         }
         primary.must_ok("SET k v");
         eventually(PATIENCE, "the replica has it", || is_behind || replica.client().call("EXISTS k") == 1.into());
-        let (wire, operator, mut run) = instant::held_before_cut(&shards);
+        let (wire, operator, mut run) = instant::held_before_cut(&shards, "--read auto");
         replica.client().must_ok("REPLICAOF NO ONE");
         wire.lead_to(replica.address());
         wire.cut_all();

@@ -173,6 +173,7 @@ fn a_replica_that_lags_stops_the_switch_and_not_the_copy() {
 fn a_switch_that_a_large_busy_key_prevents_names_that_key() {
     let scene = Scene::start(Mode::Static);
     let mut client = scene.weft.client();
+    let _mover = scene.operator.until("migrate --resume --read scan", FOLLOWS);
     client.must_int(&["EVAL", "for i = 1, 200000 do redis.call('HSET', KEYS[1], i, i) end return 1", "1", "large"], 1);
     let (mut order, mut count) = (scene.operator.begin("migrate --switch --hold-ms 50"), 0);
     while order.exit_status().is_none() {
