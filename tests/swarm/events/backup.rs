@@ -35,7 +35,7 @@ impl Conductor<'_, '_> {
     pub(super) fn back_up(&mut self) -> Result<(), Finding> {
         let operator = self.operator();
         let has = |name| Path::new(&operator.path(name)).exists();
-        let args = format!("backup --to saved --hold-ms 2000{}", self.rng.choice(["", " --rate 1000"]).unwrap());
+        let args = format!("backup --to saved --hold-ms 2000 --read {}{}", self.reading(), self.rng.choice(["", " --rate 1000"]).unwrap());
         let (mut from, mut run) = (self.stage.now(), operator.begin(&args));
         // It makes the folder when it has found the shards.
         await_or_end(&mut run, "backup", |_| has("saved"))?;

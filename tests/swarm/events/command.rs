@@ -13,6 +13,13 @@ impl Conductor<'_, '_> {
         Operator::with(&format!("topology: {}", self.rig.servers.topology()))
     }
 
+    /// A value for `--read`. The swarm's servers allow their streams to be read.
+    pub(super) fn reading(&mut self) -> &'static str {
+        let reading = self.rng.choice(["auto", "auto", "scan"]).unwrap();
+        self.note(&format!("--read {reading}"));
+        reading
+    }
+
     /// Lets up to two other events happen while `run` lasts, each at its cue.
     pub(super) fn disturb(&mut self, run: &mut Process) -> Result<(), Finding> {
         for _ in 0..self.rng.usize(..3) {

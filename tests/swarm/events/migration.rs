@@ -104,7 +104,7 @@ impl Conductor<'_, '_> {
         self.note(&format!("weft migrate {args}"));
         // To the mover, a flush at the target looks like a loss of its keys.
         let accepted = if self.stage.world.has(With(Flush)) { " --accept deletions" } else { "" };
-        operator.begin(&format!("migrate {args} --hold-ms 2000{accepted}"))
+        operator.begin(&format!("migrate {args} --hold-ms 2000{accepted} --read {}", self.reading()))
     }
 
     /// Waits until the side that serves has answered some requests.
