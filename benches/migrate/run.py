@@ -1,4 +1,5 @@
 """`make bench-migrate`: takes one Redis to a Valkey cluster and back, with backups, while transfers and BullMQ run through two wefts.
+Three large keys change all the time.
 
 A transfer's wait counts from when it is sent. Any error, reconnect, or lost or doubled transfer or job is a *fault*, and fails the run.
 The peak RSS is that of the phase's command. For the copy and the phases without a command, it is the mover's peak so far.
@@ -21,6 +22,7 @@ from subprocess import Popen
 
 import bank
 from bank import Bank, call
+from busy import Busy
 from phases import Phase, line, table
 
 sys.path.extend(str(Path(__file__).resolve().parents[2] / "tests" / folder) for folder in ("applications", "support"))
@@ -38,6 +40,8 @@ SETTLE_S = 1
 HUNG_AFTER_S = 1800
 FILL_BATCH_KEYS = 50_000
 PRINTED_FAULTS_MAX = 50
+MEMORY_RATIO_MAX = 1.3
+FILE_RATIO_MAX = 1.5
 CHANGED_KEY = "large:hash"
 # This leaves out the keys of the fill and of the bank, by their first letters.
 OTHER_KEYS = "[^dlgat]*"
@@ -48,11 +52,13 @@ def main() -> None:
     parser.add_argument("--weft", type=Path, required=True, help="the binary to measure")
     parser.add_argument("--keys", type=int, default=5_000_000, help="the number of small keys")
     parser.add_argument("--wefts", type=int, default=2, help="the number of wefts; transfers use all, and BullMQ the first two")
+    parser.add_argument("--members", type=int, default=1_000_000, help="the size of the busy sorted set; the list has 0.6 times as many")
+    parser.add_argument("--writes", type=int, default=20_000, help="the writes in a second to the busy keys")
     parser.add_argument("--out", type=Path, help="a file that gets the table too")
     options = parser.parse_args()
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
-    run = Run(options.weft.resolve(), Path(tempfile.mkdtemp(prefix="weft-bench-migrate-")))
+    run = Run(options.weft.resolve(), Path(tempfile.mkdtemp(prefix="weft-bench-migrate-")), options.members, options.writes)
     print(f"The logs are in {run.folder}", flush=True)
     try:
         run.measure(options.keys, max(options.wefts, 2))
@@ -69,13 +75,15 @@ def main() -> None:
 
 
 class Run:
-    def __init__(self, binary: Path, folder: Path) -> None:
+    def __init__(self, binary: Path, folder: Path, members: int, writes: int) -> None:
         self.binary, self.folder = binary, folder
         self.config, self.backups = folder / "weft-0.yaml", folder / "backups"
         self.backups.mkdir()
         self.phases: list[Phase] = []
         self.faults: list[str] = []
         self.bank = Bank(self.fault)
+        self.busy = Busy(members, writes, self.fault)
+        self.ratios: list[str] = []
         # Under load, these are the numbers of transfers that earlier phases have. So each transfer is in one phase.
         self.counted: list[int] | None = None
         self.keys = 0
@@ -87,18 +95,20 @@ class Run:
             nodes = [start_server(VALKEY, self.folder / f"node-{number}", running, clustered=True) for number in range(3)]
             form_cluster(nodes)
             with self.phase("fill"):
-                self.keys = fill(source.port, keys) + bank.KEYS
+                self.keys = fill(source.port, keys) + bank.KEYS + self.busy.fill(source.port)
             ports = [self.start_weft(self.folder / f"weft-{number}.yaml", [source], running) for number in range(wefts)]
             with self.load(ports):
                 self.steady("baseline")
+                before = figure(source, "used_memory")
                 least, most = self.migrate(nodes[0], ports[0])
-                self.command("backup of the one server", "backup", "--to", self.backups / "server")
+                self.back_up(source)
+                self.bound("the source's peak memory to that before", figure(source, "used_memory_peak") / before, MEMORY_RATIO_MAX)
             with self.phase("check of the one server"):
-                self.audit(ports[0], [source], self.bank.counts(), self.bank.counts())
+                self.audit(ports[0], [source], self.counts(), self.counts())
         self.restore(least, most)
 
     def migrate(self, node: Server, port: int) -> tuple[list[int], list[int]]:
-        """Goes to the cluster and back. Returns the numbers of transfers before and after the cluster's backup."""
+        """Goes to the cluster and back. Returns the counts before and after the cluster's backup."""
         log = self.folder / "mover.log"
         with logged([self.binary, "migrate", "--config", self.config, "--to", f"redis://127.0.0.1:{node.port}"], log) as mover:
             with self.phase("copy") as phase:
@@ -109,9 +119,9 @@ class Run:
             self.order("--switch")
             self.expect("the changed field after the switch", call(port, "HGET", CHANGED_KEY, "changed"), None)
             self.steady("at the cluster", mover)
-            least = self.bank.counts()
+            least = self.counts()
             self.command("backup of the cluster", "backup", "--to", self.backups / "cluster")
-            most = self.bank.counts()
+            most = self.counts()
             self.verify("`--verify`, clean", [])
             for order in ["--back", "--switch"] * (SWITCHES - 1) + ["--back"]:
                 self.order(order)
@@ -119,6 +129,26 @@ class Run:
             self.expect("the mover's exit code", mover.wait(bank.TIMEOUT_S), 0)
         self.expect("the number of full copies", log.read_text().count("all keys are copied"), 1)
         return least, most
+
+    def back_up(self, source: Server) -> None:
+        """Makes a backup, and compares it with a snapshot."""
+        snapshot, folder = self.backups / "dump.rdb", self.backups / "server"
+        command: list[str | Path] = ["redis-cli", "-p", str(source.port), "--rdb", snapshot]
+        with self.phase("`redis-cli --rdb`"), logged(command, self.folder / "rdb.log") as child:
+            self.expect("the exit code of redis-cli", child.wait(HUNG_AFTER_S), 0)
+        offset = figure(source, "master_repl_offset")
+        self.command("backup of the one server", "backup", "--to", folder)
+        size = snapshot.stat().st_size + figure(source, "master_repl_offset") - offset
+        self.bound("the backup to the RDB and the writes meanwhile", (folder / "backup.weft").stat().st_size / size, FILE_RATIO_MAX)
+
+    def bound(self, what: str, ratio: float, limit: float) -> None:
+        self.ratios.append(f"{what}: {ratio:.2f}")
+        if ratio >= limit:
+            self.fault(f"the ratio of {what} is {ratio:.2f}, not under {limit}")
+
+    def counts(self) -> list[int]:
+        """The transfers of each teller, and last the turns at the busy keys."""
+        return [*self.bank.counts(), self.busy.turns]
 
     def find_changed_key(self, node: Server) -> None:
         added = output_of(["redis-cli", "-c", "-p", str(node.port), "HSET", CHANGED_KEY, "changed", "at the target"])
@@ -135,7 +165,8 @@ class Run:
                 self.audit(self.start_weft(self.config, shards, running), shards, least, most)
 
     def audit(self, port: int, shards: list[Server], least: list[int], most: list[int]) -> None:
-        self.bank.audit(port, least, most)
+        self.bank.audit(port, least[:-1], most[:-1])
+        self.busy.audit(port, least[-1], most[-1])
         delete_queues(port)
         if (size := call(port, "DBSIZE")) != self.keys:
             others = [key for shard in shards for key in call(shard.port, "KEYS", OTHER_KEYS)]
@@ -147,7 +178,7 @@ class Run:
         with logged(["node", HERE / "queues.mjs", *map(str, ports[:2])], log) as queues:
             wait_for("ready\n", queues, log)
             self.counted = self.bank.counts()
-            with self.bank.working(ports):
+            with self.bank.working(ports), self.busy.working(ports[0]):
                 yield
             self.counted = None
             queues.terminate()
@@ -218,7 +249,7 @@ class Run:
             f"{time.strftime('%F')}, {len(os.sched_getaffinity(0))} cores, Redis {redis}, Valkey {valkey}, `{shlex.join(sys.argv[1:])}`\n\n"
             f"{table(self.phases)}\n\n"
             f"{self.keys:,} keys, {sum(self.bank.counts()):,} transfers at {bank.PER_SECOND} a second, {self.jobs}; "
-            f"faults: {len(self.faults):,}"
+            f"{'; '.join([str(self.busy), *self.ratios])}; faults: {len(self.faults):,}"
         )
 
 
@@ -232,6 +263,10 @@ def fill(port: int, keys: int) -> int:
         count += call(port, "EVAL", script, 0, first, min(first + FILL_BATCH_KEYS, keys))
     call(port, "CONFIG", "SET", *default)
     return count
+
+
+def figure(server: Server, name: str) -> int:
+    return int(call(server.port, "INFO").partition(f"\n{name}:")[2].split()[0])
 
 
 def delete_queues(port: int) -> None:
