@@ -30,19 +30,6 @@
 //! Each copy travels to the proxy and to the home, and a written one travels back; `compute_bytes_max` bounds that. A computation that
 //! writes takes five round trips, a read-only one three. An excerpt that lacks something adds a fetch, and perhaps a run.
 
-/// `$round?` for rounds: yields the value of `Done`, and returns the other variants.
-macro_rules! done {
-    ($round:expr) => {
-        match $round? {
-            Round::Done(value) => value,
-            Round::Again => return Ok(Round::Again),
-            Round::More => return Ok(Round::More),
-            Round::UnderLocks => return Ok(Round::UnderLocks),
-            Round::NoRoom => return Ok(Round::NoRoom),
-        }
-    };
-}
-
 mod copy;
 mod excerpt;
 pub mod room;
@@ -183,27 +170,24 @@ impl From<Routed> for CrossShardCommand {
 }
 
 /// The result of one try.
-pub(crate) enum Round<T> {
-    Done(T),
-    /// A slot is moving, or a connection was lost: nothing was applied.
+type Round<T> = Result<T, Setback>;
+
+/// Why a try has no result. Unless it has failed, nothing was applied, and another try follows.
+pub(crate) enum Setback {
+    /// A slot is moving, or a connection was lost.
     Again,
-    /// The try has shown that more has to be read: nothing was applied.
+    /// More has to be read.
     More,
     /// No snapshot serves: the next try holds the keys.
     UnderLocks,
-    /// There is no memory for the copies now: nothing was applied.
+    /// There is no memory for the copies now.
     NoRoom,
+    Failed(ExecError),
 }
 
-impl<T> Round<T> {
-    fn map<U>(self, change: impl FnOnce(T) -> U) -> Round<U> {
-        match self {
-            Self::Done(value) => Round::Done(change(value)),
-            Self::Again => Round::Again,
-            Self::More => Round::More,
-            Self::UnderLocks => Round::UnderLocks,
-            Self::NoRoom => Round::NoRoom,
-        }
+impl From<ExecError> for Setback {
+    fn from(error: ExecError) -> Self {
+        Self::Failed(error)
     }
 }
 
@@ -252,13 +236,14 @@ impl Computations {
                 true => self.compute_holding(&mut steps, job, items, watch).await,
                 false => self.compute_reading(&mut steps, job, items).await,
             };
-            match round.map_err(|error| steps.own_error(error))? {
-                Round::Done(executed) => return Ok((executed, steps.messages)),
-                Round::More => {}
-                Round::UnderLocks => holds = true,
+            match round {
+                Ok(executed) => return Ok((executed, steps.messages)),
+                Err(Setback::Failed(error)) => return Err(steps.own_error(error)),
+                Err(Setback::More) => {}
+                Err(Setback::UnderLocks) => holds = true,
                 // No lock was in the way, so this is no reason for LOCKWAIT.
-                Round::NoRoom => continue,
-                Round::Again => {
+                Err(Setback::NoRoom) => continue,
+                Err(Setback::Again) => {
                     self.shards.pause(tries).await;
                     self.shards.counts.count(Counter::ComputeAgain);
                     tries += 1;
@@ -272,10 +257,9 @@ impl Computations {
         }
     }
 
-    async fn compute_reading(&self, steps: &mut Steps<'_>, job: Job<'_>, mut items: Vec<Item>) -> Result<Round<Executed>, ExecError> {
-        let (worked, _) = done!(self.run(None, steps, job, &mut items).await);
-        steps.messages = worked.messages();
-        Ok(steps.replies(self, &worked.replies, job.proto)?.map_or(Round::More, |replies| Round::Done(Executed::Replies(replies))))
+    async fn compute_reading(&self, steps: &mut Steps<'_>, job: Job<'_>, mut items: Vec<Item>) -> Round<Executed> {
+        let (worked, _) = self.run(None, steps, job, &mut items).await?;
+        steps.replies(self, &worked, job.proto).map(Executed::Replies)
     }
 
     async fn compute_holding(
@@ -284,39 +268,39 @@ impl Computations {
         job: Job<'_>,
         mut items: Vec<Item>,
         watch: &mut Option<Watch>,
-    ) -> Result<Round<Executed>, ExecError> {
+    ) -> Round<Executed> {
         if steps.search.is_bound && steps.search.hold.is_none() {
-            return Err(ExecError::LockWait);
+            return Err(ExecError::LockWait.into());
         }
         let outset = watch.as_ref().map(Outset::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
         let keys = keys(job.commands).map(|(place, key, write, _)| (place, key, write));
         let hold = Hold::of_more_keys(&self.waits, steps.search.hold.take(), keys.chain(watched)).await?;
         let (staged, replies) = match self.compute_under(&hold, steps, job, &mut items).await {
-            Ok(Round::Done(computed)) => computed,
-            other => {
-                match other {
+            Ok(computed) => computed,
+            Err(setback) => {
+                match setback {
                     // What has led to the further keys must not change until they are locked too.
-                    Ok(Round::More) | Err(ExecError::Undeclared) => steps.search.hold = Some(hold),
+                    Setback::More | Setback::Failed(ExecError::Undeclared) => steps.search.hold = Some(hold),
                     _ => hold.release().await,
                 }
-                return other.map(|round| round.map(|_| Executed::WatchBroken));
+                return Err(setback);
             }
         };
         let mut watched = watch.take();
         match hold.exec(staged.commands, watched.as_mut(), job.proto, None).await? {
-            None if let Some(outset) = outset.filter(|_| watched.iter().all(Watch::is_empty)) => outset.lost(&self.shards).map(Round::Done),
+            None if let Some(outset) = outset.filter(|_| watched.iter().all(Watch::is_empty)) => Ok(outset.lost(&self.shards)?),
             None => {
                 *watch = watched;
-                Ok(Round::Again)
+                Err(Setback::Again)
             }
-            Some(Executed::WatchBroken) => Ok(Round::Done(Executed::WatchBroken)),
+            Some(Executed::WatchBroken) => Ok(Executed::WatchBroken),
             Some(Executed::Replies(applied)) => {
                 match applied.into_iter().zip(staged.may_fail).find(|(reply, may_fail)| reply.starts_with(b"-") && !may_fail) {
-                    None => Ok(Round::Done(Executed::Replies(replies))),
+                    None => Ok(Executed::Replies(replies)),
                     Some((error, _)) => {
                         tracing::error!(error = %String::from_utf8_lossy(&error), "a shard did not take over a computed value");
-                        Err(ExecError::Rejected(error_reply::COMPUTED_NOT_TAKEN.to_owned()))
+                        Err(ExecError::Rejected(error_reply::COMPUTED_NOT_TAKEN.to_owned()).into())
                     }
                 }
             }
@@ -324,29 +308,22 @@ impl Computations {
     }
 
     /// Returns the commands that apply the result to the keys that `hold` holds, and the replies to those of `job`.
-    async fn compute_under(
-        &self,
-        hold: &Hold,
-        steps: &mut Steps<'_>,
-        job: Job<'_>,
-        items: &mut [Item],
-    ) -> Result<Round<(Staged, Vec<Bytes>)>, ExecError> {
-        let (worked, review) = done!(self.run(Some(hold), steps, job, items).await);
-        steps.messages = worked.messages();
-        let Some(replies) = steps.replies(self, &worked.replies, job.proto)? else { return Ok(Round::More) };
+    async fn compute_under(&self, hold: &Hold, steps: &mut Steps<'_>, job: Job<'_>, items: &mut [Item]) -> Round<(Staged, Vec<Bytes>)> {
+        let (worked, review) = self.run(Some(hold), steps, job, items).await?;
+        let replies = steps.replies(self, &worked, job.proto)?;
         give_way_after(items.len()).await;
-        done!(self.make_room(steps, worked.after.iter().flatten().flatten().map(Image::bytes)));
+        self.make_room(steps, worked.after.iter().flatten().flatten().map(Image::bytes))?;
         let mut changes = written::changes(job.commands, items, &worked, review).await?;
-        done!(self.try_out(&mut changes, &worked).await);
-        done!(self.make_room(steps, changes.iter().flat_map(|change| &change.after).map(Image::bytes)));
-        Ok(Round::Done((written::stage(job.commands, changes).await?, replies)))
+        self.try_out(&mut changes, &worked).await?;
+        self.make_room(steps, changes.iter().flat_map(|change| &change.after).map(Image::bytes))?;
+        Ok((written::stage(job.commands, changes).await?, replies))
     }
 
     /// Takes the memory for computing `steps` on copies of these `sizes`. If there is none now, the next round waits for it.
-    fn make_room(&self, steps: &Steps<'_>, sizes: impl Iterator<Item = usize>) -> Result<Round<()>, ExecError> {
+    fn make_room(&self, steps: &Steps<'_>, sizes: impl Iterator<Item = usize>) -> Round<()> {
         let bytes = sizes.sum();
         self.within_bytes(std::iter::once(bytes))?;
-        Ok(if reply_room::can_afford(steps.weight() + room::COPIES * bytes) { Round::Done(()) } else { Round::NoRoom })
+        reply_room::can_afford(steps.weight() + room::COPIES * bytes).then_some(()).ok_or(Setback::NoRoom)
     }
 
     fn within_bytes(&self, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {

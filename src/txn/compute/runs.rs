@@ -11,7 +11,7 @@ use super::copy::image::Item;
 use super::copy::trial;
 use super::excerpt::{self, Hints, Review, Run};
 use super::steps::Steps;
-use super::{Computations, CrossShardCommand, Round, Search};
+use super::{Computations, CrossShardCommand, Round, Search, Setback};
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Place;
@@ -38,15 +38,15 @@ impl Computations {
         steps: &mut Steps<'_>,
         job: Job<'_>,
         items: &mut [Item],
-    ) -> Result<Round<(Worked, Review)>, ExecError> {
+    ) -> Round<(Worked, Review)> {
         let (config, start) = (&self.shards.config, Instant::now());
         let soon_ms = config.latest_commit().as_millis() as i64;
-        done!(self.fetch(hold, items, &mut steps.search.wants).await);
+        self.fetch(hold, items, &mut steps.search.wants).await?;
         let mut last = steps.search.confirm(items);
         let (mut is_current, mut runs, mut foreseen) = (last.is_some(), 0, BTreeMap::new());
         let mut sure = job.commands.iter().position(CrossShardCommand::is_script).map_or(0, |first| first + 1);
         loop {
-            done!(self.make_room(steps, items.iter().map(Item::bytes).chain(last.as_ref().map(Worked::noted_bytes))));
+            self.make_room(steps, items.iter().map(Item::bytes).chain(last.as_ref().map(Worked::noted_bytes)))?;
             let search = &mut *steps.search;
             let looks = last.as_ref().map_or(&foreseen, |last| &last.looks);
             let run =
@@ -60,17 +60,17 @@ impl Computations {
                     self.shards.counts.count(Counter::ComputedOnExcerpts);
                 }
                 // Without a new run, it is the one that the search has confirmed.
-                return Ok(Round::Done((if runs == 0 { worked } else { search.judge(job.commands, items, worked)? }, review)));
+                return Ok((if runs == 0 { worked } else { search.judge(job.commands, items, worked)? }, review));
             }
             if runs >= SNAPSHOT_RUNS_MAX && start.elapsed() > config.patience {
-                return Ok(Round::Again);
+                return Err(Setback::Again);
             }
             if is_stale {
                 // Values that change between two snapshots may lead each run to other elements.
                 if hold.is_none() && runs >= SNAPSHOT_RUNS_MAX {
-                    return Ok(Round::UnderLocks);
+                    return Err(Setback::UnderLocks);
                 }
-                is_current &= !done!(self.fetch(hold, items, &mut search.wants).await);
+                is_current &= !self.fetch(hold, items, &mut search.wants).await?;
                 continue;
             }
             if last.is_none() && foreseen.is_empty() {
@@ -91,28 +91,28 @@ impl Computations {
                 steps_max: STEPS[(search.stops as usize).min(STEPS.len() - 1)],
                 notes_use,
             };
-            let worked = done!(match self.work(job, items, given).await {
+            let worked = match self.work(job, items, given).await {
                 // The home has forgotten a script. The run has changed only copies.
-                Ok(Round::More) => Box::pin(self.work(job, items, Given { sent: None, ..given })).await,
+                Err(Setback::More) => Box::pin(self.work(job, items, Given { sent: None, ..given })).await,
                 round => round,
-            });
+            }?;
             if let Some((_, error)) = worked.refused.first() {
                 // The home cannot read these values. They may come as commands, or another participant may be the home.
                 let spelt = worked.refused.iter().filter(|(index, _)| search.wants.of_mut(&items[*index]).commands());
                 if spelt.count() == 0 {
-                    return if job.tries + 1 < home::places(items).len() { Ok(Round::Again) } else { Err(trial::refusal(error)) };
+                    return if job.tries + 1 < home::places(items).len() { Err(Setback::Again) } else { Err(trial::refusal(error).into()) };
                 }
                 self.shards.counts.count(Counter::CopiedByCommands);
                 continue;
             }
             if worked.has_missed_watched(items) {
                 // The next round finds the key expired, or computes at another home.
-                return Ok(Round::Again);
+                return Err(Setback::Again);
             }
             search.learn(job.commands, items, &worked);
             if worked.notes.values().any(|notes| notes.met_unread) {
                 search.reads_all = true;
-                return Ok(Round::More);
+                return Err(Setback::More);
             }
             // If the first script that has ended early had real data, it is just long.
             let first = worked.notes.iter().find(|(_, notes)| notes.was_stopped || notes.scan.is_some() || notes.lacks_any());
@@ -133,8 +133,8 @@ impl Computations {
         join_all(looks).await.into_iter().flatten().collect()
     }
 
-    /// Computes at the home. [`Round::More`]: it needs the texts of the scripts.
-    async fn work(&self, job: Job<'_>, items: &[Item], given: Given<'_>) -> Result<Round<Worked>, ExecError> {
+    /// Computes at the home. [`Setback::More`]: it needs the texts of the scripts.
+    async fn work(&self, job: Job<'_>, items: &[Item], given: Given<'_>) -> Round<Worked> {
         let (Job { commands, proto, tries }, map) = (job, self.shards.upstreams.map());
         // The commands may consist of a script that uses no key.
         let (places, declared) = (home::places(items), commands.iter().find_map(|command| Some(command.keys.first()?.1)));
@@ -145,7 +145,7 @@ impl Computations {
         let script = home::Script::new(&participant, place, job, items, given).await;
         let is_taken = trial::within_bulk_limit(&node, items.iter().map(Item::bytes)).await;
         if let Err(error) = is_taken.and(trial::within_memory(&node, script.memory).await) {
-            return if tries + 1 < places.len() { Ok(Round::Again) } else { Err(error) };
+            return if tries + 1 < places.len() { Err(Setback::Again) } else { Err(error.into()) };
         }
         give_way_after(items.len()).await;
         let replies = match commands.iter().any(CrossShardCommand::is_script) {
@@ -159,18 +159,17 @@ impl Computations {
         };
         let replies = match replies {
             Ok(replies) => replies,
-            Err(UpstreamError::NotSent) if !node.is_closed() => return Err(ExecError::Unreachable),
+            Err(UpstreamError::NotSent) if !node.is_closed() => return Err(ExecError::Unreachable.into()),
             // Whatever was applied was applied to copies.
-            Err(_) => return Ok(Round::Again),
+            Err(_) => return Err(Setback::Again),
         };
         // A shard that takes no writes cannot have the copies, but another one can.
         if tries + 1 < places.len() && replies.iter().any(|reply| reply.starts_with(b"-MISCONF ") || reply.starts_with(b"-NOREPLICAS ")) {
-            return Ok(Round::Again);
+            return Err(Setback::Again);
         }
         let worked = if let Some(requests) = script.apart(&replies) {
             let leased = node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await;
-            let replies = leased.map_err(|_| ExecError::Unreachable)?.call(&requests).await;
-            let Ok(replies) = replies else { return Ok(Round::Again) };
+            let replies = leased.map_err(|_| ExecError::Unreachable)?.call(&requests).await.map_err(|_| Setback::Again)?;
             match script.read_apart(&replies) {
                 Err(ExecError::Refused(error)) if Redirect::parse(&error).is_some() => Ok(None),
                 worked => worked,
@@ -190,14 +189,14 @@ impl Computations {
                     // If this fails, the sweeper deletes them.
                     let _ = read_node(&node, db, Proto::Resp2, &[script.clearing()]).await;
                 }
-                Ok(Round::More)
+                Err(Setback::More)
             }
             Ok(Some(worked))
                 if commands.iter().zip(&worked.replies).any(|(command, reply)| command.source.is_some() && is_forgotten(reply)) =>
             {
-                Ok(Round::More)
+                Err(Setback::More)
             }
-            worked => Ok(worked?.map_or(Round::Again, Round::Done)),
+            worked => worked?.ok_or(Setback::Again),
         }
     }
 }

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Computations, integer, room};
+use super::{Computations, Round, Setback, integer, room};
 use crate::command::{self, Arranged, CommandSpec, Keys, Known, Lookup, Sort};
 use crate::metrics::Counter;
 use crate::resp::{Proto, ReplyWriter, Request, Value, error_reply};
@@ -29,14 +29,7 @@ use crate::txn::shards::target::Attempt;
 use crate::txn::{one_phase, single};
 use crate::upstream::{give_way_after, reply_room};
 
-/// The result of one round.
-enum Progress {
-    Done(Bytes),
-    /// These have to be read too.
-    Wanting(Vec<Lookup>),
-    /// A key has changed in between.
-    Again,
-}
+type Lookups = BTreeSet<Lookup>;
 
 /// What one round reads.
 #[derive(Default)]
@@ -65,14 +58,15 @@ impl Computations {
             give_way_after(wanted.len()).await;
             let reads = self.reads(&sort, &wanted, db)?;
             give_way_after(wanted.len()).await;
-            let progress = match sort.destination() {
-                None => self.sort_reading(&sort, reads, proto).await?,
-                Some(destination) => self.sort_storing(&sort, reads, destination, db, proto).await?,
+            let sorted = match sort.destination() {
+                None => self.sort_reading(&sort, reads, &mut wanted, proto).await,
+                Some(destination) => self.sort_storing(&sort, reads, &mut wanted, destination, db).await,
             };
-            match progress {
-                Progress::Done(reply) => return Ok(reply),
-                Progress::Wanting(lookups) => wanted.extend(lookups),
-                Progress::Again => {
+            match sorted {
+                Ok(reply) => return Ok(reply),
+                Err(Setback::Failed(error)) => return Err(error),
+                Err(Setback::More | Setback::NoRoom | Setback::UnderLocks) => {}
+                Err(Setback::Again) => {
                     self.shards.counts.count(Counter::ComputeAgain);
                     self.shards.pause(round).await;
                 }
@@ -124,42 +118,39 @@ impl Computations {
             .await
     }
 
-    async fn sort_reading(&self, sort: &Sort, mut reads: Reads, proto: Proto) -> Result<Progress, ExecError> {
+    async fn sort_reading(&self, sort: &Sort, mut reads: Reads, wanted: &mut Lookups, proto: Proto) -> Round<Bytes> {
         let together = reads.commands.windows(2).all(|pair| pair[0].place == pair[1].place);
         let replies = match together {
             true => single::batch(&self.waits, &reads.commands, Proto::Resp2).await?,
             false => self.snapshots.read(std::mem::take(&mut reads.commands), Proto::Resp2).await?,
         };
         give_way_after(replies.len()).await;
-        let arranged = self.arranged(sort, &reads, &replies)?;
-        give_way_after(arranged.as_ref().map_or_else(Vec::len, Vec::len)).await;
-        Ok(match arranged {
-            Ok(values) => Progress::Done(array(&values, proto)),
-            Err(lookups) => Progress::Wanting(lookups),
-        })
+        let values = self.arranged(sort, &reads, &replies, wanted)?;
+        give_way_after(values.len()).await;
+        Ok(array(&values, proto))
     }
 
-    async fn sort_storing(&self, sort: &Sort, reads: Reads, destination: &Bytes, db: u32, proto: Proto) -> Result<Progress, ExecError> {
+    async fn sort_storing(&self, sort: &Sort, reads: Reads, wanted: &mut Lookups, destination: &Bytes, db: u32) -> Round<Bytes> {
         let commands = &reads.commands;
         let read = commands.iter().flat_map(|command| command.keys.iter().map(move |key| (command, key)));
         let read = read.map(|(command, key)| (command.place, command.request.arg_bytes(key.index as usize), false));
         let place = Place::of(&self.shards.upstreams.map(), db, destination).ok_or_else(unowned)?;
         let hold = Hold::of_keys(&self.waits, read.chain([(place, destination.clone(), true)])).await?;
-        let values =
-            match hold.read(commands).await.and_then(|replies| replies.map(|replies| self.arranged(sort, &reads, &replies)).transpose()) {
-                Ok(Some(Ok(values))) => values,
-                other => {
-                    // The next round would meet these locks.
-                    hold.release().await;
-                    return other.map(|found| found.and_then(Result::err).map_or(Progress::Again, Progress::Wanting));
-                }
-            };
-        match hold.exec(self.stored(&values, destination, db)?, None, proto, None).await? {
-            None | Some(Executed::WatchBroken) => Ok(Progress::Again),
+        let arranged = async { self.arranged(sort, &reads, &hold.read(commands).await?.ok_or(Setback::Again)?, wanted) }.await;
+        let values = match arranged {
+            Ok(values) => values,
+            Err(setback) => {
+                // The next round would meet these locks.
+                hold.release().await;
+                return Err(setback);
+            }
+        };
+        match hold.exec(self.stored(&values, destination, db)?, None, Proto::Resp2, None).await? {
+            None | Some(Executed::WatchBroken) => Err(Setback::Again),
             Some(Executed::Replies(replies)) => match replies.iter().find(|reply| integer(reply).is_none()) {
-                None => Ok(Progress::Done(Bytes::from(format!(":{}\r\n", values.len())))),
+                None => Ok(Bytes::from(format!(":{}\r\n", values.len()))),
                 // These commands follow each other on one key, so none of them fails alone.
-                Some(error) => Err(ExecError::Refused(error.clone())),
+                Some(error) => Err(ExecError::Refused(error.clone()).into()),
             },
         }
     }
@@ -175,7 +166,7 @@ impl Computations {
     }
 
     /// The reads of a round that needs all of `wanted`.
-    pub(super) fn reads(&self, sort: &Sort, wanted: &BTreeSet<Lookup>, db: u32) -> Result<Reads, ExecError> {
+    pub(super) fn reads(&self, sort: &Sort, wanted: &Lookups, db: u32) -> Result<Reads, ExecError> {
         let (hidden, lookups): (Vec<_>, Vec<_>) = wanted.iter().cloned().partition(|lookup| route::is_internal(&lookup.key));
         let requests = sort.source_requests().into_iter().chain(lookups.iter().map(Lookup::request));
         let commands = requests.map(|request| self.routed(request, db)).collect::<Result<Vec<_>, _>>()?;
@@ -183,20 +174,14 @@ impl Computations {
         Ok(Reads { commands, lookups, hidden })
     }
 
-    /// The answer, or the lookups that it still needs. An error that is the answer is [`ExecError::Refused`].
-    pub(super) fn arranged(
-        &self,
-        sort: &Sort,
-        reads: &Reads,
-        replies: &[Bytes],
-    ) -> Result<Result<Vec<Option<Bytes>>, Vec<Lookup>>, ExecError> {
+    /// The answer. If that needs further lookups, they join `wanted`. An error that is the answer is [`ExecError::Refused`].
+    pub(super) fn arranged(&self, sort: &Sort, reads: &Reads, replies: &[Bytes], wanted: &mut Lookups) -> Round<Vec<Option<Bytes>>> {
         self.within_bytes(replies.iter().map(Bytes::len))?;
         let (about_source, values) = replies.split_at(replies.len().saturating_sub(reads.lookups.len()));
         let lookups = about_source.iter().map(|reply| room::length(reply)).sum::<usize>() * sort.patterns().count();
         let found = reads.lookups.len() * room::FOUND_KEY_BYTES + room::COPIES * values.iter().map(Bytes::len).sum::<usize>();
         if !reply_room::can_afford(found.max(lookups * room::LOOKUP_BYTES) + room::of_elements(about_source)) {
-            // The next round waits for the memory.
-            return Ok(Err(Vec::new()));
+            return Err(Setback::NoRoom);
         }
         let source = sort.source(about_source).map_err(ExecError::Refused)?;
         let mut known: Known = reads.hidden.iter().map(|lookup| (lookup.clone(), None)).collect();
@@ -204,9 +189,12 @@ impl Computations {
             known.insert(lookup.clone(), value(reply)?);
         }
         match sort.arrange(source, &known) {
-            Arranged::Done(values) => Ok(Ok(values)),
-            Arranged::Wanting(lookups) => Ok(Err(lookups)),
-            Arranged::NotNumbers => Err(ExecError::Refused(Bytes::from(format!("-{}\r\n", error_reply::SCORES)))),
+            Arranged::Done(values) => Ok(values),
+            Arranged::Wanting(lookups) => {
+                wanted.extend(lookups);
+                Err(Setback::More)
+            }
+            Arranged::NotNumbers => Err(ExecError::Refused(Bytes::from(format!("-{}\r\n", error_reply::SCORES))).into()),
         }
     }
 

@@ -12,8 +12,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::copy::home::Worked;
 use super::sort::{Reads, array};
-use super::{Computations, CrossShardCommand, Search, room};
+use super::{Computations, CrossShardCommand, Round, Search, Setback, room};
 use crate::command::{self, KeyError, Keys, Lookup, Sort};
 use crate::resp::Proto;
 use crate::txn::outcome::ExecError;
@@ -42,13 +43,6 @@ struct Sorting {
     /// The reads of this round, and the number of its commands, with those that store.
     reads: Reads,
     commands: usize,
-}
-
-/// The result of a round for one SORT.
-enum Shown {
-    Reply(Bytes),
-    /// It needs another round.
-    Again,
 }
 
 impl<'a> Steps<'a> {
@@ -119,31 +113,16 @@ impl<'a> Steps<'a> {
         error
     }
 
-    /// The replies to the client's commands, or `None` if another round is needed.
-    pub(super) fn replies(
-        &mut self,
-        computations: &Computations,
-        replies: &[Bytes],
-        proto: Proto,
-    ) -> Result<Option<Vec<Bytes>>, ExecError> {
-        let (mut rest, mut own) = (replies, Some(Vec::with_capacity(self.steps.len())));
+    /// The replies to the client's commands, unless another round is needed. Keeps the messages of `worked`.
+    pub(super) fn replies(&mut self, computations: &Computations, worked: &Worked, proto: Proto) -> Round<Vec<Bytes>> {
+        self.messages = worked.notes.values().flat_map(|notes| notes.messages.iter().cloned()).collect();
+        let (mut rest, mut own) = (&worked.replies[..], Vec::with_capacity(self.steps.len()));
+        // The steps behind a SORT without a reply have not seen its effect, but they will probably read the same keys.
         for step in &mut self.steps {
-            let (some, others) = rest.split_at_checked(step.commands()).ok_or(ExecError::Unreachable)?;
-            rest = others;
-            let reply = match step {
-                Step::Plain(_) => some.first().cloned(),
-                Step::Sort(sorting) => match sorting.end(computations, some, proto)? {
-                    Shown::Reply(reply) => Some(reply),
-                    // The steps after it have not seen its effect, but they will probably read the same keys.
-                    Shown::Again => None,
-                },
-            };
-            own = own.zip(reply).map(|(mut own, reply)| {
-                own.push(reply);
-                own
-            });
+            let some = rest.split_off(..step.commands()).ok_or(ExecError::Unreachable)?;
+            own.extend(if let Step::Sort(sorting) = step { sorting.end(computations, some, proto)? } else { some.first().cloned() });
         }
-        Ok(own)
+        if own.len() == self.steps.len() { Ok(own) } else { Err(Setback::More) }
     }
 }
 
@@ -169,28 +148,25 @@ impl Sorting {
         Ok(commands.into_iter().map(CrossShardCommand::from).collect())
     }
 
-    /// Evaluates this round's `replies`.
-    fn end(&mut self, computations: &Computations, replies: &[Bytes], proto: Proto) -> Result<Shown, ExecError> {
+    /// The reply to the SORT, from this round's `replies`. `None` if it needs another round.
+    fn end(&mut self, computations: &Computations, replies: &[Bytes], proto: Proto) -> Result<Option<Bytes>, ExecError> {
         let (read, stored) = replies.split_at_checked(self.reads.commands.len()).ok_or(ExecError::Unreachable)?;
-        let (values, reply) = match computations.arranged(&self.sort, &self.reads, read) {
-            Ok(Ok(values)) => (Some(values), None),
-            Ok(Err(lookups)) => {
-                self.wanted.extend(lookups);
-                return Ok(Shown::Again);
-            }
-            Err(ExecError::Refused(error)) => (None, Some(error)),
-            Err(error) => return Err(error),
+        let (values, reply) = match computations.arranged(&self.sort, &self.reads, read, &mut self.wanted) {
+            Ok(values) => (Some(values), None),
+            Err(Setback::Failed(ExecError::Refused(error))) => (None, Some(error)),
+            Err(Setback::Failed(error)) => return Err(error),
+            Err(_) => return Ok(None),
         };
         if self.sort.destination().is_none() {
-            return Ok(Shown::Reply(reply.unwrap_or_else(|| array(values.as_deref().unwrap_or_default(), proto))));
+            return Ok(Some(reply.unwrap_or_else(|| array(values.as_deref().unwrap_or_default(), proto))));
         }
         if self.values != values {
             self.values = values;
-            return Ok(Shown::Again);
+            return Ok(None);
         }
         let count = values.map_or(0, |values| values.len());
         let reply = reply.or_else(|| stored.iter().find(|reply| reply.first() == Some(&b'-')).cloned());
-        Ok(Shown::Reply(reply.unwrap_or_else(|| Bytes::from(format!(":{count}\r\n")))))
+        Ok(Some(reply.unwrap_or_else(|| Bytes::from(format!(":{count}\r\n")))))
     }
 }
 

@@ -12,7 +12,7 @@ use crate::command::{self, Access, KeyRef};
 use crate::resp::{Proto, Request, Value};
 use crate::route::Routed;
 use crate::txn::compute::excerpt::{Excerpt, Kind, Question, Wanted, Wants, digits};
-use crate::txn::compute::{Computations, Round, on_key};
+use crate::txn::compute::{Computations, Round, Setback, on_key};
 use crate::txn::hold::Hold;
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Script, internal_keys};
@@ -23,7 +23,7 @@ impl Computations {
     /// Brings `items` up to their `wants`. Returns whether a copy has changed.
     ///
     /// Under a `hold` the values stand still, so it reads only what is missing. Without one it reads everything, as a snapshot.
-    pub(crate) async fn fetch(&self, hold: Option<&Hold>, items: &mut [Item], wants: &mut Wants) -> Result<Round<bool>, ExecError> {
+    pub(crate) async fn fetch(&self, hold: Option<&Hold>, items: &mut [Item], wants: &mut Wants) -> Round<bool> {
         if hold.is_none() {
             reply_room::start_over();
             items.iter_mut().filter_map(|item| item.excerpt.as_mut()).for_each(|excerpt| excerpt.answers.clear());
@@ -39,8 +39,8 @@ impl Computations {
                 commands.extend(reads(group, wants, script)?);
             }
             replies = match hold {
-                Some(hold) => done!(hold.read_as(&commands, proto).await.map(|read| read.map_or(Round::Again, Round::Done))),
-                None => done!(self.snapshots.try_read(commands, proto).await.map(|read| read.map_or(Round::UnderLocks, Round::Done))),
+                Some(hold) => hold.read_as(&commands, proto).await?.ok_or(Setback::Again)?,
+                None => self.snapshots.try_read(commands, proto).await?.ok_or(Setback::UnderLocks)?,
             };
             if !replies.iter().any(|reply| reply.starts_with(b"-NOSCRIPT")) {
                 break;
@@ -51,7 +51,7 @@ impl Computations {
             give_way().await;
             has_changed |= fill(group, wants, &mut replies)?;
         }
-        Ok(if hold.is_some() || items.iter().all(is_safe_in_snapshot) { Round::Done(has_changed) } else { Round::UnderLocks })
+        if hold.is_some() || items.iter().all(is_safe_in_snapshot) { Ok(has_changed) } else { Err(Setback::UnderLocks) }
     }
 }
 

@@ -82,11 +82,6 @@ pub(crate) struct Worked {
 }
 
 impl Worked {
-    /// The messages that the scripts have published.
-    pub(crate) fn messages(&self) -> Vec<[Bytes; 3]> {
-        self.notes.values().flat_map(|notes| notes.messages.iter().cloned()).collect()
-    }
-
     /// Whether a script has ended early, for the meter or for the pages of a scan.
     pub(crate) fn was_stopped(&self) -> bool {
         self.notes.values().any(|notes| notes.was_stopped || notes.scan.is_some())

@@ -34,7 +34,7 @@ use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{Place, Site};
 use crate::topology::ShardId;
 use crate::txn::compute::sandbox::{Setting, Token};
-use crate::txn::compute::{Computations, Round};
+use crate::txn::compute::{Computations, Round, Setback};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::part;
 use crate::txn::shards::target::Redirect;
@@ -45,7 +45,7 @@ impl Computations {
     ///
     /// # Errors
     /// [`ExecError::Rejected`] if a server cannot.
-    pub(crate) async fn try_out(&self, changes: &mut [Change<'_>], worked: &Worked) -> Result<Round<()>, ExecError> {
+    pub(crate) async fn try_out(&self, changes: &mut [Change<'_>], worked: &Worked) -> Round<()> {
         // A series that is only deleted loses its rules on a single server, too.
         let (map, writes_series) = (self.shards.upstreams.map(), changes.iter().any(|change| is_series(change.after.as_ref())));
         let mut growth: BTreeMap<ShardId, isize> = BTreeMap::new();
@@ -56,16 +56,10 @@ impl Computations {
         let mut sites: BTreeMap<Site, Vec<&mut Change<'_>>> = BTreeMap::new();
         changes.iter_mut().for_each(|change| sites.entry(change.item.place.followed(&map).site()).or_default().push(change));
         let rounds = join_all(sites.into_iter().map(|(site, changes)| self.try_at(site, changes, worked, writes_series))).await;
-        rounds.into_iter().find(|round| !matches!(round, Ok(Round::Done(())))).unwrap_or(Ok(Round::Done(())))
+        rounds.into_iter().collect()
     }
 
-    async fn try_at(
-        &self,
-        (shard, db): Site,
-        changes: Vec<&mut Change<'_>>,
-        worked: &Worked,
-        writes_series: bool,
-    ) -> Result<Round<()>, ExecError> {
+    async fn try_at(&self, (shard, db): Site, changes: Vec<&mut Change<'_>>, worked: &Worked, writes_series: bool) -> Round<()> {
         let (node, version) = (self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?, worked.version);
         // The limit also holds for the length of a string that grows in place.
         let size = |change: &&mut Change<'_>| {
@@ -89,23 +83,23 @@ impl Computations {
         }
         requests.extend(series);
         if requests.is_empty() {
-            return Ok(Round::Done(()));
+            return Ok(());
         }
         let replies = match read_node(&node, db, Proto::Resp2, &requests).await {
             Ok(replies) => replies,
             // The shard has another server.
-            Err(_) if node.is_closed() => return Ok(Round::Again),
-            Err(_) => return Err(ExecError::Unreachable),
+            Err(_) if node.is_closed() => return Err(Setback::Again),
+            Err(_) => return Err(ExecError::Unreachable.into()),
         };
         if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
             self.shards.follow(redirect, 0).await;
-            return Ok(Round::Again);
+            return Err(Setback::Again);
         }
         if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-") && !is_unreadable(reply)) {
-            return Err(ExecError::Refused(error.clone()));
+            return Err(ExecError::Refused(error.clone()).into());
         }
         if !replies.iter().skip(tried.len()).all(is_without_rules) {
-            return Err(ExecError::Rejected(error_reply::SERIES_WITH_RULES.to_owned()));
+            return Err(ExecError::Rejected(error_reply::SERIES_WITH_RULES.to_owned()).into());
         }
         for ((payload, after), error) in tried.into_iter().zip(&replies).filter(|(_, reply)| is_unreadable(reply)) {
             after.content = Content::spelt(&payload).ok_or_else(|| refusal(error))?;
@@ -113,12 +107,12 @@ impl Computations {
             let expiry = after.arguments("HPEXPIREAT").next().map(|_| Request::new(&["HPEXPIREAT", "key", "1", "FIELDS", "1", "field"]));
             match expiry {
                 Some(expiry) if matches!(self.shards.vet(shard, &[&expiry]).await, Err(ExecError::Refused(_))) => {
-                    return Err(refusal(error));
+                    return Err(refusal(error).into());
                 }
                 _ => self.shards.counts.count(Counter::CopiedByCommands),
             }
         }
-        Ok(Round::Done(()))
+        Ok(())
     }
 
     /// An internal name at `place` that no key has.
