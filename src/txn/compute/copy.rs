@@ -3,6 +3,5 @@
 pub(super) mod fetch;
 pub(super) mod home;
 pub(super) mod image;
-pub(super) mod payload;
 pub(super) mod trial;
 pub(super) mod written;

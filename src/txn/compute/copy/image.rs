@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use super::payload;
 use crate::dump;
 use crate::resp::{Request, Value};
 use crate::route::Place;
@@ -120,7 +119,7 @@ impl Image {
     /// `None` for a hash without fields, which no server restores. Valkey's COPY makes one of a hash whose fields have all expired.
     pub(crate) fn new(content: Content, expires_ms: i64) -> Option<Self> {
         let is_empty = match &content {
-            Content::Dump(payload) => payload::is_empty_hash(payload),
+            Content::Dump(payload) => dump::is_empty_hash(payload),
             Content::Commands(commands) => commands.is_empty(),
         };
         (!is_empty).then_some(Self { content, expires_ms })
@@ -208,7 +207,7 @@ pub(crate) fn texts(array: &Value) -> Option<Words> {
 pub(crate) fn is_same(one: Option<&Image>, other: Option<&Image>) -> bool {
     match (one, other) {
         (Some(one), Some(other)) if let Some((own, others)) = one.dump().zip(other.dump()) => {
-            one.expires_ms == other.expires_ms && payload::is_same(own, others)
+            one.expires_ms == other.expires_ms && dump::is_same(own, others)
         }
         _ => one == other,
     }

@@ -26,7 +26,6 @@ use memchr::memmem;
 
 use super::home::{Worked, forced};
 use super::image::{Content, HEAVY_BYTES, Image};
-use super::payload;
 use super::written::Change;
 use crate::dump::{self, Format};
 use crate::metrics::Counter;
@@ -123,7 +122,7 @@ impl Computations {
 }
 
 fn is_series(image: Option<&Image>) -> bool {
-    image.and_then(Image::dump).is_some_and(|payload| payload::is_time_series(payload))
+    image.and_then(Image::dump).is_some_and(|payload| dump::is_time_series(payload))
 }
 
 /// Whether `reply` says that a server cannot read a DUMP, or has no fields that expire.

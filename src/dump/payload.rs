@@ -1,26 +1,27 @@
-//! What a computation has to know of the payloads of DUMP: whether two hold the same value, and which need care.
+//! Compares payloads, and recognizes those that do not survive a RESTORE.
 //!
 //! DUMP writes sets and hashes that are stored as hash tables in the tables' order, which a RESTORE may change. It ends each payload with
 //! its server's version. Taking either for a change would write the key, and break the watches of other clients.
 
 use bytes::Bytes;
 
-use crate::dump::{self, Content, Format};
+use super::formats::FOOTER_BYTES;
+use super::{Content, Format, format};
 
 /// Whether two payloads hold the same value.
-pub(crate) fn is_same(one: &Bytes, other: &Bytes) -> bool {
+pub fn is_same(one: &Bytes, other: &Bytes) -> bool {
     let sorted = |payload| Content::read(payload).ok()?.comparable(0);
-    let are_tables = one.first() == other.first() && dump::format(one).is_some_and(Format::is_hash_table);
+    let are_tables = one.first() == other.first() && format(one).is_some_and(Format::is_hash_table);
     body(one) == body(other) || are_tables && sorted(one).is_some_and(|one| sorted(other) == Some(one))
 }
 
 /// Whether `payload` holds a hash without fields.
-pub(crate) fn is_empty_hash(payload: &[u8]) -> bool {
-    matches!(body(payload), [_, 0]) && dump::format(payload).is_some_and(Format::is_hash_table)
+pub fn is_empty_hash(payload: &[u8]) -> bool {
+    matches!(body(payload), [_, 0]) && format(payload).is_some_and(Format::is_hash_table)
 }
 
 /// Whether `payload` holds a series of the module RedisTimeSeries.
-pub(crate) fn is_time_series(payload: &[u8]) -> bool {
+pub fn is_time_series(payload: &[u8]) -> bool {
     // A module's type has a name of nine letters with six bits each. Its version fills the last ten bits.
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let Some(id) = payload.strip_prefix(&[MODULE, 0x81]).and_then(<[u8]>::first_chunk).copied().map(u64::from_be_bytes) else {
@@ -29,9 +30,9 @@ pub(crate) fn is_time_series(payload: &[u8]) -> bool {
     (0..9).map(|letter| LETTERS[(id >> (58 - 6 * letter)) as usize & 63]).eq(*b"TSDB-TYPE")
 }
 
-/// The type and the value. After them come two bytes of the format's version and eight of a checksum.
+/// The type and the value.
 fn body(payload: &[u8]) -> &[u8] {
-    &payload[..payload.len().saturating_sub(10)]
+    &payload[..payload.len().saturating_sub(FOOTER_BYTES)]
 }
 
 const MODULE: u8 = 7;
