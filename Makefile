@@ -161,7 +161,7 @@ lint: ## Check formatting, clippy, the documentation's links, the shell and Lua 
 	cargo clippy --all-targets -- --deny warnings
 	RUSTDOCFLAGS='--deny warnings' cargo doc --no-deps --document-private-items
 	shellcheck $(SCRIPTS)
-	luacheck --quiet src/txn/protocol/lua src/txn/chain $(patsubst %,src/txn/compute/sandbox/lua/%.lua,chance cursors globals meter notes options random)
+	luacheck --quiet src/txn/protocol/lua src/txn/chain $(patsubst %,src/txn/compute/sandbox/lua/%.lua,chance cursors globals meter notes options random undo undo_streams)
 	@$(MAKE) --silent lua
 	@# A linked function stands inside its caller, so its lines are longer, and its names may shadow the caller's.
 	luacheck --quiet --no-max-line-length --no-redefined $(TARGET_DIR)/lua

@@ -6,6 +6,7 @@
 //! other command from the shards when a client first sends it.
 
 mod columns;
+mod effect;
 mod keys;
 mod learnt;
 mod literal;
@@ -22,6 +23,7 @@ mod table;
 mod touch;
 
 pub use columns::{Handling, ReRead, Scope, ScriptReply, SplitKind, Survey};
+pub use effect::{Effect, effect};
 pub use keys::{Access, KeyError, KeyRef, Keys, keys, without_keys};
 pub use learnt::{UNKNOWN, learn, question};
 pub use literal::{may_look_around, may_read, questions, uses_keys_literally};
@@ -38,4 +40,4 @@ pub use special::{
     RESTORE_THOUGH_FULL, differs_in_null_only, is_mset, is_plain_set, may_wait, returns_data, sort_patterns, waits_for_servers,
     with_least_wait,
 };
-pub use touch::{Effect, effect};
+pub use touch::{Part, Touch, ValueType, Writes};

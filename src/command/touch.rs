@@ -1,117 +1,270 @@
-//! What a writing command has done to a key, by its reply. A server breaks the watches of a written key, even if the value is as before.
+//! The table of what each command touches of its keys, and what its reply tells of that.
 //!
-//! weft writes the copy of a key back according to this. A wrong [`Effect::Nothing`] would lose a write, and a wrong [`Effect::Written`]
-//! would be a nil without a write. So whatever the reply leaves open is [`Effect::Perhaps`].
+//! | its reader | takes from it |
+//! |---|---|
+//! | `txn/compute/excerpt.rs` | which elements of a large value a call needs |
+//! | `txn/compute/effects.rs` | which command does the same at commit |
+//! | `txn/compute/sandbox/lua/undo.lua` | what to keep before a write |
+//! | [`effect`](super::effect()) | whether a call has written a key |
+//! | `txn/recovery/tally.rs` | which commands only add to a number |
 //!
-//! A script notes only one of its calls that are alike in name, keys, number of words and kind of reply. So [`Effect::Nothing`] must not
-//! depend on anything else, such as an option.
+//! A command without a row touches whole values. So a missing row costs time, and never gives a wrong result.
 
-use bytes::Bytes;
+use std::collections::HashMap;
+use std::sync::LazyLock;
 
 use super::lookup::{index_of, named};
-use crate::resp::{Request, Value};
 
-/// What a command has done to a key. Of several commands the greatest counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Effect {
-    /// The key is as before.
-    Nothing,
-    /// Only a comparison of the values tells.
-    Perhaps,
-    /// The key was written, perhaps with the value that it had.
-    Written,
+/// A command's row.
+#[derive(Clone, Copy, Debug)]
+pub struct Touch {
+    /// The type that it works on.
+    pub kind: ValueType,
+    /// What it reads or writes of such a value.
+    pub part: Part,
+    /// When it has written.
+    pub writes: Writes,
 }
 
-/// What `request` has done to `key`, one of the keys that it may write, if it was answered `reply`.
-pub fn effect(request: &Request, reply: &Bytes, key: &[u8]) -> Effect {
-    if reply.starts_with(b"-") {
-        return Effect::Nothing;
-    }
-    let arg = |index: usize| request.args_from(index).next().unwrap_or_default();
-    let (name, kind) = (arg(0).to_ascii_lowercase(), Kind::of(reply));
-    let is_in = |names: &str| names.split(' ').any(|listed| listed.as_bytes() == name);
-    let has = |option: &[u8]| request.args_from(2).any(|word| word.eq_ignore_ascii_case(option));
-    let is_written = match &name[..] {
-        _ if kind <= Kind::Zero && (is_in(IF_ANY) || is_in(SOME_IF_ANY)) => return Effect::Nothing,
-        b"rename" | b"smove" if arg(1) == arg(2) => return Effect::Nothing,
-        b"getex" if request.argc() == 2 => return Effect::Nothing,
-        b"set" => is_set(request, kind),
-        b"setrange" => !arg(3).is_empty(),
-        b"setbit" => reply.get(1..2) != Some(arg(3)),
-        b"zincrby" => std::str::from_utf8(arg(2)).is_ok_and(|by| by.parse::<f64>().is_ok_and(|by| by != 0.0)),
-        b"getex" | b"hgetex" => [&b"ex"[..], b"px", b"exat", b"pxat"].iter().any(|option| arg(2).eq_ignore_ascii_case(option)),
-        b"increx" => has(b"saturate") || !(has(b"lbound") || has(b"ubound")),
-        // The destination may have had the member.
-        b"smove" => key == arg(1),
-        _ if is_in(ALWAYS) || is_in(IF_ANY) => true,
-        _ if is_in(IF_POSITIVE) => kind == Kind::Positive,
-        _ if is_in(SOME_IF_ANY) || is_in(UNTOLD) || named(&name).and_then(index_of).is_some() => false,
-        // A server counts each key as written that a module has opened for writing.
-        _ => kind > Kind::Zero,
-    };
-    if is_written { Effect::Written } else { Effect::Perhaps }
-}
-
-/// Whether `request`, a SET with a reply of `kind`, has certainly stored its value.
-fn is_set(request: &Request, kind: Kind) -> bool {
-    let (mut options, mut gets, mut condition) = (request.args_from(3).map(<[u8]>::to_ascii_lowercase), false, None);
-    while let Some(option) = options.next() {
-        match &option[..] {
-            b"get" => gets = true,
-            b"nx" => condition = Some(kind == Kind::Null),
-            b"xx" => condition = Some(kind != Kind::Null),
-            b"keepttl" => {}
-            b"ex" | b"px" | b"exat" | b"pxat" => drop(options.next()),
-            // IFEQ and its like: the kind of the old value does not tell whether the condition held.
-            _ => condition = options.next().map(|_| false),
-        }
-    }
-    if gets { condition.unwrap_or(true) } else { kind != Kind::Null }
-}
-
-/// The kind of a reply. That of an array is the greatest among its elements. `txn/compute/sandbox/lua/copies.lua` tells the same kinds apart.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
-    Null,
-    /// An integer that is 0 or less.
-    Zero,
-    Positive,
+/// The type of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "Redis's own names")]
+pub enum ValueType {
+    /// Only in rows: the command never looks into the value.
+    Any,
+    String,
+    List,
+    Hash,
+    Set,
+    SortedSet,
+    Stream,
+    /// Of a module or a later server.
     Other,
 }
 
-impl Kind {
-    fn of(reply: &Bytes) -> Self {
-        let of_element = |element: &Value| match element.integer() {
-            Some(1..) => Self::Positive,
-            Some(_) => Self::Zero,
-            None if matches!(element, Value::Null) => Self::Null,
-            None => Self::Other,
+/// A part of a value. In positions, the command's name is 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// All of it, for all that weft knows.
+    Whole,
+    /// Whether the key exists, and how long it lives.
+    Key,
+    /// The time to live, which it sets.
+    Expiry,
+    /// The key, which it deletes.
+    Delete,
+    /// The key, which it gives a new value from its arguments.
+    Overwrite,
+    /// The key at this position, which it overwrites. It reads the others.
+    Store(usize),
+    /// Its first key, whose value goes to the second.
+    Rename,
+    /// The length.
+    Length,
+    /// The elements that its words name: the position of the first, and the distance to the next.
+    Named(usize, usize),
+    /// The members behind its options, each the last of so many words.
+    Scored(usize),
+    /// The fields behind FIELDS and their number, each the first of so many words.
+    Fields(usize),
+    /// New elements at one end.
+    Push,
+    /// The elements at one end, which it removes and answers.
+    Pop,
+    /// Random members, which it answers.
+    Draw,
+    /// One element, which goes from its first key to the second.
+    Move,
+    /// The element at an index.
+    Index,
+    /// The elements between two bounds, or outside them.
+    Range,
+    /// A new element beside the first one that equals its third argument.
+    Insert,
+    /// The elements that equal its third argument.
+    Equal,
+    /// The bytes at its offsets.
+    Bytes,
+    /// The oldest entries, and perhaps a new one.
+    Trim,
+    /// The next entries for a reader.
+    Read,
+    /// The deliveries that it takes over.
+    Claim,
+    /// The deliveries that it ends.
+    Ack,
+    /// A group or one of its consumers.
+    Group,
+    /// One sample of a time series.
+    Sample,
+}
+
+/// When a command that has not failed has written its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writes {
+    /// It only reads.
+    Never,
+    /// With every reply.
+    Always,
+    /// With every reply, which is a counter or a length. It has added to that with this sign.
+    Total(i64),
+    /// Unless it answers a null, or no positive number.
+    IfAny,
+    /// Like `IfAny`, but it may have left a key alone.
+    SomeIfAny,
+    /// If it answers a positive number, and perhaps otherwise.
+    IfPositive,
+    /// If it answers more than a null or 0, and perhaps otherwise. A server counts each key that a module has opened for writing.
+    IfOpened,
+    /// Its reply does not tell.
+    Untold,
+}
+
+const ROWS: &[(ValueType, Part, Writes, &str)] = {
+    use {Part::*, ValueType::*, Writes::*};
+    &[
+        (Any, Key, Never, "exists expiretime pexpiretime pttl touch ttl"),
+        (Any, Expiry, IfAny, "expire expireat persist pexpire pexpireat"),
+        (Any, Delete, SomeIfAny, "del unlink"),
+        (Any, Rename, Always, "rename"),
+        (Any, Rename, IfAny, "renamenx"),
+        (Any, Store(2), IfAny, "copy"),
+        (Any, Whole, IfAny, "move"),
+        (String, Key, IfAny, "msetnx setnx"),
+        (String, Overwrite, Always, "mset psetex setex"),
+        (String, Overwrite, Untold, "set"),
+        (String, Store(2), IfPositive, "bitop"),
+        (String, Length, Never, "strlen"),
+        (String, Push, Always, "append"),
+        (String, Bytes, Never, "bitcount bitfield_ro getbit getrange substr"),
+        (String, Bytes, Untold, "bitfield setbit setrange"),
+        (String, Whole, Total(1), "incr incrby"),
+        (String, Whole, Total(-1), "decr decrby"),
+        (String, Whole, Always, "getset incrbyfloat"),
+        (String, Whole, IfAny, "delex delifeq getdel getex msetex"),
+        (List, Length, Never, "llen"),
+        (List, Push, Total(1), "lpush rpush"),
+        (List, Push, IfAny, "lpushx rpushx"),
+        (List, Pop, IfAny, "lpop rpop"),
+        (List, Pop, SomeIfAny, "blmpop blpop brpop lmpop"),
+        (List, Move, IfAny, "blmove brpoplpush lmove rpoplpush"),
+        (List, Index, Never, "lindex"),
+        (List, Index, Always, "lset"),
+        (List, Range, Never, "lrange"),
+        (List, Range, Untold, "ltrim"),
+        (List, Insert, IfAny, "linsert"),
+        (List, Equal, IfAny, "lrem"),
+        (Hash, Length, Never, "hlen"),
+        (Hash, Named(2, 1), Never, "hexists hget hmget hstrlen"),
+        (Hash, Named(2, 1), IfAny, "hdel"),
+        (Hash, Named(2, 2), Always, "hincrbyfloat hmset hset"),
+        (Hash, Named(2, 2), Total(1), "hincrby"),
+        (Hash, Named(2, 2), IfAny, "hsetnx"),
+        (Hash, Fields(1), Never, "hexpiretime hpexpiretime hpttl httl"),
+        (Hash, Fields(1), IfAny, "hexpire hexpireat hgetdel hgetex hpersist hpexpire hpexpireat"),
+        (Hash, Fields(2), IfAny, "hsetex"),
+        (Set, Store(1), IfPositive, "sdiffstore sinterstore sunionstore"),
+        (Set, Length, Never, "scard"),
+        (Set, Named(2, 1), Never, "sismember smismember"),
+        (Set, Named(2, 1), IfAny, "sadd srem"),
+        (Set, Move, IfAny, "smove"),
+        (Set, Draw, Never, "srandmember"),
+        (Set, Draw, SomeIfAny, "spop"),
+        (SortedSet, Store(1), IfPositive, "geosearchstore zdiffstore zinterstore zrangestore zunionstore"),
+        (SortedSet, Length, Never, "zcard"),
+        (SortedSet, Named(2, 1), Never, "geodist geohash geopos zmscore zscore"),
+        (SortedSet, Named(2, 1), IfAny, "zrem"),
+        (SortedSet, Named(3, 1), Untold, "zincrby"),
+        (SortedSet, Scored(2), IfPositive, "zadd"),
+        (SortedSet, Scored(3), IfPositive, "geoadd"),
+        (SortedSet, Pop, IfAny, "zpopmax zpopmin"),
+        (SortedSet, Pop, SomeIfAny, "bzmpop bzpopmax bzpopmin zmpop"),
+        (SortedSet, Index, Never, "zrank zrevrank"),
+        (SortedSet, Range, Never, "zcount zrange zrangebylex zrangebyscore zrevrange zrevrangebylex zrevrangebyscore"),
+        (SortedSet, Range, IfAny, "zremrangebylex zremrangebyrank zremrangebyscore"),
+        (Stream, Length, Never, "xlen"),
+        (Stream, Named(2, 1), IfAny, "xdel"),
+        (Stream, Range, Never, "xrange xrevrange"),
+        (Stream, Trim, IfAny, "xadd xtrim"),
+        (Stream, Read, Never, "xread"),
+        (Stream, Read, Untold, "xreadgroup"),
+        (Stream, Claim, Untold, "xautoclaim xclaim"),
+        (Stream, Ack, SomeIfAny, "xack"),
+        (Stream, Group, Never, "xpending"),
+        (Stream, Group, Untold, "xgroup|create xgroup|createconsumer xgroup|delconsumer xgroup|destroy xgroup|setid"),
+        (Stream, Whole, Untold, "xackdel xcfgset xdelex xidmprecord xnack"),
+        (Other, Store(1), Always, "restore"),
+        (Other, Sample, IfOpened, "ts.add ts.decrby ts.incrby"),
+        (Other, Whole, Always, "arinsert armset arring arset pfmerge vadd vrem vsetattr"),
+        (Other, Whole, IfAny, "ardel ardelrange arseek"),
+        (Other, Whole, IfPositive, "georadius georadiusbymember pfadd sort"),
+    ]
+};
+
+impl Touch {
+    /// The row of the command `name`, in lower case.
+    pub fn of(name: &[u8]) -> Self {
+        static BY_NAME: LazyLock<HashMap<&[u8], Touch>> = LazyLock::new(|| rows().map(|(name, touch)| (name.as_bytes(), touch)).collect());
+        BY_NAME.get(name).copied().unwrap_or_else(|| {
+            let writes = if named(name).and_then(index_of).is_some() { Writes::Untold } else { Writes::IfOpened };
+            Self { kind: ValueType::Other, part: Part::Whole, writes }
+        })
+    }
+
+    /// Whether its reply is the length of its key.
+    pub fn answers_length(self) -> bool {
+        matches!(self.part, Part::Length | Part::Push | Part::Insert)
+    }
+
+    /// Whether it writes at an offset of a string.
+    pub fn writes_bytes(self) -> bool {
+        self.part == Part::Bytes && self.writes != Writes::Never
+    }
+
+    /// The position of the key that it overwrites without reading it.
+    pub fn destination(self) -> Option<usize> {
+        if let Part::Store(at) = self.part { Some(at) } else { (self.part == Part::Rename).then_some(2) }
+    }
+
+    /// The rows that `are_wanted`, for Lua: ` hsetnx=Hash,Named(2,2)/4`. Behind the slash stands the number of words, if that is fixed.
+    pub fn for_lua(are_wanted: impl Fn(Self) -> bool) -> String {
+        let entry = |(name, Self { kind, part, .. }): (&str, Self)| {
+            let words = named(name.as_bytes()).filter(|spec| spec.arity > 0 && index_of(spec).is_some()).map(|spec| spec.arity.to_string());
+            format!(" {name}={kind:?},{part:?}/{}", words.unwrap_or_default()).replace(", ", ",")
         };
-        match &reply[..] {
-            b"$-1\r\n" | b"*-1\r\n" | b"_\r\n" | b"#f\r\n" => Self::Null,
-            [b':', b'1'..=b'9', ..] => Self::Positive,
-            [b':', ..] => Self::Zero,
-            [b'*', ..] => match Value::parse(reply).ok().as_ref().and_then(Value::items) {
-                Some(elements) => elements.iter().map(of_element).max().unwrap_or(Self::Null),
-                None => Self::Other,
-            },
+        rows().filter(|(_, touch)| are_wanted(*touch)).map(entry).collect()
+    }
+}
+
+impl ValueType {
+    /// By the reply to TYPE.
+    pub fn named(name: &[u8]) -> Self {
+        match name {
+            b"string" => Self::String,
+            b"list" => Self::List,
+            b"hash" => Self::Hash,
+            b"set" => Self::Set,
+            b"zset" => Self::SortedSet,
+            b"stream" => Self::Stream,
             _ => Self::Other,
         }
     }
 }
 
-/// These write their keys unless they fail.
-const ALWAYS: &str = "append armset arinsert arring arset decr decrby getset hincrby hincrbyfloat hmset hset incr incrby incrbyfloat lpush \
-                      lset mset pfmerge psetex rename restore rpush setex vadd vrem vsetattr";
-/// These write their keys, or else answer a null or no positive number.
-const IF_ANY: &str = "ardel ardelrange arseek blmove brpoplpush copy delex delifeq expire expireat getdel getex hdel hexpire hexpireat \
-                      hgetdel hgetex hpersist hpexpire hpexpireat hsetex hsetnx linsert lmove lpop lpushx lrem move msetex msetnx persist \
-                      pexpire pexpireat renamenx rpop rpoplpush rpushx sadd setnx smove srem xadd xdel xtrim zpopmax zpopmin zrem \
-                      zremrangebylex zremrangebyrank zremrangebyscore";
-/// With such a reply these have done nothing either. With another one they may have left a key alone.
-const SOME_IF_ANY: &str = "blmpop blpop brpop bzmpop bzpopmax bzpopmin del lmpop spop unlink xack zmpop";
-/// A positive number says that these have written. They may also write when they answer anything else.
-const IF_POSITIVE: &str = "bitop geoadd georadius georadiusbymember geosearchstore pfadd sdiffstore sinterstore sort sunionstore zadd \
-                           zdiffstore zinterstore zrangestore zunionstore";
-/// The replies to these tell nothing, as do those to the other commands of the table.
-const UNTOLD: &str = "xackdel xcfgset xdelex xidmprecord xnack";
+fn rows() -> impl Iterator<Item = (&'static str, Touch)> {
+    ROWS.iter().flat_map(|&(kind, part, writes, names)| names.split(' ').map(move |name| (name, Touch { kind, part, writes })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_has_one_row_which_agrees_with_its_flags() {
+        for (name, touch) in rows() {
+            assert_eq!(rows().filter(|(other, _)| *other == name).count(), 1, "{name}");
+            assert!(named(name.as_bytes()).is_none_or(|spec| spec.is_write() == (touch.writes != Writes::Never)), "{name}");
+        }
+        assert!(Touch::for_lua(|_| true).contains(" hsetnx=Hash,Named(2,2)/4 "));
+    }
+}

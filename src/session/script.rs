@@ -147,7 +147,6 @@ impl Executor {
                 Remedy::Copies => limit > 0,
             };
             let Some(remedy) = remedy.filter(may_help) else {
-                context.clean_up_after(routed, held, token, &reply).await;
                 if is_loaded_by(&reply) {
                     context.note_script_unless_paused(routed).await;
                 }
@@ -387,18 +386,6 @@ impl Context {
     fn expects_copies(&self, routed: &Routed, held: &SandboxedScript) -> bool {
         let has_no_group = |key| self.upstreams.map().affinity().group(key).is_none();
         held.has_just_roamed() && !routed.keys.is_empty() && routed.key_names().all(has_no_group)
-    }
-
-    /// Frees the large values that the run of `held` with `token` has deleted, if it has ended with the error `reply`.
-    async fn clean_up_after(&self, routed: &Routed, held: &SandboxedScript, token: Token, reply: &[u8]) {
-        if reply.starts_with(b"-")
-            && routed.written().next().is_some()
-            && !pause::says_no_writes(held.text())
-            && memchr::memmem::find(reply, b" script: ").is_some()
-            && let Ok(setting) = self.setting(routed, token, 0)
-        {
-            let _ = Box::pin(self.engine.shards.one_shard(routed.place.shard, &setting.drop_spares(), routed.place.db, Proto::Resp2)).await;
-        }
     }
 
     /// The sandbox's parameters for the script of `routed`, whose last `hidden` keys are undeclared.

@@ -8,8 +8,8 @@
 //!   as a transaction under these locks. So the copies are the keys' values at the transaction's place in the order. A WATCH of the keys
 //!   would not do: XREADGROUP, XACK, XCLAIM, XAUTOCLAIM, XGROUP and XSETID change a stream, and no watch notices it.
 //!
-//! A small value is copied whole, and goes back whole. The copy of a large one is an `excerpt`, and what goes back is commands. `fetch` reads
-//! both kinds, and `runs` repeats the computation until the excerpts suffice.
+//! A small value is copied whole, and the copy of a large one is an `excerpt`. `runs` repeats the computation until the excerpts suffice.
+//! What goes back to either kind of key is the `effects` of the calls, as commands.
 //!
 //! The computation itself is one MULTI at one participant, the *home*. It RESTOREs each copy under an internal name and runs the commands
 //! on these names. Then it DUMPs the copies that the commands may have written, and UNLINKs all copies. Inside one MULTI no client ever
@@ -30,7 +30,9 @@
 //! Each copy travels to the proxy and to the home, and a written one travels back; `compute_bytes_max` bounds that. A computation that
 //! writes takes five round trips, a read-only one three. An excerpt that lacks something adds a fetch, and perhaps a run.
 
+mod call;
 mod copy;
+mod effects;
 mod excerpt;
 pub mod room;
 mod runs;
@@ -39,9 +41,9 @@ mod search;
 mod sort;
 mod steps;
 
-use std::cell::Cell;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -62,6 +64,7 @@ use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{Place, Reach, Routed};
 use crate::txn::hold::Hold;
 use crate::txn::outcome::{ExecError, Executed};
+use crate::txn::protocol::denial::is_denial;
 use crate::txn::shards::Shards;
 use crate::txn::snapshot::Snapshots;
 use crate::txn::wait::Waits;
@@ -288,7 +291,11 @@ impl Computations {
             }
         };
         let mut watched = watch.take();
-        match hold.exec(staged.commands, watched.as_mut(), job.proto, None).await? {
+        let executed = match hold.exec(staged.commands, watched.as_mut(), job.proto, None).await {
+            Err(ExecError::Refused(error)) if is_denial(&error) && watched.is_none() && !replace(&mut steps.search.by_value, true) => None,
+            executed => executed?,
+        };
+        match executed {
             None if let Some(outset) = outset.filter(|_| watched.iter().all(Watch::is_empty)) => Ok(outset.lost(&self.shards)?),
             None => {
                 *watch = watched;
@@ -313,7 +320,7 @@ impl Computations {
         let replies = steps.replies(self, &worked, job.proto)?;
         give_way_after(items.len()).await;
         self.make_room(steps, worked.after.iter().flatten().flatten().map(Image::bytes))?;
-        let mut changes = written::changes(job.commands, items, &worked, review).await?;
+        let mut changes = written::changes(items, &worked, review, steps.search.by_value || self.shards.abilities().evicts).await;
         self.try_out(&mut changes, &worked).await?;
         self.make_room(steps, changes.iter().flat_map(|change| &change.after).map(Image::bytes))?;
         Ok((written::stage(job.commands, changes).await?, replies))

@@ -58,7 +58,7 @@ const OTHERS: &str = "EXISTS K L;TYPE K;DEL K;SET K x NX;SET K x;MGET K S;PEXPIR
     HGET K __weft:;SREM K __weft:;LPOP K 999;ZADD K nan E;XTRIM K MAXLEN 0;SORT K ALPHA LIMIT 0 2";
 
 const EXPIRING_FIELDS: &str = ";HPEXPIREAT K 9999999999999 FIELDS 2 E E;HPERSIST K FIELDS 1 E;HPEXPIRETIME K FIELDS 1 E;HGETDEL K FIELDS 3 none E E;\
-    HSETEX K PXAT 8888888888888 FIELDS 1 E N;HGETEX K FIELDS 1 E;HPEXPIREAT K 1 FIELDS 1 E";
+    HSETEX K PXAT 8888888888888 FIELDS 1 E N;HGETEX K FIELDS 1 E;HGETEX K PERSIST FIELDS 2 E E;HPEXPIREAT K 1 FIELDS 1 E";
 
 /// Runs the commands in ARGV after the protocol version, each after the number of its words.
 const SCRIPT: &str = "redis.setresp(ARGV[1]) local at, replies = 2, {} while at <= #ARGV do local past = at + ARGV[at] \
@@ -166,8 +166,8 @@ fn seeds(rounds: u64) -> impl Iterator<Item = u64> {
     (number("WEFT_SEED", 0)..).take(number("WEFT_ROUNDS", rounds) as usize)
 }
 
-fn random_calls_act_as_on_a_plain_server(mode: Mode, flavor: Flavor) {
-    let bench = Bench::start(mode, flavor, "0");
+fn random_calls_act_as_on_a_plain_server(mode: Mode, flavor: Flavor, small_bytes: &str) {
+    let bench = Bench::start(mode, flavor, small_bytes);
     let mut clients = [Client::connect, Client::connect_resp3].map(|connect| [bench.weft.address(), bench.alone.address()].map(connect));
     for seed in seeds(60) {
         let (mut rng, kind) = (Rng::with_seed(seed * 3 + flavor as u64), TYPES[seed as usize % TYPES.len()]);
@@ -194,17 +194,22 @@ fn random_calls_act_as_on_a_plain_server(mode: Mode, flavor: Flavor) {
 
 #[test]
 fn random_calls_act_as_on_redis_7() {
-    random_calls_act_as_on_a_plain_server(Mode::Static, Flavor::Redis);
+    random_calls_act_as_on_a_plain_server(Mode::Static, Flavor::Redis, "0");
 }
 
 #[test]
 fn random_calls_act_as_on_redis_8() {
-    random_calls_act_as_on_a_plain_server(Mode::Cluster, Flavor::Redis8);
+    random_calls_act_as_on_a_plain_server(Mode::Cluster, Flavor::Redis8, "0");
 }
 
 #[test]
 fn random_calls_act_as_on_valkey() {
-    random_calls_act_as_on_a_plain_server(Mode::Static, Flavor::Valkey);
+    random_calls_act_as_on_a_plain_server(Mode::Static, Flavor::Valkey, "0");
+}
+
+#[test]
+fn random_calls_on_whole_copies_act_as_on_redis_8() {
+    random_calls_act_as_on_a_plain_server(Mode::Static, Flavor::Redis8, "1000000");
 }
 
 /// Lua that gives `scan(name, key, count)` the sorted elements of a full scan, with their values.
@@ -439,4 +444,19 @@ fn an_intersection_with_a_small_set_runs_once() {
     bench.weft.client().must_int(&["SINTERCARD", "2", &bench.keys[0], &bench.keys[2]], 3);
     let stats = String::from_iter(bench.shards.servers().iter().map(|server| server.client().call("INFO commandstats").text().unwrap()));
     assert_eq!([stats.matches("sintercard:").count(), stats.matches("sintercard:calls=1,").count()], [1, 1], "{stats}");
+}
+
+/// Without those members, no count would be above 0. With them, each is 0 less than once in a billion runs.
+#[test]
+fn a_pick_may_be_a_member_that_the_call_has_added_or_picked() {
+    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    bench.fill(TYPES[1], 1500);
+    let script = "local new, seen, again, own = {}, {}, 0, 0 for n = 1, 300 do new[n] = 'new' .. n end \
+        for _, member in ipairs(redis.call('SRANDMEMBER', KEYS[1], 200)) do seen[member] = 1 end \
+        for _, member in ipairs(redis.call('SRANDMEMBER', KEYS[1], 200)) do again = again + (seen[member] or 0) end \
+        redis.call('SADD', KEYS[2], unpack(new)) \
+        for _, member in ipairs(redis.call('SPOP', KEYS[2], 200)) do own = own + (member:find('new') or 0) end return {again, own}";
+    let reply = bench.weft.client().call(&["EVAL", script, "2", &bench.keys[0], &bench.keys[1]]);
+    assert!(matches!(reply.items(), Some([Reply::Integer(1..100), Reply::Integer(1..100)])), "{reply:?}");
+    bench.weft.client().must_int(&["SCARD", &bench.keys[1]], 1600);
 }

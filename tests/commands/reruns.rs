@@ -75,6 +75,7 @@ fn no_run_on_missing_data_hangs_a_shard_or_fills_its_memory() {
         "local text = ('x'):rep(2e5) while n == 0 do redis.sha1hex(text) end",
         "local text = ('x'):rep(1e6) while n == 0 do redis.call('RPUSH', KEYS[1], text) end",
         "local text = string.rep('xx', (1 - n) * 1e9)",
+        "local text = string['rep']('xx', (1 - n) * 1e9)",
         "local many = string.rep local text = many('xx', (1 - n) * 1e9)",
         "redis.call('SETBIT', KEYS[1], (1 - n) * 4e9, 1)",
     ] {
@@ -220,6 +221,7 @@ fn legal_lua_stays_legal() {
         &format!("{locals} return name1"),
         "local own = {} for name, item in pairs(server) do own[name] = item end own.call('PING') return own.pcall('PING') and 1",
         "return rawget(redis, 'call')('INFO', 'server') and redis.call('LASTSAVE') and select('#', ...) + 1;",
+        "return redis.call('COPY', KEYS[1], KEYS[1] .. 'copy', 'DB', 0) + 1",
         "local function rep(text) return text end math.randomseed(1) return redis.call('INFO') and rep(math.random(1))",
     ] {
         [&[&a[..]][..], &[&a, &b], &[&a]]

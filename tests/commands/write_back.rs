@@ -301,3 +301,33 @@ fn references_to_a_deleted_entry_stay_removed() {
         assert_eq!(run(&mut client, "XPENDING X g - + 9", &keys), Reply::Array(Vec::new()), "{commands}");
     }
 }
+
+#[test]
+fn small_values_commit_as_the_commands_that_ran() {
+    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--notify-keyspace-events", "KA"]);
+    let (weft, keys) = (Weft::start(&shards), [0, 1].map(|shard| shards.key_on(shard, "k")));
+    let (mut client, mut watcher) = (weft.client(), weft.client());
+    for commands in computed("RPUSH X a b;LPOP X;XREADGROUP GROUP g c STREAMS Y >") {
+        run(&mut watcher, "DEL X Y;XADD Y 1-1 f v;XGROUP CREATE Y g 0;WATCH Y", &keys);
+        let mut listener = shards.servers()[0].client();
+        listener.call(&format!("SUBSCRIBE __keyspace@0__:{}", keys[0]));
+        run(&mut client, &commands, &keys);
+        ["rpush", "lpop"].into_iter().for_each(|event| assert_eq!(listener.receive().items().unwrap()[2], event.into()));
+        assert_eq!(run(&mut watcher, "MULTI;XACK Y g 1-1;EXEC", &keys), Reply::array([1]));
+    }
+}
+
+#[test]
+fn a_key_gets_the_value_of_its_copy_where_commands_do_not_serve() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let (weft, keys) = (Weft::start(&shards), [0, 1].map(|shard| shards.key_on(shard, "k")));
+    let mut client = weft.client();
+    let long = "for n = 1, 3000 do redis.call('RPUSH', KEYS[1], ('x'):rep(30) .. n) redis.call('SREM', KEYS[2], n) end";
+    run(&mut client, "SADD Y 2999 a", &keys);
+    client.must_nil(&["EVAL", long, "2", &keys[0], &keys[1]]);
+    assert_eq!(run(&mut client, "LINDEX X 2999", &keys).text(), Some("x".repeat(30) + "3000"));
+    assert_eq!(run(&mut client, "SCARD Y", &keys), 1.into());
+    assert_eq!(run(&mut client, &format!("{};SCARD Y", as_script("SADD Y b;EXPIREAT Y 1;SADD Y c;EXPIRE Y 500")), &keys), 1.into());
+    shards.servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER default -zpopmin"));
+    assert_eq!(run(&mut client, &format!("DEL X;ZADD X 1 a 2 b;{};ZCARD X", as_script("ZMPOP 1 X MIN")), &keys), 1.into());
+}

@@ -172,12 +172,7 @@ impl Executor {
             let (replies, messages) = match link {
                 Chained::Commands(_) => (replies, Vec::new()),
                 Chained::Script(call) => match call.read(self, &replies, begun) {
-                    Ok((reply, messages)) => {
-                        if let Some((held, token)) = &call.sandbox {
-                            context.clean_up_after(&call.routed, held, *token, &reply).await;
-                        }
-                        (vec![reply], messages)
-                    }
+                    Ok((reply, messages)) => (vec![reply], messages),
                     // It has passed no baton, so only reads have run behind it.
                     Err(strayed) => return Ok(Ran { strayed: Some(*strayed), ..ran }),
                 },

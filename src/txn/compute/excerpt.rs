@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | what is [`Wanted`] | the elements without which the call may act otherwise than on the whole value | the field of an HGET |
 //! | a [`Hint`] | what makes up for the elements that are omitted | an index moves by their number |
-//! | effects | commands on this one key that do the same at any later time | SREM for SPOP, XADD with its ID |
+//! | its [`Effects`] | commands on this one key that do the same at any later time | SREM for SPOP, XADD with its ID |
 //!
 //! **A run counts only if it had all that its calls want, and just these hints.** Then its first call has acted as on the whole value. So
 //! its second call is the right one, and so on. Otherwise weft fetches the rest. If that changes no copy and no hint, the run counts after
@@ -16,8 +16,7 @@
 //! A read of a key that no earlier call has written needs no rule: it becomes a [`Question`] to the key's shard. Any other call without a
 //! rule wants the whole value. So a missing rule costs time, and never gives a wrong result.
 
-mod call;
-mod hash;
+mod hint;
 mod key;
 mod list;
 mod set;
@@ -31,22 +30,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use self::call::Call;
-pub(super) use self::call::{COUNTING, Hint, Hints, PLACED};
+pub(super) use self::hint::{Hint, Hints};
 use self::trace::{NAME_BYTES_MAX, Trace};
-pub(super) use self::wanted::{Question, Wanted, Wants};
+pub(super) use self::wanted::{END_MIN, Question, Wanted, Wants};
 use super::CrossShardCommand;
+use super::call::{self, Call, HUGE};
 use super::copy::fetch::SMALL_BYTES_DEFAULT;
 use super::copy::home::Worked;
 use super::copy::image::{Item, Name, Words};
-use crate::resp::{Proto, Request};
+use super::effects::Effects;
+use crate::command::ValueType;
+use crate::dump::Format;
+use crate::resp::Proto;
 use crate::txn::outcome::ExecError;
 use crate::upstream::give_way;
 
 /// What is known of a value beside its excerpt.
 #[derive(Clone, Debug)]
 pub(crate) struct Excerpt {
-    pub(super) kind: Kind,
+    pub(super) kind: ValueType,
     /// The value's elements, or the bytes of a string.
     pub(super) length: i64,
     /// How much shorter the excerpt is. No call changes that, since it touches only what the excerpt has.
@@ -58,54 +60,14 @@ pub(crate) struct Excerpt {
     pub(super) answers: BTreeMap<Question, Bytes>,
 }
 
-/// The type of a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    String,
-    List,
-    Hash,
-    Set,
-    SortedSet,
-    Stream,
-    /// Of a module or a later server. Its excerpt is a placeholder.
-    Other,
-}
-
-impl Kind {
-    /// By the reply to TYPE.
-    pub(super) fn named(name: &[u8]) -> Self {
-        match name {
-            b"string" => Self::String,
-            b"list" => Self::List,
-            b"hash" => Self::Hash,
-            b"set" => Self::Set,
-            b"zset" => Self::SortedSet,
-            b"stream" => Self::Stream,
-            _ => Self::Other,
-        }
-    }
-}
-
 /// What the calls of a run need and do.
 #[derive(Default)]
 pub(crate) struct Review {
     pub(super) hints: Hints,
-    /// What each key gets at commit, by its index among the items. A key that a call has replaced is missing: its copy is whole.
-    pub(super) effects: BTreeMap<usize, Effects>,
-}
-
-/// What a run has done to a key of which it had an excerpt.
-#[derive(Default)]
-pub(crate) struct Effects {
-    pub(super) commands: Vec<Request>,
-    /// A call has set or removed its time to live.
-    pub(super) sets_expiry: bool,
-    /// How long the commands make a string, at most.
-    pub(super) reach: usize,
-    /// The fields of a hash that the commands write.
-    pub(super) fields: BTreeSet<Bytes>,
-    /// Some of them may expire before commit. So they get their last state, in place of the commands.
-    pub(super) has_expiring_fields: bool,
+    /// What each key gets at commit.
+    pub(super) effects: BTreeMap<Name, Effects>,
+    /// Some key has kept its excerpt to the end.
+    pub(super) has_excerpts: bool,
 }
 
 /// The run to review.
@@ -125,17 +87,24 @@ pub(super) struct Run<'a> {
     pub(super) soon_ms: i64,
 }
 
-/// Follows the calls of `run` on the excerpts among `items`, and adds what they lack to `wants`.
+/// Follows the calls of `run`, and adds what the excerpts among `items` lack to `wants`.
 pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> Result<Review, ExecError> {
     let traces = items.iter().enumerate().filter_map(|(index, item)| Some((item.name(), Trace::new(index, item, wants)?)));
     let (mut traces, mut review): (BTreeMap<Name, Trace<'_>>, _) = (traces.collect(), Review::default());
-    if traces.is_empty() {
+    if traces.is_empty() && run.worked.is_none() {
         return Ok(review);
     }
-    let (named, mut is_sound) = (BTreeMap::from_iter(items.iter().map(|item| (item.name(), item))), run.is_current);
-    let mut foreseen = BTreeSet::new();
+    let named = BTreeMap::from_iter(items.iter().filter(|_| !traces.is_empty()).map(|item| (item.name(), item)));
+    let (mut is_sound, mut foreseen) = (run.is_current, BTreeSet::new());
     for mut call in call::all(run, |name| traces.contains_key(name)).await? {
         give_way().await;
+        for name in call.written.iter().filter(|name| !traces.contains_key(name)) {
+            give_way().await;
+            review.effects.entry(name.clone()).or_default().add_on_whole(&call, &name.1);
+        }
+        if call.touched.is_empty() {
+            continue;
+        }
         call.may_ask &= *wants.proto.get_or_insert(call.proto) == call.proto;
         call.driver = driver(&call, &traces, &named).and_then(|key| listing(run, &call, key, &named));
         // After a wrong reply a script may make calls that it otherwise would not. Those must not cost a whole value.
@@ -145,7 +114,7 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
             let own = trace.follow(&call).filter(|_| !is_cheaper_whole(trace, run.misses));
             // Most scripts name all of their elements in their first run.
             if let Some(missed) = trace.missed.take().filter(|missed| run.misses > 0 && missed.len() <= NAME_BYTES_MAX)
-                && trace.excerpt.kind != Kind::Stream
+                && trace.excerpt.kind != ValueType::Stream
                 && run.commands[call.id.0].is_script()
                 && foreseen.insert((call.id.0, trace.index))
             {
@@ -157,7 +126,7 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
             is_sound &= own.is_some() && trace.is_fetched();
             hint = own.filter(|own| *own != Hint::default()).unwrap_or(hint);
         }
-        if call.is_among(PLACED) {
+        if call.touch.writes_bytes() {
             hint.more.get_or_insert(0);
         }
         let hint = Some(hint).filter(|hint| *hint != Hint::default());
@@ -168,7 +137,8 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
         if is_cheaper_whole(&trace, run.misses) || run.worked.is_some_and(|worked| is_sound && trace.is_short_lived(worked, run.soon_ms)) {
             trace.wanted.whole();
         }
-        review.effects.extend((!trace.is_replaced).then_some((trace.index, trace.effects)));
+        review.has_excerpts |= !trace.is_replaced;
+        review.effects.insert(trace.item.name(), Effects { needs_value: trace.is_replaced, ..trace.effects });
         *wants.of_mut(trace.item) = trace.wanted;
     }
     Ok(review)
@@ -176,7 +146,7 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
 
 /// For an intersection or a difference, the source that has every member of the result: the smallest, or the first.
 fn driver(call: &Call, traces: &BTreeMap<Name, Trace<'_>>, items: &BTreeMap<Name, &Item>) -> Option<Bytes> {
-    let mut sources = call.keys.iter().filter(|at| Some(**at) != call.destination()).map(|at| (call.db, call.request.arg_bytes(*at)));
+    let mut sources = call.keys.iter().filter(|at| Some(**at) != call.touch.destination()).map(|at| (call.db, call.request.arg_bytes(*at)));
     let size = |name: &Name| {
         (traces.get(name).filter(|trace| !trace.is_replaced).map(|trace| trace.excerpt.length), items.get(name).map(|item| item.bytes()))
     };
@@ -191,7 +161,7 @@ fn driver(call: &Call, traces: &BTreeMap<Name, Trace<'_>>, items: &BTreeMap<Name
 /// The look that lists the members of `key` before `call`. SORT_RO would serve both types, but it expands a compact sorted set.
 fn listing(run: Run<'_>, call: &Call, key: Bytes, items: &BTreeMap<Name, &Item>) -> Option<(Bytes, Words)> {
     let mut looks = [vec!["ZRANGE".into(), digits(0), digits(-1)], vec!["SMEMBERS".into()]].map(|words| (key.clone(), words));
-    if call.name.starts_with('s') || items.get(&(call.db, key)).is_some_and(|item| item.is_set()) {
+    if call.name.starts_with('s') || items.get(&(call.db, key)).is_some_and(|item| item.is(Format::is_set, "SADD")) {
         looks.reverse();
     }
     // An earlier call may have given the key the other type.
@@ -214,7 +184,7 @@ pub(super) fn digits(number: impl ToString) -> Bytes {
     number.to_string().into()
 }
 
-/// A field or member that `spell.lua` adds to the excerpt of a hash or set. It keeps the excerpt from becoming empty, like those omitted.
+/// A field or member that `values.lua` adds to the excerpt of a hash or set. It keeps the excerpt from becoming empty, like those omitted.
 const SPARE: &[u8] = b"__weft:";
 
 const MISSES_FREE: i64 = 6;

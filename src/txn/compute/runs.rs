@@ -1,6 +1,7 @@
 //! Fetches values and runs the commands at the home, until a run has had all that it needs of its keys.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -56,7 +57,7 @@ impl Computations {
             // A script that was stopped after a guess may have looped on it. It needs the keys, and no more steps.
             let is_over = |last: &Worked| !last.was_stopped() || last.has_guessed();
             if let Some(worked) = last.take_if(|last| !is_stale && is_current && last.hints == review.hints && is_over(last)) {
-                if !review.effects.is_empty() {
+                if review.has_excerpts {
                     self.shards.counts.count(Counter::ComputedOnExcerpts);
                 }
                 // Without a new run, it is the one that the search has confirmed.
@@ -98,7 +99,7 @@ impl Computations {
             }?;
             if let Some((_, error)) = worked.refused.first() {
                 // The home cannot read these values. They may come as commands, or another participant may be the home.
-                let spelt = worked.refused.iter().filter(|(index, _)| search.wants.of_mut(&items[*index]).commands());
+                let spelt = worked.refused.iter().filter(|(index, _)| !replace(&mut search.wants.of_mut(&items[*index]).as_commands, true));
                 if spelt.count() == 0 {
                     return if job.tries + 1 < home::places(items).len() { Err(Setback::Again) } else { Err(trial::refusal(error).into()) };
                 }
@@ -211,7 +212,7 @@ impl Search {
             if let Some([key, scan]) = &notes.scan
                 && let Some(item) = items.iter().find(|item| item.place.db == command.db && item.key == key)
             {
-                self.wants.of_mut(item).scan(scan.clone());
+                self.wants.of_mut(item).scans.insert(scan.clone());
             }
         }
         if worked.notes.values().any(|notes| notes.was_stopped) && (self.stops < GUESSED_STOPS_MAX || !worked.has_guessed()) {

@@ -49,9 +49,8 @@ use self::source::Source;
 use self::text::{joined, parted, split};
 pub use self::token::{Refusal, Remedy, Token};
 use super::CrossShardCommand;
-use super::excerpt::{COUNTING, PLACED};
 use crate::affinity::Affinity;
-use crate::command::{self, Flags};
+use crate::command::{self, Flags, Touch, Writes};
 use crate::resp::{Request, error_reply};
 use crate::topology::{Mode, ShardId};
 use crate::txn::outcome::ExecError;
@@ -84,7 +83,7 @@ impl Sandbox {
             Mode::Cluster => include_str!("sandbox/lua/refuse_by_tag.lua"),
         };
         let head = include_str!("sandbox/lua/declared.lua").replace("@refusal@", refusal).replace("@patterns@", &patterns.join(", "));
-        let head = head.replace("@tags@", &affinity.has_tags().to_string()).replace("@undo@", include_str!("sandbox/lua/undo.lua"));
+        let head = head.replace("@tags@", &affinity.has_tags().to_string());
         Self([false, true].map(|is_checked| line(&head, error_reply::SCRIPT_COMMAND_HERE, is_checked).into()))
     }
 
@@ -288,12 +287,6 @@ impl Setting {
         [&self.own[..], format!("n:{:016x}", self.token.0).as_bytes()].concat().into()
     }
 
-    /// Deletes the first values that the undo log has set aside. A script that ends with an error leaves them until they expire.
-    pub fn drop_spares(&self) -> Request {
-        let names = (0..16).map(|number| [&self.copies()[..], number.to_string().as_bytes()].concat());
-        Request::new(&Vec::from_iter([b"UNLINK".to_vec()].into_iter().chain(names)))
-    }
-
     /// The prefix of the copies' names.
     pub(super) fn copies(&self) -> Bytes {
         [&self.own[..], format!("c:{:016x}:", self.token.0).as_bytes()].concat().into()
@@ -406,13 +399,8 @@ pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], tok
 }
 
 /// The shims for a script that runs on copies, without and with a check of its caller's rights.
-static COPIES: LazyLock<[String; 2]> = LazyLock::new(|| {
-    let head = include_str!("sandbox/lua/copies.lua").replace("@meter@", include_str!("sandbox/lua/meter.lua"));
-    let head = head.replace("@cursors@", include_str!("sandbox/lua/cursors.lua"));
-    let head =
-        head.replace("@excerpts@", include_str!("sandbox/lua/excerpts.lua")).replace("@placed@", PLACED).replace("@counting@", COUNTING);
-    [false, true].map(|is_checked| line(&head, error_reply::SCRIPT_COMMAND, is_checked))
-});
+static COPIES: LazyLock<[String; 2]> =
+    LazyLock::new(|| [false, true].map(|is_checked| line(include_str!("sandbox/lua/copies.lua"), error_reply::SCRIPT_COMMAND, is_checked)));
 
 /// The shim as one line, with `head` for the part that differs. If `is_checked`, it checks the rights of the script's caller.
 fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
@@ -425,6 +413,11 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
     let common = [
         ("@head@", head),
         ("@chance@", include_str!("sandbox/lua/chance.lua")),
+        ("@cursors@", include_str!("sandbox/lua/cursors.lua")),
+        ("@excerpts@", include_str!("sandbox/lua/excerpts.lua")),
+        ("@meter@", include_str!("sandbox/lua/meter.lua")),
+        ("@undo@", include_str!("sandbox/lua/undo.lua")),
+        ("-- @streams@", include_str!("sandbox/lua/undo_streams.lua")),
         ("@globals@", include_str!("sandbox/lua/globals.lua")),
         ("@learn@", include_str!("sandbox/lua/learn.lua")),
         ("@options@", include_str!("sandbox/lua/options.lua")),
@@ -452,6 +445,9 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
         ("@read_only@", error_reply::READ_ONLY_SCRIPT),
         ("@longest@", LONGEST_KEY),
         ("@corrected@", &command::lua_corrections()),
+        ("@counting@", &Touch::for_lua(Touch::answers_length)),
+        ("@placed@", &Touch::for_lua(Touch::writes_bytes)),
+        ("@touches@", &Touch::for_lua(|touch| touch.writes != Writes::Never)),
         ("@rules@", &command::lua_rules()),
     ];
     marks.iter().fold(text, |code, (mark, text)| code.replace(mark, text))

@@ -36,6 +36,8 @@ pub struct Search {
     pub(super) stops: u32,
     /// A script has used a declared key that no earlier call had used, so all keys are fetched.
     pub(super) reads_all: bool,
+    /// A shard has denied a command that the home has run, so keys get the values of their copies.
+    pub(super) by_value: bool,
     /// The declared keys that scripts have used then, or at their first call.
     pub used: HashSet<Bytes>,
     /// The size of the copies in the last run.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::command::{Touch, ValueType, Writes};
 use crate::resp::{Request, Value};
 use crate::txn::protocol::Command;
 
@@ -42,13 +43,12 @@ pub(super) fn value(reply: &Bytes) -> Option<i64> {
 fn addition(request: &Request) -> Option<(Request, i64)> {
     let words: Vec<&[u8]> = request.args_from(1).collect();
     let get = |key: &[u8]| Request::new(&[b"GET", key]);
-    Some(match (&request.arg(0).to_ascii_uppercase()[..], &words[..]) {
-        (b"INCR", [key]) => (get(key), 1),
-        (b"DECR", [key]) => (get(key), -1),
-        (b"INCRBY", [key, by]) => (get(key), number(by)?),
-        (b"DECRBY", [key, by]) => (get(key), number(by)?.checked_neg()?),
-        (b"HINCRBY", [key, field, by]) => (Request::new(&[&b"HGET"[..], key, field]), number(by)?),
-        (b"LPUSH" | b"RPUSH", [key, elements @ ..]) => (Request::new(&[&b"LLEN"[..], key]), elements.len().try_into().ok()?),
+    let Touch { kind, writes: Writes::Total(sign), .. } = Touch::of(&request.arg(0).to_ascii_lowercase()) else { return None };
+    Some(match (kind, &words[..]) {
+        (ValueType::String, [key]) => (get(key), sign),
+        (ValueType::String, [key, by]) => (get(key), number(by)?.checked_mul(sign)?),
+        (ValueType::Hash, [key, field, by]) => (Request::new(&[&b"HGET"[..], key, field]), number(by)?),
+        (ValueType::List, [key, elements @ ..]) => (Request::new(&[&b"LLEN"[..], key]), elements.len().try_into().ok()?),
         _ => return None,
     })
 }

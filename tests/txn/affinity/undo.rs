@@ -236,3 +236,47 @@ fn writes_are_undone_where_their_inverse_cannot_run() {
         }
     });
 }
+
+#[test]
+fn a_script_that_fails_leaves_none_of_the_large_values_that_it_has_deleted() {
+    let script = "for n = 1, 20 do redis.call('SETRANGE', KEYS[1] .. n, 99999, 'x') end";
+    let deletes = "for n = 1, 20 do redis.call('UNLINK', KEYS[1] .. n) end\nreturn redis.call('INCR', KEYS[1], 'wrong')";
+    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+        before_two(flavor, |client, shard, _| {
+            let error = eval(shard, deletes, &KEYS, &[]);
+            eval(shard, script, &KEYS, &[]);
+            assert_eq!(eval(client, deletes, &KEYS, &[]), error);
+            eval(shard, script, &KEYS, &[]);
+            client.must_ok("MULTI");
+            client.must_queue(&["EVAL", deletes, "1", KEYS[0]]);
+            client.must_reply("EXEC", Reply::array([error]));
+            ["KEYS __weft:c:*", "KEYS {k}*"].into_iter().for_each(|keys| shard.must_reply(keys, Reply::Array(Vec::new())));
+        });
+    }
+}
+
+#[test]
+fn a_trim_is_undone_beside_an_entry_of_thousands_of_fields() {
+    before_two(Flavor::Redis, |client, shard, _| {
+        eval(shard, &format!("for number = 1, 1100 do {} end", calls("XADD K #-1 f v")), &KEYS, &[]);
+        shard.must_bulk(&format!("XADD {} 2000-1{}", KEYS[0], String::from_iter((0..9000).map(|word| format!(" {word}")))), "2000-1");
+        let before = eval(shard, STATE, &KEYS, &[]);
+        must_refuse(&eval(client, &calls("XTRIM K MAXLEN 1090;FLUSHALL"), &KEYS, &[]), "CROSSSLOT");
+        assert!(eval(shard, STATE, &KEYS, &[]) == before);
+    });
+}
+
+#[test]
+fn the_undo_log_needs_no_permission_that_weft_0_2_did_without() {
+    before_two(Flavor::Redis, |client, shard, foreign| {
+        let fill = calls("XADD K #-1 f a-value-that-makes-the-stream-large;XGROUP CREATE K g 0;SETRANGE O 99999 x");
+        eval(shard, &format!("for number = 1, 600 do {fill} end"), &KEYS, &[]);
+        shard.must_ok("ACL SETUSER default -pexpire -rename -xack");
+        let (before, writes) = (eval(shard, STATE, &KEYS, &[]), calls("XREADGROUP GROUP g c COUNT 2 STREAMS K >;XCLAIM K g d 0 1-1;DEL O"));
+        must_refuse(&eval(client, &format!("{writes} redis.call('FLUSHALL')"), &KEYS, &[]), "CROSSSLOT");
+        assert!(eval(shard, STATE, &KEYS, &[]) == before);
+        assert_eq!(eval(client, &format!("{writes} return redis.call('INCR', ARGV[1])"), &KEYS, &[foreign]), 1.into());
+        assert_eq!(client.call(&["XPENDING", KEYS[0], "g"]).items().unwrap()[0], 2.into());
+        shard.must_reply("ACL LOG", Reply::Array(Vec::new()));
+    });
+}

@@ -8,10 +8,10 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use super::image::{self, Content, Image, Item, Words, texts};
-use crate::command::{self, Access, KeyRef};
+use crate::command::{self, Access, KeyRef, ValueType};
 use crate::resp::{Proto, Request, Value};
 use crate::route::Routed;
-use crate::txn::compute::excerpt::{Excerpt, Kind, Question, Wanted, Wants, digits};
+use crate::txn::compute::excerpt::{END_MIN, Excerpt, Question, Wanted, Wants, digits};
 use crate::txn::compute::{Computations, Round, Setback, on_key};
 use crate::txn::hold::Hold;
 use crate::txn::outcome::ExecError;
@@ -77,12 +77,12 @@ fn reads(group: &[&mut Item], wants: &Wants, script: [&'static str; 2]) -> Resul
 
 /// Appends `wanted` to the script's arguments.
 fn describe(wanted: &Wanted, words: &mut Words) {
-    if wanted.revision == 0 {
+    if wanted.revision() == 0 {
         return words.push(Bytes::new());
     }
     let letters = [(wanted.is_whole, 'w'), (wanted.as_commands, 'c'), (wanted.has_groups, 'g')];
     let letters = String::from_iter(letters.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)));
-    words.push(format!("{letters} {} {} {}", wanted.ends[0], wanted.ends[1], wanted.draws).into());
+    words.push(format!("{letters} {} {} {}", END_MIN + wanted.ends[0], END_MIN + wanted.ends[1], wanted.draws).into());
     words.push(digits(wanted.names.len() + wanted.pages.len()));
     words.extend(wanted.names.iter().cloned().chain(wanted.pages.iter().map(digits)));
     words.push(digits(wanted.drawn.len()));
@@ -115,7 +115,7 @@ fn fill(group: &mut [&mut Item], wants: &mut Wants, replies: &mut impl Iterator<
             (&copy, found)
         {
             wants.of_mut(item).note_drawn(texts(drawn).unwrap_or_default());
-            let (kind, answers) = (Kind::named(kind), earlier.into_iter().chain(answers).collect());
+            let (kind, answers) = (ValueType::named(kind), earlier.into_iter().chain(answers).collect());
             item.excerpt = Some(Box::new(Excerpt {
                 kind,
                 length: *length,
@@ -127,7 +127,7 @@ fn fill(group: &mut [&mut Item], wants: &mut Wants, replies: &mut impl Iterator<
         }
         item.pages = found.get(1).and_then(texts).unwrap_or_default();
         has_changed |= !image::is_same(item.copy.as_ref(), copy.as_ref()) || omitted != item.omitted();
-        (item.copy, item.revision, item.version) = (copy, Some(wants.of(item).revision), [*redis, *valkey]);
+        (item.copy, item.revision, item.version) = (copy, Some(wants.of(item).revision()), [*redis, *valkey]);
     }
     Ok(has_changed)
 }
@@ -137,7 +137,7 @@ fn is_safe_in_snapshot(item: &Item) -> bool {
     item.copy.as_ref().is_none_or(|copy| match &copy.content {
         Content::Dump(payload) => is_watchable(payload),
         Content::Commands(_) => {
-            copy.arguments("XADD").next().is_none() && item.excerpt.as_ref().is_none_or(|excerpt| excerpt.kind != Kind::Other)
+            copy.arguments("XADD").next().is_none() && item.excerpt.as_ref().is_none_or(|excerpt| excerpt.kind != ValueType::Other)
         }
     })
 }

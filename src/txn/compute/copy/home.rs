@@ -29,11 +29,12 @@ use memchr::memmem;
 
 use super::image::{Content, HEAVY_BYTES, Image, Item, Name, Version, Words, texts};
 use super::trial;
-use crate::command::{Flags, Handling, KeyRef, may_wait, with_least_wait};
+use crate::command::{Flags, Handling, KeyRef, Touch, ValueType, may_wait, with_least_wait};
 use crate::dump;
 use crate::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use crate::route::Place;
 use crate::topology::ShardId;
+use crate::txn::compute::call::CUT;
 use crate::txn::compute::excerpt::{Hint, Hints, digits};
 use crate::txn::compute::runs::Job;
 use crate::txn::compute::sandbox::notes::Notes;
@@ -59,6 +60,7 @@ pub(crate) struct Given<'a> {
 }
 
 /// The result of a run.
+#[derive(Default)]
 pub(crate) struct Worked {
     /// The version of the server that has made the DUMPs, if the keys tell it.
     pub version: Option<Version>,
@@ -92,9 +94,10 @@ impl Worked {
         self.notes.values().any(Notes::lacks_any)
     }
 
-    /// The memory for reviewing the calls of its scripts.
+    /// The memory for reviewing its scripts' calls on excerpts.
     pub(crate) fn noted_bytes(&self) -> usize {
-        self.notes.values().flat_map(|notes| &notes.calls).flatten().map(|text| room::ELEMENT_BYTES + text.len()).sum()
+        let calls = self.notes.values().flat_map(|notes| &notes.calls).filter(|[id, _]| id.len() > CUT.len());
+        calls.flatten().map(|text| room::ELEMENT_BYTES + text.len()).sum()
     }
 
     /// Whether the copy of a watched key has expired at the home. The key itself may live on, and its watch hold: its shard has another
@@ -180,7 +183,7 @@ impl<'a> Script<'a> {
             token,
             copies,
         };
-        let is_blind = commands.iter().all(|command| BLIND.split(' ').any(|name| name == command.spec.name));
+        let is_blind = commands.iter().all(|command| Touch::of(command.spec.name.as_bytes()).kind == ValueType::Any);
         for (index, item) in items.iter().enumerate() {
             give_way().await;
             let (Some(copy), name) = (&item.copy, script.name(&item.key)) else { continue };
@@ -309,14 +312,8 @@ impl<'a> Script<'a> {
         let mut worked = Worked {
             version: version.filter(|version| self.withheld.is_empty() || self.items.iter().all(|item| item.version == *version)),
             hints: self.given.hints.clone(),
-            replies: Vec::with_capacity(self.commands.len()),
-            looks: BTreeMap::new(),
-            before: BTreeMap::new(),
             after: vec![None; self.items.len()],
-            notes: BTreeMap::new(),
-            refused: Vec::new(),
-            final_error: None,
-            now_ms: None,
+            ..Worked::default()
         };
         let image = |at: usize| Image::of(&Value::parse(&inner[at]).map_err(|_| ExecError::Unreachable)?, &inner[at + 1]);
         for (at, (role, reply)) in self.roles.iter().zip(inner).enumerate() {
@@ -478,9 +475,6 @@ fn unix_ms(reply: &Bytes) -> Option<i64> {
     let part = |at: usize| std::str::from_utf8(time.items()?.get(at)?.text()?).ok()?.parse::<i64>().ok();
     part(0)?.checked_mul(1000)?.checked_add(part(1)? / 1000)
 }
-
-/// The commands that move, expire or delete a value without looking at it.
-const BLIND: &str = "copy del exists expire expireat move persist pexpire pexpireat pttl rename renamenx ttl unlink";
 
 /// A metered script may make some ten calls for each of its keys, and use so much memory beside that for its data.
 const STEPS_PER_KEY: usize = 200;

@@ -25,7 +25,7 @@ pub(crate) struct Item {
     /// What its shard has answered to the [scans](crate::txn::compute::excerpt::Wanted::scans) of a whole value.
     pub pages: Words,
     /// The [revision](crate::txn::compute::excerpt::Wanted::revision) for which it was fetched.
-    pub revision: Option<u32>,
+    pub revision: Option<i64>,
     /// The version of its server.
     pub version: Version,
 }
@@ -65,11 +65,11 @@ impl Item {
         self.copy.as_ref().map_or(0, Image::bytes) + answers.chain(&self.pages).map(Bytes::len).sum::<usize>()
     }
 
-    pub(crate) fn is_set(&self) -> bool {
-        self.copy.as_ref().is_some_and(|copy| match copy.dump() {
-            Some(payload) => dump::format(payload).is_some_and(dump::Format::is_set),
-            None => copy.arguments("SADD").next().is_some(),
-        })
+    /// Whether its copy is a DUMP whose format passes `test`, or has a `command` of this name.
+    pub(crate) fn is(&self, test: fn(dump::Format) -> bool, command: &str) -> bool {
+        self.copy
+            .iter()
+            .any(|copy| copy.dump().and_then(|dump| dump::format(dump)).is_some_and(test) || copy.arguments(command).next().is_some())
     }
 
     /// The memory that its value takes at its shard.
@@ -91,7 +91,7 @@ pub(crate) struct Image {
 pub(crate) enum Content {
     /// As DUMP returns it. Older servers refuse that.
     Dump(Bytes),
-    /// As commands that build it (`spell.lua`).
+    /// As commands that build it (`values.lua`).
     Commands(Vec<Words>),
 }
 
@@ -103,7 +103,7 @@ impl Content {
         Some(Self::Commands(commands))
     }
 
-    /// Reads the reply to DUMP, or what `spell.lua` returns.
+    /// Reads the reply to DUMP, or what `values.lua` returns.
     pub(crate) fn of(value: &Value) -> Option<Self> {
         match value.items() {
             Some(commands) => {

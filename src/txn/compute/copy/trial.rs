@@ -48,7 +48,9 @@ impl Computations {
         // A series that is only deleted loses its rules on a single server, too.
         let (map, writes_series) = (self.shards.upstreams.map(), changes.iter().any(|change| is_series(change.after.as_ref())));
         let mut growth: BTreeMap<ShardId, isize> = BTreeMap::new();
-        changes.iter().for_each(|change| *growth.entry(change.item.place.followed(&map).shard).or_default() += change.growth());
+        changes
+            .iter()
+            .for_each(|change| *growth.entry(change.item.place.followed(&map).shard).or_default() += change.growth().unwrap_or(0));
         for (shard, bytes) in growth {
             within_memory(&self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?, bytes.try_into().unwrap_or(0)).await?;
         }
@@ -62,7 +64,7 @@ impl Computations {
         let (node, version) = (self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?, worked.version);
         // The limit also holds for the length of a string that grows in place.
         let size = |change: &&mut Change<'_>| {
-            change.after.as_ref().map_or(0, Image::bytes).max(change.effects.as_ref().map_or(0, |effects| effects.reach))
+            change.after.as_ref().map_or(0, Image::bytes).max(change.effects.as_ref().and_then(|effects| effects.reach).unwrap_or(0))
         };
         within_bulk_limit(&node, changes.iter().map(size)).await?;
         let (mut requests, mut tried, mut series) = (Vec::new(), Vec::new(), Vec::new());

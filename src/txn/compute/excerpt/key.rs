@@ -1,25 +1,22 @@
 //! The rules for commands that take a key of any type, and touch none of its elements.
 
-use super::Kind;
-use super::call::{Call, Hint};
 use super::trace::{Trace, plain};
+use super::{Call, Hint};
+use crate::command::{Part, ValueType, Writes};
 
 pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     let kind = trace.excerpt.kind;
-    match call.name {
-        "exists" | "expiretime" | "msetnx" | "pexpiretime" | "pttl" | "setnx" | "touch" | "ttl" => {}
-        "type" if kind != Kind::Other => {}
-        "mget" if !matches!(kind, Kind::String | Kind::Other) => {}
-        "del" | "mset" | "psetex" | "setex" | "unlink" => trace.is_replaced = call.reply.error().is_none(),
-        "set" if (3..call.argc()).all(|at| call.is(at, "nx xx ex px exat pxat keepttl") || call.integer(at).is_some()) => {
-            trace.is_replaced = call.has_result();
-        }
-        "persist" | "expire" | "pexpire" | "expireat" | "pexpireat" if call.counted() == 0 => {}
-        "persist" => trace.effects.sets_expiry = true,
-        "expire" | "pexpire" | "expireat" | "pexpireat" => return expire(trace, call),
-        _ if call.destination().is_some() && call.keys.iter().all(|at| Some(*at) == call.destination() || !trace.is_at(call, *at)) => {}
+    let is_option = |at| call.is(at, "nx xx ex px exat pxat keepttl") || call.integer(at).is_some();
+    let (destination, is_collection) = (call.touch.destination(), !matches!(kind, ValueType::String | ValueType::Other));
+    match call.touch.part {
+        Part::Overwrite if call.name == "set" => trace.is_replaced = (3..call.argc()).all(is_option).then(|| call.has_result())?,
+        Part::Delete | Part::Overwrite => trace.is_replaced = call.reply.error().is_none(),
+        Part::Expiry if call.counted() > 0 && call.name != "persist" => return expire(trace, call),
+        Part::Key | Part::Expiry => {}
+        _ if call.name == "type" && kind != ValueType::Other || call.name == "mget" && is_collection => {}
+        _ if destination.is_some() && call.keys.iter().all(|at| Some(*at) == destination || !trace.is_at(call, *at)) => {}
         // The excerpt has the type of the value.
-        _ if call.keys.len() == 1 && call.frame.starts_with(b"-WRONGTYPE") && !matches!(kind, Kind::String | Kind::Other) => {}
+        _ if call.keys.len() == 1 && call.frame.starts_with(b"-WRONGTYPE") && is_collection => {}
         _ => return None,
     }
     plain()
@@ -27,7 +24,6 @@ pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
 
 fn expire(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     let time_ms = call.integer(2)? * if call.name.starts_with('p') { 1 } else { 1000 };
-    trace.effects.sets_expiry = true;
     match time_ms {
         ..=0 => trace.is_replaced = true,
         _ if call.name.ends_with("at") => trace.expires_ms = trace.expires_ms.into_iter().chain([time_ms]).min(),
@@ -40,6 +36,6 @@ fn expire(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
 
 /// Whether `call` has stored its result in the key.
 pub(super) fn is_overwritten(trace: &Trace<'_>, call: &Call) -> bool {
-    let has_stored = call.has_result() && (call.counted() > 0 || !call.is_among("copy renamenx"));
-    has_stored && call.destination().is_some_and(|at| trace.is_at(call, at))
+    let has_stored = call.has_result() && (call.counted() > 0 || call.touch.writes != Writes::IfAny);
+    has_stored && call.touch.destination().is_some_and(|at| trace.is_at(call, at))
 }

@@ -1,40 +1,26 @@
 //! The rules for sorted sets. An excerpt has the first and the last members, those that the calls name, and those in their ranges.
 
-use super::call::{Call, HUGE, Hint};
 use super::trace::{Trace, plain};
 use super::wanted::End;
+use super::{Call, HUGE, Hint};
+use crate::command::Part;
 use crate::resp::Value;
+use crate::txn::compute::call::score;
 
 pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
-    let written = match call.name {
-        "geohash" | "geopos" | "zcard" | "zmscore" | "zscore" => return trace.want(call.args(2)).and(plain()),
-        "geodist" => return trace.want(call.args(2).take(2)).and(plain()),
-        "zpopmin" | "zpopmax" | "bzpopmin" | "bzpopmax" | "zmpop" | "bzmpop" => return trace.pop(call, ["ZPOPMIN", "ZPOPMAX"]),
-        "zrange" | "zrangebylex" | "zrangebyscore" | "zrangestore" | "zrevrange" | "zrevrangebylex" | "zrevrangebyscore" => {
-            return range(trace, call);
+    match (call.touch.part, call.name) {
+        (Part::Index, _) | (_, "zcount") if trace.may_ask(call) => None,
+        (Part::Index, _) if call.argc() == 3 => rank(trace, call),
+        (_, "zcount") => Some(Hint { more: Some(omitted_between(trace, call.arg(2), call.arg(3))?), ..Hint::default() }),
+        (_, "zrangestore") => range(trace, call),
+        (Part::Range, _) => range(trace, call).inspect(|_| trace.remove(call.counted())),
+        _ => {
+            let written = trace.want(call.elements()?)? * call.written.len() as i64;
+            trace.added += written;
+            trace.remove(written);
+            plain()
         }
-        "zremrangebylex" | "zremrangebyrank" | "zremrangebyscore" => {
-            let hint = range(trace, call)?;
-            trace.remove(call.counted());
-            trace.repeat(call);
-            return Some(hint);
-        }
-        "zcount" | "zrank" | "zrevrank" if trace.may_ask(call) => return None,
-        "zcount" => return Some(Hint { more: Some(omitted_between(trace, call.arg(2), call.arg(3))?), ..Hint::default() }),
-        "zrank" | "zrevrank" if call.argc() == 3 => return rank(trace, call),
-        "zrem" => trace.want(call.args(2))?,
-        "zincrby" => trace.want(call.args(3))?,
-        "zadd" | "geoadd" => {
-            let (first, width) = (call.behind(2, "nx xx gt lt ch incr"), if call.name == "zadd" { 2 } else { 3 });
-            score(call.arg(first))?;
-            trace.want(call.args(first + width - 1).step_by(width))?
-        }
-        _ => return trace.combine(call),
-    };
-    trace.added += written;
-    trace.remove(written);
-    trace.repeat(call);
-    plain()
+    }
 }
 
 /// The rule for ZRANGE and its like, by rank, score or name.
@@ -100,8 +86,4 @@ fn omitted_between(trace: &mut Trace<'_>, min: &[u8], max: &[u8]) -> Option<i64>
         Value::Null => Some(0),
         all => Some(all.integer()? - present),
     }
-}
-
-fn score(text: &[u8]) -> Option<f64> {
-    std::str::from_utf8(text).ok()?.parse().ok()
 }

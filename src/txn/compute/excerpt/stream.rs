@@ -1,68 +1,46 @@
 //! The rules for streams. An excerpt has the last ID, the entries that the calls touch, and if they need it the groups with their deliveries.
 
-use bytes::Bytes;
-
-use super::call::{Call, HUGE, Hint};
-use super::digits;
 use super::trace::{Trace, plain};
-use crate::resp::{Request, Value};
+use super::{Call, HUGE, Hint, digits};
+use crate::command::Part;
+use crate::resp::Value;
 use crate::txn::compute::copy::image::Words;
 
 pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
-    if call.name.starts_with("xgroup") || call.is_among("xack xautoclaim xclaim xpending xreadgroup") {
-        trace.wanted.groups();
-    }
-    match call.name {
-        "xlen" => return plain(),
+    trace.wanted.has_groups |= matches!(call.touch.part, Part::Ack | Part::Claim | Part::Group) || call.name == "xreadgroup";
+    match (call.touch.part, call.name) {
         _ if trace.may_ask(call) => return None,
-        "xadd" | "xtrim" => return add_and_trim(trace, call),
-        "xread" | "xreadgroup" => return read(trace, call),
-        "xclaim" | "xautoclaim" => return claim(trace, call),
-        "xrange" | "xrevrange" => {
+        (Part::Trim, _) => return add_and_trim(trace, call),
+        (Part::Read, _) => read(trace, call)?,
+        (Part::Claim, _) => claim(trace, call)?,
+        (Part::Range, _) => {
             let count = if call.argc() == 4 { HUGE } else { call.count(5)? };
             trace.wanted.range(&[call.arg(0), call.arg(2), call.arg(3), b"COUNT"], count + trace.removed, &[]);
-            return plain();
         }
-        "xpending" => {
-            match call.argc() {
-                6 | 7 => want_deliveries(trace, [call.arg(2), call.arg(3), call.arg(4)], call.integer(5)?, call.args(6).next()),
-                _ => want_deliveries(trace, [call.arg(2), b"-", b"+"], HUGE, None),
-            }
-            return plain();
-        }
-        "xdel" => {
-            want_ids(trace, call.args(2))?;
-            trace.remove(call.counted());
-        }
-        "xack" => trace.handled += want_ids(trace, call.args(3))?,
-        "xgroup|create" | "xgroup|setid" if call.behind(5, "mkstream") == call.argc() => trace.has_moved_group |= call.has_result(),
-        "xgroup|createconsumer" => trace.wanted.range(&[b"consumers", call.arg(3)], 0, &[]),
-        "xgroup|delconsumer" => {
+        (Part::Named(..), _) => want_ids(trace, call.elements()?).map(|_| trace.remove(call.counted()))?,
+        (Part::Ack, _) => trace.handled += want_ids(trace, call.elements()?)?,
+        (_, "xpending") => match call.argc() {
+            6 | 7 => want_deliveries(trace, [call.arg(2), call.arg(3), call.arg(4)], call.integer(5)?, call.args(6).next()),
+            _ => want_deliveries(trace, [call.arg(2), b"-", b"+"], HUGE, None),
+        },
+        (_, "xgroup|create" | "xgroup|setid") if call.behind(5, "mkstream") == call.argc() => trace.has_moved_group |= call.has_result(),
+        (_, "xgroup|createconsumer") => trace.wanted.range(&[b"consumers", call.arg(3)], 0, &[]),
+        (_, "xgroup|delconsumer") => {
             want_deliveries(trace, [call.arg(3), b"-", b"+"], HUGE, Some(call.arg(4)));
             trace.handled += call.counted();
         }
-        "xgroup|destroy" => {}
+        (_, "xgroup|destroy") => {}
         _ => return None,
     }
-    trace.repeat(call);
     plain()
 }
 
-/// XADD commits with the ID that it has answered, and a trim with the exact length that it has left.
-///
 /// With `~` a server trims whole nodes. An excerpt has other nodes, so weft trims in steps of the stream's average node.
 fn add_and_trim(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
-    let adds = call.name == "xadd";
-    let strategy = if adds { call.behind(2, "nomkstream") } else { 2 };
-    let (is_rough, threshold) = (call.is(strategy + 1, "~"), strategy + 1 + usize::from(call.is(strategy + 1, "~ =")));
-    let (end, limit) = match call.is(strategy, "maxlen minid") {
-        true if is_rough && call.is(threshold + 1, "limit") => (threshold + 3, call.integer(threshold + 2).filter(|limit| *limit >= 0)?),
-        true => (threshold + 1, if is_rough { 100 * NODE_ENTRIES } else { 0 }),
-        false => (strategy, 0),
-    };
-    if if adds { !matches!(call.arg(end), b"*" | [b'0'..=b'9', ..]) } else { end != call.argc() } {
-        return None;
-    }
+    let ([strategy, threshold, end], adds) = (call.trim()?, call.name == "xadd");
+    let is_rough = call.is(strategy + 1, "~");
+    let limit =
+        if end > threshold + 1 { call.integer(end - 1).filter(|limit| *limit >= 0)? } else { i64::from(is_rough) * 100 * NODE_ENTRIES };
     let (length, limit, mut hint) = (trace.length() + i64::from(adds), if limit > 0 { limit } else { HUGE }, Hint::default());
     let excess = match end > strategy {
         true if call.is(strategy, "maxlen") => (length - call.integer(threshold).filter(|most| *most >= 0)?).max(0),
@@ -81,10 +59,7 @@ fn add_and_trim(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
         hint.head = Some((exactly(length - trimmed - trace.excerpt.omitted), end));
     }
     if call.reply.error().is_none() {
-        let mut effect = exactly(length - trimmed);
-        effect.truncate(if adds && trimmed == 0 { 1 } else { 3 });
-        effect.extend(call.reply.text().cloned().into_iter().chain((end + 1..call.argc()).map(|at| call.request.arg_bytes(at))));
-        trace.record(call, &effect);
+        trace.effects.trims_to = Some(length - trimmed);
         trace.added += i64::from(adds);
         trace.remove(trimmed);
     }
@@ -103,21 +78,9 @@ fn older(trace: &mut Trace<'_>, call: &Call, least: Id, limit: i64, hint: &mut H
     call.look.error().is_none().then(|| call.look.items().map_or(0, <[Value]>::len) as i64 + i64::from(is_own_older))
 }
 
-/// The rule for XREAD and XREADGROUP. Under the key's lock, the latter delivers the same entries at commit.
-fn read(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
-    let delivers = call.name == "xreadgroup";
-    let (mut at, mut count) = (if delivers { call.is(1, "group").then_some(4)? } else { 1 }, HUGE);
-    let mut effect = Vec::from_iter(call.args(0).take(at));
-    while !call.is(at, "streams") {
-        let width = if call.is(at, "noack") { 1 } else { call.is(at, "block count").then_some(2)? };
-        if call.is(at, "count") {
-            count = Some(call.integer(at + 1)?).filter(|count| *count > 0).unwrap_or(HUGE);
-        }
-        effect.extend(call.args(at).take(width).filter(|_| !call.is(at, "block")));
-        at += width;
-    }
-    let [key] = call.keys.iter().filter(|at| trace.is_at(call, **at)).collect::<Vec<_>>()[..] else { return None };
-    let after = call.arg(key + call.keys.len());
+fn read(trace: &mut Trace<'_>, call: &Call) -> Option<()> {
+    let (count, words) = call.read(&trace.item.key)?;
+    let (after, delivers) = (*words.last()?, call.name == "xreadgroup");
     match id(after).map(|(time, sequence)| format!("({time}-{sequence}")) {
         Some(start) if delivers => want_deliveries(trace, [call.arg(2), start.as_bytes(), b"+"], count, Some(call.arg(3))),
         Some(start) => trace.wanted.range(&[b"XRANGE", start.as_bytes(), b"+", b"COUNT"], count + trace.removed, &[]),
@@ -127,42 +90,22 @@ fn read(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
         }
         None => return None,
     }
-    if delivers && call.reply.error().is_none() {
-        effect.extend([b"STREAMS", call.arg(*key), after]);
-        trace.effects.commands.push(Request::new(&effect));
-    }
-    plain()
+    Some(())
 }
 
-/// What a claim takes depends on the time. So it commits as an XCLAIM of the entries that it has taken, however long they were idle.
-fn claim(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
-    let ids = |list: &Value| {
-        let own = |entry: &Value| entry.items().and_then(<[Value]>::first).unwrap_or(entry).text().cloned();
-        Words::from_iter(list.items().unwrap_or_default().iter().filter_map(own))
-    };
-    let options = if call.name == "xclaim" { "force idle justid retrycount time" } else { "justid" };
-    let end = (6..call.argc()).find(|at| call.is(*at, options)).unwrap_or(call.argc());
-    if !(end..call.argc()).all(|at| call.is(at, options) || call.integer(at).is_some()) {
-        return None;
-    }
-    let taken = if call.name == "xclaim" {
+fn claim(trace: &mut Trace<'_>, call: &Call) -> Option<()> {
+    let end = call.claim()?;
+    if call.name == "xclaim" {
         trace.handled += want_ids(trace, call.args(5).take(end - 5))?;
         // It also ends the deliveries of deleted entries, which its reply leaves out.
-        if call.integer(4)? > 0 && (trace.removed > 0 || trace.item.copy.as_ref()?.arguments("XTRIM").next().is_some()) {
-            return None;
-        }
-        if call.integer(4)? > 0 { ids(&call.reply) } else { (5..end).map(|at| call.request.arg_bytes(at)).collect() }
-    } else {
-        let count = if end == 6 { 100 } else { call.integer(7).filter(|count| end == 8 && (1..=CLAIMED_MAX).contains(count))? };
-        // It looks at ten deliveries for each that it may take, and answers the next one's ID.
-        want_deliveries(trace, [call.arg(2), call.arg(5), b"+"], 10 * count + 1, None);
-        trace.handled += count;
-        call.reply.items().unwrap_or_default().iter().skip(1).flat_map(ids).collect()
-    };
-    // No entry has the ID 0-0. Later servers make the consumer even if it takes nothing.
-    let head = [b"XCLAIM", call.arg(2), call.arg(3), b"0", b"0-0"];
-    trace.record(call, &Vec::from_iter(head.into_iter().chain(taken.iter().map(Bytes::as_ref)).chain(call.args(end))));
-    plain()
+        return (call.integer(4)? <= 0 || trace.removed == 0 && trace.item.copy.as_ref()?.arguments("XTRIM").next().is_none())
+            .then_some(());
+    }
+    let count = if end == 6 { 100 } else { call.integer(7).filter(|count| end == 8 && (1..=CLAIMED_MAX).contains(count))? };
+    // It looks at ten deliveries for each that it may take, and answers the next one's ID.
+    want_deliveries(trace, [call.arg(2), call.arg(5), b"+"], 10 * count + 1, None);
+    trace.handled += count;
+    Some(())
 }
 
 /// Wants the first `count` deliveries of a group between two IDs, perhaps of one `consumer`.

@@ -1,16 +1,14 @@
 //! The rules for strings. An excerpt has the pages that the calls touch, and the last one, without the gaps between them.
 
-use super::call::{Call, Hint};
-use super::digits;
-use super::trace::{Trace, plain};
+use super::trace::Trace;
+use super::{Call, Hint, digits};
 use crate::txn::compute::copy::image::Words;
 
 pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     let mut head = Words::from([call.request.arg_bytes(0)]);
     match call.name {
-        "strlen" => return plain(),
         _ if trace.may_ask(call) => return None,
-        "append" => trace.effects.reach = trace.effects.reach.max(trace.excerpt.length as usize) + call.arg(2).len(),
+        "append" => trace.effects.reach = Some(trace.effects.reach.unwrap_or(0).max(trace.excerpt.length as usize) + call.arg(2).len()),
         "getbit" | "setbit" => head.push(digits(moved_bit(trace, call.integer(2)?, 1)?)),
         "setrange" => head.push(digits(moved_bit(trace, 8 * call.integer(2)?, 8 * call.arg(3).len() as i64)? / 8)),
         "bitcount" | "getrange" | "substr" if call.argc() == 4 => {
@@ -20,9 +18,6 @@ pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
         }
         "bitfield" | "bitfield_ro" => fields(trace, call, &mut head)?,
         _ => return None,
-    }
-    if call.is_among("append bitfield setbit setrange") {
-        trace.repeat(call);
     }
     let (cut, more) = (head.len() + 1, (call.name == "setrange").then_some(trace.excerpt.omitted));
     Some(Hint { head: (cut > 2).then_some((head, cut)), more, ..Hint::default() })
@@ -51,7 +46,7 @@ fn moved_bit(trace: &mut Trace<'_>, offset: i64, bits: i64) -> Option<i64> {
     if offset < 0 || bits < 0 || offset + bits > 8 * BYTES_MAX {
         return None;
     }
-    trace.effects.reach = trace.effects.reach.max(((offset + bits) as usize).div_ceil(8));
+    trace.effects.reach = trace.effects.reach.max(Some(((offset + bits) as usize).div_ceil(8)));
     let (first, last) = (offset / PAGE_BITS, (8 * trace.excerpt.length - 1) / PAGE_BITS);
     if first >= last {
         return Some(offset - 8 * trace.excerpt.omitted);
@@ -64,7 +59,7 @@ fn moved_bit(trace: &mut Trace<'_>, offset: i64, bits: i64) -> Option<i64> {
     Some(offset - (first - trace.wanted.page(first) as i64) * PAGE_BITS)
 }
 
-/// As in `spell.lua`.
+/// As in `values.lua`.
 const PAGE_BITS: i64 = 8 * 64;
 
 /// Each page costs its shard a command.

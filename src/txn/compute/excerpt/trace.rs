@@ -1,6 +1,6 @@
 //! One key on its way through the calls of a run, and what the rules for all types share.
 //!
-//! A *rule* takes a call, adds what it wants, records its effects, and returns its hint. `None` means that no excerpt serves the call. A rule
+//! A *rule* takes a call, adds what it wants, and returns its hint. `None` means that no excerpt serves the call. A rule
 //! accepts only the options of Redis 7.0, because the key's shard may be older than the home.
 
 use std::cmp::Reverse;
@@ -9,10 +9,9 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use memchr::memmem;
 
-use super::call::{COUNTING, Call, HUGE, Hint};
 use super::wanted::{End, Question, Wanted, Wants};
-use super::{Effects, Excerpt, Kind, SPARE, digits, hash, key, list, set, sorted_set, stream, string};
-use crate::command::{self, Effect};
+use super::{Call, Effects, Excerpt, HUGE, Hint, SPARE, digits, key, list, set, sorted_set, stream, string};
+use crate::command::{Part, ValueType};
 use crate::resp::{Request, Value};
 use crate::txn::compute::copy::home::Worked;
 use crate::txn::compute::copy::image::{Item, Words, with_key};
@@ -28,12 +27,10 @@ pub(super) struct Trace<'a> {
     pub(super) calls: i64,
     /// A call has deleted or overwritten the key. From then on its copy is its whole value.
     pub(super) is_replaced: bool,
-    /// At most so many elements were added, and removed. A new score counts as both. For lists and streams the numbers are exact.
+    /// At most so many elements were added, and removed. A new score counts as both. For lists, sets and streams the numbers are exact.
     pub(super) added: i64,
     pub(super) removed: i64,
-    /// The members that were removed from a set, and how many of the drawn ones are used up.
-    pub(super) gone: HashSet<Bytes>,
-    pub(super) draws: usize,
+    pub(super) draws: set::Draws,
     /// How many entries of a stream were delivered or acknowledged, at most.
     pub(super) handled: i64,
     /// A call has set where a group stands, which the key's shard does not know.
@@ -57,8 +54,7 @@ impl<'a> Trace<'a> {
             is_replaced: false,
             added: 0,
             removed: 0,
-            gone: HashSet::new(),
-            draws: 0,
+            draws: set::Draws::default(),
             handled: 0,
             has_moved_group: false,
             missed: None,
@@ -70,32 +66,58 @@ impl<'a> Trace<'a> {
     pub(super) fn follow(&mut self, call: &Call) -> Option<Hint> {
         self.calls += 1;
         if self.is_replaced {
-            return Some(Hint { more: call.is_among(COUNTING).then_some(0), ..Hint::default() });
+            return Some(Hint { more: call.touch.answers_length().then_some(0), ..Hint::default() });
         }
         if self.wanted.is_whole || call.name.is_empty() {
             return None;
         }
-        let rule = match self.excerpt.kind {
-            Kind::String => string::rule,
-            Kind::List => list::rule,
-            Kind::Hash => hash::rule,
-            Kind::Set => set::rule,
-            Kind::SortedSet => sorted_set::rule,
-            Kind::Stream => stream::rule,
-            Kind::Other => |_: &mut Trace<'_>, _: &Call| None,
-        };
-        let hint = key::rule(self, call).or_else(|| rule(self, call)).or_else(|| self.ask(call));
+        let of_key = key::rule(self, call);
+        let hint = of_key.clone().or_else(|| self.rule(call)).or_else(|| self.ask(call));
         self.is_replaced |= key::is_overwritten(self, call);
-        if matches!(self.excerpt.kind, Kind::List | Kind::SortedSet) {
+        if call.written.contains(&self.item.name()) && !self.persists_nothing(call) {
+            let is_replayed = self.effects.add(call, &self.item.key).is_some();
+            (is_replayed || self.is_replaced || of_key.is_some() || call.touch.destination().is_some()).then_some(())?;
+        }
+        if matches!(self.excerpt.kind, ValueType::List | ValueType::SortedSet) {
             // A server deletes an excerpt that has lost all its elements.
             self.want_end(End::First, 1);
         }
         hint
     }
 
+    /// The rule for a `call` on elements.
+    fn rule(&mut self, call: &Call) -> Option<Hint> {
+        match (self.excerpt.kind, call.touch.part) {
+            (ValueType::Set | ValueType::SortedSet, _) if call.driver.is_some() => self.combine(call),
+            (kind, _) if kind != call.touch.kind => None,
+            (_, Part::Length) => plain(),
+            // No excerpt is empty, so a pop of several keys picks the same one as among the whole values.
+            (_, Part::Pop) => {
+                let (is_last, count) = call.pop(&self.item.key)?;
+                self.want_end(End::First.flipped(is_last), count);
+                self.remove(if call.reply.error().is_some() { 0 } else { count });
+                plain()
+            }
+            (ValueType::Hash, _) => self.want(call.elements()?).and(plain()),
+            (ValueType::String, _) => string::rule(self, call),
+            (ValueType::List, _) => list::rule(self, call),
+            (ValueType::Set, _) => set::rule(self, call),
+            (ValueType::SortedSet, _) => sorted_set::rule(self, call),
+            (ValueType::Stream, _) => stream::rule(self, call),
+            (ValueType::Any | ValueType::Other, _) => None,
+        }
+    }
+
+    /// Whether `call` is an HGETEX PERSIST of fields without a time to live, which its reply does not tell.
+    fn persists_nothing(&self, call: &Call) -> bool {
+        let expiring = || self.item.copy.iter().flat_map(|copy| copy.arguments("HPEXPIREAT")).filter_map(<[Bytes]>::last);
+        let may_expire = |field: &[u8]| self.effects.fields.contains(field) || expiring().any(|other| other == field);
+        call.name == "hgetex" && call.is(2, "persist") && !call.args(5).any(may_expire)
+    }
+
     /// Whether the excerpt has all that the calls so far want.
     pub(super) fn is_fetched(&self) -> bool {
-        self.item.revision == Some(self.wanted.revision)
+        self.item.revision == Some(self.wanted.revision())
     }
 
     /// Whether only the whole value is safe from an expiry. The excerpt may have expired during the run. Or the calls prolong the life of a
@@ -155,7 +177,7 @@ impl<'a> Trace<'a> {
 
     fn answer(&mut self, question: Question) -> Option<Bytes> {
         let answer = self.excerpt.answers.get(&question).cloned();
-        self.wanted.question(question);
+        self.wanted.questions.insert(question);
         answer
     }
 
@@ -163,7 +185,7 @@ impl<'a> Trace<'a> {
     pub(super) fn want<'n>(&mut self, names: impl IntoIterator<Item = &'n [u8]>) -> Option<i64> {
         let mut names = names.into_iter().peekable();
         self.missed = names.peek().filter(|name| !self.wanted.names.contains(**name)).map(|name| Bytes::copy_from_slice(name));
-        names.map(|name| (name != SPARE).then(|| self.wanted.name(name)).map(|()| 1)).sum()
+        names.map(|name| (name != SPARE).then(|| self.wanted.names.insert(Bytes::copy_from_slice(name))).map(|_| 1)).sum()
     }
 
     /// If the element `missed` is named after an argument of `script`, wants those that the following arguments name in the same way. A
@@ -178,30 +200,12 @@ impl<'a> Trace<'a> {
         // With many more, `values.lua` would give the whole value.
         let room = (self.excerpt.length as usize / 20).max(800).saturating_sub(self.wanted.names.len());
         let names = rest.iter().take(room).map(|word| [&missed[..at], word, &missed[at + rest[0].len()..]].concat());
-        names.filter(|name| name != SPARE).for_each(|name| self.wanted.name(&name));
+        self.wanted.names.extend(names.filter(|name| name != SPARE).map(Bytes::from));
     }
 
     /// Wants the `count` elements that are at this `end` now.
     pub(super) fn want_end(&mut self, end: End, count: i64) {
         self.wanted.end(end, self.removed + count);
-    }
-
-    /// Records `call` itself as its effect.
-    pub(super) fn repeat(&mut self, call: &Call) {
-        if self.has_effect(call) {
-            self.effects.commands.push(call.request.clone());
-        }
-    }
-
-    /// Records the command `words` on this key as the effect of `call`.
-    pub(super) fn record(&mut self, call: &Call, words: &[impl AsRef<[u8]>]) {
-        if self.has_effect(call) {
-            self.effects.commands.push(with_key(words, &self.item.key));
-        }
-    }
-
-    fn has_effect(&self, call: &Call) -> bool {
-        command::effect(&call.request, &call.frame, &self.item.key) != Effect::Nothing
     }
 
     /// The rule for a `call` with so many `indexes` after its key, which count from the end `from`.
@@ -226,26 +230,8 @@ impl<'a> Trace<'a> {
         Some(Hint { head: is_moved.then_some((head, 2 + indexes)), ..Hint::default() })
     }
 
-    /// The rule for the commands that pop. `names` are those that pop one key at its first end, and at its last.
-    pub(super) fn pop(&mut self, call: &Call, names: [&str; 2]) -> Option<Hint> {
-        let options = call.keys.last()? + 1;
-        let (is_last, count) = match call.name {
-            "lmpop" | "blmpop" | "zmpop" | "bzmpop" => (call.is(options, "right max"), call.count(options + 2)?),
-            "blpop" | "brpop" | "bzpopmin" | "bzpopmax" => (call.is_among("brpop bzpopmax"), 1),
-            _ => (call.is_among("rpop zpopmax"), call.count(options)?),
-        };
-        let names_key = !call.is_among("lpop rpop zpopmin zpopmax");
-        // No excerpt is empty, so a pop of several keys picks the same one as among the whole values.
-        if !names_key || call.reply.items().and_then(|reply| reply.first()?.text()) == Some(&self.item.key) {
-            self.want_end(End::First.flipped(is_last), count);
-            self.remove(if call.reply.error().is_some() { 0 } else { count });
-            self.record(call, &[names[usize::from(is_last)].as_bytes(), &digits(count)]);
-        }
-        plain()
-    }
-
     /// The rule for an intersection or a difference: of all sources but one, it needs only the members of that one.
-    pub(super) fn combine(&mut self, call: &Call) -> Option<Hint> {
+    fn combine(&mut self, call: &Call) -> Option<Hint> {
         let look = call.driver.clone().filter(|(driver, _)| *driver != self.item.key)?;
         self.want(call.look.items().unwrap_or_default().iter().filter_map(|member| Some(&member.text()?[..])))?;
         Some(Hint { look: Some(look), ..Hint::default() })

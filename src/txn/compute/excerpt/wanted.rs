@@ -1,6 +1,7 @@
 //! What a computation needs of each of its keys. That only grows, so its rounds end.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 
@@ -18,24 +19,23 @@ pub(crate) struct Wants {
 
 impl Wants {
     pub(crate) fn of(&self, item: &Item) -> &Wanted {
+        static LEAST: LazyLock<Wanted> = LazyLock::new(Wanted::default);
         self.keys.get(&item.name()).unwrap_or(&LEAST)
     }
 
     pub(crate) fn of_mut(&mut self, item: &Item) -> &mut Wanted {
-        self.keys.entry(item.name()).or_insert_with(|| LEAST.clone())
+        self.keys.entry(item.name()).or_insert_with(|| Wanted { seed: fastrand::u64(..), ..Wanted::default() })
     }
 
     /// Whether `item` lacks something that is wanted.
     pub(crate) fn is_stale(&self, item: &Item) -> bool {
-        item.revision != Some(self.of(item).revision)
+        item.revision != Some(self.of(item).revision())
     }
 }
 
 /// What is wanted of one key, if it is large.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Wanted {
-    /// How often this has grown.
-    pub revision: u32,
     pub is_whole: bool,
     /// A whole value travels as commands, because the home has refused its DUMP.
     pub as_commands: bool,
@@ -43,7 +43,7 @@ pub(crate) struct Wanted {
     pub names: BTreeSet<Bytes>,
     /// The numbers of a string's pages, in order.
     pub pages: Vec<i64>,
-    /// How many elements at each [`End`] of a list or sorted set.
+    /// How many elements at each [`End`] of a list or sorted set, beyond [`END_MIN`].
     pub ends: [i64; 2],
     /// Reads that name further elements, each after the position of its count.
     pub ranges: BTreeSet<Words>,
@@ -53,6 +53,8 @@ pub(crate) struct Wanted {
     pub draws: i64,
     /// Those that were drawn. Later fetches keep them while they are members, so each run pops the same.
     pub drawn: Words,
+    /// The seed of the ranks that weft picks in that set.
+    pub seed: u64,
     pub questions: BTreeSet<Question>,
     /// The scans of a whole value whose pages a script needs, as `cursors.lua` names them.
     pub scans: BTreeSet<Bytes>,
@@ -82,55 +84,31 @@ impl End {
 }
 
 impl Wanted {
+    /// A number that changes whenever more is wanted; 0 at first.
+    pub(crate) fn revision(&self) -> i64 {
+        let sizes = self.names.len() + self.pages.len() + self.ranges.len() + self.questions.len() + self.scans.len();
+        let sum = sizes as i64 + self.ends[0] + self.ends[1] + self.draws + i64::from(self.has_groups) + i64::from(self.as_commands);
+        if self.is_whole { -1 - sum } else { sum }
+    }
+
     pub(crate) fn whole(&mut self) {
-        *self = Self { revision: self.revision + 1, is_whole: true, as_commands: self.as_commands, ..LEAST.clone() };
-    }
-
-    /// Returns whether that is new.
-    pub(crate) fn commands(&mut self) -> bool {
-        let is_new = !std::mem::replace(&mut self.as_commands, true);
-        self.revision += u32::from(is_new);
-        is_new
-    }
-
-    pub(crate) fn scan(&mut self, scan: Bytes) {
-        self.revision += u32::from(self.scans.insert(scan));
-    }
-
-    pub(super) fn name(&mut self, name: &[u8]) {
-        self.revision += u32::from(self.names.insert(Bytes::copy_from_slice(name)));
+        *self = Self { is_whole: true, as_commands: self.as_commands, ..Self::default() };
     }
 
     /// Returns how many wanted pages come before it.
     pub(super) fn page(&mut self, page: i64) -> usize {
-        self.pages.binary_search(&page).unwrap_or_else(|at| {
-            self.pages.insert(at, page);
-            self.revision += 1;
-            at
-        })
+        self.pages.binary_search(&page).inspect_err(|at| self.pages.insert(*at, page)).unwrap_or_else(|at| at)
     }
 
     pub(super) fn end(&mut self, end: End, count: i64) {
-        self.revision += u32::from(raise(&mut self.ends[end as usize], count));
-    }
-
-    pub(super) fn draw(&mut self, count: i64) {
-        self.revision += u32::from(raise(&mut self.draws, count));
+        self.ends[end as usize] = self.ends[end as usize].max(generous(count) - END_MIN);
     }
 
     /// Wants the first `count` elements that a read finds. Its words stand `before` and `after` its own count.
     pub(super) fn range(&mut self, before: &[&[u8]], count: i64, after: &[&[u8]]) {
         let [position, count] = [digits(before.len() + 2), digits(generous(count))];
         let words = [&[&position[..]], before, &[&count[..]], after].concat();
-        self.revision += u32::from(self.ranges.insert(words.into_iter().map(Bytes::copy_from_slice).collect()));
-    }
-
-    pub(super) fn groups(&mut self) {
-        self.revision += u32::from(!std::mem::replace(&mut self.has_groups, true));
-    }
-
-    pub(super) fn question(&mut self, question: Question) {
-        self.revision += u32::from(self.questions.insert(question));
+        self.ranges.insert(words.into_iter().map(Bytes::copy_from_slice).collect());
     }
 
     /// Takes what the shard has `drawn`. A server may list new members in the order of its hash table, so weft shuffles them.
@@ -142,32 +120,10 @@ impl Wanted {
     }
 }
 
-/// Returns whether `wanted` was below `count`.
-fn raise(wanted: &mut i64, count: i64) -> bool {
-    let is_below = *wanted < count;
-    if is_below {
-        *wanted = generous(count);
-    }
-    is_below
-}
-
 /// `count` or more. A loop that takes one element after the other then needs runs in the logarithm of their number.
 pub(super) fn generous(count: i64) -> i64 {
     (count.clamp(1, 1 << 61) as u64).next_power_of_two() as i64
 }
 
 /// Most calls on a queue take one element, and one more must stay. `fetch.lua` has the same default.
-static LEAST: Wanted = Wanted {
-    revision: 0,
-    is_whole: false,
-    as_commands: false,
-    names: BTreeSet::new(),
-    pages: Vec::new(),
-    ends: [2, 2],
-    ranges: BTreeSet::new(),
-    has_groups: false,
-    draws: 0,
-    drawn: Vec::new(),
-    questions: BTreeSet::new(),
-    scans: BTreeSet::new(),
-};
+pub(crate) const END_MIN: i64 = 2;

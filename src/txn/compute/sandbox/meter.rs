@@ -30,7 +30,11 @@ pub(crate) fn metered(code: &[u8]) -> Vec<u8> {
             b")" => out.extend(ends.pop().unwrap_or_default().bytes()),
             _ => {}
         }
-        last = if is_blank(token) { last } else { token };
+        last = match (last, token) {
+            (b"'rep'" | b"\"rep\"", b"]") => b"rep",
+            _ if is_blank(token) => last,
+            _ => token,
+        };
     }
     out
 }

@@ -25,7 +25,7 @@ pub struct Notes {
     pub(in crate::txn::compute) draws: Vec<u8>,
     /// It has ended at a scan for which it lacks pages: the key, and what `cursors.lua` asks of its shard.
     pub(in crate::txn::compute) scan: Option<[Bytes; 2]>,
-    /// Its calls on excerpts, in order: the name of each, and what `excerpts.lua` notes of it.
+    /// Its writes and its calls on excerpts, in order: the name of each, and what `copies.lua` notes of it.
     pub(in crate::txn::compute) calls: Vec<[Bytes; 2]>,
     /// It has used up the steps or the memory that this run allows.
     pub(in crate::txn::compute) was_stopped: bool,
@@ -35,8 +35,6 @@ pub struct Notes {
     pub(in crate::txn::compute) met_unread: bool,
     /// The script's questions about all keys, as the shim names them.
     pub views: Vec<Bytes>,
-    /// Writes on copies. Of each, two lists: the keys that it may have written, and its words, cut. Then a reply of the same kind as its own.
-    pub writes: Vec<[Bytes; 2]>,
     /// What others are to hear of, in order. The messages that it published: PUBLISH or SPUBLISH, the channel and the text. Its calls,
     /// while a client monitors: [`CALL`], the database and the request. What its caller may not do: [`DENIED`].
     pub messages: Vec<[Bytes; 3]>,
@@ -98,7 +96,6 @@ impl Notes {
                 b"used" => notes.used.push(name),
                 b"unread" => notes.met_unread = true,
                 b"view" => notes.views.push(name),
-                b"write" => notes.writes.push([text, name]),
                 _ => notes.messages.push([kind, name, text]),
             }
         }

@@ -7,7 +7,7 @@ use super::{meter, source};
 
 /// `source` behind `shim`, a function that gets the [`arguments`]. If `is_metered`, the code counts its steps.
 ///
-/// The code becomes a function of its own. So it has all 200 locals that Lua allows, and the shim learns when it returns. Code that is
+/// The code becomes a function of its own. So it has all 200 locals that Lua allows, and the shim learns when it ends. Code that is
 /// cut short stays as it is, because the server's error names what follows it.
 pub(crate) fn joined(source: &[u8], shim: &[u8], is_metered: bool) -> Bytes {
     let (flags, code) = split(source);
@@ -103,8 +103,8 @@ fn is_of_word(byte: &u8) -> bool {
 }
 
 /// A function with `...` has one more local, `arg`.
-const OPEN: [&str; 2] = ["return _weft_end((function() ", "return _weft_end((function(...) "];
-const CLOSE: &str = "\nend)())";
+const OPEN: [&str; 2] = ["return _weft_end(function() ", "return _weft_end(function(...) "];
+const CLOSE: &str = "\nend)";
 
 #[cfg(test)]
 mod tests {
@@ -113,8 +113,8 @@ mod tests {
     #[test]
     fn a_script_keeps_its_lines_and_can_be_taken_out_again() {
         for (source, text) in [
-            ("#!lua\nreturn 1 -- if", "#!lua\nS(false, false, false);return _weft_end((function() return 1 -- if\nend)())"),
-            ("f(redis, ...)", "S(false, true, false);return _weft_end((function(...) f(redis, ...)\nend)())"),
+            ("#!lua\nreturn 1 -- if", "#!lua\nS(false, false, false);return _weft_end(function() return 1 -- if\nend)"),
+            ("f(redis, ...)", "S(false, true, false);return _weft_end(function(...) f(redis, ...)\nend)"),
             ("if payload then math.random()", "S(false, false, true);if payload then math.random()"),
             ("return _G +", "S(true, false, true);return _G +"),
         ] {

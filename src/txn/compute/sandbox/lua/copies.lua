@@ -73,13 +73,58 @@ local function carry_out(name, args, n)
   if meter and not meter.spend_numbers(name, args, n) then return stop() end
   return real.pcall(unpack(args, 1, n))
 end
+
+-- `written`: the keys that the present call may write. `room`: the bytes that are left for notes of writes to whole copies.
+local written, room, noted = nil, 65536, {}
+-- `value` in RESP2, as far as weft reads it, with the client's names of keys. Unless it `is_kept`, words beyond the room are cut.
+local function encoded(value, is_kept)
+  local kind = type(value)
+  if kind == 'string' then
+    if not is_kept then room = room - 64 - #value end
+    value = clients[value] or (is_kept or room >= 0) and value or sub(value, 1, 24)
+    return format('$%d\r\n', #value) .. value .. '\r\n'
+  end
+  if kind == 'number' then return format(':%d\r\n', value < 2 ^ 62 and value or 2 ^ 62) end
+  if kind ~= 'table' then return value and '+\r\n' or '_\r\n' end
+  if value.err or value.ok or value.double then return value.err and '-' .. match(value.err, '^%w*') .. '\r\n' or '+\r\n' end
+  local items, named = {}, value.set or value.map
+  for index = 1, table.maxn(value) do items[index] = encoded(value[index], is_kept) end
+  if named then
+    for name, item in pairs(named) do items[#items + 1] = encoded(value.set and name or { name, item }, is_kept) end
+  end
+  return #items == 1 and '*1\r\n' .. items[1] or format('*%d\r\n', #items) .. table.concat(items)
+end
+-- Notes a call for `txn/compute/call.rs`. Only a call on an excerpt has an `id`.
+local function note_call(id, args, keys, reply, look)
+  local text = '*6\r\n' .. encoded(args, id) .. (id and encoded(touched, true) or '*0\r\n') .. encoded(keys, true) .. encoded(reply, id)
+  tell('on', id or room < 0 and '-' or '', text .. encoded(look, true) .. (resp == 3 and ':3\r\n' or ':2\r\n'))
+end
+local function on_whole(name, args, n, writes)
+  local reply = carry_out(name, args, n)
+  if not writes or not written[1] or type(reply) == 'table' and reply.err then return reply end
+  -- Such a command may store far more than its words.
+  if meter and (name == 'copy' or name == 'bitop' or find(name, 'store', 1, true)) then
+    meter.spend(0, tonumber(real.pcall('MEMORY', 'USAGE', prefix .. written[1])) or 0)
+  end
+  -- Without room, the keys get the values of their copies. Then one note serves all calls that are alike.
+  local like = room < 0 and cmsgpack.pack(name, n, written, type(reply), type(reply) == 'number' and reply > 0 or reply == true)
+  if not noted[like] then note_call(nil, args, written, reply) end
+  noted[like] = like
+  return reply
+end
+
 local on_excerpts, paged
 -- Returns the reply to a call, and whether the shard of an excerpt has given it.
 local function perform(name, args, n, writes, id)
   on_excerpts = on_excerpts or touched and (function()
     @excerpts@
   end)()
-  local reply, is_answered = (touched and on_excerpts or carry_out)(name, args, n, writes, id)
+  -- The very words that run here are noted, and commit.
+  for index = 2, (touched or writes) and n or 0 do
+    local kind = type(args[index])
+    if kind == 'number' then args[index] = word(args, index) elseif kind ~= 'string' then return real.pcall(unpack(args, 1, n)) end
+  end
+  local reply, is_answered = (touched and on_excerpts or on_whole)(name, args, n, writes, id)
   if is_answered or name ~= 'sscan' and name ~= 'hscan' and name ~= 'zscan' then return reply, is_answered end
   paged = paged or (function()
     @cursors@
@@ -194,39 +239,8 @@ local function survey(command, args, n)
   end
   return command == 'keys' and found or { '0', found }
 end
--- The kind of a reply, as `command::touch` defines it: a null, a number up to 0, a positive number, anything else.
-local kinds = { '_\r\n', ':0\r\n', ':1\r\n', '+\r\n' }
-local function kind_of(reply, is_element)
-  if not reply then return 1 end
-  if type(reply) == 'number' then return reply > 0 and 3 or 2 end
-  if type(reply) ~= 'table' or is_element then return 4 end
-  local kind = 1
-  for index, element in pairs(reply) do
-    kind = type(index) == 'number' and math.max(kind, kind_of(element, true)) or 4
-    if kind == 4 then break end
-  end
-  return kind
-end
--- Notes a write: the kind of its reply, then its keys and its words. weft writes back only keys that these notes name. Values are cut, and
--- the like of an earlier write is left out. Each list and each word follows its length in four bytes.
-local noted = {}
-local function note(name, args, n, written)
-  return n, written[1] and function(reply)
-    -- Such a command may store far more than its words.
-    if meter and (name == 'copy' or name == 'bitop' or find(name, 'store', 1, true)) then
-      meter.spend(0, tonumber(real.pcall('MEMORY', 'USAGE', prefix .. written[1])) or 0)
-    end
-    local kind, pack = kinds[kind_of(reply)], struct.pack
-    for index = 1, #written do written[index] = pack('>I4c0', #written[index], written[index]) end
-    local head = pack('>I4c0I4', #written, written[2] and table.concat(written) or written[1], n)
-    local like = name .. kind .. head
-    if noted[like] then return end
-    noted[like] = true
-    for index = 1, n do
-      local text = clients[args[index]] or sub(args[index], 1, 24)
-      args[index] = pack('>I4c0', #text, text)
-    end
-    tell('write', kind, head .. table.concat(args))
-  end
+local function note(_, _, n, keys)
+  written = keys
+  return n
 end
 local function take_back() end

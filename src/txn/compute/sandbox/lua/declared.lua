@@ -39,7 +39,7 @@ local function refusal(name)
   @refusal@
 end
 local function perform(_, args, n) return real.pcall(unpack(args, 1, n)) end
-local undo_log
+local undo_log, handler
 local function note(...)
   undo_log = undo_log or (function()
     @undo@
@@ -47,7 +47,15 @@ local function note(...)
   return undo_log.note(...)
 end
 local function take_back() return undo_log and undo_log.take_back() end
-function finish(...)
+-- The undo log must learn of the script's end, also of one by an error. The server's own handler gives that error its line. It sees the
+-- error once more when it is raised again here, and must not change it then.
+function finish(script)
+  handler = rawget(globals, '__redis__err__handler')
+  if not handler then return script() end
+  local has_returned, result = xpcall(script, handler)
   if undo_log then undo_log.drop() end
-  return ...
+  if has_returned then return result end
+  -- SCRIPT KILL strikes again in the next function, which must not be the handler.
+  group_of('')
+  error(type(result) == 'table' and setmetatable({}, { __index = result, __newindex = {} }) or result, 0)
 end

@@ -26,19 +26,6 @@ local function decoded(text, at)
   return kind == '%' and { map = items } or kind == '~' and { set = items } or items, from
 end
 
--- `value` in RESP2, as far as weft reads it, with the client's names of keys.
-local function encoded(value)
-  value = clients[value] or value
-  if type(value) == 'number' then return format(':%.0f\r\n', math.max(math.min(value, 2 ^ 62), -2 ^ 62)) end
-  if type(value) == 'string' then return '$' .. #value .. '\r\n' .. value .. '\r\n' end
-  if type(value) ~= 'table' then return '$-1\r\n' end
-  if value.err or value.ok then return value.err and '-' .. match(value.err, '^%w*') .. '\r\n' or '+OK\r\n' end
-  local items = {}
-  for index = 1, table.maxn(value) do items[index] = encoded(value[index]) end
-  for name, item in pairs(value.set or value.map or {}) do items[#items + 1] = encoded(value.set and name or { name, item }) end
-  return '*' .. #items .. '\r\n' .. table.concat(items)
-end
-
 -- Returns the reply to the call in `args` as `hint` makes it, and that to the hint's look.
 local function follow(hint, name, args, n)
   local look, head, cut, answer = unpack(hint, 1, 4)
@@ -63,11 +50,6 @@ end
 return function(name, args, n, writes, id)
   local keys, reply, look = touched, name == 'bitfield' and { 0 } or 0, nil
   meter.spend(80, 0)
-  -- The very words that run here are noted, and commit.
-  for index = 1, n do
-    args[index] = word(args, index)
-    if type(args[index]) ~= 'string' then return real.pcall(unpack(args, 1, n)) end
-  end
   if not id then
     local like = name .. ' ' .. keys[1]
     numbers[like] = (numbers[like] or 0) + 1
@@ -75,9 +57,9 @@ return function(name, args, n, writes, id)
   end
   local hint = hints[id] and decoded(hints[id], 1)
   -- Without a hint, a write at an offset would make the excerpt as long as the value.
-  if hint or not find(' @placed@ ', ' ' .. name .. ' ', 1, true) then reply, look = follow(hint or {}, name, args, n) end
-  local more = hint and hint[5] or find(' @counting@ ', ' ' .. name .. ' ', 1, true) and omitted[keys[1]]
+  if hint or not find('@placed@', ' ' .. name .. '=', 1, true) then reply, look = follow(hint or {}, name, args, n) end
+  local more = hint and hint[5] or find('@counting@', ' ' .. name .. '=', 1, true) and omitted[keys[1]]
   if more and type(reply) == 'number' and reply >= 0 then reply = reply + more end
-  tell('on', id, encoded({ resp, args, keys, writes and reply or false, look or false }))
+  note_call(id, args, writes and written or {}, writes and reply, look)
   return reply, hint and hint[4]
 end

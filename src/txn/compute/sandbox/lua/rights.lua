@@ -52,45 +52,11 @@ local permits = (function()
   -- read any key.
   local function keys_of(entry, args, n)
     local found, looks = {}, nil
-    local function add(index, letter)
+    each_key(entry, args, n, function(index, _, letter)
       local name = word(args, index)
-      if type(name) == 'string' then found[#found + 1] = { name = name, letter = letter, index = index } end
-    end
-    for letter, kind, first, last, step in string.gmatch(entry, '(%l)(%l)(%d+),(%-?%d+),(%d+)') do
       if letter == 'g' or letter == 'f' then letter = by_arguments(letter, args, n) end
-      local start, to = first + 1, last + 1
-      if kind == 'n' then
-        local number = tonumber(match(tostring(word(args, start)), '^%d+$'))
-        start, to = to, number and to + (number - 1) * step or 0
-      elseif tonumber(last) < 0 then
-        to = n + to
-      else
-        to = start + last
-      end
-      if to <= n then
-        for index = start, to, step do add(index, letter) end
-      end
-    end
-    local kind, start = match(entry, '(%u)(%d*)')
-    if kind == 'S' then
-      local index, destination = 3, nil
-      while index < n do
-        local name = option(args, index)
-        if name == 'limit' then
-          index = index + 2
-        elseif name == 'by' or name == 'get' then
-          index = index + 1
-          if not looks and (name == 'get' or find(tostring(word(args, index)), '*', 1, true)) then looks = upper(name) end
-        elseif name == 'store' then
-          index = index + 1
-          destination = index
-        end
-        index = index + 1
-      end
-      if destination then add(destination, 'w') end
-    elseif kind then
-      by_options()[kind](args, n, function(index) add(index, kind == 'X' and 'r' or 'w') end, start)
-    end
+      if type(name) == 'string' then found[#found + 1] = { name = name, letter = letter or 'w', index = index } end
+    end, function(name, is_pattern) looks = looks or (name == 'get' or is_pattern) and upper(name) end)
     return found, looks
   end
 

@@ -72,8 +72,27 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
     return found[name]
   end
 
-  local function by_options()
-    @options@
+  -- Calls `key` with the position of each key that `rule` finds, whether the command only reads it, and the letter of the right that it
+  -- needs. `look` is for `options.lua`. Returns true if the command has further keys.
+  local function each_key(rule, args, n, key, look)
+    for right, kind, first, last, step in string.gmatch(rule, '(%l?)(%l)(%d+),(%-?%d+),(%d+)') do
+      local from, to = first + 1, last + 1
+      if kind == 'n' or kind == 'm' then
+        local number = tonumber(match(tostring(word(args, from)), '^%d+$'))
+        from, to = to, number and to + (number - 1) * step or 0
+      elseif tonumber(last) < 0 then
+        to = n + to
+      else
+        to = from + last
+      end
+      if to <= n then
+        for index = from, to, step do key(index, kind == 's' or kind == 'm', right) end
+      end
+    end
+    local kind, start = match(rule, '(%u)(%d*)')
+    return kind and (function()
+      @options@
+    end)()[kind](start)
   end
 
   @permits@
@@ -97,22 +116,7 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
       if known then args[index] = known else foreign = foreign or name end
       if not only_read then written[#written + 1] = name end
     end
-    for kind, first, last, step in string.gmatch(rule, '(%l)(%d+),(%-?%d+),(%d+)') do
-      local from, to = first + 1, last + 1
-      if kind == 'n' or kind == 'm' then
-        local number = tonumber(match(tostring(word(args, from)), '^%d+$'))
-        from, to = to, number and to + (number - 1) * step or 0
-      elseif tonumber(last) < 0 then
-        to = n + to
-      else
-        to = from + last
-      end
-      if to <= n then
-        for index = from, to, step do key(index, kind == 's' or kind == 'm') end
-      end
-    end
-    local kind, start = match(rule, '(%u)(%d*)')
-    return kind and by_options()[kind](args, n, key, start) or foreign, written
+    return each_key(rule, args, n, key) or foreign, written
   end
 
   -- Ends the script with an error that the script cannot catch. If it continued, its answer would pretend that the refused command had run.
@@ -258,7 +262,7 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
   if names_random and not free then
     @random@
   end
-  finish = finish or through
+  finish = finish or function(script) return through(script()) end
   if names_globals then
     @globals@
   end
