@@ -52,7 +52,7 @@ impl Circumstances<'_> {
             // A server refuses the first write of a script when it is full.
             "OOM" => command.is_script() && self.world.has(With(FullMemory)),
             // SCRIPT LOAD has failed, or the server has lost the script since.
-            "NOSCRIPT" => command.is_script() && !self.world.is_calm(),
+            "NOSCRIPT" => command.name().starts_with("EVALSHA") && !self.world.is_calm(),
             // The script needs more keys than `undeclared_keys_max` allows, and weft has undone it: `docs/reference/scripts.md`.
             "CROSSSLOT" => self.world.has(TinyLimits) && command.hidden_keys() > 1,
             // The stream or its group was deleted while the client waited.
@@ -103,24 +103,45 @@ impl Circumstances<'_> {
             let is_until =
                 |time| other.invoked <= exec.completed && (time <= other.completed || ![Outcome::Ok, Outcome::Failed].contains(&outcome));
             let has_run = outcome != Outcome::Failed && !matches!(other.reply, Some(Reply::Nil | Reply::NilArray));
-            other.commands().iter().filter(|command| command.writes() & watched != 0).any(|command| {
-                let is_of_groups = command.all().any(|one| GROUP_WRITES.contains(&one.name()));
-                // An undone script; a write without effect while EXEC runs; a change of a stream's groups.
-                command.is_script() && is_until(watches[0].invoked)
-                    || has_run && is_compound(other) && is_until(if is_of_groups { watches[0].invoked } else { exec.invoked })
-            })
+            let is_watched = |command: &Command| watches.iter().any(|watch| command.writes() & watch.keys != 0 && is_until(watch.invoked));
+            let (commands, is_copied) = (other.commands(), self.may_run_on_copies(other, program));
+            // weft undoes a script only for a key that it has not declared.
+            let is_undone = commands.iter().any(|command| command.hides_keys() && is_watched(command));
+            let changes_group = commands.iter().flat_map(Command::all).any(|one| GROUP_WRITES.contains(&one.name()) && is_watched(one));
+            let own = if let What::Exec(_, own) = &other.what { own.iter().fold(0, |keys, watch| keys | watch.keys) } else { 0 };
+            let has_record = is_copied || self.may_span(commands.iter().fold(own, |keys, command| keys | command.keys()), program);
+            let commits_meanwhile = has_record && is_until(exec.invoked) && commands.iter().any(|command| command.writes() & watched != 0);
+            is_undone || has_run && (commits_meanwhile || is_copied && changes_group)
         };
         all.iter().any(|other| !std::ptr::eq(other, exec) && excuses(other))
     }
 
-    /// "WATCH of a key that is changed back", and "WATCH of a HyperLogLog": the keys whose watches `request` may break or not.
-    pub(super) fn may_go_unnoticed(&self, request: &Request) -> Keys {
+    /// "EXEC can succeed where Redis returns nil": the keys whose watches `request` may break or not.
+    pub(super) fn may_go_unnoticed(&self, request: &Request, program: &Program, all: &[Request]) -> Keys {
         let is_silent = |command: &&Command| match command.name() {
             "ZADD" => !command.words.contains(&Word::from("CH")),
             name => ["GEOADD", "BITFIELD", "LTRIM"].contains(&name),
         };
-        let is_doubtful = |command: &&Command| is_compound(request) && is_silent(command) || command.name() == "PFCOUNT";
+        let has_counted_copy = |other: &Request| {
+            let counts = other.commands().iter().flat_map(Command::all).any(|command| command.name() == "PFCOUNT");
+            counts && self.may_run_on_copies(other, program)
+        };
+        let is_doubtful = |command: &&Command| match command.name() {
+            "PFCOUNT" => all.iter().any(has_counted_copy),
+            _ => is_silent(command) && self.may_run_on_copies(request, program),
+        };
         request.commands().iter().flat_map(Command::all).filter(is_doubtful).fold(0, |keys, command| keys | command.keys())
+    }
+
+    /// Whether `request` has a command across shards or a script. A script may begin on copies because an earlier call has needed them.
+    fn may_run_on_copies(&self, request: &Request, program: &Program) -> bool {
+        let has_pattern = |command: &Command| command.words.iter().any(|word| matches!(word, Word::Pattern(_)));
+        request.commands().iter().any(|command| command.is_script() || has_pattern(command) || self.may_span(command.keys(), program))
+    }
+
+    /// Whether `keys` may be at several participants.
+    fn may_span(&self, keys: Keys, program: &Program) -> bool {
+        BTreeSet::from_iter(each(keys).map(|key| self.participant_of(&program.keys[key]))).len() > 1
     }
 
     /// Versions differ in whether a write without effect breaks a watch.
@@ -157,12 +178,6 @@ impl Circumstances<'_> {
     pub(super) fn shard_of(&self, key: &[u8]) -> usize {
         if self.world.moves_keys() { Slot::of(key).index() } else { super::program::shard_of(key, self.world) }
     }
-}
-
-/// Whether `request` may be a transaction over several shards.
-fn is_compound(request: &Request) -> bool {
-    matches!(request.what, What::Exec(..))
-        || request.commands().iter().any(|command| command.keys().count_ones() > 1 || command.is_script())
 }
 
 const LAST_TRY: Duration = Duration::from_secs(1);

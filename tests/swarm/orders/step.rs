@@ -81,7 +81,7 @@ impl<'a> Case<'a> {
                 invoked: request.invoked,
                 completed: request.completed,
                 applied: if outcome == Outcome::Ok { request.completed } else { NEVER },
-                unnoticed: known.may_go_unnoticed(request),
+                unnoticed: known.may_go_unnoticed(request, program, requests),
                 ..Step::default()
             };
             match (&request.what, &step.reply) {

@@ -48,6 +48,15 @@ fn a_lost_time_to_live_is_found() {
 }
 
 #[test]
+fn only_a_script_that_is_undone_excuses_a_nil() {
+    let script = |declared| {
+        let script = Command::legible_script(vec![Command::of("DEL _0"), Command::of("EXISTS _1")], declared);
+        Request { what: What::One(script), ..one((30, 40), "PING", Reply::array([0, 0])) }
+    };
+    assert!(is_explained(&[script(0b01), watched(Reply::NilArray)]) && !is_explained(&[script(0b11), watched(Reply::NilArray)]));
+}
+
+#[test]
 fn exec_answers_nil_exactly_after_a_write_or_an_expiry() {
     let write = |times| one(times, "SET _0 1", Reply::ok());
     assert!(is_explained(&[write((30, 40)), watched(Reply::NilArray)]) && !is_explained(&[write((30, 40)), watched(Reply::array([2]))]));
