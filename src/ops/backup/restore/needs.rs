@@ -103,7 +103,7 @@ impl Needs {
             let refused = match () {
                 () if !is_whole && !may_divide => Some(dump),
                 () if (!is_whole || request.0 > dump.0) && !takes_word(at, request.0).await? => Some(request),
-                () if !is_whole && !takes(at, "GETBIT", &[last_bit.as_bytes()], connect().await?).await => Some(string),
+                () if !is_whole && string.0 > 0 && !takes(at, "GETBIT", &[last_bit.as_bytes()], connect().await?).await => Some(string),
                 () => None,
             };
             if let Some((bytes, key)) = refused {
