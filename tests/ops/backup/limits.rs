@@ -34,3 +34,10 @@ fn a_target_with_too_little_memory_stays_empty_and_open() {
     must_refuse(&backup_after("for i = 1, 15000 do redis.call('RPUSH', i, 1) end"), &target, "nothing is restored");
     Weft::start(&target).client().must_ok("SET k v");
 }
+
+#[test]
+fn a_server_that_gets_no_key_for_longer_than_its_timeout_stays_connected() {
+    let backup = backup_after("for i = 1, 120 do redis.call('SET', '{k}' .. i, 1) end");
+    let target = Shards::fixed_with(Flavor::Redis, 2, &["--timeout", "2"]);
+    assert!(Operator::of(&target).must_run(&format!("restore --from {} --rate 30", backup.path("b"))).contains("120 keys restored"));
+}
