@@ -201,7 +201,12 @@ impl Copies for Mirror<'_> {
         self.hear_standby().await?;
         self.mend();
         let refusal = self.copier.catch_up(&mut self.standby, hold).await?;
-        self.pass_own_writes().await.map(|()| refusal)
+        if refusal.is_none() && self.successor.is_some() {
+            // After a long way to catch up this takes a while too, in which clients write more.
+            self.pass_own_writes().await?;
+            self.copier.follow(&mut self.standby).await?;
+        }
+        Ok(refusal)
     }
 
     async fn finish(&mut self, fenced: &Layout) -> Result<Option<u64>> {
