@@ -81,6 +81,11 @@ pub(in crate::topology) fn address_of(instance: &Instance) -> Option<NodeAddr> {
     NodeAddr::new(instance.get("ip")?, instance.get("port")?.parse().ok()?)
 }
 
+/// Takes the readers of the stream out of `replicas`, and returns their number. A sentinel lists one for ever, but has no port to promote.
+pub(in crate::topology) fn drop_readers(replicas: &mut Vec<Instance>) -> usize {
+    replicas.extract_if(.., |replica| replica.get("port").is_some_and(|port| port == "0")).count()
+}
+
 impl Sentinels {
     /// The sentinels that `config` names. `wake` is notified when they report a failover.
     pub(in crate::topology) fn new(config: &SentinelConfig, servers: &UpstreamConfig, wake: &Arc<Notify>) -> Self {
@@ -243,7 +248,8 @@ impl Sentinels {
         let address = address.ok_or_else(|| AskError::NoMaster(self.config.master.clone()))?;
         let mut roll = state.get("num-slaves").and_then(|count| Some(Roll { replicas: count.parse().ok()?, ..Roll::default() }));
         if let Some(roll) = roll.as_mut().filter(|roll| roll.replicas > 0) {
-            let replicas: Vec<Instance> = question("REPLICAS").query_async(&mut connection).await.unwrap_or_default();
+            let mut replicas: Vec<Instance> = question("REPLICAS").query_async(&mut connection).await.unwrap_or_default();
+            roll.replicas = roll.replicas.saturating_sub(drop_readers(&mut replicas));
             roll.addresses = replicas.iter().filter_map(address_of).collect();
             roll.unreached = replicas.iter().filter(|replica| replica.get("runid").is_some_and(String::is_empty)).count();
         }

@@ -20,6 +20,26 @@ pub(crate) fn start_sentinel(primary: &Server, port: u16, folder: &Path) -> Proc
 }
 
 #[test]
+fn a_reader_of_the_stream_that_a_sentinel_remembers_is_not_missed() {
+    let (shards, port, folder) = (Shards::fixed(Flavor::Redis, 2), free_port(), tempfile::tempdir().unwrap());
+    let (primary, mut reader) = (&shards.servers()[0], shards.servers()[0].client());
+    reader.send("PSYNC ? -1");
+    eventually(PATIENCE, "it is listed", || primary.client().call("INFO replication").text().unwrap().contains("port=0,"));
+    let sentinel = start_sentinel(primary, port, folder.path());
+    eventually(PATIENCE, "the sentinel knows it", || sentinel.log().contains("+slave"));
+    drop(reader);
+    let named = format!("sentinel: {{master: shard, sentinels: ['127.0.0.1:{port}'], password: told}}");
+    let weft = Weft::setup(&shards).naming(primary, &named).start();
+    // No sentinel can vouch for the primary from now on, and what it has said runs out.
+    sentinel.pause();
+    let (mut client, start) = (weft.client(), std::time::Instant::now());
+    eventually(PATIENCE, "that time is over", || {
+        client.must_ok(&format!("MSET {} 1 {} 1", shards.key_on(0, "k"), shards.key_on(1, "k")));
+        start.elapsed().as_secs() >= 3
+    });
+}
+
+#[test]
 fn clients_follow_the_sentinels() {
     let mut shards = Shards::start(Mode::Static, Flavor::Redis, 1);
     let replica = Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &shards.servers()[0].address().port().to_string()]);

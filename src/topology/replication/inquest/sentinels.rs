@@ -14,7 +14,7 @@ use crate::config::{SentinelConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, connect};
 use crate::topology::replication::evidence::{Candidates, Stance, Testimony};
-use crate::topology::standalone::sentinels::{Instance, address_of};
+use crate::topology::standalone::sentinels::{Instance, address_of, drop_readers};
 
 /// Asks the sentinels of `config` for ever. If one of them knows more sentinels than the file lists, those are the deciders.
 pub(super) async fn ask(inquest: &Inquest, config: &SentinelConfig) {
@@ -70,7 +70,8 @@ impl Decider for Sentinel<'_> {
     async fn testify(&self, line: &mut Self::Line) -> Result<Testimony, AskError> {
         let asked = Instant::now();
         let master: Option<Instance> = self.ask(line, "MASTER").await?;
-        let replicas: Option<Vec<Instance>> = self.ask(line, "REPLICAS").await?;
+        let mut replicas: Option<Vec<Instance>> = self.ask(line, "REPLICAS").await?;
+        replicas.iter_mut().for_each(|replicas| _ = drop_readers(replicas));
         if let Some(master) = master.filter(|master| self.is_primary(master)) {
             self.inquest.findings().quorum = master.get("quorum").and_then(|quorum| quorum.parse().ok());
             return Ok(Testimony { stance: stance(&master, asked), candidates: replicas.map(|replicas| candidates(&master, &replicas)) });
