@@ -6,6 +6,7 @@
 //! other command from the shards when a client first sends it.
 
 mod columns;
+mod conditions;
 mod effect;
 mod keys;
 mod learnt;
@@ -23,6 +24,7 @@ mod table;
 mod touch;
 
 pub use columns::{Handling, ReRead, Scope, ScriptReply, SplitKind, Survey};
+pub use conditions::{Test, conditions};
 pub use effect::{Effect, effect};
 pub use keys::{Access, KeyError, KeyRef, Keys, keys, without_keys};
 pub use learnt::{UNKNOWN, learn, question};
@@ -37,7 +39,7 @@ pub use spec::{
     BeginSearch, Categories, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, MultiKeyClass, Output, RequestPolicy, ResponsePolicy, Tips,
 };
 pub use special::{
-    RESTORE_THOUGH_FULL, differs_in_null_only, is_mset, is_plain_set, may_wait, returns_data, sort_patterns, waits_for_servers,
-    with_least_wait,
+    RESTORE_THOUGH_FULL, differs_in_null_only, is_mset, is_plain_set, may_wait, reads_each_stream_alone, returns_data, sort_patterns,
+    waits_for_servers, with_least_wait,
 };
 pub use touch::{Part, Touch, ValueType, Writes};

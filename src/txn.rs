@@ -120,9 +120,9 @@ pub use engine::Engine;
 pub use keyspace::Keyspace;
 pub use outcome::{ExecError, Executed};
 pub use protocol::{
-    Batch, Command, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms, TxnId, TxnIds,
-    abort, commit, fence, fits_script, forget, gate, guarded, internal_keys, lock, parse_participants, part, participants_text, path,
-    prepare, reapply, runs, unlock,
+    Batch, Command, Condition, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms,
+    TxnId, TxnIds, Unmet, abort, commit, condition, fence, fits_script, forget, gate, guarded, internal_keys, lock, parse_participants,
+    part, participants_text, path, prepare, reapply, runs, unlock,
 };
 pub use recovery::Recovery;
 pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, Scope, Stranded, TxnView};

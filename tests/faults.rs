@@ -34,6 +34,7 @@ mod partition;
 mod pause;
 mod plain;
 mod refusal;
+mod repeated;
 mod resolvers;
 mod runs;
 mod semi_sync;

@@ -1,6 +1,7 @@
 //! Transactions and scripts over shards while nothing fails. `faults` has the rest.
 
 mod affinity;
+mod conditions;
 mod contention;
 mod flush;
 mod full_memory;

@@ -90,7 +90,7 @@ pub enum Survey {
 pub enum Scope {
     /// The keys that it names.
     Keys,
-    /// An index over keys that it does not name. In a cluster the index's name decides which node to ask, and the nodes do the rest.
+    /// An index over keys that it does not name. One node of a cluster answers, if the nodes search together.
     Index,
     /// It names neither keys nor an index.
     Shard,
@@ -335,6 +335,7 @@ const REPEATS: &[(Repeats, &[&str])] = &[
 /// The commands whose key specs are incomplete.
 pub(super) const KEY_RULES: &[(KeyRule, &[&str])] = &[
     (KeyRule::Bitfield, &["bitfield"]),
+    (KeyRule::Conditions, &["exec"]),
     (KeyRule::Copy, &["copy"]),
     (KeyRule::Move, &["move"]),
     (KeyRule::GeoRadius, &["georadius", "georadiusbymember"]),

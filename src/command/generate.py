@@ -37,6 +37,8 @@ def main():
     merged = {OWN[0]: own(OWN)}
     for port in sys.argv[1:]:
         merge(merged, commands(int(port)))
+    # weft checks the conditions of EXEC itself, whatever the servers' versions.
+    merged["exec"] |= {"arity": -1, "keys": []}
     print(HEADER)
     for name in sorted(merged):
         print_row(merged[name], "    ")

@@ -6,7 +6,7 @@
 use smallvec::SmallVec;
 
 use super::spec::{BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec};
-use super::special;
+use super::{conditions, special};
 use crate::resp::Request;
 
 /// The keys of a request, in the order of its key specs.
@@ -67,6 +67,8 @@ pub(super) enum KeyRule {
     Sort,
     /// XREAD and XREADGROUP name their keys after options whose values may look like STREAMS. XREADGROUP changes the group.
     Streams,
+    /// EXEC reads the keys of its conditions.
+    Conditions,
 }
 
 /// Replaces the content of `keys` by the keys of `request`, whose row is `spec`.
@@ -85,6 +87,7 @@ pub fn keys(spec: &CommandSpec, request: &Request, keys: &mut Keys) -> Result<()
         KeyRule::GeoRadius => special::georadius(spec, request, keys),
         KeyRule::Sort => special::sort(spec, request, keys),
         KeyRule::Streams => special::streams(spec, request, keys),
+        KeyRule::Conditions => conditions::keys(request, keys),
     }
 }
 

@@ -106,7 +106,7 @@ fn range(key_spec: &KeySpec, writes: bool) -> Option<String> {
 
 fn options(spec: &CommandSpec) -> String {
     match spec.key_rule {
-        KeyRule::First(_) | KeyRule::Specs | KeyRule::Bitfield | KeyRule::Move => String::new(),
+        KeyRule::First(_) | KeyRule::Specs | KeyRule::Bitfield | KeyRule::Move | KeyRule::Conditions => String::new(),
         KeyRule::Copy => "C".to_owned(),
         KeyRule::GeoRadius => {
             let options = spec.keys.iter().find_map(|key_spec| match key_spec.begin {

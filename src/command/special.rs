@@ -171,6 +171,16 @@ pub(super) fn streams(spec: &CommandSpec, request: &Request, keys: &mut Keys) ->
     Ok(())
 }
 
+/// Whether each option of an XREAD or XREADGROUP is known to apply to each stream by itself. MAXCOUNT limits all streams together.
+pub fn reads_each_stream_alone(request: &Request) -> bool {
+    const WIDTHS: [(&str, usize); 5] = [("COUNT", 2), ("BLOCK", 2), ("GROUP", 3), ("NOACK", 1), ("CLAIM", 2)];
+    let mut index = 1;
+    while let Some((_, width)) = WIDTHS.iter().find(|(option, _)| index < request.argc() && is(request, index, option)) {
+        index += width;
+    }
+    index < request.argc() && is(request, index, "STREAMS")
+}
+
 /// Where the time-out of BLOCK is among the options of XREAD or XREADGROUP, and where the keys begin.
 fn stream_options(request: &Request) -> (Option<usize>, Option<usize>) {
     let (mut block, mut index) = (None, 1);

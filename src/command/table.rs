@@ -138,7 +138,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     row("eval_ro", -3, MOVABLEKEYS | NO_MANDATORY_KEYS | NOSCRIPT | READONLY | SKIP_MONITOR | STALE, IN_SCRIPTING, &[counted(2, RO | ACCESS)], NO_TIPS),
     row("evalsha", -3, MOVABLEKEYS | NO_MANDATORY_KEYS | NOSCRIPT | SKIP_MONITOR | STALE, IN_SCRIPTING, &[counted(2, RW | ACCESS | UPDATE)], NO_TIPS),
     row("evalsha_ro", -3, MOVABLEKEYS | NO_MANDATORY_KEYS | NOSCRIPT | READONLY | SKIP_MONITOR | STALE, IN_SCRIPTING, &[counted(2, RO | ACCESS)], NO_TIPS),
-    row("exec", 1, LOADING | NOSCRIPT | SKIP_SLOWLOG | STALE, IN_TRANSACTION, &[], NO_TIPS),
+    row("exec", -1, LOADING | NOSCRIPT | SKIP_SLOWLOG | STALE, IN_TRANSACTION, &[], NO_TIPS),
     row("exists", -2, FAST | READONLY, IN_KEYSPACE, &[range(1, -1, 1, RO)], tips(Req::MultiShard, Resp::AggSum, Deterministic)),
     row("expire", -3, FAST | WRITE, IN_KEYSPACE, &[one(1, RW | UPDATE)], NO_TIPS),
     row("expireat", -3, FAST | WRITE, IN_KEYSPACE, &[one(1, RW | UPDATE)], NO_TIPS),

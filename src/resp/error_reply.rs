@@ -368,6 +368,14 @@ pub fn learnt_answers_differ(name: &str) -> String {
     format!("ERR '{name}' is refused by weft: each shard answers for its own keys, and the answers cannot be joined")
 }
 
+/// A command on a search index, where each shard has an index of its own keys.
+pub fn index_of_one_shard(name: &str) -> String {
+    format!("ERR '{name}' is refused by weft: the shards are not known to search together, so it would cover only the keys of one")
+}
+
+/// The arguments of EXEC are no conditions.
+pub const CONDITION_SYNTAX: &str = "ERR invalid check condition syntax";
+
 /// A learnt command that servers do not allow in scripts, queued after MULTI. The coordinator or a resolver may have to run it in a script.
 pub fn learnt_in_multi(name: &str) -> String {
     format!("ERR '{name}' inside a transaction is refused by weft: its servers do not allow it in scripts")

@@ -69,8 +69,10 @@ impl Session {
     pub(super) fn poll_afford(&mut self, pending: &Pending, input: usize, cx: &Context<'_>) -> Poll<bool> {
         let more = match &self.mode {
             Mode::Plain => self.weight.total(),
-            // The queue has claimed what EXEC needs.
-            Mode::Multi(_) if acts_at_once(pending.spec.name) => return Poll::Ready(true),
+            // The queue has claimed what EXEC needs, except for conditions.
+            Mode::Multi(_) if acts_at_once(pending.spec.name) && (pending.spec.name != "exec" || pending.request.argc() == 1) => {
+                return Poll::Ready(true);
+            }
             Mode::Multi(queue) => queue.weight.and(self.weight).total() - queue.weight.total(),
         };
         let wanted = input + self.held() + pending.request.bytes().len() + more;

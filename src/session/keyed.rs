@@ -11,12 +11,13 @@ use super::paused::{self, or_detour};
 use super::queue::{Element, Queue};
 use super::wake::PlacedRequest;
 use super::{Context, Pending, rescue, split};
-use crate::command::{Handling, KeyError, Sort, SplitKind};
+use crate::command::{self, Handling, KeyError, Sort, SplitKind};
 use crate::config::MultiKey;
 use crate::resp::error_reply;
-use crate::route::{self, Located, Route, RouteError, Routed};
+use crate::route::{self, Located, Place, Route, RouteError, Routed};
+use crate::txn::compute::Search;
 use crate::txn::watch::Watch;
-use crate::txn::{ExecError, Executed, PendingAcks};
+use crate::txn::{Condition, ExecError, Executed, PendingAcks};
 use crate::upstream::give_way_after;
 
 /// The reply to a command.
@@ -102,7 +103,7 @@ impl Executor {
             }
             MultiKey::Split | MultiKey::Atomic if kind == SplitKind::PairsIfAbsent => {
                 let keys = commands.iter().flat_map(Routed::written).map(|(place, key)| (*place, Bytes::copy_from_slice(key))).collect();
-                engine.exec_if_absent(commands, keys, proto).await
+                Box::pin(engine.exec_if_absent(commands, keys, proto)).await
             }
             MultiKey::Split | MultiKey::Atomic => match engine.exec(commands, proto, acks.as_ref()).await? {
                 Executed::Replies(replies) => Ok(Some(replies)),
@@ -116,6 +117,7 @@ impl Executor {
     pub(super) async fn exec_queued(
         &self,
         queue: &Queue,
+        conditions: Vec<Condition>,
         mut watch: Option<Watch>,
         unsettled: Option<Rc<PendingAcks>>,
     ) -> Result<Executed, ExecError> {
@@ -130,7 +132,9 @@ impl Executor {
         if brought.as_ref().is_some_and(|brought| brought.may_roam) {
             let commands = queue.elements.iter().flat_map(Element::spread).collect();
             let is_watching = watch.is_some();
-            match Box::pin(context.compute(commands, &mut watch, self.proto, self.caller.clone())).await {
+            match Box::pin(context.compute_from(Search::on(conditions.clone()), commands, &mut watch, self.proto, self.caller.clone()))
+                .await
+            {
                 // Nothing was applied: the values are too large, or the shards refuse locks. Running the commands where the keys are may
                 // work, unless the computation has used the watch up, or has committed.
                 Err(ExecError::Rejected(text)) if watch.is_some() == is_watching && text != error_reply::COMPUTED_NOT_TAKEN => {}
@@ -139,7 +143,8 @@ impl Executor {
         }
         let (engine, proto) = (&context.engine, self.proto);
         let exec = async |_: &mut _| match watch {
-            Some(watch) => engine.exec_watching(commands, watch, proto, unsettled.as_ref()).await,
+            Some(watch) => engine.exec_watching(commands, conditions, watch, proto, unsettled.as_ref()).await,
+            None if !conditions.is_empty() => Box::pin(engine.exec_if(commands, conditions, proto, unsettled.as_ref())).await,
             None if brought.is_none() && !commands.iter().any(Routed::writes) => Box::pin(context.exec_reads(commands, proto)).await,
             None => engine.exec(commands, proto, unsettled.as_ref()).await,
         };
@@ -159,6 +164,27 @@ impl Executor {
 }
 
 impl Context {
+    /// The conditions of `queue`. Their keys are in database `db`, whatever SELECT is queued. The error says why EXEC is refused.
+    pub(super) fn conditions(&self, queue: &Queue, db: u32) -> Result<Vec<Condition>, String> {
+        let Some(exec) = &queue.conditional else { return Ok(Vec::new()) };
+        let (tests, limits) = (command::conditions(exec).ok_or(error_reply::CONDITION_SYNTAX)?, &self.config.transactions);
+        if let Some(flush) = queue.flush {
+            return Err(error_reply::flush_beside_others(flush));
+        }
+        if tests.len() > limits.watch_keys_max {
+            return Err(error_reply::watch_limit("watch_keys_max", limits.watch_keys_max));
+        }
+        if queue.bytes + exec.bytes().len() > limits.queue_bytes_max {
+            return Err(error_reply::queue_limit("queue_bytes_max", limits.queue_bytes_max));
+        }
+        let map = self.upstreams.map();
+        let placed = |((key, test), number)| {
+            let key = Some(exec.arg_bytes(key)).filter(|key| !route::is_internal(key)).ok_or(error_reply::INTERNAL_KEY)?;
+            Ok(Condition { place: Place::of(&map, db, &key).ok_or(error_reply::CLUSTERDOWN_SLOT)?, key, test, number, revival: None })
+        };
+        tests.into_iter().zip(0..).map(placed).collect()
+    }
+
     /// The element for `pending`, which has keys in database `db`.
     #[inline(always)]
     pub(super) fn routed_element(&self, pending: Pending, db: u32) -> Result<Element, String> {

@@ -27,6 +27,7 @@ use crate::resp::{ReplyWriter, Request, error_reply};
 use crate::route::{Place, Routed};
 use crate::slot::Slot;
 use crate::topology::ShardId;
+use crate::txn::compute::Search;
 use crate::txn::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::{ExecError, Executed};
 use crate::upstream::{ReplySink, WriteBatcher, overflow};
@@ -49,7 +50,7 @@ impl Session {
                 self.ok()
             }
             "exec" if !self.client.is_free && self.deny_queued() => Step::Alone(pending),
-            "exec" if self.exec_at_once() => Step::Sent,
+            "exec" if pending.request.argc() == 1 && self.exec_at_once() => Step::Sent,
             "exec" => self.submit(pending),
             _ => Step::Alone(pending),
         }
@@ -270,6 +271,7 @@ impl Session {
     /// Runs EXEC.
     pub(super) async fn exec(&mut self, request: &Request) {
         let Some(mut queue) = self.leave_multi() else { return };
+        queue.close(request);
         let shown = std::mem::take(&mut queue.shown);
         let carried_out = self.carry_out_queue(*queue).await;
         self.watch_kept.set(0);
@@ -292,6 +294,13 @@ impl Session {
             self.reply_aloud(|reply| reply.error(error_reply::EXECABORT));
             return false;
         }
+        let conditions = match context.conditions(&queue, self.client.profile.db) {
+            Ok(conditions) => conditions,
+            Err(text) => {
+                self.reply_aloud(|reply| reply.error(&error_reply::exec_abort(&text)));
+                return false;
+            }
+        };
         if queue.keyless().next().is_some()
             && let Err(error) = Box::pin(context.vet(&queue)).await
         {
@@ -309,11 +318,11 @@ impl Session {
             broken
         } else if queue.is_computed() {
             let commands = queue.elements.iter().flat_map(Element::spread).collect();
-            Box::pin(context.compute(commands, &mut watch, self.client.proto(), self.caller())).await
+            Box::pin(context.compute_from(Search::on(conditions), commands, &mut watch, self.client.proto(), self.caller())).await
         } else {
             // Only a transaction of nothing but writes may be acknowledged early. Other commands are answered when everything is done.
             let unsettled = queue.is_spread_write().then(|| self.unsettled()).flatten();
-            self.executor().exec_queued(&queue, watch, unsettled).await
+            self.executor().exec_queued(&queue, conditions, watch, unsettled).await
         };
         if let Some(mut contention_hint) = contention_hint {
             contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));

@@ -35,6 +35,8 @@ pub(in crate::session) struct Queue {
     pub(super) flush: Option<&'static str>,
     /// What was queued while a client monitored.
     pub(super) shown: Vec<Shown>,
+    /// The EXEC, once it has come with conditions.
+    pub(super) conditional: Option<Box<Request>>,
 }
 
 /// A queued command for MONITOR, and the database that it is for.
@@ -84,7 +86,13 @@ impl Queue {
             placement,
             flush: None,
             shown: Vec::new(),
+            conditional: None,
         }
+    }
+
+    /// Notes the conditions of `exec`.
+    pub(super) fn close(&mut self, exec: &Request) {
+        self.conditional = (exec.argc() > 1).then(|| Box::new(exec.clone()));
     }
 
     /// The commands that EXEC would run.

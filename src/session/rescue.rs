@@ -47,6 +47,8 @@ pub(super) fn exec(reply: &mut ReplyWriter<'_>, error: &ExecError, upstreams: &U
         ExecError::TxnTorn { is_certain: false } => reply.error(error_reply::TXN_MAYBE_TORN),
         ExecError::TxnPending => reply.error(error_reply::TXNPENDING),
         ExecError::Unconfirmed => reply.error(error_reply::TXNUNCONFIRMED),
+        ExecError::Unmet(unmet) if unmet.is_wrong_type => reply.error(&error_reply::exec_abort(error_reply::WRONGTYPE)),
+        ExecError::Unmet(_) => reply.null_array(),
         ExecError::Rejected(text) => reply.error(text),
         // This is rare: other clients kept changing what the script reads, until it was too late to give it the keys that it lacks.
         ExecError::Undeclared => reply.error(error_reply::LOCK_WAIT),

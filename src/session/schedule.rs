@@ -148,6 +148,9 @@ async fn run(executor: &Executor, round: &Round, units: &[Vec<Rc<Job>>], claim: 
     let run = async |jobs: &[Rc<Job>]| {
         let unit = Unit::new(executor, jobs, claim, true);
         unit.supervise(unit.run()).await;
+        if unit.has_unmet.get() {
+            Box::pin(held::sort_out(executor, jobs, claim)).await;
+        }
     };
     match round {
         Round::Held(_) => Box::pin(held::run(executor, &units[0], claim)).await,

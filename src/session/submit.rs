@@ -56,6 +56,9 @@ impl Session {
         if self.is_idle() && !self.is_followed || self.client.reply_mode != ReplyMode::On || !self.window.has_room_for_replies(jobs) {
             return Step::Alone(pending);
         }
+        if let Mode::Multi(queue) = &mut self.mode {
+            queue.close(&pending.request);
+        }
         let fits = |job: &Job| {
             // What a script publishes to its own client must follow its reply.
             !(job.is_publishing_script() && self.client.profile.subscriptions.any())
@@ -72,17 +75,19 @@ impl Session {
     }
 
     fn job(&self, pending: &Pending) -> Option<Job> {
+        let mut conditions = Vec::new();
         let elements = match &self.mode {
+            _ if pending.request.bytes().len() > REQUEST_BYTES_MAX => return None,
             Mode::Multi(queue) => {
+                conditions = self.context.conditions(queue, self.client.profile.db).ok()?;
                 let is_plain = self.watch.is_none() && self.client.profile.tracking.is_none() && !self.context.monitors.is_any();
                 let is_ready = !queue.is_aborted && queue.placement == self.context.barrier.placement();
                 (is_plain && is_ready && queue.bytes <= REQUEST_BYTES_MAX).then(|| queue.elements.clone())?
             }
-            Mode::Plain if pending.request.bytes().len() > REQUEST_BYTES_MAX => return None,
             Mode::Plain if pending.spec.handling == Handling::PubSub => vec![Element::Local(pending.clone())],
             Mode::Plain => vec![self.context.routed_element(pending.clone(), self.client.profile.db).ok()?],
         };
-        Job::new(&self.executor(), &self.window, elements, matches!(self.mode, Mode::Multi(_)))
+        Job::new(&self.executor(), &self.window, elements, conditions, matches!(self.mode, Mode::Multi(_)))
     }
 
     /// Whether nothing is in flight or scheduled.

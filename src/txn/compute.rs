@@ -235,7 +235,8 @@ impl Computations {
                 (items(&commands, watch.as_ref(), steps.search.reads_all), Job { commands: &commands, proto, tries: tries as usize });
             give_way_after(items.len()).await;
             // Without keys there is nothing to hold.
-            let round = match holds && (watch.is_some() || commands.iter().any(|command| !command.keys.is_empty())) {
+            let has_keys = watch.is_some() || commands.iter().any(|command| !command.keys.is_empty());
+            let round = match holds && has_keys || !steps.search.conditions.is_empty() {
                 true => self.compute_holding(&mut steps, job, items, watch).await,
                 false => self.compute_reading(&mut steps, job, items).await,
             };
@@ -278,7 +279,9 @@ impl Computations {
         let outset = watch.as_ref().map(Outset::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
         let keys = keys(job.commands).map(|(place, key, write, _)| (place, key, write));
-        let hold = Hold::of_more_keys(&self.waits, steps.search.hold.take(), keys.chain(watched)).await?;
+        let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
+        let mut hold = Hold::of_more_keys(&self.waits, steps.search.hold.take(), keys.chain(watched).chain(checked)).await?;
+        hold.conditions.clone_from(&steps.search.conditions);
         let (staged, replies) = match self.compute_under(&hold, steps, job, &mut items).await {
             Ok(computed) => computed,
             Err(setback) => {

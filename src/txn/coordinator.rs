@@ -41,8 +41,7 @@ mod pending;
 
 use pending::PendingStep;
 
-/// Carries out `parts` on all their participants or on none, while `turn` admits them. [`Executed::WatchBroken`] says that a key exists
-/// that must not.
+/// Carries out `parts` on all their participants or on none, while `turn` admits them.
 ///
 /// `order` is that of the first attempt, and afterwards that of the last one.
 ///
@@ -93,7 +92,8 @@ pub(super) async fn exec(
             ControlFlow::Continue(reason) => reason,
         };
         match reason {
-            Reason::WatchBroken | Reason::Exists => return Ok(Executed::WatchBroken),
+            Reason::WatchBroken => return Ok(Executed::WatchBroken),
+            Reason::Unmet(unmet) => return Err(ExecError::Unmet(unmet).into()),
             Reason::Locked(_) | Reason::Resolved if is_over => return Err(ExecError::LockWait.into()),
             Reason::Locked(_) if let Some(stuck) = stuck => return Err(Setback::Stuck(stuck)),
             // The next attempt waits, at the participant that has the lock.
@@ -163,6 +163,7 @@ pub(super) async fn exec_once(
     match result_of(parts, outcome, confirmed) {
         ControlFlow::Break(result) => result.map(Some),
         ControlFlow::Continue(Reason::WatchBroken) => Ok(Some(Executed::WatchBroken)),
+        ControlFlow::Continue(Reason::Unmet(unmet)) => Err(ExecError::Unmet(unmet)),
         // The caller holds the keys again when they have arrived.
         ControlFlow::Continue(Reason::Refused(_)) => {
             waits.shards.pause(0).await;
@@ -245,7 +246,7 @@ fn counter(outcome: &Outcome) -> Counter {
         Outcome::Aborted(Reason::Locked(_)) => Counter::TwoPhaseLocked,
         Outcome::Aborted(Reason::WatchBroken) => Counter::TwoPhaseWatch,
         Outcome::Aborted(Reason::Resolved) => Counter::TwoPhaseFenced,
-        Outcome::Aborted(Reason::Exists | Reason::ClockApart | Reason::Refused(_) | Reason::AllLost) => Counter::TwoPhaseRefused,
+        Outcome::Aborted(Reason::Unmet(_) | Reason::ClockApart | Reason::Refused(_) | Reason::AllLost) => Counter::TwoPhaseRefused,
     }
 }
 
@@ -439,11 +440,7 @@ impl Driver {
     async fn note_torn(&self, last: &Actions) {
         let mut torn = self.torn.take();
         torn.extend(last.iter().filter_map(|action| if let Action::Torn(at) = action { Some(*at) } else { None }));
-        let lost = |member: &ParticipantDriver| Batch {
-            participant: member.batch.participant.clone(),
-            keys: member.keys().cloned().collect(),
-            commands: Vec::new(),
-        };
+        let lost = |member: &ParticipantDriver| Batch::new(member.batch.participant.clone(), member.keys().cloned().collect(), Vec::new());
         let lost: Vec<Batch> = torn.iter().map(|at| lost(&self.members[*at])).collect();
         self.waits.recovery.note_torn(&self.terms, &lost).await;
     }

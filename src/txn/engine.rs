@@ -22,9 +22,9 @@ use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::group::Groups;
 use crate::txn::hold::Hold;
 use crate::txn::keyspace::Keyspace;
-use crate::txn::outcome::{ExecError, Executed};
-use crate::txn::protocol::part::{self, divide};
-use crate::txn::protocol::{LockKeys, TxnIds, denial};
+use crate::txn::outcome::{ExecError, Executed, require};
+use crate::txn::protocol::part::{self, Parts, divide, divide_if};
+use crate::txn::protocol::{Condition, LockKeys, TxnIds, condition, denial};
 use crate::txn::recovery::Recovery;
 use crate::txn::shards::Shards;
 use crate::txn::snapshot::Snapshots;
@@ -127,8 +127,8 @@ impl Engine {
         Hold::of_keys(&self.waits, keys)
     }
 
-    /// One hold for each of the `sets` of commands, and one more if any are `computed`. `None` unless all can be had soon.
-    pub async fn hold_each(&self, sets: &[Vec<&Routed>], computed: &[CrossShardCommand]) -> Option<Vec<Hold>> {
+    /// One hold for each of the `sets` of commands, and one more for what is `staged` or `computed`. `None` unless all can be had soon.
+    pub async fn hold_each(&self, sets: &[Vec<&Routed>], staged: &Parts, computed: &[CrossShardCommand]) -> Option<Vec<Hold>> {
         let (map, mut locks, mut copied) = (self.shards.upstreams.map(), Vec::new(), BTreeMap::<Place, Vec<_>>::new());
         for set in sets {
             let mut places = BTreeMap::<Place, Vec<&Routed>>::new();
@@ -137,6 +137,10 @@ impl Engine {
                 .into_iter()
                 .map(|(place, all)| Some((place, self.shards.batch_of(place, all.into_iter(), &[], Proto::Resp2).ok()?.keys)));
             locks.push(keys.collect::<Option<Vec<_>>>()?);
+        }
+        if !staged.is_empty() {
+            let keys = staged.iter().map(|(place, part)| Some((*place, self.shards.batch_of_part(*place, part, Proto::Resp2).ok()?.keys)));
+            locks.push(keys.collect::<Option<_>>()?);
         }
         compute::keys(computed).for_each(|(place, key, writes, _)| copied.entry(place).or_default().push((key, writes)));
         if !copied.is_empty() {
@@ -187,13 +191,14 @@ impl Engine {
         }
     }
 
-    /// Like [`exec`](Self::exec), if no key of `watch` has changed.
+    /// Like [`exec_if`](Self::exec_if), if no key of `watch` has changed.
     ///
     /// # Errors
     /// See [`ExecError`].
     pub async fn exec_watching(
         &self,
         mut commands: Vec<Routed>,
+        conditions: Vec<Condition>,
         watch: Watch,
         proto: Proto,
         client: Option<&Rc<PendingAcks>>,
@@ -217,8 +222,35 @@ impl Engine {
                 commands.extend(revivals.iter().map(life_check));
             }
         }
-        let executed = exec::if_unchanged(&self.waits, commands, watch, proto, client).await?;
+        let executed = exec::if_unchanged(&self.waits, commands, conditions, watch, proto, client).await?;
         Ok(if revived > 0 { Box::pin(without_revivals(executed, revived)).await } else { if_alive(executed, checked) })
+    }
+
+    /// Like [`exec`](Self::exec), if the `conditions` hold.
+    ///
+    /// # Errors
+    /// See [`ExecError`].
+    pub async fn exec_if(
+        &self,
+        commands: Vec<Routed>,
+        conditions: Vec<Condition>,
+        proto: Proto,
+        client: Option<&Rc<PendingAcks>>,
+    ) -> Result<Executed, ExecError> {
+        if conditions.is_empty() || !commands.iter().any(|command| command.writes() || command.is_script()) {
+            // Reads may run whatever the conditions say, and in the same snapshot.
+            let executed = self.exec(condition::probes(&conditions).chain(commands).collect(), proto, client).await?;
+            let Executed::Replies(replies) = executed else { return Ok(executed) };
+            let mut replies = replies.into_iter();
+            return require(&conditions, &mut replies).map(|()| Executed::Replies(replies.collect()));
+        }
+        let parts = divide_if(commands, conditions);
+        if let (1, Some((place, part))) = (parts.len(), parts.first_key_value())
+            && let Some(executed) = Box::pin(single::exec_if(&self.waits, *place, part, proto)).await.transpose()
+        {
+            return single::counted(&self.waits, executed);
+        }
+        self.groups.exec(parts, proto, client).await
     }
 
     /// Carries out `commands` if none of the keys `absent`, each with its place, exists; `None` if one does.
@@ -231,11 +263,10 @@ impl Engine {
         absent: Vec<(Place, Bytes)>,
         proto: Proto,
     ) -> Result<Option<Vec<Bytes>>, ExecError> {
-        let mut parts = divide(commands);
-        absent.into_iter().for_each(|(place, key)| parts.entry(place).or_default().absent.push(key));
-        match self.groups.exec(parts, proto, None).await? {
-            Executed::Replies(replies) => Ok(Some(replies)),
-            Executed::WatchBroken => Ok(None),
+        match self.exec_if(commands, absent.into_iter().map(|(place, key)| Condition::absent(place, key)).collect(), proto, None).await {
+            Ok(Executed::Replies(replies)) => Ok(Some(replies)),
+            Ok(Executed::WatchBroken) | Err(ExecError::Unmet(_)) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 }

@@ -14,7 +14,8 @@ use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::hold::Hold;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::plan::AfterWatch;
-use crate::txn::protocol::part::{Parts, divide};
+use crate::txn::protocol::Condition;
+use crate::txn::protocol::part::{Parts, divide_if};
 use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::shards::health::Need;
 use crate::txn::single;
@@ -22,17 +23,18 @@ use crate::txn::wait::Waits;
 use crate::txn::watch::Watch;
 use crate::txn::watch::outset::Outset;
 
-/// Carries out `commands` on all their participants or on none, if no key of `watch` has changed.
+/// Carries out `commands` on all their participants or on none, if no key of `watch` has changed and the `conditions` hold.
 pub(super) async fn if_unchanged(
     waits: &Rc<Waits>,
     commands: Vec<Routed>,
+    conditions: Vec<Condition>,
     mut watch: Watch,
     proto: Proto,
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Executed, ExecError> {
     let shards = &waits.shards;
     let path = Path::choose(commands.iter(), Duty::Watched, proto, InFlight::default(), &mut Batcher(|| false));
-    let mut parts = divide(commands);
+    let mut parts = divide_if(commands, conditions);
     for (place, keys) in watch.places() {
         parts.entry(*place).or_default().watched.extend(keys.iter().cloned());
     }
@@ -84,7 +86,7 @@ async fn exec_at_one(waits: &Waits, parts: &Parts, mut watch: Watch, proto: Prot
 /// Carries out EXEC by taking all locks first.
 async fn exec_holding(
     waits: &Rc<Waits>,
-    parts: Parts,
+    mut parts: Parts,
     mut watch: Watch,
     proto: Proto,
     client: Option<&Rc<PendingAcks>>,
@@ -92,13 +94,11 @@ async fn exec_holding(
     waits.shards.counts.count(Counter::ExecHolding);
     let keys = parts.iter().map(|(place, part)| Ok((*place, waits.shards.batch_of_part(*place, part, proto)?.keys)));
     let keys = keys.collect::<Result<Vec<_>, ExecError>>()?;
-    let mut commands: Vec<_> = parts.into_values().flat_map(|part| part.commands).collect();
-    commands.sort_unstable_by_key(|(position, _)| *position);
+    parts.retain(|_, part| !part.commands.is_empty() || !part.conditions.is_empty());
     let (deadline, outset) = (Instant::now() + waits.shards.config.lock_wait_timeout, Outset::of(&watch));
     loop {
         let hold = Hold::of_locks(waits, keys.clone(), deadline).await?;
-        let commands = commands.iter().map(|(_, command)| command.clone()).collect();
-        match hold.exec(commands, Some(&mut watch), proto, client).await? {
+        match hold.exec_parts(&parts, Some(&mut watch), proto, client).await? {
             Some(executed) => return Ok(executed),
             None if watch.is_empty() => return outset.lost(&waits.shards),
             None if Instant::now() >= deadline => return Err(ExecError::Unreachable),

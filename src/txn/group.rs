@@ -22,8 +22,8 @@
 //! between them respects real time. Every shard carries out the same order, because a batch runs as a whole. The outcome is the same for
 //! all members: applied, not applied, or not known. An error of a single command stays the reply of that command.
 //!
-//! Three kinds run alone (see [`joins`]): transactions with a condition (MSETNX, BLPOP), since its failure must not fail others; those that
-//! need the native way; and large ones.
+//! Three kinds run alone (see [`joins`]): transactions that need the native way, large ones, and those with other conditions than NX. An NX
+//! is seldom unmet. If it is, the members go on without the group.
 //!
 //! A client that has waited for `lock_wait_timeout` leaves its group unless the group has started, and is told that nothing was applied. A
 //! client that closes its connection stays in the queue: its EXEC was received, and is carried out as Redis would. Only an
@@ -42,6 +42,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
+use crate::command::Test;
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Place;
@@ -51,8 +52,8 @@ use crate::txn::coordinator::{BRIEFLY, COMMANDS_AT_ONCE};
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::plan::NAMED_MAX;
 use crate::txn::policy::{Databases, Policy};
-use crate::txn::protocol::eviction;
 use crate::txn::protocol::part::{Parts, reply_survives_lua};
+use crate::txn::protocol::{Condition, eviction};
 use crate::txn::shards::Shards;
 use crate::txn::shards::health::Need;
 use crate::txn::wait::latch::{LatchGuard, LatchRequest, Want};
@@ -82,7 +83,7 @@ impl Groups {
         self.policy.take();
     }
 
-    /// Carries out `parts` on all their participants or on none, once admitted. [`Executed::WatchBroken`] says that a key exists that must not.
+    /// Carries out `parts` on all their participants or on none, once admitted.
     /// A `client` may be answered [early](crate::txn::coordinator::early_ack).
     ///
     /// # Errors
@@ -144,7 +145,7 @@ fn databases(parts: &Parts) -> Databases {
 fn joins(parts: &Parts, proto: Proto) -> bool {
     let bytes: usize = commands_of(parts).map(|command| command.request.bytes().len()).sum();
     bytes <= MEMBER_BYTES_MAX
-        && parts.values().all(|part| part.absent.is_empty())
+        && parts.values().flat_map(|part| &part.conditions).all(|condition| condition.test == Test::Absent)
         && commands_of(parts).all(|command| reply_survives_lua(command, proto))
         && !overflow::commits_alone(commands_of(parts).map(|command| &command.request))
 }
@@ -181,7 +182,15 @@ struct Group {
 impl Group {
     /// Whether `member` may join. A group that needs [anchors](crate::txn::coordinator::anchor) would take a third round trip.
     fn has_room(&self, member: &GroupMember) -> bool {
-        self.members.borrow().len() < GROUP_MAX && self.places.borrow().len() + member.parts.len() <= NAMED_MAX
+        let members = self.members.borrow();
+        // Prepare checks all conditions before any command, so no earlier member may write their keys.
+        let is_written = |condition: &Condition| {
+            let earlier = members.iter().filter_map(|other| other.parts.get(&condition.place)).flat_map(|part| &part.commands);
+            earlier.flat_map(|(_, command)| command.written()).any(|(_, key)| key == condition.key)
+        };
+        members.len() < GROUP_MAX
+            && self.places.borrow().len() + member.parts.len() <= NAMED_MAX
+            && !member.parts.values().flat_map(|part| &part.conditions).any(is_written)
     }
 
     fn add(&self, member: GroupMember) {
@@ -225,15 +234,14 @@ impl Groups {
         match result.unwrap_or(Some(Err(ExecError::TxnUnknown))) {
             // Nothing was applied, and a member with time left tries again alone.
             Some(Err(ExecError::LockWait | ExecError::Unreachable)) if Instant::now() < deadline => None,
-            // A shard may have refused the commands of another member: those that need memory, for example.
-            Some(Err(ExecError::Refused(_))) => None,
+            // A shard may have refused another member: for its conditions, or for commands that need memory.
+            Some(Err(ExecError::Refused(_) | ExecError::Unmet(_))) => None,
             result => result,
         }
     }
 
     /// Adds `member` to the group that waits for the same, or to a new one.
     fn join(self: &Rc<Self>, key: GroupKey, member: GroupMember) -> Rc<Group> {
-        assert!(member.parts.values().all(|part| part.absent.is_empty()), "the condition of one member must not fail the others");
         let mut groups = self.open.borrow_mut();
         if let Some(group) = groups.get(&key)
             && group.has_room(&member)
@@ -329,6 +337,7 @@ fn merged(members: &[GroupMember]) -> Parts {
             let all = parts.entry(*place).or_default();
             part.commands.iter().for_each(|(position, command)| all.push(before + position, command.clone()));
             all.watched.extend_from_slice(&part.watched);
+            all.conditions.extend_from_slice(&part.conditions);
         }
         before += commands_of(&member.parts).count();
     }

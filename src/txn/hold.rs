@@ -48,11 +48,11 @@ use crate::topology::ShardId;
 use crate::txn::coordinator;
 use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::failpoint::{self, Deed, Moment};
-use crate::txn::outcome::{ExecError, Executed};
+use crate::txn::outcome::{ExecError, Executed, require};
 use crate::txn::protocol::hold::{Answer, Taking, answer, has_all, looks, request};
-use crate::txn::protocol::part::in_order;
+use crate::txn::protocol::part::{Parts, in_order};
 use crate::txn::protocol::watch::Fate;
-use crate::txn::protocol::{Batch, KeyLock, Locked, Participant, Script, Terms, TxnId, part, unlock};
+use crate::txn::protocol::{Batch, Condition, KeyLock, Locked, Participant, Script, Terms, TxnId, condition, part, unlock};
 use crate::txn::shards::Shards;
 use crate::txn::shards::health::Need;
 use crate::txn::shards::target::Redirect;
@@ -76,6 +76,8 @@ pub struct Hold {
     setbacks: u32,
     /// Why a vote at one of its shards would not count, as found before it took its locks.
     refusal: Option<ExecError>,
+    /// Each read fails unless these hold.
+    pub(super) conditions: Vec<Condition>,
 }
 
 /// Why not all keys are held.
@@ -114,6 +116,7 @@ impl Hold {
                 renewed: Rc::new(Instant::now().into()),
                 setbacks: 0,
                 refusal: refusal.clone(),
+                conditions: Vec::new(),
             };
             let taken = {
                 let mut taking = pin!(hold.take_all(deadline));
@@ -330,7 +333,6 @@ impl Hold {
                 Ok(Answer::Locked(locked)) => Err(Obstacle::Locked(at(), Some(locked))),
                 Ok(Answer::Found(_)) => Err(Obstacle::Locked(at(), None)),
                 Ok(Answer::ClockApart) => Err(Obstacle::Failed(ExecError::Rejected(error_reply::CLOCK_APART.to_owned()))),
-                Ok(Answer::Exists) => Err(Obstacle::Failed(ExecError::Unreachable)),
                 Err(_) => Err(Obstacle::Failed(ExecError::Refused(reply))),
             };
         }
@@ -367,7 +369,9 @@ impl Hold {
     pub(super) async fn read_as(&self, commands: &[Routed], proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
         let map = self.waits.shards.upstreams.map();
         let mut shards: BTreeMap<Site, Vec<(usize, Bytes)>> = BTreeMap::new();
-        for (position, Routed { place, request, .. }) in commands.iter().enumerate() {
+        // A key may expire between two reads, so the conditions are checked before and after the commands.
+        let probes = Vec::from_iter(condition::probes(&self.conditions));
+        for (position, Routed { place, request, .. }) in probes.iter().chain(commands).chain(&probes).enumerate() {
             give_way().await;
             let place = place.followed(&map);
             shards.entry(place.site()).or_default().push((position, request.bytes().clone()));
@@ -399,7 +403,11 @@ impl Hold {
             Ok(Some(positions.into_iter().zip(replies).collect::<Vec<_>>()))
         });
         let replies: Option<Vec<_>> = try_join_all(read).await?.into_iter().collect();
-        Ok(replies.map(|replies| in_order(commands.len(), replies.into_iter().flatten())))
+        let Some(replies) = replies else { return Ok(None) };
+        let mut replies = in_order(commands.len() + 2 * probes.len(), replies.into_iter().flatten());
+        require(&self.conditions, &mut replies.drain(..probes.len()))?;
+        require(&self.conditions, &mut replies.drain(commands.len()..))?;
+        Ok(Some(replies))
     }
 
     /// Requests that read the locks in database `db` of `shard`; [`has_all`] takes the replies.
@@ -424,14 +432,24 @@ impl Hold {
     /// # Errors
     /// See [`ExecError`].
     pub async fn exec(
-        mut self,
+        self,
         commands: Vec<Routed>,
+        watch: Option<&mut Watch>,
+        proto: Proto,
+        client: Option<&Rc<PendingAcks>>,
+    ) -> Result<Option<Executed>, ExecError> {
+        self.exec_parts(&part::divide(commands), watch, proto, client).await
+    }
+
+    /// Like [`exec`](Self::exec), for `parts` that may have conditions on held keys.
+    pub async fn exec_parts(
+        mut self,
+        parts: &Parts,
         mut given: Option<&mut Watch>,
         proto: Proto,
         client: Option<&Rc<PendingAcks>>,
     ) -> Result<Option<Executed>, ExecError> {
         self.renewal.take().inspect(AbortHandle::abort);
-        let parts = part::divide(commands);
         let writes = || parts.values().any(|part| part.writes());
         let shards = &self.waits.shards;
         let unconfirmable = self.refusal.take().filter(|_| shards.is_ill(parts.keys(), Need::Votes));
@@ -447,7 +465,7 @@ impl Hold {
         // A participant without watched keys may refuse its prepare, which must not cost the client its watch.
         let keeps_watch = !watch.is_empty() && !watch.covers(parts.keys());
         let mut members = Vec::with_capacity(parts.len());
-        for (place, part) in &parts {
+        for (place, part) in parts {
             give_way_after(part.commands.len()).await;
             // They are sorted by place.
             let Ok(at) = self.batches.binary_search_by_key(place, |(held, _)| *held) else { return Ok(None) };
@@ -477,7 +495,7 @@ impl Hold {
             return Ok(Some(Executed::Replies(Vec::new())));
         }
         let turn = self.latched.take().map(Into::into);
-        let executed = coordinator::exec_once(&self.waits, self.terms.tid, &parts, members, proto, &mut { turn }, client).await;
+        let executed = coordinator::exec_once(&self.waits, self.terms.tid, parts, members, proto, &mut { turn }, client).await;
         match executed {
             // The records own the locks now, or have released them.
             Ok(Some(Executed::Replies(_)))
@@ -524,7 +542,7 @@ fn batches(shards: &Shards, keys: Vec<(Place, Vec<KeyLock>)>) -> Result<Rc<[(Pla
     let map = shards.upstreams.map();
     let batch = |(place, keys)| {
         let participant: Participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
-        Ok((place, Batch { participant, keys, commands: Vec::new() }))
+        Ok((place, Batch::new(participant, keys, Vec::new())))
     };
     let mut batches = keys.into_iter().map(batch).collect::<Result<Vec<(Place, Batch)>, ExecError>>()?;
     batches.sort_by_key(|(place, _)| *place);

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::resp::{Proto, Request, elements};
+use crate::resp::{EXEC, MULTI, Proto, Request, elements};
 use crate::txn::outcome::ExecError;
+use crate::txn::protocol::lock::named;
 use crate::txn::protocol::snapshot::{Found, Snapshot};
 use crate::txn::protocol::watch::ran_without_multi;
-use crate::txn::protocol::{Batch, LockKeys, Participant, Refused, Script, guarded, memory, migration_guard};
+use crate::txn::protocol::{Batch, LockKeys, Participant, Refused, Script, condition, guarded, memory, migration_guard};
 use crate::txn::shards::target::{Attempt, Redirect, Target};
 use crate::upstream::{Leased, UpstreamError, call_armed};
 
@@ -82,16 +83,11 @@ pub(super) async fn batched(target: &Target, proto: Proto, batch: &Batch) -> Opt
 
 /// Commands whose replies survive Lua.
 pub(super) async fn scripted(target: &Target, proto: Proto, batch: &Batch) -> Attempt<Vec<Bytes>> {
-    match target.eval(proto, Script::Guarded, &guarded_request(batch, proto)).await {
+    match target.eval(proto, Script::Guarded, &guarded::request(batch, proto)).await {
         Ok(reply) if memory::is_refusal(&reply) && memory::needs_no_memory(batch) => full::scripted(target, proto, batch).await,
         Ok(reply) => guarded_answer(&reply, batch),
         Err(error) => lost(error, true),
     }
-}
-
-/// The guarded script over `batch`.
-pub(super) fn guarded_request(batch: &Batch, proto: Proto) -> Request {
-    guarded::request(&batch.participant, &batch.keys, &batch.commands, proto)
 }
 
 /// Reads the answer to the guarded script over `batch`.
@@ -99,6 +95,7 @@ pub(super) fn guarded_answer(reply: &Bytes, batch: &Batch) -> Attempt<Vec<Bytes>
     match guarded::answer(reply, &batch.commands) {
         Ok(guarded::Answer::Done(replies)) => Attempt::Done(replies),
         Ok(guarded::Answer::Locked(locked)) => Attempt::Locked(Some(locked)),
+        Ok(guarded::Answer::Unmet(unmet)) => Attempt::Failed(ExecError::Unmet(unmet)),
         Err(refusal) if refusal.kind == Refused::Malformed => Attempt::Failed(ExecError::OutcomeUnknown),
         Err(_) => refused(reply.clone()),
     }
@@ -122,12 +119,9 @@ pub(super) async fn native(target: &Target, proto: Proto, batch: &Batch, wait: D
             Err(error) => lost(error, true),
         };
     }
-    let locks = LockKeys::lightly(batch);
-    match look(&mut leased, target.is_asking(), &locks).await {
-        Ok(Look::Free) => {}
-        Ok(Look::Locked) => return Attempt::Locked(None),
-        Ok(Look::Other(reply)) => return refused(reply),
-        Err(_) => return Attempt::Redirected(Redirect::TryAgain),
+    match look(&mut leased, target.is_asking(), batch).await {
+        Attempt::Done(()) => {}
+        other => return other.map(|()| Vec::new()),
     }
     let reminded = migration_guard::reminded(&batch.participant, batch.commands.iter().map(|command| &command.request));
     match leased.call(&native_transaction(target.is_asking(), &batch.participant, reminded.iter().map(|(request, _)| request))).await {
@@ -170,16 +164,27 @@ impl Look {
     }
 }
 
-/// Watches `locks` on a leased connection, then checks whether any of them exists.
-pub(super) async fn look(leased: &mut Leased, asking: bool, locks: &LockKeys) -> Result<Look, UpstreamError> {
+/// Watches the locks of `batch` and the keys of its conditions on a leased connection, and then checks both.
+async fn look(leased: &mut Leased, asking: bool, batch: &Batch) -> Attempt<()> {
     leased.set_watching(true);
-    let asking = asking.then(|| Request::new(&["ASKING"]));
-    let mut requests = Vec::with_capacity(4);
-    for request in locks.watch_and_look() {
-        requests.extend(asking.clone());
-        requests.push(request);
+    let (asking, conditions) = (asking.then(|| Request::new(&["ASKING"])), &batch.conditions);
+    let watch = (!conditions.is_empty()).then(|| named(b"WATCH", conditions.iter().map(|condition| &condition.key)));
+    let looks = Vec::from_iter(watch.into_iter().chain(LockKeys::lightly(batch).watch_and_look()));
+    let (count, requests) = (looks.len(), looks.into_iter().chain(condition::probes(conditions).map(|probe| probe.request)));
+    let Ok(replies) = leased.call(&Vec::from_iter(requests.flat_map(|request| asking.clone().into_iter().chain([request])))).await else {
+        return Attempt::Redirected(Redirect::TryAgain);
+    };
+    let mut replies = replies.into_iter().skip(asking.iter().len()).step_by(1 + asking.iter().len());
+    match (Look::of(&Vec::from_iter(replies.by_ref().take(count))), condition::first_unmet(conditions, &mut replies)) {
+        (Look::Other(refusal), _) | (_, Err(refusal)) => refused(refusal),
+        (Look::Locked, _) => Attempt::Locked(None),
+        (Look::Free, Ok(None)) => Attempt::Done(()),
+        // A write between two probes could make a condition seem unmet.
+        (Look::Free, Ok(Some(unmet))) => match leased.call(&[&MULTI, &EXEC]).await {
+            Ok(replies) if replies.last().is_some_and(|executed| executed == "*0\r\n") => Attempt::Failed(ExecError::Unmet(unmet)),
+            _ => Attempt::Locked(None),
+        },
     }
-    Ok(Look::of(&leased.call(&requests).await?))
 }
 
 /// `MULTI, check, commands, EXEC`.

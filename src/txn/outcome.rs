@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::txn::protocol::condition::{self, Condition, Unmet};
+
 /// The result of an EXEC that was carried out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Executed {
@@ -45,7 +47,15 @@ pub enum ExecError {
     /// applied; the commands can be tried again with these.
     #[error("undeclared keys")]
     Undeclared,
+    /// A condition of the transaction does not hold. Nothing was applied.
+    #[error("condition unmet")]
+    Unmet(Unmet),
     /// weft refuses: nothing was applied. The text begins with its code.
     #[error("{0}")]
     Rejected(String),
+}
+
+/// Takes the replies to the [probes](condition::probes) of `conditions`, and fails unless all hold.
+pub(super) fn require(conditions: &[Condition], replies: &mut impl Iterator<Item = Bytes>) -> Result<(), ExecError> {
+    condition::first_unmet(conditions, replies).map_err(ExecError::Refused)?.map_or(Ok(()), |unmet| Err(ExecError::Unmet(unmet)))
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`Watched`](Prepare::Watched) | its client watches keys there |
 //! | [`HeldWatched`](Prepare::HeldWatched) | the same, and the transaction holds the keys |
-//! | [`Bundled`](Prepare::Bundled) | it fits a bundle, and no key must be absent |
+//! | [`Bundled`](Prepare::Bundled) | it fits a bundle |
 //! | [`Held`](Prepare::Held) | the transaction holds the keys |
 //! | [`Plain`](Prepare::Plain) | its commands are a few SETs, and the keys are probably free |
 //! | [`Script`](Prepare::Script) | otherwise |
@@ -48,8 +48,6 @@ pub(super) struct Facts {
     pub(super) fits_bundle: bool,
     /// No script can run them.
     pub(super) is_native: bool,
-    /// A key must be absent, as for MSETNX.
-    pub(super) has_condition: bool,
 }
 
 /// A way to prepare.
@@ -97,7 +95,7 @@ impl Plan {
         let prepare = match footing {
             Footing::Watched => Prepare::Watched,
             Footing::HeldWatched => Prepare::HeldWatched,
-            _ if facts.fits_bundle && !facts.has_condition => Prepare::Bundled,
+            _ if facts.fits_bundle => Prepare::Bundled,
             Footing::Held => Prepare::Held,
             Footing::Free if facts.fits_plain => Prepare::Plain,
             Footing::Free | Footing::Contended => Prepare::Script,
@@ -159,14 +157,13 @@ mod tests {
         let any = Facts::default();
         let (sets, slot) = (Facts { fits_plain: true, ..any }, Facts { fits_bundle: true, ..any });
         let native = Facts { is_native: true, ..any };
-        let (native_slot, conditional_slot) = (Facts { is_native: true, ..slot }, Facts { has_condition: true, ..slot });
+        let native_slot = Facts { is_native: true, ..slot };
         let cases = [
             (Footing::Free, any, P::Script, C::Script, false),
             (Footing::Free, sets, P::Plain, C::Plain, false),
             (Footing::Free, native, P::Script, C::Native, false),
             (Footing::Free, slot, P::Bundled, C::Bundled, true),
             (Footing::Free, native_slot, P::Bundled, C::Native, true),
-            (Footing::Free, conditional_slot, P::Script, C::Bundled, true),
             (Footing::Contended, any, P::Script, C::Script, false),
             (Footing::Contended, sets, P::Script, C::Script, false),
             (Footing::Contended, slot, P::Bundled, C::Bundled, true),

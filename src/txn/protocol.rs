@@ -9,6 +9,7 @@
 //! | a record's text | `record` |
 //! | a step, as `request` and `answer` | [`hold`], [`prepare`], [`commit`], [`reapply`], [`abort`], [`fence`] (and inspect), [`unlock`], [`forget`] |
 //! | commands in one step, without a record | [`guarded`] |
+//! | what a transaction demands of keys | [`condition`] |
 //! | commands that a server would refuse | `denial` |
 //! | how commands reach a participant | [`path`]; `snapshot` for reads of several, `watch`, [`protect`] and `renewal` for WATCH |
 //! | a step for many slots in one request | `bundle` |
@@ -30,6 +31,7 @@ pub(super) mod script;
 
 pub mod abort;
 pub mod commit;
+pub mod condition;
 pub(super) mod eviction;
 pub mod fence;
 pub mod forget;
@@ -58,6 +60,7 @@ use bytes::Bytes;
 
 pub use answer::{Locked, Malformed, Refusal, Refused, State};
 pub use batch::{Batch, Command, KeyLock, Kind, LockMode, ReRead};
+pub use condition::{Condition, Unmet};
 pub use id::{TxnId, TxnIds};
 pub use lock::LockKeys;
 pub use participant::{Participant, parse_participants, participants_text};

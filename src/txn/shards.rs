@@ -24,6 +24,7 @@ use crate::route::{Place, Routed};
 use crate::topology::layout::Side;
 use crate::topology::{Abilities, ShardId, Topology};
 use crate::txn::outcome::{ExecError, Executed};
+use crate::txn::protocol::condition::RevivalLimits;
 use crate::txn::protocol::part::{self, Part};
 use crate::txn::protocol::{Batch, Participant, Script, Terms, TxnIds, denial, internal_keys};
 use crate::upstream::{UpstreamError, Upstreams, by_text};
@@ -114,7 +115,13 @@ impl Shards {
     pub(super) fn batch_of_part(&self, place: Place, part: &Part, proto: Proto) -> Result<Batch, ExecError> {
         let map = self.upstreams.map();
         let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
-        Ok(part.batch(participant, map.affinity(), proto))
+        Ok(part.batch(participant, map.affinity(), proto, || self.revival_limits()))
+    }
+
+    /// Which keys a transaction copies, because they may expire before its commit.
+    pub(super) fn revival_limits(&self) -> RevivalLimits {
+        let [soon_ms, very_soon_ms] = [self.config.latest_commit(), self.config.lease].map(|time| time.as_millis() as u64);
+        RevivalLimits { soon_ms, very_soon_ms, bytes_max: self.config.compute_bytes_max as u64 }
     }
 
     /// Whether a transaction that writes may keep locks at `places`.

@@ -9,14 +9,15 @@ use bytes::Bytes;
 pub(super) use self::scatter::scatter;
 use crate::metrics::Counter;
 use crate::resp::Proto;
-use crate::route::Routed;
+use crate::route::{Place, Routed};
 use crate::txn::one_phase;
 use crate::txn::outcome::{ExecError, Executed};
+use crate::txn::protocol::part::Part;
 use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::protocol::{LockKeys, Participant, denial, part};
-use crate::txn::shards::target::{Attempt, Redirect};
+use crate::txn::shards::target::{Attempt, Redirect, Target};
 use crate::txn::wait::Waits;
-use crate::upstream::{Confirmation, Node, overflow};
+use crate::upstream::{Confirmation, Node, needs_own_conn, overflow};
 
 /// Carries out one command at its participant, respecting locks if `strict`. Users' scripts always respect them: they need a connection
 /// of their own anyway, and an error that a script makes up must not be taken for a redirect.
@@ -100,6 +101,30 @@ pub(super) async fn exec(waits: &Waits, commands: &[Routed], proto: Proto) -> Re
     let participant = part::participant(&waits.shards.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
     let (replies, node) = batch_at(waits, commands, proto, waits.shards.config.wait.is_required()).await?;
     confirmed(waits, Ok(Executed::Replies(replies)), node, &participant).await
+}
+
+/// Like [`exec`], for a `part` with conditions. `None`: other clients have got in its way, and it should take locks instead.
+pub(super) async fn exec_if(waits: &Waits, place: Place, part: &Part, proto: Proto) -> Result<Option<Executed>, ExecError> {
+    let (shards, commands) = (&waits.shards, part.commands.iter().map(|(_, one)| (one.spec, &one.request)));
+    shards.refuse_unconfirmable(std::iter::once(&place)).await?;
+    // Only a script checks conditions in one round trip, so it also takes the commands whose replies weft can restore.
+    let is_scripted = part.commands.iter().all(|(_, one)| part::reply_survives_lua(one, proto) || part::is_reply_restorable(one))
+        && !needs_own_conn(commands.clone().map(|(_, request)| request))
+        && !overflow::writes_alone(commands);
+    let batch = shards.batch_of_part(place, part, proto)?;
+    let attempt = async |target: Target| {
+        let attempt = match is_scripted {
+            true => one_phase::scripted(&target, proto, &batch).await,
+            false => Box::pin(one_phase::native(&target, proto, &batch, shards.config.lock_wait_timeout)).await,
+        };
+        match attempt {
+            // Writes of a condition's key could break the watch at every try.
+            Attempt::Locked(None) if shards.may_lock(std::iter::once(&place)) => Attempt::Done(None),
+            attempt => attempt.map(|replies| Some((replies, Rc::clone(target.node())))),
+        }
+    };
+    let Some((replies, node)) = waits.persist(&batch, attempt).await? else { return Ok(None) };
+    confirmed(waits, Ok(Executed::Replies(replies)), Some(node), &batch.participant).await.map(Some)
 }
 
 /// Holds `executed` back until replicas of the node that carried it out have confirmed it.

@@ -17,7 +17,7 @@ pub use coordinator::{Coordinator, Order};
 pub use resolver::{Resolver, Verdict};
 
 use crate::txn::protocol::fence::Record;
-use crate::txn::protocol::{Locked, Refusal, Refused, State, Step, prepare, reapply};
+use crate::txn::protocol::{Locked, Refusal, Refused, State, Step, Unmet, prepare, reapply};
 
 /// The result of an action.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -123,8 +123,8 @@ pub enum Reason {
     Locked(Locked),
     /// A watched key had changed.
     WatchBroken,
-    /// A key existed that must not.
-    Exists,
+    /// A condition did not hold.
+    Unmet(Unmet),
     /// A shard's clock and the proxy's are more than five minutes apart.
     ClockApart,
     /// A server refused to prepare.

@@ -17,7 +17,6 @@ use crate::topology::{Abilities, SlotMap};
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::plan::{Commit, Facts, Footing, Plan, Prepare};
 use crate::txn::policy::Policy;
-use crate::txn::protocol::LockMode;
 use crate::txn::protocol::commit::Left;
 use crate::txn::protocol::watch::Conditional;
 use crate::txn::protocol::{
@@ -100,14 +99,13 @@ impl ParticipantDriver {
             fits_plain: !servers.evicts_fresh_keys && Optimization::Scriptless.is_allowed() && scriptless::fits(&batch),
             fits_bundle: servers.allow_bundles() && Policy::bundles(participants) && crate::txn::protocol::bundle::fits(&batch),
             is_native: batch.is_native() || overflow::commits_alone(batch.commands.iter().map(|command| &command.request)),
-            has_condition: batch.keys.iter().any(|lock| lock.mode == LockMode::ExclusiveAbsent),
         };
         Self::planned(batch, role, facts)
     }
 
     /// A participant of another proxy's transaction.
     pub(super) fn unknown(participant: Participant, keys: Vec<KeyLock>) -> Self {
-        Self::planned(Batch { participant, keys, commands: Vec::new() }, Role::Foreign, Facts::default())
+        Self::planned(Batch::new(participant, keys, Vec::new()), Role::Foreign, Facts::default())
     }
 
     fn planned(batch: Batch, role: Role, facts: Facts) -> Self {
@@ -137,9 +135,9 @@ impl ParticipantDriver {
         self.batch.has_only_sets()
     }
 
-    /// Whether its commands were chosen for values that the transaction has read here, or for keys that were absent.
+    /// Whether its commands were chosen for values that the transaction has read here, or depend on conditions here.
     pub(super) fn rests_on_reads(&self) -> bool {
-        self.role.is_held() || matches!(self.role, Role::Watched(_)) || self.keys().any(|lock| lock.mode == LockMode::ExclusiveAbsent)
+        self.role.is_held() || matches!(self.role, Role::Watched(_)) || !self.batch.conditions.is_empty()
     }
 
     /// Whether too few replicas have confirmed the transaction's state here.
@@ -418,12 +416,16 @@ impl ParticipantDriver {
         }
         let plain = match self.plan.get().commit {
             Commit::Plain => self.staged.take(),
+            // Only the record tells whether prepare has staged revivals.
+            Commit::Native if self.batch.conditions.iter().any(|condition| condition.revival.is_some()) => {
+                return Box::pin(self.commit_natively(shards, terms, at, None)).await;
+            }
             Commit::Native => {
                 // The commit script would only return the commands and the record's text, which are known here. Rare: boxed, so that not
                 // every step reserves room for it.
                 let commands = self.batch.commands.iter().map(|command| command.request.clone()).collect();
                 let left = Left { commands, about: record::about(terms, &self.batch, &self.run_id(shards)).into() };
-                return Box::pin(self.commit_natively(shards, terms, at, left)).await;
+                return Box::pin(self.commit_natively(shards, terms, at, Some(left))).await;
             }
             // A bundle has left this participant out, or a reply was lost. The script answers what the record says.
             Commit::Script | Commit::Bundled => None,
@@ -445,7 +447,7 @@ impl ParticipantDriver {
                 shards.counts.count_joined(Command::joined(&self.batch.commands));
                 Ok(Event::Commit(at, state))
             }
-            commit::Answer::Native(left) => Box::pin(self.commit_natively(shards, terms, at, left)).await,
+            commit::Answer::Native(left) => Box::pin(self.commit_natively(shards, terms, at, Some(left))).await,
         }
     }
 

@@ -215,9 +215,9 @@ impl Waits {
 
     /// The owner of the lock that blocks `batch`: a guarded run of no commands answers just that.
     pub(super) async fn owner(&self, batch: &Batch) -> Option<Locked> {
-        let question = Batch { commands: Vec::new(), ..batch.clone() };
+        let question = Batch::new(batch.participant.clone(), batch.keys.clone(), Vec::new());
         let target: Target = self.shards.target(&batch.participant, None)?;
-        let request = guarded::request_though_full(&question.participant, &question.keys, &[], Proto::Resp2);
+        let request = guarded::request_though_full(&question, Proto::Resp2);
         let reply = target.eval(Proto::Resp2, Script::GuardedFull, &request).await.ok()?;
         match guarded_answer(&reply, &question) {
             Attempt::Locked(locked) => locked,

@@ -23,14 +23,22 @@ impl Scene {
     /// Lets the first key expire after its prepare. `commands` name it `X`. Returns their replies.
     #[track_caller]
     fn exec(&mut self, watched: &[String], commands: &[&str]) -> Vec<Reply> {
+        self.exec_between(&format!("WATCH X {}", watched.join(" ")), commands, "EXEC")
+    }
+
+    /// Like [`exec`](Self::exec), with any command before MULTI and any `exec`.
+    #[track_caller]
+    fn exec_between(&mut self, first: &str, commands: &[&str], exec: &str) -> Vec<Reply> {
         let (wire, key) = (&self.wire, &self.wire.keys[0]);
         self.clock.set(0);
         self.client.must_ok(&format!("SET {key} 1000 EX 10"));
-        self.client.must_ok(&format!("WATCH {key} {}", watched.join(" ")));
+        let named = |command: &&str| command.replace(" X", &format!(" {key}"));
+        self.client.must_ok(&named(&first));
         let before = wire.shards.internal_keys();
         wire.proxy.set(Way::Requests, "~held~", Fault::Hold);
-        let commands = commands.iter().map(|command| command.replace(" X", &format!(" {key}")));
-        send_transaction(&mut self.client, commands.chain([format!("APPEND {} ~held~", wire.keys[1])]));
+        self.client.must_ok("MULTI");
+        commands.iter().map(named).chain([format!("APPEND {} ~held~", wire.keys[1])]).for_each(|command| self.client.must_queue(&command));
+        self.client.send(&named(&exec));
         wire.proxy.must_spring();
         eventually(PATIENCE, "the first shard is prepared", || left(&wire.shards, &before).contains(&(0, 't')));
         self.clock.set(20);
@@ -43,6 +51,19 @@ impl Scene {
 
     fn time_to_live(&mut self) -> Reply {
         self.client.call(&["TTL", &self.wire.keys[0]])
+    }
+}
+
+#[test]
+fn commands_find_the_key_of_a_condition_that_has_expired_since_prepare() {
+    for mode in Mode::ALL {
+        let mut scene = Scene::start(mode, |setup| setup);
+        for command in ["DECR X", "EVAL return(redis.call('DECR',KEYS[1])) 1 X"] {
+            for (first, exec) in [("UNWATCH", "EXEC xx X"), ("UNWATCH", "EXEC IFEQ X 1000 xx X"), ("WATCH X", "EXEC xx X")] {
+                assert_eq!(scene.exec_between(first, &[command], exec), [Reply::Integer(999)], "{command}; {exec}");
+                eventually(PATIENCE, "the key expires again", || scene.time_to_live() == Reply::Integer(-2));
+            }
+        }
     }
 }
 

@@ -17,6 +17,27 @@ fn either_first(shards: &Shards) -> [[Setup; 2]; 2] {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
+fn a_release_finishes_a_transaction_with_conditions() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let release = setup(&shards).of(earlier()).start();
+        for failpoint in ["after-prepare:3", "after-commit"] {
+            let (mut doomed, mut survivor) = (setup(&shards).env("WEFT_FAILPOINT", failpoint).start(), release.client());
+            let ([expiring, done, checked], mut client) = ([0, 1, 2].map(|shard| shards.key_on(shard, failpoint)), doomed.client());
+            survivor.must_ok(&format!("SET {expiring} 5 EX 10"));
+            client.must_ok("MULTI");
+            [format!("INCR {expiring}"), format!("PERSIST {expiring}"), format!("INCR {done}")]
+                .iter()
+                .for_each(|one| client.must_queue(one));
+            client.send(&format!("EXEC IFEQ {expiring} 5 NX {done} NX {checked}"));
+            doomed.process().must_exit();
+            [(checked, 1), (expiring, 7), (done, 2)].iter().for_each(|(key, count)| survivor.must_int(&["INCR", key], *count));
+        }
+    }
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
 fn what_one_version_leaves_the_other_finishes() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);

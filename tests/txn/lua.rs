@@ -130,7 +130,7 @@ fn prepare_refuses_what_exists_where_it_must_not() {
     on_each(|mut shard| {
         shard.run("SET b 1");
         let (tid, both) = (shard.begin(0), batch("n:a n:b", &["MSETNX a 1 b 2"]));
-        assert_eq!(shard.prepare(tid, &both), Ok(prepare::Answer::Exists));
+        assert_eq!(shard.prepare(tid, &both), Ok(prepare::Answer::Unmet(weft::txn::Unmet::default())));
         shard.must_have_keys(&["b"]);
         shard.run("DEL b");
         shard.must_prepare(tid, &both);
@@ -331,7 +331,7 @@ fn keys_and_values_are_any_bytes() {
     on_each(|mut shard| {
         let (key, value): (&[u8], Vec<u8>) = (b"\r\n\0 \xff{", (0..=255).cycle().take(70_000).collect());
         let commands = vec![command(&[b"SET", key, &value]), command(&[b"GET", key])];
-        let batch = Batch { participant: shard.at.clone(), keys: vec![lock("x", key)], commands };
+        let batch = Batch::new(shard.at.clone(), vec![lock("x", key)], commands);
         let reply = |value: &[u8]| [b"$70000\r\n", value, b"\r\n"].concat();
         let tid = shard.begin(0);
         shard.kept_reply_bytes_max = 100_000;
@@ -442,7 +442,7 @@ fn the_longest_command_that_fits_a_script_runs_in_one() {
         let long = Request::new(&words);
         assert!(weft::txn::fits_script(&long));
         assert!(!weft::txn::fits_script(&Request::new(&vec!["x"; 7_901])));
-        let batch = Batch { participant: shard.at.clone(), keys: vec![lock("x", b"l")], commands: vec![command(&words)] };
+        let batch = Batch::new(shard.at.clone(), vec![lock("x", b"l")], vec![command(&words)]);
         shard.must_guard(&batch, &[":7898\r\n"]);
         let tid = shard.begin(0);
         shard.must_prepare(tid, &batch);

@@ -6,6 +6,8 @@
 //! Writes over several participants must be atomic. They commit as one transaction, with the jobs that share their keys, and on
 //! copies if one of them needs that. It goes first, because a refusal releases its locks. Nothing of the group is applied then,
 //! and it can start again in smaller parts.
+//!
+//! That transaction carries the conditions of all jobs, which mostly hold. If one does not, the group starts again, and reads them first.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -30,7 +32,8 @@ use crate::topology::ShardId;
 use crate::txn::chain::{self, Form, Link};
 use crate::txn::compute::{CrossShardCommand, Search};
 use crate::txn::hold::Hold;
-use crate::txn::{ExecError, Executed, TxnId, lock_time, part};
+use crate::txn::part::Parts;
+use crate::txn::{ExecError, Executed, TxnId, condition, lock_time, part};
 
 /// Runs `jobs`. Those that it leaves unanswered have changed nothing.
 pub(super) async fn run(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<Claim>) {
@@ -39,13 +42,28 @@ pub(super) async fn run(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<Claim>
         let unit = Unit::new(executor, jobs, claim, true);
         unit.supervise(Box::pin(snapshot(&unit))).await;
     }
-    if jobs[0].stage.get() == Stage::Running && context.engine.shards.may_lock(jobs.iter().flat_map(|job| job.places())) {
-        let group = Group { unit: Unit::new(executor, jobs, claim, false), gathered: jobs.iter().map(|job| Gathered::of(job)).collect() };
-        group.unit.supervise(Box::pin(context.writing(&mut { jobs }, async |_| group.run().await))).await;
+    if jobs[0].stage.get() == Stage::Running && attempt(executor, jobs, claim, false).await {
+        Box::pin(sort_out(executor, jobs, claim)).await;
     }
     if jobs[0].stage.get() == Stage::Running {
         context.contention.note_failure(jobs.len(), begun.elapsed(), Instant::now());
     }
+}
+
+/// Runs those of `jobs` whose conditions hold, after an attempt has found that some do not.
+pub(super) async fn sort_out(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<Claim>) {
+    attempt(executor, jobs, claim, true).await;
+    set_apart(jobs);
+}
+
+/// Runs `jobs` under locks. Returns whether an unmet condition has kept all from running.
+async fn attempt(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<Claim>, reads_conditions: bool) -> bool {
+    let (context, gathered) = (&executor.context, jobs.iter().map(|job| Gathered::of(job)).collect());
+    let group = Group { unit: Unit::new(executor, jobs, claim, false), gathered, reads_conditions };
+    if context.engine.shards.may_lock(jobs.iter().flat_map(|job| job.places())) {
+        group.unit.supervise(Box::pin(context.writing(&mut { jobs }, async |_| group.run().await))).await;
+    }
+    group.unit.has_unmet.get()
 }
 
 /// Reads of one moment are in any order, and mostly need no locks.
@@ -63,6 +81,7 @@ struct Group<'a> {
     unit: Unit<'a>,
     /// For each job.
     gathered: Vec<RefCell<Gathered>>,
+    reads_conditions: bool,
 }
 
 /// What the participants of a job have answered so far.
@@ -96,15 +115,15 @@ impl<'a> Group<'a> {
     async fn run(&self) {
         let (jobs, context) = (self.unit.jobs, &self.unit.executor.context);
         let (staged, shards) = self.divide();
-        let (commands, computed) = match jobs.iter().any(|job| job.is_computed()) {
-            true => (Vec::new(), Vec::from_iter(staged.iter().flat_map(|number| jobs[*number].spread()))),
-            false => (Vec::from_iter(staged.iter().flat_map(|number| staged_commands(&jobs[*number]))), Vec::new()),
+        let (parts, computed) = match jobs.iter().any(|job| job.is_computed()) {
+            true => (Parts::new(), Vec::from_iter(staged.iter().flat_map(|number| jobs[*number].spread()))),
+            false => (self.parts(&staged), Vec::new()),
         };
         let sets = shards.values().map(|chains| chains.values().flat_map(|chain| &chain.links).flat_map(|one| one.link().commands()));
-        let sets = Vec::from_iter(sets.map(Vec::from_iter).chain((!commands.is_empty()).then(|| commands.iter().collect())));
+        let sets = Vec::from_iter(sets.map(Vec::from_iter));
         self.find_popular_keys();
         let begun = Instant::now();
-        let Some(mut holds) = context.engine.hold_each(&sets, &computed).await else {
+        let Some(mut holds) = context.engine.hold_each(&sets, &parts, &computed).await else {
             // The locks that it has got are released first, or the next round would meet them.
             return yield_now().await;
         };
@@ -118,20 +137,23 @@ impl<'a> Group<'a> {
         let hold = holds.split_off(shards.len()).pop();
         let mut commit = pin!(async {
             let result = match hold {
-                Some(hold) if computed.is_empty() => Box::pin(self.commit(hold, &staged, commands)).await,
+                Some(hold) if self.reads_conditions => Box::pin(self.commit_met(hold, &staged)).await,
+                Some(hold) if computed.is_empty() => Box::pin(self.commit(hold, &staged, &parts)).await,
                 Some(hold) => Box::pin(self.compute(hold, &staged, computed)).await,
                 None => Ok(()),
             };
             let Err(error) = result else { return Ok(()) };
             let failed = staged.iter().map(|number| &jobs[*number]).filter(|job| may_be_applied(&error) || job.was_killed.get());
-            failed.for_each(|job| job.fail(&error, &context.upstreams));
+            failed.filter(|job| job.stage.get() == Stage::Running).for_each(|job| job.fail(&error, &context.upstreams));
             if may_be_applied(&error) { Ok(()) } else { Err(error) }
         });
         // The other jobs need not wait for a shard that has failed under the transaction.
         let early = if shards.is_empty() { Ok((&mut commit).await) } else { timeout(context.config.transactions.lease, &mut commit).await };
         if let Ok(Err(error)) = &early {
-            if !matches!(error, ExecError::LockWait) {
-                set_apart(jobs);
+            match error {
+                ExecError::LockWait => {}
+                ExecError::Unmet(_) => self.unit.has_unmet.set(true),
+                _ => set_apart(jobs),
             }
             return drop(join_all(holds.into_iter().map(release)).await);
         }
@@ -139,6 +161,8 @@ impl<'a> Group<'a> {
             if early.is_err()
                 && let Err(error) = commit.await
             {
+                // The condition may be another job's.
+                let error = if matches!(error, ExecError::Unmet(_)) { ExecError::LockWait } else { error };
                 let failed = staged.iter().map(|number| &jobs[*number]).filter(|job| job.stage.get() == Stage::Running);
                 failed.for_each(|job| job.fail(&error, &context.upstreams));
             }
@@ -204,10 +228,35 @@ impl<'a> Group<'a> {
         Ok(())
     }
 
+    /// The transaction of the `staged` jobs.
+    fn parts(&self, staged: &[usize]) -> Parts {
+        let jobs = || staged.iter().map(|number| &*self.unit.jobs[*number]);
+        part::divide_if(jobs().flat_map(staged_commands).collect(), jobs().flat_map(|job| &job.conditions).cloned())
+    }
+
+    /// Commits those of the `staged` jobs whose conditions hold, and answers the others.
+    async fn commit_met(&self, hold: Hold, staged: &[usize]) -> Result<(), ExecError> {
+        let (Unit { executor, jobs, .. }, mut met, mut others) = (&self.unit, Vec::new(), Vec::new());
+        let probes = Vec::from_iter(staged.iter().flat_map(|number| condition::probes(&jobs[*number].conditions)));
+        let mut replies = hold.read(&probes).await?.ok_or(ExecError::LockWait)?.into_iter();
+        for number in staged {
+            match condition::first_unmet(&jobs[*number].conditions, &mut replies).map_err(ExecError::Refused)? {
+                Some(unmet) => others.push((&jobs[*number], ExecError::Unmet(unmet))),
+                None => met.push(*number),
+            }
+        }
+        let committed = self.commit(hold, &met, &self.parts(&met)).await;
+        // After a refusal the earlier jobs run later, so these verdicts would be out of order.
+        if committed.as_ref().err().is_none_or(may_be_applied) {
+            others.iter().for_each(|(job, unmet)| job.fail(unmet, &executor.context.upstreams));
+        }
+        committed
+    }
+
     /// Commits the `staged` jobs as they are.
-    async fn commit(&self, hold: Hold, staged: &[usize], commands: Vec<Routed>) -> Result<(), ExecError> {
+    async fn commit(&self, hold: Hold, staged: &[usize], parts: &Parts) -> Result<(), ExecError> {
         let (Unit { executor, jobs, .. }, begun) = (&self.unit, Instant::now());
-        let Some(Executed::Replies(replies)) = hold.exec(commands, None, executor.proto, None).await? else {
+        let Some(Executed::Replies(replies)) = hold.exec_parts(parts, None, executor.proto, None).await? else {
             return Err(ExecError::LockWait);
         };
         let mut replies = replies.into_iter();

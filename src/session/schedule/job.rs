@@ -23,12 +23,13 @@ use crate::session::wake::{Effect, Writer};
 use crate::session::window::Window;
 use crate::topology::SlotMap;
 use crate::txn::compute::CrossShardCommand;
-use crate::txn::{ExecError, part};
+use crate::txn::{Condition, ExecError, part};
 use crate::upstream::Upstreams;
 
 /// A command, or the commands of an EXEC.
 pub(in crate::session) struct Job {
     pub(super) elements: Vec<Element>,
+    pub(super) conditions: Vec<Condition>,
     pub(super) is_exec: bool,
     /// Set for a script of one participant.
     pub(super) call: Option<ScriptCall>,
@@ -60,11 +61,18 @@ pub(super) enum Stage {
 
 impl Job {
     /// The job for the next entry of `window`. `None` if the request is large, or has to run exclusively for another reason.
-    pub(in crate::session) fn new(executor: &Executor, window: &Rc<Window>, elements: Vec<Element>, is_exec: bool) -> Option<Self> {
+    pub(in crate::session) fn new(
+        executor: &Executor,
+        window: &Rc<Window>,
+        elements: Vec<Element>,
+        conditions: Vec<Condition>,
+        is_exec: bool,
+    ) -> Option<Self> {
         let (context, map) = (&executor.context, executor.context.upstreams.map());
         let requests = || elements.iter().flat_map(Element::requests);
-        let mut keys: SmallVec<[u64; 4]> =
-            elements.iter().flat_map(Element::keys).take(KEYS_MAX + 1).map(|(_, name)| key_id(&map, name)).collect();
+        let checked = || conditions.iter().map(|condition| &condition.key[..]);
+        let names = elements.iter().flat_map(Element::keys).map(|(_, name)| name).chain(checked());
+        let mut keys: SmallVec<[u64; 4]> = names.take(KEYS_MAX + 1).map(|name| key_id(&map, name)).collect();
         let (count, bytes) = (keys.len(), requests().map(|(_, request)| request.bytes().len()).sum::<usize>());
         (count <= KEYS_MAX && bytes <= BYTES_MAX).then_some(())?;
         keys.dedup();
@@ -72,7 +80,7 @@ impl Job {
             [Element::Single(script)] if script.is_script() && !is_exec => Some(ScriptCall::new(executor, script)?),
             _ => None,
         };
-        let span = span(executor, &elements, is_exec)?;
+        let span = span(executor, &elements, &conditions, is_exec)?;
         let writes = match (&call, &elements[..]) {
             (Some(call), _) => call.link.writes(),
             (None, [Element::CrossShardCommand(command)]) => command.writes(),
@@ -91,12 +99,32 @@ impl Job {
                     (may_publish(&text, &script.request), context.scripts.chained(&digest, &text, &text).is_simple);
                 (publishes, is_simple && !publishes, true)
             }
-            (None, _) => (span == Span::Published, true, requests().all(|(spec, _)| !tells_of_server(spec))),
+            (None, _) => (span == Span::Published, true, conditions.is_empty() && requests().all(|(spec, _)| !tells_of_server(spec))),
         };
-        let profile = Profile { class, keys, span, publishes, is_confined: is_confined && !matches!(span, Span::Serving(_)), may_copy };
+        let written = match call {
+            Some(_) => keys.clone(),
+            None => elements.iter().flat_map(Element::written).map(|(_, name)| name_id(name)).collect(),
+        };
+        let checked = checked().flat_map(|name| [name_id(name), key_id(&map, name)]).collect();
+        let is_confined = is_confined && !matches!(span, Span::Serving(_));
+        let profile = Profile { class, keys, written, checked, span, publishes, is_confined, may_copy };
         let (stage, placement, weight) = (Cell::new(Stage::Waiting), context.barrier.placement(), bytes + (count + 1) * KEY_BYTES);
         let (ticket, window, proto) = (window.next(), Rc::clone(window), executor.proto);
-        Some(Self { elements, is_exec, call, profile, writes, was_killed: Rc::default(), stage, placement, weight, ticket, window, proto })
+        Some(Self {
+            elements,
+            conditions,
+            is_exec,
+            call,
+            profile,
+            writes,
+            was_killed: Rc::default(),
+            stage,
+            placement,
+            weight,
+            ticket,
+            window,
+            proto,
+        })
     }
 
     /// Whether it is a script that may publish.
@@ -106,7 +134,7 @@ impl Job {
 
     /// Whether a snapshot can answer it.
     pub(super) fn is_plain_read(&self) -> bool {
-        !self.writes && self.call.is_none() && !self.is_computed()
+        !self.writes && self.call.is_none() && !self.is_computed() && self.conditions.is_empty()
     }
 
     pub(super) fn is_computed(&self) -> bool {
@@ -128,7 +156,7 @@ impl Job {
 
     /// The places of its keys.
     pub(super) fn places(&self) -> impl Iterator<Item = &Place> {
-        self.elements.iter().flat_map(Element::keys).map(|(place, _)| place)
+        self.elements.iter().flat_map(Element::keys).map(|(place, _)| place).chain(self.conditions.iter().map(|condition| &condition.place))
     }
 
     /// The request, if it is a message.
@@ -179,13 +207,18 @@ impl Writer for &[Rc<Job>] {
 
 /// The number by which a [`Profile`] knows the key `name`. Keys with the same one only keep their order unnecessarily.
 pub(super) fn key_id(map: &SlotMap, name: &[u8]) -> u64 {
-    FixedState::default().hash_one(map.affinity().group(name).unwrap_or(name))
+    name_id(map.affinity().group(name).unwrap_or(name))
+}
+
+fn name_id(name: &[u8]) -> u64 {
+    FixedState::default().hash_one(name)
 }
 
 /// Where and how `elements` run. `None` if only a session can run them.
-fn span(executor: &Executor, elements: &[Element], is_exec: bool) -> Option<Span> {
+fn span(executor: &Executor, elements: &[Element], conditions: &[Condition], is_exec: bool) -> Option<Span> {
     let (context, commands) = (&executor.context, || elements.iter().flat_map(Element::commands));
-    let shards = elements.iter().flat_map(Element::keys).fold(0, |bits: u64, (place, _)| bits | 1 << (place.shard.index() % 64));
+    let places = || elements.iter().flat_map(Element::keys).map(|(place, _)| *place).chain(conditions.iter().map(|one| one.place));
+    let shards = places().fold(0, |bits: u64, place| bits | 1 << (place.shard.index() % 64));
     match elements {
         _ if is_exec => {}
         [Element::Local(_)] => return Some(Span::Published),
@@ -210,7 +243,8 @@ fn span(executor: &Executor, elements: &[Element], is_exec: bool) -> Option<Span
     (elements.iter().all(|element| !element.commands().is_empty()) && commands().all(is_plain)).then_some(())?;
     let (place, writes) = (commands().next()?.place, commands().any(Routed::writes));
     let needs_replicas = is_exec && context.config.transactions.wait.is_required();
-    Some(match (commands().all(|command| command.place == place), writes) {
+    Some(match (places().all(|other| other == place), writes) {
+        (true, _) if !conditions.is_empty() => Span::Native(place),
         (true, true) if needs_replicas || !commands().all(|command| part::reply_survives_lua(command, executor.proto)) => {
             Span::Native(place)
         }

@@ -14,6 +14,10 @@ pub(super) struct Profile {
     pub(super) class: Class,
     /// A hash of each key, or of its group if it has one.
     pub(super) keys: SmallVec<[u64; 4]>,
+    /// A hash of each key that it writes, or of each group that a script may write.
+    pub(super) written: SmallVec<[u64; 4]>,
+    /// The hashes of each key of its conditions, and of that key's group.
+    pub(super) checked: Vec<u64>,
     pub(super) span: Span,
     /// It is a message, or a script that may publish one.
     pub(super) publishes: bool,
@@ -28,6 +32,11 @@ impl Profile {
     fn goes_with(&self, other: &Self) -> bool {
         self.span == other.span && (!matches!(self.span, Span::Computed(_)) || self.is_confined && other.is_confined)
     }
+
+    /// Whether `earlier` may change what its conditions say. Requests that run together have all conditions checked before any command.
+    fn depends_on(&self, earlier: &Self) -> bool {
+        self.checked.iter().any(|key| earlier.written.contains(key))
+    }
 }
 
 /// Where and how a request runs. Requests of an equal span can travel together, and no shard can fail for one that the others do not need.
@@ -37,7 +46,7 @@ pub(super) enum Span {
     Chained(Place),
     /// The same for a script that serves blocked clients, before any plain command can take what it brings them.
     Serving(Place),
-    /// At one participant, outside Lua.
+    /// At one participant, where no chain can carry it: it runs outside Lua, or has conditions.
     Native(Place),
     /// A snapshot of the shards with these bits.
     Snapshot(u64),
@@ -126,6 +135,8 @@ impl Planner {
         };
         let mut group =
             Vec::from_iter(requests.iter().take_while(fits).filter(|request| !is_message(request)).take(self.group_max).copied());
+        let dependent = (0..group.len()).find(|at| group[..*at].iter().any(|earlier| group[*at].profile.depends_on(earlier.profile)));
+        group.truncate(dependent.unwrap_or(usize::MAX));
         let is_computed = |request: &Waiting<'_>| matches!(request.profile.span, Span::Computed(_));
         if let Some(computed) = group.iter().position(is_computed) {
             let (_, staged) = components(&Vec::from_iter(group.iter().map(|request| request.profile)));
@@ -162,8 +173,11 @@ impl Planner {
                 _ => 1,
             };
             let followed = requests.iter().zip(&unit_of).rev().filter(|(earlier, _)| self.follows(earlier.profile, profile));
-            let mut joined =
-                followed.map(|(earlier, unit)| unit.filter(|unit| earlier.profile.goes_with(profile) && units[*unit].len() < size_max));
+            let mut joined = followed.map(|(earlier, unit)| {
+                unit.filter(|unit| {
+                    earlier.profile.goes_with(profile) && !profile.depends_on(earlier.profile) && units[*unit].len() < size_max
+                })
+            });
             let unit = match (!is_running).then(|| joined.next()) {
                 // One request over shards costs about as much as many. At one participant, they share a connection anyway.
                 Some(None) if profile.span.place().is_none() => {
@@ -204,7 +218,8 @@ pub(super) fn components(group: &[&Profile]) -> (Vec<usize>, Vec<bool>) {
     }
     let (roots, mut is_staged) = (Vec::from_iter((0..group.len()).map(|number| root(&parents, number))), vec![false; group.len()]);
     for (profile, root) in group.iter().zip(&roots) {
-        is_staged[*root] |= matches!(profile.span, Span::Native(_) | Span::Transaction(_) | Span::Computed(_));
+        is_staged[*root] |=
+            !profile.checked.is_empty() || matches!(profile.span, Span::Native(_) | Span::Transaction(_) | Span::Computed(_));
     }
     roots.iter().map(|root| (*root, is_staged[*root])).unzip()
 }
@@ -234,7 +249,16 @@ mod tests {
                 _ => (Class::MESSAGE, Span::Published),
             };
             let keys = (kind != b'M').then_some(u64::from(key)).into_iter().collect();
-            Profile { class, keys, span, publishes: kind == b'M', is_confined: true, may_copy: kind != b'R' }
+            Profile {
+                class,
+                keys,
+                written: SmallVec::new(),
+                checked: Vec::new(),
+                span,
+                publishes: kind == b'M',
+                is_confined: true,
+                may_copy: kind != b'R',
+            }
         };
         let profiles = Vec::from_iter(words.split(' ').map(profile));
         let requests = Vec::from_iter(profiles.iter().enumerate().map(|(number, profile)| Waiting { number, profile, is_running: false }));

@@ -1,5 +1,6 @@
 //! Runs jobs that travel together, and decides whose fate an error is.
 
+use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 
@@ -24,13 +25,15 @@ pub(super) struct Unit<'a> {
     pub(super) executor: &'a Executor,
     pub(super) jobs: &'a [Rc<Job>],
     share: Rc<Share>,
+    /// The conditions of some job were unmet, so no job has run.
+    pub(super) has_unmet: Cell<bool>,
 }
 
 impl<'a> Unit<'a> {
     /// If it `may_drop` reads half way, they get less memory.
     pub(super) fn new(executor: &'a Executor, jobs: &'a [Rc<Job>], claim: &Rc<Claim>, may_drop: bool) -> Self {
         let reads_max = (may_drop && !jobs.iter().any(|job| job.writes)).then_some(READ_BYTES_MAX * jobs.len());
-        Self { executor, jobs, share: Share::new(claim, reads_max) }
+        Self { executor, jobs, share: Share::new(claim, reads_max), has_unmet: Cell::new(false) }
     }
 
     /// Runs `work` within the unit's memory. Reads that lack memory, or that a paused shard holds back, are left to run exclusively.
@@ -70,7 +73,8 @@ impl<'a> Unit<'a> {
         let has_exec = self.jobs.iter().any(|job| job.is_exec);
         match span {
             _ if has_exec || matches!(span, Span::Transaction(_)) => {
-                let replies = replies_of(Box::pin(engine.exec(commands, proto, None)).await)?;
+                let conditions = self.jobs.iter().flat_map(|job| &job.conditions).cloned().collect();
+                let replies = replies_of(Box::pin(engine.exec_if(commands, conditions, proto, None)).await)?;
                 self.jobs.iter().filter_map(|job| counter(job)).skip(1).for_each(|counter| context.counts.count(counter));
                 Ok(replies)
             }
@@ -136,6 +140,7 @@ impl<'a> Unit<'a> {
                 let mut replies = replies.into_iter();
                 self.jobs.iter().for_each(|job| job.answer(&mut replies));
             }
+            Err(ExecError::Unmet(_)) if self.jobs.len() > 1 => self.has_unmet.set(true),
             Err(error) => self.fail(self.jobs, &error),
         }
     }
@@ -159,7 +164,7 @@ impl<'a> Unit<'a> {
 /// Whether commands may have taken effect although they ended with `error`.
 pub(super) fn may_be_applied(error: &ExecError) -> bool {
     match error {
-        ExecError::LockWait | ExecError::Unreachable | ExecError::Refused(_) => false,
+        ExecError::LockWait | ExecError::Unreachable | ExecError::Refused(_) | ExecError::Unmet(_) => false,
         ExecError::Rejected(text) => text == error_reply::COMPUTED_NOT_TAKEN,
         _ => true,
     }

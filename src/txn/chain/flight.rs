@@ -56,10 +56,14 @@ impl<'a> Step<'a> {
 
     /// The call of its `script`, with the guard's `keys` and `argument`.
     fn call(&self, script: &Guarded, by_text: bool, keys: &[Bytes], argument: &str, proto: Proto) -> Request {
-        let (Batch { participant, keys: locks, commands }, first) = (&self.batch, &self.links[0].commands[0]);
+        let (Batch { participant, keys: locks, commands, .. }, first) = (&self.batch, &self.links[0].commands[0]);
         let (inner, mut names, inner_keys): (_, Vec<&[u8]>, _) = match first.is_script() {
             true => (first.request.clone(), first.key_names().collect(), first.keys.len()),
-            false => (guarded::request(participant, &[], commands, proto), locks.iter().map(|lock| &lock.key[..]).collect(), 0),
+            false => (
+                guarded::request(&Batch::new(participant.clone(), Vec::new(), commands.clone()), proto),
+                locks.iter().map(|lock| &lock.key[..]).collect(),
+                0,
+            ),
         };
         names.extend(keys.iter().map(|key| &key[..]));
         let verb: &[u8] = match (by_text, first.is_script() && !first.writes()) {

@@ -19,6 +19,7 @@ use super::excerpt::Wants;
 use super::sandbox::notes::{Guess, Notes};
 use crate::txn::hold::Hold;
 use crate::txn::outcome::ExecError;
+use crate::txn::protocol::Condition;
 
 /// What the runs of one call have found so far.
 #[derive(Default)]
@@ -28,6 +29,8 @@ pub struct Search {
     pub(super) hold: Option<Hold>,
     /// The commands have their place in an order by these locks, and must not run under later ones.
     pub(super) is_bound: bool,
+    /// The commands run only if these hold.
+    pub(super) conditions: Vec<Condition>,
     pub(super) wants: Wants,
     /// How often the commands have run.
     pub runs: u64,
@@ -57,6 +60,11 @@ struct Guessed {
 type Change = (Option<Image>, Option<i64>, Option<Option<Image>>);
 
 impl Search {
+    /// For commands that run only if `conditions` hold.
+    pub fn on(conditions: Vec<Condition>) -> Self {
+        Self { conditions, ..Self::default() }
+    }
+
     /// For commands that run under `hold`, or not at all.
     pub fn under(hold: Hold) -> Self {
         Self { hold: Some(hold), is_bound: true, ..Self::default() }

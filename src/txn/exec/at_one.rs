@@ -94,6 +94,7 @@ fn result(waits: &Waits, batch: &Batch, reply: Bytes) -> Result<Executed, ExecEr
             }
             Ok(Executed::Replies(replies))
         }
+        Ok(Answer::Unmet(unmet)) => Err(ExecError::Unmet(unmet)),
         // The server has refused to protect the keys, so the transaction cannot wait.
         Ok(Answer::Locked(_)) => Err(ExecError::LockWait),
         Err(refusal) if refusal.kind == Refused::Malformed => Err(ExecError::OutcomeUnknown),

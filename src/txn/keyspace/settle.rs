@@ -149,7 +149,7 @@ impl Keyspace {
 
     /// The reply to `request`, which reads at `at`.
     pub(in crate::txn) async fn read_at(&self, at: &Participant, request: &Request) -> Result<Bytes, ExecError> {
-        let batch = Batch { participant: at.clone(), keys: Vec::new(), commands: Vec::new() };
+        let batch = Batch::new(at.clone(), Vec::new(), Vec::new());
         self.waits
             .persist(&batch, async |target| match one_phase::unguarded(&target, Proto::Resp2, request, false).await {
                 Attempt::Done(error) if error.first() == Some(&b'-') => Attempt::Failed(ExecError::Refused(error)),

@@ -26,7 +26,7 @@
 //! The model leaves out:
 //!
 //! - clusters, where slots move; `model::tracked` has the reads that rely on a gate there
-//! - blocking commands and flushes
+//! - blocking commands and flushes; conditions together with WATCH
 //! - further attempts of an EXEC that watches nothing and met a lock, or of one that computes and lost its locks
 //! - the third try of a snapshot, which is an EXEC that reads
 //! - several workers: they meet only at the servers, like clients on connections of their own
@@ -39,6 +39,7 @@
 mod at_once;
 mod at_one;
 mod client;
+mod conditions;
 mod exec;
 mod gated;
 mod held;
@@ -83,6 +84,11 @@ enum Op {
         reads: &'static [Key],
         writes: &'static [(Key, u8)],
     },
+    /// A transaction with the condition that each of the `unchanged` keys has its first value. Others set these keys to 1 only.
+    ExecIf {
+        unchanged: &'static [Key],
+        writes: &'static [(Key, u8)],
+    },
     /// Adds to the value of the first key that it reads and writes the sum, all under locks that it holds.
     Compute {
         reads: &'static [Key],
@@ -97,13 +103,17 @@ impl Op {
         match *self {
             Self::Reads(keys) | Self::ReadMany(keys) | Self::Snapshot(keys) => keys,
             Self::Exec { reads, .. } | Self::Compute { reads, .. } => reads,
-            Self::Write(_) | Self::NativeWrite(_) | Self::Watch(_) | Self::Piped(_) => &[],
+            Self::Write(_) | Self::NativeWrite(_) | Self::Watch(_) | Self::Piped(_) | Self::ExecIf { .. } => &[],
         }
     }
 
     fn writes(&self) -> &'static [(Key, u8)] {
         match *self {
-            Self::Write(writes) | Self::NativeWrite(writes) | Self::Exec { writes, .. } | Self::Compute { writes, .. } => writes,
+            Self::Write(writes)
+            | Self::NativeWrite(writes)
+            | Self::Exec { writes, .. }
+            | Self::ExecIf { writes, .. }
+            | Self::Compute { writes, .. } => writes,
             Self::Reads(_) | Self::ReadMany(_) | Self::Snapshot(_) | Self::Watch(_) | Self::Piped(_) => &[],
         }
     }
@@ -133,7 +143,7 @@ impl Op {
             Self::Reads(_) | Self::ReadMany(_) | Self::Write(_) => 0,
             Self::Snapshot(_) | Self::NativeWrite(_) | Self::Watch(_) => 1,
             Self::Exec { .. } => usize::from(watching),
-            Self::Piped(_) | Self::Compute { .. } => 0,
+            Self::Piped(_) | Self::ExecIf { .. } | Self::Compute { .. } => 0,
         }
     }
 }
@@ -194,7 +204,9 @@ enum Mutant {
     PrepareOutsideOfTheWatch,
     /// prepare checks no lock.
     PrepareIgnoresLocks,
-    /// Keys that a transaction only reads or watches are not locked.
+    /// prepare refuses for a condition before it has found the key unlocked.
+    ConditionBeforeLocks,
+    /// Keys that a transaction only reads, watches or checks are not locked.
     NothingShared,
     /// After a read that met a lock, only that read is sent again, not the later ones.
     LaterReadsStay,

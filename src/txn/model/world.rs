@@ -245,7 +245,7 @@ impl World {
                 self.abandon(sent);
                 self.losses += 1;
                 let event = match (spec.mutant, sent.step) {
-                    (Some(Mutant::AbortOnTimeout), Step::Prepare) => Event::Prepare(sent.at, prepare::Answer::Exists),
+                    (Some(Mutant::AbortOnTimeout), Step::Prepare) => Event::Prepare(sent.at, prepare::Answer::ClockApart),
                     (Some(Mutant::PrepareResent), Step::Prepare) => {
                         self.sent.insert(sent);
                         return;

@@ -33,7 +33,11 @@ pub(in crate::txn) async fn unqueued(
             drop(leased);
             scripted(target, proto, batch).await
         }
-        [only] if !target.is_asking() && command::lookup(&only.request).is_ok_and(|spec| spec.handling == Handling::Script) => {
+        [only]
+            if batch.conditions.is_empty()
+                && !target.is_asking()
+                && command::lookup(&only.request).is_ok_and(|spec| spec.handling == Handling::Script) =>
+        {
             // The session calls it again by its text.
             let Some(guard) = Guard::new(&only.request, &guarded::locks(&batch.participant, &batch.keys)) else {
                 return Attempt::Failed(ExecError::Refused(refusal.clone()));
@@ -52,7 +56,7 @@ pub(in crate::txn) async fn unqueued(
 
 /// Carries out `batch`, which needs no memory, in one step.
 pub(in crate::txn) async fn scripted(target: &Target, proto: Proto, batch: &Batch) -> Attempt<Vec<Bytes>> {
-    let request = guarded::request_though_full(&batch.participant, &batch.keys, &batch.commands, proto);
+    let request = guarded::request_though_full(batch, proto);
     match target.eval(proto, Script::GuardedFull, &request).await {
         Ok(reply) => guarded_answer(&reply, batch),
         Err(error) => lost(error, true),

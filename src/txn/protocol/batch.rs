@@ -5,7 +5,7 @@ use std::hash::{Hash, Hasher};
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
-use super::{Participant, native_reply};
+use super::{Condition, Participant, native_reply};
 use crate::metrics::Joined;
 use crate::resp::{FrameWriter, Proto, Request};
 
@@ -16,7 +16,7 @@ pub enum LockMode {
     Shared,
     /// It will write the key: no other transaction reads or writes it.
     Exclusive,
-    /// Like `Exclusive`, on the condition that the key does not exist (MSETNX).
+    /// `Exclusive`, of a key that prepare has found absent. Only operators see the difference.
     ExclusiveAbsent,
 }
 
@@ -165,10 +165,12 @@ impl Command {
         Joined { sets: sets.len() as u64 - msets, msets, given: 1 }
     }
 
-    /// The client's replies to `commands`, from the replies to the staged commands; `None` if their number is wrong.
+    /// The client's replies to `commands`, from the replies to the staged commands; `None` if some are missing.
     pub(super) fn restore_all(commands: &[Self], replies: Vec<Bytes>) -> Option<Vec<Bytes>> {
         let mut restored = Vec::with_capacity(commands.len());
-        let mut replies = replies.into_iter();
+        // Prepare may have staged revivals before the commands.
+        let revivals = if replies.len() > 1 { replies.len().checked_sub(Self::staged_len(commands))? } else { 0 };
+        let mut replies = replies.into_iter().skip(revivals);
         for staged in Self::staged(commands) {
             let reply = replies.next()?;
             match staged {
@@ -176,7 +178,7 @@ impl Command {
                 StagedCommand::Sets(sets) => restored.extend(std::iter::repeat_n(reply, sets.len())),
             }
         }
-        replies.next().is_none().then_some(restored)
+        Some(restored)
     }
 
     /// The client's reply for the one that a script returned. An integer that Lua could not hold came as a string.
@@ -219,9 +221,16 @@ pub struct Batch {
     pub keys: Vec<KeyLock>,
     /// In the client's order. Empty if the keys are only watched.
     pub commands: Vec<Command>,
+    /// What must hold before the commands. `keys` has their keys too.
+    pub conditions: Vec<Condition>,
 }
 
 impl Batch {
+    /// A batch without conditions.
+    pub fn new(participant: Participant, keys: Vec<KeyLock>, commands: Vec<Command>) -> Self {
+        Self { participant, keys, commands, conditions: Vec::new() }
+    }
+
     /// Whether a command must run natively.
     pub(in crate::txn) fn is_native(&self) -> bool {
         self.commands.iter().any(|command| matches!(command.kind, Kind::Native(_)))
@@ -349,7 +358,7 @@ mod tests {
         let participant = Participant::Shard { name: "a".into(), db: 0 };
         let command = Command { request: Request::new(&["GET", "k"]), kind: Kind::Plain };
         let long = Command { request: Request::new(&["GET", &"k".repeat(32)]), kind: Kind::Native(Proto::Resp2) };
-        let batch = Batch { participant, keys: vec![], commands: vec![command, long] };
+        let batch = Batch::new(participant, vec![], vec![command, long]);
         let mut out = FrameWriter::new(1, 0);
         out.arg_of(batch.packed_len(), |arg| batch.write(arg));
         let mut packed = b"\xdd\0\0\0\x02\xdd\0\0\0\x03\xa1.\xa3GET\xa1k\xdd\0\0\0\x03\xa1n\xa3GET\xdb\0\0\0\x20".to_vec();

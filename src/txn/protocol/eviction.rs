@@ -9,7 +9,7 @@ use crate::route::Routed;
 /// Whether `parts` only read, or only set, expire and delete, without a condition.
 pub(in crate::txn) fn is_harmless(parts: &Parts) -> bool {
     let commands = || parts.values().flat_map(|part| &part.commands).map(|(_, command)| command);
-    let has_condition = parts.values().any(|part| !part.watched.is_empty() || !part.absent.is_empty());
+    let has_condition = parts.values().any(|part| !part.watched.is_empty() || !part.conditions.is_empty());
     !commands().any(Routed::writes) || !has_condition && commands().all(overwrites)
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::fields::Fields;
 use super::internal_keys::{EXCLUSIVE, PROBE, SHARED, write};
 use super::script::SCRIPT_ARGS_MAX;
-use super::{Batch, Command, KeyLock, Kind, LockMode, Locked, Participant, Refusal, Script, answer, batch, internal_keys, memory};
+use super::{Batch, Command, KeyLock, Kind, LockMode, Locked, Participant, Refusal, Script, Unmet, answer, batch, internal_keys, memory};
 use crate::resp::{Pieces, Proto, Request, elements};
 
 /// A participant's answer to a guarded batch.
@@ -18,21 +18,24 @@ pub enum Answer {
     Done(Vec<Bytes>),
     /// A lock blocks the commands; nothing ran.
     Locked(Locked),
+    /// A condition does not hold; nothing ran.
+    Unmet(Unmet),
 }
 
-/// The request that runs `commands` under guard. `keys` are their keys: shared if read or watched, exclusive if written.
-pub fn request(participant: &Participant, keys: &[KeyLock], commands: &[Command], proto: Proto) -> Request {
-    request_by(Script::Guarded, participant, keys, commands, proto)
+/// The request that runs `batch` under guard.
+pub fn request(batch: &Batch, proto: Proto) -> Request {
+    request_by(Script::Guarded, batch, proto)
 }
 
 /// The same for a full memory, if the commands need none.
-pub fn request_though_full(participant: &Participant, keys: &[KeyLock], commands: &[Command], proto: Proto) -> Request {
-    request_by(Script::GuardedFull, participant, keys, commands, proto)
+pub fn request_though_full(batch: &Batch, proto: Proto) -> Request {
+    request_by(Script::GuardedFull, batch, proto)
 }
 
-fn request_by(script: Script, participant: &Participant, keys: &[KeyLock], commands: &[Command], proto: Proto) -> Request {
+fn request_by(script: Script, Batch { participant, keys, commands, conditions }: &Batch, proto: Proto) -> Request {
     let mut declared = locks(participant, keys);
-    let (head, counts) = (fields(declared.len(), commands.len(), proto), argcs(commands));
+    let (mut head, counts) = (fields(declared.len(), commands.len(), proto), argcs(commands));
+    head.flag(false).conditions(conditions);
     declared.extend(keys.iter().map(|lock| lock.key.clone()));
     let mut args: Vec<&[u8]> = vec![head.bytes()];
     push_commands(&mut args, commands, &counts);
@@ -68,6 +71,9 @@ pub fn answer(frame: &Bytes, commands: &[Command]) -> Result<Answer, Refusal> {
     if let Some(locked) = answer::error_or_lock(frame)? {
         return Ok(Answer::Locked(locked));
     }
+    if let Some(unmet) = Unmet::of(frame) {
+        return Ok(Answer::Unmet(unmet));
+    }
     let replies = elements(frame)?.filter(|replies| replies.len() == commands.len());
     let replies = replies.ok_or_else(Refusal::malformed)?;
     Ok(Answer::Done(replies.into_iter().zip(commands).map(|(reply, command)| command.restore(reply)).collect()))
@@ -77,7 +83,7 @@ pub fn answer(frame: &Bytes, commands: &[Command]) -> Result<Answer, Refusal> {
 ///
 /// A refusal by the server consumes the watch. So this calls the script for a full memory at once, if the commands need no memory.
 pub fn watching(batch: &Batch, proto: Proto, by_text: bool) -> Pieces {
-    let Batch { participant: at, keys, commands } = batch;
+    let Batch { participant: at, keys, commands, conditions } = batch;
     let locks = keys.len() + keys.iter().filter(|lock| lock.is_exclusive()).count();
     let mset = mset_argc(commands);
     let args = mset.map_or_else(|| commands.iter().map(|command| 2 + command.request.argc()).sum(), |argc| 2 + argc);
@@ -87,7 +93,7 @@ pub fn watching(batch: &Batch, proto: Proto, by_text: bool) -> Pieces {
     keys.iter().for_each(|lock| write(&mut call, at, EXCLUSIVE, &lock.key));
     keys.iter().filter(|lock| lock.is_exclusive()).for_each(|lock| write(&mut call, at, SHARED, &lock.key));
     keys.iter().for_each(|lock| call.arg(&lock.key));
-    call.arg(fields(locks, mset.map_or(commands.len(), |_| 1), proto).name(at, PROBE, b"").bytes());
+    call.arg(fields(locks, mset.map_or(commands.len(), |_| 1), proto).name(at, PROBE, b"").conditions(conditions).bytes());
     if let Some(argc) = mset {
         call.number(argc as u64);
         call.arg(Kind::Set.letter());

@@ -14,8 +14,6 @@ pub enum Answer {
     Held,
     /// It has none: another transaction holds a key.
     Locked(Locked),
-    /// It has none: a key exists that must not.
-    Exists,
     /// It has none: the shard's clock and the transaction's start are more than five minutes apart.
     ClockApart,
     /// Another proxy resolved the transaction as dead, or prepare has come before.
@@ -63,7 +61,7 @@ impl Taking {
 
 /// The request to hold the keys of `batch`, whose commands do not matter yet. `again` renews the lease, if no lock was taken away.
 pub fn request(terms: &Terms, batch: &Batch, again: bool) -> Pieces {
-    Script::Hold.step(Names::of(terms.tid, batch, Locks::All), None, |fields| terms.to_lock(batch, fields).flag(again))
+    Script::Hold.step(Names::of(terms.tid, batch, Locks::All), None, |fields| terms.to_lock(fields).flag(again))
 }
 
 /// Reads the answer.
@@ -72,7 +70,6 @@ pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
         Said::Locked(locked) => Ok(Answer::Locked(locked)),
         Said::Word(word, rest) => match word.as_ref() {
             b"held" => Ok(Answer::Held),
-            b"exists" => Ok(Answer::Exists),
             b"clock" => Ok(Answer::ClockApart),
             word => State::of(word, &rest).map(Answer::Found),
         },

@@ -1,4 +1,4 @@
-//! The reply to a command that should run natively, and has run in a script because the shard's memory is full.
+//! The reply to a command that should run natively, and has run in a script: the shard's memory is full, or it has conditions.
 //!
 //! A Lua table keeps no nulls of RESP3, and no order of a map or a set. So `lua/lib/commands.lua` calls the commands that answer such things in
 //! RESP2, whose replies Lua carries as they are, except that it has only one null. This module gives them the client's form.

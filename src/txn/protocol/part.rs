@@ -1,13 +1,14 @@
 //! Divides routed commands over their participants.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Batch, Command, KeyLock, Kind, LockMode, Participant, ReRead, fits_script};
+use super::condition::RevivalLimits;
+use super::{Batch, Command, Condition, KeyLock, Kind, LockMode, Participant, ReRead, fits_script};
 use crate::affinity::Affinity;
-use crate::command::{self, Access, ScriptReply};
+use crate::command::{self, Access, Flags, Handling, ScriptReply, Test};
 use crate::resp::Proto;
 use crate::route::{Place, Reach, Routed};
 use crate::topology::{Mode, SlotMap};
@@ -19,8 +20,8 @@ pub struct Part {
     pub commands: Vec<(usize, Routed)>,
     /// Keys that the client watches here.
     pub watched: Vec<Bytes>,
-    /// Keys that must not exist, whether the commands name them or not.
-    pub absent: Vec<Bytes>,
+    /// What must hold here before the commands.
+    pub conditions: Vec<Condition>,
 }
 
 /// What each participant has to do.
@@ -43,15 +44,50 @@ impl Part {
     }
 
     /// The batch for `participant`. The replies are for a client of `proto`.
-    pub(in crate::txn) fn batch(&self, participant: Participant, affinity: &Affinity, proto: Proto) -> Batch {
-        let commands = self.commands.iter().map(|(_, command)| command);
-        let mut batch = batch(participant, affinity, commands, &self.watched, proto);
-        if !self.absent.is_empty() {
-            let absent = self.absent.iter().flat_map(|key| with_group(affinity, key.clone(), LockMode::ExclusiveAbsent, LockMode::Shared));
-            batch.keys = strongest(batch.keys.into_iter().chain(absent).collect());
+    pub(in crate::txn) fn batch(
+        &self,
+        participant: Participant,
+        affinity: &Affinity,
+        proto: Proto,
+        limits: impl Fn() -> RevivalLimits,
+    ) -> Batch {
+        let commands = || self.commands.iter().map(|(_, command)| command);
+        let mut batch = batch(participant, affinity, commands(), &self.watched, proto);
+        if self.conditions.is_empty() {
+            return batch;
         }
-        batch
+        let (is_relied_on, mut locks) = (relied_on(commands()), Vec::new());
+        for condition @ Condition { place, key, test, .. } in &self.conditions {
+            let revival = (matches!(test, Test::Present | Test::Equal(_)) && is_relied_on(*place, key)).then(&limits);
+            let mode = match test {
+                Test::Absent if batch.keys.binary_search(&KeyLock { key: key.clone(), mode: LockMode::Exclusive }).is_ok() => {
+                    LockMode::ExclusiveAbsent
+                }
+                _ if revival.is_some() => LockMode::Exclusive,
+                _ => LockMode::Shared,
+            };
+            locks.extend(with_group(affinity, key.clone(), mode, LockMode::Shared));
+            batch.conditions.push(Condition { revival, ..condition.clone() });
+        }
+        locks.append(&mut batch.keys);
+        Batch { keys: strongest(locks), ..batch }
     }
+}
+
+/// Returns a test for the keys whose expiry would change what `commands` do.
+pub(in crate::txn) fn relied_on<'a>(commands: impl Iterator<Item = &'a Routed> + Clone) -> impl Fn(Place, &[u8]) -> bool {
+    // A SET does the same whether its key exists or not. A script may use keys that it does not name.
+    let dependent = commands.filter(|one| !command::is_mset(one.spec, &one.request));
+    let named: BTreeSet<(Place, &[u8])> = dependent.clone().flat_map(|one| one.key_names().map(|key| (one.place, key))).collect();
+    let scripted: BTreeSet<Place> = dependent.filter(|one| one.is_script()).map(|one| one.place).collect();
+    move |place, key| scripted.contains(&place) || named.contains(&(place, key))
+}
+
+/// Divides `commands` and their `conditions` over the participants.
+pub fn divide_if(commands: Vec<Routed>, conditions: impl IntoIterator<Item = Condition>) -> Parts {
+    let mut parts = divide(commands);
+    conditions.into_iter().for_each(|condition| parts.entry(condition.place).or_default().conditions.push(condition));
+    parts
 }
 
 /// Divides `commands` over their participants, in the participants' order.
@@ -115,7 +151,7 @@ pub fn batch<'a>(
             Command { request: routed.request.clone(), kind: kind(routed, proto) }
         })
         .collect();
-    Batch { participant, keys: strongest(keys), commands }
+    Batch::new(participant, strongest(keys), commands)
 }
 
 /// The locks on `keys`, exclusive if the flag is true, for a transaction that uses no other key of their groups.
@@ -147,6 +183,15 @@ fn strongest(mut locks: Vec<KeyLock>) -> Vec<KeyLock> {
 pub fn reply_survives_lua(routed: &Routed, proto: Proto) -> bool {
     let Routed { spec, request, .. } = routed;
     fits_script(request) && spec.script_reply.of(request, proto) != ScriptReply::Native && !spec.may_break_lines_of(request)
+}
+
+/// Whether a script can call `routed`, and `native_reply` can undo what Lua does to its reply.
+pub(in crate::txn) fn is_reply_restorable(Routed { spec, request, .. }: &Routed) -> bool {
+    matches!(spec.handling, Handling::Keyed | Handling::Split(_))
+        && !spec.flags.intersects(Flags::NOSCRIPT | Flags::BLOCKING)
+        && !["bitfield", "sort"].iter().any(|name| spec.name.starts_with(name))
+        && fits_script(request)
+        && !spec.may_break_lines_of(request)
 }
 
 pub(super) fn kind(routed: &Routed, proto: Proto) -> Kind {
@@ -196,11 +241,11 @@ mod tests {
                 other => unreachable!("{other:?}"),
             }
         });
-        let names = |names: &[&'static str]| names.iter().map(|key| Bytes::from_static(key.as_bytes())).collect();
-        let part = Part { commands: routed.enumerate().collect(), watched: names(watched), absent: names(absent) };
-        let place = part.commands.first().map(|(_, routed)| routed.place);
-        let place = place.unwrap_or(Place { slot: None, shard: map.ids().next().unwrap(), db: 0 });
-        let batch = part.batch(participant(&map, place).unwrap(), &affinity, Proto::Resp2);
+        let names = |names: &[&'static str]| Vec::from_iter(names.iter().map(|key| Bytes::from_static(key.as_bytes())));
+        let place = Place { slot: None, shard: map.ids().next().unwrap(), db: 0 };
+        let conditions = names(absent).into_iter().map(|key| Condition::absent(place, key)).collect();
+        let part = Part { commands: routed.enumerate().collect(), watched: names(watched), conditions };
+        let batch = part.batch(participant(&map, place).unwrap(), &affinity, Proto::Resp2, RevivalLimits::default);
         batch.keys.into_iter().map(|lock| (String::from_utf8(lock.key.to_vec()).unwrap(), lock.mode)).collect()
     }
 
@@ -230,7 +275,7 @@ mod tests {
         }
         assert_eq!(
             held(&[&["MSET", "app:1:a", "v", "k", "v"]], &[], &["k", "app:2:a"]),
-            expected(&[("app:1", Shared), ("app:1:a", Exclusive), ("app:2", Shared), ("app:2:a", ExclusiveAbsent), ("k", ExclusiveAbsent)])
+            expected(&[("app:1", Shared), ("app:1:a", Exclusive), ("app:2", Shared), ("app:2:a", Shared), ("k", ExclusiveAbsent)])
         );
         // A script that is known to use only its keys is like any command.
         assert_eq!(

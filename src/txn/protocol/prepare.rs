@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::answer::{self, Said};
 use super::fields::Fields;
 use super::script::{Locks, Names};
-use super::{Batch, Command, KeyLock, LockMode, Locked, Refusal, Refused, Script, State, Terms, denial, memory, record};
+use super::{Batch, Command, Locked, Refusal, Refused, Script, State, Terms, Unmet, denial, memory, record};
 use crate::resp::Pieces;
 
 /// A participant's answer to prepare.
@@ -15,8 +15,8 @@ pub enum Answer {
     Found(State),
     /// No: another transaction holds a key.
     Locked(Locked),
-    /// No: a key exists that must not.
-    Exists,
+    /// No: a condition does not hold.
+    Unmet(Unmet),
     /// No: the shard's clock and the transaction's start are more than five minutes apart.
     ClockApart,
 }
@@ -35,7 +35,7 @@ pub fn request_though_full(terms: &Terms, batch: &Batch, run_id: &str, is_held: 
 fn request_by(script: Script, terms: &Terms, batch: &Batch, run_id: &str, is_held: bool) -> Pieces {
     let is_lone = Command::staged_len(&batch.commands) == 1;
     script.step(Names::of(terms.tid, batch, Locks::All), Some(batch), |fields| {
-        terms.to_lock(batch, fields).text(&record::about(terms, batch, run_id)).flag(is_held).flag(is_lone)
+        terms.to_lock(fields).text(&record::about(terms, batch, run_id)).flag(is_held).flag(is_lone).conditions(&batch.conditions)
     })
 }
 
@@ -51,12 +51,14 @@ pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
     if frame == YES {
         return Ok(Answer::Found(State::Prepared));
     }
+    if let Some(unmet) = Unmet::of(frame) {
+        return Ok(Answer::Unmet(unmet));
+    }
     // A denial comes before the first write, so it is a definite no, and needs no fence.
     let definite = |refusal: Refusal| if denial::is_denial(&refusal.text) { Refusal { kind: Refused::Later, ..refusal } } else { refusal };
     match answer::read(frame).map_err(definite)? {
         Said::Locked(locked) => Ok(Answer::Locked(locked)),
         Said::Word(word, rest) => match word.as_ref() {
-            b"exists" => Ok(Answer::Exists),
             b"clock" => Ok(Answer::ClockApart),
             word => State::of(word, &rest).map(Answer::Found),
         },
@@ -64,10 +66,9 @@ pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
 }
 
 impl Terms {
-    /// Adds the fields of each script that locks the keys of `batch`. It needs their modes only if a key must be absent.
-    pub(super) fn to_lock<'a>(&self, batch: &Batch, fields: &'a mut Fields) -> &'a mut Fields {
-        let modes = batch.keys.iter().any(|lock| lock.mode == LockMode::ExclusiveAbsent).then(|| KeyLock::modes(&batch.keys));
-        fields.number(self.tid.start_ms).number(self.lease_ms.into()).text(&modes.unwrap_or_default()).flag(self.is_frequent)
+    /// Adds the fields of each script that locks keys.
+    pub(super) fn to_lock<'a>(&self, fields: &'a mut Fields) -> &'a mut Fields {
+        fields.number(self.tid.start_ms).number(self.lease_ms.into()).flag(self.is_frequent)
     }
 }
 

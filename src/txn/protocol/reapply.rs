@@ -24,7 +24,7 @@ pub enum Answer {
 /// The reapply of `batch`. If it was `computed` from values that it replaces, it is refused where a key has a value and has lost its lock.
 pub fn request(terms: &Terms, batch: &Batch, run_id: &str, computed: bool) -> Pieces {
     Script::Reapply.step(Names::of(terms.tid, batch, Locks::All), Some(batch), |fields| {
-        terms.to_lock(batch, fields).text(&record::about(terms, batch, run_id)).number(terms.kept_reply_bytes_max.into()).flag(computed)
+        terms.to_lock(fields).text(&record::about(terms, batch, run_id)).number(terms.kept_reply_bytes_max.into()).flag(computed)
     })
 }
 

@@ -16,6 +16,7 @@ pub(in crate::txn) fn fits(batch: &Batch) -> bool {
     matches!(batch.participant, Participant::Shard { .. })
         && (1..=KEYS_MAX).contains(&batch.keys.len())
         && batch.has_only_sets()
+        && batch.conditions.is_empty()
         && batch.keys.iter().all(|lock| lock.mode == LockMode::Exclusive)
         && (batch.commands.len() == 1 || Command::staged_len(&batch.commands) == 1)
         && batch.packed_len() <= BYTES_MAX

@@ -54,7 +54,7 @@ impl Span {
 pub fn span(tid: TxnId, participant: Participant, Span { from_ms, until_ms }: Span) -> Request {
     let participants = participant.to_string().into();
     let terms = Terms { tid, participants, lease_ms: 0, proto: Proto::Resp2, kept_reply_bytes_max: 0, is_frequent: false };
-    note(&terms, &Batch { participant, keys: Vec::new(), commands: Vec::new() }, &format!("{SPAN}{from_ms} {until_ms}"))
+    note(&terms, &Batch::new(participant, Vec::new(), Vec::new()), &format!("{SPAN}{from_ms} {until_ms}"))
 }
 
 const SPAN: &str = "span 1 ";

@@ -138,7 +138,7 @@ impl Recovery {
         let mut unnoted = Vec::new();
         for at in losses.unwrap_or_default().into_iter().map(|index| &suspect.participants[index]) {
             if self.inspect(suspect.tid, at).await.is_some_and(|record| !record.is_torn()) {
-                unnoted.push(Batch { participant: at.clone(), keys: Vec::new(), commands: Vec::new() });
+                unnoted.push(Batch::new(at.clone(), Vec::new(), Vec::new()));
             }
         }
         if unnoted.is_empty() || self.is_unforgotten(suspect).await { unnoted } else { Vec::new() }

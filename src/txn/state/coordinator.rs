@@ -137,7 +137,7 @@ impl Coordinator {
             prepare::Answer::Found(State::Prepared) => self.stands(at, Stand::Prepared),
             prepare::Answer::Found(State::Committed(replies)) => self.stands(at, Stand::Committed(replies)),
             prepare::Answer::Found(State::Aborted | State::Gone) => self.no(at, Reason::Resolved),
-            prepare::Answer::Exists => self.no(at, Reason::Exists),
+            prepare::Answer::Unmet(unmet) => self.no(at, Reason::Unmet(unmet)),
             prepare::Answer::ClockApart => self.no(at, Reason::ClockApart),
             prepare::Answer::Locked(locked) if self.order == Order::Ordered && self.phase == Phase::Voting => {
                 self.wait(at, locked, Step::Prepare, actions);
@@ -150,7 +150,13 @@ impl Coordinator {
     fn no(&mut self, at: usize, reason: Reason) {
         let evidence = if reason == Reason::Resolved { Evidence::Absence } else { Evidence::Refusal };
         self.stands(at, Stand::Nothing);
-        if self.phase == Phase::Voting {
+        // As at one server, a broken watch counts before the conditions, and these count in their order.
+        let counts = match (&self.phase, &reason) {
+            (Phase::Aborting(Reason::Unmet(known), _), Reason::Unmet(unmet)) => unmet < known,
+            (Phase::Aborting(Reason::Unmet(_), _), Reason::WatchBroken) | (Phase::Voting, _) => true,
+            _ => false,
+        };
+        if counts {
             self.phase = Phase::Aborting(reason, evidence);
         }
     }
@@ -364,7 +370,8 @@ impl Coordinator {
 
     fn proceed_aborting(&mut self, actions: &mut Actions) {
         let Phase::Aborting(reason, evidence) = self.phase.clone() else { return };
-        if evidence == Evidence::Refusal {
+        let may_be_overruled = matches!(reason, Reason::Unmet(unmet) if unmet.number > 0 || unmet.is_wrong_type);
+        if evidence == Evidence::Refusal && !(may_be_overruled && self.any(|stand| *stand == Stand::Preparing)) {
             self.tell(Outcome::Aborted(reason.clone()), actions);
         }
         self.send_where(|stand| *stand == Stand::Prepared, Step::Abort, actions);

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join;
 
 use super::{ParticipantDriver, error_in, unreachable};
 use crate::metrics::Counter;
@@ -18,17 +19,30 @@ use crate::upstream::Leased;
 impl ParticipantDriver {
     /// Commit with the commands as they are. The connection watches the record and has seen it prepared; then one MULTI holds the closing
     /// step and the commands. A command that the server never queues keeps its error as its reply; the others run without it.
-    pub(super) async fn commit_natively(&self, shards: &Shards, terms: &Terms, at: usize, left: Left) -> Result<Event, Event> {
-        let Left { commands, about } = left;
-        assert!(!commands.is_empty(), "only commands make a batch native");
+    ///
+    /// Unless the caller knows what is `left`, the commit script is asked beside the first look at the record.
+    pub(super) async fn commit_natively(&self, shards: &Shards, terms: &Terms, at: usize, left: Option<Left>) -> Result<Event, Event> {
         let not_sent = || unreachable(at, Step::Commit);
         let target = shards.target(&self.batch.participant, self.ask.take()).ok_or_else(not_sent)?;
         self.reached.replace(Some(Rc::clone(target.node())));
         let mut leased = target.lease(terms.proto, NATIVE_LEASE_WAIT).await.map_err(|_| not_sent())?;
         self.run.replace(leased.run());
+        let left = async {
+            match left {
+                Some(left) => Ok(commit::Answer::Native(left)),
+                None => self.commit_by_script(shards, terms, at, false).await,
+            }
+        };
+        let (left, mut look) = join(left, self.look_at_record(shards, terms.tid, at, &mut leased)).await;
+        let Left { commands, about } = match left? {
+            commit::Answer::Native(left) => left,
+            commit::Answer::Found(state) => return Ok(Event::Commit(at, state)),
+        };
+        assert!(!commands.is_empty(), "only commands make a batch native");
+        let revivals = if self.batch.conditions.is_empty() { 0 } else { commands.len().saturating_sub(self.batch.commands.len()) };
         let mut errors: Vec<Option<Bytes>> = vec![None; commands.len()];
         loop {
-            let committed = match self.look_at_record(shards, terms.tid, at, &mut leased).await? {
+            let committed = match look? {
                 (State::Prepared, time) => record::committed(&time, &about),
                 (state, _) => return Ok(Event::Commit(at, state)),
             };
@@ -57,6 +71,7 @@ impl ParticipantDriver {
                 .zip(migration_guard::of_commands(&reminded, queued.iter().skip(closing.len())))
                 .filter(|(_, reply)| error_in(reply).is_some());
             if refused.map(|(error, reply)| *error = Some(reply.clone())).count() > 0 {
+                look = self.look_at_record(shards, terms.tid, at, &mut leased).await;
                 continue;
             }
             if let Some(refusal) = error_in(executed) {
@@ -66,7 +81,7 @@ impl ParticipantDriver {
             let inner = elements(executed).ok().flatten().ok_or_else(not_sent)?;
             shards.counts.count(Counter::CommitNative);
             let mut ran = migration_guard::of_commands(&reminded, inner.into_iter().skip(closing.len()));
-            let replies = errors.into_iter().filter_map(|error| error.or_else(|| ran.next())).collect();
+            let replies = errors.into_iter().filter_map(|error| error.or_else(|| ran.next())).skip(revivals).collect();
             return Ok(Event::Commit(at, State::Committed(Some(replies))));
         }
     }

@@ -99,7 +99,7 @@ impl Latches {
                 }));
             }
             wants.extend(part.watched.iter().map(|key| Want { number: self.number(place, key), exclusive: false }));
-            wants.extend(part.absent.iter().map(|key| Want { number: self.number(place, key), exclusive: true }));
+            wants.extend(part.conditions.iter().map(|condition| Want { number: self.number(place, &condition.key), exclusive: false }));
         }
         LatchRequest::of(wants)
     }

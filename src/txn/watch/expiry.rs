@@ -11,7 +11,8 @@
 //! weft then asks whether the keys that had a time to live still exist.
 //!
 //! A revival is a staged command like any other, so a resolver of any version runs it, however late. PERSIST at prepare would instead
-//! break other clients' watches, and need an abort that undoes it.
+//! break other clients' watches, and need an abort that undoes it. For the key of a condition, prepare stages the revival itself
+//! (`txn/protocol/lua/lib/conditions.lua`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -80,21 +81,13 @@ impl Watch {
 impl Watches {
     /// Whether a key of `watch` may expire before its client has stopped waiting for EXEC.
     pub(in crate::txn) fn expires_soon(&self, watch: &Watch) -> bool {
-        watch.expires.is_some_and(|expires| expires < Instant::now() + self.soon())
-    }
-
-    fn soon(&self) -> Duration {
-        self.shards.config.latest_commit()
+        watch.expires.is_some_and(|expires| expires < Instant::now() + self.shards.config.latest_commit())
     }
 
     /// The revivals that `commands` need for the keys of `watch`. `None`: a slot moves, and the watch is lost.
     pub(in crate::txn) async fn revivals(&self, commands: &[Routed], watch: &Watch) -> Result<Option<Vec<Routed>>, ExecError> {
-        // A SET does the same whether its key exists or not. A script may use keys that it does not name.
-        let dependent = || commands.iter().filter(|one| !command::is_mset(one.spec, &one.request));
-        let named: BTreeSet<(Place, &[u8])> = dependent().flat_map(|one| one.key_names().map(|key| (one.place, key))).collect();
-        let scripted: BTreeSet<Place> = dependent().filter(|one| one.is_script()).map(|one| one.place).collect();
-        let keys = watch.keys().map(|(place, key)| (*place, key));
-        self.revivals_of(keys.filter(|(place, key)| scripted.contains(place) || named.contains(&(*place, *key)))).await
+        let is_relied_on = part::relied_on(commands.iter());
+        self.revivals_of(watch.keys().map(|(place, key)| (*place, key)).filter(|(place, key)| is_relied_on(*place, key))).await
     }
 
     /// The revivals of those `keys` that expire soon. `None`: a slot moves.
@@ -110,8 +103,8 @@ impl Watches {
     async fn revivals_at(&self, place: Place, keys: Vec<&[u8]>) -> Result<Option<Vec<Routed>>, ExecError> {
         let participant = part::participant(&self.shards.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
         let target = self.shards.target(&participant, None).ok_or(ExecError::Unreachable)?;
-        let terms =
-            [self.soon().as_millis(), SMALL_BYTES, self.shards.config.lease.as_millis(), self.shards.config.compute_bytes_max as u128];
+        let limits = self.shards.revival_limits();
+        let terms = [limits.soon_ms, limits.very_soon_ms, limits.bytes_max];
         let request = Script::Expiring.call(&keys, &terms.map(|term| term.to_string()));
         let reply = target.eval(Proto::Resp2, Script::Expiring, &request).await.map_err(|_| ExecError::Unreachable)?;
         if Redirect::parse(&reply).is_some() {
@@ -162,9 +155,6 @@ const REVIVED_MS: u64 = 2;
 
 /// A server takes a key for expired only after its last millisecond.
 const TICK: Duration = Duration::from_millis(2);
-
-/// A larger key is copied only if it expires within a lease: a copy takes time in proportion to its size.
-const SMALL_BYTES: u128 = 64 * 1024;
 
 /// Many times what a commit takes, and too short for a client to give up.
 const WAITED_OUT: Duration = Duration::from_millis(50);

@@ -186,13 +186,13 @@ impl Shard {
     }
 
     pub(crate) fn guarded(&mut self, batch: &Batch) -> Result<guarded::Answer, Refusal> {
-        let frame = self.call(&guarded::request(&self.at, &batch.keys, &batch.commands, self.proto));
+        let frame = self.call(&guarded::request(&Batch { participant: self.at.clone(), ..batch.clone() }, self.proto));
         guarded::answer(&frame, &batch.commands)
     }
 
     /// The same for a batch that needs no memory.
     pub(crate) fn guarded_though_full(&mut self, batch: &Batch) -> Result<guarded::Answer, Refusal> {
-        let frame = self.call(&guarded::request_though_full(&self.at, &batch.keys, &batch.commands, self.proto));
+        let frame = self.call(&guarded::request_though_full(&Batch { participant: self.at.clone(), ..batch.clone() }, self.proto));
         guarded::answer(&frame, &batch.commands)
     }
 
@@ -239,8 +239,11 @@ pub(crate) fn assert_refused<T: std::fmt::Debug>(answer: Result<T, Refusal>, kin
 /// A batch for the shard. Keys are written as `x:key`, `s:key` or `n:key`, and commands as lines.
 pub(crate) fn batch(keys: &str, commands: &[&str]) -> Batch {
     let commands: Vec<Vec<&str>> = commands.iter().map(|line| line.split(' ').collect()).collect();
-    let keys = keys.split_whitespace().map(|key| lock(&key[..1], &key.as_bytes()[2..])).collect();
+    let keys: Vec<KeyLock> = keys.split_whitespace().map(|key| lock(&key[..1], &key.as_bytes()[2..])).collect();
+    let place = weft::route::Place { slot: None, shard: weft::topology::ShardId::new(0), db: 0 };
+    let absent = keys.iter().filter(|lock| lock.mode == LockMode::ExclusiveAbsent);
     Batch {
+        conditions: absent.map(|lock| weft::txn::Condition::absent(place, lock.key.clone())).collect(),
         participant: Participant::Shard { name: "a".into(), db: 0 },
         keys,
         commands: commands.iter().map(|words| command(words)).collect(),

@@ -17,11 +17,12 @@ use super::{IN_VAIN, Key, Mutant, Op, Scenario};
 use crate::affinity::Affinity;
 use crate::resp::{Proto, Request};
 use crate::route::Routed;
-use crate::txn::one_phase::{Look, guarded_answer, guarded_request, native_replies, native_transaction};
+use crate::txn::one_phase::{Look, guarded_answer, native_replies, native_transaction};
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path, Pipelined, Verdict};
 use crate::txn::protocol::snapshot::{Found, Snapshot};
 use crate::txn::protocol::watch::WatchStep;
-use crate::txn::protocol::{Batch, LockKeys};
+use crate::txn::protocol::{Batch, LockKeys, guarded};
 use crate::txn::shards::target::Attempt;
 
 /// How far a client is in its program.
@@ -199,7 +200,7 @@ impl World {
                 self.clients[client].watched.extend(keys);
                 self.read_early(scenario, client);
             }
-            Op::Exec { .. } | Op::Compute { .. } => self.exec(scenario, client, op),
+            Op::Exec { .. } | Op::ExecIf { .. } | Op::Compute { .. } => self.exec(scenario, client, op),
             Op::Piped(_) => {}
         }
     }
@@ -213,7 +214,7 @@ impl World {
             Op::Snapshot(_) if self.clients[client].second => self.end_snapshot(scenario, client, op),
             Op::Snapshot(_) => self.read_snapshot(scenario, client, op),
             Op::Watch(keys) => self.watched(scenario, client, keys),
-            Op::Exec { .. } => self.executed(client, op),
+            Op::Exec { .. } | Op::ExecIf { .. } => self.executed(scenario, client, op),
             Op::Piped(_) | Op::Compute { .. } => Course::Goes,
         }
     }
@@ -298,8 +299,11 @@ fn judge(path: Path, frames: &[bytes::Bytes]) -> Option<bytes::Bytes> {
 /// Writes of one participant: txn/one_phase.rs.
 impl World {
     fn write(&mut self, scenario: &Scenario, client: usize, op: Op) {
-        let requests =
-            if scenario.has(Mutant::UncheckedWrite) { op.requests(server_of(op)) } else { vec![guarded_request(&whole(op), Proto::Resp2)] };
+        let requests = if scenario.has(Mutant::UncheckedWrite) {
+            op.requests(server_of(op))
+        } else {
+            vec![guarded::request(&whole(op), Proto::Resp2)]
+        };
         self.send(server_of(op), client, SHARED, &requests);
     }
 
@@ -434,10 +438,11 @@ fn snapshot(op: Op, server: usize) -> (Snapshot, Vec<Request>) {
 /// EXEC without watched keys: txn/engine.rs.
 impl World {
     /// EXEC at one participant was answered, and no key was watched.
-    fn executed(&mut self, client: usize, op: Op) -> Course {
+    fn executed(&mut self, scenario: &Scenario, client: usize, op: Op) -> Course {
         let server = server_of(op);
         match guarded_answer(&self.take(server, client, SHARED)[0], &whole(op)) {
             Attempt::Done(replies) => Course::Done(op.read_at(server).zip(replies.iter().map(value)).collect()),
+            Attempt::Failed(ExecError::Unmet(unmet)) => Course::Done(self.unmet(self.entry(scenario, client), op, unmet)),
             _ => Course::Void,
         }
     }

@@ -22,10 +22,9 @@ use super::transaction::value;
 use super::world::{BEHIND, World, home, share, tid};
 use super::{Key, Mutant, Op, Scenario};
 use crate::resp::{Frame, Proto, Request};
-use crate::txn::one_phase::guarded_request;
 use crate::txn::protocol::hold::Taking;
 use crate::txn::protocol::watch::Fate;
-use crate::txn::protocol::{Batch, Terms, hold, unlock};
+use crate::txn::protocol::{Batch, Terms, guarded, hold, unlock};
 
 /// What a transaction waits for that holds or shares keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -74,10 +73,10 @@ impl World {
     pub(super) fn exec(&mut self, scenario: &Scenario, client: usize, op: Op) {
         let entry = self.entry(scenario, client);
         let relied = std::mem::take(&mut self.clients[client].relied);
-        self.history.expect(entry, relied);
+        self.history.expect(entry, relied.into_iter().chain(op.unchanged().iter().map(|key| (*key, b'0'))));
         let holds = !self.clients[client].watched.is_empty() || matches!(op, Op::Compute { .. });
         match (holds, &self.places(scenario, client)[..]) {
-            (false, [server]) => self.send(*server, client, SHARED, &[guarded_request(&whole(op), Proto::Resp2)]),
+            (false, [server]) => self.send(*server, client, SHARED, &[guarded::request(&whole(op), Proto::Resp2)]),
             (false, servers) => self.begin_transaction(scenario, client, op, servers.to_vec(), None),
             (true, [_]) => self.exec_at_one(scenario, client),
             (true, servers) if scenario.at_once && matches!(op, Op::Exec { .. }) => {

@@ -34,8 +34,11 @@ impl Server {
         if let Some(owner) = keys[..parse(&fields[0])].iter().find_map(|lock| words(self.keys.get(lock)?).next()) {
             return Err(owner.to_owned());
         }
-        if let Some(receipt) = fields.get(3) {
+        if let Some(receipt) = fields.get(3).filter(|receipt| *receipt != "0") {
             self.keys.insert(receipt.clone(), Bytes::new());
+        }
+        if let Some(check) = fields[4..].chunks_exact(4).find(|check| self.has_changed(&check[1])) {
+            return Ok([b":", &check[0][..], b"\r\n"].concat().into());
         }
         let mut args = &args[1..];
         let mut replies = Vec::new();

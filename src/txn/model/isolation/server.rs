@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::{Mutant, Scenario};
 use crate::resp::Request;
 use crate::txn::protocol::fence::{Record, Staged};
-use crate::txn::protocol::{Batch, KeyLock, LockMode, Locked, Participant, State, TxnId, internal_keys, prepare};
+use crate::txn::protocol::{Batch, KeyLock, LockMode, Locked, Participant, State, TxnId, Unmet, internal_keys, prepare};
 
 /// One participant. Locks and records are keys among the others, by their real names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -165,8 +165,13 @@ impl Server {
         }
         // Next to the locks that it holds there are only shared ones, which stand in for watches.
         let gives_way = if held { scenario.has(Mutant::HolderGivesWay) } else { !scenario.has(Mutant::PrepareIgnoresLocks) };
+        let unmet = batch.conditions.iter().find(|condition| self.has_changed(&condition.key));
+        let gives_way = gives_way && !(unmet.is_some() && scenario.has(Mutant::ConditionBeforeLocks));
         if let Some(owner) = self.in_the_way(tid, &batch.keys).filter(|_| gives_way) {
             return prepare::Answer::Locked(Locked { owner, lease_left_ms: 1 });
+        }
+        if let Some(condition) = unmet {
+            return prepare::Answer::Unmet(Unmet { number: condition.number, is_wrong_type: false });
         }
         self.write(record, Bytes::from_static(b"prepared"));
         let writes = batch.keys.iter().any(|lock| lock.mode != LockMode::Shared);

@@ -170,6 +170,10 @@ impl World {
                 self.complete(entry(transaction), reads);
             }
             Outcome::Decided => self.complete(entry(transaction), BTreeMap::new()),
+            Outcome::Aborted(Reason::Unmet(unmet)) => {
+                let read = self.unmet(transaction, op, unmet);
+                self.complete(transaction, read);
+            }
             Outcome::Aborted(_) => self.history.void(transaction),
             Outcome::Pending | Outcome::Torn { .. } | Outcome::Unknown => panic!("nothing was in doubt"),
         }

@@ -13,8 +13,9 @@ use super::transaction::value;
 use super::world::{World, routed};
 use super::{Mutant, Op, Scenario};
 use crate::resp::Proto;
-use crate::txn::one_phase::{guarded_answer, guarded_request};
+use crate::txn::one_phase::guarded_answer;
 use crate::txn::protocol::LockKeys;
+use crate::txn::protocol::guarded;
 use crate::txn::protocol::path::{Connections, Duty, InFlight, Path, Pipelined};
 use crate::txn::shards::target::Attempt;
 
@@ -114,7 +115,7 @@ impl World {
         match way {
             Way::Gated => self.pools[server].ask_read(scenario, member),
             Way::Armed => self.pools[server].ask_write(member),
-            Way::Scripted => self.send(server, client, SHARED, &[guarded_request(&whole(op), Proto::Resp2)]),
+            Way::Scripted => self.send(server, client, SHARED, &[guarded::request(&whole(op), Proto::Resp2)]),
             Way::Check => self.send(server, client, SHARED, &[LockKeys::against(&whole(op)).exists()]),
             Way::Checked => self.send(server, client, SHARED, &op.requests(server)),
         }

@@ -248,7 +248,7 @@ pub(super) fn batch(server: usize, requests: &[Request], watched: &[Key]) -> Bat
 /// The batch of a transaction at a server. With `unshared`, it lacks the keys that the transaction only reads or watches.
 pub(super) fn share(op: &Op, watched: &[Key], server: usize, unshared: bool) -> Batch {
     let watched = Vec::from_iter(watched.iter().copied().filter(|key| home(key) == server));
-    let mut batch = batch(server, &op.requests(server), &watched);
+    let mut batch = if op.unchanged().is_empty() { batch(server, &op.requests(server), &watched) } else { op.conditional_batch(server) };
     batch.keys.retain(|lock| !unshared || lock.mode != LockMode::Shared);
     batch
 }

@@ -1,11 +1,16 @@
--- Runs commands in one step, unless a transaction's lock blocks them or the server would refuse one.
+-- Runs commands in one step, unless a transaction's lock blocks them, a condition is unmet, or the server would refuse one.
 -- KEYS: the locks that must be free, then the keys of the commands.
 -- ARGV: the packed fields below; then for each command the number of its words, its kind, and its words.
-local commands, locks = require('commands'), require('locks')
-local lock_count, command_count, proto, receipt = cmsgpack.unpack(ARGV[1])
+local commands, conditions, locks = require('commands'), require('conditions'), require('locks')
+local lock_count, command_count, proto, receipt, checks = cmsgpack.unpack(ARGV[1])
 
 local replies, conflict = {}, locks.conflict(KEYS, 1, lock_count)
 if conflict then return conflict end
+if checks then
+  local unmet = conditions.check(checks)
+  if unmet and receipt then redis.pcall('SET', receipt, '') end
+  if unmet then return unmet end
+end
 if proto == '3' then redis.setresp(3) end
 local _, denial = commands.run_all(ARGV, 2, command_count, proto, replies)
 -- Only in RESP2 does false become a null for a client of either version.

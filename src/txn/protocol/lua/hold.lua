@@ -1,11 +1,11 @@
 -- Takes the locks that prepare would take and writes no record, or refuses and writes nothing.
 -- KEYS: as for prepare. ARGV: the packed fields below. If `is_held`, it renews the lease, unless one of the locks is gone.
 local clock, locks, steps = require('clock'), require('locks'), require('steps')
-local tid, prefix, exclusive, start, lease, modes, is_frequent, is_held = cmsgpack.unpack(ARGV[1])
+local tid, prefix, exclusive, start, lease, is_frequent, is_held = cmsgpack.unpack(ARGV[1])
 
 local now, deadline = clock.lease(start, lease)
 if not now then return { 'clock' } end
-local refusal = steps.lock(KEYS, prefix, exclusive, tid, deadline, is_held, modes)
+local refusal = steps.lock(KEYS, prefix, exclusive, tid, deadline, is_held)
 if is_frequent and not refusal then
   locks.make_all_frequent(KEYS, exclusive)
 end

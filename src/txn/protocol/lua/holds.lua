@@ -7,7 +7,7 @@ local now, deadline = clock.lease(start, lease)
 local answers = {}
 for at = 2, now and #ARGV or 0 do
   local prefix, exclusive, _, names = steps.slot(cmsgpack.unpack(ARGV[at]))
-  if not rights.may_write(names) or steps.lock(names, prefix, exclusive, tid, deadline, false, '') then break end
+  if not rights.may_write(names) or steps.lock(names, prefix, exclusive, tid, deadline) then break end
   answers[at - 1] = 1
 end
 return answers

@@ -2,12 +2,12 @@
 -- KEYS: the record, the x-locks of all keys, their s-locks, the keys, the gate; see `lib/locks.lua`.
 -- ARGV: the packed fields below, and the packed batch. If `is_held`, tid has taken the locks before, and none of them may be gone.
 local clock, locks, record, rights, steps = require('clock'), require('locks'), require('record'), require('rights'), require('steps')
-local tid, prefix, exclusive, start, lease, modes, is_frequent, about, is_held, is_lone = cmsgpack.unpack(ARGV[1])
+local tid, prefix, exclusive, start, lease, is_frequent, about, is_held, is_lone, checks = cmsgpack.unpack(ARGV[1])
 local batch = ARGV[2]
 
 local now, deadline = clock.lease(start, lease)
 local refusal = rights.batch_denial(batch, is_lone) or not now and { 'clock' }
-refusal = refusal or steps.lock(KEYS, prefix, exclusive, tid, deadline, is_held, modes, '2p' .. now .. about .. batch)
+refusal = refusal or steps.lock(KEYS, prefix, exclusive, tid, deadline, is_held, now, about, batch, checks)
 if not refusal then
   if is_frequent then
     locks.make_all_frequent(KEYS, exclusive)

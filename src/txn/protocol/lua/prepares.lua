@@ -1,7 +1,8 @@
 -- prepare for a bundle of slots. Answers their number if it has prepared all, or else a list with 1 for each that it has prepared.
 -- ARGV: the packed fields below; then for each slot its packed fields and its packed batch. If `is_ordered`, it stops at the first refusal.
+-- If any slot has conditions, `checks` has those of each.
 local clock, rights, steps = require('clock'), require('rights'), require('steps')
-local tid, start, lease, is_ordered, is_held, has_only_sets = cmsgpack.unpack(ARGV[1])
+local tid, start, lease, is_ordered, is_held, has_only_sets, checks = cmsgpack.unpack(ARGV[1])
 
 local now, deadline = clock.lease(start, lease)
 -- A table grows at a cost, so this one begins with room for the usual bundle.
@@ -13,7 +14,7 @@ for at = 2, now and #ARGV or 0, 2 do
   if is_allowed and not has_only_sets then
     is_allowed = not rights.batch_denial(batch)
   end
-  local is_done = is_allowed and not lock(names, prefix, exclusive, tid, deadline, is_held, '', '2p' .. now .. about .. batch)
+  local is_done = is_allowed and not lock(names, prefix, exclusive, tid, deadline, is_held, now, about, batch, checks and checks[at / 2])
   if is_ordered and not is_done then break end
   answers[at / 2] = is_done and 1 or 0
   if is_done then done = done + 1 end

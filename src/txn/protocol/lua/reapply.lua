@@ -3,7 +3,7 @@
 -- KEYS: as for prepare. ARGV: the packed fields below, and the packed batch. If that `is_computed` from values, it must not replace one
 -- that others may have written.
 local clock, locks, record, steps = require('clock'), require('locks'), require('record'), require('steps')
-local tid, prefix, exclusive, start, lease, _, is_frequent, about, kept_max, is_computed = cmsgpack.unpack(ARGV[1])
+local tid, prefix, exclusive, start, lease, is_frequent, about, kept_max, is_computed = cmsgpack.unpack(ARGV[1])
 local batch, count = ARGV[2], (#KEYS - 2) / 3
 
 local found = record.outcome(redis.call('GET', KEYS[1]) or '')

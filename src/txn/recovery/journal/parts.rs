@@ -67,7 +67,7 @@ impl PackedParts {
                 commands.push(Command { request: Request::new(&take_words(&mut rest)), kind: Kind::Plain });
                 replies.extend(rest.try_get_i64_le());
             }
-            (Batch { participant: participant.clone(), keys, commands }, replies)
+            (Batch::new(participant.clone(), keys, commands), replies)
         };
         participants.map(batch).collect()
     }

@@ -35,7 +35,7 @@ function commands.run_all(args, at, count, proto, replies)
   return at
 end
 
--- Commands that should run natively ('n') run here only when a full memory allows no other way.
+-- Commands that should run natively ('n') run here only when a full memory or a condition allows no other way in one step.
 function commands.run_native(args, first, last, proto)
   -- In RESP3 Lua would lose the nulls, the order or some digits of these commands' replies. native_reply.rs restores their types.
   local in_resp2 = ' bitfield geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch hgetall hgetdel'

@@ -1,6 +1,6 @@
 -- The steps that have two scripts: one for a participant that declares its keys, and one for a bundle of slots.
 -- `locks.lua` explains `names`, `own`, `prefix` and `exclusive`. The script for one participant says what the step does.
-local commands, locks, record, rights = require('commands'), require('locks'), require('record'), require('rights')
+local commands, conditions, locks, record, rights = require('commands'), require('conditions'), require('locks'), require('record'), require('rights')
 local steps = {}
 
 -- Reads the fields of one slot in a bundle. The last result is what KEYS would be for that slot alone.
@@ -8,15 +8,15 @@ function steps.slot(prefix, exclusive, about, ...)
   return prefix, exclusive, about, { ... }
 end
 
--- Takes the locks, and writes the record's `text`; without a text it is a hold. Returns the answer if it refuses. `modes` has an 'n' for
--- each key that must not exist.
-function steps.lock(names, prefix, exclusive, tid, deadline, is_held, modes, text)
+-- Takes the locks, and writes the record of `batch` if its `checks` pass. Without a batch it is a hold. Returns the answer if it refuses.
+function steps.lock(names, prefix, exclusive, tid, deadline, is_held, now, about, batch, checks)
   local refusal = locks.obstacle(names, prefix, exclusive, tid, is_held)
-  if refusal then return refusal end
-  -- Only now: while another transaction holds a key, the key may still be created or deleted.
-  for i = 1, #modes do
-    if string.sub(modes, i, i) == 'n' and redis.call('EXISTS', names[1 + 2 * #modes + i]) == 1 then return { 'exists' } end
+  -- Only now: while another transaction holds a key, the key may still change.
+  if checks and not refusal then
+    refusal, batch = conditions.check(checks, batch, now)
   end
+  if refusal then return refusal end
+  local text = batch and '2p' .. now .. about .. batch
   locks.take(names, exclusive, tid, deadline, text, is_held)
   -- The list of holds names the locks that no record names, so that they can be counted.
   if not text then

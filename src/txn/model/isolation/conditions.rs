@@ -1,0 +1,67 @@
+//! Worlds with conditions on EXEC. A transaction that runs has read the values that it demands. One that gets nil has read another value.
+
+use super::server::Server;
+use super::world::{home, participant, routed};
+use super::*;
+use crate::affinity::Affinity;
+use crate::command::Test;
+use crate::resp::{Proto, Request};
+use crate::txn::protocol::condition::RevivalLimits;
+use crate::txn::protocol::part::Part;
+use crate::txn::protocol::{Batch, Condition, Unmet};
+
+impl Op {
+    pub(super) fn unchanged(&self) -> &'static [Key] {
+        if let Self::ExecIf { unchanged, .. } = self { unchanged } else { &[] }
+    }
+
+    pub(super) fn conditional_batch(&self, server: usize) -> Batch {
+        let place = routed(server, &Request::new(&["PING"])).place;
+        let own = self.unchanged().iter().zip(0..).filter(|(key, _)| home(key) == server);
+        let conditions =
+            own.map(|(key, number)| Condition { place, key: (*key).into(), test: Test::Equal("0".into()), number, revival: None });
+        let commands = self.requests(server).iter().map(|request| routed(server, request)).enumerate().collect();
+        let part = Part { commands, watched: Vec::new(), conditions: conditions.collect() };
+        part.batch(participant(server), &Affinity::default(), Proto::Resp2, RevivalLimits::default)
+    }
+}
+
+impl Server {
+    pub(super) fn has_changed(&self, key: &[u8]) -> bool {
+        self.keys.get(key).is_some_and(|value| value != "0")
+    }
+}
+
+impl World {
+    /// Notes that `entry` has written nothing, and returns what it has read.
+    pub(super) fn unmet(&mut self, entry: usize, op: Op, unmet: Unmet) -> Vec<(Key, u8)> {
+        self.history.decide(entry, Vec::new(), Vec::new());
+        vec![(op.unchanged()[unmet.number as usize], b'1')]
+    }
+}
+
+const ONCE: Op = Op::ExecIf { unchanged: &[A], writes: &[(A, b'1'), (C, b'2')] };
+const IF_A: Op = Op::ExecIf { unchanged: &[A], writes: &[(C, b'1')] };
+/// A client repeats its transaction through another proxy.
+const REPEATED: &[&[Op]] = &[&[ONCE], &[ONCE, Op::Reads(&[C])]];
+/// Each has a condition on what the other writes, at a participant without commands.
+const CROSSWISE: &[&[Op]] = &[&[IF_A], &[Op::ExecIf { unchanged: &[C], writes: &[(A, b'1')] }]];
+/// A transaction that the client has seen makes its condition true again.
+const RESTORED: &[&[Op]] =
+    &[&[Op::Write(&[(A, b'1')]), Op::Exec { reads: &[], writes: &[(A, b'0'), (C, b'2')] }], &[Op::Reads(&[C]), IF_A]];
+const AT_ONE: &[&[Op]] = &[&[TRANSFER], &[Op::Reads(&[C]), Op::ExecIf { unchanged: &[A], writes: &[(B, b'2')] }]];
+const AT_BOTH: &[&[Op]] = &[&[Op::ExecIf { unchanged: &[C, A], writes: &[(B, b'2')] }], &[TRANSFER, Op::Reads(&[B])]];
+
+#[test]
+fn conditions_are_judged_at_the_place_of_their_transaction() {
+    for clients in [REPEATED, CROSSWISE, RESTORED, AT_ONE, AT_BOTH] {
+        must_hold(Scenario { early: true, ..of(clients) });
+    }
+    must_hold(Scenario { resolvers: 1, ..of(REPEATED) });
+}
+
+#[test]
+fn a_condition_needs_its_lock() {
+    must_break(Scenario { mutants: &[Mutant::NothingShared], ..of(CROSSWISE) });
+    must_break(Scenario { mutants: &[Mutant::ConditionBeforeLocks], ..of(RESTORED) });
+}
