@@ -135,6 +135,8 @@ pub struct Context {
     pub barrier: Barrier,
     /// Reads that go round the connections which a paused shard holds back.
     pub detours: Detours,
+    /// The version of `upstreams` at which the nodes were found to search together.
+    pub searches_together: std::cell::Cell<Option<u64>>,
     /// Which keys pipelines should not lock.
     pub contention: Contention,
     /// Where PUBLISH need not ask for further subscribers.

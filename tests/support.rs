@@ -39,7 +39,7 @@ pub(crate) use network::{Cut, Cuts, Network};
 pub(crate) use operator::Operator;
 pub(crate) use ports::{Reservation, free_port, reserved_port};
 pub(crate) use process::Process;
-pub(crate) use programs::{in_tests, venv};
+pub(crate) use programs::{in_tests, library, venv};
 pub(crate) use reply::{Reply, decode};
 pub(crate) use server::{Flavor, Server};
 pub(crate) use shards::{Mode, Shards, bus_port};

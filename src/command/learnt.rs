@@ -117,13 +117,17 @@ pub(super) const CORRECTED: &[(&str, &[KeySpec])] = &[
     ("tdigest.merge", &[one(1, WRITTEN), counted(2, READ)]),
 ];
 
-/// Commands that begin with the first prefix and not with the second name an index in place of a key.
-const INDEXED: (&str, &str) = ("ft.", "ft.sug");
+/// Commands that begin with the first prefix, and with none of the others, work on an index of the server's keys.
+const INDEXED: (&str, [&str; 4]) = ("ft.", ["ft.sug", "ft._", "ft.config", "ft.debug"]);
+
+/// Commands that leave state in their connection. No server's description tells that.
+const STATEFUL: &[&str] = &["himport"];
 
 /// Commands that name no key and answer a list of what they find. The answer for all shards is their lists joined.
 const JOINED: &[&str] = &["ts.mget", "ts.queryindex"];
 
 const NO_KNOWN_KEYS: Handling = Handling::Refused("the shards do not say what its keys are");
+const KEEPS_STATE: Handling = Handling::Refused("it keeps state in its connection, and clients share the connections to the shards");
 const ADMINISTRATION: Handling = Handling::Refused("it is for administrators of one server; ask the shard itself");
 
 /// A name that a command may have, in lower case.
@@ -154,7 +158,8 @@ fn parse(row: &Value, container: Option<&str>) -> Option<CommandSpec> {
         tips.request_policy = RequestPolicy::AllShards;
     }
     let handling = match &keys {
-        Some(keys) if !keys.is_empty() && full.starts_with(INDEXED.0) && !full.starts_with(INDEXED.1) => Handling::Learnt(Scope::Index),
+        _ if STATEFUL.contains(&parent.unwrap_or(own)) => KEEPS_STATE,
+        Some(_) if full.starts_with(INDEXED.0) && !INDEXED.1.iter().any(|other| full.starts_with(other)) => Handling::Learnt(Scope::Index),
         None => NO_KNOWN_KEYS,
         Some(keys) if keys.iter().any(|key| !key.flags.contains(KeyFlags::NOT_KEY)) => Handling::Learnt(Scope::Keys),
         Some(_) if flags.contains(Flags::MOVABLEKEYS) => NO_KNOWN_KEYS,

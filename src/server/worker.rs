@@ -146,6 +146,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         },
         refused: Seldom::default(),
         misdirected: Seldom::default(),
+        searches_together: None.into(),
         detours: session::Detours::default(),
         slow_log: Arc::clone(&shared.slow_log),
         identity: Arc::clone(&shared.identity),

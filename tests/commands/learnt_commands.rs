@@ -1,6 +1,6 @@
 //! Commands that the shards have and weft's table lacks: vector sets, which came with Redis 8.
 
-use crate::support::{Client, Flavor, Mode, Reply, Server, Shards, Weft};
+use crate::support::{Client, Flavor, Mode, Reply, Server, Shards, Weft, library};
 
 /// Runs `test` with keys on each of three servers, whose commands exceed weft's table. It gets a weft before them and a plain server.
 fn on_redis_8(test: impl Fn(&Weft, &Server, [&str; 3])) {
@@ -118,4 +118,39 @@ fn a_script_needs_the_rights_on_a_key_that_the_shard_names_for_the_command() {
     let weft = Weft::start(&shards);
     assert_eq!(denials(plain.servers()[0].client()), [false, false, false, false, true, true]);
     assert_eq!(denials(weft.client()), [false, false, false, false, true, true]);
+}
+
+#[test]
+fn no_shard_answers_for_an_index_or_keeps_state_of_all() {
+    let module = library("newer").display().to_string();
+    let (alone, together) = (["--loadmodule", &module], ["--loadmodule", &module, "coordinator"]);
+    for (mode, count, options, is_whole) in [
+        (Mode::Static, 1, &alone[..], true),
+        (Mode::Static, 2, &together, false),
+        (Mode::Cluster, 2, &alone, false),
+        (Mode::Cluster, 2, &together, true),
+    ] {
+        let shards = Shards::start_with(mode, Flavor::Redis, count, options);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        for name in ["ft.create", "ft.search", "ft.aggregate"] {
+            let reply = client.call(&[name, "people"]);
+            let is_refused = matches!(&reply, Reply::Error(text) if text.contains("not known to search together"));
+            assert!(if is_whole { matches!(reply, Reply::Integer(_)) } else { is_refused }, "{mode:?} {options:?}: {reply:?}");
+            assert_eq!(shards.servers().iter().map(|server| server.calls(name)).sum::<usize>(), usize::from(is_whole));
+        }
+        client.must_err("HIMPORT SET k fields v", "ERR 'himport' is refused by weft: it keeps state in its connection");
+    }
+}
+
+#[test]
+fn an_unknown_option_of_xread_reaches_one_server_with_all_streams() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let (weft, [x, y]) = (Weft::start(&shards), [0, 1].map(|shard| shards.key_on(shard, "k")));
+    for (name, options) in [("xread", "COUNT 9"), ("xread", "BLOCK 10"), ("xreadgroup", "GROUP g c")] {
+        let calls = || shards.servers().iter().map(|server| server.calls(name)).sum::<usize>();
+        let before = calls();
+        weft.client().must_err(&format!("{name} {options} MAXCOUNT 1 STREAMS {x} {y} 0 0"), "ERR syntax error");
+        assert_eq!(calls(), before + 1, "{name} {options}");
+    }
 }

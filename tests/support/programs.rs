@@ -16,8 +16,8 @@ pub(crate) fn venv(program: &str) -> Command {
     command
 }
 
-/// Builds `tests/support/NAME.c` as a library that a process can preload.
-pub(super) fn library(name: &str) -> PathBuf {
+/// Builds `tests/support/NAME.c` as a library that a process can load.
+pub(crate) fn library(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.so"));
     // The rename is atomic, since another run of the tests may load the library at this moment.
     let new = path.with_extension(std::process::id().to_string());

@@ -7,15 +7,17 @@
 //!   because weft cannot know what the command does to copies of them.
 //! - A command that names no keys is about the shard that runs it. With several shards it runs only if it is read-only. The client gets the
 //!   answer only if all shards give the same one, because a part would pass for the whole.
+//! - A command on a search index goes to one node of a cluster, if that node is known to ask the others.
 
 use std::rc::Rc;
 
-use futures::future::{join_all, select_ok};
+use futures::future::{join, join_all, select_ok};
 
 use crate::acl;
 use crate::command::{self, CommandSpec, Flags, Handling, Scope};
 use crate::resp::{Proto, Request, Value, error_reply};
 use crate::session::{Context, Pending, Session};
+use crate::slot;
 use crate::topology::{Mode, ShardId};
 use crate::txn::ExecError;
 use crate::upstream::learn_catalogue;
@@ -53,11 +55,18 @@ impl Session {
         let map = context.upstreams.map();
         let mut shards = map.ids();
         let result = match (shards.next(), shards.next()) {
-            _ if map.mode() == Mode::Cluster && spec.handling == Handling::Learnt(Scope::Index) => return self.keyed_alone(pending).await,
             (Some(only), None) => {
                 let writes = !spec.flags.contains(Flags::READONLY);
                 let reply = context.engine.shards.one_shard(only, request, db, proto).await;
                 reply.map_err(|error| if writes { ExecError::OutcomeUnknown } else { error })
+            }
+            _ if spec.handling == Handling::Learnt(Scope::Index) => {
+                // The hash tag in an index's name says that its documents are in that slot.
+                let is_of_one_slot = !spec.keys.is_empty() && request.args_from(1).next().and_then(slot::tagged).is_some();
+                if map.mode() == Mode::Cluster && (is_of_one_slot || context.nodes_search_together().await) {
+                    return self.keyed_alone(pending).await;
+                }
+                Err(ExecError::Rejected(error_reply::index_of_one_shard(spec.name)))
             }
             _ if !spec.flags.contains(Flags::READONLY) => Err(ExecError::Rejected(error_reply::learnt_without_keys(spec.name))),
             _ => context.engine.shards.every_shard(request, db, proto).await.and_then(|mut replies| {
@@ -83,6 +92,20 @@ impl Context {
             }
         };
         join_all(questions.into_iter().map(learn)).await;
+    }
+
+    /// Whether the search module of a cluster's nodes has a coordinator. That of Redis brings a command, and that of Valkey a port.
+    async fn nodes_search_together(&self) -> bool {
+        let (shards, version) = (&self.engine.shards, Some(self.upstreams.version()));
+        if self.searches_together.get() != version
+            && let Some(&shard) = shards.by_health().first()
+        {
+            let (question, info) = (Request::new(&["COMMAND", "INFO", "search.clusterinfo"]), Request::new(&["INFO", "modules"]));
+            let (command, info) = join(self.description(shard, &question), shards.one_shard(shard, &info, 0, Proto::Resp2)).await;
+            let has_port = info.is_ok_and(|info| memchr::memmem::find(&info, b"coordinator_server_listening_port:").is_some());
+            self.searches_together.set(version.filter(|_| command.is_ok() || has_port));
+        }
+        self.searches_together.get() == version
     }
 
     /// The answer of `shard` to `question`, if it has the command.

@@ -1,7 +1,7 @@
 //! XREAD and XREADGROUP over streams of several participants.
 //!
 //! XREAD is one snapshot, and XREADGROUP is one transaction. If the configuration says so, each participant does its part by itself
-//! instead.
+//! instead. An option that weft does not know may concern all streams together, so one server then runs the command on copies.
 //!
 //! A server delivers entries of no stream if one of the streams lacks the group. So weft locks all streams, checks the groups, and delivers
 //! only if all exist. Otherwise it sends the command for the first such stream alone, and the server's error is the reply.
@@ -20,6 +20,7 @@ use crate::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
 use crate::route::{Place, Reach, Routed};
 use crate::session::Context;
 use crate::session::paused::{self, or_detour};
+use crate::txn::compute::Search;
 use crate::txn::watch::expiry::without_revivals;
 use crate::txn::{ExecError, Executed, KEYS_PER_CONNECTION};
 
@@ -33,6 +34,13 @@ impl Context {
         proto: Proto,
     ) -> Result<Bytes, ExecError> {
         let commands = divide(spec, request, keys).ok_or_else(|| ExecError::Rejected(error_reply::SYNTAX.to_owned()))?;
+        if !command::reads_each_stream_alone(request) {
+            let whole = self.spread(spec, request, keys[0].1.db, keys).map_err(ExecError::Rejected)?;
+            return match Box::pin(self.engine.computations.compute(vec![whole], &mut Search::default(), &mut None, proto)).await? {
+                (Executed::Replies(mut replies), _) => replies.pop().ok_or(ExecError::Unreachable),
+                (Executed::WatchBroken, _) => Err(ExecError::LockWait),
+            };
+        }
         let replies = match self.multi_key(spec) {
             MultiKey::Reject => return Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
             MultiKey::Split => self.engine.scatter(commands, proto).await?,
