@@ -167,7 +167,7 @@ lint: ## Check formatting, clippy, the documentation's links, the shell and Lua 
 	luacheck --quiet --no-max-line-length --no-redefined $(TARGET_DIR)/lua
 	@$(MAKE) --silent $(RUFF) $(TARGET_DIR)/mypy/bin/mypy
 	$(RUFF) check
-	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/migrate
+	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/migrate examples
 
 $(TARGET_DIR)/mypy/bin/mypy:
 	@deploy/need.sh python3 python3-venv

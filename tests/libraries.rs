@@ -5,5 +5,6 @@ mod celery;
 mod channels_redis;
 mod clients;
 mod dramatiq;
+mod examples;
 mod python;
 mod rq;

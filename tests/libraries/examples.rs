@@ -1,0 +1,67 @@
+//! The programs in `examples/`, as their headers say to run them.
+
+#[path = "../../examples/transfer.rs"]
+#[expect(dead_code, reason = "the test stands in for its main")]
+mod transfer;
+
+use std::io::{Read, Write};
+use std::process::{Command, Stdio};
+
+use crate::support::{Fault, FaultProxy, Way, in_tests, on_each, venv};
+
+/// `run` takes the arguments of a transfer, and returns what the program has printed.
+fn must_move_once(run: impl Fn(&[String]) -> String) {
+    on_each(|stage| {
+        let ([from, to, id], wire, mut client) = (stage.keys(), FaultProxy::start(stage.weft().address()), stage.client());
+        let run = |number| run(&[format!("redis://{}", wire.address()), format!("{id}{number}"), from.clone(), to.clone(), "7".into()]);
+        assert_eq!([run(1), run(1)], ["moved", "moved before"]);
+        wire.set(Way::Replies, ":-14\r\n", Fault::Cut);
+        assert_eq!(run(2), "moved before");
+        wire.set(Way::Requests, "\r\nNX\r\n", Fault::Cut);
+        assert_eq!(run(3), "moved");
+        wire.must_spring();
+        client.must_bulk(&["GET", &from], "-21");
+        client.must_bulk(&["GET", &to], "21");
+    });
+}
+
+fn printed(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
+}
+
+#[test]
+fn redis_py_moves_money_once() {
+    must_move_once(|arguments| printed(venv("python").arg(in_tests("../examples/transfer.py")).args(arguments)));
+}
+
+#[test]
+fn ioredis_moves_money_once() {
+    let (program, packages) = (in_tests("../examples/transfer.js"), in_tests("libraries/clients/node/node_modules"));
+    must_move_once(|arguments| printed(Command::new("node").env("NODE_PATH", &packages).arg(&program).args(arguments)));
+}
+
+#[test]
+fn redis_rs_moves_money_once() {
+    must_move_once(|arguments| transfer::run(arguments).unwrap().to_owned());
+}
+
+#[test]
+fn a_cache_is_filled_only_if_its_version_is_unchanged() {
+    on_each(|stage| {
+        let ([key, ..], mut client) = (stage.keys(), stage.client());
+        for (value, changes, cached) in [("a", false, "a"), ("b", true, "a"), ("c", true, "a"), ("d", false, "d")] {
+            let mut command = venv("python");
+            command.arg(in_tests("../examples/fill_cache.py")).args([&format!("redis://{}", stage.weft().address()), &key]);
+            let mut program = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            program.stdout.as_mut().unwrap().read_exact(&mut [0; "value? ".len()]).unwrap();
+            if changes {
+                client.call(&format!("INCR version:{key}"));
+            }
+            writeln!(program.stdin.take().unwrap(), "{value}").unwrap();
+            assert_eq!(program.wait_with_output().unwrap().stdout, if changes { "outdated\n" } else { "filled\n" }.as_bytes());
+            client.must_bulk(&["GET", &key], cached);
+        }
+    });
+}
