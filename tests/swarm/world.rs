@@ -85,6 +85,8 @@ pub(crate) enum Feature {
     InFlight,
     Transactions,
     Watches,
+    /// Some transactions have conditions.
+    Conditions,
     Scripts,
     Blocking,
     /// Keys expire while their program runs.
@@ -351,7 +353,7 @@ const CHANCES: &[(Feature, u8)] = &[
     (EagerSweeper, 10), (Relaxed, 0), (NoWait, 0), (OrderAll, 30), (OrderNone, 30), (Disorder, 0),
     (Histories, 10), (Teams, 30), (Crowd, 30), (Resp3, 25), (SecondDatabase, 15), (Pipelines, 45), (Transactions, 70), (Watches, 60),
     (Scripts, 40), (Blocking, 40), (ShortLives, 25), (LargeValues, 12), (ManyKeys, 15), (OddBytes, 20), (SharedSlots, 30), (Keyspace, 30),
-    (Congestion, 12), (Keyless, 15), (NewCommands, 25), (Excerpts, 30), (InFlight, 50), (Seekers, 8),
+    (Congestion, 12), (Keyless, 15), (NewCommands, 25), (Excerpts, 30), (InFlight, 50), (Seekers, 8), (Conditions, 45),
     (With(Delay), 25), (With(Cut), 12), (With(WeftKilled), 10), (With(WeftDies), 10), (With(WeftStopped), 6), (With(WeftPaused), 10),
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
     (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
@@ -410,6 +412,7 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     (Valkey, &[Redis8]),
     (Sentinel, &[Name]),
     (OrderAll, &[OrderNone]),
+    (Earlier, &[Conditions]),
     // The release has faults of its own with these, which this program has mended.
     (Earlier, &[
         Mixed, MissingRight, Sentinel, Crowd, Watches, ShortLives, OddBytes, Keyless, NewCommands, Keyspace, With(MoveByKeys),
@@ -435,6 +438,7 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
 const NEEDS: &[(Feature, &[Feature])] = &[
     (Earlier, &[SeveralWefts]),
     (Eager, &[Forced]),
+    (Conditions, &[Transactions]),
     (With(Backup), &[Histories]),
     (EagerMap, &[Cluster]),
     (WaitReplicas, &[Replicas]),

@@ -142,6 +142,11 @@ impl Command {
     }
 }
 
+/// The queued commands of a transaction, and its EXEC if that has conditions.
+pub(super) fn split_exec(commands: &[Command]) -> (&[Command], Option<&Command>) {
+    commands.split_last().filter(|(last, _)| last.name() == "EXEC").map_or((commands, None), |(exec, queued)| (queued, Some(exec)))
+}
+
 impl From<&str> for Word {
     fn from(text: &str) -> Self {
         Self::Text(text.as_bytes().to_vec())

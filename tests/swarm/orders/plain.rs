@@ -84,6 +84,9 @@ impl Plain {
         if let Some(effect) = self.effects.get(&question) {
             return Arc::clone(effect);
         }
+        if !self.meets_conditions(case, step, values) {
+            return Arc::clone(self.effects.entry(question).or_insert(Arc::new(Effect { reply: Reply::Nil, values: values.to_vec() })));
+        }
         self.main.send_raw([self.script(0, case, step, values), in_multi(step), self.script(1, case, step, &[])].concat());
         assert_eq!(self.main.receive(), Reply::Nil);
         let reply = self.receive_reply(case, step);
@@ -103,6 +106,9 @@ impl Plain {
         if let Some(known) = self.touches.get(&question) {
             return *known;
         }
+        if !self.meets_conditions(case, step, values) {
+            return false;
+        }
         self.watcher.send_raw([self.script(0, case, step, values), encode(&[b"WATCH", &case.program.keys[key][..]])].concat());
         assert_eq!([self.watcher.receive(), self.watcher.receive()], [Reply::Nil, Reply::ok()]);
         self.main.send_raw(in_multi(step));
@@ -110,6 +116,23 @@ impl Plain {
         self.watcher.send_raw([encode("MULTI"), encode("EXEC")].concat());
         let [_, exec] = [self.watcher.receive(), self.watcher.receive()];
         *self.touches.entry(question).or_insert(exec == Reply::NilArray)
+    }
+
+    /// Whether the conditions of `step` hold for these `values`. The server has no conditions of its own.
+    fn meets_conditions(&mut self, case: &Case<'_>, step: &Step, values: &[Value]) -> bool {
+        let mut words = step.conditions.iter();
+        while let Some((test, key)) = words.next().zip(words.next()) {
+            self.main.send_raw([self.script(0, case, step, values), encode(&[b"GET", &key[..]])].concat());
+            let [_, found] = [self.main.receive(), self.main.receive()];
+            let holds = match test.starts_with(b"IF").then(|| Reply::Bulk(words.next().expect("a value").clone())) {
+                Some(value) => !matches!(found, Reply::Error(_)) && (found == value) == (test == b"IFEQ"),
+                None => (found == Reply::Nil) == (test == b"NX"),
+            };
+            if !holds {
+                return false;
+            }
+        }
+        true
     }
 
     /// The call of one of `scripts` with the keys of `step`, and the names of `values`.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
-use super::commands::{Command, GENERIC, Keys, Word, each};
+use super::commands::{Command, GENERIC, Keys, Word, each, split_exec};
 use super::program::{Piped, Program, Turn};
 use crate::finding::{Finding, Kind};
 use crate::stage::{Line, RETRY, Stage};
@@ -251,8 +251,9 @@ impl<'a> Actor<'a> {
                     What::One(command.clone())
                 }
                 Piped::Transaction(commands) => {
-                    transactions.push(sent.len()..sent.len() + commands.len() + 2);
-                    sent.extend([&[Command::of("MULTI")], &commands[..], &[Command::of("EXEC")]].concat());
+                    let (queued, exec) = split_exec(commands);
+                    transactions.push(sent.len()..sent.len() + queued.len() + 2);
+                    sent.extend([&[Command::of("MULTI")], queued, &[exec.cloned().unwrap_or_else(|| Command::of("EXEC"))]].concat());
                     What::Exec(commands.clone(), Vec::new())
                 }
             };

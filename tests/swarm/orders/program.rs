@@ -33,7 +33,7 @@ pub(super) enum Turn {
     Think(Duration),
     /// Separate commands in one write, mostly one.
     Plain(Vec<Command>),
-    /// MULTI, these commands, EXEC.
+    /// MULTI, these commands, and EXEC unless it is the last of them.
     Transaction(Vec<Command>),
     /// Requests of any kind, and how many commands go in one write.
     Pipeline(Vec<Piped>, usize),
@@ -207,13 +207,25 @@ impl<'a> Author<'a> {
         if self.topics[0][0].starts_with("SET ") && self.filler.rng.u8(..3) == 0 {
             // A transaction of plain SETs has ways of its own. This one writes all that it has watched.
             let sets = each(favoured).chain(0..count.min(self.filler.keys)).take(count.max(favoured.count_ones() as usize));
-            return Turn::Transaction(sets.map(|key| self.filler.fill("SET K V", 1 << key)).collect());
+            let sets = sets.map(|key| self.filler.fill("SET K V", 1 << key)).collect();
+            return Turn::Transaction(self.with_conditions(sets));
         }
         let command = |_| {
             let favoured = if self.filler.rng.u8(..3) > 0 { favoured } else { 0 };
             self.command(Place::InTransaction, favoured)
         };
-        Turn::Transaction((0..count).map(command).collect())
+        let commands = (0..count).map(command).collect();
+        Turn::Transaction(self.with_conditions(commands))
+    }
+
+    /// Sometimes ends `commands` with an EXEC that has conditions, on their own keys or on any.
+    fn with_conditions(&mut self, mut commands: Vec<Command>) -> Vec<Command> {
+        const TESTS: [&str; 8] = ["NX K", "NX K", "XX K", "XX K", "XX K NX K", "IFEQ K V", "IFNE K V", "IFNE K V XX K"];
+        if self.filler.world.has(Conditions) && self.filler.rng.bool() {
+            let (tests, favoured) = (self.filler.rng.choice(TESTS).unwrap(), if self.filler.rng.bool() { commands[0].keys() } else { 0 });
+            commands.push(self.filler.fill(&format!("EXEC {tests}"), favoured));
+        }
+        commands
     }
 
     fn command(&mut self, place: Place, favoured: Keys) -> Command {

@@ -44,7 +44,11 @@ fn search(case: &Case<'_>, plain: &mut Plain, presumes: bool) -> Verdict {
     let steps = &case.steps;
     let mut by_end: Vec<usize> = (0..steps.len()).collect();
     by_end.sort_by_key(|index| end(&steps[*index]));
-    let twin = |step: &Step| steps.iter().position(|other| other.encoded == step.encoded && other.is_transaction == step.is_transaction);
+    let twin = |step: &Step| {
+        steps.iter().position(|other| {
+            (&other.encoded, &other.conditions, other.is_transaction) == (&step.encoded, &step.conditions, step.is_transaction)
+        })
+    };
     let twins = steps.iter().filter_map(twin).collect();
     let mut search = Search { case, plain, presumes, by_end, twins, seen: HashSet::new(), order: Vec::new(), farthest: None };
     let start = State { placed: vec![false; steps.len()], broken: vec![false; steps.len()], values: vec![ABSENT; case.program.keys.len()] };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::commands::{Command, Keys, Word};
+use super::commands::{Command, Keys, Word, split_exec};
 use super::limits::Circumstances;
 use super::normal::{all_normal, error, normal};
 use super::plain::stand_in;
@@ -31,6 +31,8 @@ pub(super) struct Step {
     /// The same as the plain server gets them.
     pub(super) encoded: Vec<u8>,
     pub(super) is_transaction: bool,
+    /// The arguments of its EXEC.
+    pub(super) conditions: Vec<Vec<u8>>,
     /// The normal form of its reply; `None` allows any.
     pub(super) reply: Option<Reply>,
     /// Its client does not know whether it has happened. It may also happen after `completed`.
@@ -88,6 +90,9 @@ impl<'a> Case<'a> {
                 _ if outcome == Outcome::Failed => {}
                 (What::One(command), _) => case.add_command(step, command, requests),
                 (What::Heard(moment), _) => case.add(Step { invoked: *moment, completed: *moment, ..step }),
+                // Its nil may come from a watch or from a condition. The search has no "or", and demands only that it has changed nothing.
+                (What::Exec(commands, watches), Some(Reply::Nil | Reply::NilArray))
+                    if !watches.is_empty() && split_exec(commands).1.is_some() => {}
                 (What::Exec(_, watches), Some(Reply::Nil | Reply::NilArray)) if !watches.is_empty() => {
                     if !known.may_answer_nil(request, watches, program, requests) {
                         case.add_watched(Step { role: Role::Nil, is_inert: true, ..step }, watches);
@@ -169,6 +174,18 @@ impl<'a> Case<'a> {
     }
 
     fn add_transaction(&mut self, mut step: Step, commands: &[Command], watches: &[Watch]) {
+        let (commands, exec) = split_exec(commands);
+        if let Some(exec) = exec {
+            (step.conditions, step.keys) = (exec.spelt(&self.program.keys, |time| time).split_off(1), exec.keys());
+            // Nil and WRONGTYPE both say that a condition is unmet.
+            step.is_inert = match &step.reply {
+                Some(Reply::Error(text)) => text.contains("of: WRONGTYPE"),
+                reply => matches!(reply, Some(Reply::Nil | Reply::NilArray)),
+            };
+            if step.is_inert {
+                return self.add(Step { reply: Some(Reply::Nil), commands: vec![Command::of("PING")], is_transaction: true, ..step });
+            }
+        }
         (step.commands, step.is_transaction) = (commands.to_vec(), true);
         if let Some(Reply::Array(replies)) =
             step.reply.take_if(|reply| matches!(reply, Reply::Array(items) if items.len() == commands.len()))
@@ -237,9 +254,9 @@ impl<'a> Case<'a> {
         self.steps.push(step);
     }
 
-    /// An EXEC may bring a watched key back for its commands, which then lives 3 ms longer than they take.
+    /// An EXEC may bring a watched or checked key back for its commands, which then lives 3 ms longer than they take.
     fn prolong_lives(&mut self) {
-        let mut execs: Vec<&Step> = self.steps.iter().filter(|step| step.role == Role::Exec).collect();
+        let mut execs: Vec<&Step> = self.steps.iter().filter(|step| step.role == Role::Exec || !step.conditions.is_empty()).collect();
         execs.sort_by_key(|exec| exec.invoked);
         for (_, latest) in &mut self.lives {
             for exec in &execs {

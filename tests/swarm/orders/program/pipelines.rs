@@ -88,7 +88,10 @@ impl Piper<'_> {
         let may_hide = !self.author.filler.world.has(Earlier);
         let mut command = match form {
             Form::Command(reach) => self.commands(Place::Alone, reach, 1).remove(0),
-            Form::Transaction(reach) => return Piped::Transaction(self.commands(Place::InTransaction, reach, 3)),
+            Form::Transaction(reach) => {
+                let commands = self.commands(Place::InTransaction, reach, 3);
+                return Piped::Transaction(self.author.with_conditions(commands));
+            }
             Form::Script(reach) => {
                 let hides = may_hide && reach == Reach::Tag && self.rng.bool();
                 self.script(reach, hides)
