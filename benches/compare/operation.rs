@@ -32,6 +32,8 @@ pub(crate) enum Step {
     WatchBoth,
     Multi,
     Exec,
+    /// EXEC, unless the first key is 0 or the second is absent.
+    ExecIfCovered,
 }
 
 /// The first key of an operation.
@@ -41,6 +43,8 @@ pub(crate) const B: usize = 1;
 
 /// The hops of a transfer by DECRBY and INCRBY.
 pub(crate) const TRANSFER: &[&[Step]] = &[&[Step::Multi, Step::DecrBy(A), Step::IncrBy(B), Step::Exec]];
+/// The hops of a transfer with a condition at each key.
+pub(crate) const CHECKED_TRANSFER: &[&[Step]] = &[&[Step::Multi, Step::DecrBy(A), Step::IncrBy(B), Step::ExecIfCovered]];
 /// The hops of a transfer that reads both keys first.
 pub(crate) const WATCH_LOOP: &[&[Step]] =
     &[&[Step::WatchBoth], &[Step::Get(A)], &[Step::Get(B)], &[Step::Multi, Step::Set(A), Step::Set(B), Step::Exec]];
@@ -70,7 +74,7 @@ impl Operation {
         let keys = self.hops.iter().flatten().map(|step| match step {
             Step::Get(key) | Step::Set(key) | Step::DecrBy(key) | Step::IncrBy(key) | Step::EvalSha(key) => key + 1,
             Step::MGet(count) | Step::MSet(count) | Step::Del(count) => *count,
-            Step::Eval | Step::WatchBoth | Step::Multi | Step::Exec => 0,
+            Step::Eval | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0,
         });
         keys.max().unwrap_or(0).max(2)
     }
@@ -81,12 +85,12 @@ impl Operation {
             Step::Set(key) => *key..key + 1,
             Step::MSet(count) => 0..*count,
             Step::MGet(_) | Step::Del(_) | Step::Eval | Step::EvalSha(_) => 0..0,
-            Step::Get(_) | Step::DecrBy(_) | Step::IncrBy(_) | Step::WatchBoth | Step::Multi | Step::Exec => 0..0,
+            Step::Get(_) | Step::DecrBy(_) | Step::IncrBy(_) | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0..0,
         })
     }
 
     /// Whether EXEC may answer nil. The connection then retries, and the operation has not failed.
     pub(crate) fn watches(&self) -> bool {
-        self.hops.iter().any(|hop| hop.contains(&Step::WatchBoth))
+        self.hops.iter().any(|hop| hop.contains(&Step::WatchBoth) || hop.contains(&Step::ExecIfCovered))
     }
 }

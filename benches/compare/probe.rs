@@ -71,5 +71,6 @@ fn command_name(step: Step) -> &'static str {
         Step::WatchBoth => "WATCH",
         Step::Multi => "MULTI",
         Step::Exec => "EXEC",
+        Step::ExecIfCovered => "EXEC with conditions",
     }
 }

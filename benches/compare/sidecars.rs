@@ -72,7 +72,7 @@ struct Cell<'a> {
 impl<'a> Cell<'a> {
     fn all(work: &Work, shards: &'a Shards) -> Vec<Self> {
         let cell = |target, proxies| Self { shards, target, proxies, samples: Vec::new(), deferred: Cost::default(), failure: None };
-        let Some(peer) = shards.kind.peer() else { return vec![cell(Target::Direct, 0)] };
+        let Some(peer) = shards.kind.peer() else { return Vec::from_iter(work.suits_server().then(|| cell(Target::Direct, 0))) };
         let peer = (work.suits_peers() && peer.program().is_ok()).then_some(peer);
         let counts: &[usize] = if shards.is_distant { &[1] } else { &[1, 16] };
         counts.iter().flat_map(|count| peer.into_iter().chain([Target::WeftStrict]).map(|target| cell(target, *count))).collect()

@@ -21,7 +21,7 @@ use crate::cost::served::{KEYS, Stage};
 use crate::cost::tape::{Player, Recorder};
 use crate::keyspace::Placement;
 use crate::operation::Step::{Eval, Exec, Get, MGet, MSet, Multi, Set};
-use crate::operation::{A, B, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
+use crate::operation::{A, B, CHECKED_TRANSFER, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
 use crate::process::{Server, free_address};
 use crate::target::{self, Site};
 use crate::{cluster, records};
@@ -38,7 +38,7 @@ pub(super) struct ShardCost {
 }
 
 /// The operations, each with how often it is repeated.
-const OPERATIONS: [(&str, &[&[Step]], Draw, u64); 10] = [
+const OPERATIONS: [(&str, &[&[Step]], Draw, u64); 11] = [
     ("GET", &[&[Get(A)]], Draw::TwoShards, 1_000),
     ("SET", &[&[Set(A)]], Draw::TwoShards, 1_000),
     ("MGET of ten", &[&[MGet(10)]], Draw::Apart(2), 300),
@@ -46,6 +46,7 @@ const OPERATIONS: [(&str, &[&[Step]], Draw, u64); 10] = [
     ("MULTI of two SETs", &[&[Multi, Set(A), Set(B), Exec]], Draw::TwoShards, 300),
     ("transfer on one server", TRANSFER, Draw::SameShard, 300),
     ("transfer", TRANSFER, Draw::TwoShards, 300),
+    ("transfer with conditions", CHECKED_TRANSFER, Draw::TwoShards, 300),
     ("WATCH loop on one server", WATCH_LOOP, Draw::SameShard, 300),
     ("WATCH loop", WATCH_LOOP, Draw::TwoShards, 300),
     ("script", &[&[Eval]], Draw::TwoShards, 200),

@@ -101,6 +101,10 @@ impl Hop {
             Step::WatchBoth => (&[Argument::Bytes(b"WATCH"), key(A), key(B)], Expected::Status),
             Step::Multi => (&[Argument::Bytes(b"MULTI")], Expected::Status),
             Step::Exec => (&[Argument::Bytes(b"EXEC")], Expected::Executed),
+            Step::ExecIfCovered => (
+                &[Argument::Bytes(b"EXEC"), Argument::Bytes(b"IFNE"), key(A), Argument::Bytes(b"0"), Argument::Bytes(b"XX"), key(B)],
+                Expected::Executed,
+            ),
         };
         self.bytes.extend_from_slice(format!("*{}\r\n", arguments.len()).as_bytes());
         for argument in arguments {

@@ -1,7 +1,7 @@
 //! What the clients of sidecars do: data only.
 
 use crate::operation::Step::{Del, Eval, Get, MGet, MSet, Multi, Set};
-use crate::operation::{A, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
+use crate::operation::{A, CHECKED_TRANSFER, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
 
 /// A row of the tables.
 pub(super) struct Work {
@@ -15,6 +15,11 @@ pub(super) struct Work {
 }
 
 impl Work {
+    /// Redis has no conditions on EXEC.
+    pub(super) fn suits_server(&self) -> bool {
+        !self.operation.hops.iter().any(|hop| hop.contains(&Step::ExecIfCovered))
+    }
+
     /// The peers have no transaction and no script over shards.
     pub(super) fn suits_peers(&self) -> bool {
         let operations = self.mixed.iter().map(|(_, operation)| operation).chain([&self.operation]);
@@ -38,6 +43,7 @@ pub(super) fn all() -> Vec<Work> {
         split("mset-split", "MSET, split", ten(MSet)),
         split("del-split", "DEL, split", ten(Del)),
         work("transfer", "transfer in MULTI", any(TRANSFER)),
+        work("checked", "transfer with conditions", any(CHECKED_TRANSFER)),
         work("watch", "transfer by a WATCH loop", any(WATCH_LOOP)),
         work("script", "transfer by a script", any(&[&[Eval]])),
         Work { mixed: vec![(20, set())], ..work("mix-0", "four GETs to one SET", get()) },
