@@ -75,6 +75,7 @@ use std::time::Instant;
 use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tracing::Instrument as _;
 
 pub use barrier::Barrier;
 pub use blocking::alarm::Alarm;
@@ -357,7 +358,9 @@ fn begin(
         subscribing: None,
         reads_in_pause: None,
     });
-    task::run(session, stream, tls, input, decoder)
+    // A span costs each poll of its task, so it exists only where the log asks for details.
+    let span = tracing::debug_span!("client", id = session.client.id());
+    task::run(session, stream, tls, input, decoder).instrument(span)
 }
 
 /// Tells a client that too many clients are connected.

@@ -20,6 +20,7 @@ use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use self::anchor::Anchors;
 use self::early_ack::{Early, PendingAcks};
@@ -310,8 +311,9 @@ impl Driver {
         let (shards, (tell, told)) = (Rc::clone(&self.waits.shards), oneshot::channel());
         // While it waits for a shard in doubt, the keys at the others are free.
         let lease = if self.first.is_some() { shards.config.lease / 8 } else { shards.config.lease };
+        let span = tracing::debug_span!("txn", tid = %self.terms.tid);
         // Boxed, because spawning moves a future several times. With the allocation first, it is built in place.
-        shards.spawn(part_of_command(Box::into_pin(Box::write(Box::new_uninit(), self.run(tell, early)))));
+        shards.spawn(part_of_command(Box::into_pin(Box::write(Box::new_uninit(), self.run(tell, early)))).instrument(span));
         (told, lease)
     }
 

@@ -78,7 +78,13 @@ fn the_level_trace_shows_commands_and_steps_without_keys_or_values() {
     let mut weft = Weft::setup(&shards).set("log.level", "trace").start();
     let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "secret"));
     weft.client().must_int(&format!("MSETNX {one} secret {other} secret"), 1);
-    let lines = ["a client has connected", "command=\"msetnx\"", "participant=s0/0 step=\"prepare\"", "participant=s1/0 step=\"commit\""];
+    let lines = [
+        "a client has connected",
+        "command=\"msetnx\"",
+        "participant=s0/0 step=\"prepare\"",
+        "participant=s1/0 step=\"commit\"",
+        "}:txn{tid=",
+    ];
     eventually(PATIENCE, "the log has all lines", || lines.iter().all(|line| weft.process().log().contains(line)));
     assert!(!weft.process().log().contains("secret"));
 }
