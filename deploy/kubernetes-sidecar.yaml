@@ -18,7 +18,7 @@ spec:
       terminationGracePeriodSeconds: 30
       initContainers:
         - name: weft
-          image: weft:0.2.0
+          image: weft:0.3.0
           restartPolicy: Always
           # Any node of the cluster will do, and so will a headless service's name.
           args: [--upstream, "redis://redis-cluster:6379", --admin, "0.0.0.0:9380"]
