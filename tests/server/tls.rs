@@ -45,6 +45,15 @@ impl Secured {
         TlsClient::connect(self.address, &self.authority, Some((certificate, PrivateKeyDer::from_pem_slice(&read("client.key")).unwrap())))
     }
 
+    /// `redis-cli` with the client's certificate.
+    fn redis_cli(&self, port: u16) -> Command {
+        let file = |name: &str| self.authority.file(name);
+        let mut cli = Command::new("redis-cli");
+        cli.args(["--tls", "-h", "127.0.0.1", "-p", &port.to_string()]);
+        cli.arg("--cacert").arg(file("ca.crt")).arg("--cert").arg(file("client.crt")).arg("--key").arg(file("client.key"));
+        cli
+    }
+
     /// How often the log has `text`.
     fn told(&mut self, text: &str) -> usize {
         self.weft.process().log().matches(text).count()
@@ -112,17 +121,18 @@ impl TlsClient {
 /// Starts three shards that speak only TLS, and a weft before them.
 #[track_caller]
 fn only_tls(mode: Mode) -> (Shards, Secured) {
-    only_tls_with(mode, |setup| setup)
+    let (shards, _, secured) = only_tls_with_ports(mode);
+    (shards, secured)
 }
 
-fn only_tls_with(mode: Mode, change: impl FnOnce(Setup) -> Setup) -> (Shards, Secured) {
+fn only_tls_with_ports(mode: Mode) -> (Shards, Vec<u16>, Secured) {
     let authority = Authority::new();
     let (shards, ports) = Shards::with_tls(mode, 3, &authority);
     let mut setup = Weft::setup(&shards).on_ports(&shards, &ports).set("upstream.tls", true);
     for (key, file) in [("tls_ca_cert_file", "ca.crt"), ("tls_cert_file", "shard.crt"), ("tls_key_file", "shard.key")] {
         setup = setup.set(&format!("upstream.{key}"), authority.file(file).display());
     }
-    (shards, Secured::start(authority, change(setup)))
+    (shards, ports, Secured::start(authority, setup))
 }
 
 #[test]
@@ -132,10 +142,7 @@ fn python_and_redis_cli_use_static_shards_by_tls_alone() {
     program.arg(in_tests("libraries/clients/redis_py.py"));
     secured.must_serve(&shards, vec![program]);
 
-    let file = |name: &str| secured.authority.file(name);
-    let mut cli = Command::new("redis-cli");
-    cli.args(["--tls", "-h", "127.0.0.1", "-p", &secured.address.port().to_string()]);
-    cli.arg("--cacert").arg(file("ca.crt")).arg("--cert").arg(file("client.crt")).arg("--key").arg(file("client.key"));
+    let mut cli = secured.redis_cli(secured.address.port());
     let output = cli.args(["MSET", &shards.key_on(0, "k"), "1", &shards.key_on(1, "k"), "2"]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "OK\n", "{}", String::from_utf8_lossy(&output.stderr));
 }
@@ -203,22 +210,21 @@ fn a_stop_ends_connections_as_tls_wants_it() {
 
 #[test]
 fn a_node_that_answers_late_need_not_greet_another_connection() {
-    // This is about the control plane. A worker whose sweep goes unanswered does ask on a second connection.
-    let (mut shards, mut secured) = only_tls_with(Mode::Cluster, |setup| setup.set("sweep.interval_ms", 600_000));
-    let (mut observer, key) = (secured.weft.client(), shards.key_on(2, "k"));
-    let mut accepted = || {
-        let stats = observer.call(&["EVAL", "return redis.call('INFO', 'stats')", "1", &key]).text().unwrap();
-        stats.lines().find(|line| line.starts_with("total_connections_received:")).unwrap().to_owned()
+    let (mut shards, ports, mut secured) = only_tls_with_ports(Mode::Cluster);
+    // Workers name their connections, and open new ones to probe a silent node. Those of the control plane have no name.
+    let mut cli = secured.redis_cli(ports[2]);
+    cli.args(["CLIENT", "LIST"]);
+    let port = format!(" laddr=127.0.0.1:{} ", ports[2]);
+    let mut unnamed = || {
+        let list = String::from_utf8(cli.output().unwrap().stdout).unwrap();
+        let own = list.lines().filter(|line| line.contains(" name= ") && line.contains(&port));
+        Vec::from_iter(own.map(|line| line.split(' ').next().unwrap().to_owned()))
     };
-    // After that, the worker's chores need no new connection.
-    secured.weft.client().must_int("DBSIZE", 0);
-    // A script that is known goes on another connection than its first call.
-    accepted();
-    let before = accepted();
+    let before = unnamed();
     (0..3).for_each(|index| shards.server(index).process().pause());
-    let mut logged = |text| secured.weft.process().log().matches(text).count();
-    eventually(PATIENCE, "the nodes count as silent", || logged("gives no usable answer") > 0);
+    let mut is_logged = |text| secured.told(&format!("{text} node=127.0.0.1:{}", ports[2])) > 0;
+    eventually(PATIENCE, "the node counts as silent", || is_logged("gives no usable answer"));
     (0..3).for_each(|index| shards.server(index).process().resume());
-    eventually(PATIENCE, "they answer again", || logged("answers again") > 0);
-    assert_eq!(accepted(), before, "{}", secured.weft.process().log());
+    eventually(PATIENCE, "it answers again", || is_logged("answers again"));
+    assert_eq!(unnamed().iter().filter(|id| before.contains(id)).count(), 1, "{}", secured.weft.process().log());
 }
