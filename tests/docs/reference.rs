@@ -58,6 +58,8 @@ fn all_metrics() -> String {
     let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let mut client = administered.weft.client();
     (0..64).for_each(|_| client.must_int(&format!("DEL {one} {other}"), 0));
+    // Commands that run alone are timed by chance, but plain ones by their number.
+    (0..64).for_each(|_| client.must_int(&format!("DEL {one}"), 0));
     client.must_int(&format!("EVAL return(1) 2 {one} {other}"), 1);
     let locked = shards.key_on(0, "locked");
     shards.lock(&locked, "1-1-1-1", 9_999_999_999_999);
