@@ -84,7 +84,7 @@ pub fn keys(spec: &CommandSpec, request: &Request, keys: &mut Keys) -> Result<()
         KeyRule::Bitfield => special::bitfield(request, keys),
         KeyRule::Move => special::moved(keys),
         KeyRule::Copy => special::copy(request, keys),
-        KeyRule::GeoRadius => special::georadius(spec, request, keys),
+        KeyRule::GeoRadius => special::georadius(request, keys),
         KeyRule::Sort => special::sort(spec, request, keys),
         KeyRule::Streams => special::streams(spec, request, keys),
         KeyRule::Conditions => conditions::keys(request, keys),

@@ -16,7 +16,7 @@
 //! | `s`, `m` | like `r` and `n`, for keys that a writing command only reads |
 //!
 //! There may be several ranges. A tilde before them means that the command only reads, an asterisk that the reply may name keys. A capital
-//! after them stands for keys in options: `S` of SORT, `G5` of GEORADIUS from argument 5 on, `X` of XREAD, `C` of COPY.
+//! after them stands for keys in options: `S` of SORT, `G` of GEORADIUS, `X` of XREAD, `C` of COPY.
 
 use super::columns::{Handling, Scope};
 use super::keys::KeyRule;
@@ -108,13 +108,7 @@ fn options(spec: &CommandSpec) -> String {
     match spec.key_rule {
         KeyRule::First(_) | KeyRule::Specs | KeyRule::Bitfield | KeyRule::Move | KeyRule::Conditions => String::new(),
         KeyRule::Copy => "C".to_owned(),
-        KeyRule::GeoRadius => {
-            let options = spec.keys.iter().find_map(|key_spec| match key_spec.begin {
-                BeginSearch::Keyword { start_from, .. } => Some(start_from),
-                _ => None,
-            });
-            format!("G{}", options.unwrap_or_default())
-        }
+        KeyRule::GeoRadius => "G".to_owned(),
         KeyRule::Sort => "S".to_owned(),
         KeyRule::Streams => "X".to_owned(),
     }
@@ -142,8 +136,8 @@ mod tests {
             "object=>",
             "object|encoding=~r2,0,1",
             "sort=s1,0,1S",
-            "georadius=s1,0,1G6",
-            "georadiusbymember=s1,0,1G5",
+            "georadius=s1,0,1G",
+            "georadiusbymember=s1,0,1G",
             "xread=~*X",
             "copy=s1,0,1r2,0,1C",
             "time=-",
@@ -184,7 +178,7 @@ mod tests {
             " Zunionstore=wr1,0,1rn2,3,1 ",
             " Bitfield=fr1,0,1 ",
             " Sort=rr1,0,1S ",
-            " Georadius=rr1,0,1G6 ",
+            " Georadius=rr1,0,1G ",
             " Xread=X ",
             " Copy=rr1,0,1wr2,0,1 ",
             " Ping= ",

@@ -5,7 +5,7 @@
 
 use super::keys::{Access, KeyError, KeyRef, KeyRule, Keys};
 use super::row::{self, IN_DANGEROUS, IN_KEYSPACE, NO_TIPS, OW, UPDATE, WRITE};
-use super::spec::{BeginSearch, CommandSpec, Flags};
+use super::spec::{CommandSpec, Flags};
 use crate::resp::Request;
 
 /// RESTORE of a result that a command without DENYOOM has computed on copies. A single server runs such a command although its memory is
@@ -94,20 +94,14 @@ pub(super) fn moved(keys: &mut Keys) -> Result<(), KeyError> {
     Err(KeyError::OtherDatabase)
 }
 
-/// `GEORADIUS key .. [COUNT n] [STORE key] [STOREDIST key]`, with the options from where the spec says. If there are several destinations,
-/// all are returned, although only the last is written.
-pub(super) fn georadius(spec: &CommandSpec, request: &Request, keys: &mut Keys) -> Result<(), KeyError> {
+/// `GEORADIUS key .. [STORE key] [STOREDIST key]`. If there are several destinations, all are returned, although only the last is written.
+/// A cluster's node takes any STORE from argument 5 on, even in place of a number. So does this, or the node would find a second slot.
+pub(super) fn georadius(request: &Request, keys: &mut Keys) -> Result<(), KeyError> {
     push(keys, 1, Access::Read)?;
-    let options = spec.keys.iter().find_map(|key_spec| match key_spec.begin {
-        BeginSearch::Keyword { start_from, .. } => usize::try_from(start_from).ok(),
-        _ => None,
-    });
-    let mut index = options.unwrap_or(request.argc());
+    let mut index = 5;
     while index + 1 < request.argc() {
         if is(request, index, "STORE") || is(request, index, "STOREDIST") {
             push(keys, index + 1, Access::Write)?;
-            index += 1;
-        } else if is(request, index, "COUNT") {
             index += 1;
         }
         index += 1;

@@ -248,3 +248,22 @@ fn no_text_travels_twice_and_a_forgotten_one_leaves_no_copy() {
     }
     eventually(PATIENCE, "no copy is left", || shards.internal_keys().iter().all(|(_, name)| !name.contains("}c:")));
 }
+
+/// After one call with two slots in Lua, a node of Valkey 9.1 fails the scripts of all connections.
+#[test]
+fn a_malformed_command_shows_no_node_a_second_slot() {
+    let (_shards, weft, [a, b, c]) = start(Mode::Cluster, Flavor::Valkey);
+    let mut client = weft.client();
+    for (command, error) in [
+        (format!("ZUNION 2.0 {a} {b}"), "not an integer"),
+        (format!("ZUNIONSTORE {a} +1 {b}"), "not an integer"),
+        (format!("GEORADIUS {a} 0 0 1 km COUNT STORE {b}"), "not an integer"),
+        (format!("GEORADIUS {a} 0 0 1 STORE {b}"), "ERR"),
+    ] {
+        for before in [String::new(), format!("EVAL return(redis.call(unpack(ARGV))) 1 {a} ")] {
+            let refusal = client.must_err(&format!("{before}{command}"), "ERR");
+            assert!(refusal.contains(error), "{before}{command}: {refusal}");
+            [&a, &b, &c].iter().for_each(|key| client.must_int(&format!("EVAL return(redis.call('DEL',KEYS[1])) 1 {key}"), 0));
+        }
+    }
+}

@@ -1,4 +1,4 @@
--- Finds the keys that only the options tell, from argument `start` on. Returns true if some cannot be told, or are in another database.
+-- Finds the keys that only the options tell. Returns true if some cannot be told, or are in another database.
 -- luacheck: globals args, read globals n key look option word find may_look_by free db
 return {
   S = function()
@@ -20,15 +20,13 @@ return {
     end
     if destination then key(destination) end
   end,
-  G = function(start)
-    local index = start + 1
+  G = function()
+    local index = 6
     while index < n do
       local name = option(args, index)
       if name == 'store' or name == 'storedist' then
         index = index + 1
         key(index)
-      elseif name == 'count' then
-        index = index + 1
       end
       index = index + 1
     end

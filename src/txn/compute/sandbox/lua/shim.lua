@@ -78,8 +78,10 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
     for right, kind, first, last, step in string.gmatch(rule, '(%l?)(%l)(%d+),(%-?%d+),(%d+)') do
       local from, to = first + 1, last + 1
       if kind == 'n' or kind == 'm' then
-        local number = tonumber(match(tostring(word(args, from)), '^%d+$'))
-        from, to = to, number and to + (number - 1) * step or 0
+        -- A node reads the count by atoi for its check of slots, before the command refuses `2.0`. Once Valkey 9.1 has found two slots
+        -- there, it fails the scripts of all connections.
+        local number = tonumber(match(tostring(word(args, from)), '^%s*([-+]?%d+)'))
+        from, to = to, number and to + (number % 2 ^ 32 - 1) * step or 0
       elseif tonumber(last) < 0 then
         to = n + to
       else
@@ -89,10 +91,10 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
         for index = from, to, step do key(index, kind == 's' or kind == 'm', right) end
       end
     end
-    local kind, start = match(rule, '(%u)(%d*)')
+    local kind = match(rule, '%u')
     return kind and (function()
       @options@
-    end)()[kind](start)
+    end)()[kind]()
   end
 
   @permits@
