@@ -231,8 +231,7 @@ impl Computations {
             }
             let commands = steps.commands(self)?;
             give_way_after(commands.iter().map(|command| command.keys.len()).sum()).await;
-            let (items, job) =
-                (items(&commands, watch.as_ref(), steps.search.reads_all), Job { commands: &commands, proto, tries: tries as usize });
+            let (items, job) = (items(&commands, watch.as_ref(), steps.search), Job { commands: &commands, proto, tries: tries as usize });
             give_way_after(items.len()).await;
             // Without keys there is nothing to hold.
             let has_keys = watch.is_some() || commands.iter().any(|command| !command.keys.is_empty());
@@ -356,15 +355,16 @@ pub(super) fn keys(commands: &[CrossShardCommand]) -> impl Iterator<Item = (Plac
     })
 }
 
-/// The keys of `commands` to fetch, each once and in the order of their places: those that they are likely to use, or `all`.
-fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, all: bool) -> Vec<Item> {
+/// The keys of `commands` to fetch, each once and in the order of their places: those that they are likely to use, or all.
+fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, search: &Search) -> Vec<Item> {
     let mut uses: BTreeMap<(Place, Bytes), (bool, bool)> = BTreeMap::new();
     for (place, key, write, is_used) in keys(commands) {
         let known = uses.entry((place, key)).or_default();
         *known = (known.0 || write, known.1 || is_used);
     }
-    let watched: BTreeSet<_> = watch.iter().flat_map(|watch| watch.keys()).map(|(place, key)| (*place, key)).collect();
-    let used = uses.into_iter().filter(|(_, (_, is_used))| all || *is_used);
+    let mut watched: BTreeSet<_> = watch.iter().flat_map(|watch| watch.keys()).map(|(place, key)| (*place, key)).collect();
+    watched.extend(search.conditions.iter().map(|condition| (condition.place, &condition.key[..])));
+    let used = uses.into_iter().filter(|(_, (_, is_used))| search.reads_all || *is_used);
     used.map(|((place, key), (write, _))| Item::new(place, key.clone(), write, watched.contains(&(place, &key[..])))).collect()
 }
 

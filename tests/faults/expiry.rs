@@ -68,6 +68,19 @@ fn commands_find_the_key_of_a_condition_that_has_expired_since_prepare() {
 }
 
 #[test]
+fn the_copy_of_a_conditions_key_does_not_expire_where_it_is_computed() {
+    let Scene { wire, clock, mut client } = Scene::start(Mode::Static, |setup| setup);
+    let (home, key) = (&wire.keys[0], &wire.keys[1]);
+    clock.set(120);
+    client.must_ok(&["SET", home, &String::from_iter((0..50).map(|number| number.to_string()))]);
+    client.must_ok(&format!("SET {key} 1000 EX 60"));
+    client.must_ok("MULTI");
+    client.must_queue(&format!("DECR {key}"));
+    client.must_queue(&format!("COPY {key} {home}"));
+    client.must_reply(&format!("EXEC IFEQ {key} 1000"), integers([999, 0]));
+}
+
+#[test]
 fn commands_find_a_watched_key_that_has_expired_since_prepare() {
     for mode in Mode::ALL {
         let mut scene = Scene::start(mode, |setup| setup);

@@ -16,7 +16,7 @@ pub(crate) struct Item {
     pub key: Bytes,
     /// The commands may write it.
     pub write: bool,
-    /// The client watches it.
+    /// The client watches it, or has a condition on it.
     pub is_watched: bool,
     /// `None`: the key does not exist.
     pub copy: Option<Image>,
