@@ -2,6 +2,8 @@
 const { setTimeout: sleep } = require("node:timers/promises");
 const Redis = require("ioredis");
 
+const TRANSIENT = /LOCKWAIT|UNAVAILABLE|NOREPLICAS|UNKNOWN|TXNLOST|TXNPENDING|TXNUNCONFIRMED/;
+
 // Returns false if an earlier try has made the transfer.
 async function transfer(redis, id, from, to, amount) {
   const done = `done:${id}`;
@@ -13,6 +15,9 @@ async function transfer(redis, id, from, to, amount) {
     redis.set(done, 1, "EX", 3600),
     redis.call("EXEC", "NX", done),
   ]);
+  // Redis has no rollback: if a balance is no integer, the other commands still apply.
+  const failed = replies.at(-1)?.find((reply) => reply instanceof Error);
+  if (failed) throw failed;
   return replies.at(-1) !== null;
 }
 
@@ -25,6 +30,7 @@ async function main(url, ...order) {
       console.log((await transfer(redis, ...order)) ? "moved" : "moved before");
       return redis.disconnect();
     } catch (error) {
+      if (error.name === "ReplyError" && !TRANSIENT.test(error.message)) throw error;
       console.error(`trying again: ${error.message}`);
       await sleep(500);
     }

@@ -1,9 +1,12 @@
 """Moves money exactly once, whatever fails on the way: transfer.py URL ID FROM TO AMOUNT"""
 
+import re
 import sys
 import time
 
 import redis
+
+TRANSIENT = re.compile("LOCKWAIT|UNAVAILABLE|NOREPLICAS|UNKNOWN|TXNLOST|TXNPENDING|TXNUNCONFIRMED")
 
 
 def transfer(client: redis.Redis, transfer_id: str, source: str, target: str, amount: int) -> bool:
@@ -14,7 +17,12 @@ def transfer(client: redis.Redis, transfer_id: str, source: str, target: str, am
     pipe.execute_command("MULTI")
     pipe.decrby(source, amount).incrby(target, amount).set(done, 1, ex=3600)
     pipe.execute_command("EXEC", "NX", done)
-    return pipe.execute()[-1] is not None
+    replies = pipe.execute()[-1]
+    # Redis has no rollback: if a balance is no integer, the other commands still apply.
+    for reply in replies or []:
+        if isinstance(reply, redis.ResponseError):
+            raise reply
+    return replies is not None
 
 
 if __name__ == "__main__":
@@ -26,6 +34,8 @@ if __name__ == "__main__":
             print("moved" if transfer(client, transfer_id, source, target, int(amount)) else "moved before")
             break
         except redis.RedisError as error:
+            if isinstance(error, redis.ResponseError) and not TRANSIENT.search(str(error)):
+                raise
             print(f"trying again: {error}", file=sys.stderr)
             time.sleep(0.5)
     else:

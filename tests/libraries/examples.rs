@@ -22,13 +22,15 @@ fn must_move_once(run: impl Fn(&[String]) -> String) {
         wire.must_spring();
         client.must_bulk(&["GET", &from], "-21");
         client.must_bulk(&["GET", &to], "21");
+        client.must_ok(&["SET", &from, "10.5"]);
+        let refusal = run(4);
+        assert!(refusal.contains("not an integer") && !refusal.contains("trying again:"), "{refusal}");
     });
 }
 
 fn printed(command: &mut Command) -> String {
     let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
+    String::from_utf8(if output.status.success() { output.stdout } else { output.stderr }).unwrap().trim_end().to_owned()
 }
 
 #[test]
@@ -44,7 +46,7 @@ fn ioredis_moves_money_once() {
 
 #[test]
 fn redis_rs_moves_money_once() {
-    must_move_once(|arguments| transfer::run(arguments).unwrap().to_owned());
+    must_move_once(|arguments| transfer::run(arguments).map_or_else(|error| error.to_string(), str::to_owned));
 }
 
 #[test]
