@@ -65,6 +65,7 @@ impl Sink for Log<'_> {
         let (mut taken, mut spoilt) = (Vec::new(), HashSet::new());
         for write in writes {
             let is_taken = (write.is_portable() || write.written().any(|key| self.large.contains(key)))
+                && !write.is_only_for_replicas()
                 && !write.keys().any(|key| spoilt.contains(key));
             if is_taken {
                 write.written().try_for_each(|key| self.begin(db, key))?;

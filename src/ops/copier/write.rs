@@ -34,6 +34,10 @@ impl Write {
             }
             ("smove", [from, to, member]) => [Self::of("SREM", &[from, member]), Self::of("SADD", &[to, member])].into_iter().collect(),
             ("rpoplpush", [from, to]) => Self::of("LMOVE", &[from, to, b"RIGHT", b"LEFT"]).map(|write| vec![write]),
+            // The server has made the trim exact, and takes a LIMIT with that only from its primary.
+            ("xadd" | "xtrim", args) => stream_option(args, &["LIMIT"])
+                .and_then(|at| Self::of(spec.name, &[&args[..at], args.get(at + 2..)?].concat()))
+                .map(|write| vec![write]),
             ("restore-asking", args) => Self::of("RESTORE", args).map(|write| vec![write]),
             _ => None,
         };
@@ -86,6 +90,11 @@ impl Write {
         Request::new(&[if self.has_word(4, &["LEFT"]) { &b"LPUSH"[..] } else { b"RPUSH" }, self.request.arg(2), element])
     }
 
+    /// Whether a server takes it only from its primary: an idempotent XADD, which has got its ID.
+    pub(crate) fn is_only_for_replicas(&self) -> bool {
+        self.spec.name == "xadd" && stream_option(&Vec::from_iter(self.request.args_from(1)), &["IDMP", "IDMPAUTO"]).is_some()
+    }
+
     /// Whether every server that can hold its keys also knows it.
     pub(crate) fn is_portable(&self) -> bool {
         match self.spec.name {
@@ -109,6 +118,21 @@ fn expiry<'a>(mut options: &'a [&'a [u8]]) -> &'a [&'a [u8]] {
             [_, rest @ ..] => rest,
             [] => return options,
         }
+    }
+}
+
+/// The position of the first option among `names` in the `args` of an XADD or XTRIM. An entry's fields are no options.
+fn stream_option(args: &[&[u8]], names: &[&str]) -> Option<usize> {
+    let mut at = 1;
+    loop {
+        at += match args.get(at..)? {
+            [word, ..] if is_among(word, names) => return Some(at),
+            [word, next, ..] if is_among(word, &["MAXLEN", "MINID"]) => 2 + usize::from(is_among(next, &["=", "~"])),
+            [word, ..] if is_among(word, &["IDMP"]) => 3,
+            [word, ..] if is_among(word, &["LIMIT", "IDMPAUTO"]) => 2,
+            [word, ..] if is_among(word, &["NOMKSTREAM", "KEEPREF", "DELREF", "ACKED"]) => 1,
+            _ => return None,
+        };
     }
 }
 

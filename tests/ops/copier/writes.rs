@@ -73,6 +73,23 @@ fn all_kinds_of_writes_go_into_a_backup() {
 }
 
 #[test]
+fn writes_that_only_a_replica_takes_leave_a_backup_that_restores() {
+    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis8, 1));
+    let (server, mut client) = (&source.servers()[0], source.servers()[0].client());
+    repeat(server, 250, "'XADD', 'capped', i, 'a', 1");
+    repeat(server, 10_000, "'XADD', 'large', i, 'a', redis.sha1hex(i)");
+    let (wire, operator, mut backup) = crate::ops::backup::instant::held_before_cut(&source, "--read stream");
+    run(&mut client, "XADD capped MAXLEN ~ 1 LIMIT 100 * LIMIT 1,XTRIM capped MINID ~ 220 LIMIT 100,XADD capped * LIMIT 2");
+    run(&mut client, "XADD large IDMP producer 1 * a 1");
+    wire.release();
+    backup.must_succeed(5 * PATIENCE);
+    let weft = restored(&operator.path("b"), &target);
+    for read in ["XRANGE capped - +", "XLEN large"] {
+        weft.client().must_reply(read, client.call(read));
+    }
+}
+
+#[test]
 fn what_expires_at_the_target_before_its_prolongation_arrives_is_not_lost() {
     let (source, target) = (Shards::fixed(Flavor::Redis8, 1), Shards::fixed(Flavor::Redis8, 1));
     let (operator, [mut client, mut copies]) = (Operator::of(&source), [&source, &target].map(|side| side.servers()[0].client()));
