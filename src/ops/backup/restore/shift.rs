@@ -74,7 +74,11 @@ impl Shift {
                     (words[at + 1], words[at]) = (self.time(&option, words.get(at + 1)?)?, "PXAT".into());
                     return Some(words);
                 }
-                "FIELDS" => return None,
+                // Redis also takes options behind the fields.
+                "FIELDS" => {
+                    let count: usize = str::from_utf8(words.get(at + 1)?).ok()?.parse().ok()?;
+                    at += 2 + count.min(words.len()) * if name == "HSETEX" { 2 } else { 1 };
+                }
                 // IFEQ and its kin take a value.
                 _ => at += 1 + usize::from(option.starts_with("IF")),
             }
@@ -113,6 +117,7 @@ mod tests {
             ("PSETEX k 1 v", "SET k v PXAT 105001"),
             ("SET k EX IFEQ EX px 3", "SET k EX IFEQ EX PXAT 105003"),
             ("HSETEX k FIELDS 1 EX 3", "HSETEX k FIELDS 1 EX 3"),
+            ("HSETEX k FIELDS 1 EX 3 PXAT 6000", "HSETEX k FIELDS 1 EX 3 PXAT 106000"),
             ("SET k v EX 0", "SET k v EX 0"),
             ("GETEX k EX", "GETEX k EX"),
         ] {
