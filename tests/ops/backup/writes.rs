@@ -70,6 +70,12 @@ fn a_write_that_the_target_lacks_matters_only_to_the_keys_that_depend_on_it() {
 }
 
 #[test]
+fn the_hincrbyfloat_of_redis_8_is_restored_where_fields_cannot_expire() {
+    let target = Shards::fixed(Flavor::Redis, 1);
+    restored(&with_writes(&target, "HSETEX h KEEPTTL FIELDS 1 f 1.5").path("b"), &target).client().must_bulk("HGET h f", "1.5");
+}
+
+#[test]
 fn a_flush_is_of_one_source() {
     let target = Shards::fixed(Flavor::Redis, 2);
     let records = "W 0 SET a 1,O 1,W 0 MSET b 2 c 3,W 0 FLUSHDB,W 0 INCRBY b 2,W 0 COPY b d,O 2,W 5 INCR e,W 0 FLUSHALL";

@@ -93,6 +93,13 @@ impl<'a> Log<'a> {
             (b"RESTORE", [key, time, dump, ..]) => {
                 self.state(db, Entry { expiry: number(time)?, dump: dump.clone(), ..Entry::absent(key.clone()) });
             }
+            // Redis 8 passes HINCRBYFLOAT on like this. Where fields cannot expire, there is no time to keep.
+            (b"HSETEX", [key, option, _, _, field, text]) if option.eq_ignore_ascii_case(b"KEEPTTL") => {
+                let expire = Bytes::from("HPEXPIREAT");
+                let plain = self.lacking.contains(&expire).then(|| vec![Bytes::from("HSET"), key.clone(), field.clone(), text.clone()]);
+                self.commands.insert(expire);
+                self.command(db, plain.unwrap_or(words));
+            }
             (b"RENAME" | b"RENAMENX", [from, to]) if from != to => {
                 self.command(db, words.clone());
                 self.state(db, Entry::absent(from.clone()));
