@@ -95,13 +95,15 @@ impl Write {
         self.spec.name == "xadd" && stream_option(&Vec::from_iter(self.request.args_from(1)), &["IDMP", "IDMPAUTO"]).is_some()
     }
 
-    /// Whether every server that can hold its keys also knows it.
+    /// Whether every server that can hold its keys also knows it, and does the same at a later time.
     pub(crate) fn is_portable(&self) -> bool {
         match self.spec.name {
             "bitop" => is_among(self.request.arg(1), &["AND", "OR", "XOR", "NOT"]),
             "xadd" | "xtrim" => !self.has_word(2, &["KEEPREF", "DELREF", "ACKED", "IDMP", "IDMPAUTO"]),
             "zunionstore" | "zinterstore" => !self.has_word(4, &["COUNT"]),
             "geosearchstore" => !self.has_word(3, &["BYPOLYGON"]),
+            // These also name fields that had expired and were not deleted yet, which a restore would revive.
+            "hpersist" | "hpexpireat" => self.request.args_from(2).skip_while(|word| !is_among(word, &["FIELDS"])).count() == 3,
             "hsetex" | "hgetex" | "hgetdel" | "delifeq" => false,
             name => name.contains('.') || command::index_of(self.spec).is_some(),
         }
@@ -138,4 +140,17 @@ fn stream_option(args: &[&[u8]], names: &[&str]) -> Option<usize> {
 
 fn is_among(arg: &[u8], words: &[&str]) -> bool {
     words.iter().any(|word| arg.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_prolongation_of_one_field_shows_that_it_was_alive() {
+        for (args, is_portable) in [("h 9 GT FIELDS 1 f", true), ("h 9 FIELDS 2 f g", false)] {
+            let args = Vec::from_iter(args.split(' ').map(str::as_bytes));
+            assert_eq!(Write::of("HPEXPIREAT", &args).unwrap().is_portable(), is_portable);
+        }
+    }
 }
