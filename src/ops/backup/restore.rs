@@ -84,6 +84,7 @@ impl Selection {
 ///
 /// # Errors
 /// The backup is not whole, or the shards have data or cannot hold it: nothing is restored then. If a server fails, they stay sealed.
+/// If they reject single writes, all else is restored.
 pub fn restore(config: &Config, order: &Order) -> Result<()> {
     let config = Config { upstream: UpstreamConfig { passes_seal: !order.is_live, ..config.upstream.clone() }, ..config.clone() };
     job::run(async {
@@ -100,6 +101,7 @@ pub fn restore(config: &Config, order: &Order) -> Result<()> {
         say(&format!("{from} is restored, after {:.1} s", start.elapsed().as_secs_f64()));
         say(&counts.to_string());
         say(&busiest());
+        ensure!(target.rejected == 0, "the servers have rejected {} writes of the backup; check the keys above", target.rejected);
         Ok(())
     })
 }

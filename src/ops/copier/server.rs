@@ -162,7 +162,7 @@ impl Server {
     }
 
     /// What it means that the server has answered `error`.
-    pub(super) fn refusal(&self, error: &[u8]) -> Error {
+    pub(crate) fn refusal(&self, error: &[u8]) -> Error {
         let text = format!("`{}` answers {}", self.name, String::from_utf8_lossy(error).replace(char::is_control, " "));
         if LASTING.iter().any(|code| error.starts_with(code.as_bytes())) { Lasting(text).into() } else { anyhow!(text) }
     }

@@ -76,6 +76,15 @@ fn the_hincrbyfloat_of_redis_8_is_restored_where_fields_cannot_expire() {
 }
 
 #[test]
+fn a_write_that_the_target_rejects_fails_the_restore_but_costs_no_other_key() {
+    let target = Shards::fixed(Flavor::Redis, 2);
+    with_writes(&target, "XADD s 1-1 a 1,XTRIM s MAXLEN 0 KEEPREF,INCR n").must_fail("restore --from b", "rejected 1 writes of the backup");
+    let weft = crate::support::Weft::start(&target);
+    weft.client().must_bulk("GET n", "1");
+    weft.client().must_int("XLEN s", 1);
+}
+
+#[test]
 fn a_flush_is_of_one_source() {
     let target = Shards::fixed(Flavor::Redis, 2);
     let records = "W 0 SET a 1,O 1,W 0 MSET b 2 c 3,W 0 FLUSHDB,W 0 INCRBY b 2,W 0 COPY b d,O 2,W 5 INCR e,W 0 FLUSHALL";

@@ -5,14 +5,15 @@
 
 use std::collections::HashMap;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use bytes::Bytes;
 
 use super::plan::Draft;
 use super::shift::Shift;
 use super::{BATCH_BYTES, Target};
 use crate::ops::copier::{BATCH, Entry};
-use crate::resp::Request;
+use crate::ops::job::say;
+use crate::resp::{Request, Value};
 use crate::slot::Slot;
 use crate::txn::internal_keys;
 
@@ -92,9 +93,20 @@ impl<'a> Scratch<'a> {
 
     async fn send(&mut self, target: &mut Target) -> Result<()> {
         self.bytes = 0;
+        let drafts = Vec::from_iter(self.commands.iter().map(|(draft, _)| *draft));
         let (states, commands) = (placed(&mut self.states, target)?, placed(&mut self.commands, target)?);
         target.servers.put_at(0, states, &target.dump_bytes_max).await?;
-        target.servers.ask(0, commands).await.map(drop).context("cannot replay a write of the backup")
+        for (draft, (at, replies)) in drafts.into_iter().zip(target.servers.send(0, commands).await?) {
+            let Some(error) = replies.iter().find_map(Value::error) else { continue };
+            let refusal = target.servers.all[at].refusal(error);
+            // Other errors come from the server's state, and would meet every key.
+            if !["ERR", "WRONGTYPE", "NOGROUP", "BUSYGROUP"].iter().any(|code| error.starts_with(code.as_bytes())) {
+                return Err(refusal.context("cannot replay a write of the backup"));
+            }
+            target.rejected += 1;
+            say(&format!("warning: `{}`, or a key that shares a command with it, lacks a write: {refusal}", draft.beside.escape_ascii()));
+        }
+        Ok(())
     }
 }
 

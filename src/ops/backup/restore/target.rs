@@ -10,13 +10,15 @@ pub(super) struct Target {
     pub(super) servers: Servers,
     /// For each server, the size above which a value is built by commands.
     pub(super) dump_bytes_max: Vec<usize>,
+    /// How many writes of the backup they have rejected. The other keys are restored all the same.
+    pub(super) rejected: u64,
     /// Their evictions and flushes before the first key was written.
     losses: (u64, u64),
 }
 
 impl Target {
     pub(super) fn new(servers: Servers, dump_bytes_max: Vec<usize>) -> Self {
-        Self { losses: losses(&servers), servers, dump_bytes_max }
+        Self { losses: losses(&servers), servers, dump_bytes_max, rejected: 0 }
     }
 
     pub(super) async fn put(&mut self, db: u32, entries: Vec<Entry>) -> Result<()> {
