@@ -15,7 +15,9 @@ def transfer(client: redis.Redis, transfer_id: str, source: str, target: str, am
     # redis-py's own transactions send a bare EXEC, so this one is spelt out.
     pipe = client.pipeline(transaction=False)
     pipe.execute_command("MULTI")
-    pipe.decrby(source, amount).incrby(target, amount).set(done, 1, ex=3600)
+    pipe.decrby(source, amount)
+    pipe.incrby(target, amount)
+    pipe.set(done, 1, ex=3600)
     pipe.execute_command("EXEC", "NX", done)
     replies = pipe.execute()[-1]
     # Redis has no rollback: if a balance is no integer, the other commands still apply.
