@@ -14,10 +14,12 @@ fn exec_of_nothing_is_an_empty_array() {
 #[test]
 fn words_out_of_place_are_refused_as_redis_refuses_them() {
     on_each(|stage| {
-        stage.must_agree(
-            "EXEC; DISCARD; UNWATCH; WATCH; MULTI x; EXEC x; MULTI; WATCH; EXEC; MULTI; EXEC x; EXEC; DISCARD; MULTI; UNWATCH; \
-             EXEC",
-        );
+        stage.must_agree("EXEC; DISCARD; UNWATCH; WATCH; MULTI x; MULTI; WATCH; EXEC; DISCARD; MULTI; UNWATCH; EXEC");
+        // Unlike this server's, weft's EXEC takes conditions.
+        let mut client = stage.client();
+        client.must_ok("MULTI");
+        client.must_err("EXEC x", "EXECABORT");
+        client.must_err("EXEC x", "ERR EXEC without MULTI");
     });
 }
 
