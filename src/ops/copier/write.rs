@@ -150,7 +150,7 @@ mod tests {
     fn only_the_prolongation_of_one_field_shows_that_it_was_alive() {
         for (args, is_portable) in [("h 9 GT FIELDS 1 f", true), ("h 9 FIELDS 2 f g", false)] {
             let args = Vec::from_iter(args.split(' ').map(str::as_bytes));
-            assert_eq!(Write::of("HPEXPIREAT", &args).unwrap().is_portable(), is_portable);
+            assert_eq!(Write::of("HPEXPIREAT", &args).map(|write| write.is_portable()), Some(is_portable));
         }
     }
 }
