@@ -29,7 +29,7 @@
 //!
 //! The shim is one line of text. It goes on the first line of the script, after the line that begins with `#!` if there is one. So the
 //! lines in errors stay the client's. This module also restores the client's digest in errors. A function becomes a script first:
-//! [`source`](self::source).
+//! [`source`].
 
 pub(super) mod meter;
 pub mod notes;
@@ -307,7 +307,7 @@ pub fn with_hidden(call: &Request, keys: usize, more: &[Bytes]) -> Request {
 pub(super) struct Terms {
     /// Further letters for weft's argument.
     pub(super) letters: String,
-    /// The budget of the [meter](self::meter).
+    /// The budget of the [meter].
     pub(super) steps_max: usize,
     pub(super) bytes_max: usize,
     /// How many of the keys its database had before the first command.
