@@ -61,7 +61,7 @@ def applications(packages):
         "socket.io": Application([*node, HERE / "with_socket_io.js"], of_node("socket.io")),
         "rate-limit-redis": Application([*node, HERE / "with_rate_limit.js"], of_node("rate-limit-redis")),
         "django-cacheops": Application([python, HERE / "with_cacheops.py"], of_python("django-cacheops")),
-        "channels_redis": Application([python, HERE.parent / "channels_redis/drive.py"], of_python("channels_redis")),
+        "channels_redis": Application([python, HERE.parent / "libraries/channels_redis/drive.py"], of_python("channels_redis")),
         "limits": Application([python, HERE / "with_limits.py"], of_python("limits")),
         # Symfony's components do not know their own version.
         "symfony-cache": Application(["php", HERE / "with_symfony.php"], ["dpkg-query", "-Wf", "${Version}", "php-symfony-cache"]),
