@@ -86,7 +86,7 @@
 //! | what happens when a static shard has another server? | `topology/standalone/primaries.rs` |
 //! | which sentinels are believed? | `topology/standalone/sentinels.rs` |
 //! | which nodes are those of the cluster, and where are they? | `topology/cluster/census.rs`, `topology/cluster.rs` |
-//! | what does a shard keep when slots move? | `topology/cluster/numbering.rs`, `session/all_shards/cursor.rs` |
+//! | what does a shard keep when slots move? | `topology/slot_map/numbering.rs`, `session/all_shards/cursor.rs` |
 //! | how are static shards added while clients work? | `ops/reshard/step.rs` |
 //! | how do all proxies change over at once? | `ops/fleet/switch.rs`, `topology/layout/follower.rs`, `session/barrier.rs` |
 //! | what keeps a copy of a shard from the live servers? | `topology/layout/register/copies.rs`, `topology/layout/register/inquest.rs` |

@@ -22,7 +22,6 @@
 //! weft dials only addresses that the topology names. A redirect found in a reply is a reason to refresh the topology, never an address to
 //! connect to.
 
-mod call;
 mod catalogue;
 mod conn;
 mod contain;
@@ -38,12 +37,8 @@ mod replicas;
 pub mod reply_room;
 mod set;
 
-pub use call::{
-    SentCall, call, call_armed, call_by, call_dedicated, call_node, call_noting, call_written, needs_own_conn, read_node, write_node,
-};
 pub use catalogue::learn_catalogue;
 pub use conn::handshake::Handshake;
-pub use conn::leased::{Leased, LeasedConn};
 pub use conn::link::Link;
 pub use conn::script_set::{ScriptSet, by_text};
 pub use conn::server_run::ServerRun;
@@ -55,7 +50,10 @@ pub use feed::key_tracking_conn::{KeySink, KeyTrackingConn};
 pub use feed::monitor_conn::{MonitorConn, MonitorSink};
 pub use feed::subscriber::{MessageSink, SHARING_LEASE, Subscriber, Topic, TopicKind};
 pub use give_way::{give_way, give_way_after};
+pub use node::call::{call_dedicated, call_node, needs_own_conn, read_node, write_node};
+pub use node::leased::{Leased, LeasedConn};
 pub use node::{ConnIndex, Node};
+pub use pipeline::call::{SentCall, call, call_armed, call_by, call_noting, call_written};
 pub use pipeline::free_slots::FreeSlots;
 pub use pipeline::replica_wait_conn::{Confirmation, ReplicaWaitConn};
 pub use pipeline::shared::{Coding, Gate, LARGE_FRAME_BYTES, ReplySink, RunScript, SharedConn};

@@ -1,7 +1,7 @@
 //! Which ways the servers allow. Slots move between them, so a way is taken only if every server allows it.
 
+use super::facts::probe::ServerKind;
 use super::output_limit::OutputLimit;
-use super::probe::ServerKind;
 use super::published::Facts;
 use super::rights::{ECHO, TRACKING};
 use super::slot_map::Mode;

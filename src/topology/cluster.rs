@@ -13,7 +13,6 @@
 
 pub(super) mod census;
 pub(super) mod discovery;
-pub(super) mod numbering;
 
 use std::collections::HashSet;
 use std::sync::Arc;

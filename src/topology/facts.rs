@@ -1,11 +1,13 @@
-//! What decides how weft may use a server: parts of its `INFO`, and the result of the [probe](super::probe).
+//! What decides how weft may use a server: parts of its `INFO`, and the result of the [probe](super::facts::probe).
+
+pub(super) mod probe;
 
 use std::fmt;
 use std::str::FromStr;
 
+use super::facts::probe::Probed;
 use super::layout::Mark;
-use super::layout::register::Disagreement;
-use super::probe::Probed;
+use super::replication::report::Report;
 use super::slot_map::Mode;
 
 /// A server's report about itself.
@@ -28,7 +30,7 @@ pub struct ServerFacts {
     /// What its first slot says, if it is a cluster's primary.
     pub(super) mark: Mark,
     /// Its replication, if the control plane has asked a primary.
-    pub(super) replication: Option<super::Report>,
+    pub(super) replication: Option<Report>,
     /// How many connections it has accepted, if it tells. Workers do not get this, because it changes all the time.
     pub(super) connections: Option<u64>,
 }
@@ -143,6 +145,18 @@ impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}.{}", self.major, self.minor, self.patch)
     }
+}
+
+/// How the file contradicts the shards.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{problem}; {remedy}")]
+pub struct Disagreement {
+    /// The shard of the file that it is about.
+    pub shard: String,
+    /// What is wrong.
+    pub problem: String,
+    /// What to do.
+    pub remedy: String,
 }
 
 #[cfg(test)]

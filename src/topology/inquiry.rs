@@ -16,12 +16,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::cluster::discovery::{self, DiscoveryError, Report};
+use super::facts::probe::Probe;
 use super::facts::{ServerFacts, Unfit};
 use super::layout::{Mark, key_in};
-use super::probe::Probe;
 use super::slot_map::{Mode, SlotMap};
-use super::standalone::sentinels::Sentinels;
-use crate::config::{Renewal, StaticShard, UpstreamConfig};
+use crate::config::{Renewal, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::slot::Slot;
 use crate::transport::{Dialled, dial, dial_server};
@@ -268,23 +267,6 @@ pub async fn connect_primary(upstream: &UpstreamConfig, map: &SlotMap, name: &st
     tenure.is_of(&facts.run_id).then_some(connection).ok_or(AskError::NoPrimary)
 }
 
-/// A connection to the primary of `shard`, which no map needs to have.
-///
-/// # Errors
-/// It gives no answer, or is not a primary that weft can use.
-pub async fn connect_shard(upstream: &UpstreamConfig, shard: &StaticShard) -> Result<(MultiplexedConnection, ServerFacts), AskError> {
-    let mut connection = connect(upstream, &primary_of(upstream, shard).await?).await?;
-    ask_facts(&mut connection, Mode::Static).await.map(|facts| (connection, facts))
-}
-
-/// Where the primary of `shard` is.
-pub(super) async fn primary_of(upstream: &UpstreamConfig, shard: &StaticShard) -> Result<NodeAddr, AskError> {
-    match &shard.sentinel {
-        Some(config) => Sentinels::new(config, upstream, &Default::default()).primary(true).await,
-        None => Ok(shard.address.clone()),
-    }
-}
-
 /// Asks the cluster's node at `node`, on `line` if there is one. It gets a script only if it is the `primary` with that ID.
 async fn ask_node(
     upstream: &UpstreamConfig,
@@ -339,7 +321,7 @@ pub(super) async fn ask_facts(connection: &mut MultiplexedConnection, mode: Mode
     };
     let facts = ServerFacts::from_info(&info).ok_or(AskError::NotRedis)?;
     facts.check(mode)?;
-    Ok(ServerFacts { replication: super::Report::read(&info, asked), ..facts })
+    Ok(ServerFacts { replication: super::replication::report::Report::read(&info, asked), ..facts })
 }
 
 pub(super) async fn ask_view(upstream: &UpstreamConfig, connection: MultiplexedConnection, node: &NodeAddr) -> Result<View, AskError> {

@@ -14,7 +14,6 @@ pub(super) mod placement;
 mod plan;
 pub(super) mod register;
 mod sample;
-pub(super) mod sides;
 mod stored;
 
 use std::ops::RangeInclusive;

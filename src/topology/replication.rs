@@ -8,9 +8,9 @@
 mod absence;
 mod evidence;
 mod identity;
-mod inquest;
+pub(super) mod inquest;
 mod replicas;
-mod report;
+pub(super) mod report;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -24,7 +24,6 @@ use tracing::{info, warn};
 use self::absence::Absence;
 pub use self::absence::Clearance;
 pub use self::evidence::Roll;
-pub(super) use self::inquest::hold_inquests;
 use self::replicas::Replicas;
 pub use self::replicas::{Need, Standing};
 pub use self::report::Report;

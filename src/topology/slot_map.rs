@@ -1,11 +1,13 @@
 //! An immutable snapshot of which shard owns which slot. Finding the owner of a slot is one array look-up, because it happens for every
 //! key.
 
+pub(super) mod numbering;
+
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::cluster::numbering::{self, Order};
+use self::numbering::Order;
 use super::standalone::tenure::Tenure;
 use crate::affinity::Affinity;
 use crate::node_addr::NodeAddr;

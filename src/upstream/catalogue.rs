@@ -5,8 +5,8 @@ use std::rc::Rc;
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::call::call_dedicated;
 use super::node::Node;
+use super::node::call::call_dedicated;
 use crate::command;
 use crate::metrics::Health;
 use crate::resp::{Proto, Request, Value};

@@ -1,6 +1,8 @@
 //! One server: its shared connections, its batchers and listeners, and its pool of leased connections.
 
+pub(super) mod call;
 mod health;
+pub(super) mod leased;
 mod roles;
 
 use std::cell::{Cell, RefCell};
@@ -14,7 +16,6 @@ use tokio::time::timeout;
 
 use self::roles::{Role, SharedConns};
 use super::conn::handshake::Handshake;
-use super::conn::leased::{Leased, LeasedConn, Seat};
 use super::conn::link::{Link, is_passing};
 use super::conn::meter::Meter;
 use super::conn::pulse::Pulse;
@@ -23,6 +24,7 @@ use super::feed::invalidation_conn::{InvalidationConn, InvalidationSink};
 use super::feed::key_tracking_conn::{KeySink, KeyTrackingConn};
 use super::feed::monitor_conn::{MonitorConn, MonitorSink};
 use super::feed::subscriber::{MessageSink, Subscriber};
+use super::node::leased::{Leased, LeasedConn, Seat};
 use super::overload::{self, Unserved};
 use super::pipeline::replica_wait_conn::ReplicaWaitConn;
 use super::pipeline::shared::{FlushPolicy, SharedConn};

@@ -17,7 +17,7 @@ use std::cell::Cell;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::conn::leased::FramedStream;
+use super::conn::framed::FramedStream;
 use super::conn::link::{Link, connect};
 use super::conn::server_run::ServerRun;
 use super::reply_room;

@@ -1,6 +1,7 @@
 //! Connections that carry the requests of all sessions of a worker, many at a time.
 
 pub(super) mod batch;
+pub(super) mod call;
 pub(super) mod flush_delay;
 pub(super) mod free_slots;
 pub(super) mod replica_wait_conn;

@@ -14,7 +14,10 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::{Node, SharedConn, Upstreams, call};
+use super::node::Node;
+use super::pipeline::call::call;
+use super::pipeline::shared::SharedConn;
+use super::set::Upstreams;
 use crate::config::{ReadFrom, ReplicaConfig};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Proto, Request};

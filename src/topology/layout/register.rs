@@ -5,6 +5,7 @@
 
 mod copies;
 mod inquest;
+pub(in crate::topology) mod sides;
 mod strays;
 mod witness;
 
@@ -20,10 +21,10 @@ use tokio::sync::watch;
 use self::copies::Provenance;
 use self::strays::Verdict;
 use self::witness::Testimony;
-use super::sides::Look;
+use super::register::sides::Look;
 use crate::config::{StaticConfig, StaticShard, UpstreamConfig};
 use crate::slot::Slot;
-use crate::topology::facts::Unfit;
+use crate::topology::facts::{Disagreement, Unfit};
 use crate::topology::inquiry::AskError;
 use crate::topology::layout::{self, CLUSTER, Head, KEY, Layout, Member, SEAL, STORE, Stamp, key_in, ranges_text};
 
@@ -50,18 +51,6 @@ pub struct Register {
     /// The digest of the affinity rules.
     pub rules: u64,
     name: String,
-}
-
-/// How the file contradicts the shards.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{problem}; {remedy}")]
-pub struct Disagreement {
-    /// The shard of the file that it is about.
-    pub shard: String,
-    /// What is wrong.
-    pub problem: String,
-    /// What to do.
-    pub remedy: String,
 }
 
 impl Register {

@@ -10,8 +10,8 @@ use std::time::Instant;
 
 use rustix::io::Errno;
 
+use super::framed::FramedStream;
 use super::handshake::Handshake;
-use super::leased::FramedStream;
 use super::meter::Meter;
 use super::pulse::Pulse;
 use super::screen::screened;

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-use super::leased::FramedStream;
+use super::framed::FramedStream;
 use super::link::{Link, greet};
 use crate::resp::Request;
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::leased::FramedStream;
+use super::framed::FramedStream;
 use crate::resp::{Frame, Request, Value};
 
 /// Scripts that are loaded together.

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use super::Node;
 use crate::metrics::Health;
 use crate::resp::{Proto, Request};
-use crate::upstream::{UpstreamError, call};
+use crate::upstream::error::UpstreamError;
+use crate::upstream::pipeline::call::call;
 
 impl Node {
     /// The state that operators see.

@@ -10,9 +10,10 @@ use smallvec::SmallVec;
 
 use crate::metrics::Joined;
 use crate::resp::{ReplyScanner, Request, write_head};
+use crate::upstream::error::UpstreamError;
 use crate::upstream::pipeline::shared::LARGE_FRAME_BYTES;
+use crate::upstream::pipeline::shared::ReplySink;
 use crate::upstream::reply_room::{CommonFrame, ReplyRoom};
-use crate::upstream::{ReplySink, UpstreamError};
 
 /// Writes that one MULTI runs, or SETs that are merged.
 #[derive(Default)]

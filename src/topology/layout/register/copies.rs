@@ -18,8 +18,9 @@ use super::inquest::{Inquest, Keeper};
 use super::{Disagreement, Register, key, query};
 use crate::node_addr::NodeAddr;
 use crate::topology::facts::Unfit;
-use crate::topology::inquiry::{AskError, connect_shard};
+use crate::topology::inquiry::AskError;
 use crate::topology::layout::{CLUSTER, Head, Layout, Location, Member, Stamp};
+use crate::topology::standalone::lookup::connect_shard;
 
 /// What this process has found out about the servers of its file, by the names of their shards.
 #[derive(Debug, Default)]

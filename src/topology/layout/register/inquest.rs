@@ -21,9 +21,10 @@ use tokio::time::timeout;
 use super::{Disagreement, key, query, summary};
 use crate::config::{StaticShard, UpstreamConfig};
 use crate::node_addr::NodeAddr;
-use crate::topology::inquiry::{AskError, connect, patience, primary_of};
-use crate::topology::layout::sides::connect_cluster;
+use crate::topology::inquiry::{AskError, connect, patience};
+use crate::topology::layout::register::sides::connect_cluster;
 use crate::topology::layout::{CLUSTER, Head, Layout, STORE};
+use crate::topology::standalone::lookup::primary_of;
 use crate::transport::dial;
 
 /// The question whether the file's server of `shard`, which has `layout` under `head`, is a copy.

@@ -13,8 +13,8 @@ use super::{Condition, Due, Pending, ReplySink, SharedConn, State};
 use crate::resp::{Proto, ReplyError};
 use crate::topology::Tenure;
 use crate::transport::ShardStream;
-use crate::upstream::UpstreamError;
 use crate::upstream::delimiter::Cutter;
+use crate::upstream::error::UpstreamError;
 
 /// The read side of a connection.
 #[derive(Default)]

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use super::{Condition, Due, LARGE_FRAME_BYTES, ReplySink, SharedConn, State};
 use crate::metrics::{Counter, WorkerMetrics};
 use crate::resp::{ReplyScanner, Request, write_head};
-use crate::upstream::UpstreamError;
+use crate::upstream::error::UpstreamError;
 use crate::upstream::pipeline::batch::{BYTES_MAX, COMMANDS_MAX, FIRST, KEPT_BYTES, array_of};
 use crate::upstream::reply_room::{CommonFrame, ReplyRoom};
 use crate::ways::Optimization;

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::upstream::UpstreamError;
+use crate::upstream::error::UpstreamError;
 use crate::upstream::reply_room::ReplyRoom;
 
 /// The receiver of replies. The connection's task calls it, so an implementation only stores what it gets and wakes a task.

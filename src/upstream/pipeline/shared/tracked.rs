@@ -12,7 +12,8 @@ use super::{Condition, Due, ReplySink, SharedConn};
 use crate::metrics::Counter;
 use crate::resp::{EXEC, MULTI, Proto, Request, Value};
 use crate::slot::Slot;
-use crate::upstream::{FreeSlots, UpstreamError};
+use crate::upstream::error::UpstreamError;
+use crate::upstream::pipeline::free_slots::FreeSlots;
 
 /// What lives as long as one socket does.
 #[derive(Default)]

@@ -20,6 +20,7 @@ use crate::topology::Pass;
 use crate::transport::ShardStream;
 use crate::upstream::conn::link::{Link, connect};
 use crate::upstream::conn::server_run::ServerRun;
+use crate::upstream::conn::{DOUBT, IDLE, PING};
 use crate::upstream::contain::{CONNECTION, contained};
 
 /// What is known of the path to the server.
@@ -181,11 +182,3 @@ pub(super) async fn serve(conn: &SharedConn, link: &Link, mut stream: ShardStrea
         }
     }
 }
-
-pub(in crate::upstream) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
-
-/// How long a connection may be idle and still be relied on.
-pub(in crate::upstream) const IDLE: Duration = Duration::from_secs(2);
-
-/// How long the answer to the PING may take before another connection is tried.
-pub(in crate::upstream) const DOUBT: Duration = Duration::from_millis(200);

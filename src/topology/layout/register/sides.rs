@@ -6,13 +6,14 @@ use std::time::Duration;
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
 
-use super::register::Register;
-use super::{CLUSTER, Side, key_in};
+use super::Register;
 use crate::config::{Renewal, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::slot::{SLOT_COUNT, Slot};
-use crate::topology::inquiry::{AskError, ask_view, connect, connect_shard, patience, primary_of, renew_login, set_name};
+use crate::topology::inquiry::{AskError, ask_view, connect, patience, renew_login, set_name};
+use crate::topology::layout::{CLUSTER, Side, key_in};
 use crate::topology::slot_map::SlotMap;
+use crate::topology::standalone::lookup::{connect_shard, primary_of};
 
 /// The map of a cluster, from the first of `seeds` that knows a node for each slot.
 ///
@@ -60,7 +61,7 @@ impl Register {
         Ok(side.map(&self.file.affinity))
     }
 
-    /// A connection to `keeper`, one of [those that store the layout](super::Layout::keepers).
+    /// A connection to `keeper`, one of [those that store the layout](crate::topology::layout::Layout::keepers).
     ///
     /// # Errors
     /// It gives no answer, or is not a primary that weft can use.

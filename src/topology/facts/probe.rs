@@ -6,9 +6,9 @@ use futures::future::join;
 use redis::aio::MultiplexedConnection;
 use redis::{RedisError, RedisResult, Value};
 
-use super::facts::ServerFacts;
-use super::output_limit::OutputLimit;
-use super::rights;
+use super::ServerFacts;
+use crate::topology::output_limit::OutputLimit;
+use crate::topology::rights;
 
 /// What the last try at a server has shown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl Probed {
 
 /// The tries at one server.
 #[derive(Clone, Default)]
-pub(super) struct Probe {
+pub(in crate::topology) struct Probe {
     /// The run of the server that was found fit, and until when that counts.
     proven: Option<(String, Instant)>,
     found: Probed,
@@ -78,7 +78,7 @@ pub(super) struct Probe {
 
 impl Probe {
     /// Tries again on `connection`, unless the run of the server that has these `facts` was found fit of late.
-    pub(super) async fn renew(&mut self, connection: &MultiplexedConnection, facts: &ServerFacts) {
+    pub(in crate::topology) async fn renew(&mut self, connection: &MultiplexedConnection, facts: &ServerFacts) {
         let proof = self.proven.as_ref().filter(|(run, _)| *run == facts.run_id);
         if proof.is_some_and(|(_, end)| Instant::now() < *end) {
             return;
@@ -94,7 +94,7 @@ impl Probe {
     }
 
     /// `facts` with the result.
-    pub(super) fn complete(&self, facts: ServerFacts) -> ServerFacts {
+    pub(in crate::topology) fn complete(&self, facts: ServerFacts) -> ServerFacts {
         ServerFacts { probed: self.found.clone(), ..facts }
     }
 }

@@ -8,16 +8,13 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
-use super::conn::server_run::ServerRun;
-use super::delimiter;
-use super::error::UpstreamError;
-use super::node::Node;
-use super::overflow;
-use super::pipeline::shared::{ReplySink, SharedConn};
-use super::pipeline::write_batcher::WriteBatcher;
-use super::reply_room::{self, ReplyRoom};
-use crate::resp::{Frame, Proto, to_owned_frame};
-use crate::topology::OutputLimit;
+use super::shared::{ReplySink, SharedConn};
+use super::write_batcher::WriteBatcher;
+use crate::resp::{Frame, to_owned_frame};
+use crate::upstream::conn::server_run::ServerRun;
+use crate::upstream::delimiter;
+use crate::upstream::error::UpstreamError;
+use crate::upstream::reply_room::{self, ReplyRoom};
 
 /// Sends `requests` adjacent to each other on `conn` and returns the reply frame of each.
 ///
@@ -76,7 +73,7 @@ impl SentCall {
 
 /// What is known of the requests of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
+pub(in crate::upstream) enum Effect {
     Any,
     /// They are repeated when there is room for their replies, whatever else the running task does.
     Reads,
@@ -84,7 +81,7 @@ enum Effect {
     Writes,
 }
 
-async fn exchange(
+pub(in crate::upstream) async fn exchange(
     conn: &Rc<SharedConn>,
     requests: &[impl Frame],
     run: &mut Option<ServerRun>,
@@ -112,85 +109,6 @@ async fn exchange(
             }
             _ => return answered?.ok_or(UpstreamError::NotSent),
         }
-    }
-}
-
-/// Whether `requests` are so large that they need a connection of their own. On a shared one all other requests would wait for them, and
-/// its buffer would hold a second copy of their bytes.
-pub fn needs_own_conn<'a, F: Frame + 'a>(requests: impl IntoIterator<Item = &'a F>) -> bool {
-    requests.into_iter().map(Frame::size).sum::<usize>() > APART_BYTES
-}
-
-/// More bytes than a shared connection sends in a fraction of a millisecond.
-const APART_BYTES: usize = 1024 * 1024;
-
-/// Like [`call_noting`], on a leased connection to `node`.
-///
-/// # Errors
-/// As [`call`]; also when no connection becomes free in time.
-pub async fn call_dedicated(
-    node: &Rc<Node>,
-    db: u32,
-    proto: Proto,
-    requests: &[impl Frame],
-    run: &mut Option<ServerRun>,
-) -> Result<Vec<Bytes>, UpstreamError> {
-    let mut leased = node.lease(db, proto, node.reply_timeout()).await?;
-    *run = leased.run();
-    leased.call(requests).await
-}
-
-/// Like [`call_noting`], on the shared connection to `node`, or on a leased one if the requests or their replies may be too large for that.
-///
-/// # Errors
-/// As [`call_dedicated`].
-pub async fn call_node(
-    node: &Rc<Node>,
-    db: u32,
-    proto: Proto,
-    requests: &[impl Frame],
-    run: &mut Option<ServerRun>,
-) -> Result<Vec<Bytes>, UpstreamError> {
-    if needs_own_conn(requests) || overflow::reads_alone() {
-        return Box::pin(call_dedicated(node, db, proto, requests, run)).await;
-    }
-    call_noting(&node.shared(db, proto), requests, run).await
-}
-
-/// Like [`call_node`], for one request that a replica refuses by itself. That refusal takes the place of the role check.
-///
-/// # Errors
-/// As [`call_dedicated`].
-pub async fn write_node(
-    node: &Rc<Node>,
-    db: u32,
-    proto: Proto,
-    request: &impl Frame,
-    run: &mut Option<ServerRun>,
-) -> Result<Bytes, UpstreamError> {
-    let requests = std::slice::from_ref(request);
-    let mut replies = if needs_own_conn(requests) || overflow::reads_alone() {
-        Box::pin(call_dedicated(node, db, proto, requests, run)).await?
-    } else {
-        exchange(&node.shared(db, proto), requests, run, Effect::Writes).await?
-    };
-    let reply = replies.remove(0);
-    if reply.starts_with(b"-READONLY ") {
-        node.doubt_role();
-    }
-    Ok(reply)
-}
-
-/// Like [`call`], on the shared connection to `node`, or on a leased one if the requests [need that](needs_own_conn). They must
-/// leave no change behind: they are repeated if there was no room for their replies.
-///
-/// # Errors
-/// As [`call_dedicated`].
-pub async fn read_node(node: &Rc<Node>, db: u32, proto: Proto, requests: &[impl Frame]) -> Result<Vec<Bytes>, UpstreamError> {
-    if needs_own_conn(requests) || overflow::limit() == OutputLimit::Tight {
-        Box::pin(call_dedicated(node, db, proto, requests, &mut None)).await
-    } else {
-        exchange(&node.shared(db, proto), requests, &mut None, Effect::Reads).await
     }
 }
 
