@@ -168,32 +168,19 @@ const PURE: &[&str] = &[
     "src/txn/protocol/",
 ];
 
-/// The modules of `txn`, lowest first. Each may import only those before it.
-const TXN_LAYERS: &[&str] = &[
-    "protocol",
-    "state",
-    "policy",
-    "plan",
-    "outcome",
-    "failpoint",
-    "shards",
-    "one_phase",
-    "watching",
-    "step",
-    "recovery",
-    "wait",
-    "single",
-    "chain",
-    "coordinator",
-    "group",
-    "watch",
-    "hold",
-    "snapshot",
-    "exec",
-    "compute",
-    "keyspace",
-    "engine",
-    "model",
+/// The layers inside a module, lowest first. Each may import only those before it. A file belongs to the longest path that leads to it.
+const LAYERS: &[(&str, &str)] = &[
+    (
+        "topology",
+        "rights output_limit standalone::tenure slot_map layout cluster::discovery replication::report facts inquiry replication published \
+         abilities standalone replication::inquest layout::register standalone::primaries cluster layout::follower refresh",
+    ),
+    ("upstream", "error contain give_way overload reply_room delimiter conn overflow feed pipeline node catalogue set replicas"),
+    (
+        "txn",
+        "protocol state policy plan outcome failpoint shards one_phase watching step recovery wait single chain coordinator group watch \
+         hold snapshot exec compute keyspace engine model",
+    ),
 ];
 
 /// The only file with methods of the engine. Otherwise modules could call each other through it, in a circle.
@@ -231,7 +218,9 @@ fn check(path: &str, text: &str) -> Vec<String> {
     }
 
     let pure = PURE.iter().any(|place| path == *place || place.ends_with('/') && path.starts_with(place)) && stem != "tests";
-    let code = text.lines().zip(1..).take_while(|(line, _)| !line.starts_with("#[cfg(test)]"));
+    // A module of tests that has its own file may be declared above the code.
+    let ends_code = |(line, next): &(&str, &str)| line.starts_with("#[cfg(test)]") && !next.ends_with("mod tests;");
+    let code = text.lines().zip(text.lines().skip(1).chain([""])).take_while(|pair| !ends_code(pair)).map(|(line, _)| line).zip(1..);
     for (line, number) in code.filter(|(line, _)| !line.trim_start().starts_with("//")) {
         for word in IMPURE.iter().filter(|word| pure && contains_word(line, word)) {
             flaw(number, &format!("`{word}` in a pure file"), "take the value as an argument, or move the code to where things happen");
@@ -245,8 +234,8 @@ fn check(path: &str, text: &str) -> Vec<String> {
         if let Some(inner) = path.strip_prefix("src/session/") {
             check_session_layers(inner, line, |problem, remedy| flaw(number, problem, remedy));
         }
-        if let Some(inner) = path.strip_prefix("src/txn/") {
-            check_layers(inner, line, |problem, remedy| flaw(number, problem, remedy));
+        if stem != "tests" {
+            check_layers(path, line, |problem, remedy| flaw(number, problem, remedy));
         }
         if line.starts_with("impl") && contains_word(line, "Engine") && path.starts_with("src/") && path != ENGINE {
             flaw(number, "methods of `Engine` outside its file", "give them to the part that owns the state");
@@ -283,22 +272,32 @@ fn check_imports(module: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
     }
 }
 
-/// Reports a line of `src/txn/<inner>` that uses a higher layer of `txn`, or hides which one it uses.
-fn check_layers(inner: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
-    let layer = |name: &str| TXN_LAYERS.iter().position(|layer| *layer == name);
-    let own = identifier(inner);
-    if layer(own).is_none() {
-        return flaw(&format!("`{own}` is in no layer of `txn`"), "add it to TXN_LAYERS in tests/tidy.rs");
-    }
-    if !inner.contains('/') && line.contains("super::") && !line.contains("super::*") {
-        flaw("a path through `txn` itself", "write it from the top, as `crate::txn::…`");
-    }
-    for rest in line.split("crate::txn::").skip(1) {
-        let names = rest.strip_prefix('{').map_or(rest.split(',').take(1), |names| names.split(',').take(usize::MAX));
-        for used in names.map(|name| identifier(name.trim_start())).filter(|used| layer(used).is_none_or(|used| Some(used) > layer(own))) {
-            flaw(&format!("`{own}` may not use `txn::{used}`"), "name a lower module, or hand the value down as an argument");
+/// Reports a line of the file at `path` that uses a higher one of [`LAYERS`], or hides which one it uses.
+fn check_layers(path: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
+    let Some((top, inner)) = path.strip_prefix("src/").and_then(|path| path.strip_suffix(".rs")?.split_once('/')) else { return };
+    let Some((_, layers)) = LAYERS.iter().find(|(name, _)| *name == top) else { return };
+    let layer = |path: &str| {
+        let leading = layers.split(' ').enumerate().filter(|(_, layer)| format!("{path}::").starts_with(&format!("{layer}::")));
+        leading.max_by_key(|(_, layer)| layer.len())
+    };
+    let module = inner.replace('/', "::");
+    let Some((rank, own)) = layer(&module) else {
+        return flaw(&format!("`{module}` is in no layer of `{top}`"), "add it to LAYERS in tests/tidy.rs");
+    };
+    let (root, parent) = (format!("crate::{top}::"), module.trim_end_matches(|c| c != ':'));
+    for (start, base) in [(&root[..], ""), ("super::", parent), ("self::", &format!("{module}::"))] {
+        for used in line.split(start).skip(1).flat_map(paths).map(|rest| format!("{base}{rest}")) {
+            if layer(&used).is_none_or(|(other, _)| other > rank) {
+                flaw(&format!("`{own}` may not use `{top}::{used}`"), "name a lower module, or hand the value down as an argument");
+            }
         }
     }
+}
+
+/// The path with which `text` begins, or those of its group: `a::{b, c}`.
+fn paths(text: &str) -> Vec<String> {
+    let (head, rest) = text.split_at(text.find(|c: char| !c.is_ascii_alphanumeric() && !"_:".contains(c)).unwrap_or(text.len()));
+    rest.strip_prefix('{').unwrap_or_default().split(',').map(|name| format!("{head}{}", identifier(name.trim_start()))).collect()
 }
 
 /// The modules of `session` that never see a session, the lowest first. All others stand above them.
@@ -391,9 +390,16 @@ fn every_rule_can_be_broken() {
         ("src/txn/state.rs", "//! States.\nuse crate::{resp, slot};\n", "a grouped import"),
         ("src/txn/hold/bundles.rs", "//! Locks.\nuse super::super::session;\n", "a path that climbs"),
         ("src/topology/ask.rs", "//! Asks.\nlet stream = TcpStream::connect(address);\n", "a connection that TLS does not protect"),
-        ("src/txn/protocol/lock.rs", "//! Locks.\nuse crate::txn::engine::Engine;\n", "`protocol` may not use `txn::engine`"),
+        ("src/txn/protocol/lock.rs", "//! Locks.\nuse crate::txn::engine::Engine;\n", "`protocol` may not use `txn::engine::Engine`"),
         ("src/txn/wait.rs", "//! Waits.\nuse crate::txn::{step, group};\n", "`wait` may not use `txn::group`"),
-        ("src/txn/wait.rs", "//! Waits.\nuse super::group;\n", "a path through `txn` itself"),
+        ("src/txn/wait.rs", "//! Waits.\nuse super::group;\n", "`wait` may not use `txn::group`"),
+        ("src/upstream/conn/link.rs", "//! Links.\nuse crate::upstream::Node;\n", "`conn` may not use `upstream::Node`"),
+        ("src/upstream/conn.rs", "//! Links.\n#[cfg(test)]\nmod tests;\nuse super::node;\n", "`conn` may not use `upstream::node`"),
+        (
+            "src/topology/layout/plan.rs",
+            "//! Plans.\nuse super::{Layout, register};\n",
+            "`layout` may not use `topology::layout::register`",
+        ),
         ("src/txn/turbo.rs", "//! New.\nmod boost;\n", "in no layer"),
         ("src/txn/hold.rs", "//! Locks.\nimpl Engine {\n", "methods of `Engine`"),
     ];
