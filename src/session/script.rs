@@ -275,7 +275,7 @@ impl Executor {
         }
         let map = self.context.upstreams.map();
         let is_grouped = |command: &Routed| !command.keys.is_empty() && command.key_names().all(|key| map.affinity().group(key).is_some());
-        let may_roam = !map.is_one_server() && brought.iter().any(|(command, held)| !held.is_trusted(is_grouped(command)));
+        let may_roam = !map.is_one_server() && brought.iter().any(|(command, held)| !(held.is_trusted() && is_grouped(command)));
         let held: Vec<_> = brought.into_iter().map(|(_, held)| held).collect();
         Ok(Brought { commands: if held.is_empty() { Vec::new() } else { commands[..count].to_vec() }, held, token, may_roam })
     }

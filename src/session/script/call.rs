@@ -91,7 +91,7 @@ impl ScriptCall {
         let is_covered = || chained.origins.as_ref().is_some_and(|all| all.iter().all(|one| context.covers(routed, *one)));
         let is_confined = sandbox.as_ref().is_none_or(|(held, _)| !held.has_strayed() && is_covered());
         let publishes = notes.is_some() && may_publish(&source, request);
-        let may_copy = chained.is_simple && !publishes && sandbox.as_ref().is_none_or(|(held, _)| !held.is_trusted(false));
+        let may_copy = chained.is_simple && !publishes && sandbox.as_ref().is_none_or(|(held, _)| !held.is_costly_on_copies());
         let link = Link::of_script(Arc::clone(&chained.guarded), call, notes, routed.writes() && !pause::says_no_writes(&source));
         Some(Self { routed: routed.clone(), digest, text, sandbox, link, is_confined, publishes, may_copy })
     }

@@ -159,10 +159,14 @@ pub enum Conduct {
 }
 
 impl SandboxedScript {
-    /// Whether a transaction may run it where its keys are, although it cannot start again there. `is_grouped`: all its keys have groups.
-    pub fn is_trusted(&self, is_grouped: bool) -> bool {
-        let conduct = self.conduct.load(Ordering::Relaxed);
-        conduct == Conduct::KeptToLargeKeys as u8 || is_grouped && conduct == Conduct::Kept as u8
+    /// Whether a transaction may run it where its groups are, although it cannot start again there.
+    pub fn is_trusted(&self) -> bool {
+        self.conduct.load(Ordering::Relaxed) > 0 && !self.has_strayed()
+    }
+
+    /// Whether it has needed large copies.
+    pub fn is_costly_on_copies(&self) -> bool {
+        self.conduct.load(Ordering::Relaxed) == Conduct::KeptToLargeKeys as u8
     }
 
     /// Notes what a run has shown.

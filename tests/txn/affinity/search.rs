@@ -137,6 +137,20 @@ fn a_script_in_a_transaction_may_need_another_key_after_it_never_did() {
 }
 
 #[test]
+fn a_script_in_a_transaction_gets_another_key_however_much_it_reads() {
+    on_all_shards(|client, _| {
+        let script = "if ARGV[1] ~= 'none' then redis.call('INCR', ARGV[1]) end return #redis.call('GET', KEYS[1])";
+        client.must_int("SETRANGE own 199999 v", 200_000);
+        for other in ["none", "none", "other"] {
+            client.must_ok("MULTI");
+            client.must_queue(&["EVAL", script, "1", "own", other]);
+            client.must_reply("EXEC", Reply::array([200_000]));
+        }
+        client.must_bulk("GET other", "1");
+    });
+}
+
+#[test]
 fn a_script_counts_and_scans_all_keys_where_keys_is_renamed() {
     let shards = Shards::fixed_with(Flavor::Redis, 2, &["--rename-command", "KEYS", "OTHERWISE"]);
     let weft = Weft::start(&shards);
