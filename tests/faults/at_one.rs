@@ -112,8 +112,8 @@ fn it_waits_for_a_lock_that_was_taken_before_it_arrived() {
 fn it_is_not_sent_again_when_its_reply_is_lost() {
     for (mode, way) in [Mode::Static, Mode::Cluster].into_iter().flat_map(|mode| [(mode, Way::Requests), (mode, Way::Replies)]) {
         let (wire, mut client, keys) = stage(mode, "strict");
-        let (trap, applied) = if way == Way::Requests { (begins(mode), Reply::Nil) } else { ("+OK\r\n".to_owned(), "1".into()) };
-        wire.proxy.set(way, trap, Fault::Cut);
+        let (fault, applied) = if way == Way::Requests { (Fault::Cut, Reply::Nil) } else { (Fault::CutAnswer, "1".into()) };
+        wire.proxy.set(Way::Requests, begins(mode), fault);
         client.must_ok("MULTI");
         sets(&keys, 1).iter().for_each(|set| client.must_queue(set));
         client.must_err("EXEC", "UNKNOWN");

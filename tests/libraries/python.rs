@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::{Process, Stage, Weft, in_tests, on_each, venv};
+use crate::support::{Process, Stage, Weft, in_tests, on_each, on_each_alone, venv};
 
 /// Runs the program `name` of `tests/libraries/python` before every kind of weft, with keys on three shards. It must succeed.
 #[track_caller]
@@ -52,6 +52,11 @@ fn redis_py_locks_exclude_each_other() {
 #[test]
 fn redis_py_keeps_no_value_that_another_proxy_has_changed() {
     on_each(|stage| must_run_on(stage, "caching.py", &[&Weft::start(stage.shards())]));
+}
+
+#[test]
+fn redis_py_reads_the_slow_log() {
+    on_each_alone(|stage| must_run_on(stage, "slow_log.py", &[]));
 }
 
 #[test]

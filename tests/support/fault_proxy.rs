@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::thread;
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub(crate) enum Way {
 pub(crate) enum Fault {
     /// They are dropped, and the connection is closed on both sides.
     Cut,
+    /// They pass, and the connection is closed in place of the next bytes that come back on it.
+    CutAnswer,
     /// They, and all later bytes of the connection, wait until [`FaultProxy::release`].
     Hold,
     /// These bytes are inserted before them.
@@ -201,21 +203,27 @@ impl Shared {
         let number = state.connections;
         state.streams.insert(number, [client3, server3]);
         drop(state);
+        let doomed = Arc::new(OnceLock::new());
         for (from, to, way) in [(client, server2, Way::Requests), (server, client2, Way::Replies)] {
-            let shared = Arc::clone(self);
+            let (shared, doomed) = (Arc::clone(self), Arc::clone(&doomed));
             thread::spawn(move || {
-                shared.pump(from, to, way);
+                shared.pump(from, to, way, &doomed);
                 shared.lock().streams.remove(&number);
             });
         }
     }
 
-    /// Passes bytes on until the connection ends or is cut.
-    fn pump(&self, mut from: TcpStream, mut to: TcpStream, way: Way) {
+    /// Passes bytes on until the connection ends or is cut. `doomed` is the way whose answer must not arrive.
+    fn pump(&self, mut from: TcpStream, mut to: TcpStream, way: Way, doomed: &OnceLock<Way>) {
         let mut chunk = vec![0; 1 << 20];
         while let Ok(length @ 1..) = from.read(&mut chunk) {
             let bytes = match self.spring(way, &chunk[..length]) {
+                _ if doomed.get().is_some_and(|doomed| *doomed != way) => break,
                 Some(Fault::Cut) => break,
+                Some(Fault::CutAnswer) => {
+                    doomed.get_or_init(|| way);
+                    Cow::from(&chunk[..length])
+                }
                 Some(Fault::Hold) => {
                     drop(self.released.wait_while(self.lock(), |state| state.holding).unwrap());
                     Cow::from(&chunk[..length])
@@ -260,5 +268,5 @@ impl Shared {
 const LARGE_PIECE_BYTES: usize = 32 * 1024;
 
 fn contains(chunk: &[u8], pattern: &[u8]) -> bool {
-    chunk.windows(pattern.len()).any(|window| window == pattern)
+    memchr::memmem::find(chunk, pattern).is_some()
 }

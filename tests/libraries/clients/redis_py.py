@@ -37,12 +37,6 @@ def handshake(r, protocol):
     info = named.client_info()
     assert (info["lib-name"], info["resp"]) == ("redis-py", str(protocol)), info
     assert r.info("server")["redis_version"]
-    assert r.config_set("slowlog-log-slower-than", 0) and r.slowlog_reset()
-    named.get(x)
-    entries = [entry for entry in r.slowlog_get(100) if entry["client_name"] == b"matrix"]
-    reads = [entry for entry in entries if entry["command"].startswith(f"GET {x} ... (".encode())]
-    assert len(reads) == 1 and reads[0]["duration"] > 0, entries
-    assert r.config_set("slowlog-log-slower-than", 10000)
     named.close()
 
 

@@ -23,6 +23,7 @@ impl Scene {
         let shards = Shards::start(mode, Flavor::Redis, 3);
         // A shard on a busy machine is silent for long while it builds gigabytes of replies.
         let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", PATIENCE.as_millis());
+        let setup = setup.set("transactions.lock_wait_timeout_ms", PATIENCE.as_millis());
         // As in the image.
         let weft = setup.within(CONTAINER).env("MALLOC_MMAP_THRESHOLD_", "1048576").env("MALLOC_TRIM_THRESHOLD_", "4194304").start();
         Self { shards, weft }
