@@ -3,22 +3,32 @@
 Each *turn* is one pipeline of writes whose replies are known in advance. So a lost or doubled write shows at the next turn.
 """
 
+import socket
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from os.path import commonprefix
 from threading import Event
 
-from bank import call, connect
-from redis import RedisError
+from bank import TIMEOUT_S, call
 
 KEYS = BOARD, QUEUE, EVENTS = "large:board", "large:queue", "large:events"
 PLAYERS_IN_TURN = 100
 JOBS_IN_TURN = 45
 EVENTS_IN_TURN = 8
 WRITES_IN_TURN = PLAYERS_IN_TURN + 2 * JOBS_IN_TURN + EVENTS_IN_TURN + 2
+# A writer that has fallen behind sends so many turns at once.
+TURNS_IN_FLIGHT = 10
 
-Step = tuple[tuple[str | int, ...], object]
+Frame = str | int | list["Frame"]
+
+
+def encoded(frame: Frame) -> str:
+    """redis-py would take most of a core for these commands and their replies."""
+    if isinstance(frame, str):
+        return f"${len(frame)}\r\n{frame}\r\n"
+    return f":{frame}\r\n" if isinstance(frame, int) else f"*{len(frame)}\r\n{''.join(map(encoded, frame))}"
 
 
 class Busy:
@@ -39,37 +49,41 @@ class Busy:
         call(port, "XGROUP", "CREATE", EVENTS, "group", "$")
         return len(KEYS)
 
-    def steps(self) -> Iterator[Step]:
-        """The commands of the next turn, with their replies."""
+    def steps(self, turn: int) -> Iterator[tuple[Frame, Frame]]:
+        """The commands of a turn, with their replies."""
 
         def numbers(count: int) -> range:
-            return range(self.turns * count, (self.turns + 1) * count)
+            return range(turn * count, (turn + 1) * count)
 
         for number in numbers(PLAYERS_IN_TURN):
-            yield ("ZINCRBY", BOARD, 1, f"player:{number % self.members}"), str(number // self.members + 1)
+            yield ["ZINCRBY", BOARD, "1", f"player:{number % self.members}"], str(number // self.members + 1)
         for number in numbers(JOBS_IN_TURN):
-            yield ("RPUSH", QUEUE, f"job:{self.jobs + number}"), self.jobs + 1
-            yield ("LPOP", QUEUE), f"job:{number}"
+            yield ["RPUSH", QUEUE, f"job:{self.jobs + number}"], self.jobs + 1
+            yield ["LPOP", QUEUE], f"job:{number}"
         ids = [f"2-{number}" for number in numbers(EVENTS_IN_TURN)]
         for name in ids:
-            yield ("XADD", EVENTS, "MAXLEN", "~", self.events, name, "n", 1), name
-        yield ("XREADGROUP", "GROUP", "group", "me", "STREAMS", EVENTS, ">"), [[EVENTS, [[name, ["n", "1"]] for name in ids]]]
-        yield ("XACK", EVENTS, "group", *ids), len(ids)
+            yield ["XADD", EVENTS, "MAXLEN", "~", str(self.events), name, "n", "1"], name
+        yield ["XREADGROUP", "GROUP", "group", "me", "STREAMS", EVENTS, ">"], [[EVENTS, [[name, ["n", "1"]] for name in ids]]]
+        yield ["XACK", EVENTS, "group", *ids], len(ids)
 
     def work(self, port: int, stop: Event) -> None:
-        connection = connect(port)
-        start = due = time.monotonic()
-        while not stop.wait(due - time.monotonic()):
-            steps = list(self.steps())
-            try:
-                connection.send_packed_command(connection.pack_commands([words for words, _ in steps]))
-                for words, expected in steps:
-                    if (reply := connection.read_response()) != expected:
-                        return self.fault(f"{words} got {reply}, not {expected}")
-            except RedisError as error:
-                return self.fault(f"turn {self.turns} at the busy keys: {type(error).__name__}: {error}")
-            self.turns, self.seconds = self.turns + 1, time.monotonic() - start
-            due = max(due + WRITES_IN_TURN / self.per_second, time.monotonic() - 1)
+        start, period = time.monotonic(), WRITES_IN_TURN / self.per_second
+        with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as connection:
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while not stop.wait(start + self.turns * period - time.monotonic()):
+                end = min(int((time.monotonic() - start) / period) + 1, self.turns + TURNS_IN_FLIGHT)
+                steps = [step for turn in range(self.turns, end) for step in self.steps(turn)]
+                commands, replies = ("".join(encoded(step[side]) for step in steps).encode() for side in (0, 1))
+                try:
+                    connection.sendall(commands)
+                    while replies:
+                        if not (piece := connection.recv(len(replies))) or not replies.startswith(piece):
+                            at = len(commonprefix([piece, replies]))
+                            return self.fault(f"turn {self.turns} at the busy keys got {piece[at:][:200]!r}, not {replies[at:][:50]!r}")
+                        replies = replies[len(piece) :]
+                except OSError as error:
+                    return self.fault(f"turn {self.turns} at the busy keys: {type(error).__name__}: {error}")
+                self.turns, self.seconds = end, time.monotonic() - start
 
     @contextmanager
     def working(self, port: int) -> Iterator[None]:
@@ -83,13 +97,13 @@ class Busy:
         work.result()
 
     def audit(self, port: int, least: int, most: int) -> None:
-        """Checks that each key shows from `least` to `most` turns, and perhaps a part of the next."""
+        """Checks that each key shows from `least` to `most` turns, and perhaps those in flight."""
         top = int(call(port, "ZRANGE", BOARD, -1, -1, "WITHSCORES")[1])
         points = sum(call(port, "ZCOUNT", BOARD, score, "inf") for score in range(1, top + 1))
         taken = int(call(port, "LINDEX", QUEUE, 0).removeprefix("job:"))
         added = int(call(port, "XREVRANGE", EVENTS, "+", "-", "COUNT", 1)[0][0].removeprefix("2-")) + 1
         for key, turns in zip(KEYS, [points / PLAYERS_IN_TURN, taken / JOBS_IN_TURN, added / EVENTS_IN_TURN]):
-            if not least <= turns <= most + 1:
+            if not least <= turns <= most + TURNS_IN_FLIGHT:
                 self.fault(f"{key} shows {turns} turns, not {least} to {most}")
 
     def __str__(self) -> str:
