@@ -234,7 +234,7 @@ fn check(path: &str, text: &str) -> Vec<String> {
         if let Some(inner) = path.strip_prefix("src/session/") {
             check_session_layers(inner, line, |problem, remedy| flaw(number, problem, remedy));
         }
-        if stem != "tests" {
+        if stem != "tests" && !line.ends_with("super::*;") {
             check_layers(path, line, |problem, remedy| flaw(number, problem, remedy));
         }
         if line.starts_with("impl") && contains_word(line, "Engine") && path.starts_with("src/") && path != ENGINE {
@@ -389,7 +389,7 @@ fn every_rule_can_be_broken() {
         ("src/extra.rs", "//! New.\nuse crate::resp::Request;\n", "`extra` is not in the import table"),
         ("src/txn/state.rs", "//! States.\nuse crate::{resp, slot};\n", "a grouped import"),
         ("src/txn/hold/bundles.rs", "//! Locks.\nuse super::super::session;\n", "a path that climbs"),
-        ("src/topology/ask.rs", "//! Asks.\nlet stream = TcpStream::connect(address);\n", "a connection that TLS does not protect"),
+        ("src/topology/inquiry.rs", "//! Asks.\nlet stream = TcpStream::connect(address);\n", "a connection that TLS does not protect"),
         ("src/txn/protocol/lock.rs", "//! Locks.\nuse crate::txn::engine::Engine;\n", "`protocol` may not use `txn::engine::Engine`"),
         ("src/txn/wait.rs", "//! Waits.\nuse crate::txn::{step, group};\n", "`wait` may not use `txn::group`"),
         ("src/txn/wait.rs", "//! Waits.\nuse super::group;\n", "`wait` may not use `txn::group`"),

@@ -1,4 +1,4 @@
-//! What decides how weft may use a server: parts of its `INFO`, and the result of the [probe](super::facts::probe).
+//! What decides how weft may use a server: parts of its `INFO`, and the result of the [probe].
 
 pub(super) mod probe;
 

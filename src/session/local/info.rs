@@ -24,7 +24,6 @@ pub use statistics::Statistics;
 use crate::config::Isolation;
 use crate::metrics::{ProcessUsage, Snapshot};
 use crate::resp::{Proto, ReplyWriter};
-use crate::session::tracking::totals::Totals;
 
 /// What INFO reports. The session collects it only when INFO is called.
 #[derive(Clone, Debug)]
@@ -65,6 +64,19 @@ pub struct Facts<'a> {
     pub now: Instant,
     /// The time of day, since 1970.
     pub unix_time: Duration,
+}
+
+/// The size of one worker's tables of CLIENT TRACKING, or of all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// Clients that use CLIENT TRACKING.
+    pub clients: usize,
+    /// Keys that a client has read and whose changes it will be told.
+    pub keys: usize,
+    /// Pairs of such a key and a client.
+    pub items: usize,
+    /// Prefixes of CLIENT TRACKING BCAST.
+    pub prefixes: usize,
 }
 
 /// What does not change while the process runs.

@@ -5,18 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::clients::Budget;
 
-/// The size of one worker's tables, or of all.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
-    /// Clients that use CLIENT TRACKING.
-    pub clients: usize,
-    /// Keys that a client has read and whose changes it will be told.
-    pub keys: usize,
-    /// Pairs of such a key and a client.
-    pub items: usize,
-    /// Prefixes of CLIENT TRACKING BCAST.
-    pub prefixes: usize,
-}
+use crate::session::local::info::Totals;
 
 /// The totals of all workers.
 #[derive(Debug)]

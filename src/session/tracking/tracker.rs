@@ -19,13 +19,14 @@ use bytes::Bytes;
 
 use self::own::Own;
 use super::table::Table;
-use super::totals::{Totals, TrackingTotals};
+use super::totals::TrackingTotals;
 use crate::clients::ClientRegistry;
 use crate::clients::invalidation_queue::{Invalidation, InvalidationQueue};
 use crate::clients::tracking_options::{Kind, TrackingOptions};
 use crate::resp::{Proto, ReplyWriter};
 use crate::route;
 use crate::session::hub::Listener;
+use crate::session::local::info::Totals;
 use crate::upstream::{InvalidationConn, InvalidationSink, Node, Upstreams};
 
 /// CLIENT TRACKING for the clients of one worker.
