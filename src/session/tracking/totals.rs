@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::clients::Budget;
-
 use crate::session::local::info::Totals;
 
 /// The totals of all workers.

@@ -427,8 +427,8 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
         ("@options@", include_str!("sandbox/lua/options.lua")),
         ("@random@", include_str!("sandbox/lua/random.lua")),
     ];
-    let text = common.iter().fold(include_str!("sandbox/lua/shim.lua").to_owned(), |text, (mark, part)| text.replace(mark, part));
-    let text = code(&parts.iter().fold(text, |text, (mark, part)| text.replace(mark, if is_checked { part } else { "" })));
+    let text = common.iter().fold(include_str!("sandbox/lua/shim.lua").to_owned(), |text, (mark, part)| filled(text, mark, part));
+    let text = code(&parts.iter().fold(text, |text, (mark, part)| filled(text, mark, if is_checked { part } else { "" })));
     let needs = if is_checked { command::lua_needs() } else { String::new() };
     let marks = [
         ("@needs@", &needs[..]),
@@ -454,7 +454,15 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
         ("@touches@", &Touch::for_lua(|touch| touch.writes != Writes::Never)),
         ("@rules@", &command::lua_rules()),
     ];
-    marks.iter().fold(text, |code, (mark, text)| code.replace(mark, text))
+    marks.iter().fold(text, |code, (mark, text)| filled(code, mark, text))
+}
+
+/// `text` with `part` for each `mark`. Each worker builds the shim for each new map, and `str::replace` would take most of that time.
+fn filled(mut text: String, mark: &str, part: &str) -> String {
+    for at in Vec::from_iter(memmem::find_iter(text.as_bytes(), mark)).into_iter().rev() {
+        text = [&text[..at], part, &text[at + mark.len()..]].concat();
+    }
+    text
 }
 
 /// How the shim of every version begins.
