@@ -125,7 +125,7 @@ transactions:
   watch_keys_max: 65536
   # Clients whose WATCH loops over the same keys break each other go one after another, each for so long at most. 0: they do not wait.
   watch_turn_ms: 50
-  # Has no effect: WATCH loops share no connection. It is read because files of earlier versions set it.
+  # Has no effect: WATCH loops share no connection. It is read because older files set it.
   track_watches_from: 8
   # Run cross-shard transactions although a shard's maxmemory-policy is allkeys-*, which may evict their records and locks.
   allow_eviction: false

@@ -29,7 +29,7 @@ def transfer(client: redis.Redis, transfer_id: str, source: str, target: str, am
 
 if __name__ == "__main__":
     url, transfer_id, source, target, amount = sys.argv[1:]
-    client = redis.Redis.from_url(url, socket_timeout=15)
+    client = redis.Redis.from_url(url, socket_timeout=20)
     # All tries must end long before the marker expires.
     for _ in range(30):
         try:

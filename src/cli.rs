@@ -81,7 +81,7 @@ enum Command {
     Reshard(reshard::ReshardArgs),
     /// Move all keys from static shards to a cluster or to other servers, online and reversibly
     Migrate(migrate::MigrateArgs),
-    /// Write one instant of all shards into a folder, while clients work
+    /// Take a consistent backup of all shards, online
     Backup(backup::BackupArgs),
     /// Restore a backup or RDB files into any topology, or get some keys back
     Restore(backup::RestoreArgs),

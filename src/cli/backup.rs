@@ -22,10 +22,10 @@ pub(super) struct BackupArgs {
     /// Check the backup in this folder or file instead, without a server. `-` is the standard input
     #[arg(long, value_name = "DIR", conflicts_with_all = ["to", "hold_ms"])]
     verify: Option<PathBuf>,
-    /// Read at most this many keys per second, apart from those that clients change [default: 0, no limit]
+    /// Maximum keys to read per second, not counting those that clients change [default: 0, no limit]
     #[arg(long, value_name = "KEYS")]
     rate: Option<u64>,
-    /// Pause writes for at most so long at a time; a cut that needs longer is tried again
+    /// Abort and retry the final step if it pauses writes for longer than this
     #[arg(long, value_name = "MS", default_value_t = 500, value_parser = value_parser!(u64).range(10..=60_000))]
     hold_ms: u64,
     /// How to read the keys and their changes
@@ -61,7 +61,7 @@ pub(super) struct RestoreArgs {
     /// Restore into shards that serve clients, and replace keys of the same names. Without it the shards must be empty
     #[arg(long)]
     live: bool,
-    /// Write at most this many keys per second [default: 0, no limit]
+    /// Maximum keys to write per second [default: 0, no limit]
     #[arg(long, value_name = "KEYS")]
     rate: Option<u64>,
 }

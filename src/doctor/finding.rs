@@ -43,7 +43,12 @@ impl Severity {
 
 impl Finding {
     pub(super) fn unreachable(problem: String) -> Self {
-        Severity::Fatal.of("access", problem, "weft cannot serve the keys there", "check the address, TLS, the user and the password")
+        Severity::Fatal.of(
+            "access",
+            problem,
+            "weft cannot serve the keys there",
+            "check the address, TLS and `tls_server_name`, the user and the password",
+        )
     }
 
     /// Its lines in a report.
@@ -111,7 +116,7 @@ impl Display for Report {
         }
         if self.ok {
             let versions = Vec::from_iter(self.versions.iter().map(String::as_str)).join(", ");
-            writeln!(f, "weft can serve before {} shard{} of {versions}", self.shards, if self.shards == 1 { "" } else { "s" })?;
+            writeln!(f, "weft can serve in front of {} shard{} of {versions}", self.shards, if self.shards == 1 { "" } else { "s" })?;
         }
         Ok(())
     }

@@ -54,7 +54,7 @@ fn an_address_is_enough() {
     let mut shards = Shards::cluster(Flavor::Redis, 2);
     let url = format!("redis://{}", shards.servers()[0].address());
     let told = || String::from_utf8(Command::new(binary()).args(["doctor", "--upstream", &url]).output().unwrap().stdout).unwrap();
-    for part in [": it has no replica\n  meaning: ", ": it has no append-only file\n", "weft can serve before 2 shards of Redis "] {
+    for part in [": it has no replica\n  meaning: ", ": it has no append-only file\n", "weft can serve in front of 2 shards of Redis "] {
         assert_eq!(told().matches(part).count(), 1, "{}", told());
     }
     shards.server(0).process().kill();

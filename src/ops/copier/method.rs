@@ -18,7 +18,7 @@ pub enum Reading {
     Auto,
     /// The replication stream of the primaries
     Stream,
-    /// That of a replica of each shard that has one, so that its primary does not fork
+    /// The replication stream of replicas where there are any, so that the primaries do not fork
     Replicas,
     /// SCAN and DUMP; a key that changes is read again whole
     Scan,
