@@ -23,7 +23,6 @@ pub(crate) enum Step {
     /// Commands of several keys. Their number says how many.
     MGet(usize),
     MSet(usize),
-    Del(usize),
     /// A script that checks a balance, and transfers from the first key to the second. Both must hold numbers.
     Eval,
     /// A loaded script that counts a hit at its key, which must hold a number.
@@ -73,7 +72,7 @@ impl Operation {
     pub(crate) fn key_count(&self) -> usize {
         let keys = self.hops.iter().flatten().map(|step| match step {
             Step::Get(key) | Step::Set(key) | Step::DecrBy(key) | Step::IncrBy(key) | Step::EvalSha(key) => key + 1,
-            Step::MGet(count) | Step::MSet(count) | Step::Del(count) => *count,
+            Step::MGet(count) | Step::MSet(count) => *count,
             Step::Eval | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0,
         });
         keys.max().unwrap_or(0).max(2)
@@ -84,7 +83,7 @@ impl Operation {
         self.hops.iter().flatten().flat_map(|step| match step {
             Step::Set(key) => *key..key + 1,
             Step::MSet(count) => 0..*count,
-            Step::MGet(_) | Step::Del(_) | Step::Eval | Step::EvalSha(_) => 0..0,
+            Step::MGet(_) | Step::Eval | Step::EvalSha(_) => 0..0,
             Step::Get(_) | Step::DecrBy(_) | Step::IncrBy(_) | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0..0,
         })
     }

@@ -65,7 +65,6 @@ fn command_name(step: Step) -> &'static str {
         Step::IncrBy(_) => "INCRBY",
         Step::MGet(_) => "MGET",
         Step::MSet(_) => "MSET",
-        Step::Del(_) => "DEL",
         Step::Eval => "EVAL",
         Step::EvalSha(_) => "EVALSHA",
         Step::WatchBoth => "WATCH",

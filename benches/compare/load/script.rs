@@ -92,7 +92,6 @@ impl Hop {
             Step::IncrBy(index) => (&[Argument::Bytes(b"INCRBY"), key(index), Argument::Bytes(b"1")], Expected::Status),
             Step::MGet(count) => (&several(b"MGET", count, false), Expected::Values),
             Step::MSet(count) => (&several(b"MSET", count, true), Expected::Status),
-            Step::Del(count) => (&several(b"DEL", count, false), Expected::Number),
             Step::Eval => (&[Argument::Bytes(b"EVAL"), Argument::Bytes(TRANSFER), Argument::Bytes(b"2"), key(A), key(B)], Expected::Number),
             Step::EvalSha(index) => (
                 &[Argument::Bytes(b"EVALSHA"), Argument::Bytes(LIMITER_DIGEST.as_bytes()), Argument::Bytes(b"1"), key(index)],

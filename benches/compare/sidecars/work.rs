@@ -1,6 +1,6 @@
 //! What the clients of sidecars do: data only.
 
-use crate::operation::Step::{Del, Eval, Get, MGet, MSet, Multi, Set};
+use crate::operation::Step::{Eval, Get, MGet, MSet, Multi, Set};
 use crate::operation::{A, CHECKED_TRANSFER, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
 
 /// A row of the tables.
@@ -27,7 +27,7 @@ impl Work {
     }
 }
 
-/// All works. DEL soon finds its keys absent, through every target.
+/// All works.
 pub(super) fn all() -> Vec<Work> {
     let any = |hops: &[&[Step]]| Operation { hops: hops.iter().map(|hop| hop.to_vec()).collect(), pipeline: 1, draw: Draw::TwoShards };
     let ten = |step: fn(usize) -> Step| Operation { draw: Draw::Apart(3), ..any(&[&[step(10)]]) };
@@ -41,7 +41,6 @@ pub(super) fn all() -> Vec<Work> {
         work("mset", "MSET", ten(MSet)),
         split("mget-split", "MGET, split", ten(MGet)),
         split("mset-split", "MSET, split", ten(MSet)),
-        split("del-split", "DEL, split", ten(Del)),
         work("transfer", "transfer in MULTI", any(TRANSFER)),
         work("checked", "transfer with conditions", any(CHECKED_TRANSFER)),
         work("watch", "transfer by a WATCH loop", any(WATCH_LOOP)),
