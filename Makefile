@@ -23,20 +23,16 @@ run: ## Start three shards and weft in front of them, show a transfer across sha
 	CARGO_INCREMENTAL=0 cargo build --bin weft --no-default-features --config profile.dev.package.weft.debug=false
 	@exec $(TARGET_DIR)/debug/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
 
-# The models among the unit tests compute for minutes. Optimising them takes less time than it saves. A test that ARGS selects is
-# built without that, for a short way from an edit to its result. Both builds use the same packages.
-UNIT_TESTS := cargo test --lib --config profile.test.package.weft.opt-level=1
-OTHER_TESTS := cargo test --bins --test '*'
+# A test that ARGS selects is built without optimisation, for a short way from an edit to its result.
+OPTIMIZED := --config tests/optimized.toml
 
-# Tests wait for servers and time-outs about as much as they compute. Three for each core keep the cores busy.
-test: export RUST_TEST_THREADS ?= $(shell expr 3 '*' "$$(getconf _NPROCESSORS_ONLN)")
+# Tests wait for servers and time-outs far longer than they compute. Six for each core keep the cores busy.
+test: export RUST_TEST_THREADS ?= $(shell expr 6 '*' "$$(getconf _NPROCESSORS_ONLN)")
 test: ## Run every test; ARGS='name -- --nocapture' goes to cargo test
 	@deploy/need.sh cargo cc redis-server redis-cli
 ifeq ($(strip $(ARGS)),)
 	@$(MAKE) --no-print-directory test-build
-	$(UNIT_TESTS)
-	$(OTHER_TESTS)
-	cargo test --doc
+	cargo test $(OPTIMIZED)
 else
 	@tests/setup.sh $(ARGS)
 	cargo test $(ARGS)
@@ -44,9 +40,8 @@ endif
 
 test-build: ## Build and install what `make test` needs, and run nothing
 	@deploy/need.sh cargo cc
-	$(OTHER_TESTS) --no-run
-	$(UNIT_TESTS) --no-run
-	@tests/setup.sh
+	cargo test $(OPTIMIZED) --no-run
+	@tests/setup.sh $(OPTIMIZED)
 
 test-compose: export RUST_TEST_THREADS ?= 4
 test-compose: ## Run tests against the cluster of docker-compose.yml; BINARY=target/debug/weft puts that build in the image
@@ -55,7 +50,7 @@ test-compose: ## Run tests against the cluster of docker-compose.yml; BINARY=tar
 
 test-console: ## Use the console in Chromium; leaves screenshots in target/tmp/console
 	@deploy/need.sh cargo cc redis-server python3 chromium chromedriver
-	cargo test --test main admin::browser -- --ignored
+	cargo test $(OPTIMIZED) --test main admin::browser -- --ignored
 
 redis-suite: ## Run the test suites of Redis, Valkey and redis-py through weft; ARGS='--of redis-8 --static --only sort' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli python3 tclsh
@@ -72,13 +67,13 @@ applications: ## Run queues, caches and locks of five languages through two weft
 
 versions: ## Run this weft beside each release, and let each finish what the other left
 	@deploy/need.sh cargo cc redis-server redis-cli git
-	@tests/setup.sh --test main versions -- --ignored
+	@tests/setup.sh $(OPTIMIZED) --test main versions -- --ignored
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851) && export WEFT_EARLIER && \
-	cargo test --test main versions -- --ignored --test-threads 1 --skip first_release --skip second_release --skip early_releases $(ARGS)
+	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 --skip first_release --skip second_release --skip early_releases $(ARGS)
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier b484f93) && export WEFT_EARLIER && \
-	cargo test --test main versions -- --ignored --test-threads 1 --skip first_release --skip third_release $(ARGS)
+	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 --skip first_release --skip third_release $(ARGS)
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier f361f85) && export WEFT_EARLIER && \
-	cargo test --test main versions -- --ignored --test-threads 1 --skip second_release --skip third_release --skip later_releases $(ARGS)
+	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 --skip second_release --skip third_release --skip later_releases $(ARGS)
 
 model: ## Explore the larger worlds of the models of the commit protocol and the switch; prints how many states each has
 	@deploy/need.sh cargo cc
@@ -89,7 +84,7 @@ soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is
 	@tests/setup.sh --test swarm
 	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851)} && export WEFT_EARLIER && \
 	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
-	cargo test --test swarm -- --exact soak --ignored --nocapture
+	cargo test $(OPTIMIZED) --test swarm -- --exact soak --ignored --nocapture
 
 bench: ## Compare weft with direct Redis, twemproxy and Envoy, then in front of a cluster, as 16 sidecars, and on one connection; ARGS='--only get-p1' or ARGS=sidecars narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv

@@ -32,7 +32,7 @@ pub(crate) use certificates::Authority;
 pub(crate) use client::{Args, Client, encode};
 pub(crate) use clock::Clock;
 pub(crate) use fault_proxy::{Fault, FaultProxy, Way};
-pub(crate) use fleet::{Fleet, Stage, on_each, on_each_alone, on_each_isolation};
+pub(crate) use fleet::{Fleet, Stage, on_each, on_each_alone, on_each_isolation, on_one};
 pub(crate) use lag::Lag;
 pub(crate) use lagging::Lagging;
 pub(crate) use network::{Cut, Cuts, Network};
@@ -63,8 +63,16 @@ pub(crate) fn eventually_some<T>(deadline: Duration, what: &str, mut attempt: im
             return value;
         }
         assert!(start.elapsed() < deadline, "not within {deadline:?}: {what}");
-        std::thread::sleep(POLL);
+        std::thread::sleep((start.elapsed() / 8).clamp(POLL_MIN, POLL_MAX));
     }
 }
 
-const POLL: Duration = Duration::from_millis(5);
+/// The pause between the turns of a client that works in the background. Without it, that client would take a core for as long as its
+/// test waits. The pauses vary, so that clients do not fall into step.
+pub(crate) fn think() {
+    std::thread::sleep(Duration::from_micros(fastrand::u64(..20_000)));
+}
+
+/// A long wait polls less often, since most polls open a connection.
+const POLL_MIN: Duration = Duration::from_millis(5);
+const POLL_MAX: Duration = Duration::from_millis(50);

@@ -4,7 +4,7 @@
 use weft::command::{ScriptReply, lookup};
 use weft::resp::{Proto, Request};
 
-use crate::support::{Client, Flavor, Server};
+use crate::support::{Client, Flavor, Reply, Server, encode};
 
 #[test]
 fn exact_replies_survive_lua_on_redis() {
@@ -45,12 +45,11 @@ fn scripted(line: &str, proto: Proto) -> Vec<String> {
     ["EVAL", script, "0", version].into_iter().chain(line.split(' ')).map(str::to_owned).collect()
 }
 
-fn run<A: crate::support::Args + ?Sized>(client: &mut Client, setup: &[&str], command: &A) -> crate::support::Reply {
-    client.must_ok("FLUSHALL");
-    for line in setup {
-        client.call(*line);
-    }
-    client.call(command)
+fn run<A: crate::support::Args + ?Sized>(client: &mut Client, setup: &[&str], command: &A) -> Reply {
+    let before = ["FLUSHDB"].iter().chain(setup);
+    client.send_raw(Vec::from_iter(before.clone().map(|line| encode(*line)).chain([encode(command)])).concat());
+    before.for_each(|line| assert!(!matches!(client.receive(), Reply::Error(_)), "{line}"));
+    client.receive()
 }
 
 /// What the keys k and j hold.

@@ -7,11 +7,11 @@ mod transfer;
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
-use crate::support::{Fault, FaultProxy, Way, in_tests, on_each, venv};
+use crate::support::{Fault, FaultProxy, Way, in_tests, on_one, venv};
 
 /// `run` takes the arguments of a transfer, and returns what the program has printed.
 fn must_move_once(run: impl Fn(&[String]) -> String) {
-    on_each(|stage| {
+    on_one(|stage| {
         let ([from, to, id], wire, mut client) = (stage.keys(), FaultProxy::start(stage.weft().address()), stage.client());
         let run = |number| run(&[format!("redis://{}", wire.address()), format!("{id}{number}"), from.clone(), to.clone(), "7".into()]);
         assert_eq!([run(1), run(1)], ["moved", "moved before"]);
@@ -51,7 +51,7 @@ fn redis_rs_moves_money_once() {
 
 #[test]
 fn a_cache_is_filled_only_if_its_version_is_unchanged() {
-    on_each(|stage| {
+    on_one(|stage| {
         let ([key, ..], mut client) = (stage.keys(), stage.client());
         for (value, changes, cached) in [("a", false, "a"), ("b", true, "a"), ("c", true, "a"), ("d", false, "d")] {
             let mut command = venv("python");

@@ -90,6 +90,7 @@ pub(crate) fn while_counting(wefts: &[&Weft], change: impl FnOnce()) {
                     // Tracking reports neither of these.
                     client.call(&format!("XREADGROUP GROUP group me COUNT 1 STREAMS {stream} >"));
                     client.must_int(&format!("XACK {stream} group {turn}"), 1);
+                    crate::support::think();
                 }
             });
         }

@@ -127,12 +127,15 @@ impl Client {
 
     /// The next reply and its length. The reply stays in the buffer.
     fn next(&mut self) -> std::io::Result<(Reply, usize)> {
-        loop {
-            if let Some(next) = decode(&self.received) {
-                return Ok(next);
+        // Decoding after each read would take time in the square of the reply's size.
+        let (mut at, mut missing) = (0, 1);
+        while missing > 0 {
+            match super::reply::piece(&self.received[at..]) {
+                Some((length, items)) => (at, missing) = (at + length, missing + items - 1),
+                None => self.fill()?,
             }
-            self.fill()?;
         }
+        Ok(decode(&self.received).expect("the reply is complete"))
     }
 
     /// Sends a command and waits for its reply.

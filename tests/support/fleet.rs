@@ -52,6 +52,12 @@ pub(crate) fn on_each(scene: impl Fn(&Stage<'_>)) {
     fleets.iter().for_each(|fleet| on(fleet, &scene));
 }
 
+/// Runs `scene` on the shared cluster, for a test of a client that cannot tell the kinds apart.
+#[track_caller]
+pub(crate) fn on_one(scene: impl Fn(&Stage<'_>)) {
+    on(shared().iter().find(|fleet| fleet.mode == Mode::Cluster).expect("a cluster is shared"), scene);
+}
+
 /// Runs `scene` on a fleet of every kind that no other test shares.
 #[track_caller]
 pub(crate) fn on_each_alone(scene: impl Fn(&Stage<'_>)) {

@@ -65,7 +65,7 @@ fn relay(client: TcpStream, server: TcpStream, shared: &Arc<Shared>) {
     let (from, to) = (Arc::clone(&client), Arc::clone(&server));
     thread::spawn(move || {
         pump(&from, &to, |bytes| {
-            replicates.fetch_or(bytes.windows(9).any(|word| word == b"\r\nPSYNC\r\n"), Relaxed);
+            replicates.fetch_or(memchr::memmem::find(bytes, b"\r\nPSYNC\r\n").is_some(), Relaxed);
             (&*to).write_all(bytes).is_ok()
         });
     });

@@ -17,7 +17,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 
 use super::programs::library;
-use super::{POLL, Way};
+use super::{POLL_MIN, Way};
 
 /// The relays of all parties, which have numbers from 0.
 pub(crate) struct Network {
@@ -110,7 +110,7 @@ impl Relay {
         loop {
             match TcpListener::bind(self.address).await {
                 Ok(listener) => return listener,
-                Err(_) => tokio::time::sleep(POLL).await,
+                Err(_) => tokio::time::sleep(POLL_MIN).await,
             }
         }
     }

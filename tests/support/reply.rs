@@ -82,6 +82,18 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(Reply, usize)> {
     Some((reply, cursor.at))
 }
 
+/// The length of the plain reply or of the collection's header with which `bytes` begin, and how many items follow that header.
+pub(super) fn piece(bytes: &[u8]) -> Option<(usize, usize)> {
+    let (kind, mut cursor) = (bytes.first()?, Cursor { bytes, at: 0 });
+    let (more, items) = match (kind, cursor.line()?.parse::<usize>()) {
+        (b'$' | b'!' | b'=', Ok(length)) => (length + 2, 0),
+        (b'*' | b'~' | b'>', Ok(count)) => (0, count),
+        (b'%', Ok(count)) => (0, 2 * count),
+        _ => (0, 0),
+    };
+    (cursor.at + more <= bytes.len()).then_some((cursor.at + more, items))
+}
+
 struct Cursor<'a> {
     bytes: &'a [u8],
     at: usize,

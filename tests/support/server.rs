@@ -197,7 +197,8 @@ fn spawn(flavor: Flavor, options: &[String], environment: &[(String, String)], p
         "--repl-diskless-sync-delay",
         "0",
     ]);
-    command.args(["--enable-debug-command", "yes"]).arg("--dir").arg(folder).args(options);
+    // A server would fill a histogram for each command that it runs for the first time.
+    command.args(["--latency-tracking", "no", "--enable-debug-command", "yes"]).arg("--dir").arg(folder).args(options);
     command.envs(environment.iter().cloned());
     Process::start(&format!("{flavor:?} on port {port}"), command, folder.join("log"))
 }

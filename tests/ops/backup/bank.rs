@@ -46,6 +46,10 @@ impl Bank {
                 self.0[teller].store(turn, Ordering::Relaxed);
                 ask(client, &format!("SET receipt:{teller} {turn}"))?;
             }
+            // One teller never pauses, so that most cuts meet a transaction.
+            if teller > 0 {
+                crate::support::think();
+            }
         }
         Ok(())
     }
