@@ -37,7 +37,7 @@ complete -c weft -n "__fish_weft_needs_command" -f -a "doctor" -d 'Check the sha
 complete -c weft -n "__fish_weft_needs_command" -f -a "dev" -d 'Start temporary shards with weft in front of them, for development'
 complete -c weft -n "__fish_weft_needs_command" -f -a "reshard" -d 'Add, remove or rebalance static shards, online'
 complete -c weft -n "__fish_weft_needs_command" -f -a "migrate" -d 'Move all keys from static shards to a cluster or to other servers, online and reversibly'
-complete -c weft -n "__fish_weft_needs_command" -f -a "backup" -d 'Write one instant of all shards into a folder, while clients work'
+complete -c weft -n "__fish_weft_needs_command" -f -a "backup" -d 'Take a consistent backup of all shards, online'
 complete -c weft -n "__fish_weft_needs_command" -f -a "restore" -d 'Restore a backup or RDB files into any topology, or get some keys back'
 complete -c weft -n "__fish_weft_needs_command" -f -a "declare-lost" -d 'List the transactions of a permanently lost shard, and release their locks on the other shards'
 complete -c weft -n "__fish_weft_needs_command" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
@@ -85,7 +85,7 @@ strays\t''
 writers\t''"
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l read -d 'How to read the keys and their changes, if this command is the one that copies' -r -f -a "auto\t'The replication stream where the servers allow that, and otherwise SCAN'
 stream\t'The replication stream of the primaries'
-replicas\t'That of a replica of each shard that has one, so that its primary does not fork'
+replicas\t'The replication stream of replicas where there are any, so that the primaries do not fork'
 scan\t'SCAN and DUMP; a key that changes is read again whole'"
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l resume -d 'Restart copying and replication after an interruption'
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l verify -d 'Compare all keys on both sides, and list those that differ'
@@ -98,18 +98,18 @@ complete -c weft -n "__fish_weft_using_subcommand migrate" -s h -l help -d 'Prin
 complete -c weft -n "__fish_weft_using_subcommand backup" -l config -d 'The configuration file of the running wefts' -r -F
 complete -c weft -n "__fish_weft_using_subcommand backup" -l to -d 'The folder for the backup; it is created if missing. `-` is the standard output' -r -F
 complete -c weft -n "__fish_weft_using_subcommand backup" -l verify -d 'Check the backup in this folder or file instead, without a server. `-` is the standard input' -r -F
-complete -c weft -n "__fish_weft_using_subcommand backup" -l rate -d 'Read at most this many keys per second, apart from those that clients change [default: 0, no limit]' -r
-complete -c weft -n "__fish_weft_using_subcommand backup" -l hold-ms -d 'Pause writes for at most so long at a time; a cut that needs longer is tried again' -r
+complete -c weft -n "__fish_weft_using_subcommand backup" -l rate -d 'Maximum keys to read per second, not counting those that clients change [default: 0, no limit]' -r
+complete -c weft -n "__fish_weft_using_subcommand backup" -l hold-ms -d 'Abort and retry the final step if it pauses writes for longer than this' -r
 complete -c weft -n "__fish_weft_using_subcommand backup" -l read -d 'How to read the keys and their changes' -r -f -a "auto\t'The replication stream where the servers allow that, and otherwise SCAN'
 stream\t'The replication stream of the primaries'
-replicas\t'That of a replica of each shard that has one, so that its primary does not fork'
+replicas\t'The replication stream of replicas where there are any, so that the primaries do not fork'
 scan\t'SCAN and DUMP; a key that changes is read again whole'"
 complete -c weft -n "__fish_weft_using_subcommand backup" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c weft -n "__fish_weft_using_subcommand restore" -l config -d 'The configuration file that names the target: static shards, a cluster, or one server' -r -F
 complete -c weft -n "__fish_weft_using_subcommand restore" -l from -d 'The folder or file of a backup, or one or more RDB files. `-` is the standard input' -r -F
 complete -c weft -n "__fish_weft_using_subcommand restore" -l match -d 'Restore only the keys that match this pattern, as in SCAN; can be repeated' -r
 complete -c weft -n "__fish_weft_using_subcommand restore" -l db -d 'Restore only the keys of these databases' -r
-complete -c weft -n "__fish_weft_using_subcommand restore" -l rate -d 'Write at most this many keys per second [default: 0, no limit]' -r
+complete -c weft -n "__fish_weft_using_subcommand restore" -l rate -d 'Maximum keys to write per second [default: 0, no limit]' -r
 complete -c weft -n "__fish_weft_using_subcommand restore" -l live -d 'Restore into shards that serve clients, and replace keys of the same names. Without it the shards must be empty'
 complete -c weft -n "__fish_weft_using_subcommand restore" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l config -d 'The configuration file of the running wefts' -r -F
@@ -120,7 +120,7 @@ complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subc
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "dev" -d 'Start temporary shards with weft in front of them, for development'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "reshard" -d 'Add, remove or rebalance static shards, online'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "migrate" -d 'Move all keys from static shards to a cluster or to other servers, online and reversibly'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "backup" -d 'Write one instant of all shards into a folder, while clients work'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "backup" -d 'Take a consistent backup of all shards, online'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "restore" -d 'Restore a backup or RDB files into any topology, or get some keys back'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "declare-lost" -d 'List the transactions of a permanently lost shard, and release their locks on the other shards'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
