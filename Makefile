@@ -26,8 +26,8 @@ run: ## Start three shards and weft in front of them, show a transfer across sha
 # A test that ARGS selects is built without optimisation, for a short way from an edit to its result.
 OPTIMIZED := --config tests/optimized.toml
 
-# Tests wait for servers and time-outs far longer than they compute. Six for each core keep the cores busy.
-test: export RUST_TEST_THREADS ?= $(shell expr 6 '*' "$$(getconf _NPROCESSORS_ONLN)")
+# Tests wait for servers and time-outs longer than they compute. With more than three for each core, weft takes a starved shard for ill.
+test: export RUST_TEST_THREADS ?= $(shell expr 3 '*' "$$(getconf _NPROCESSORS_ONLN)")
 test: ## Run every test; ARGS='name -- --nocapture' goes to cargo test
 	@deploy/need.sh cargo cc redis-server redis-cli
 ifeq ($(strip $(ARGS)),)
