@@ -185,6 +185,10 @@ impl<'a> Case<'a> {
             if step.is_inert {
                 return self.add(Step { reply: Some(Reply::Nil), commands: vec![Command::of("PING")], is_transaction: true, ..step });
             }
+            // A server discards a transaction with a refused command before it looks at conditions. The plain server must discard it too.
+            if matches!(&step.reply, Some(Reply::Error(text)) if text.starts_with("EXECABORT")) {
+                step.conditions.clear();
+            }
         }
         (step.commands, step.is_transaction) = (commands.to_vec(), true);
         if let Some(Reply::Array(replies)) =
