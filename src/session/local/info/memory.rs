@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::statistics::add;
+
 /// The memory figures of the shards' primaries, added up. Without figures if a shard did not answer.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Memory {
@@ -18,16 +20,18 @@ impl Memory {
         let mut limits = Vec::new();
         let fields = sections.iter().flat_map(|section| section.as_ref().lines()).filter_map(|line| line.trim_end().split_once(':'));
         for (name, value) in fields {
-            let bytes = || value.parse::<u64>().unwrap_or(0);
+            // A server prints a negative difference, such as the dataset of an empty one, as a number near 2^64.
+            let bytes = || value.parse::<u64>().ok().filter(|bytes| *bytes < 1 << 63).unwrap_or(0);
             if let Some(name) = SUMMED.iter().find(|summed| **summed == name) {
-                *memory.sums.entry(name).or_default() += bytes();
+                add(memory.sums.entry(name).or_default(), bytes());
             } else if name == "maxmemory" {
                 limits.push(bytes());
             } else if name == "mem_allocator" {
                 value.clone_into(&mut memory.allocator);
             }
         }
-        memory.limit = (!limits.is_empty()).then(|| if limits.contains(&0) { 0 } else { limits.iter().sum() });
+        memory.limit =
+            (!limits.is_empty()).then(|| if limits.contains(&0) { 0 } else { limits.iter().copied().fold(0, u64::saturating_add) });
         memory
     }
 
@@ -69,6 +73,13 @@ const SUMMED: [&str; 9] = [
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_figure_of_a_shard_overflows_a_sum() {
+        let memory = Memory::of_shards(&["used_memory_dataset:18446744073709550000", "used_memory_dataset:9000"]);
+        assert_eq!(memory.figures().collect::<Vec<_>>(), [("used_memory_dataset", 9000)]);
+        assert_eq!(Memory::of_shards(&["maxmemory:9000000000000000000"; 3]).limit(), Some(u64::MAX));
+    }
 
     #[test]
     fn what_can_be_added_up_is_added_up() {

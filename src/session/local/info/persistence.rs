@@ -42,7 +42,7 @@ impl Join {
     fn of(self, one: &str, other: &str) -> String {
         let number = |text: &str| text.parse::<i64>().unwrap_or(0);
         match self {
-            Self::Sum => (number(one) + number(other)).to_string(),
+            Self::Sum => number(one).saturating_add(number(other)).to_string(),
             Self::Least => number(one).min(number(other)).to_string(),
             Self::Greatest => number(one).max(number(other)).to_string(),
             Self::Status => if one == "ok" { other } else { one }.to_owned(),

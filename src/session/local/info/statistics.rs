@@ -50,16 +50,16 @@ impl Statistics {
             };
             if let Some(command) = name.strip_prefix("cmdstat_") {
                 let command = sum.commands.entry(command.to_owned()).or_default();
-                command.calls += field("calls");
-                command.usec += field("usec");
-                command.rejected += field("rejected_calls");
-                command.failed += field("failed_calls");
+                add(&mut command.calls, field("calls"));
+                add(&mut command.usec, field("usec"));
+                add(&mut command.rejected, field("rejected_calls"));
+                add(&mut command.failed, field("failed_calls"));
             } else if let Some(code) = name.strip_prefix("errorstat_") {
                 if !INTERNAL_ERRORS.iter().any(|internal| code.starts_with(internal)) {
-                    *sum.errors.entry(code.to_owned()).or_default() += field("count");
+                    add(sum.errors.entry(code.to_owned()).or_default(), field("count"));
                 }
             } else if let Some(name) = LOOKUPS.iter().find(|lookups| **lookups == name) {
-                *sum.lookups.entry(name).or_default() += fields.parse::<u64>().unwrap_or(0);
+                add(sum.lookups.entry(name).or_default(), fields.parse::<u64>().unwrap_or(0));
             }
         }
         sum
@@ -91,11 +91,11 @@ impl Statistics {
         let mset = self.commands.entry("mset".to_owned()).or_default();
         let part = |usec: u64, of: u64, all: u64| (u128::from(usec) * u128::from(of) / u128::from(all.max(of).max(1))) as u64;
         let usec = part(part(mset.usec, joined.given, mset.calls), joined.sets, joined.sets + joined.msets);
-        mset.calls = mset.calls.saturating_sub(joined.given) + joined.msets;
+        mset.calls = mset.calls.saturating_sub(joined.given).saturating_add(joined.msets);
         mset.usec -= usec;
         let set = self.commands.entry("set".to_owned()).or_default();
-        set.calls += joined.sets;
-        set.usec += usec;
+        add(&mut set.calls, joined.sets);
+        add(&mut set.usec, usec);
         self
     }
 
@@ -107,7 +107,7 @@ impl Statistics {
                 command.calls = command.calls.saturating_sub(*tries);
             }
         }
-        self.commands.retain(|_, command| command.calls + command.rejected + command.failed > 0);
+        self.commands.retain(|_, command| [command.calls, command.rejected, command.failed] != [0; 3]);
         self
     }
 
@@ -121,7 +121,7 @@ impl Statistics {
 
     /// How many errors there were.
     pub fn errors(&self) -> u64 {
-        self.errors.values().sum()
+        self.errors.values().copied().fold(0, u64::saturating_add)
     }
 
     /// The fields of `# Stats` about keys, in Redis's order.
@@ -151,6 +151,11 @@ const LOOKUPS: [&str; 6] = ["expired_keys", "expired_subkeys", "expired_fields",
 
 /// Prefixes of error codes that only weft sees: those of its own scripts, and the redirects of a cluster's nodes.
 const INTERNAL_ERRORS: [&str; 4] = ["WEFT", "MOVED", "ASK", "TRYAGAIN"];
+
+/// Adds a figure of a shard, which may be any number.
+pub(super) fn add(sum: &mut u64, figure: u64) {
+    *sum = sum.saturating_add(figure);
+}
 
 #[cfg(test)]
 mod tests {
