@@ -150,12 +150,10 @@ fn a_large_database_is_counted_without_wefts_own_keys() {
         let shards = Shards::start(mode, Flavor::Redis, 2);
         // On a busy machine, filling a node blocks it for seconds. The other node must not take it for dead.
         shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET cluster-node-timeout 60000"));
-        // Nor must weft. The first one only stores the layout, without which weft would refuse shards with misplaced keys.
-        drop(Weft::start(&shards));
+        let weft = Weft::start(&shards);
         for server in shards.servers() {
             server.client().must_ok("DEBUG POPULATE 150000");
         }
-        let weft = Weft::start(&shards);
         let mut client = weft.client();
         let keys: Vec<String> = (0..40).map(|number| format!("k{number}")).collect();
         client.must_ok(&format!("MSET {} v", keys.join(" v ")));
