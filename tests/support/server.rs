@@ -7,7 +7,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::ports::{Reservation, reserved_port};
-use super::{Client, Clock, PATIENCE, Process, eventually_some};
+use super::{Client, Clock, PATIENCE, Process, Reply, eventually_some};
 
 /// The kind of server. `WEFT_REDIS_SERVER`, `WEFT_REDIS8_SERVER` and `WEFT_VALKEY_SERVER` select other programs than those that `make test`
 /// installs.
@@ -115,6 +115,15 @@ impl Server {
     pub(crate) fn calls(&self, command: &str) -> usize {
         let (stats, start) = (self.client().call("INFO commandstats").text().unwrap(), format!("cmdstat_{command}:calls="));
         stats.lines().find_map(|line| line.strip_prefix(&start)?.split(',').next()?.parse().ok()).unwrap_or(0)
+    }
+
+    /// Writes a snapshot. A server refuses that during one in the background, such as weft's commands ask for.
+    #[track_caller]
+    pub(crate) fn save(&self) {
+        let (mut client, busy) = (self.client(), Reply::Error("ERR Background save already in progress".into()));
+        let reply =
+            eventually_some(PATIENCE, "no other snapshot is under way", || Some(client.call("SAVE")).filter(|reply| *reply != busy));
+        assert_eq!(reply, Reply::ok());
     }
 
     /// The clock that it uses, if that is not the machine's.

@@ -213,7 +213,7 @@ fn servers_at_unix_sockets_are_served_restarted_and_resharded() {
     must_serve(&weft, "sockets");
     crate::ops::reshard::must_reshard(&weft, "--to-slots --hold-ms 5000");
     assert!(shards.servers()[0].client().call("GET __weft:m").text().unwrap().contains(&format!("\"address\":\"{a}:1\"")));
-    shards.servers()[0].client().must_ok("SAVE");
+    shards.servers()[0].save();
     shards.server(0).restart();
     let (_, read, values) = spread("sockets");
     eventually(PATIENCE, "weft uses the restarted server", || weft.client().call(&read) == values);

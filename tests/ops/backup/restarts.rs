@@ -47,7 +47,8 @@ fn a_shard_that_restarts_empty_ends_the_backup_and_its_keys_are_kept() {
 #[test]
 fn so_does_an_older_snapshot_with_as_many_keys_at_a_shard_that_was_not_read_yet() {
     let mut shards = filled(Mode::Static, &[]);
-    ["SAVE", &format!("SET {} new XX", shards.key_on(2, "k:"))].into_iter().for_each(|words| shards.servers()[2].client().must_ok(words));
+    shards.servers()[2].save();
+    shards.servers()[2].client().must_ok(&format!("SET {} new XX", shards.key_on(2, "k:")));
     let (operator, mut run) = stopped_midway(&shards, "--read scan");
     shards.server(2).restart();
     must_report_loss(&operator, &mut run);
@@ -65,9 +66,9 @@ fn so_does_a_new_append_only_file() {
 fn shards_that_restart_with_all_their_keys_do_not() {
     for (mode, way) in Mode::ALL.into_iter().flat_map(|mode| WAYS.map(|way| (mode, way))) {
         let (mut shards, target) = (filled(mode, &[]), Shards::fixed(Flavor::Redis, 1));
-        shards.servers()[0].client().must_ok("SAVE");
+        shards.servers()[0].save();
         let (operator, mut run) = stopped_midway(&shards, way);
-        shards.servers()[2].client().must_ok("SAVE");
+        shards.servers()[2].save();
         [0, 2].into_iter().for_each(|index| shards.server(index).restart());
         run.resume();
         run.must_succeed(PATIENCE);

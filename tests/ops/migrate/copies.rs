@@ -6,7 +6,7 @@ use crate::support::{FaultProxy, Server};
 /// A server that has started from a new snapshot of `original`.
 fn copy_of(original: &Server) -> Server {
     let mut copy = Server::start(Flavor::Redis, &[]);
-    original.client().must_ok("SAVE");
+    original.save();
     std::fs::copy(snapshot(original), snapshot(&copy)).unwrap();
     copy.restart();
     copy
@@ -90,7 +90,7 @@ fn a_server_behind_a_relay_or_at_a_new_address_serves_and_its_copy_does_not() {
 fn a_promoted_replica_serves_also_after_the_former_primary_has_come_back() {
     let (mut first, _added) = resharded();
     let replica = first.follower_of(0);
-    first.servers()[0].client().must_ok("SAVE");
+    first.servers()[0].save();
     replica.client().must_ok("REPLICAOF NO ONE");
     must_refuse(&operator_of(&[&replica]), SERVE, "a copy of the one at");
     first.server(0).process().kill();
@@ -116,7 +116,7 @@ fn copies_of_all_shards_serve_but_neither_beside_originals_nor_for_a_change() {
 fn a_running_weft_does_not_follow_a_snapshot_that_its_server_loads() {
     let ((first, _added), mut test) = (resharded(), Shards::fixed(Flavor::Redis, 1));
     let mut weft = Weft::setup(&test).set("upstream.reply_timeout_ms", 1000).start();
-    first.servers()[0].client().must_ok("SAVE");
+    first.servers()[0].save();
     std::fs::copy(snapshot(&first.servers()[0]), snapshot(&test.servers()[0])).unwrap();
     test.server(0).restart();
     eventually(PATIENCE, "weft says why", || weft.process().log().contains("a copy of the one at"));
@@ -147,7 +147,7 @@ fn a_former_source_without_a_stamp_is_told_from_its_copy_and_gets_one() {
     must_refuse(&operator_of(&[&copy_of(server)]), SERVE, "the keys have left this shard");
     for _ in 0..2 {
         must_be_filled(&mut Weft::start(&source).client());
-        source.servers()[0].client().must_ok("SAVE");
+        source.servers()[0].save();
         source.server(0).restart();
     }
 }

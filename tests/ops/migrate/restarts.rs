@@ -26,7 +26,7 @@ fn switched() -> (Shards, Shards, Operator) {
 
 /// Restarts `server` from a new snapshot.
 fn begin_loading(server: &mut Server) {
-    server.client().must_ok("SAVE");
+    server.save();
     server.restart_loading(&SLOW);
 }
 
@@ -163,7 +163,7 @@ fn without_the_target_a_source_serves_until_it_restarts_and_again_after_the_oper
     operator.must_run(BACK);
     target.server(0).process().kill();
     Weft::start(&source).client().must_int("INCR before", 1);
-    source.servers()[0].client().must_ok("SAVE");
+    source.servers()[0].save();
     source.server(0).restart();
     let weft = Weft::start(&source);
     weft.client().must_err("INCR n", "UNAVAILABLE");
@@ -176,7 +176,7 @@ fn without_the_target_a_source_serves_until_it_restarts_and_again_after_the_oper
 fn without_the_source_a_target_that_has_restarted_serves_after_the_operator_says_so() {
     let (source, mut target, _) = switched();
     drop(source);
-    target.servers()[0].client().must_ok("SAVE");
+    target.servers()[0].save();
     target.server(0).restart();
     let address = target.servers()[0].address().to_string();
     let topology = format!("{{static: {{shards: [{{name: {:?}, address: {address:?}}}]}}}}", address.replace(':', "-"));

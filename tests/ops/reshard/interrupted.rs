@@ -150,7 +150,7 @@ fn servers_that_restart_from_their_snapshots_show_each_key_once() {
     let weft = Weft::start(&shards);
     fill(&mut weft.client());
     must_be_filled(&mut weft.client());
-    shards.servers()[0].client().must_ok("SAVE");
+    shards.servers()[0].save();
     must_reshard(&weft, &add(&new));
     for server in [&mut new, shards.server(0)] {
         server.process().kill();

@@ -62,7 +62,7 @@ fn a_lost_server_that_comes_back_is_used_only_without_its_layout() {
     let mut shards = Shards::fixed(Flavor::Redis, 2);
     let (mut weft, key) = (Weft::start(&shards), shards.key_on(1, "k"));
     weft.client().must_ok(&format!("SET {key} old"));
-    shards.servers()[1].client().must_ok("SAVE");
+    shards.servers()[1].save();
     shards.server(1).process().kill();
     assert!(run(&weft, 2, "s1", "").0);
     shards.server(1).restart();

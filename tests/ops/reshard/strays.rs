@@ -79,7 +79,7 @@ fn a_server_that_lacks_the_layout_of_the_others_gets_it_unless_it_has_many_stray
 fn a_filled_server_that_starts_late_gets_no_layout_and_is_not_used() {
     let mut shards = Shards::fixed(Flavor::Redis, 2);
     fill(&mut shards.servers()[0].client());
-    shards.servers()[0].client().must_ok("SAVE");
+    shards.servers()[0].save();
     shards.server(0).process().kill();
     let mut weft = Weft::setup(&shards).set("upstream.reply_timeout_ms", 1000).start();
     shards.server(0).restart();
