@@ -150,7 +150,8 @@ fn a_large_database_is_counted_without_wefts_own_keys() {
         let shards = Shards::start(mode, Flavor::Redis, 2);
         // On a busy machine, filling a node blocks it for seconds. The other node must not take it for dead.
         shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET cluster-node-timeout 60000"));
-        let weft = Weft::start(&shards);
+        // Nor must weft, whose patience with a silent shard is half a lease.
+        let weft = Weft::setup(&shards).set("transactions.lease_ms", 30_000).start();
         for server in shards.servers() {
             server.client().must_ok("DEBUG POPULATE 150000");
         }
