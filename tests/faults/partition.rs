@@ -168,6 +168,22 @@ fn a_vote_that_too_few_replicas_have_needs_evidence_too() {
     must_tear_nothing(&rig, rig.setup().set("transactions.wait_replicas", 1), &[PRIMARY]);
 }
 
+#[test]
+fn info_does_not_wait_with_a_vote_that_waits_for_evidence() {
+    let rig = Rig::start(Mode::Cluster, 1);
+    // Without PUBLISH the evidence comes by gossip, for which a vote waits longest.
+    rig.shards.servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER default -publish"));
+    let mut weft = rig.setup().start();
+    let (keys, mut client) = (keys(&rig.shards, 2, "k"), weft.client());
+    transfer(&mut client, &keys);
+    rig.cut(&[PRIMARY], &FAR_SIDE, Cut::Silent);
+    send_transaction(&mut client, increments(&keys));
+    let (mut healthy, lock) = (rig.shards.servers()[1].client(), rig.shards.lock_of(&keys[1]));
+    eventually(PATIENCE, "it is prepared", || healthy.call(&format!("EXISTS {lock}")) == Reply::Integer(1));
+    weft.client().must_bulk("INFO keyspace", "# Keyspace\r\n");
+    assert!(!weft.process().log().contains("refuses transactions"), "INFO has waited for the verdict");
+}
+
 /// A transaction stays undecided or is refused under each of `cuts`, and the shard serves again after it.
 fn must_hold_back(mode: Mode, cuts: &[(&[usize], &[usize], Cut)]) {
     let rig = Rig::start(mode, 1);

@@ -153,12 +153,13 @@ impl Shards {
     }
 
     /// The result of `asking` all shards for something that its client can do without. `None` if a shard is silent, or if it takes long
-    /// while one is ill: it may be waiting for transactions that only this shard can decide.
+    /// while one is ill or holds votes back: it may be waiting for transactions that only this shard can decide.
     pub async fn unless_outage<T>(&self, asking: impl Future<Output = T>) -> Option<T> {
         let outage = async {
             for looks in 0u32.. {
                 let map = self.upstreams.map();
-                let is_ill = |shard| matches!(self.health(shard), Health::Refused | Health::Unable);
+                let is_ill = |node: &Node| matches!(node.health(), Health::Refused | Health::Unable) || self.holds_votes_back(node);
+                let is_ill = |shard| self.upstreams.with_primary(shard, is_ill) == Some(true);
                 let is_degraded = || map.ids().any(is_ill) || map.mode() == Mode::Cluster && map.covered() < usize::from(SLOT_COUNT);
                 if map.ids().any(|shard| self.is_left_out(shard)) || looks >= DEGRADED_LOOKS && is_degraded() {
                     break;
