@@ -350,17 +350,19 @@ impl Context {
             let last = self.single(&Request::new(&[b"XREVRANGE", &key[..], b"+", b"-", b"COUNT", b"1"]), db, Proto::Resp2, false).await;
             Some(hasher.hash_one(last.ok()?))
         });
+        let is_consumer = blocked.form.group.is_some();
         let looks = tokio::select! {
             biased;
             looks = looks => looks,
-            // A shard may hang, and meanwhile other consumers wait behind this one at the streams of other shards.
-            () = blocked.place.rung(), if blocked.form.group.is_some() => {
+            // A shard may hang, and meanwhile other consumers wait behind this one at the streams of other shards. Nothing rings again for
+            // a stream that the last try has left out because its shard was late.
+            _ = timeout(SERVING_MAX, blocked.place.rung()), if is_consumer => {
                 blocked.seen = None;
                 return true;
             }
         };
         if looks.len() < blocked.form.keys.len() {
-            return false;
+            return is_consumer && blocked.tries.is_multiple_of(LOOKS);
         }
         let digest = hasher.hash_one(looks);
         blocked.seen.replace(digest) != Some(digest) || blocked.tries.is_multiple_of(LOOKS)
