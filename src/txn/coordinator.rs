@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use futures::future::{FusedFuture as _, FutureExt as _};
+use futures::future::{FusedFuture as _, FutureExt as _, join_all};
 use futures::stream::FuturesUnordered;
 use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
@@ -26,10 +26,12 @@ use self::anchor::Anchors;
 use self::early_ack::{Early, PendingAcks};
 use crate::metrics::Counter;
 use crate::resp::{Proto, error_reply};
+use crate::txn::one_phase;
 use crate::txn::outcome::{ExecError, Executed};
-use crate::txn::protocol::part::{Parts, in_order};
-use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, eviction, participants_text};
+use crate::txn::protocol::part::{Part, Parts, in_order};
+use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, Unmet, condition, eviction, participants_text};
 use crate::txn::shards::health::Need;
+use crate::txn::shards::target::Attempt;
 use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
 use crate::txn::step::bundle::{self, StepResult};
 use crate::txn::step::{ParticipantDriver, Role, STEPS_AT_ONCE, unreachable};
@@ -94,7 +96,11 @@ pub(super) async fn exec(
         };
         match reason {
             Reason::WatchBroken => return Ok(Executed::WatchBroken),
-            Reason::Unmet(unmet) => return Err(ExecError::Unmet(unmet).into()),
+            Reason::Unmet(unmet) if *order == Order::Parallel && !is_doubtful => return Err(ExecError::Unmet(unmet).into()),
+            Reason::Unmet(unmet) => {
+                drop(turn);
+                return Err(ExecError::Unmet(Box::pin(first_unmet(waits, parts, unmet)).await).into());
+            }
             Reason::Locked(_) | Reason::Resolved if is_over => return Err(ExecError::LockWait.into()),
             Reason::Locked(_) if let Some(stuck) = stuck => return Err(Setback::Stuck(stuck)),
             // The next attempt waits, at the participant that has the lock.
@@ -114,6 +120,24 @@ pub(super) async fn exec(
         *order = Order::Ordered;
         tries += 1;
     }
+}
+
+/// The condition that decides the reply, after an attempt that has ended at `found` before it asked all participants. Earlier conditions
+/// are read if they can turn nil into WRONGTYPE, or the reverse. The read waits for no lock.
+async fn first_unmet(waits: &Waits, parts: &Parts, found: Unmet) -> Unmet {
+    let earlier = |part: &Part| Vec::from_iter(part.conditions.iter().filter(|condition| condition.number < found.number).cloned());
+    if !found.is_wrong_type && parts.values().flat_map(earlier).all(|condition| condition.value().is_none()) {
+        return found;
+    }
+    let reads = parts.iter().map(async |(place, part)| {
+        let conditions = Some(earlier(part)).filter(|conditions| !conditions.is_empty())?;
+        let probes = Part { commands: condition::probes(&conditions).enumerate().collect(), ..Part::default() };
+        let batch = waits.shards.batch_of_part(*place, &probes, Proto::Resp2).ok()?;
+        let target = waits.shards.target(&batch.participant, None)?;
+        let Attempt::Done(replies) = one_phase::read(&target, Proto::Resp2, &batch, Duration::ZERO).await else { return None };
+        condition::first_unmet(&conditions, &mut replies.into_iter()).ok()?
+    });
+    join_all(reads).await.into_iter().flatten().fold(found, Ord::min)
 }
 
 /// Why [`exec`] has no result.

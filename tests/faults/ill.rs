@@ -116,6 +116,25 @@ fn a_shard_in_doubt_is_prepared_first() {
 }
 
 #[test]
+fn the_first_unmet_condition_decides_although_a_shard_in_doubt_is_asked_first() {
+    let shards = static_shards(2);
+    let (admin, mut direct) = (Administered::with(patient(&shards)), shards.servers()[1].client());
+    let (mut client, [counts, lists, absent]) = (admin.weft.client(), ["n", "l", "a"].map(|name| keys(&shards, 2, name)));
+    lists.iter().for_each(|list| client.must_int(&["RPUSH", list, "v"], 1));
+    direct.must_ok("CONFIG SET min-replicas-to-write 1");
+    client.must_err(&format!("MSET {} 1 {} 1", counts[0], counts[1]), "NOREPLICAS");
+    direct.must_ok("CONFIG SET min-replicas-to-write 0");
+    let mut exec = |conditions: String| {
+        client.must_ok("MULTI");
+        client.must_queue(&["INCR", &counts[1]]);
+        client.call(&format!("EXEC {conditions}"))
+    };
+    assert_eq!(exec(format!("XX {} IFEQ {} v", absent[0], lists[1])), Reply::NilArray);
+    let reply = exec(format!("IFEQ {} v XX {}", lists[0], absent[1]));
+    assert!(matches!(&reply, Reply::Error(error) if error.contains("WRONGTYPE")), "{reply:?}");
+}
+
+#[test]
 fn a_transaction_in_doubt_blocks_only_its_own_keys() {
     let mut shards = static_shards(3);
     let (admin, stuck, free) = (Administered::with(patient(&shards)), keys(&shards, 3, "stuck"), keys(&shards, 2, "free"));

@@ -59,7 +59,8 @@ impl Condition {
         Self { place, key, test: Test::Absent, number: 0, revival: None }
     }
 
-    fn value(&self) -> Option<&Bytes> {
+    /// The string that it compares with.
+    pub fn value(&self) -> Option<&Bytes> {
         if let Test::Equal(value) | Test::Unequal(value) = &self.test { Some(value) } else { None }
     }
 }
