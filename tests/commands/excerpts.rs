@@ -156,9 +156,9 @@ impl Bench {
     }
 }
 
-/// The DUMP of so many elements is several times [`CHEAP_BYTES`]. Most of those are weft's own looks at the shards.
+/// The DUMP of so many elements exceeds [`CHEAP_BYTES`]. Most of those are weft's own looks at the shards, which grow with the time.
 const LARGE: usize = 60_000;
-const CHEAP_BYTES: u64 = 100_000;
+const CHEAP_BYTES: u64 = 200_000;
 
 /// `WEFT_SEED` and `WEFT_ROUNDS` draw other calls, and more.
 fn seeds(rounds: u64) -> impl Iterator<Item = u64> {
@@ -266,6 +266,8 @@ fn no_call_with_a_rule_moves_a_large_value_even_after_a_write() {
     let (mut client, mut plain) = (bench.weft.client(), bench.alone.client());
     for kind in TYPES {
         bench.fill(kind, LARGE);
+        let (_, whole) = bench.sent_during(|| bench.shards.servers()[0].client().call(&["DUMP", &bench.keys[0]]));
+        assert!(whole > CHEAP_BYTES, "a copy of {whole} bytes would not be noticed");
         let write = kind.2.split(';').next().unwrap();
         for (number, template) in kind.2.split(';').enumerate() {
             for proto in [Some("2"), None] {
