@@ -182,17 +182,20 @@ impl Shards {
     /// The same with these command-line options.
     #[track_caller]
     pub(crate) fn replica_with(&self, index: usize, flavor: Flavor, options: &[&str]) -> Server {
-        let (replica, first, primary) = (node(flavor, options, None), &self.servers[0], &self.servers[index]);
+        let (replica, primary) = (node(flavor, options, None), &self.servers[index]);
         let id = primary.client().call("CLUSTER MYID").text().expect("a node has an id");
         let mut client = replica.client();
-        meet(&replica, first);
+        self.servers.iter().for_each(|server| meet(&replica, server));
         // A replica can follow only a node that it knows, and take over only slots that it knows. A node that does not know the replica
         // would ignore its claim.
         eventually(PATIENCE, "the replica may follow", || client.call(&format!("CLUSTER REPLICATE {id}")) == Reply::ok());
+        // A MEET tells of the new role. The next ping may be seconds away.
+        self.servers.iter().for_each(|server| meet(&replica, server));
         eventually(PATIENCE, "the replica has everything", || {
             client.call("INFO replication").text().is_some_and(|text| text.contains("master_link_status:up"))
         });
         eventually(PATIENCE, "the replica knows all slots", || knows_slots(&replica));
+        eventually(PATIENCE, "the replica has met all", || !client.call("CLUSTER NODES").text().unwrap_or_default().contains("handshake"));
         let own = client.call("CLUSTER MYID").text().expect("a node has an id");
         let is_known = |server: &Server| {
             let nodes = server.client().call("CLUSTER NODES").text().unwrap_or_default();
