@@ -100,6 +100,7 @@ type Key = (u32, Bytes);
 struct Waiter {
     /// How many clients came before this one.
     number: u64,
+    lines: Arc<[Line]>,
     bell: Notify,
     /// The tokens that this client holds while it tries. Writers wait for them.
     tokens: Mutex<Tokens>,
@@ -168,6 +169,11 @@ impl WaitingRoom {
         self.lock().at(db, key).any(|(line, _)| line.has_turns())
     }
 
+    /// Whether a client waits for `key` of database `db`, and also for a key that `is_other`.
+    pub(crate) fn is_waited_for_with(&self, db: u32, key: &Bytes, is_other: impl Fn(&Bytes) -> bool) -> bool {
+        self.lock().at(db, key).flat_map(|(_, queue)| queue).any(|waiter| waiter.lines.iter().any(|line| is_other(&line.key)))
+    }
+
     /// Ends the wait of client `id`. Returns false if it did not wait, or was released before.
     pub fn release(&self, id: u64, how: Release) -> bool {
         let lines = self.lock();
@@ -181,11 +187,17 @@ impl WaitingRoom {
     /// Puts client `id` at the end of the queues `lines`. It leaves them when the returned place is dropped.
     pub(crate) fn join(self: &Arc<Self>, id: u64, lines: Vec<Line>) -> PlaceInLine {
         let arrival = Mutex::new(self.arrive(&lines));
-        let mut all = self.lock();
-        let waiter =
-            Arc::new(Waiter { number: all.come, bell: Notify::new(), tokens: Mutex::default(), arrival, release: AtomicU8::new(0) });
+        let (lines, mut all) = (Arc::<[Line]>::from(lines), self.lock());
+        let waiter = Arc::new(Waiter {
+            number: all.come,
+            lines: Arc::clone(&lines),
+            bell: Notify::new(),
+            tokens: Mutex::default(),
+            arrival,
+            release: AtomicU8::new(0),
+        });
         all.come += 1;
-        for line in &lines {
+        for line in lines.iter() {
             let line = &mut all.by_key.entry(line.clone()).or_default().waiters;
             // A key that the command names twice is waited for once.
             if !line.back().is_some_and(|last| Arc::ptr_eq(last, &waiter)) {
@@ -258,7 +270,7 @@ pub(crate) struct PlaceInLine {
     room: Arc<WaitingRoom>,
     id: u64,
     waiter: Arc<Waiter>,
-    lines: Vec<Line>,
+    lines: Arc<[Line]>,
     /// The client has looked and found nothing.
     blocked: bool,
 }
@@ -335,7 +347,7 @@ impl PlaceInLine {
         }
         hand(tokens, next);
         drop(lines);
-        self.lines.clear();
+        self.lines = Arc::default();
     }
 
     /// How CLIENT UNBLOCK has ended the wait, if it has.

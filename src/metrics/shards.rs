@@ -68,6 +68,11 @@ impl Metrics {
         ill.extend(found.into_iter().map(|(name, health)| (worker, name.to_owned(), health)));
     }
 
+    /// The names of the shards that some worker finds ill.
+    pub fn ill_shards(&self) -> Vec<String> {
+        lock(&self.ill).iter().map(|(_, name, _)| name.clone()).collect()
+    }
+
     /// The worst state that a worker finds `shard` in.
     pub fn health(&self, shard: &str) -> Health {
         lock(&self.ill).iter().filter(|(_, name, _)| name == shard).map(|(.., health)| *health).max().unwrap_or_default()

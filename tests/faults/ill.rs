@@ -55,6 +55,28 @@ fn what_waits_for_a_silent_shard_holds_nothing_and_succeeds_when_that_is_back() 
 }
 
 #[test]
+fn a_producer_does_not_wait_for_a_consumer_that_needs_a_silent_shard() {
+    let mut shards = static_shards(2);
+    let (admin, [lists, streams]) = (Administered::with(patient(&shards)), ["l", "s"].map(|name| keys(&shards, 2, name)));
+    let [mut producer, mut popper, mut consumer] = [(); 3].map(|()| admin.weft.client());
+    streams.iter().for_each(|stream| producer.must_ok(&format!("XGROUP CREATE {stream} g $ MKSTREAM")));
+    silence(&mut shards, 0, &admin);
+    popper.send(&format!("BLPOP {} 0", lists.join(" ")));
+    consumer.send(&format!("XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS {} > >", streams.join(" ")));
+    // A write would wait for a second, so these outlast the patience.
+    let mut ids = 1..=30;
+    eventually(PATIENCE, "all is written", || {
+        let Some(id) = ids.next() else { return true };
+        producer.must_int(&format!("RPUSH {} {id}", lists[1]), id);
+        producer.must_bulk(&format!("XADD {} {id} f v", streams[1]), &format!("{id}-0"));
+        false
+    });
+    shards.server(0).process().resume();
+    assert_eq!(popper.receive(), Reply::array([lists[1].as_str(), "1"]));
+    assert_eq!(consumer.receive().items().unwrap()[0].items().unwrap()[0], streams[1].as_str().into());
+}
+
+#[test]
 fn a_flush_closes_no_door_beside_a_silent_shard_and_a_transaction_is_refused_in_the_end() {
     let mut shards = static_shards(3);
     let (admin, keys) =
