@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) use self::state::STATE;
 pub(crate) use certificates::Authority;
-pub(crate) use client::{Args, Client, encode};
+pub(crate) use client::{Args, Client, encode, read_some};
 pub(crate) use clock::Clock;
 pub(crate) use fault_proxy::{Fault, FaultProxy, Way};
 pub(crate) use fleet::{Fleet, Stage, on_each, on_each_alone, on_each_isolation, on_one};

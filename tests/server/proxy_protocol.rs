@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
-use crate::support::{Authority, Flavor, Mode, PATIENCE, Shards, Weft, reserved_port, venv};
+use crate::support::{Authority, Flavor, Mode, PATIENCE, Shards, Weft, read_some, reserved_port, venv};
 
 const LINE: &str = "PROXY TCP4 192.0.2.7 192.0.2.8 4711 6380\r\n";
 const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
@@ -47,7 +47,7 @@ fn clients_have_the_addresses_that_the_header_names() {
         assert_eq!(answer(address, &[header.as_bytes(), request]), "", "{header}");
     }
     silent.set_read_timeout(Some(PATIENCE)).unwrap();
-    assert_eq!(silent.read(&mut [0]).unwrap(), 0, "a header has a deadline");
+    assert_eq!(read_some(&silent, &mut [0]).unwrap(), 0, "a header has a deadline");
     let log = weft.process().log();
     assert!(log.contains("the connection does not begin with a header of the PROXY protocol"), "{log}");
     weft.client().must_bulk("PING x", "x");

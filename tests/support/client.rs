@@ -152,13 +152,23 @@ impl Client {
 
     fn fill(&mut self) -> std::io::Result<()> {
         let mut chunk = [0; 16 * 1024];
-        match self.stream.read(&mut chunk) {
+        match read_some(&self.stream, &mut chunk) {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
             Ok(length) => {
                 self.received.extend_from_slice(&chunk[..length]);
                 Ok(())
             }
             Err(error) => Err(error),
+        }
+    }
+}
+
+/// One read. The kernel does not restart a read that has a time-out, and the end of any test's child can interrupt it.
+pub(crate) fn read_some(mut stream: &TcpStream, buffer: &mut [u8]) -> std::io::Result<usize> {
+    loop {
+        match stream.read(buffer) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            result => return result,
         }
     }
 }

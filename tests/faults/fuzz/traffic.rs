@@ -1,11 +1,11 @@
 //! Valid traffic, and ways to corrupt it.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use fastrand::Rng;
 
-use crate::support::{PATIENCE, encode};
+use crate::support::{PATIENCE, encode, read_some};
 
 /// The commands of the attacking clients, in their own part of the keyspace.
 const COMMANDS: &[&str] = &[
@@ -94,7 +94,7 @@ pub(super) fn attack(address: SocketAddr, rng: &mut Rng) {
     }
     if rng.u8(..6) > 0 && stream.shutdown(Shutdown::Write).is_ok() {
         let mut chunk = [0; 16 * 1024];
-        while matches!(stream.read(&mut chunk), Ok(1..)) {}
+        while matches!(read_some(&stream, &mut chunk), Ok(1..)) {}
     }
 }
 

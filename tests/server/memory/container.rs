@@ -1,13 +1,13 @@
 //! A weft that may have as much memory as the container of `deploy/kubernetes-sidecar.yaml`, and clients that ask for more. An allocation
 //! beyond the limit ends the process.
 
-use std::io::{ErrorKind, Read};
+use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::thread;
 use std::time::Instant;
 
 use super::MIB;
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
+use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually, read_some};
 
 /// The limit in `deploy/kubernetes-sidecar.yaml`.
 const CONTAINER: u64 = 256 * MIB;
@@ -65,9 +65,9 @@ impl Scene {
 }
 
 /// Reads from `stream` what has arrived, and checks that it continues `expected` at `at`. False if nothing has arrived.
-fn read_on(mut stream: &TcpStream, expected: &[u8], at: &mut usize) -> bool {
+fn read_on(stream: &TcpStream, expected: &[u8], at: &mut usize) -> bool {
     let mut chunk = vec![0; (256 << 10).min(expected.len() - *at)];
-    match stream.read(&mut chunk) {
+    match read_some(stream, &mut chunk) {
         Ok(0) => panic!("disconnected after {at} of {} bytes", expected.len()),
         Ok(count) => {
             assert!(chunk[..count] == expected[*at..*at + count], "another reply at byte {at}: {:?}", &chunk[..count.min(100)]);

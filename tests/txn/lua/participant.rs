@@ -1,6 +1,6 @@
 //! A participant in the tests: a real server, with a method for each step of the protocol.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use weft::txn::{
     commit, fence, forget, guarded, prepare, reapply,
 };
 
-use crate::support::{Flavor, PATIENCE, Server};
+use crate::support::{Flavor, PATIENCE, Server, read_some};
 
 /// One database of a server that no other test uses, with the scripts loaded.
 pub(crate) struct Shard {
@@ -64,7 +64,7 @@ impl Shard {
         request.pieces().iter().for_each(|piece| self.stream.write_all(piece).unwrap());
         let (mut scanner, mut received, mut chunk) = (ReplyScanner::new(), Vec::new(), [0; 65536]);
         loop {
-            let read = self.stream.read(&mut chunk).unwrap();
+            let read = read_some(&self.stream, &mut chunk).unwrap();
             assert_ne!(read, 0, "the server closed the connection");
             received.extend_from_slice(&chunk[..read]);
             if let Some(length) = scanner.scan(&received).unwrap() {

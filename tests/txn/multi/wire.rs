@@ -1,8 +1,6 @@
 //! Transactions byte for byte. Most of these tests send the same commands to a plain server, and every reply must be the same.
 
-use std::io::Read;
-
-use crate::support::{Flavor, Reply, Shards, Weft, on_each};
+use crate::support::{Flavor, Reply, Shards, Weft, on_each, read_some};
 
 #[test]
 fn exec_of_nothing_is_an_empty_array() {
@@ -171,7 +169,7 @@ fn a_whole_transaction_is_answered_in_one_piece_and_what_came_before_it_is_not_k
     for other in [&a, &b] {
         client.send_raw(format!("MULTI\r\nSET {a} 1\r\nSET {other} 1\r\nEXEC\r\n"));
         let mut piece = [0; 1024];
-        let len = client.stream().read(&mut piece).unwrap();
+        let len = read_some(client.stream(), &mut piece).unwrap();
         assert_eq!(String::from_utf8_lossy(&piece[..len]), "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n");
     }
     shards.server(0).process().pause();
