@@ -233,7 +233,9 @@ fn legal_lua_stays_legal() {
 #[test]
 fn no_text_travels_twice_and_a_forgotten_one_leaves_no_copy() {
     let (shards, weft, [a, b, c]) = start(Mode::Cluster, Flavor::Redis);
-    let call = || eval(&mut weft.client(), "return redis.call('INCR', ARGV[1])", &[&a, &b], &[&c]);
+    // Each worker sends a text once, so all calls stay on one connection.
+    let mut client = weft.client();
+    let mut call = || eval(&mut client, "return redis.call('INCR', ARGV[1])", &[&a, &b], &[&c]);
     let each = |command| String::from_iter(shards.servers().iter().map(|server| server.client().call(command).text().unwrap()));
     (1..=2).for_each(|count| assert_eq!(call(), count.into()));
     each("SCRIPT FLUSH");
