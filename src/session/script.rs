@@ -98,7 +98,7 @@ impl Executor {
         match &result {
             Ok(reply)
                 if reply.starts_with(b"-NOSCRIPT")
-                    && let Some(reloaded) = self.reload_script(&routed).await =>
+                    && let Some(reloaded @ (Reloaded::Cached | Reloaded::Refused(_))) = self.reload_script(&routed).await =>
             {
                 context.single_script(&reloaded.call(&routed)?, proto, strict).await
             }
@@ -441,14 +441,16 @@ pub(super) fn is_function(spec: &CommandSpec) -> bool {
 enum Reloaded {
     /// The shard has it again.
     Cached,
-    /// The shard is too full to load this text, so each call has to bring it.
+    /// The shard has not loaded this text, perhaps because it is full, so each call has to bring it.
     Refused(Bytes),
+    /// The shard has not told whether it lacks this text. A call that is still to run brings it.
+    Unanswered(Bytes),
 }
 
 impl Reloaded {
     /// `routed`, a call of the script by its digest, in the form that its shard can run.
     fn call(&self, routed: &Routed) -> Result<Routed, ExecError> {
-        let Self::Refused(text) = self else { return Ok(routed.clone()) };
+        let (Self::Refused(text) | Self::Unanswered(text)) = self else { return Ok(routed.clone()) };
         let call = rerouted(routed.place, upstream::by_text(&routed.request, text)).ok_or(ExecError::Unreachable)?;
         Ok(Routed { keys: routed.keys.clone(), reach: routed.reach, ..call })
     }
@@ -467,19 +469,19 @@ impl Executor {
     /// Loads `text`, whose digest is `digest`, into the shards that answer, if the shard of `place` lacks it.
     async fn load_script(&self, place: Place, digest: &[u8], text: &[u8]) -> Option<Reloaded> {
         let exists = Request::new(&[&b"SCRIPT"[..], b"EXISTS", digest]);
-        let known = self.context.engine.shards.one_shard(place.shard, &exists, 0, Proto::Resp2).await;
-        known.ok().filter(|known| known == "*1\r\n:0\r\n")?;
+        match self.context.engine.shards.one_shard(place.shard, &exists, 0, Proto::Resp2).await.as_deref() {
+            Ok(b"*1\r\n:0\r\n") => {}
+            Ok(_) => return None,
+            Err(_) => return Some(Reloaded::Unanswered(Bytes::copy_from_slice(text))),
+        }
         let load = Request::new(&[&b"SCRIPT"[..], b"LOAD", text]);
         let shards = &self.context.engine.shards;
         let load_at = async |shard| match shards.one_shard(shard, &load, 0, Proto::Resp2) {
             loading if shard == place.shard => loading.await,
             loading => Ok(shards.unless_silent(shard, loading).await.unwrap_or_default()),
         };
-        let loaded = try_join_all(self.context.upstreams.map().ids().map(load_at)).await.ok()?;
-        Some(if loaded.iter().any(|reply| is_out_of_memory(reply)) {
-            Reloaded::Refused(Bytes::copy_from_slice(text))
-        } else {
-            Reloaded::Cached
-        })
+        let loaded = try_join_all(self.context.upstreams.map().ids().map(load_at)).await;
+        let is_cached = loaded.is_ok_and(|replies| !replies.iter().any(|reply| is_out_of_memory(reply)));
+        Some(if is_cached { Reloaded::Cached } else { Reloaded::Refused(Bytes::copy_from_slice(text)) })
     }
 }
