@@ -140,8 +140,8 @@ fn a_consumer_that_also_waits_for_a_frozen_shard_holds_no_other_up() {
 #[test]
 fn a_consumer_beside_a_frozen_shard_comes_back_to_a_shard_that_was_late() {
     let mut shards = Shards::fixed(Flavor::Redis, 2);
-    let frozen = FaultProxy::start(shards.servers()[1].address());
-    let setup = Weft::setup(&shards).through(&frozen, &shards.servers()[1]);
+    let [late, frozen] = [0, 1].map(|index| FaultProxy::start(shards.servers()[index].address()));
+    let setup = Weft::setup(&shards).through(&late, &shards.servers()[0]).through(&frozen, &shards.servers()[1]);
     let (weft, [a, b]) = (setup.set("upstream.reply_timeout_ms", 60_000).start(), [0, 1].map(|index| shards.key_on(index, "k")));
     [&a, &b].iter().for_each(|key| weft.client().must_ok(&format!("XGROUP CREATE {key} g $ MKSTREAM")));
     let mut waiter = queue_up(&weft, [format!("XREADGROUP GROUP g me BLOCK 0 STREAMS {a} {b} > >")]).remove(0);
@@ -149,10 +149,14 @@ fn a_consumer_beside_a_frozen_shard_comes_back_to_a_shard_that_was_late() {
     frozen.must_spring();
     shards.server(1).process().pause();
     waiter.must_stay_silent(std::time::Duration::from_millis(300));
-    // The shard reports the entry, and then answers too late for the consumer's try.
-    let mut direct = shards.servers()[0].client();
-    direct.send_raw(format!("XADD {a} 1 f v\r\nCLIENT PAUSE 700\r\n"));
-    assert_eq!([direct.receive(), direct.receive()], ["1-0".into(), Reply::ok()]);
+    // The write wakes the consumer, whose try finds the shard two seconds late.
+    late.set(Way::Replies, "+stream\r\n", Fault::Hold);
+    let mut writer = weft.client();
+    writer.send(&format!("XADD {a} 1 f v"));
+    assert_eq!(shards.servers()[0].client().call("BLPOP nothing 2"), Reply::NilArray);
+    late.disarm();
+    late.release();
+    assert_eq!(writer.receive(), "1-0".into());
     assert_eq!(waiter.receive(), entry(&a, 1));
 }
 
