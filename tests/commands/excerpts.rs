@@ -158,7 +158,7 @@ impl Bench {
 
 /// The DUMP of so many elements exceeds [`CHEAP_BYTES`]. Most of those are weft's own looks at the shards, which grow with the time.
 const LARGE: usize = 60_000;
-const CHEAP_BYTES: u64 = 200_000;
+const CHEAP_BYTES: u64 = 100_000;
 
 /// `WEFT_SEED` and `WEFT_ROUNDS` draw other calls, and more.
 fn seeds(rounds: u64) -> impl Iterator<Item = u64> {
