@@ -53,6 +53,14 @@ impl<'a> Move<'a> {
 
     /// Assigns the slot to its new node.
     pub(crate) fn finish(self) {
+        // The target claims the slot with the epoch after the highest that it knows. With a lower one, late gossip would undo the move.
+        let epoch = |server: &Server| {
+            let info = server.client().call("CLUSTER INFO").text().unwrap();
+            info.lines().find_map(|line| line.strip_prefix("cluster_current_epoch:")?.parse::<u64>().ok())
+        };
+        eventually(PATIENCE, "the target knows of all earlier moves", || {
+            self.shards.servers().iter().map(epoch).max() == Some(epoch(self.target))
+        });
         let owner = id(self.target);
         let others = self.shards.servers().iter().filter(|server| server.address() != self.target.address());
         for server in std::iter::once(self.target).chain(others) {
