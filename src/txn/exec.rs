@@ -92,6 +92,7 @@ async fn exec_holding(
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Executed, ExecError> {
     waits.shards.counts.count(Counter::ExecHolding);
+    watch.require_alive(&mut parts);
     let keys = parts.iter().map(|(place, part)| Ok((*place, waits.shards.batch_of_part(*place, part, proto)?.keys)));
     let keys = keys.collect::<Result<Vec<_>, ExecError>>()?;
     parts.retain(|_, part| !part.commands.is_empty() || !part.conditions.is_empty());

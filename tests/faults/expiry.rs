@@ -142,6 +142,30 @@ fn a_key_that_expires_while_a_lock_stands_in_for_its_watch_breaks_it() {
 }
 
 #[test]
+fn a_watched_key_cannot_meet_a_condition_by_expiring() {
+    let clock = Clock::ahead_by(0);
+    let shards = Shards::with_clocks(Mode::Cluster, [Clock::ahead_by(0), clock.clone()]);
+    let wire = Wire::before(shards, |setup| setup.set("workers", 1).set("sweep.interval_ms", 600_000));
+    let (mut client, key) = (wire.weft.client(), &wire.keys[1]);
+    for (condition, seconds) in [("NX X", 20), ("IFNE X 1000", 20), ("NX {X}twin", 20), ("IFNE X 1", 0)] {
+        clock.set(0);
+        client.must_ok(&format!("SET {key} 1000 EX 15"));
+        client.must_ok(&format!("SET {{{key}}}twin 1000 EX 15"));
+        // With two watched slots at a node, EXEC holds its keys first.
+        client.must_ok(&["WATCH", key, &wire.shards.key_on(1, "beside")]);
+        wire.proxy.set(Way::Requests, "~held~", Fault::Hold);
+        client.must_ok("MULTI");
+        client.must_queue(&["APPEND", key, "~held~"]);
+        client.must_queue(&["INCR", &wire.keys[0]]);
+        client.send(&format!("EXEC {}", condition.replace(" X", &format!(" {key}")).replace("{X", &format!("{{{key}"))));
+        wire.proxy.must_spring();
+        clock.set(seconds);
+        wire.proxy.release();
+        assert_eq!(client.receive(), if seconds == 0 { integers([10, 1]) } else { Reply::NilArray }, "{condition}");
+    }
+}
+
+#[test]
 fn a_read_for_a_group_takes_from_a_stream_that_has_expired_since_its_check() {
     for mode in Mode::ALL {
         let mut scene = Scene::start(mode, |setup| setup);

@@ -22,11 +22,12 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{Watch, Watches};
-use crate::command::{self, Access, KeyRef, Keys};
+use crate::command::{self, Access, KeyRef, Keys, Test};
 use crate::resp::{Proto, Request, Value, head_len, write_head};
 use crate::route::{Place, Routed};
 use crate::txn::outcome::{ExecError, Executed};
-use crate::txn::protocol::{Script, part};
+use crate::txn::protocol::part::{self, Part, Parts};
+use crate::txn::protocol::{Condition, Script};
 use crate::txn::shards::target::Redirect;
 use crate::txn::watching::{self, Watching};
 
@@ -70,6 +71,17 @@ impl Watch {
     /// Whether a key has expired before the watch was renewed.
     pub(in crate::txn) async fn has_expired(&mut self) -> bool {
         join_all(self.connections.iter_mut().map(|watching| watching.has_expired(&self.expiring))).await.contains(&true)
+    }
+
+    /// A hold asks the watch before prepare checks the conditions of `parts`. An expiry in between could meet NX or IFNE, and break the watch
+    /// unseen. So a participant with such a condition also requires its watched keys to be alive.
+    pub(in crate::txn) fn require_alive(&self, parts: &mut Parts) {
+        for (place, Part { conditions, .. }) in parts {
+            if conditions.iter().any(|condition| matches!(condition.test, Test::Absent | Test::Unequal(_))) {
+                let alive = |(_, key): &(Place, Bytes)| Condition { test: Test::Present, ..Condition::absent(*place, key.clone()) };
+                conditions.splice(..0, self.expiring.iter().filter(|(at, _)| at == place).map(alive));
+            }
+        }
     }
 
     /// Notes that a key had so much time `left` at some moment after `asked`.
