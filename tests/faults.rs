@@ -34,6 +34,7 @@ mod partition;
 mod pause;
 mod plain;
 mod refusal;
+mod renewal;
 mod repeated;
 mod resolvers;
 mod runs;

@@ -13,6 +13,7 @@ mod guarded;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use self::flight::{Course, Flight};
 pub use self::guarded::Guarded;
@@ -108,13 +109,20 @@ pub(super) async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -
     }
     let writes = links.iter().any(|link| link.writes);
     let attempt = async |target: Target| match send(&target, &flight, terms, writes).await {
-        // The locks were taken away, and later requests of the client may have run elsewhere.
-        Attempt::Locked(_) if holder.is_some() => Attempt::Failed(ExecError::LockWait),
+        // `persist` would wait for the holder's own latches.
+        Attempt::Locked(_) if holder.is_some() => Attempt::Done(None),
         // The importing node would refuse too, because it lacks the baton or the locks.
         Attempt::Redirected(Redirect::Ask(_)) => Attempt::Redirected(Redirect::TryAgain),
-        attempt => attempt,
+        attempt => attempt.map(Some),
     };
-    let ran = waits.persist(flight.first(), attempt).await?;
+    let mut deadline = None;
+    let ran = loop {
+        if let Some(ran) = waits.persist(flight.first(), &attempt).await? {
+            break ran;
+        }
+        let deadline = *deadline.get_or_insert_with(|| Instant::now() + waits.shards.config.lock_wait_timeout);
+        Box::pin(waits.wait_for_watchers(flight.first(), deadline)).await?;
+    };
     waits.shards.counts.add(Counter::WayChain, u64::from(ran.len() > 1));
     Ok(ran)
 }

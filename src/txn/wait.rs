@@ -23,6 +23,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::latch::{LatchRequest, Latches};
@@ -213,11 +214,29 @@ impl Waits {
         }
     }
 
-    /// The owner of the lock that blocks `batch`: a guarded run of no commands answers just that.
+    /// Waits until no shared lock stands in for a watch on a key that `batch` writes and holds. Such a watcher looks for the writes of a
+    /// holder in its record, and a chain has none.
+    pub(super) async fn wait_for_watchers(&self, batch: &Batch, deadline: Instant) -> Result<(), ExecError> {
+        let gone = async {
+            for tries in 0.. {
+                let Some(watcher) = self.owner_of(batch, guarded::shares(batch).collect()).await else { break };
+                self.wait_for_lock(batch, Some(watcher), tries).await;
+            }
+        };
+        let in_time = timeout_at(deadline, gone).await.is_ok() && Instant::now() < deadline;
+        if in_time { Ok(()) } else { Err(self.unserved(Unserved::TimedOut)) }
+    }
+
+    /// The owner of the lock that blocks `batch`.
     pub(super) async fn owner(&self, batch: &Batch) -> Option<Locked> {
+        self.owner_of(batch, guarded::locks(&batch.participant, &batch.keys)).await
+    }
+
+    /// The owner of one of these `locks` on the keys of `batch`: a guarded run of no commands answers just that.
+    async fn owner_of(&self, batch: &Batch, locks: Vec<Bytes>) -> Option<Locked> {
         let question = Batch::new(batch.participant.clone(), batch.keys.clone(), Vec::new());
         let target: Target = self.shards.target(&batch.participant, None)?;
-        let request = guarded::request_though_full(&question, Proto::Resp2);
+        let request = guarded::request_by(Script::GuardedFull, locks, &question, Proto::Resp2);
         let reply = target.eval(Proto::Resp2, Script::GuardedFull, &request).await.ok()?;
         match guarded_answer(&reply, &question) {
             Attempt::Locked(locked) => locked,

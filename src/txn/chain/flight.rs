@@ -8,6 +8,7 @@ use super::{CLIENT_MARK, Form, Guarded, Link};
 use crate::affinity::Affinity;
 use crate::resp::{Proto, Request};
 use crate::txn::one_phase::{guarded_answer, refused};
+use crate::txn::outcome::ExecError;
 use crate::txn::protocol::lock::named;
 use crate::txn::protocol::lua_text::ARGUMENTS;
 use crate::txn::protocol::{Batch, Participant, TxnId, denial, gate, guarded, internal_keys, migration_guard, part};
@@ -31,8 +32,7 @@ pub(super) struct Flight<'a> {
     pub(super) requests: Vec<Request>,
     steps: Vec<Step<'a>>,
     token: String,
-    /// The answer of a check that finds the keys free, or still held.
-    clear: &'static [u8],
+    is_held: bool,
 }
 
 /// Links that run together or not at all: a client's script, or adjacent plain commands.
@@ -90,14 +90,16 @@ impl<'a> Flight<'a> {
         let (mut requests, mut awaited, mut locks) = (Vec::new(), String::new(), Vec::new());
         for (index, step) in steps.iter_mut().enumerate() {
             let (start, before) = (requests.len(), locks.len());
-            if course.holder.is_none() {
-                locks.extend(guarded::locks(at, &step.batch.keys));
+            match course.holder {
+                None => locks.extend(guarded::locks(at, &step.batch.keys)),
+                Some(_) if step.writes => locks.extend(guarded::shares(&step.batch)),
+                Some(_) => {}
             }
             let own = step.batch.commands.iter().map(|command| command.request.clone());
             if let Some(script) = step.script {
                 // Reads pass no baton, so the next write checks their locks too.
-                let mut keys = if step.writes { std::mem::take(&mut locks) } else { locks[before..].to_vec() };
-                keys.extend(course.holder.map(|_| internal_keys::gate(at)).into_iter().chain([baton.clone()]));
+                let checked = if step.writes { std::mem::take(&mut locks) } else { locks[before..].to_vec() };
+                let keys = Vec::from_iter(course.holder.map(|_| internal_keys::gate(at)).into_iter().chain(checked).chain([baton.clone()]));
                 let passed = if step.writes && Some(index) < last_script { format!("{token}{index}") } else { String::new() };
                 let is_clients = step.links[0].script.is_some();
                 let argument = format!("{} {tid} {awaited} {passed} {db} {token}{}", keys.len(), if is_clients { CLIENT_MARK } else { "" });
@@ -117,7 +119,7 @@ impl<'a> Flight<'a> {
         if !awaited.is_empty() {
             requests.extend(migration_guard::reminder(at).into_iter().chain([named(b"DEL", [&baton].into_iter())]));
         }
-        Self { requests, steps, token, clear: if course.holder.is_some() { b":1\r\n" } else { b":0\r\n" } }
+        Self { requests, steps, token, is_held: course.holder.is_some() }
     }
 
     /// What has to run for any progress.
@@ -150,19 +152,21 @@ impl<'a> Flight<'a> {
     fn read_step(&self, step: &Step<'_>, replies: &[Bytes]) -> Attempt<Vec<Bytes>> {
         let own = &replies[step.requests.clone()];
         let (first, last) = (&own[0], &own[own.len() - 1]);
+        // A chain whose locks were taken away cannot wait: later requests of its client may have run elsewhere.
+        let stopped = |has_lost_keys| if has_lost_keys { Attempt::Failed(ExecError::LockWait) } else { Attempt::Locked(None) };
         let Some(script) = step.script else {
             let mut reads = own.iter().zip(step.links.iter().flat_map(|link| &link.commands));
             return match reads.find(|(reply, read)| denial::test_for(read)(reply)) {
                 Some((denial, _)) => refused(denial.clone()),
-                None if last == self.clear => Attempt::Done(own[..own.len() - 1].to_vec()),
+                None if last == if self.is_held { ":1\r\n" } else { ":0\r\n" } => Attempt::Done(own[..own.len() - 1].to_vec()),
                 None if last.starts_with(b"-") => refused(last.clone()),
-                None => Attempt::Locked(None),
+                None => stopped(self.is_held),
             };
         };
         // A script may make up that error. The guard marks one that it returns, and the server names the script in one that it raises.
         let is_missing = || ![&self.token, &script.digest].iter().any(|mark| memchr::memmem::find(first, mark.as_bytes()).is_some());
-        if first.strip_prefix(b"+").is_some_and(|status| status.starts_with(self.token.as_bytes())) {
-            Attempt::Locked(None)
+        if let Some(rest) = first.strip_prefix(b"+").and_then(|status| status.strip_prefix(self.token.as_bytes())) {
+            stopped(rest.ends_with(b"-\r\n"))
         } else if first.starts_with(b"-NOSCRIPT") && is_missing() {
             Attempt::Done(Vec::new())
         } else if step.links[0].script.is_some() {

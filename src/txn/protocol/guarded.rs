@@ -24,16 +24,17 @@ pub enum Answer {
 
 /// The request that runs `batch` under guard.
 pub fn request(batch: &Batch, proto: Proto) -> Request {
-    request_by(Script::Guarded, batch, proto)
+    request_by(Script::Guarded, locks(&batch.participant, &batch.keys), batch, proto)
 }
 
 /// The same for a full memory, if the commands need none.
 pub fn request_though_full(batch: &Batch, proto: Proto) -> Request {
-    request_by(Script::GuardedFull, batch, proto)
+    request_by(Script::GuardedFull, locks(&batch.participant, &batch.keys), batch, proto)
 }
 
-fn request_by(script: Script, Batch { participant, keys, commands, conditions }: &Batch, proto: Proto) -> Request {
-    let mut declared = locks(participant, keys);
+/// The call of `script` for `batch`, for which these `locks` must be free.
+pub(in crate::txn) fn request_by(script: Script, locks: Vec<Bytes>, batch: &Batch, proto: Proto) -> Request {
+    let (Batch { keys, commands, conditions, .. }, mut declared) = (batch, locks);
     let (mut head, counts) = (fields(declared.len(), commands.len(), proto), argcs(commands));
     head.flag(false).conditions(conditions);
     declared.extend(keys.iter().map(|lock| lock.key.clone()));
@@ -64,6 +65,11 @@ pub fn locks(participant: &Participant, keys: &[KeyLock]) -> Vec<Bytes> {
         }
     }
     locks
+}
+
+/// The shared locks on the keys that `batch` writes. Only [`protect`](super::protect) takes them beside an exclusive one.
+pub(in crate::txn) fn shares(batch: &Batch) -> impl Iterator<Item = Bytes> {
+    batch.keys.iter().filter(|lock| lock.is_exclusive()).map(|lock| internal_keys::shared_lock(&batch.participant, &lock.key))
 }
 
 /// Reads the answer; `commands` are those that were sent.

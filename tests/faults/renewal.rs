@@ -1,0 +1,70 @@
+//! An EXEC meets a lock, and shared locks stand in for its watch until the keys are watched again. No write in that time goes unnoticed.
+
+use super::*;
+use crate::support::{Fault, FaultProxy, PATIENCE, Way, encode, eventually, eventually_some};
+
+/// A client with a weft of its own, which reaches one shard through a fault proxy.
+struct Party {
+    client: Client,
+    weft: Weft,
+    proxy: FaultProxy,
+}
+
+impl Party {
+    fn start(shards: &Shards, shard: usize, lease: Duration) -> Self {
+        let server = &shards.servers()[shard];
+        let proxy = FaultProxy::start(server.address());
+        let setup = Weft::setup(shards).set("workers", 1).through(&proxy, server);
+        let weft = setup.set("transactions.lease_ms", lease.as_millis()).set("transactions.lock_wait_timeout_ms", 60_000).start();
+        Self { client: weft.client(), weft, proxy }
+    }
+
+    /// Sends a transaction that writes the `locked` key, and stops it before it watches its keys again.
+    fn meet_lock(&mut self, locked: &str) {
+        self.proxy.set(Way::Requests, "$5\r\nWATCH\r\n", Fault::Hold);
+        send_transaction(&mut self.client, [format!("SET {locked} stale")]);
+        self.proxy.must_spring();
+    }
+
+    /// Returns when its write of `key`, at the second shard, has either happened or met a lock.
+    fn must_try(&self, shards: &Shards, key: &str) {
+        let waits = || !self.weft.client().call("INFO weft").text().unwrap().contains("\nlock_waits:0\r");
+        eventually(PATIENCE, "the write has reached its shard", || exists(shards, key) || waits());
+    }
+}
+
+fn exists(shards: &Shards, key: &str) -> bool {
+    shards.servers()[1].client().call(&["EXISTS", key]) == 1.into()
+}
+
+#[test]
+fn a_pipeline_that_holds_the_key_waits_until_the_watcher_watches_again_or_is_dead() {
+    const COUNT: &str = "EVAL return(redis.call('INCR',KEYS[1])) 1";
+    let (shards, mut rounds) = (static_shards(3), 0..);
+    for dies in [false, true] {
+        let mut watcher = Party::start(&shards, 1, if dies { LEASE } else { PATIENCE });
+        // A pipeline that does not get its locks quickly goes without any, and cannot show the case.
+        let (mut writer, key) = eventually_some(PATIENCE, "a pipeline holds the key", || {
+            let (mut writer, round) = (Party::start(&shards, 1, PATIENCE), rounds.next()?);
+            let keys = Vec::from_iter((0..30).map(|number| shards.key_on(number % 3, &format!("k{round}-{number}-"))));
+            writer.client.must_int(&format!("{COUNT} first{round}"), 1);
+            watcher.client.must_ok("UNWATCH");
+            watcher.client.must_ok(&["WATCH", &keys[16]]);
+            writer.proxy.set(Way::Requests, ":__weft:client", Fault::Hold);
+            writer.client.send_raw(Vec::from_iter(keys.iter().flat_map(|key| encode(&format!("{COUNT} {key}")))));
+            writer.proxy.must_spring();
+            exists(&shards, &shards.lock_of(&keys[16])).then(|| (writer, keys[16].clone()))
+        });
+        watcher.meet_lock(&key);
+        writer.proxy.release();
+        if dies {
+            watcher.weft.process().kill();
+        } else {
+            writer.must_try(&shards, &key);
+            watcher.proxy.release();
+            assert_eq!(watcher.client.receive(), Reply::NilArray);
+        }
+        writer.client.must_receive(":1\r\n".repeat(30));
+        writer.client.must_bulk(&["GET", &key], "1");
+    }
+}
