@@ -68,3 +68,43 @@ fn a_pipeline_that_holds_the_key_waits_until_the_watcher_watches_again_or_is_dea
         writer.client.must_bulk(&["GET", &key], "1");
     }
 }
+
+/// Counts at a key of the group of its declared key.
+const TAGGED: &str = "EVAL return(redis.call('INCR',KEYS[1]..ARGV[1])) 1";
+
+#[test]
+fn a_script_that_computes_the_name_of_the_key_waits_until_the_watcher_watches_again() {
+    let shards = static_shards(2);
+    let (tag, locked) = (format!("{{{}}}", shards.key_on(1, "tag")), shards.key_on(1, "locked"));
+    let [mut watcher, mut writer] = [(); 2].map(|()| Party::start(&shards, 1, PATIENCE));
+    watcher.client.must_ok(&format!("WATCH {tag}k"));
+    shards.lock(&locked, "1-1-1-1", 9_999_999_999_999);
+    watcher.meet_lock(&locked);
+    writer.client.send(&format!("{TAGGED} {tag} k"));
+    writer.must_try(&shards, &format!("{tag}k"));
+    watcher.proxy.release();
+    assert_eq!(writer.client.receive(), 1.into());
+    shards.unlock(&locked, "1-1-1-1");
+    assert_eq!(watcher.client.receive(), Reply::NilArray);
+    writer.client.must_nil(&["GET", &locked]);
+}
+
+#[test]
+fn the_commit_of_such_a_script_counts_as_a_write() {
+    let shards = static_shards(2);
+    let tag = format!("{{{}}}", shards.key_on(1, "tag"));
+    let ([mut writer, mut watcher], key) = ([0, 1].map(|shard| Party::start(&shards, shard, PATIENCE)), format!("{tag}k"));
+    // Only a script that is known to keep to its group is staged as it is.
+    writer.client.must_int(&format!("{TAGGED} {tag} first"), 1);
+    watcher.client.must_ok(&["WATCH", &key]);
+    writer.proxy.set(Way::Requests, "~held~", Fault::Hold);
+    send_transaction(&mut writer.client, [format!("{TAGGED} {tag} k"), format!("APPEND {} ~held~", shards.key_on(0, "other"))]);
+    writer.proxy.must_spring();
+    eventually(PATIENCE, "the script is prepared", || exists(&shards, &shards.lock_of(&tag)));
+    watcher.meet_lock(&key);
+    writer.proxy.release();
+    assert_eq!(writer.client.receive(), integers([1, 6]));
+    watcher.proxy.release();
+    assert_eq!(watcher.client.receive(), Reply::NilArray);
+    writer.client.must_bulk(&["GET", &key], "1");
+}

@@ -47,7 +47,12 @@ impl Watching {
         let mut by_text = waits.shards.refuse_unfit(self.keys.iter().map(|(place, _)| place), || false).is_err();
         loop {
             let terms = waits.shards.terms(proto);
-            let protect = protect::request(&terms, &batch.participant, After::Guarded, watched.iter());
+            let protect = protect::request(
+                &terms,
+                &batch.participant,
+                After::Guarded,
+                &protect::names(waits.shards.upstreams.map().affinity(), watched.iter()),
+            );
             let (reply, owners) = match self.run_if_unchanged(&guarded::watching(batch, proto, by_text), Some(&protect)).await {
                 Conditional::Ran(reply) | Conditional::Refused(reply) => return result(waits, batch, reply),
                 Conditional::Protected(reply, owners) => (reply, owners),

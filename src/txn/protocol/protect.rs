@@ -4,10 +4,12 @@
 //! server may have lost its script. So this one short script travels as a text, and the step goes by its digest.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::fields::Fields;
 use super::internal_keys::{PROBE, RECORD, write};
 use super::{Participant, Script, Terms, TxnId};
+use crate::affinity::Affinity;
 use crate::resp::{Pieces, Value};
 
 /// The step before protect.
@@ -19,11 +21,16 @@ pub enum After {
     Prepare,
 }
 
-/// The call that protects the keys `watched`.
-pub fn request<'a>(terms: &Terms, at: &Participant, after: After, watched: impl Iterator<Item = &'a Bytes> + Clone) -> Pieces {
+/// What protect locks: the keys `watched` and their groups. A script that computes the name of a key checks only the group's lock.
+pub fn names<'a>(affinity: &'a Affinity, watched: impl Iterator<Item = &'a Bytes>) -> SmallVec<[&'a [u8]; 8]> {
+    watched.flat_map(|key| affinity.group(key).into_iter().chain([&key[..]])).collect()
+}
+
+/// The call that locks these [`names`].
+pub fn request(terms: &Terms, at: &Participant, after: After, names: &[&[u8]]) -> Pieces {
     let (name, mut fields) = (terms.tid.name(), Fields::default());
-    fields.text(name.as_bytes()).name(at, b"", b"").number(terms.lease_ms.into()).list(watched.clone().count());
-    watched.for_each(|key| _ = fields.text(key));
+    fields.text(name.as_bytes()).name(at, b"", b"").number(terms.lease_ms.into()).list(names.len());
+    names.iter().for_each(|key| _ = fields.text(key));
     let (command, kind, rest): (&[u8], _, &[u8]) = match after {
         After::Guarded => (b"DEL", PROBE, b""),
         After::Prepare => (b"EXISTS", RECORD, name.as_bytes()),

@@ -2,7 +2,7 @@
 //! drive this machine.
 //!
 //! Locks protect the keys until the connection watches them again. A participant that has prepared keeps its locks until abort. Where the
-//! step has not happened, [`protect`](super::protect) has taken shared locks on the watched keys, in the same EXEC.
+//! step has not happened, [`protect`] has taken shared locks on the watched keys and their groups, in the same EXEC.
 //!
 //! One thing can still write a watched key under a shared lock: a transaction that already had an exclusive one. The script's answer names
 //! that owner. If the owner still has its lock when the keys are watched again, the watch notices its write. If it has ended in between, its
@@ -15,7 +15,8 @@ use bytes::Bytes;
 
 use super::lock::named;
 use super::watch::Fate;
-use super::{Batch, Script, State, TxnId, fence, gate, hold, internal_keys, unlock};
+use super::{Batch, Script, State, TxnId, fence, gate, hold, internal_keys, protect, unlock};
+use crate::affinity::Affinity;
 use crate::resp::{Pieces, Request};
 
 /// The next round trip at one participant, or the result.
@@ -43,15 +44,15 @@ pub(in crate::txn) enum Call {
 
 impl Renewal {
     /// What this step sends. `tid` has locks on the keys `watched`, which are among those of `batch`.
-    pub(in crate::txn) fn call(&self, tid: TxnId, batch: &Batch, watched: &[Bytes]) -> Option<Call> {
+    pub(in crate::txn) fn call(&self, tid: TxnId, batch: &Batch, watched: &[Bytes], affinity: &Affinity) -> Option<Call> {
         let (at, watch) = (&batch.participant, || named(b"WATCH", watched.iter()));
         Some(match self {
             Self::Prepared => Call::Watching(vec![watch(), Request::new(&[&b"GETRANGE"[..], &internal_keys::record(at, tid), b"0", b"1"])]),
             Self::Shared(_) => {
-                let name = tid.name();
+                let (name, locked) = (tid.name(), protect::names(affinity, watched.iter()));
                 let shares =
-                    watched.iter().map(|key| Request::new(&[&b"HEXISTS"[..], &internal_keys::shared_lock(at, key), name.as_bytes()]));
-                let locks = watched.iter().map(|key| Request::new(&[&b"GET"[..], &internal_keys::exclusive_lock(at, key)]));
+                    locked.iter().map(|key| Request::new(&[&b"HEXISTS"[..], &internal_keys::shared_lock(at, key), name.as_bytes()]));
+                let locks = locked.iter().map(|key| Request::new(&[&b"GET"[..], &internal_keys::exclusive_lock(at, key)]));
                 Call::Watching([watch(), gate::names(at, tid)].into_iter().chain(shares).chain(locks).collect())
             }
             Self::Inspect(owners) => Call::Script(Script::Inspect, fence::inspect(*owners.last()?, at).into()),

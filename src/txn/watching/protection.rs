@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::affinity::Affinity;
 use crate::resp::{Pieces, Proto};
 use crate::txn::protocol::renewal::{Call, Renewal};
 use crate::txn::protocol::watch::Fate;
@@ -23,7 +24,8 @@ impl Protection<'_> {
     /// Makes `watching` watch its keys again, from `step` on. Returns what has happened to them until then.
     pub(in crate::txn) async fn renew(&self, mut step: Renewal, watching: &mut Watching) -> Fate {
         let watched: Vec<Bytes> = watching.keys.iter().flat_map(|(_, keys)| keys).cloned().collect();
-        while let Some(call) = step.call(self.tid, self.batch, &watched) {
+        let affinity = self.shards.upstreams.map().affinity().clone();
+        while let Some(call) = step.call(self.tid, self.batch, &watched, &affinity) {
             let replies = match call {
                 Call::Watching(requests) => {
                     watching.leased.set_watching(true);
@@ -38,7 +40,7 @@ impl Protection<'_> {
 
     /// Releases the shared locks of a watch that is over.
     pub(in crate::txn) async fn release(&self) {
-        if let Some(Call::Script(script, request)) = Renewal::Release(Fate::Lost).call(self.tid, self.batch, &[]) {
+        if let Some(Call::Script(script, request)) = Renewal::Release(Fate::Lost).call(self.tid, self.batch, &[], &Affinity::none()) {
             self.eval(script, &request).await;
         }
     }

@@ -53,7 +53,9 @@ impl Renewable {
         run_id: &str,
     ) -> Result<prepare::Answer, Conditional> {
         let Some(mut watching) = self.watching.take() else { return Err(Conditional::Lost) };
-        let protect = protect::request(terms, &batch.participant, After::Prepare, watching.keys.iter().flat_map(|(_, keys)| keys));
+        let watched = watching.keys.iter().flat_map(|(_, keys)| keys);
+        let protect =
+            protect::request(terms, &batch.participant, After::Prepare, &protect::names(shards.upstreams.map().affinity(), watched));
         let reply = match watching.run_if_unchanged(&prepare::watched(terms, batch, run_id), Some(&protect)).await {
             Conditional::Ran(reply) => reply,
             // No further attempt can succeed.

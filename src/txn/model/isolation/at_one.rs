@@ -6,6 +6,7 @@ use super::renewal::Renewing;
 use super::transaction::value;
 use super::world::World;
 use super::{Mutant, Scenario};
+use crate::affinity::Affinity;
 use crate::txn::protocol::guarded::{self, Answer};
 use crate::txn::protocol::protect::{self, After};
 use crate::txn::protocol::watch::Conditional;
@@ -17,7 +18,7 @@ impl World {
         let watched = self.watched_at(client, server);
         let (terms, batch) = (terms(self.entry(scenario, client)), self.held(scenario, client, server));
         let call = guarded::watching(&batch, terms.proto, false);
-        let protect = protect::request(&terms, &batch.participant, After::Guarded, watched.iter());
+        let protect = protect::request(&terms, &batch.participant, After::Guarded, &protect::names(&Affinity::default(), watched.iter()));
         self.send(server, client, LEASED, &Vec::from_iter(Conditional::requests(&call, Some(&protect)).iter().map(frame)).concat());
         self.clients[client].stage = Some(Stage::Once);
     }

@@ -12,6 +12,7 @@ use super::exec::{End, Stage, frame};
 use super::transaction::{AT_ONCE, Sent};
 use super::world::{World, home, tid};
 use super::{Mutant, Scenario};
+use crate::affinity::Affinity;
 use crate::txn::protocol::TxnId;
 use crate::txn::protocol::hold::Taking;
 use crate::txn::protocol::renewal::{Call, Renewal};
@@ -68,7 +69,7 @@ impl World {
     pub(super) fn send_renewal(&mut self, scenario: &Scenario, client: usize, server: usize, step: Renewal, abort: Option<Sent>) {
         let is_at_one = self.places(scenario, client).len() == 1;
         let tid = tid(self.entry(scenario, client) + if is_at_one { 0 } else { AT_ONCE });
-        match step.call(tid, &self.held(scenario, client, server), &self.watched_at(client, server)) {
+        match step.call(tid, &self.held(scenario, client, server), &self.watched_at(client, server), &Affinity::default()) {
             Some(Call::Watching(requests)) => self.send(server, client, LEASED, &requests),
             Some(Call::Script(_, request)) => self.send(server, client, SHARED, &frame(&request)),
             None => {}
