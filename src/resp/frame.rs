@@ -90,7 +90,7 @@ impl FrameWriter {
     pub fn append(out: &mut Vec<u8>, write: impl FnOnce(&mut Self)) {
         let mut this = Self { pieces: SmallVec::new(), tail: std::mem::take(out) };
         write(&mut this);
-        debug_assert!(this.pieces.is_empty(), "too large to be copied");
+        assert!(this.pieces.is_empty(), "too large to be copied");
         *out = this.tail;
     }
 

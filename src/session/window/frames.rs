@@ -74,7 +74,7 @@ impl Inner {
 
     /// Passes the reply of a transaction's next command to the client. `append` appends it.
     fn element(&mut self, index: usize, frame: &[u8], append: impl FnOnce(&mut Output)) {
-        debug_assert_eq!(index, 0, "EXEC stays at the head of the window");
+        assert_eq!(index, 0, "EXEC stays at the head of the window");
         let Inner { entries, out, counts, .. } = self;
         let State::Exec { commands, seen } = &mut entries[index].state else { return };
         if *seen == 0 {
@@ -175,7 +175,7 @@ impl Inner {
     /// Notes that no more frames come for the entry.
     #[inline(always)]
     fn close(&mut self, index: usize) {
-        debug_assert!(!matches!(self.entries[index].state, State::Done(_) | State::Again), "an entry ends only once");
+        assert!(!matches!(self.entries[index].state, State::Done(_) | State::Again), "an entry ends only once");
         self.open -= 1;
         let Entry { place, class, ref sent, .. } = self.entries[index];
         self.sent -= sent.as_ref().map_or(0, Sent::size);

@@ -145,7 +145,7 @@ impl Batch {
 
     /// Moves its commands to `out`. Returns its buffer, emptied, for the next batch.
     pub(in crate::upstream) fn write(&mut self, out: &mut Vec<u8>) -> Vec<u8> {
-        debug_assert_eq!(self.members.iter().map(|member| member.replies as usize).sum::<usize>(), self.replies, "each reply has a sender");
+        assert_eq!(self.members.iter().map(|member| member.replies as usize).sum::<usize>(), self.replies, "each reply has a sender");
         let mut bytes = std::mem::take(&mut self.bytes);
         let (mut start, mut large) = (0, &self.large[..]);
         for Piece { end, sets } in &self.pieces {

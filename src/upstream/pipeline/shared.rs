@@ -507,7 +507,7 @@ impl SharedConn {
                 Poll::Pending => return Poll::Pending,
             }
         }
-        debug_assert!(state.pending.back().is_none_or(|last| last.is_asked(state.written)), "every request that is owed a frame has left");
+        assert!(state.pending.back().is_none_or(|last| last.is_asked(state.written)), "every request that is owed a frame has left");
         state.gathered = 0;
         state.out.shed(KEPT_BYTES);
         let room = std::mem::take(&mut state.room);
@@ -575,7 +575,7 @@ impl State {
         self.join_sets();
         let start = self.end();
         write(self.out.end());
-        debug_assert!(frames > 0 && self.end() > start, "frames are owed only for requests, and for each request");
+        assert!(frames > 0 && self.end() > start, "frames are owed only for requests, and for each request");
         self.pending.push_back(Pending { due, frames, start });
     }
 

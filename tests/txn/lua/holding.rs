@@ -1,6 +1,5 @@
 //! Locks without a record, and the state of a watching client when a lock blocks it.
 
-use bytes::Bytes;
 use weft::txn::protocol::hold;
 use weft::txn::protocol::protect::{self, After};
 use weft::txn::{State, guarded, prepare};

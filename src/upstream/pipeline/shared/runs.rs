@@ -114,7 +114,7 @@ impl State {
 
     fn write_runs(&mut self, script: &RunScript, counts: &WorkerMetrics) {
         let runs = &mut self.runs;
-        debug_assert!(!runs.commands.is_empty() && runs.args >= runs.commands.len(), "a call has commands, and words for each");
+        assert!(!runs.commands.is_empty() && runs.args >= runs.commands.len(), "a call has commands, and words for each");
         counts.add(Counter::WayRun, u64::from(senders(&runs.commands).nth(1).is_some()));
         let (mut bytes, args, loads) = (std::mem::take(&mut runs.bytes), std::mem::take(&mut runs.args), runs.is_forgotten.take());
         let call =
