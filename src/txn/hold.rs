@@ -484,6 +484,7 @@ impl Hold {
         // A prepare vouches for the watch of its own participant only. All other watches are asked first.
         let fate = watch.ask(self.terms.tid, keeps_watch, |places| self.locks_of(places)).await;
         if fate != Fate::Unchanged {
+            self.waits.shards.counts.add(Counter::TwoPhaseWatch, u64::from(fate == Fate::Changed));
             self.release().await;
             return Ok((fate == Fate::Changed).then_some(Executed::WatchBroken));
         }

@@ -342,6 +342,21 @@ fn tools_run_without_a_word() {
 }
 
 #[test]
+fn info_counts_a_transaction_that_finds_its_watch_broken_under_a_hold() {
+    let shards = Shards::cluster(Flavor::Redis, 2);
+    let (weft, [x, y]) = (Weft::start(&shards), ["x", "y"].map(|prefix| shards.key_on(0, prefix)));
+    let mut client = weft.client();
+    // With two watched slots at a node, EXEC holds its keys first.
+    client.must_ok(&["WATCH", &x, &y]);
+    client.must_ok(&["SET", &y, "w"]);
+    client.must_ok("MULTI");
+    client.must_queue(&["SET", &x, "v"]);
+    client.must_reply("EXEC", Reply::NilArray);
+    let info = client.call("INFO weft").text().expect("a text");
+    assert!(info.contains("\ntxn_two_phase_aborted:1\r"), "{info}");
+}
+
+#[test]
 fn info_counts_transactions_as_they_ended() {
     let shards = Shards::fixed(Flavor::Redis, 2);
     let weft = Weft::start(&shards);
