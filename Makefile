@@ -15,8 +15,7 @@ SCRIPTS := .ci/run $(wildcard deploy/*.sh deploy/compose/*.sh deploy/package/*.s
 help: ## Print this list
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
 
-# A build without optimisation, TLS and line numbers takes a fraction of the time that a release takes. `make test` reuses most of its
-# packages. The same with a release:
+# A build without optimisation, TLS and line numbers takes a fraction of the time that a release takes. The same with a release:
 #   cargo build --release && target/release/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
 run: ## Start three shards and weft in front of them, show a transfer across shards, serve until Ctrl-C
 	@deploy/need.sh cargo cc redis-server redis-cli
@@ -24,7 +23,7 @@ run: ## Start three shards and weft in front of them, show a transfer across sha
 	@exec $(TARGET_DIR)/debug/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
 
 # A test that ARGS selects is built without optimisation, for a short way from an edit to its result.
-OPTIMIZED := --config tests/optimized.toml
+OPTIMIZED := --profile cost
 
 # Tests wait for servers and time-outs longer than they compute. With more than three for each core, weft takes a starved shard for ill.
 test: export RUST_TEST_THREADS ?= $(shell expr 3 '*' "$$(getconf _NPROCESSORS_ONLN)")

@@ -14,7 +14,7 @@ docker compose version >/dev/null 2>&1 || fail "Docker has no Compose plugin of 
 said=$(docker ps 2>&1) || fail "no Docker engine answers. Start one, or get the right to use it. Docker says: $said"
 
 # The build of `make test`.
-optimized=--config=tests/optimized.toml
+optimized=--profile=cost
 
 # The modules whose tests share their servers. Tests there that start a server or a weft of their own are left to `make test`.
 modules=(libraries/{clients,python} txn/multi commands/{compute,connection,excerpts,groups,heavy,pipeline,protocol,reruns}
