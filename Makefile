@@ -53,7 +53,7 @@ test-console: ## Use the console in Chromium; leaves screenshots in target/tmp/c
 
 redis-suite: ## Run the test suites of Redis, Valkey and redis-py through weft; ARGS='--of redis-8 --static --only sort' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli python3 tclsh
-	@tests/setup.sh --test swarm
+	@tests/setup.sh --servers
 	@tests/redis_suite/fetch.sh $(TARGET_DIR)/redis-suite
 	cargo build
 	@tests/redis_suite/run.py --weft $(TARGET_DIR)/debug/weft --suite $(TARGET_DIR)/redis-suite $(ARGS)
@@ -80,10 +80,10 @@ model: ## Explore the larger worlds of the models of the commit protocol and the
 
 soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is the first, GO_ON=1 lists all findings
 	@deploy/need.sh cargo cc redis-server redis-cli git
-	@tests/setup.sh --test swarm
+	@tests/setup.sh --servers
 	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851)} && export WEFT_EARLIER && \
 	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
-	cargo test $(OPTIMIZED) --test swarm -- --exact soak --ignored --nocapture
+	cargo test $(OPTIMIZED) --test main -- --exact swarm::soak --ignored --nocapture
 
 bench: ## Compare weft with direct Redis, twemproxy and Envoy, then in front of a cluster, as 16 sidecars, and on one connection; ARGS='--only get-p1' or ARGS=sidecars narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
@@ -111,7 +111,7 @@ bench-reshard: ## Move ten million keys to a fourth shard at full load; needs 8 
 # tests/setup.sh builds the tests before it installs Node's packages, so it is asked for them only if they are out of date.
 bench-migrate: ## Take five million keys to a cluster and back under load, with backups and a restore; ARGS='--keys 20000' is a short run
 	@deploy/need.sh cargo cc redis-server redis-cli node time
-	@tests/setup.sh --test swarm
+	@tests/setup.sh --servers
 	@cmp -s tests/libraries/clients/node/package-lock.json tests/libraries/clients/node/node_modules/made-from || tests/setup.sh bullmq
 	cargo build --release --bin weft
 	@tests/.venv/bin/python benches/migrate/run.py --weft $(TARGET_DIR)/release/weft $(ARGS)

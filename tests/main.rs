@@ -14,6 +14,7 @@ mod ops;
 mod server;
 mod support;
 mod support_works;
+mod swarm;
 mod tidy;
 mod topology;
 mod txn;

@@ -16,9 +16,9 @@ case " $* " in
     *) set -- "$@" -- ;;
 esac
 # Only the tests of tests/main.rs need anything. Naming it avoids listing the documentation's tests, which takes seconds.
-# The swarm needs only the servers.
+# With --servers, no test is chosen.
 case " $* " in
-    *' --test swarm '*) chosen= ;;
+    *' --servers '*) chosen= ;;
     *) chosen=$(cargo test --test main "$@" --list) ;;
 esac
 

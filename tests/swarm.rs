@@ -18,31 +18,25 @@
 //!
 //! A seed repeats the world, the programs and the choice of events, but not the timing of threads. So a repetition runs until it fails.
 
-#![expect(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test fails by panicking")]
-
-mod support;
-mod swarm {
-    pub(crate) mod bystanders;
-    pub(crate) mod events;
-    pub(crate) mod finding;
-    pub(crate) mod histories;
-    pub(crate) mod marks;
-    pub(crate) mod orders;
-    pub(crate) mod rig;
-    pub(crate) mod run;
-    pub(crate) mod seekers;
-    pub(crate) mod shrink;
-    pub(crate) mod soak;
-    pub(crate) mod stage;
-    pub(crate) mod tally;
-    pub(crate) mod told;
-    pub(crate) mod world;
-}
+mod bystanders;
+mod events;
+mod finding;
+mod histories;
+mod marks;
+mod orders;
+mod rig;
+mod run;
+mod seekers;
+mod shrink;
+mod soak;
+mod stage;
+mod tally;
+mod told;
+mod world;
 
 use std::time::{Duration, Instant};
 
-use swarm::{bystanders, events, finding, histories, marks, orders, rig, run, seekers, shrink, soak, stage, tally, told, world};
-
+use crate::support;
 use finding::Kind;
 use run::Length;
 use tally::{Count, Tally};

@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
-use crate::finding::{Finding, Kind};
-use crate::rig::Rig;
-use crate::stage::{Line, RETRY, Stage};
 use crate::support::{Args as _, Client, Network, Reply, encode};
+use crate::swarm::finding::{Finding, Kind};
+use crate::swarm::rig::Rig;
+use crate::swarm::stage::{Line, RETRY, Stage};
 
 /// What a shard can do for one weft during a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,12 +19,12 @@ use std::time::Duration;
 use fastrand::Rng;
 use rustix::process::Signal;
 
-use crate::finding::{Finding, Kind, catching};
-use crate::rig::{Rig, ask, insist};
-use crate::stage::Stage;
 use crate::support::{Fault, PATIENCE, Way, eventually};
-use crate::world::Event::{self, *};
-use crate::world::Feature;
+use crate::swarm::finding::{Finding, Kind, catching};
+use crate::swarm::rig::{Rig, ask, insist};
+use crate::swarm::stage::Stage;
+use crate::swarm::world::Event::{self, *};
+use crate::swarm::world::Feature;
 pub(crate) use backup::Saved;
 use cue::Hold;
 

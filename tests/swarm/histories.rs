@@ -19,10 +19,10 @@ pub(crate) mod workload;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use crate::finding::{Finding, Kind};
-use crate::rig::Rig;
-use crate::stage::Stage;
-use crate::tally::{Count, Tally};
+use crate::swarm::finding::{Finding, Kind};
+use crate::swarm::rig::Rig;
+use crate::swarm::stage::Stage;
+use crate::swarm::tally::{Count, Tally};
 use client::{Notes, Scene};
 use flushes::Flush;
 use judge::Judge;

@@ -9,14 +9,14 @@ use std::thread::sleep;
 
 use fastrand::Rng;
 
-use crate::finding::{Finding, Kind};
-use crate::histories::history::Outcome;
-use crate::rig::{Rig, info};
-use crate::stage::{RETRY, Stage};
 use crate::support::Reply;
-use crate::tally::{Count, Tally};
-use crate::told;
-use crate::world::Feature::InFlight;
+use crate::swarm::finding::{Finding, Kind};
+use crate::swarm::histories::history::Outcome;
+use crate::swarm::rig::{Rig, info};
+use crate::swarm::stage::{RETRY, Stage};
+use crate::swarm::tally::{Count, Tally};
+use crate::swarm::told;
+use crate::swarm::world::Feature::InFlight;
 
 /// A transaction, and what its client was told.
 pub(crate) struct Transaction {

@@ -27,14 +27,14 @@ use std::time::Duration;
 
 use weft::slot::Slot;
 
-use crate::finding::{Finding, Kind};
-use crate::histories::history::Outcome;
-use crate::rig::{Rig, ask};
-use crate::stage::Stage;
 use crate::support::Reply;
-use crate::tally::{Count, Tally};
-use crate::world::Feature::{Congestion, Crowd, InFlight, Scripts, Teams};
-use crate::world::World;
+use crate::swarm::finding::{Finding, Kind};
+use crate::swarm::histories::history::Outcome;
+use crate::swarm::rig::{Rig, ask};
+use crate::swarm::stage::Stage;
+use crate::swarm::tally::{Count, Tally};
+use crate::swarm::world::Feature::{Congestion, Crowd, InFlight, Scripts, Teams};
+use crate::swarm::world::World;
 use commands::{LIBRARY, Menu};
 use limits::Circumstances;
 use plain::Plain;

@@ -7,10 +7,10 @@ mod servers;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::events::Saved;
-use crate::finding::{Finding, Kind};
 use crate::support::{PATIENCE, Reply, Server};
-use crate::world::World;
+use crate::swarm::events::Saved;
+use crate::swarm::finding::{Finding, Kind};
+use crate::swarm::world::World;
 pub(crate) use parties::is_primary;
 pub(crate) use proxies::{Proxies, time_outs};
 pub(crate) use servers::{Servers, ask, covers, info, insist};

@@ -3,13 +3,13 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::events::Conductor;
-use crate::finding::{Finding, Kind, catching};
-use crate::rig::Rig;
-use crate::stage::Stage;
-use crate::tally::{Count, Tally};
-use crate::world::{Event, Feature, World};
-use crate::{histories, marks, orders, seekers};
+use crate::swarm::events::Conductor;
+use crate::swarm::finding::{Finding, Kind, catching};
+use crate::swarm::rig::Rig;
+use crate::swarm::stage::Stage;
+use crate::swarm::tally::{Count, Tally};
+use crate::swarm::world::{Event, Feature, World};
+use crate::swarm::{histories, marks, orders, seekers};
 
 /// How long a world plays.
 #[derive(Clone, Copy)]

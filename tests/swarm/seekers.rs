@@ -9,13 +9,13 @@ use std::time::Instant;
 
 use fastrand::Rng;
 
-use crate::finding::{Finding, Kind};
-use crate::histories::history::Outcome;
-use crate::rig::Rig;
-use crate::stage::{Line, RETRY, Stage};
 use crate::support::{PATIENCE, Reply};
-use crate::tally::{Count, Tally};
-use crate::told;
+use crate::swarm::finding::{Finding, Kind};
+use crate::swarm::histories::history::Outcome;
+use crate::swarm::rig::Rig;
+use crate::swarm::stage::{Line, RETRY, Stage};
+use crate::swarm::tally::{Count, Tally};
+use crate::swarm::told;
 
 /// The prefix of a round's keys, and its calls.
 pub(crate) struct Record(String, Vec<Call>);

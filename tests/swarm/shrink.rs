@@ -5,9 +5,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::finding::Finding;
-use crate::run::{Length, run};
-use crate::world::{Feature, World};
+use crate::swarm::finding::Finding;
+use crate::swarm::run::{Length, run};
+use crate::swarm::world::{Feature, World};
 
 /// Prints `finding`, shrinks its world, and returns the text for the failure.
 pub(crate) fn report(world: &World, mut finding: Finding) -> String {
@@ -46,7 +46,7 @@ const PATIENCE: Duration = Duration::from_secs(180);
 #[test]
 fn a_world_shrinks_to_the_features_that_its_finding_needs() {
     let world = World::named(7, "Cluster,Valkey,SeveralWefts,Forced,Teams,Watches,Scripts,OddBytes,Cut,MoveByKeys,Flush");
-    let needed = [Feature::Watches, Feature::With(crate::world::Event::MoveByKeys)];
+    let needed = [Feature::Watches, Feature::With(crate::swarm::world::Event::MoveByKeys)];
     let least = shrink(world, |world| Some(needed.iter().all(|feature| world.has(*feature))));
     assert_eq!(least.to_string(), "Cluster,Watches,MoveByKeys");
 }

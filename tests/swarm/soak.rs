@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::finding::{Finding, Kind};
-use crate::run::{Length, run};
-use crate::shrink;
-use crate::tally::{Count, Tally};
-use crate::world::{Feature, World};
+use crate::swarm::finding::{Finding, Kind};
+use crate::swarm::run::{Length, run};
+use crate::swarm::shrink;
+use crate::swarm::tally::{Count, Tally};
+use crate::swarm::world::{Feature, World};
 
 /// Runs worlds from the seed `first` on for `time`, so many `at_once`. It ends at the first finding, unless it `goes_on`. It skips
 /// those that lack a `wanted` feature.

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use weft::slot::Slot;
 
-use crate::finding::{Finding, Kind, catching};
 use crate::support::{Args, Client, Reply, encode};
-use crate::told;
-use crate::world::{Feature, World};
+use crate::swarm::finding::{Finding, Kind, catching};
+use crate::swarm::told;
+use crate::swarm::world::{Feature, World};
 
 /// The state of a round.
 pub(crate) struct Stage<'a> {
@@ -103,7 +103,7 @@ impl<'a> Stage<'a> {
     /// Waits until an event wants a flush; `false` if the round ends first.
     pub(crate) fn next_flush(&self) -> bool {
         while !self.wants_flush.swap(false, Ordering::Relaxed) {
-            if self.is_over() || !self.world.has(Feature::With(crate::world::Event::Flush)) {
+            if self.is_over() || !self.world.has(Feature::With(crate::swarm::world::Event::Flush)) {
                 return false;
             }
             sleep(Duration::from_millis(1));
@@ -139,7 +139,7 @@ impl<'a> Stage<'a> {
 
     /// The longest time of a request. By `docs/reference/limits.md` it may wait for a lock, for a frozen shard and for an outcome.
     fn answer_time(&self) -> Duration {
-        let [lock_wait, patience, reply] = crate::rig::time_outs(self.world);
+        let [lock_wait, patience, reply] = crate::swarm::rig::time_outs(self.world);
         Duration::from_millis(lock_wait + patience + 4 * reply) + STARVATION
     }
 }

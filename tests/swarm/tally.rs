@@ -5,8 +5,8 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use crate::histories::workload::{Kind, OFTEN};
-use crate::world::Event;
+use crate::swarm::histories::workload::{Kind, OFTEN};
+use crate::swarm::world::Event;
 
 #[derive(Default)]
 pub(crate) struct Tally {

@@ -1,9 +1,9 @@
 //! What an error tells a client about its operation: the errors of `docs/use/errors.md`, as the checkers use them.
 
-use crate::histories::history::Outcome;
-use crate::world::Event::FullMemory;
-use crate::world::Feature::{Eviction, Mixed, NewCommands, TinyLimits, With};
-use crate::world::World;
+use crate::swarm::histories::history::Outcome;
+use crate::swarm::world::Event::FullMemory;
+use crate::swarm::world::Feature::{Eviction, Mixed, NewCommands, TinyLimits, With};
+use crate::swarm::world::World;
 
 /// The outcome of an operation whose error `text` comes from a fault or a time-out. `None` for any other error.
 pub(crate) fn outcome(text: &str) -> Option<Outcome> {

@@ -317,7 +317,7 @@ impl World {
 
     /// The command that runs this world again.
     pub(crate) fn command(&self) -> String {
-        format!("WEFT_SEED={} WEFT_FEATURES={self} cargo test --test swarm again -- --ignored --nocapture", self.seed)
+        format!("WEFT_SEED={} WEFT_FEATURES={self} cargo test --test main swarm::again -- --ignored --nocapture", self.seed)
     }
 }
 

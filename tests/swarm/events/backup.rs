@@ -7,8 +7,8 @@ use fastrand::Rng;
 
 use super::Conductor;
 use super::command::{await_or_end, succeed};
-use crate::finding::Finding;
 use crate::support::{Flavor, Mode, Operator, Shards};
+use crate::swarm::finding::Finding;
 
 /// A whole backup.
 pub(crate) struct Saved {

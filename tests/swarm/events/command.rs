@@ -4,8 +4,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::Conductor;
-use crate::finding::{Finding, Kind, catching};
 use crate::support::{Operator, PATIENCE, Process, eventually};
+use crate::swarm::finding::{Finding, Kind, catching};
 
 impl Conductor<'_, '_> {
     /// An operator with the wefts' topology.

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use weft::slot::Slot;
 
 use super::Conductor;
-use crate::stage::Interlude;
 use crate::support::{Fault, FaultProxy, Way};
-use crate::world::Feature::{Histories, Keyspace, Watches};
+use crate::swarm::stage::Interlude;
+use crate::swarm::world::Feature::{Histories, Keyspace, Watches};
 
 /// Something that stands still until this is dropped.
 pub(super) enum Hold<'a> {

@@ -5,11 +5,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::Conductor;
-use crate::finding::{Finding, Kind, catching};
-use crate::rig::{ask, info, insist};
 use crate::support::{PATIENCE, Reply, Server, eventually};
-use crate::world::Event::{Backup, WeftKilled};
-use crate::world::Feature::{Cluster, Name, NoWait, Sentinel, With};
+use crate::swarm::finding::{Finding, Kind, catching};
+use crate::swarm::rig::{ask, info, insist};
+use crate::swarm::world::Event::{Backup, WeftKilled};
+use crate::swarm::world::Feature::{Cluster, Name, NoWait, Sentinel, With};
 
 impl Conductor<'_, '_> {
     /// Afterwards the former primary is the replica.

@@ -7,10 +7,10 @@ use weft::topology::layout::{Migration, Phase};
 use super::backup::FLAVORS;
 use super::command::{await_or_end, succeed};
 use super::{Conductor, cue};
-use crate::finding::{Finding, Kind, catching};
 use crate::support::{Mode, Operator, PATIENCE, Process, Shards, eventually};
-use crate::world::Event::{Flush, ShardRestarted};
-use crate::world::Feature::{Histories, SecondDatabase, With};
+use crate::swarm::finding::{Finding, Kind, catching};
+use crate::swarm::world::Event::{Flush, ShardRestarted};
+use crate::swarm::world::Feature::{Histories, SecondDatabase, With};
 
 /// The processes of one migration.
 struct Trip {

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use weft::slot::Slot;
 
 use super::Conductor;
-use crate::finding::{Finding, Kind, catching};
-use crate::rig::{ask, covers, info, insist};
 use crate::support::{Flavor, PATIENCE, Process, Reply, Server, binary, eventually};
-use crate::world::Event;
+use crate::swarm::finding::{Finding, Kind, catching};
+use crate::swarm::rig::{ask, covers, info, insist};
+use crate::swarm::world::Event;
 
 impl Conductor<'_, '_> {
     /// Moves a slot of a cluster. Mostly clients use it; otherwise it is a node's first or last, with which a rebalance would begin.

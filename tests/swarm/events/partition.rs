@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 
 use super::Conductor;
-use crate::bystanders::{Bystanders, Health};
-use crate::finding::{Finding, Kind, catching};
-use crate::rig::{Servers, ask, is_primary};
-use crate::stage::RETRY;
 use crate::support::{Cut, Cuts, PATIENCE, Reply, Way, eventually};
-use crate::world::Event::WeftKilled;
-use crate::world::Feature::{Cluster, Elections, With};
-use crate::world::World;
+use crate::swarm::bystanders::{Bystanders, Health};
+use crate::swarm::finding::{Finding, Kind, catching};
+use crate::swarm::rig::{Servers, ask, is_primary};
+use crate::swarm::stage::RETRY;
+use crate::swarm::world::Event::WeftKilled;
+use crate::swarm::world::Feature::{Cluster, Elections, With};
+use crate::swarm::world::World;
 
 impl Conductor<'_, '_> {
     /// Cuts the network, mostly around `shard` or the weft at `door`. That weft may die then.

@@ -6,9 +6,9 @@ use super::Record;
 use super::client::pair_name;
 use super::history::{Operation, Outcome};
 use super::keys::{self, answered};
-use crate::events::Saved;
-use crate::finding::{Finding, Kind};
 use crate::support::{Reply, Server};
+use crate::swarm::events::Saved;
+use crate::swarm::finding::{Finding, Kind};
 
 /// Restores `backup`, and returns that transaction. Also checks that no key has lost its time to live.
 pub(super) fn read(mut backup: Saved, record: &Record) -> Result<Operation, Finding> {

@@ -62,7 +62,7 @@ pub(crate) fn split(history: Vec<Operation>, flushes: &[Flush]) -> Vec<Vec<Opera
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::histories::checker::{Kind, check};
+    use crate::swarm::histories::checker::{Kind, check};
 
     const FLUSH: Flush = Flush { from: Duration::from_secs(10), until: Duration::from_secs(20) };
 

@@ -7,15 +7,15 @@ use weft::slot::Slot;
 use super::client::{GROUP, Notes, QUEUES, consumer, create_group, pair_name, queue_name, streams};
 use super::keys::{Keys, answered, entries, number, read};
 use super::workload::Kind;
-use crate::histories::checker;
-use crate::histories::expiry::{self, Access};
-use crate::histories::flushes::{Flush, split};
-use crate::histories::history::{Key, Operation, Outcome, Step};
-use crate::histories::nils;
-use crate::histories::queues::{self, Deed, Queue};
-use crate::rig::{Servers, covers};
 use crate::support::{Client, Reply};
-use crate::tally::{Count, Tally};
+use crate::swarm::histories::checker;
+use crate::swarm::histories::expiry::{self, Access};
+use crate::swarm::histories::flushes::{Flush, split};
+use crate::swarm::histories::history::{Key, Operation, Outcome, Step};
+use crate::swarm::histories::nils;
+use crate::swarm::histories::queues::{self, Deed, Queue};
+use crate::swarm::rig::{Servers, covers};
+use crate::swarm::tally::{Count, Tally};
 
 /// Reads the shards when no operation is running any more.
 pub(super) struct Judge<'a> {

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use fastrand::Rng;
 
-use crate::histories::history::{Key, SET, Step, Value};
 use crate::support::Reply;
+use crate::swarm::histories::history::{Key, SET, Step, Value};
 
 /// How a key stores its values on the shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use fastrand::Rng;
 
 use super::keys::{Keys, read};
-use crate::histories::history::{Key, Step};
+use crate::swarm::histories::history::{Key, Step};
 
 /// A kind of operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

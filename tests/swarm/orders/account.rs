@@ -12,8 +12,8 @@ use super::play::{Request, What};
 use super::program::shard_of;
 use super::search::{Impasse, Verdict, explain};
 use super::step::{Case, Role};
-use crate::finding::{Finding, Kind};
 use crate::support::Reply;
+use crate::swarm::finding::{Finding, Kind};
 
 /// Describes a `case` that no order explains.
 pub(super) fn finding(mut case: Case<'_>, impasse: Impasse, requests: &[Request], plain: &mut Plain) -> Finding {

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use fastrand::Rng;
 
 use super::templates::{TEXTS, Topic};
-use crate::world::Feature::*;
-use crate::world::World;
+use crate::swarm::world::Feature::*;
+use crate::swarm::world::World;
 
 /// A set of a program's keys, as bits.
 pub(super) type Keys = u128;

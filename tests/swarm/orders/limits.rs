@@ -8,12 +8,12 @@ use weft::slot::Slot;
 use super::commands::{Command, Keys, Word, each};
 use super::play::{Request, Watch, What};
 use super::program::Program;
-use crate::histories::history::Outcome;
 use crate::support::Reply;
-use crate::told;
-use crate::world::Event::{Failover, FullMemory, Migration, Reshard, ShardRestarted};
-use crate::world::Feature::{Cluster, Eviction, Mixed, TinyLimits, TinyTimeouts, With};
-use crate::world::World;
+use crate::swarm::histories::history::Outcome;
+use crate::swarm::told;
+use crate::swarm::world::Event::{Failover, FullMemory, Migration, Reshard, ShardRestarted};
+use crate::swarm::world::Feature::{Cluster, Eviction, Mixed, TinyLimits, TinyTimeouts, With};
+use crate::swarm::world::World;
 
 /// What the checks must know about a round.
 pub(super) struct Circumstances<'a> {

@@ -5,12 +5,12 @@ use weft::slot::Slot;
 use super::Record;
 use super::limits::Circumstances;
 use super::play::{Actor, What};
-use crate::finding::{Finding, Kind};
-use crate::rig::Rig;
-use crate::stage::Stage;
 use crate::support::Reply;
-use crate::world::Event::MoveByKeys;
-use crate::world::Feature::{Keyspace, SecondDatabase, ShortLives, With};
+use crate::swarm::finding::{Finding, Kind};
+use crate::swarm::rig::Rig;
+use crate::swarm::stage::Stage;
+use crate::swarm::world::Event::MoveByKeys;
+use crate::swarm::world::Feature::{Keyspace, SecondDatabase, ShortLives, With};
 
 /// Writes keys that no program uses, so that a listing has several pages.
 pub(super) fn write_bystanders(stage: &Stage<'_>) -> Vec<Vec<u8>> {

@@ -4,10 +4,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::commands::Command;
 use crate::support::Reply;
-use crate::told;
-use crate::world::Event::{Failover, MoveAtOnce, ShardRestarted};
-use crate::world::Feature::{Blocking, InFlight, Mixed, Scripts, With};
-use crate::world::World;
+use crate::swarm::told;
+use crate::swarm::world::Event::{Failover, MoveAtOnce, ShardRestarted};
+use crate::swarm::world::Feature::{Blocking, InFlight, Mixed, Scripts, With};
+use crate::swarm::world::World;
 
 /// The reply to `command` in its normal form.
 pub(super) fn normal(command: &Command, reply: Reply, world: &World) -> Reply {

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use super::commands::{Command, GENERIC, Keys, Word, each, split_exec};
 use super::program::{Piped, Program, Turn};
-use crate::finding::{Finding, Kind};
-use crate::stage::{Line, RETRY, Stage};
 use crate::support::{Args as _, PATIENCE, Reply};
-use crate::told;
-use crate::world::Feature::SecondDatabase;
+use crate::swarm::finding::{Finding, Kind};
+use crate::swarm::stage::{Line, RETRY, Stage};
+use crate::swarm::told;
+use crate::swarm::world::Feature::SecondDatabase;
 
 /// One thing that a client has asked for, and its reply.
 #[derive(Clone)]
@@ -128,7 +128,7 @@ pub(super) fn read_all(program: &Program, stage: &Stage<'_>) -> Result<Vec<Reque
         let reads = match kind.text().unwrap_or_default().as_str() {
             "string" => "GET K",
             "list" => "LRANGE K 0 -1",
-            "hash" if stage.world.has(crate::world::Feature::NewCommands) => "HGETALL K;HTTL K FIELDS 2 f g",
+            "hash" if stage.world.has(crate::swarm::world::Feature::NewCommands) => "HGETALL K;HTTL K FIELDS 2 f g",
             "hash" => "HGETALL K",
             "set" => "SMEMBERS K",
             "zset" => "ZRANGE K 0 -1 WITHSCORES",

@@ -5,8 +5,8 @@ use super::limits::Circumstances;
 use super::play::{Request, What};
 use super::program::Program;
 use crate::support::Reply;
-use crate::told;
-use crate::world::Order;
+use crate::swarm::told;
+use crate::swarm::world::Order;
 
 /// What the rules ask about a request.
 pub(super) struct Traits {

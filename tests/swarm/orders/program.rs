@@ -10,8 +10,8 @@ use weft::slot::{SLOT_COUNT, Slot};
 
 use super::commands::{Command, Filler, Keys, Menu, each};
 use super::templates::{COPIES, GROWTH, KEYLESS, KEYS, PLAIN_WRITES, QUEUES, SCRIPTS, SKETCHES, TYPES};
-use crate::world::Feature::*;
-use crate::world::{Feature, World};
+use crate::swarm::world::Feature::*;
+use crate::swarm::world::{Feature, World};
 pub(super) use pipelines::Piped;
 
 /// A random program of several clients.

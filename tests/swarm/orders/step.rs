@@ -9,8 +9,8 @@ use super::plain::stand_in;
 use super::play::{Request, Watch, What};
 use super::precedence::Traits;
 use super::program::Program;
-use crate::histories::history::Outcome;
 use crate::support::{Reply, encode};
+use crate::swarm::histories::history::Outcome;
 
 /// What the search must explain.
 pub(super) struct Case<'a> {

@@ -11,7 +11,7 @@ use super::program::Program;
 use super::search::{Verdict, explain};
 use super::step::Case;
 use crate::support::{Flavor, Reply};
-use crate::world::World;
+use crate::swarm::world::World;
 
 #[test]
 fn half_a_transaction_is_found() {

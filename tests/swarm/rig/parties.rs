@@ -6,8 +6,8 @@ use std::ops::Range;
 use super::servers::start_sentinel;
 use super::{Servers, ask, info};
 use crate::support::{Network, Process, Reply, Server, bus_port, reserved_port};
-use crate::world::Feature::{Cluster, Elections};
-use crate::world::World;
+use crate::swarm::world::Feature::{Cluster, Elections};
+use crate::swarm::world::World;
 
 /// The wefts are the first parties, by their doors. The servers follow, and then the sentinels.
 pub(crate) struct Parties {

@@ -8,11 +8,11 @@ use fastrand::Rng;
 use weft::ways::Optimization;
 
 use super::Servers;
-use crate::finding::{Finding, Kind, catching};
 use crate::support::{Network, PATIENCE, Process, Setup, Weft, free_port};
-use crate::world::Event::LossyFailover;
-use crate::world::Feature::*;
-use crate::world::{Order, World};
+use crate::swarm::finding::{Finding, Kind, catching};
+use crate::swarm::world::Event::LossyFailover;
+use crate::swarm::world::Feature::*;
+use crate::swarm::world::{Order, World};
 
 /// The wefts, by their door.
 pub(crate) struct Proxies<'a> {

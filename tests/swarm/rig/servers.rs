@@ -15,9 +15,9 @@ use weft::topology::layout::Layout;
 use super::parties::{Parties, is_primary};
 use crate::support::{Args, Client, FaultProxy, Flavor, Lag, Mode, PATIENCE, Process, Reply, Server, Setup, Shards, Weft};
 use crate::support::{encode, eventually, free_port};
-use crate::world::Event::{FullMemory, LossyFailover};
-use crate::world::Feature::*;
-use crate::world::World;
+use crate::swarm::world::Event::{FullMemory, LossyFailover};
+use crate::swarm::world::Feature::*;
+use crate::swarm::world::World;
 
 /// The servers and what stands before them.
 pub(crate) struct Servers<'a> {

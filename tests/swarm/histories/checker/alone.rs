@@ -4,7 +4,7 @@
 use super::explain;
 use super::orders::{Appends, NOBODY, Order, Orders, Read};
 use super::report::{Findings, Kind};
-use crate::histories::history::{Key, Operation, Step, Value};
+use crate::swarm::histories::history::{Key, Operation, Step, Value};
 
 /// Reports such operations. Sets [`Read::base`] of each correct read that is the first of its key in its operation.
 pub(super) fn check(history: &[Operation], orders: &mut Orders<'_>, findings: &mut Findings<'_>) {

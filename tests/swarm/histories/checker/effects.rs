@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::orders::Orders;
 use super::report::{Findings, Kind};
-use crate::histories::history::{Key, Operation, Outcome, Step, Value};
+use crate::swarm::histories::history::{Key, Operation, Outcome, Step, Value};
 
 /// Returns which operations took effect. Reports those whose writes are missing from the last reads.
 pub(super) fn check(history: &[Operation], orders: &Orders<'_>, findings: &mut Findings<'_>) -> Vec<bool> {

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::histories::history::{Key, Operation, Outcome, Step, Value};
+use crate::swarm::histories::history::{Key, Operation, Outcome, Step, Value};
 
 /// How many values of a list are shown. These are the last ones, since reads differ there.
 const VALUES_MAX: usize = 8;

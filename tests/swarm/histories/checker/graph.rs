@@ -8,7 +8,7 @@
 //! takes three edges for each operation.
 
 use super::orders::{NOBODY, Order, Orders};
-use crate::histories::history::{Operation, Outcome};
+use crate::swarm::histories::history::{Operation, Outcome};
 
 /// Why one operation comes before another. The values are bits of a set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

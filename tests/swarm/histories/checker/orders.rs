@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::explain;
 use super::report::{Findings, Kind};
-use crate::histories::history::{Key, Operation, Outcome, SET, Step, Value};
+use crate::swarm::histories::history::{Key, Operation, Outcome, SET, Step, Value};
 
 /// Marks a value that no operation can have written.
 pub(super) const NOBODY: u32 = u32::MAX;

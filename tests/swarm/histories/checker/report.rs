@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::explain;
-use crate::histories::history::{Key, Operation, Outcome};
+use crate::swarm::histories::history::{Key, Operation, Outcome};
 
 /// How many anomalies of a kind are described; the others are only counted.
 const TOLD_MAX: usize = 10;

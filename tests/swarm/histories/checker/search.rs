@@ -11,7 +11,7 @@ use super::components::components;
 use super::graph::{Edge, Graph, Why};
 use super::orders::Orders;
 use super::report::{Findings, Kind};
-use crate::histories::history::{Key, Operation, Outcome};
+use crate::swarm::histories::history::{Key, Operation, Outcome};
 
 /// For how many edges of a component the search looks for the shortest cycle through them.
 const TRIES_MAX: usize = 64;

@@ -9,7 +9,7 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-use crate::histories::history::{Key, Operation, Outcome, SET, Step, Value};
+use crate::swarm::histories::history::{Key, Operation, Outcome, SET, Step, Value};
 
 /// The sort key of a value in its set: the size of the smallest read that saw it, whether its own operation made that read, and its append.
 type Place = (usize, bool, usize, usize);

@@ -14,7 +14,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::{Kind, Report, check};
-use crate::histories::history::{Key, Operation, Outcome, SET, Step, Value};
+use crate::swarm::histories::history::{Key, Operation, Outcome, SET, Step, Value};
 
 const X: Key = 0;
 const Y: Key = 1;

@@ -3,11 +3,11 @@
 use fastrand::Rng;
 
 use super::{Actor, Kind, Notes, Scene};
-use crate::finding::{self, Finding};
-use crate::histories::flushes::Flush;
-use crate::histories::history::Outcome;
 use crate::support::{PATIENCE, Reply};
-use crate::told;
+use crate::swarm::finding::{self, Finding};
+use crate::swarm::histories::flushes::Flush;
+use crate::swarm::histories::history::Outcome;
+use crate::swarm::told;
 
 /// Sends FLUSHDB for each such event. A failed flush may have emptied some shards. The client then repeats it until it succeeds, and all
 /// these attempts count as one flush.
@@ -21,7 +21,7 @@ pub(in super::super) fn flush_now_and_then(scene: &Scene<'_>) -> (Notes, Vec<Flu
             if actor.now() > from + 6 * PATIENCE {
                 stage.report(Finding::new(finding::Kind::Late, "no flush succeeds", actor.notes.surprises.join("\n")));
             }
-            std::thread::sleep(crate::stage::RETRY);
+            std::thread::sleep(crate::swarm::stage::RETRY);
         }
         flushes.push(Flush { from, until: actor.now() });
     }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::{Actor, Kind};
-use crate::histories::expiry::Access;
-use crate::histories::history::Key;
-use crate::histories::keys::{Keys, number};
 use crate::support::Reply;
+use crate::swarm::histories::expiry::Access;
+use crate::swarm::histories::history::Key;
+use crate::swarm::histories::keys::{Keys, number};
 
 /// The name of such a key.
 pub(in super::super) fn pair_name(keys: &Keys, key: Key) -> String {

@@ -3,10 +3,10 @@
 use fastrand::Rng;
 
 use super::{Actor, Kind, streams};
-use crate::histories::history::{Outcome, Value};
-use crate::histories::keys::{Keys, entries, number};
-use crate::histories::queues::{Deed, Queue};
 use crate::support::Reply;
+use crate::swarm::histories::history::{Outcome, Value};
+use crate::swarm::histories::keys::{Keys, entries, number};
+use crate::swarm::histories::queues::{Deed, Queue};
 
 /// All queues.
 pub(in super::super) const QUEUES: [Queue; 12] = [

@@ -7,11 +7,11 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use super::{Actor, Request, What};
-use crate::finding::{Finding, Kind};
-use crate::orders::commands::Word;
-use crate::orders::program::Program;
-use crate::stage::Stage;
 use crate::support::{Client, Reply};
+use crate::swarm::finding::{Finding, Kind};
+use crate::swarm::orders::commands::Word;
+use crate::swarm::orders::program::Program;
+use crate::swarm::stage::Stage;
 
 /// Runs `clients` beside the observers, and returns the requests of all.
 pub(super) fn beside(program: &Program, stage: &Stage<'_>, clients: impl FnOnce() -> Vec<Request>) -> Vec<Request> {
