@@ -25,8 +25,8 @@ run: ## Start three shards and weft in front of them, show a transfer across sha
 # A test that ARGS selects is built without optimisation, for a short way from an edit to its result.
 OPTIMIZED := --profile cost
 
-# Tests wait for servers and time-outs longer than they compute. With more than three for each core, weft takes a starved shard for ill.
-test: export RUST_TEST_THREADS ?= $(shell expr 3 '*' "$$(getconf _NPROCESSORS_ONLN)")
+# Tests wait for servers and time-outs longer than they compute. tests/support/admission.rs holds them back while the cores are busy.
+test: export RUST_TEST_THREADS ?= $(shell expr 8 '*' "$$(getconf _NPROCESSORS_ONLN)")
 test: ## Run every test; ARGS='name -- --nocapture' goes to cargo test
 	@deploy/need.sh cargo cc redis-server redis-cli
 ifeq ($(strip $(ARGS)),)

@@ -5,6 +5,7 @@
 
 #![allow(dead_code, unused_imports, reason = "a kit: not every tool is used by a test yet")]
 
+mod admission;
 mod certificates;
 mod client;
 mod clock;

@@ -76,6 +76,7 @@ pub(crate) fn on_each_isolation(scene: impl Fn(&Stage<'_>)) {
 }
 
 fn on(fleet: &Fleet, scene: impl Fn(&Stage<'_>)) {
+    super::admission::wait();
     let _named = Named(fleet);
     scene(&Stage { fleet });
 }

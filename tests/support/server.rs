@@ -61,6 +61,7 @@ impl Server {
     /// Starts a server that uses `clock`.
     #[track_caller]
     pub(crate) fn start_with(flavor: Flavor, options: &[&str], clock: Option<Clock>) -> Self {
+        super::admission::wait();
         let options: Vec<String> = options.iter().map(|&option| option.to_owned()).collect();
         for _ in 0..PORTS_TRIED {
             let ((port, reservation), folder) = (reserved_port(), tempfile::tempdir().unwrap());

@@ -340,6 +340,8 @@ fn meet(node: &Server, other: &Server) {
 }
 
 fn node(flavor: Flavor, options: &[&str], clock: Option<Clock>) -> Server {
+    // A free port stays reserved only for a while.
+    super::admission::wait();
     let bus = free_port().to_string();
     let cluster =
         ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-announce-ip", "127.0.0.1", "--cluster-node-timeout", "5000"];
