@@ -177,7 +177,8 @@ fn a_resolver_that_dies_is_taken_over_from() {
             send_transaction(&mut doomed.client(), increments(&[first.clone(), second.clone()]));
             doomed.process().must_exit();
 
-            let mut doomed = setup(&shards).env("WEFT_FAILPOINT", resolver).start();
+            // A second worker could answer the client while the first is on its way to the failpoint.
+            let mut doomed = setup(&shards).set("workers", 1).env("WEFT_FAILPOINT", resolver).start();
             let mut client = doomed.client();
             client.send(&format!("GET {first}"));
             doomed.process().must_exit();
