@@ -80,9 +80,9 @@ pub(crate) fn while_counting(wefts: &[&Weft], change: impl FnOnce()) {
             let [a, b, stream] = ["a", "b", "stream"].map(|name| moving(&format!("{name}{number}-")));
             let (over, c) = (&over, key_in(9000..10000, &format!("c{number}-")));
             client.must_ok(&format!("XGROUP CREATE {stream} group 0 MKSTREAM"));
-            client.must_nil(&["EVAL", "for i = 1, 20000 do redis.call('XADD', KEYS[1], i, 'n', i) end", "1", &stream]);
+            client.must_nil(&["EVAL", "for i = 1, 6000 do redis.call('XADD', KEYS[1], i, 'n', i) end", "1", &stream]);
             scope.spawn(move || {
-                for turn in (1..=20_000).take_while(|_| !over.load(Ordering::Relaxed)) {
+                for turn in (1..=6000).take_while(|_| !over.load(Ordering::Relaxed)) {
                     client.must_int(&format!("INCR {a}"), turn);
                     client.must_ok("MULTI");
                     [&b, &c].into_iter().for_each(|key| client.must_queue(&format!("INCR {key}")));

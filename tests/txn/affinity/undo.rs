@@ -96,12 +96,13 @@ fn must_undo_every_row(flavor: Flavor) {
         let mut faults = Vec::new();
         for ((each, times, then), cases) in ROWS.iter().flat_map(|(fills, cases)| fills.iter().map(move |fill| (fill, cases))) {
             let fill = format!("redis.call('DEL', unpack(KEYS)) for number = 1, {times} do {} end {}", calls(each), calls(then));
+            let mut filled = None;
             for case in cases.split('|') {
                 assert_eq!([&mut *shard, &mut plain].map(|server| eval(server, &fill, &KEYS, &[])), [Reply::Nil, Reply::Nil]);
-                let before = eval(shard, STATE, &KEYS, &[]);
+                let before = filled.get_or_insert_with(|| eval(shard, STATE, &KEYS, &[]));
                 assert!(before.items().is_some(), "{before:?}");
                 let refused = eval(client, &format!("{} redis.call('FLUSHALL')", calls(case)), &KEYS, &[]);
-                if !matches!(&refused, Reply::Error(text) if text.starts_with("CROSSSLOT")) || eval(shard, STATE, &KEYS, &[]) != before {
+                if !matches!(&refused, Reply::Error(text) if text.starts_with("CROSSSLOT")) || eval(shard, STATE, &KEYS, &[]) != *before {
                     faults.push(format!("{case} after {each} is not undone: {refused:?}"));
                 }
                 let script = format!("{} return redis.call('GET', ARGV[1])", calls(case));
