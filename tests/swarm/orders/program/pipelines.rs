@@ -12,14 +12,14 @@ use crate::swarm::world::World;
 
 /// One request of a pipeline.
 #[derive(Clone)]
-pub(in crate::swarm::swarm::orders) enum Piped {
+pub(in crate::swarm::orders) enum Piped {
     One(Command),
     Transaction(Vec<Command>),
 }
 
 impl Program {
     /// Only the first client has dozens of requests in flight, since the search grows with the product of the lengths.
-    pub(in crate::swarm::swarm::orders) fn of_pipelines(world: &World, menu: &Menu, mut rng: Rng) -> Self {
+    pub(in crate::swarm::orders) fn of_pipelines(world: &World, menu: &Menu, mut rng: Rng) -> Self {
         let keys = names(world, KEYS, rng.bool(), &mut rng);
         let tagged = (0..KEYS).filter(|key| keys[*key].starts_with(b"{")).fold(0, |keys, key| keys | 1 << key);
         let author = Author::new(menu, Filler { world, rng: rng.fork(), keys: KEYS, many: 3, wait: 20, made: 0 });
