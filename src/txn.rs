@@ -74,7 +74,7 @@
 //! |---|---|
 //! | `engine` | owns the parts, and sends each transaction to one of them |
 //! | `keyspace`, [`compute`] | commands about all keys; commands and scripts over shards |
-//! | `exec` | EXEC after WATCH |
+//! | `exec` | EXEC after WATCH, or on a key that expires soon |
 //! | `snapshot`, [`hold`] | reads over participants; locks ahead of a transaction |
 //! | [`watch`] | WATCH, until EXEC |
 //! | `group` | transactions that wait together and commit as one |

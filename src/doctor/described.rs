@@ -50,7 +50,7 @@ fn clock(found: &Probed) -> Option<Finding> {
         true => (Fatal, "transactions over shards are refused"),
         false => (Warning, "a key that moves between shards may expire early or late"),
     };
-    Some(severity.of("clock", format!("its clock is {} s from this machine's", found.clock_apart?), meaning, "set both by NTP"))
+    Some(severity.of("clock", format!("its clock is {} s from this machine's", found.clock_apart()?), meaning, "set both by NTP"))
 }
 
 fn connections(found: &Probed) -> Option<Finding> {

@@ -39,7 +39,7 @@ pub(super) fn naming(text: &str, shards: &[String]) -> String {
 /// A command or a transaction that did not run, or whose outcome is unknown.
 pub(super) fn exec(reply: &mut ReplyWriter<'_>, error: &ExecError, upstreams: &Upstreams) {
     match error {
-        ExecError::LockWait => reply.error(error_reply::LOCK_WAIT),
+        ExecError::LockWait | ExecError::Late => reply.error(error_reply::LOCK_WAIT),
         ExecError::Unreachable => reply.error(&naming(error_reply::UPSTREAM_UNAVAILABLE, &upstreams.failing())),
         ExecError::OutcomeUnknown => reply.error(error_reply::OUTCOME_UNKNOWN),
         ExecError::TxnUnknown => reply.error(error_reply::TXNUNKNOWN),

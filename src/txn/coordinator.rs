@@ -28,6 +28,7 @@ use crate::metrics::Counter;
 use crate::resp::{Proto, error_reply};
 use crate::txn::one_phase;
 use crate::txn::outcome::{ExecError, Executed};
+use crate::txn::protocol::condition::Deadline;
 use crate::txn::protocol::part::{Part, Parts, in_order};
 use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, Unmet, condition, eviction, participants_text};
 use crate::txn::shards::health::Need;
@@ -81,7 +82,7 @@ pub(super) async fn exec(
         }
         // Acknowledge early only in parallel attempts: ordered ones may block on locks.
         let early = client.filter(|_| *order == Order::Parallel).and_then(|client| Early::of(client, &members, waits.shards.abilities()));
-        let driver = Driver::new(waits, waits.shards.terms(proto).tid, members, *order, proto, Some(deadline), first);
+        let driver = Driver::new(waits, waits.shards.terms_of(parts, proto), members, *order, Some(deadline), first);
         let ClientOutcome { outcome, confirmed, stuck } = within_lease(waits, &mut turn, driver.start(early.clone())).await;
         if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
             waits.shards.counts.count(Counter::WayEarlyReply);
@@ -101,6 +102,7 @@ pub(super) async fn exec(
                 drop(turn);
                 return Err(ExecError::Unmet(Box::pin(first_unmet(waits, parts, unmet)).await).into());
             }
+            Reason::Late => return Err(ExecError::Late.into()),
             Reason::Locked(_) | Reason::Resolved if is_over => return Err(ExecError::LockWait.into()),
             Reason::Locked(_) if let Some(stuck) = stuck => return Err(Setback::Stuck(stuck)),
             // The next attempt waits, at the participant that has the lock.
@@ -168,10 +170,9 @@ impl Setback {
 /// `members` are in the order of `parts`.
 pub(super) async fn exec_once(
     waits: &Rc<Waits>,
-    tid: TxnId,
+    terms: Terms,
     parts: &Parts,
     members: Vec<ParticipantDriver>,
-    proto: Proto,
     turn: &mut Option<Admission>,
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Option<Executed>, ExecError> {
@@ -179,7 +180,7 @@ pub(super) async fn exec_once(
     let early = client.and_then(|client| Early::of(client, &members, waits.shards.abilities()));
     // A watch is consumed or renewed by its prepare, so that must be sent whatever the others answer.
     let first = waits.shards.doubted(parts.keys()).filter(|_| !members.iter().any(ParticipantDriver::rests_on_reads));
-    let driver = Driver::new(waits, tid, members, Order::Parallel, proto, None, first);
+    let driver = Driver::new(waits, terms, members, Order::Parallel, None, first);
     let ClientOutcome { outcome, confirmed, .. } = within_lease(waits, turn, driver.start(early.clone())).await;
     if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
         waits.shards.counts.count(Counter::WayEarlyReply);
@@ -189,6 +190,7 @@ pub(super) async fn exec_once(
         ControlFlow::Break(result) => result.map(Some),
         ControlFlow::Continue(Reason::WatchBroken) => Ok(Some(Executed::WatchBroken)),
         ControlFlow::Continue(Reason::Unmet(unmet)) => Err(ExecError::Unmet(unmet)),
+        ControlFlow::Continue(Reason::Late) => Err(ExecError::Late),
         // The caller holds the keys again when they have arrived.
         ControlFlow::Continue(Reason::Refused(_)) => {
             waits.shards.pause(0).await;
@@ -271,7 +273,9 @@ fn counter(outcome: &Outcome) -> Counter {
         Outcome::Aborted(Reason::Locked(_)) => Counter::TwoPhaseLocked,
         Outcome::Aborted(Reason::WatchBroken) => Counter::TwoPhaseWatch,
         Outcome::Aborted(Reason::Resolved) => Counter::TwoPhaseFenced,
-        Outcome::Aborted(Reason::Unmet(_) | Reason::ClockApart | Reason::Refused(_) | Reason::AllLost) => Counter::TwoPhaseRefused,
+        Outcome::Aborted(Reason::Unmet(_) | Reason::Late | Reason::ClockApart | Reason::Refused(_) | Reason::AllLost) => {
+            Counter::TwoPhaseRefused
+        }
     }
 }
 
@@ -307,21 +311,17 @@ struct Driver {
 impl Driver {
     fn new(
         waits: &Rc<Waits>,
-        tid: TxnId,
+        terms: Terms,
         members: Vec<ParticipantDriver>,
         order: Order,
-        proto: Proto,
         deadline: Option<Instant>,
         first: Option<Vec<bool>>,
     ) -> Self {
         assert!(first.is_none() || order == Order::Parallel, "an attempt that waits takes its locks in the global order");
         let terms = Terms {
-            tid,
             participants: participants_text(members.iter().map(|member| &member.batch.participant)).into(),
-            lease_ms: millis(waits.shards.config.lease),
-            proto,
             kept_reply_bytes_max: u32::try_from(waits.shards.config.kept_reply_bytes_max).unwrap_or(u32::MAX),
-            is_frequent: waits.shards.abilities().evicts_fresh_keys,
+            ..terms
         };
         let anchors = Anchors::of(&members, order, &waits.shards.upstreams.map());
         waits.shards.counts.add(Counter::WayAnchors, u64::from(anchors.is_some()));
@@ -499,8 +499,14 @@ impl Driver {
 
     /// The terms for the participant number `at`.
     fn terms_at(&self, at: usize) -> Cow<'_, Terms> {
-        let own = self.anchors.as_ref().map(|anchors| anchors.terms_at(&self.terms, at, &self.members[at].batch.participant));
-        own.map_or(Cow::Borrowed(&self.terms), Cow::Owned)
+        let participant = &self.members[at].batch.participant;
+        let own = self.anchors.as_ref().map(|anchors| anchors.terms_at(&self.terms, at, participant));
+        let mut terms = own.map_or(Cow::Borrowed(&self.terms), Cow::Owned);
+        if let Some(deadline) = self.terms.deadline {
+            let ahead_ms = self.waits.shards.fact_at(participant, |facts| facts.probed.clock_ahead_ms).unwrap_or(0);
+            terms.to_mut().deadline = Some(Deadline { due_ms: deadline.due_ms.saturating_add_signed(ahead_ms), ..deadline });
+        }
+        terms
     }
 
     /// Waits while the attempt holds locks. It waits for less than its own lease, so that no other proxy resolves it as dead.
@@ -569,10 +575,6 @@ pub(super) const BRIEFLY: Duration = Duration::from_millis(20);
 
 /// Commands shorter than this are sent again to learn whether a lock is free; longer ones would waste bandwidth.
 const ASK_BYTES_MAX: usize = 16 * 1024;
-
-fn millis(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
-}
 
 /// A transaction of more commands lets the worker serve its other clients before each of its longer loops.
 pub(super) const COMMANDS_AT_ONCE: usize = 512;

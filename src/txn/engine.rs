@@ -187,7 +187,7 @@ impl Engine {
                     None => Ok(Executed::Replies(replies)),
                 }
             }
-            () => self.groups.exec(divide(commands), proto, client).await,
+            () => self.groups.exec(divide(commands).into(), proto, client).await,
         }
     }
 
@@ -237,20 +237,35 @@ impl Engine {
         proto: Proto,
         client: Option<&Rc<PendingAcks>>,
     ) -> Result<Executed, ExecError> {
-        if conditions.is_empty() || !commands.iter().any(|command| command.writes() || command.is_script()) {
-            // Reads may run whatever the conditions say, and in the same snapshot.
-            let executed = self.exec(condition::probes(&conditions).chain(commands).collect(), proto, client).await?;
-            let Executed::Replies(replies) = executed else { return Ok(executed) };
-            let mut replies = replies.into_iter();
-            return require(&conditions, &mut replies).map(|()| Executed::Replies(replies.collect()));
+        if conditions.is_empty() {
+            return self.exec(commands, proto, client).await;
         }
-        let parts = divide_if(commands, conditions);
+        let begun = tokio::time::Instant::now();
+        if !commands.iter().any(|command| command.writes() || command.is_script()) {
+            // Reads may run whatever the conditions say, and in the same snapshot.
+            let reads = condition::probes(&conditions).chain(commands.iter().cloned()).collect();
+            let mut probed = match Box::pin(self.exec(reads, proto, client)).await? {
+                Executed::Replies(replies) => replies,
+                executed => return Ok(executed),
+            };
+            let replies = probed.split_off(probed.len() - commands.len());
+            match require(&conditions, &probed, begun.elapsed()) {
+                Err(ExecError::Late) => {}
+                required => return required.map(|()| Executed::Replies(replies)),
+            }
+        }
+        let parts = Rc::new(divide_if(commands, conditions));
         if let (1, Some((place, part))) = (parts.len(), parts.first_key_value())
             && let Some(executed) = Box::pin(single::exec_if(&self.waits, *place, part, proto)).await.transpose()
         {
             return single::counted(&self.waits, executed);
         }
-        self.groups.exec(parts, proto, client).await
+        match self.groups.exec(Rc::clone(&parts), proto, client).await {
+            Err(ExecError::Late) => {}
+            executed => return executed,
+        }
+        let deadline = begun + self.shards.config.lock_wait_timeout;
+        Box::pin(exec::exec_holding(&self.waits, Rc::unwrap_or_clone(parts), Watch::default(), proto, deadline, client)).await
     }
 
     /// Carries out `commands` if none of the keys `absent`, each with its place, exists; `None` if one does.

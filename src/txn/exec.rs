@@ -1,4 +1,4 @@
-//! An EXEC after WATCH, in the way that [`AfterWatch`] names.
+//! An EXEC after WATCH, in the way that [`AfterWatch`] names. An EXEC that was [late](ExecError::Late) takes the last of these ways too.
 
 mod at_once;
 mod at_one;
@@ -14,8 +14,8 @@ use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::hold::Hold;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::plan::AfterWatch;
-use crate::txn::protocol::Condition;
-use crate::txn::protocol::part::{Parts, divide_if};
+use crate::txn::protocol::condition::{self, Condition};
+use crate::txn::protocol::part::{self, Parts, divide_if};
 use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::shards::health::Need;
 use crate::txn::single;
@@ -64,7 +64,7 @@ pub(super) async fn if_unchanged(
         AfterWatch::Holding => {}
     }
     // Rare: boxed, so that not every EXEC reserves room for it.
-    Box::pin(exec_holding(waits, parts, watch, proto, client)).await
+    Box::pin(exec_holding(waits, parts, watch, proto, Instant::now() + shards.config.lock_wait_timeout, client)).await
 }
 
 /// Carries out EXEC as one step at the only participant of `parts`.
@@ -83,25 +83,43 @@ async fn exec_at_one(waits: &Waits, parts: &Parts, mut watch: Watch, proto: Prot
     single::counted(waits, single::confirmed(waits, executed, node, &batch.participant).await)
 }
 
-/// Carries out EXEC by taking all locks first.
-async fn exec_holding(
+/// Carries out EXEC by taking all locks first, for which it waits until `deadline`. The `watch` may be empty.
+pub(super) async fn exec_holding(
     waits: &Rc<Waits>,
     mut parts: Parts,
     mut watch: Watch,
     proto: Proto,
+    deadline: Instant,
     client: Option<&Rc<PendingAcks>>,
 ) -> Result<Executed, ExecError> {
     waits.shards.counts.count(Counter::ExecHolding);
-    watch.require_alive(&mut parts);
     let keys = parts.iter().map(|(place, part)| Ok((*place, waits.shards.batch_of_part(*place, part, proto)?.keys)));
     let keys = keys.collect::<Result<Vec<_>, ExecError>>()?;
     parts.retain(|_, part| !part.commands.is_empty() || !part.conditions.is_empty());
-    let (deadline, outset) = (Instant::now() + waits.shards.config.lock_wait_timeout, Outset::of(&watch));
+    let (outset, is_watching) = (Outset::of(&watch), !watch.is_empty());
+    // A condition that an expiry can meet must hold before any key is found alive for the last time.
+    let conditions = Vec::from_iter(part::conditions(&parts).cloned());
+    let may_expire = watch.time_left().is_some() || conditions.iter().any(Condition::needs_key);
+    let probed = if may_expire && !conditions.iter().all(Condition::needs_key) { conditions } else { Vec::new() };
     loop {
-        let hold = Hold::of_locks(waits, keys.clone(), deadline).await?;
-        match hold.exec_parts(&parts, Some(&mut watch), proto, client).await? {
+        let mut hold = Hold::of_locks(waits, keys.clone(), deadline).await?;
+        let replies = hold.probe(&probed).await?;
+        let unmet = replies.map(|replies| condition::first_unmet(&probed, &mut replies.into_iter())).transpose();
+        let executed = match unmet.map_err(ExecError::Refused)? {
+            Some(None) => hold.exec_parts(&parts, Some(&mut watch), proto, client).await?,
+            // A broken watch counts before the conditions.
+            Some(Some(unmet)) => match hold.exec_parts(&Parts::new(), Some(&mut watch), proto, None).await? {
+                Some(Executed::Replies(_)) => return Err(ExecError::Unmet(unmet)),
+                executed => executed,
+            },
+            None => {
+                hold.release().await;
+                None
+            }
+        };
+        match executed {
             Some(executed) => return Ok(executed),
-            None if watch.is_empty() => return outset.lost(&waits.shards),
+            None if is_watching && watch.is_empty() => return outset.lost(&waits.shards),
             None if Instant::now() >= deadline => return Err(ExecError::Unreachable),
             None => {}
         }

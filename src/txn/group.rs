@@ -88,16 +88,21 @@ impl Groups {
     ///
     /// # Errors
     /// See [`ExecError`].
-    pub(super) async fn exec(self: &Rc<Self>, parts: Parts, proto: Proto, client: Option<&Rc<PendingAcks>>) -> Result<Executed, ExecError> {
+    pub(super) async fn exec(
+        self: &Rc<Self>,
+        parts: Rc<Parts>,
+        proto: Proto,
+        client: Option<&Rc<PendingAcks>>,
+    ) -> Result<Executed, ExecError> {
         self.shards.refuse_unfit(parts.keys(), || !eviction::is_harmless(&parts))?;
         if parts.len() > COMMANDS_AT_ONCE {
             yield_now().await;
         }
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
         self.shards.admit(parts.keys(), Need::Votes, &mut deadline).await?;
-        let wanted = self.waits.latches.wanted(&parts);
+        let wanted = self.waits.latches.wanted(&*parts);
         let joins = Optimization::Groups.is_allowed() && wanted.len() <= MEMBER_KEYS_MAX && joins(&parts, proto);
-        let (key, parts) = (GroupKey { awaited: Awaited::Permit, places: databases(&parts), proto }, Rc::new(parts));
+        let key = GroupKey { awaited: Awaited::Permit, places: databases(&parts), proto };
         let try_latches = || {
             let contended = if joins { wanted.find(|latch| self.policy.borrow().orders_latch(latch)) } else { None };
             contended.map_or_else(|| self.waits.latches.try_take(&wanted), Err)
@@ -235,7 +240,7 @@ impl Groups {
             // Nothing was applied, and a member with time left tries again alone.
             Some(Err(ExecError::LockWait | ExecError::Unreachable)) if Instant::now() < deadline => None,
             // A shard may have refused another member: for its conditions, or for commands that need memory.
-            Some(Err(ExecError::Refused(_) | ExecError::Unmet(_))) => None,
+            Some(Err(ExecError::Refused(_) | ExecError::Unmet(_) | ExecError::Late)) => None,
             result => result,
         }
     }

@@ -78,6 +78,8 @@ pub struct Hold {
     refusal: Option<ExecError>,
     /// Each read fails unless these hold.
     pub(super) conditions: Vec<Condition>,
+    /// It has [probed](Self::probe) the conditions of its prepare.
+    has_probed: bool,
 }
 
 /// Why not all keys are held.
@@ -117,6 +119,7 @@ impl Hold {
                 setbacks: 0,
                 refusal: refusal.clone(),
                 conditions: Vec::new(),
+                has_probed: false,
             };
             let taken = {
                 let mut taking = pin!(hold.take_all(deadline));
@@ -357,12 +360,23 @@ impl Hold {
         self.renewal.replace(self.waits.shards.spawn(renew)).inspect(AbortHandle::abort);
     }
 
-    /// The replies to `commands`, which read only keys that are held; `None` if a slot is moving, or a key was taken away.
+    /// The replies to `commands`, which read only keys that are held; `None` if a slot is moving, a key was taken away, or the
+    /// key of a condition is just expiring.
     ///
     /// # Errors
     /// [`ExecError::Unreachable`] when a shard does not answer.
     pub async fn read(&self, commands: &[Routed]) -> Result<Option<Vec<Bytes>>, ExecError> {
         self.read_as(commands, Proto::Resp2).await
+    }
+
+    /// Reads the [probes](condition::probes) of `conditions`. Prepare then needs no deadline: if it finds the same, all of them held
+    /// between the two.
+    ///
+    /// # Errors
+    /// See [`read`](Self::read).
+    pub async fn probe(&mut self, conditions: &[Condition]) -> Result<Option<Vec<Bytes>>, ExecError> {
+        self.has_probed = true;
+        self.read(&Vec::from_iter(condition::probes(conditions))).await
     }
 
     /// Like [`read`](Self::read), with the replies in `proto`.
@@ -376,7 +390,7 @@ impl Hold {
             let place = place.followed(&map);
             shards.entry(place.site()).or_default().push((position, request.bytes().clone()));
         }
-        let waits = &self.waits;
+        let (waits, begun) = (&self.waits, Instant::now());
         let read = shards.into_iter().map(async |((shard, db), share)| {
             let node = waits.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
             give_way().await;
@@ -405,9 +419,11 @@ impl Hold {
         let replies: Option<Vec<_>> = try_join_all(read).await?.into_iter().collect();
         let Some(replies) = replies else { return Ok(None) };
         let mut replies = in_order(commands.len() + 2 * probes.len(), replies.into_iter().flatten());
-        require(&self.conditions, &mut replies.drain(..probes.len()))?;
-        require(&self.conditions, &mut replies.drain(commands.len()..))?;
-        Ok(Some(replies))
+        let (before, after) = (Vec::from_iter(replies.drain(..probes.len())), replies.split_off(commands.len()));
+        match [before, after].iter().try_for_each(|probed| require(&self.conditions, probed, begun.elapsed())) {
+            Err(ExecError::Late) => Ok(None),
+            required => required.map(|()| Some(replies)),
+        }
     }
 
     /// Requests that read the locks in database `db` of `shard`; [`has_all`] takes the replies.
@@ -496,7 +512,10 @@ impl Hold {
             return Ok(Some(Executed::Replies(Vec::new())));
         }
         let turn = self.latched.take().map(Into::into);
-        let executed = coordinator::exec_once(&self.waits, self.terms.tid, parts, members, proto, &mut { turn }, client).await;
+        // It has all locks, so a key that is found has outlived them. But its expiry may come before another's, which meets a condition.
+        let is_timed = !self.has_probed && parts.len() > 1 && condition::are_opposed(part::conditions(parts));
+        let terms = Terms { proto, deadline: is_timed.then(|| self.waits.shards.deadline()), ..self.terms.clone() };
+        let executed = coordinator::exec_once(&self.waits, terms, parts, members, &mut { turn }, client).await;
         match executed {
             // The records own the locks now, or have released them.
             Ok(Some(Executed::Replies(_)))

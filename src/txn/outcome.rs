@@ -1,5 +1,7 @@
 //! What becomes of a command or a transaction. Each error says whether anything was applied.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::txn::protocol::condition::{self, Condition, Unmet};
@@ -50,12 +52,19 @@ pub enum ExecError {
     /// A condition of the transaction does not hold. Nothing was applied.
     #[error("condition unmet")]
     Unmet(Unmet),
+    /// A key may have expired between the checks of two participants. Nothing was applied. The transaction must hold its keys first.
+    #[error("too late for a key that expires")]
+    Late,
     /// weft refuses: nothing was applied. The text begins with its code.
     #[error("{0}")]
     Rejected(String),
 }
 
-/// Takes the replies to the [probes](condition::probes) of `conditions`, and fails unless all hold.
-pub(super) fn require(conditions: &[Condition], replies: &mut impl Iterator<Item = Bytes>) -> Result<(), ExecError> {
-    condition::first_unmet(conditions, replies).map_err(ExecError::Refused)?.map_or(Ok(()), |unmet| Err(ExecError::Unmet(unmet)))
+/// Fails unless all `conditions` hold at one moment, by the `replies` to their [probes](condition::probes), which took so long a `time`.
+pub(super) fn require(conditions: &[Condition], replies: &[Bytes], time: Duration) -> Result<(), ExecError> {
+    match condition::first_unmet(conditions, &mut replies.iter().cloned()).map_err(ExecError::Refused)? {
+        Some(unmet) => Err(ExecError::Unmet(unmet)),
+        None if condition::may_be_apart(conditions, replies, time) => Err(ExecError::Late),
+        None => Ok(()),
+    }
 }

@@ -6,7 +6,7 @@
 //! | [`HeldWatched`](Prepare::HeldWatched) | the same, and the transaction holds the keys |
 //! | [`Bundled`](Prepare::Bundled) | it fits a bundle |
 //! | [`Held`](Prepare::Held) | the transaction holds the keys |
-//! | [`Plain`](Prepare::Plain) | its commands are a few SETs, and the keys are probably free |
+//! | [`Plain`](Prepare::Plain) | its commands are a few SETs, the keys are probably free, and there is no deadline |
 //! | [`Script`](Prepare::Script) | otherwise |
 //!
 //! | it commits | if |

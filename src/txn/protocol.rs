@@ -117,4 +117,6 @@ pub struct Terms {
     pub kept_reply_bytes_max: u32,
     /// Whether its locks and records are marked as often used, for a server that evicts by frequency.
     pub is_frequent: bool,
+    /// Set if a key that expires could make the participants' checks disagree.
+    pub deadline: Option<condition::Deadline>,
 }

@@ -22,10 +22,10 @@ use crate::metrics::{Counter, WorkerMetrics};
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed};
 use crate::topology::layout::Side;
-use crate::topology::{Abilities, ShardId, Topology};
+use crate::topology::{Abilities, ServerFacts, ShardId, Topology};
 use crate::txn::outcome::{ExecError, Executed};
-use crate::txn::protocol::condition::RevivalLimits;
-use crate::txn::protocol::part::{self, Part};
+use crate::txn::protocol::condition::{Condition, Deadline, RevivalLimits};
+use crate::txn::protocol::part::{self, Part, Parts};
 use crate::txn::protocol::{Batch, Participant, Script, Terms, TxnIds, denial, internal_keys};
 use crate::upstream::{UpstreamError, Upstreams, by_text};
 
@@ -76,7 +76,33 @@ impl Shards {
     pub(super) fn terms(&self, proto: Proto) -> Terms {
         let tid = self.ids.borrow_mut().next(self.unix_ms());
         let lease_ms = u32::try_from(self.config.lease.as_millis()).unwrap_or(u32::MAX);
-        Terms { tid, participants: Bytes::new(), lease_ms, proto, kept_reply_bytes_max: 0, is_frequent: self.abilities().evicts_fresh_keys }
+        Terms {
+            tid,
+            participants: Bytes::new(),
+            lease_ms,
+            proto,
+            kept_reply_bytes_max: 0,
+            is_frequent: self.abilities().evicts_fresh_keys,
+            deadline: None,
+        }
+    }
+
+    /// The terms of an attempt that begins now, and takes the locks of `parts` in its prepares.
+    pub(super) fn terms_of(&self, parts: &Parts, proto: Proto) -> Terms {
+        let needs_keys = parts.len() > 1 && part::conditions(parts).any(Condition::needs_key);
+        Terms { deadline: needs_keys.then(|| self.deadline()), ..self.terms(proto) }
+    }
+
+    /// The deadline of prepares that are sent now, on this machine's clock. Keys must live twice as long, because clocks drift.
+    pub(super) fn deadline(&self) -> Deadline {
+        let window_ms = u64::from(u32::try_from(self.config.lease.as_millis()).unwrap_or(u32::MAX)) / 8;
+        Deadline { due_ms: self.unix_ms() + window_ms, life_ms: 2 * window_ms }
+    }
+
+    /// What `read` takes from the facts of the server that has `participant`, if they are known.
+    pub(super) fn fact_at<T>(&self, participant: &Participant, read: impl FnOnce(&ServerFacts) -> T) -> Option<T> {
+        let map = self.upstreams.map();
+        self.topology.facts().get(&map.shard(part::place(&map, participant)?.shard)?.address).map(read)
     }
 
     /// The time of day in milliseconds since 1970.

@@ -125,6 +125,8 @@ pub enum Reason {
     WatchBroken,
     /// A condition did not hold.
     Unmet(Unmet),
+    /// A participant could not keep the attempt's deadline.
+    Late,
     /// A shard's clock and the proxy's are more than five minutes apart.
     ClockApart,
     /// A server refused to prepare.

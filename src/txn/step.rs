@@ -458,18 +458,13 @@ impl ParticipantDriver {
     }
 
     fn run_id(&self, shards: &Shards) -> String {
-        let facts = shards.topology.facts();
-        let map = shards.upstreams.map();
-        crate::txn::protocol::part::place(&map, &self.batch.participant)
-            .and_then(|place| map.shard(place.shard))
-            .and_then(|shard| facts.get(&shard.address))
-            .map_or_else(|| "?".to_owned(), |facts| facts.run_id.clone())
+        shards.fact_at(&self.batch.participant, |facts| facts.run_id.clone()).unwrap_or_else(|| "?".to_owned())
     }
 }
 
 /// The terms of a resolver: what else it needs is in the records.
 pub(super) fn foreign_terms(tid: TxnId, kept_reply_bytes_max: u32) -> Terms {
-    Terms { tid, participants: Bytes::new(), lease_ms: 0, proto: Proto::Resp2, kept_reply_bytes_max, is_frequent: false }
+    Terms { tid, participants: Bytes::new(), lease_ms: 0, proto: Proto::Resp2, kept_reply_bytes_max, is_frequent: false, deadline: None }
 }
 
 /// The event for a step that was not sent, and can be sent again.

@@ -1,8 +1,10 @@
 //! A key expires between prepare and commit. The commands find it as a watch or a check has vouched for it.
 
+mod prepares;
+
 use super::wire::Wire;
 use super::*;
-use crate::support::{Clock, Fault, PATIENCE, Way, eventually};
+use crate::support::{Clock, Fault, PATIENCE, Way, encode, eventually};
 
 /// Two shards, the first with a clock of its own. Its key lives for ten seconds.
 struct Scene {
@@ -11,12 +13,15 @@ struct Scene {
     client: Client,
 }
 
+/// A weft whose prepares have 2.5 s, and whose keys must live for 5 s then.
+fn unhurried(setup: Setup) -> Setup {
+    setup.set("workers", 1).set("sweep.interval_ms", 600_000).set("transactions.lease_ms", 20_000)
+}
+
 impl Scene {
     fn start(mode: Mode, change: impl FnOnce(Setup) -> Setup) -> Self {
         let clock = Clock::ahead_by(0);
-        let wire = Wire::before(Shards::with_clocks(mode, [clock.clone(), Clock::ahead_by(0)]), |setup| {
-            change(setup.set("workers", 1).set("sweep.interval_ms", 600_000))
-        });
+        let wire = Wire::before(Shards::with_clocks(mode, [clock.clone(), Clock::ahead_by(0)]), |setup| change(unhurried(setup)));
         Self { client: wire.weft.client(), wire, clock }
     }
 
@@ -35,9 +40,9 @@ impl Scene {
         let named = |command: &&str| command.replace(" X", &format!(" {key}"));
         self.client.must_ok(&named(&first));
         let before = wire.shards.internal_keys();
-        wire.proxy.set(Way::Requests, "~held~", Fault::Hold);
+        wire.proxy.set(Way::Replies, "prepared", Fault::Hold);
         self.client.must_ok("MULTI");
-        commands.iter().map(named).chain([format!("APPEND {} ~held~", wire.keys[1])]).for_each(|command| self.client.must_queue(&command));
+        commands.iter().map(named).chain([format!("APPEND {} x", wire.keys[1])]).for_each(|command| self.client.must_queue(&command));
         self.client.send(&named(&exec));
         wire.proxy.must_spring();
         eventually(PATIENCE, "the first shard is prepared", || left(&wire.shards, &before).contains(&(0, 't')));
@@ -104,14 +109,14 @@ fn a_cache_answers_nil_if_a_watched_key_expires_before_it_is_read() {
     let clock = Clock::ahead_by(0);
     let shards = Shards::with_clocks(Mode::Static, [clock.clone(), Clock::ahead_by(0)]);
     shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru"));
-    let wire = Wire::before(shards, |setup| setup.set("workers", 1).set("sweep.interval_ms", 600_000));
+    let wire = Wire::before(shards, unhurried);
     let (mut client, key) = (wire.weft.client(), &wire.keys[0]);
     for (seconds, expected) in [(0, Reply::Array(vec!["1000".into(), Reply::Nil])), (20, Reply::NilArray)] {
         client.must_ok(&format!("SET {key} 1000 EX 10"));
         client.must_ok(&format!("WATCH {key}"));
         let before = wire.shards.internal_keys();
-        wire.proxy.set(Way::Requests, "~held~", Fault::Hold);
-        send_transaction(&mut client, [format!("GET {key}"), format!("HGET {} ~held~", wire.keys[1])]);
+        wire.proxy.set(Way::Replies, "prepared", Fault::Hold);
+        send_transaction(&mut client, [format!("GET {key}"), format!("HGET {} field", wire.keys[1])]);
         wire.proxy.must_spring();
         eventually(PATIENCE, "the first shard is prepared", || left(&wire.shards, &before).contains(&(0, 't')));
         clock.set(seconds);
@@ -153,9 +158,10 @@ fn a_watched_key_cannot_meet_a_condition_by_expiring() {
         client.must_ok(&format!("SET {{{key}}}twin 1000 EX 15"));
         // With two watched slots at a node, EXEC holds its keys first.
         client.must_ok(&["WATCH", key, &wire.shards.key_on(1, "beside")]);
-        wire.proxy.set(Way::Requests, "~held~", Fault::Hold);
+        let checked = if condition.contains("twin") { format!("{{{key}}}twin") } else { key.clone() };
+        wire.proxy.set(Way::Requests, encode(&["EXISTS", &checked]), Fault::Hold);
         client.must_ok("MULTI");
-        client.must_queue(&["APPEND", key, "~held~"]);
+        client.must_queue(&["APPEND", key, "-after"]);
         client.must_queue(&["INCR", &wire.keys[0]]);
         client.send(&format!("EXEC {}", condition.replace(" X", &format!(" {key}")).replace("{X", &format!("{{{key}"))));
         wire.proxy.must_spring();

@@ -128,10 +128,12 @@ impl Setup {
         Self { program, ..self }
     }
 
-    /// Sets a key of `proxy.yaml` by its path: `("transactions.lease_ms", 100)`.
+    /// Sets a key of `proxy.yaml` by its path: `("transactions.lease_ms", 100)`. A later value replaces an earlier one.
     pub(crate) fn set(mut self, key: &str, value: impl ToString) -> Self {
         let (section, key) = key.split_once('.').unwrap_or(("", key));
-        self.settings.entry(section.to_owned()).or_default().push(format!("{key}: {}", value.to_string()));
+        let lines = self.settings.entry(section.to_owned()).or_default();
+        lines.retain(|line| line.split(':').next() != Some(key));
+        lines.push(format!("{key}: {}", value.to_string()));
         self
     }
 

@@ -7,7 +7,8 @@
 //! copies if one of them needs that. It goes first, because a refusal releases its locks. Nothing of the group is applied then,
 //! and it can start again in smaller parts.
 //!
-//! That transaction carries the conditions of all jobs, which mostly hold. If one does not, the group starts again, and reads them first.
+//! That transaction carries the conditions of all jobs, which mostly hold. If one does not, or its key expires soon, the group
+//! starts again, and reads them first.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -152,7 +153,7 @@ impl<'a> Group<'a> {
         if let Ok(Err(error)) = &early {
             match error {
                 ExecError::LockWait => {}
-                ExecError::Unmet(_) => self.unit.has_unmet.set(true),
+                ExecError::Unmet(_) | ExecError::Late => self.unit.has_unmet.set(true),
                 _ => set_apart(jobs),
             }
             return drop(join_all(holds.into_iter().map(release)).await);
@@ -235,10 +236,10 @@ impl<'a> Group<'a> {
     }
 
     /// Commits those of the `staged` jobs whose conditions hold, and answers the others.
-    async fn commit_met(&self, hold: Hold, staged: &[usize]) -> Result<(), ExecError> {
+    async fn commit_met(&self, mut hold: Hold, staged: &[usize]) -> Result<(), ExecError> {
         let (Unit { executor, jobs, .. }, mut met, mut others) = (&self.unit, Vec::new(), Vec::new());
-        let probes = Vec::from_iter(staged.iter().flat_map(|number| condition::probes(&jobs[*number].conditions)));
-        let mut replies = hold.read(&probes).await?.ok_or(ExecError::LockWait)?.into_iter();
+        let conditions = Vec::from_iter(staged.iter().flat_map(|number| &jobs[*number].conditions).cloned());
+        let mut replies = hold.probe(&conditions).await?.ok_or(ExecError::LockWait)?.into_iter();
         for number in staged {
             match condition::first_unmet(&jobs[*number].conditions, &mut replies).map_err(ExecError::Refused)? {
                 Some(unmet) => others.push((&jobs[*number], ExecError::Unmet(unmet))),

@@ -164,7 +164,7 @@ impl<'a> Unit<'a> {
 /// Whether commands may have taken effect although they ended with `error`.
 pub(super) fn may_be_applied(error: &ExecError) -> bool {
     match error {
-        ExecError::LockWait | ExecError::Unreachable | ExecError::Refused(_) | ExecError::Unmet(_) => false,
+        ExecError::LockWait | ExecError::Unreachable | ExecError::Refused(_) | ExecError::Unmet(_) | ExecError::Late => false,
         ExecError::Rejected(text) => text == error_reply::COMPUTED_NOT_TAKEN,
         _ => true,
     }

@@ -19,8 +19,8 @@ pub struct Probed {
     pub kind: Option<ServerKind>,
     /// The commands that weft needs, and that it lacks or forbids.
     pub missing: Vec<&'static str>,
-    /// How many seconds its clock is from this machine's, if two or more.
-    pub clock_apart: Option<u64>,
+    /// How far its clock is ahead of this machine's, or behind. Only what the time of the question cannot explain counts.
+    pub clock_ahead_ms: i64,
     /// How many connections it has and how many it takes, if they are scarce.
     pub scarce_connections: Option<(u64, u64)>,
     /// How many replicas it has, if it tells.
@@ -41,9 +41,14 @@ pub enum ServerKind {
 }
 
 impl Probed {
+    /// How many seconds its clock is from this machine's, if two or more.
+    pub fn clock_apart(&self) -> Option<u64> {
+        Some(self.clock_ahead_ms.unsigned_abs() / 1000).filter(|seconds| *seconds >= 2)
+    }
+
     /// Whether the server would refuse each prepare for its time.
     pub fn is_clock_unfit(&self) -> bool {
-        self.clock_apart >= Some(300)
+        self.clock_apart() >= Some(300)
     }
 
     /// Whether it lacks something that every transaction needs.
@@ -56,10 +61,10 @@ impl Probed {
         let number = |field: &str| info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse::<u64>().ok());
         let [asked, answered] = moments.map(|moment| moment.duration_since(UNIX_EPOCH).unwrap_or_default());
         let time = number("server_time_usec").map(Duration::from_micros);
-        let apart = time.map(|time| asked.saturating_sub(time).max(time.saturating_sub(answered)).as_secs());
+        let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
         let connections = number("connected_clients").zip(number("maxclients"));
         Self {
-            clock_apart: apart.filter(|seconds| *seconds >= 2),
+            clock_ahead_ms: time.map_or(0, |time| millis(time.saturating_sub(answered)) - millis(asked.saturating_sub(time))),
             scarce_connections: connections.filter(|(open, max)| CONNECTIONS_OF_A_WEFT.max(*open) >= max / 2),
             replicas: number("connected_slaves"),
             lacks_aof: number("aof_enabled") == Some(0),

@@ -101,6 +101,7 @@ mod tests {
             proto: Proto::Resp2,
             kept_reply_bytes_max: 0,
             is_frequent: false,
+            deadline: None,
         };
         let told = anchors.terms_at(&terms, 0, &participants[0]).participants;
         let are = slots.iter().zip(anchors.are()).filter(|(_, is)| **is).map(|(slot, _)| *slot).collect();

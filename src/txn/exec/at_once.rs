@@ -7,6 +7,7 @@
 //! - A participant that refuses to prepare gives the transaction [shared locks](Renewal) on the watched keys in the same step.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::sync::oneshot;
@@ -30,7 +31,7 @@ use crate::txn::watching::Watching;
 use crate::txn::watching::protection::Protection;
 use crate::txn::watching::renewable::{Consumed, Renewable, Renewed};
 
-/// Carries out `parts` if no key of `watch` has changed. `None`: another transaction blocked it, and `watch` is as it was before.
+/// Carries out `parts` if no key of `watch` has changed. `None`: it must hold its keys first, and `watch` is as it was before.
 ///
 /// # Errors
 /// See [`ExecError`].
@@ -48,7 +49,15 @@ pub(super) async fn exec(
     if waits.shards.doubted(parts.keys()).is_some() {
         return Ok(None);
     }
-    let (terms, outset) = (waits.shards.terms(proto), Outset::of(watch));
+    let (mut terms, outset) = (waits.shards.terms_of(parts, proto), Outset::of(watch));
+    // A watch vouches for its keys at one prepare, and they must outlive all the others.
+    if let Some(left) = watch.time_left().filter(|_| parts.len() > 1) {
+        let deadline = waits.shards.deadline();
+        if left < Duration::from_millis(deadline.life_ms) {
+            return Ok(None);
+        }
+        terms.deadline = Some(deadline);
+    }
     let (mut members, mut renewals) = (Vec::with_capacity(parts.len()), Vec::new());
     for (place, part) in parts {
         let batch = waits.shards.batch_of_part(*place, part, proto)?;
@@ -63,9 +72,9 @@ pub(super) async fn exec(
         members.push(ParticipantDriver::new(batch, role, parts.len(), waits.shards.abilities()));
     }
     assert!(watch.is_empty(), "a prepare vouches for each watching connection");
-    let executed = coordinator::exec_once(waits, terms.tid, parts, members, proto, &mut Some(turn), client).await;
+    let executed = coordinator::exec_once(waits, terms.clone(), parts, members, &mut Some(turn), client).await;
     match executed {
-        Ok(None) => {}
+        Ok(None) | Err(ExecError::Late) => {}
         // Every participant has prepared, so none shares anything.
         Ok(Some(Executed::Replies(_))) => return executed,
         Ok(Some(Executed::WatchBroken)) | Err(_) => {

@@ -65,7 +65,7 @@ impl Groups {
             let batch = self.shards.batch_of_part(*place, part, proto)?;
             members.push(ParticipantDriver::new(batch, Role::Free, parts.len(), self.shards.abilities()));
         }
-        coordinator::exec_once(&self.waits, self.shards.terms(proto).tid, parts, members, proto, turn, None)
+        coordinator::exec_once(&self.waits, self.shards.terms_of(parts, proto), parts, members, turn, None)
             .await?
             .ok_or(ExecError::LockWait)
     }

@@ -2,6 +2,12 @@
 //!
 //! A script checks them in the step that finds the keys unlocked (`lua/lib/conditions.lua`). No record keeps them: a participant that has
 //! prepared has met its conditions. Where no script runs, weft reads [`probes`] together with the commands' keys, and judges them itself.
+//!
+//! All conditions must hold at one moment, at which the transaction has all of its locks. Under a lock, only an expiry changes a key. So NX
+//! and IFNE stay true once they were found so, and XX and IFEQ were true all along. Participants check at different moments. Either a
+//! [`Deadline`] ensures that the keys outlive the last of these, or the transaction holds its keys, reads the probes, and then prepares.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -36,6 +42,15 @@ pub struct RevivalLimits {
     pub bytes_max: u64,
 }
 
+/// Limits the prepares of an attempt that depends on a key's life. A participant that cannot keep it refuses as late.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Deadline {
+    /// When the participant must have prepared, in milliseconds since 1970 on its own clock.
+    pub due_ms: u64,
+    /// How long a key that XX or IFEQ finds must still live. That is well beyond the deadline.
+    pub life_ms: u64,
+}
+
 /// A condition does not hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Unmet {
@@ -59,10 +74,20 @@ impl Condition {
         Self { place, key, test: Test::Absent, number: 0, revival: None }
     }
 
+    /// Whether it needs its key to exist. An expiry can break such a condition, and can meet any other.
+    pub fn needs_key(&self) -> bool {
+        matches!(self.test, Test::Present | Test::Equal(_))
+    }
+
     /// The string that it compares with.
     pub fn value(&self) -> Option<&Bytes> {
         if let Test::Equal(value) | Test::Unequal(value) = &self.test { Some(value) } else { None }
     }
+}
+
+/// Whether keys that expire can break one of `conditions` and meet another.
+pub fn are_opposed<'a>(mut conditions: impl Iterator<Item = &'a Condition>) -> bool {
+    conditions.next().is_some_and(|first| conditions.any(|other| other.needs_key() != first.needs_key()))
 }
 
 /// The reads that show whether `conditions` hold. They fetch at most one byte more of a string than is compared.
@@ -70,14 +95,16 @@ pub fn probes(conditions: &[Condition]) -> impl Iterator<Item = Routed> {
     conditions.iter().flat_map(|condition| {
         let head =
             condition.value().map(|value| Request::new(&[&b"GETRANGE"[..], &condition.key, b"0", value.len().to_string().as_bytes()]));
-        [Request::new(&[&b"EXISTS"[..], &condition.key])].into_iter().chain(head).map(|request| {
-            let Ok(spec) = command::lookup(&request) else { unreachable!("the table has both commands") };
+        let existence = if condition.needs_key() { &b"PTTL"[..] } else { b"EXISTS" };
+        [Request::new(&[existence, &condition.key])].into_iter().chain(head).map(|request| {
+            let Ok(spec) = command::lookup(&request) else { unreachable!("the table has these commands") };
             Routed::new(spec, request, condition.place, Keys::from_slice(&[KeyRef { index: 1, access: Access::Read }]))
         })
     })
 }
 
-/// Takes the replies to all [`probes`] of `conditions`, and returns the first that is unmet. The error is a server's refusal of a probe.
+/// Takes the replies to all [`probes`] of `conditions`, and returns the unmet one with the lowest number.
+/// The error is a server's refusal of a probe.
 pub fn first_unmet(conditions: &[Condition], replies: &mut impl Iterator<Item = Bytes>) -> Result<Option<Unmet>, Bytes> {
     let mut next = || match replies.next().unwrap_or_default() {
         refusal if refusal.starts_with(b"-") && !refusal.starts_with(b"-WRONGTYPE") => Err(refusal),
@@ -85,7 +112,8 @@ pub fn first_unmet(conditions: &[Condition], replies: &mut impl Iterator<Item = 
     };
     let mut first = None;
     for condition in conditions {
-        let (exists, head) = (next()? == ":1\r\n", condition.value().map(|_| next()).transpose()?.unwrap_or_default());
+        let absent = if condition.needs_key() { ":-2\r\n" } else { ":0\r\n" };
+        let (exists, head) = (next()? != absent, condition.value().map(|_| next()).transpose()?.unwrap_or_default());
         let is_equal = |value: &Bytes| exists && matches!(Value::parse(&head), Ok(Value::Bulk(found)) if found == value);
         let holds = match &condition.test {
             Test::Absent => !exists,
@@ -94,14 +122,26 @@ pub fn first_unmet(conditions: &[Condition], replies: &mut impl Iterator<Item = 
             Test::Unequal(value) => !is_equal(value),
         };
         let is_wrong_type = head.starts_with(b"-");
-        first = first.or((is_wrong_type || !holds).then_some(Unmet { number: condition.number, is_wrong_type }));
+        first = first.into_iter().chain((is_wrong_type || !holds).then_some(Unmet { number: condition.number, is_wrong_type })).min();
     }
     Ok(first)
 }
 
+/// Whether one of the `conditions` may have ended before another began to hold, if the `replies` to their [`probes`] took so long a `time`.
+pub fn may_be_apart(conditions: &[Condition], replies: &[Bytes], time: Duration) -> bool {
+    let left = |reply| u128::try_from(Value::parse(reply).ok()?.integer()?).ok();
+    let is_short = |(probe, reply): (Routed, _)| probe.spec.name == "pttl" && left(reply).is_some_and(|left| left <= time.as_millis() + 1);
+    are_opposed(conditions.iter()) && probes(conditions).zip(replies).any(is_short)
+}
+
 impl Fields {
+    /// Adds the time at which a prepare is due, if there is one. It must be the last field.
+    pub(super) fn due(&mut self, deadline: Option<Deadline>) -> &mut Self {
+        deadline.into_iter().fold(self, |fields, deadline| fields.number(deadline.due_ms))
+    }
+
     /// Adds `conditions` as the list that `lua/lib/conditions.lua` reads, or false if there are none.
-    pub(super) fn conditions(&mut self, conditions: &[Condition]) -> &mut Self {
+    pub(super) fn conditions(&mut self, conditions: &[Condition], deadline: Option<Deadline>) -> &mut Self {
         if conditions.is_empty() {
             return self.flag(false);
         }
@@ -112,10 +152,18 @@ impl Fields {
                 Some(value) => self.text(value),
                 None => self.flag(false),
             };
-            match condition.revival {
-                Some(limits) => self.list(3).number(limits.soon_ms).number(limits.very_soon_ms).number(limits.bytes_max),
-                None => self.flag(matches!(condition.test, Test::Present | Test::Equal(_))),
+            if !condition.needs_key() || deadline.is_none() && condition.revival.is_none() {
+                self.flag(condition.needs_key());
+                continue;
+            }
+            // Most keys do not expire, so the script unpacks these only for one that does.
+            let mut expiry = Self::default();
+            match deadline {
+                Some(deadline) => expiry.number(deadline.life_ms),
+                None => expiry.flag(false),
             };
+            condition.revival.inspect(|limits| _ = expiry.number(limits.soon_ms).number(limits.very_soon_ms).number(limits.bytes_max));
+            self.text(expiry.bytes());
         }
         self
     }

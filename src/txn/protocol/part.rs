@@ -58,7 +58,7 @@ impl Part {
         }
         let (is_relied_on, mut locks) = (relied_on(commands()), Vec::new());
         for condition @ Condition { place, key, test, .. } in &self.conditions {
-            let revival = (matches!(test, Test::Present | Test::Equal(_)) && is_relied_on(*place, key)).then(&limits);
+            let revival = (condition.needs_key() && is_relied_on(*place, key)).then(&limits);
             let mode = match test {
                 Test::Absent if batch.keys.binary_search(&KeyLock { key: key.clone(), mode: LockMode::Exclusive }).is_ok() => {
                     LockMode::ExclusiveAbsent
@@ -81,6 +81,11 @@ pub(in crate::txn) fn relied_on<'a>(commands: impl Iterator<Item = &'a Routed> +
     let named: BTreeSet<(Place, &[u8])> = dependent.clone().flat_map(|one| one.key_names().map(|key| (one.place, key))).collect();
     let scripted: BTreeSet<Place> = dependent.filter(|one| one.is_script()).map(|one| one.place).collect();
     move |place, key| scripted.contains(&place) || named.contains(&(place, key))
+}
+
+/// The conditions of all `parts`.
+pub(in crate::txn) fn conditions(parts: &Parts) -> impl Iterator<Item = &Condition> {
+    parts.values().flat_map(|part| &part.conditions)
 }
 
 /// Divides `commands` and their `conditions` over the participants.

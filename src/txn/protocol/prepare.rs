@@ -17,6 +17,8 @@ pub enum Answer {
     Locked(Locked),
     /// No: a condition does not hold.
     Unmet(Unmet),
+    /// No: it cannot keep the [`Deadline`](super::condition::Deadline).
+    Late,
     /// No: the shard's clock and the transaction's start are more than five minutes apart.
     ClockApart,
 }
@@ -35,7 +37,8 @@ pub fn request_though_full(terms: &Terms, batch: &Batch, run_id: &str, is_held: 
 fn request_by(script: Script, terms: &Terms, batch: &Batch, run_id: &str, is_held: bool) -> Pieces {
     let is_lone = Command::staged_len(&batch.commands) == 1;
     script.step(Names::of(terms.tid, batch, Locks::All), Some(batch), |fields| {
-        terms.to_lock(fields).text(&record::about(terms, batch, run_id)).flag(is_held).flag(is_lone).conditions(&batch.conditions)
+        terms.to_lock(fields).text(&record::about(terms, batch, run_id)).flag(is_held).flag(is_lone);
+        fields.conditions(&batch.conditions, terms.deadline).due(terms.deadline)
     })
 }
 
@@ -60,6 +63,7 @@ pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
         Said::Locked(locked) => Ok(Answer::Locked(locked)),
         Said::Word(word, rest) => match word.as_ref() {
             b"clock" => Ok(Answer::ClockApart),
+            b"late" => Ok(Answer::Late),
             word => State::of(word, &rest).map(Answer::Found),
         },
     }

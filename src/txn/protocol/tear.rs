@@ -53,7 +53,7 @@ impl Span {
 /// Notes under the unused name `tid` that the shard of `participant` may have lost its part of any transaction of a span.
 pub fn span(tid: TxnId, participant: Participant, Span { from_ms, until_ms }: Span) -> Request {
     let participants = participant.to_string().into();
-    let terms = Terms { tid, participants, lease_ms: 0, proto: Proto::Resp2, kept_reply_bytes_max: 0, is_frequent: false };
+    let terms = Terms { tid, participants, lease_ms: 0, proto: Proto::Resp2, kept_reply_bytes_max: 0, is_frequent: false, deadline: None };
     note(&terms, &Batch::new(participant, Vec::new(), Vec::new()), &format!("{SPAN}{from_ms} {until_ms}"))
 }
 

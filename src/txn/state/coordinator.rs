@@ -138,6 +138,7 @@ impl Coordinator {
             prepare::Answer::Found(State::Committed(replies)) => self.stands(at, Stand::Committed(replies)),
             prepare::Answer::Found(State::Aborted | State::Gone) => self.no(at, Reason::Resolved),
             prepare::Answer::Unmet(unmet) => self.no(at, Reason::Unmet(unmet)),
+            prepare::Answer::Late => self.no(at, Reason::Late),
             prepare::Answer::ClockApart => self.no(at, Reason::ClockApart),
             prepare::Answer::Locked(locked) if self.order == Order::Ordered && self.phase == Phase::Voting => {
                 self.wait(at, locked, Step::Prepare, actions);

@@ -15,7 +15,8 @@ impl ParticipantDriver {
     pub(super) async fn prepare_plainly(&self, shards: &Shards, terms: &Terms, at: usize) -> Option<Result<Event, Event>> {
         let (batch, tid) = (&self.batch, terms.tid);
         assert!(batch.has_only_sets(), "no server has checked other commands");
-        let target = shards.target(&batch.participant, None)?;
+        // No plain command can refuse because it is late.
+        let target = shards.target(&batch.participant, None).filter(|_| terms.deadline.is_none())?;
         let step_batcher = target.step_batcher()?;
         let now_ms = step_batcher.now_ms().filter(|now_ms| now_ms.abs_diff(tid.start_ms) < scriptless::CLOCKS_APART_MS)?;
         let about = scriptless::about(terms, batch, &self.run_id(shards), now_ms);

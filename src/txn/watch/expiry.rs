@@ -22,12 +22,11 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{Watch, Watches};
-use crate::command::{self, Access, KeyRef, Keys, Test};
+use crate::command::{self, Access, KeyRef, Keys};
 use crate::resp::{Proto, Request, Value, head_len, write_head};
 use crate::route::{Place, Routed};
 use crate::txn::outcome::{ExecError, Executed};
-use crate::txn::protocol::part::{self, Part, Parts};
-use crate::txn::protocol::{Condition, Script};
+use crate::txn::protocol::{Script, part};
 use crate::txn::shards::target::Redirect;
 use crate::txn::watching::{self, Watching};
 
@@ -73,15 +72,9 @@ impl Watch {
         join_all(self.connections.iter_mut().map(|watching| watching.has_expired(&self.expiring))).await.contains(&true)
     }
 
-    /// A hold asks the watch before prepare checks the conditions of `parts`. An expiry in between could meet NX or IFNE, and break the watch
-    /// unseen. So a participant with such a condition also requires its watched keys to be alive.
-    pub(in crate::txn) fn require_alive(&self, parts: &mut Parts) {
-        for (place, Part { conditions, .. }) in parts {
-            if conditions.iter().any(|condition| matches!(condition.test, Test::Absent | Test::Unequal(_))) {
-                let alive = |(_, key): &(Place, Bytes)| Condition { test: Test::Present, ..Condition::absent(*place, key.clone()) };
-                conditions.splice(..0, self.expiring.iter().filter(|(at, _)| at == place).map(alive));
-            }
-        }
+    /// The time for which all of its keys live at least; `None` if none expires.
+    pub(in crate::txn) fn time_left(&self) -> Option<Duration> {
+        self.expires.map(|expires| expires.saturating_duration_since(Instant::now()))
     }
 
     /// Notes that a key had so much time `left` at some moment after `asked`.
@@ -93,7 +86,7 @@ impl Watch {
 impl Watches {
     /// Whether a key of `watch` may expire before its client has stopped waiting for EXEC.
     pub(in crate::txn) fn expires_soon(&self, watch: &Watch) -> bool {
-        watch.expires.is_some_and(|expires| expires < Instant::now() + self.shards.config.latest_commit())
+        watch.time_left().is_some_and(|left| left < self.shards.config.latest_commit())
     }
 
     /// The revivals that `commands` need for the keys of `watch`. `None`: a slot moves, and the watch is lost.

@@ -87,7 +87,15 @@ impl Shard {
 
     pub(crate) fn terms(&self, tid: TxnId) -> Terms {
         let participants = format!("{} b/0", self.at).into();
-        Terms { tid, participants, lease_ms: 2000, proto: self.proto, kept_reply_bytes_max: self.kept_reply_bytes_max, is_frequent: false }
+        Terms {
+            tid,
+            participants,
+            lease_ms: 2000,
+            proto: self.proto,
+            kept_reply_bytes_max: self.kept_reply_bytes_max,
+            is_frequent: false,
+            deadline: None,
+        }
     }
 
     pub(crate) fn prepare(&mut self, tid: TxnId, batch: &Batch) -> Result<prepare::Answer, Refusal> {

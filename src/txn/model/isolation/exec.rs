@@ -338,7 +338,15 @@ fn asked_at(step: Taking, count: usize) -> Range<usize> {
 
 /// The terms of the transaction that holds keys for an entry of the history.
 pub(super) fn terms(entry: usize) -> Terms {
-    Terms { tid: tid(entry), participants: Bytes::new(), lease_ms: 0, proto: Proto::Resp2, kept_reply_bytes_max: 0, is_frequent: false }
+    Terms {
+        tid: tid(entry),
+        participants: Bytes::new(),
+        lease_ms: 0,
+        proto: Proto::Resp2,
+        kept_reply_bytes_max: 0,
+        is_frequent: false,
+        deadline: None,
+    }
 }
 
 /// The requests in a frame to send.

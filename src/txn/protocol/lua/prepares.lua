@@ -2,12 +2,12 @@
 -- ARGV: the packed fields below; then for each slot its packed fields and its packed batch. If `is_ordered`, it stops at the first refusal.
 -- If any slot has conditions, `checks` has those of each.
 local clock, rights, steps = require('clock'), require('rights'), require('steps')
-local tid, start, lease, is_ordered, is_held, has_only_sets, checks = cmsgpack.unpack(ARGV[1])
+local tid, start, lease, is_ordered, is_held, has_only_sets, checks, due = cmsgpack.unpack(ARGV[1])
 
-local now, deadline = clock.lease(start, lease)
+local now, deadline, is_late = clock.lease(start, lease, due)
 -- A table grows at a cost, so this one begins with room for the usual bundle.
 local answers, done, slot, lock, may_write = { 0, 0, 0, 0 }, 0, steps.slot, steps.lock, rights.may_write
-for at = 2, now and #ARGV or 0, 2 do
+for at = 2, now and not is_late and #ARGV or 0, 2 do
   local batch, prefix, exclusive, about, names = ARGV[at + 1], slot(cmsgpack.unpack(ARGV[at]))
   local is_allowed = may_write(names)
   -- SETs are committed by MSET, which is allowed by now.

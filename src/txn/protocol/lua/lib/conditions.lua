@@ -11,14 +11,14 @@ function conditions.copy(key, left, soon, very_soon, room)
   return type(copy) == 'string' and #copy <= room and copy
 end
 
--- Returns the answer if a condition is unmet. Otherwise returns nil and the packed `batch`, with revivals before its commands.
--- Each condition has four fields in `checks`:
+-- Returns the answer if a condition is unmet, or has found a key that expires too soon. Otherwise returns nil and the packed `batch`, with
+-- revivals before its commands. Each condition has four fields in `checks`:
 -- - the answer if it is unmet; one more says that the key has the wrong type
 -- - the key
 -- - the string to compare, or false to ask whether the key exists
--- - false if the result must be no; otherwise true, or the limits of a revival
+-- - false if the result must be no; otherwise true, or packed: the milliseconds that the key must have left, and the limits of a revival
 function conditions.check(checks, batch, now)
-  local copied = 0
+  local copied, refusal = 0, nil
   for at = 1, #checks, 4 do
     local key, value, wanted = checks[at + 1], checks[at + 2], checks[at + 3]
     local found = redis.pcall(value and 'GET' or 'EXISTS', key)
@@ -26,8 +26,12 @@ function conditions.check(checks, batch, now)
     if (found == (value or 1)) == not wanted then return checks[at] end
     local expiry = batch and wanted and wanted ~= true and redis.call('PEXPIRETIME', key)
     if expiry and expiry >= 0 then
-      local left = expiry - now
-      local copy = conditions.copy(key, left, wanted[1], wanted[2], wanted[3] - copied)
+      local left, life, soon, very_soon, room = expiry - now, cmsgpack.unpack(wanted)
+      if life and left < life then refusal = { 'late' } end
+      local copy = nil
+      if soon and not refusal then
+        copy = conditions.copy(key, left, soon, very_soon, room - copied)
+      end
       -- Without a copy, the transaction starts again until the key has expired.
       if copy == false and left < 50 then return { 'gone' } end
       if copy then
@@ -37,7 +41,7 @@ function conditions.check(checks, batch, now)
       end
     end
   end
-  return nil, batch
+  return refusal, batch
 end
 
 return conditions

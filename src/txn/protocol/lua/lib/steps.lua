@@ -9,13 +9,13 @@ function steps.slot(prefix, exclusive, about, ...)
 end
 
 -- Takes the locks, and writes the record of `batch` if its `checks` pass. Without a batch it is a hold. Returns the answer if it refuses.
-function steps.lock(names, prefix, exclusive, tid, deadline, is_held, now, about, batch, checks)
+function steps.lock(names, prefix, exclusive, tid, deadline, is_held, now, about, batch, checks, is_late)
   local refusal = locks.obstacle(names, prefix, exclusive, tid, is_held)
   -- Only now: while another transaction holds a key, the key may still change.
   if checks and not refusal then
     refusal, batch = conditions.check(checks, batch, now)
   end
-  if refusal then return refusal end
+  if refusal or is_late then return refusal or { 'late' } end
   local text = batch and '2p' .. now .. about .. batch
   locks.take(names, exclusive, tid, deadline, text, is_held)
   -- The list of holds names the locks that no record names, so that they can be counted.

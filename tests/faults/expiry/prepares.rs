@@ -1,0 +1,124 @@
+//! A key expires between the checks of two shards. A transaction commits only if all that it demands has held under all of its locks.
+
+use super::*;
+
+/// Two shards with one clock, which is `ahead` of weft's by so many seconds. weft reaches the second one through a fault proxy.
+fn start(mode: Mode, ahead: i64) -> (Wire, Clock) {
+    let clock = Clock::ahead_by(ahead);
+    (Wire::before(Shards::with_clocks(mode, [clock.clone(), clock.clone()]), unhurried), clock)
+}
+
+/// Sends `commands`, which semicolons separate, in one write. `A` and `B` are the keys at the first shard and the second.
+fn send(client: &mut Client, wire: &Wire, commands: &str) -> usize {
+    let named = commands.replace(" A", &format!(" {}", wire.keys[0])).replace(" B", &format!(" {}", wire.keys[1]));
+    client.send_raw(Vec::from_iter(named.split("; ").flat_map(encode)));
+    named.split("; ").count()
+}
+
+fn last(client: &mut Client, count: usize) -> Reply {
+    (0..count).map(|_| client.receive()).last().unwrap()
+}
+
+fn call(client: &mut Client, wire: &Wire, commands: &str) -> Reply {
+    let count = send(client, wire, commands);
+    last(client, count)
+}
+
+#[test]
+fn no_write_follows_the_end_of_the_lease_that_guards_it() {
+    for (mode, ahead) in [(Mode::Static, 0), (Mode::Cluster, 0), (Mode::Static, -100)] {
+        let (wire, clock) = start(mode, ahead);
+        let mut client = wire.weft.client();
+        for (first, exec) in [("UNWATCH", "EXEC IFEQ A mine"), ("UNWATCH", "EXEC xx A"), ("WATCH A", "EXEC")] {
+            for write in ["SET B ~held~", "RPUSH B ~held~"] {
+                clock.set(ahead);
+                assert_eq!(call(&mut client, &wire, &format!("SET A mine EX 60; {first}")), Reply::ok());
+                let before = wire.shards.internal_keys();
+                wire.proxy.set(Way::Requests, "~held~", Fault::Hold);
+                let count = send(&mut client, &wire, &format!("MULTI; {write}; {exec}"));
+                wire.proxy.must_spring();
+                eventually(PATIENCE, "the first shard has locked the lease", || left(&wire.shards, &before).contains(&(0, 's')));
+                clock.set(ahead + 70);
+                assert_eq!(wire.on_shards(), [Reply::Nil, Reply::Nil], "the lease is over, and nothing was written under it");
+                wire.proxy.release();
+                assert_eq!(last(&mut client, count), Reply::NilArray, "{mode:?}, {ahead} s ahead: {first}; {write}; {exec}");
+                assert_eq!(call(&mut client, &wire, "EXISTS B"), 0.into());
+            }
+        }
+    }
+}
+
+#[test]
+fn keys_that_expire_together_meet_no_opposite_conditions() {
+    for mode in Mode::ALL {
+        let (wire, clock) = start(mode, 0);
+        let (mut client, first) = (wire.weft.client(), &wire.shards.servers()[0]);
+        let other = wire.shards.key_on(1, "other");
+        // A key with three seconds is too short for the deadline, and one with a minute outlives it.
+        for seconds in [3, 60] {
+            for (watch, exec) in [("UNWATCH", "EXEC xx A NX B"), ("UNWATCH", "EXEC IFNE B 1 IFEQ A 1"), ("WATCH A", "EXEC NX B")] {
+                clock.set(0);
+                assert_eq!(call(&mut client, &wire, &format!("SET B 1 EX {seconds}; SET A 1 EX {seconds}; {watch}")), Reply::ok());
+                let scripts = first.calls("evalsha");
+                wire.proxy.set(Way::Requests, &other, Fault::Hold);
+                let count = send(&mut client, &wire, &format!("MULTI; INCR {other}; {exec}"));
+                wire.proxy.must_spring();
+                eventually(PATIENCE, "the first shard has been asked", || first.calls("evalsha") > scripts);
+                clock.set(seconds + 1);
+                wire.proxy.release();
+                assert_eq!(last(&mut client, count), Reply::NilArray, "{mode:?}, {seconds} s: {watch}; {exec}");
+                client.must_nil(&["GET", &other]);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_computation_does_not_take_an_expiry_between_two_reads_for_its_conditions() {
+    let (wire, _clock) = start(Mode::Static, 0);
+    let (mut client, first) = (wire.weft.client(), &wire.shards.servers()[0]);
+    let [source, copy] = [0, 1].map(|shard| wire.shards.key_on(shard, "other"));
+    assert_eq!(call(&mut client, &wire, &format!("SET {source} 1; SET B 1 PX 1000; SET A 1 PX 1000")), Reply::ok());
+    wire.proxy.set(Way::Requests, encode(&["EXISTS", &wire.keys[1]]), Fault::Hold);
+    let count = send(&mut client, &wire, &format!("MULTI; COPY {source} {copy}; EXEC xx A NX B"));
+    wire.proxy.must_spring();
+    eventually(PATIENCE, "the keys expire", || first.client().call(&["EXISTS", &wire.keys[0]]) == 0.into());
+    wire.proxy.release();
+    assert_eq!(last(&mut client, count), Reply::NilArray);
+    client.must_nil(&["GET", &copy]);
+}
+
+#[test]
+fn a_key_that_expires_soon_still_guards_transactions_and_pipelines() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        // Every key with less than 15 s left is too short for the deadline.
+        let wire = Wire::before(shards, |setup| setup.set("workers", 1).set("transactions.lease_ms", 60_000));
+        let mut client = wire.weft.client();
+        let mut leased = |commands: &str| call(&mut client, &wire, &format!("SET A mine EX 14; {commands}"));
+        let transfer = |id| format!("MULTI; INCR B; SET done{id} 1; EXEC IFEQ A mine NX done{id}");
+        assert_eq!(leased(&transfer(1)), Reply::array([1.into(), Reply::ok()]));
+        assert_eq!(leased(&transfer(1)), Reply::NilArray);
+        assert_eq!(leased(&format!("WATCH A; {}", transfer(2))), Reply::array([2.into(), Reply::ok()]));
+        assert_eq!(leased(&Vec::from_iter((1..=30).map(transfer)).join("; ")), Reply::array([30.into(), Reply::ok()]));
+        assert_eq!(leased("MULTI; INCR B; EXEC IFEQ A yours"), Reply::NilArray);
+        assert_eq!(leased("WATCH A; SET A mine EX 14; MULTI; INCR B; EXEC IFEQ A mine NX nothing"), Reply::NilArray);
+        eventually(PATIENCE, "no lock is left", || wire.shards.internal_keys().iter().all(|(_, name)| kind(name) == 't'));
+    }
+}
+
+#[test]
+fn a_key_with_time_left_costs_no_round_trip_although_the_clocks_differ() {
+    for ahead in [0, 100, -100] {
+        let (wire, _clock) = start(Mode::Static, ahead);
+        let mut client = wire.weft.client();
+        assert_eq!(call(&mut client, &wire, "SET A mine EX 60"), Reply::ok());
+        let scripts = || wire.shards.servers().iter().map(|server| server.calls("evalsha")).sum::<usize>();
+        // Chores of weft's own may fall into any try.
+        eventually(PATIENCE, "prepare and commit are the only steps", || {
+            let before = scripts();
+            assert_eq!(call(&mut client, &wire, "MULTI; SADD B x; SCARD B; EXEC IFEQ A mine").items().unwrap()[1], 1.into());
+            scripts() == before + 4
+        });
+    }
+}
