@@ -14,7 +14,7 @@ use crate::route::Place;
 use crate::topology::ShardId;
 use crate::txn::protocol::lock::named;
 use crate::txn::protocol::path::Redirect;
-use crate::txn::protocol::watch::{Conditional, Fate};
+use crate::txn::protocol::watch::{Conditional, Fate, Safeguard};
 use crate::upstream::{Leased, UpstreamError};
 
 /// Keys by place.
@@ -40,13 +40,13 @@ impl Watching {
     }
 
     /// Lets `call` run if no watched key has changed. This consumes the watch.
-    pub(super) async fn run_if_unchanged(&mut self, call: &impl Frame, protect: Option<&dyn Frame>) -> Conditional {
-        let result = match self.leased.write(&Conditional::requests(call, protect)).await {
+    pub(super) async fn run_if_unchanged(&mut self, call: &impl Frame, safeguard: Option<&Safeguard>) -> Conditional {
+        let result = match self.leased.write(&Conditional::requests(call, safeguard)).await {
             Ok(replies) => Conditional::read(&replies),
             Err(UpstreamError::NotSent) => Conditional::Lost,
             Err(UpstreamError::MaybeApplied) => Conditional::Unknown,
         };
-        self.leased.set_watching(result == Conditional::Unwatched);
+        self.leased.set_watching(safeguard.is_some() || result == Conditional::Unwatched);
         // Rare: boxed, so that not every step reserves room for it.
         if result == Conditional::Changed && Box::pin(self.broken()).await == Fate::Lost { Conditional::Lost } else { result }
     }

@@ -416,8 +416,8 @@ impl Node {
         if self.meter.breaker.tick() {
             self.probe();
         }
+        self.idle.borrow_mut().retain_mut(|conn| conn.tend(now));
         if !self.handshake.credentials.is_none() {
-            self.idle.borrow_mut().retain_mut(|conn| conn.tend(now));
             for seat in self.seats.borrow().iter().filter_map(Weak::upgrade) {
                 // The holder of a broken one hears of it at its next call.
                 seat.borrow_mut().iter_mut().for_each(|conn| _ = conn.tend(now));

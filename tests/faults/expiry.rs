@@ -135,9 +135,11 @@ fn a_key_that_expires_while_a_lock_stands_in_for_its_watch_breaks_it() {
         client.must_ok(&format!("SET {key} 1000 EX 10"));
         client.must_ok(&["WATCH", key]);
         wire.shards.lock(&locked, "1-1-1-1", 9_999_999_999_999);
-        wire.proxy.set(Way::Requests, "$5\r\nWATCH\r\n", Fault::Hold);
+        let executed = wire.shards.servers()[1].calls("exec");
+        wire.proxy.set(Way::Requests, "$5\r\nWATCH\r\n", Fault::Split);
         send_transaction(&mut client, [format!("INCR {key}"), format!("INCR {locked}")]);
         wire.proxy.must_spring();
+        eventually(PATIENCE, "EXEC has consumed the watch", || wire.shards.servers()[1].calls("exec") > executed);
         clock.set(20);
         wire.shards.unlock(&locked, "1-1-1-1");
         wire.proxy.release();

@@ -19,11 +19,14 @@ impl Party {
         Self { client: weft.client(), weft, proxy }
     }
 
-    /// Sends a transaction that writes the `locked` key, and stops it before it watches its keys again.
-    fn meet_lock(&mut self, locked: &str) {
-        self.proxy.set(Way::Requests, "$5\r\nWATCH\r\n", Fault::Hold);
+    /// Sends a transaction that writes the `locked` key at the second shard, and stops it before it watches its keys again.
+    fn meet_lock(&mut self, shards: &Shards, locked: &str) {
+        let shares = || shards.internal_keys().iter().filter(|(_, name)| kind(name) == 's').count();
+        let before = shares();
+        self.proxy.set(Way::Requests, "$5\r\nWATCH\r\n", Fault::Split);
         send_transaction(&mut self.client, [format!("SET {locked} stale")]);
         self.proxy.must_spring();
+        eventually(PATIENCE, "shared locks stand in for the watch", || shares() > before);
     }
 
     /// Returns when its write of `key`, at the second shard, has either happened or met a lock.
@@ -55,7 +58,7 @@ fn a_pipeline_that_holds_the_key_waits_until_the_watcher_watches_again_or_is_dea
             writer.proxy.must_spring();
             exists(&shards, &shards.lock_of(&keys[16])).then(|| (writer, keys[16].clone()))
         });
-        watcher.meet_lock(&key);
+        watcher.meet_lock(&shards, &key);
         writer.proxy.release();
         if dies {
             watcher.weft.process().kill();
@@ -79,7 +82,7 @@ fn a_script_that_computes_the_name_of_the_key_waits_until_the_watcher_watches_ag
     let [mut watcher, mut writer] = [(); 2].map(|()| Party::start(&shards, 1, PATIENCE));
     watcher.client.must_ok(&format!("WATCH {tag}k"));
     shards.lock(&locked, "1-1-1-1", 9_999_999_999_999);
-    watcher.meet_lock(&locked);
+    watcher.meet_lock(&shards, &locked);
     writer.client.send(&format!("{TAGGED} {tag} k"));
     writer.must_try(&shards, &format!("{tag}k"));
     watcher.proxy.release();
@@ -101,10 +104,46 @@ fn the_commit_of_such_a_script_counts_as_a_write() {
     send_transaction(&mut writer.client, [format!("{TAGGED} {tag} k"), format!("APPEND {} ~held~", shards.key_on(0, "other"))]);
     writer.proxy.must_spring();
     eventually(PATIENCE, "the script is prepared", || exists(&shards, &shards.lock_of(&tag)));
-    watcher.meet_lock(&key);
+    watcher.meet_lock(&shards, &key);
     writer.proxy.release();
     assert_eq!(writer.client.receive(), integers([1, 6]));
     watcher.proxy.release();
     assert_eq!(watcher.client.receive(), Reply::NilArray);
     writer.client.must_bulk(&["GET", &key], "1");
+}
+
+#[test]
+fn a_transaction_that_has_locked_the_key_breaks_the_watch_only_if_it_writes_it() {
+    let shards = static_shards(2);
+    let (tag, other) = (format!("{{{}}}", shards.key_on(1, "tag")), shards.key_on(0, "other"));
+    let ([mut writer, mut watcher], key) = ([0, 1].map(|shard| Party::start(&shards, shard, PATIENCE)), format!("{tag}k"));
+    writer.client.must_int(&format!("{TAGGED} {tag} first"), 1);
+    for (command, exec, locked, writes) in [
+        (format!("GET {key}"), format!("EXEC IFEQ {key} 1"), &key, false),
+        (format!("SETNX {key} 2"), "EXEC".to_owned(), &key, false),
+        (format!("SET {tag} 2"), "EXEC".to_owned(), &tag, false),
+        (format!("{TAGGED} {tag} beside"), "EXEC".to_owned(), &tag, false),
+        (format!("SET {key} 1"), "EXEC".to_owned(), &key, true),
+        (format!("{TAGGED} {tag} k"), "EXEC".to_owned(), &tag, true),
+    ] {
+        for own in [vec![&key], vec![&key, &shards.key_on(0, "own")]] {
+            watcher.client.must_ok(&["SET", &key, "1"]);
+            watcher.client.must_ok(&["WATCH", &key]);
+            writer.proxy.set(Way::Requests, "~held~", Fault::Hold);
+            writer.client.must_ok("MULTI");
+            [&command, &format!("APPEND {other} ~held~")].into_iter().for_each(|command| writer.client.must_queue(command));
+            writer.client.send(&exec);
+            writer.proxy.must_spring();
+            eventually(PATIENCE, "the writer is prepared", || exists(&shards, &shards.lock_of(locked)));
+            // The writer commits before the watcher has heard that a lock was in its way.
+            watcher.proxy.set(Way::Replies, "WEFTLOCKED", Fault::Hold);
+            send_transaction(&mut watcher.client, own.iter().map(|key| format!("SET {key} mine")));
+            watcher.proxy.must_spring();
+            writer.proxy.release();
+            assert_eq!(writer.client.receive().items().map(<[Reply]>::len), Some(2));
+            watcher.proxy.release();
+            let expected = if writes { Reply::NilArray } else { Reply::Array(vec![Reply::ok(); own.len()]) };
+            assert_eq!(watcher.client.receive(), expected, "{command}; {exec}, beside SETs of {own:?}");
+        }
+    }
 }

@@ -32,6 +32,8 @@ pub(crate) enum Fault {
     CutAnswer,
     /// They, and all later bytes of the connection, wait until [`FaultProxy::release`].
     Hold,
+    /// The same, but the bytes before them pass first. So the other side gets one write in two pieces.
+    Split,
     /// These bytes are inserted before them.
     Insert(&'static [u8]),
     /// These bytes follow directly after them.
@@ -217,16 +219,21 @@ impl Shared {
     fn pump(&self, mut from: TcpStream, mut to: TcpStream, way: Way, doomed: &OnceLock<Way>) {
         let mut chunk = vec![0; 1 << 20];
         while let Ok(length @ 1..) = from.read(&mut chunk) {
-            let bytes = match self.spring(way, &chunk[..length]) {
+            let (fault, at) = self.spring(way, &chunk[..length]).unzip();
+            let passed = at.filter(|_| fault == Some(Fault::Split)).unwrap_or(0);
+            if to.write_all(&chunk[..passed]).is_err() {
+                break;
+            }
+            let bytes = match fault {
                 _ if doomed.get().is_some_and(|doomed| *doomed != way) => break,
                 Some(Fault::Cut) => break,
                 Some(Fault::CutAnswer) => {
                     doomed.get_or_init(|| way);
                     Cow::from(&chunk[..length])
                 }
-                Some(Fault::Hold) => {
+                Some(Fault::Hold | Fault::Split) => {
                     drop(self.released.wait_while(self.lock(), |state| state.holding).unwrap());
-                    Cow::from(&chunk[..length])
+                    Cow::from(&chunk[passed..length])
                 }
                 Some(Fault::Insert(more)) => [more, &chunk[..length]].concat().into(),
                 Some(Fault::Append(more)) => [&chunk[..length], more].concat().into(),
@@ -239,7 +246,7 @@ impl Shared {
             let pause = self.lock().pause.filter(|_| bytes.len() >= LARGE_PIECE_BYTES);
             let (first, rest) = bytes.split_at(if pause.is_some() { bytes.len() / 2 } else { bytes.len() });
             let sent = to.write_all(first).map(|()| pause.map(thread::sleep)).and_then(|_| to.write_all(rest));
-            if sent.is_err() || bytes.len() < length {
+            if sent.is_err() || passed + bytes.len() < length {
                 break;
             }
         }
@@ -247,26 +254,21 @@ impl Shared {
         let _ = to.shutdown(Shutdown::Both);
     }
 
-    fn spring(&self, way: Way, chunk: &[u8]) -> Option<Fault> {
+    /// The fault that `chunk` causes, and where its pattern begins.
+    fn spring(&self, way: Way, chunk: &[u8]) -> Option<(Fault, usize)> {
         let mut state = self.lock();
         let next = state.traps.iter().position(|trap| trap.way == way)?;
         let trap = &mut state.traps[next];
-        if !trap.patterns.iter().any(|pattern| contains(chunk, pattern)) {
-            return None;
-        }
+        let at = trap.patterns.iter().find_map(|pattern| memchr::memmem::find(chunk, pattern))?;
         if trap.passes > 0 {
             trap.passes -= 1;
             return None;
         }
         let fault = trap.fault;
         state.traps.remove(next);
-        state.holding |= fault == Fault::Hold;
-        Some(fault)
+        state.holding |= matches!(fault, Fault::Hold | Fault::Split);
+        Some((fault, at))
     }
 }
 
 const LARGE_PIECE_BYTES: usize = 32 * 1024;
-
-fn contains(chunk: &[u8], pattern: &[u8]) -> bool {
-    memchr::memmem::find(chunk, pattern).is_some()
-}

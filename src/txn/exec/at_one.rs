@@ -14,9 +14,9 @@ use crate::route::Place;
 use crate::txn::one_phase::refused;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::guarded::{self, Answer};
-use crate::txn::protocol::protect::{self, After};
+use crate::txn::protocol::protect::After;
 use crate::txn::protocol::renewal::Renewal;
-use crate::txn::protocol::watch::{Conditional, Fate};
+use crate::txn::protocol::watch::{Conditional, Fate, Safeguard};
 use crate::txn::protocol::{Batch, Command, Refusal, Refused};
 use crate::txn::shards::target::Attempt;
 use crate::txn::wait::Waits;
@@ -35,7 +35,6 @@ impl Watching {
         expiring: &[(Place, Bytes)],
     ) -> Result<Executed, ExecError> {
         assert!(self.is_apart() && !batch.is_native(), "one script at one participant vouches for all watched keys");
-        let watched: Vec<Bytes> = self.keys.iter().flat_map(|(_, keys)| keys).cloned().collect();
         let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
         if std::mem::replace(&mut self.proto, proto) != proto {
             // The client has changed its protocol version since WATCH. Poisoned, the connection goes to no other client. If this call
@@ -47,13 +46,8 @@ impl Watching {
         let mut by_text = waits.shards.refuse_unfit(self.keys.iter().map(|(place, _)| place), || false).is_err();
         loop {
             let terms = waits.shards.terms(proto);
-            let protect = protect::request(
-                &terms,
-                &batch.participant,
-                After::Guarded,
-                &protect::names(waits.shards.upstreams.map().affinity(), watched.iter()),
-            );
-            let (reply, owners) = match self.run_if_unchanged(&guarded::watching(batch, proto, by_text), Some(&protect)).await {
+            let safeguard = Safeguard::new(&terms, &batch.participant, After::Guarded, waits.shards.upstreams.map().affinity(), &self.keys);
+            let (reply, owners) = match self.run_if_unchanged(&guarded::watching(batch, proto, by_text), Some(&safeguard)).await {
                 Conditional::Ran(reply) | Conditional::Refused(reply) => return result(waits, batch, reply),
                 Conditional::Protected(reply, owners) => (reply, owners),
                 Conditional::Changed => return Ok(Executed::WatchBroken),

@@ -168,6 +168,8 @@ struct Scenario {
     leases: bool,
     /// Whether leases are renewed while their owner computes.
     renewals: bool,
+    /// Whether a server runs all requests that a client has sent together, with no other client's in between.
+    in_one_piece: bool,
     mutants: &'static [Mutant],
 }
 
@@ -386,6 +388,7 @@ const fn of(clients: &'static [&'static [Op]]) -> Scenario {
         at_once: false,
         leases: false,
         renewals: false,
+        in_one_piece: false,
         mutants: &[],
     }
 }

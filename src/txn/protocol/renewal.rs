@@ -5,9 +5,9 @@
 //! step has not happened, [`protect`] has taken shared locks on the watched keys and their groups, in the same EXEC.
 //!
 //! One thing can still write a watched key under a shared lock: a transaction that already had an exclusive one. The script's answer names
-//! that owner. If the owner still has its lock when the keys are watched again, the watch notices its write. If it has ended in between, its
-//! record tells whether it was committed, and that counts as a write. The record stays for some seconds after the commit, so its evidence
-//! counts only within that time.
+//! that owner. If the owner still has its lock when the keys are watched again, the watch notices its write. That is nearly always so
+//! ([`Safeguard`](super::watch::Safeguard)). If it has ended in between, its record tells whether it was committed, and that counts as a
+//! write. The record stays for some seconds after the commit, so its evidence counts only within that time.
 
 use std::time::Duration;
 

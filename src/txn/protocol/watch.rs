@@ -7,9 +7,10 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::lock::{named, write_exists};
-use super::{TxnId, protect};
+use super::protect::{self, After};
+use super::{Participant, Terms, TxnId};
 use crate::affinity::Affinity;
-use crate::resp::{EXEC, Frame, MULTI, Request, elements};
+use crate::resp::{EXEC, Frame, MULTI, Pieces, Request, elements};
 use crate::route::Place;
 
 /// The result of a watch. Of the results at several shards, the greatest counts.
@@ -44,8 +45,8 @@ impl Fate {
 pub(in crate::txn) enum Conditional {
     /// No watched key had changed, and this is the call's reply.
     Ran(Bytes),
-    /// No watched key had changed, and the call has refused with this reply. Shared locks [`protect`] the keys now, but not from these
-    /// owners of exclusive locks.
+    /// No watched key had changed, and the call has refused with this reply. Shared locks [`protect`] the keys now. These owners of
+    /// exclusive locks may have written them unseen.
     Protected(Bytes, Vec<TxnId>),
     /// A watched key has changed.
     Changed,
@@ -59,14 +60,46 @@ pub(in crate::txn) enum Conditional {
     Unwatched,
 }
 
+/// What keeps a watch through an EXEC whose call may meet a lock.
+///
+/// Shared locks keep new writers out. A transaction that has locked a watched key before may write it or not, and only a watch can tell.
+/// So WATCH follows EXEC in the same write, and then a count of the exclusive locks. If none has gone, the new watch has missed nothing.
+pub(in crate::txn) struct Safeguard {
+    protect: Pieces,
+    behind: SmallVec<[Bytes; 4]>,
+}
+
+impl Safeguard {
+    /// For the watched `keys`, all `at` one participant, `after` a step of the transaction with these `terms`.
+    pub(in crate::txn) fn new(terms: &Terms, at: &Participant, after: After, affinity: &Affinity, keys: &[(Place, Vec<Bytes>)]) -> Self {
+        let protect = protect::request(terms, at, after, &protect::names(affinity, keys.iter().flat_map(|(_, names)| names)));
+        let mut behind = WatchStep::Watch.requests(affinity, keys);
+        behind.extend(WatchStep::Look.requests(affinity, keys));
+        Self { protect, behind }
+    }
+}
+
+/// Whether the `replies` behind EXEC show that the keys were watched again while all `owners` still had their locks.
+fn is_seamless(replies: &[Bytes], owners: &[TxnId]) -> bool {
+    let (watches, counts) = replies.split_at(replies.len() / 2);
+    let count = |reply: &Bytes| str::from_utf8(reply.strip_prefix(b":")?).ok()?.trim_end().parse::<u32>().ok().map(u64::from);
+    watches.iter().all(|reply| reply == "+OK\r\n") && counts.iter().map(count).sum::<Option<u64>>() == Some(owners.len() as u64)
+}
+
 impl Conditional {
-    /// What to send on the watching connection. Unless the transaction holds the keys, it must `protect` them behind the `call`.
-    pub(in crate::txn) fn requests<'a>(call: &'a dyn Frame, protect: Option<&'a dyn Frame>) -> SmallVec<[&'a dyn Frame; 4]> {
-        [&MULTI, call].into_iter().chain(protect).chain([&EXEC as &dyn Frame]).collect()
+    /// What to send on the watching connection. Unless the transaction holds the keys, the `call` needs a `safeguard`.
+    pub(in crate::txn) fn requests<'a>(call: &'a dyn Frame, safeguard: Option<&'a Safeguard>) -> SmallVec<[&'a dyn Frame; 6]> {
+        let mut requests = SmallVec::from_iter([&MULTI as &dyn Frame, call]);
+        requests.extend(safeguard.map(|safeguard| &safeguard.protect as &dyn Frame));
+        requests.push(&EXEC as &dyn Frame);
+        requests.extend(safeguard.iter().flat_map(|safeguard| &safeguard.behind).map(|request| request as &dyn Frame));
+        requests
     }
 
     /// Reads the replies to [`requests`](Self::requests).
     pub(in crate::txn) fn read(replies: &[Bytes]) -> Self {
+        // Without a safeguard, there is neither protect nor anything behind EXEC.
+        let (replies, behind) = replies.split_at(replies.len().min(4));
         let [multi, queued, .., executed] = replies else { return Self::Unknown };
         if ran_without_multi(multi, queued) {
             return Self::Unwatched;
@@ -77,6 +110,7 @@ impl Conditional {
             None => match elements(executed) {
                 Ok(None) => Self::Changed,
                 Ok(Some(mut inner)) if inner.len() + 2 == replies.len() => match inner.get(1).and_then(protect::answer) {
+                    Some(owners) if is_seamless(behind, &owners) => Self::Protected(inner.swap_remove(0), Vec::new()),
                     Some(owners) => Self::Protected(inner.swap_remove(0), owners),
                     None => Self::Ran(inner.swap_remove(0)),
                 },
@@ -171,6 +205,15 @@ mod tests {
             ([ok, queued, ok], Unknown),
         ] {
             assert_eq!(Conditional::read(&replies.map(Bytes::from)), expected, "{replies:?}");
+        }
+    }
+
+    #[test]
+    fn an_owner_may_have_written_unseen_unless_its_lock_has_outlasted_the_new_watch() {
+        let (ok, queued, executed) = ("+OK\r\n", "+QUEUED\r\n", "*2\r\n-WEFTLOCKED\r\n*2\r\n$-1\r\n$9\r\n1-1-1-1 5\r\n");
+        for (watched, counted, owners) in [(ok, ":1\r\n", 0), (ok, ":0\r\n", 1), (ok, "-ASK 1 a:1\r\n", 1), ("-BUSY\r\n", ":1\r\n", 1)] {
+            let read = Conditional::read(&[ok, queued, queued, executed, watched, counted].map(Bytes::from));
+            assert!(matches!(&read, Protected(_, unseen) if unseen.len() == owners), "{watched:?} {counted:?}: {read:?}");
         }
     }
 }

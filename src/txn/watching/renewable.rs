@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::Watching;
 use super::protection::Protection;
-use crate::txn::protocol::protect::{self, After};
+use crate::txn::protocol::protect::After;
 use crate::txn::protocol::renewal::Renewal;
-use crate::txn::protocol::watch::{Conditional, Fate};
+use crate::txn::protocol::watch::{Conditional, Fate, Safeguard};
 use crate::txn::protocol::{Batch, Refused, State, Terms, TxnId, denial, prepare};
 use crate::txn::shards::Shards;
 use crate::upstream::Node;
@@ -53,10 +53,8 @@ impl Renewable {
         run_id: &str,
     ) -> Result<prepare::Answer, Conditional> {
         let Some(mut watching) = self.watching.take() else { return Err(Conditional::Lost) };
-        let watched = watching.keys.iter().flat_map(|(_, keys)| keys);
-        let protect =
-            protect::request(terms, &batch.participant, After::Prepare, &protect::names(shards.upstreams.map().affinity(), watched));
-        let reply = match watching.run_if_unchanged(&prepare::watched(terms, batch, run_id), Some(&protect)).await {
+        let safeguard = Safeguard::new(terms, &batch.participant, After::Prepare, shards.upstreams.map().affinity(), &watching.keys);
+        let reply = match watching.run_if_unchanged(&prepare::watched(terms, batch, run_id), Some(&safeguard)).await {
             Conditional::Ran(reply) => reply,
             // No further attempt can succeed.
             Conditional::Protected(reply, _) if denial::is_denial(&reply) => {

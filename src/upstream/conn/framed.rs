@@ -28,6 +28,8 @@ pub(in crate::upstream) struct FramedStream {
     pub(in crate::upstream) pushes: Option<Vec<Bytes>>,
     /// Whether the server has carried out the last UNWATCH. `None` before the first.
     pub(in crate::upstream) unwatches: Option<bool>,
+    /// An UNWATCH that leaves with the next request, or nothing.
+    pub(in crate::upstream) unsent: &'static [u8],
     /// `None` during the handshake.
     pub(in crate::upstream) renewal: Option<Box<Renewal>>,
     /// While an AUTH is in flight: how many ignored replies come before its own.
@@ -54,6 +56,7 @@ impl FramedStream {
             moved: Rc::default(),
             pushes: None,
             unwatches: None,
+            unsent: &[],
             renewal: None,
             before_login: None,
             may_stall: false,
@@ -82,8 +85,9 @@ impl FramedStream {
     ) -> io::Result<Answered> {
         let check = check.map_or(&[][..], |check| check.bytes());
         let small = |piece: &&Bytes| piece.len() < LARGE_BYTES;
-        let mut out =
-            Vec::with_capacity(check.len() + requests.iter().flat_map(Frame::pieces).filter(small).map(Bytes::len).sum::<usize>());
+        let size = requests.iter().flat_map(Frame::pieces).filter(small).map(Bytes::len).sum::<usize>();
+        let mut out = Vec::with_capacity(self.unsent.len() + check.len() + size);
+        out.extend_from_slice(std::mem::take(&mut self.unsent));
         out.extend_from_slice(check);
         for (index, request) in requests.iter().enumerate() {
             for piece in request.pieces() {

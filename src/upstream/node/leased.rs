@@ -1,8 +1,8 @@
 //! Leased connections: one holder at a time, because WATCH and MULTI are state of the connection.
 //!
-//! A connection goes back to the pool only when all its replies have been read. Returning it sends UNWATCH if it watches keys. A connection
-//! whose exchange was cancelled, timed out or broke is closed instead. After some idle time a connection must answer a PING before it is
-//! leased again.
+//! A connection goes back to the pool only when all its replies have been read. If it watches keys, UNWATCH goes ahead of its next call, or at
+//! the next tick. A connection whose exchange was cancelled, timed out or broke is closed instead. After some idle time a connection must
+//! answer a PING before it is leased again.
 //!
 //! A server may refuse UNWATCH to weft's user. The keys would then stay watched, and break the EXEC of the next holder. So a connection is
 //! leased again only after its first UNWATCH has succeeded, and is closed when one is refused.
@@ -185,16 +185,23 @@ impl LeasedConn {
         open && self.wire.skip(&mut self.ignored)
     }
 
-    /// Keeps the connection authenticated between two calls. Returns whether it can still be used. Must be called regularly.
+    /// Keeps the connection authenticated between two calls, and clears its last holder's watches. Returns whether it can still be used.
+    /// Must be called regularly.
     pub(in crate::upstream) fn tend(&mut self, now: Instant) -> bool {
-        self.clean = self.clean && (self.wire.before_login.is_none() || self.catch_up()) && self.renew(now);
+        self.clean = self.clean && (self.wire.before_login.is_none() || self.catch_up()) && self.renew(now) && self.flush();
         self.clean
+    }
+
+    /// Sends the UNWATCH that waits for a call. False when the connection can no longer be used.
+    fn flush(&mut self) -> bool {
+        let unsent = std::mem::take(&mut self.wire.unsent);
+        unsent.is_empty() || matches!(self.wire.stream.try_write(unsent), Ok(sent) if sent == unsent.len())
     }
 
     /// Sends AUTH if the password has changed, without waiting for the reply. False when the connection can no longer be used.
     fn renew(&mut self, now: Instant) -> bool {
         let Some(words) = self.wire.renewal.as_mut().and_then(|renewal| renewal.due(now)) else { return true };
-        let auth = [Request::new(&words).bytes(), Renewal::END].concat();
+        let auth = [std::mem::take(&mut self.wire.unsent), Request::new(&words).bytes(), Renewal::END].concat();
         self.wire.before_login = Some(self.ignored);
         self.ignored += 1;
         matches!(self.wire.stream.try_write(&auth), Ok(sent) if sent == auth.len())
@@ -303,8 +310,9 @@ impl LeasedConn {
         if !std::mem::replace(&mut self.watching, false) {
             return true;
         }
-        self.ignored += 1;
-        matches!(self.wire.stream.try_write(UNWATCH), Ok(sent) if sent == UNWATCH.len())
+        (self.wire.unsent, self.ignored) = (UNWATCH, self.ignored + 1);
+        // The next holder waits for the reply to the first one.
+        self.wire.unwatches.is_some() || self.flush()
     }
 }
 

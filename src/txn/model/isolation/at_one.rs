@@ -4,12 +4,12 @@ use super::client::LEASED;
 use super::exec::{End, Stage, frame, terms};
 use super::renewal::Renewing;
 use super::transaction::value;
-use super::world::World;
+use super::world::{World, place};
 use super::{Mutant, Scenario};
 use crate::affinity::Affinity;
 use crate::txn::protocol::guarded::{self, Answer};
-use crate::txn::protocol::protect::{self, After};
-use crate::txn::protocol::watch::Conditional;
+use crate::txn::protocol::protect::After;
+use crate::txn::protocol::watch::{Conditional, Safeguard};
 
 impl World {
     /// Sends the script in MULTI and EXEC on the watching connection, which uses up the watch.
@@ -18,8 +18,13 @@ impl World {
         let watched = self.watched_at(client, server);
         let (terms, batch) = (terms(self.entry(scenario, client)), self.held(scenario, client, server));
         let call = guarded::watching(&batch, terms.proto, false);
-        let protect = protect::request(&terms, &batch.participant, After::Guarded, &protect::names(&Affinity::default(), watched.iter()));
-        self.send(server, client, LEASED, &Vec::from_iter(Conditional::requests(&call, Some(&protect)).iter().map(frame)).concat());
+        let safeguard = Safeguard::new(&terms, &batch.participant, After::Guarded, &Affinity::default(), &[(place(server), watched)]);
+        let mut requests = Vec::from_iter(Conditional::requests(&call, Some(&safeguard)).iter().flat_map(frame));
+        if scenario.has(Mutant::SharedGivenBackEarly) {
+            // The WATCH behind EXEC would come before the release.
+            requests.truncate(4);
+        }
+        self.send(server, client, LEASED, &requests);
         self.clients[client].stage = Some(Stage::Once);
     }
 

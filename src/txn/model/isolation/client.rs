@@ -144,6 +144,9 @@ impl World {
         let entry = self.entry(scenario, client);
         (entry..entry + op.entries()).for_each(|entry| self.history.begin(entry));
         self.servers[server].run(connection);
+        while scenario.in_one_piece && !self.servers[server].connections[connection].is_idle() {
+            self.servers[server].run(connection);
+        }
         self.proceed(scenario, client);
     }
 

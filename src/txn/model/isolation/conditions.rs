@@ -1,11 +1,11 @@
 //! Worlds with conditions on EXEC. A transaction that runs has read the values that it demands. One that gets nil has read another value.
 
 use super::server::Server;
-use super::world::{home, participant, routed};
+use super::world::{home, participant, place, routed};
 use super::*;
 use crate::affinity::Affinity;
 use crate::command::Test;
-use crate::resp::{Proto, Request};
+use crate::resp::Proto;
 use crate::txn::protocol::condition::RevivalLimits;
 use crate::txn::protocol::part::Part;
 use crate::txn::protocol::{Batch, Condition, Unmet};
@@ -16,7 +16,7 @@ impl Op {
     }
 
     pub(super) fn conditional_batch(&self, server: usize) -> Batch {
-        let place = routed(server, &Request::new(&["PING"])).place;
+        let place = place(server);
         let own = self.unchanged().iter().zip(0..).filter(|(key, _)| home(key) == server);
         let conditions =
             own.map(|(key, number)| Condition { place, key: (*key).into(), test: Test::Equal("0".into()), number, revival: None });

@@ -130,8 +130,9 @@ fn each_rule_of_holding_is_needed() {
 }
 
 /// The record of the owner of an exclusive lock tells only that it has committed. That counts as a write, although it may have changed
-/// nothing.
+/// nothing. But it is needed only if the commit comes between EXEC and the WATCH behind it.
 #[test]
-fn a_lock_for_writing_counts_as_a_write() {
+fn a_lock_for_writing_counts_as_a_write_only_if_a_server_gets_exec_without_the_next_watch() {
+    must_hold(Scenario { in_one_piece: true, ..of(IN_VAIN_ON_IT) });
     must_break_rule(of(IN_VAIN_ON_IT), NIL);
 }

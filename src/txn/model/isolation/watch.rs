@@ -2,11 +2,9 @@
 
 use super::client::{Course, LEASED, SHARED, plain_read};
 use super::exec::frame;
-use super::world::{World, home};
+use super::world::{World, home, place};
 use super::{Key, Mutant, Op, Scenario};
 use crate::affinity::Affinity;
-use crate::route::Place;
-use crate::topology::ShardId;
 use crate::txn::protocol::watch::WatchStep;
 
 impl World {
@@ -20,9 +18,8 @@ impl World {
     }
 
     fn watch_step(&mut self, scenario: &Scenario, client: usize, keys: &'static [Key], server: usize, step: WatchStep) {
-        let place = Place { slot: None, shard: ShardId::new(server as u16), db: 0 };
         let names = keys.iter().filter(|key| home(key) == server).map(|key| key.as_bytes().into()).collect();
-        let mut requests = Vec::from_iter(step.requests(&Affinity::default(), &[(place, names)]).iter().flat_map(frame));
+        let mut requests = Vec::from_iter(step.requests(&Affinity::default(), &[(place(server), names)]).iter().flat_map(frame));
         if scenario.has(Mutant::WatchBeforeLook) {
             requests.reverse();
         }

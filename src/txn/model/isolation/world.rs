@@ -230,6 +230,10 @@ pub(super) fn home(key: Key) -> usize {
     usize::from(key == C)
 }
 
+pub(super) fn place(server: usize) -> Place {
+    Place { slot: None, shard: ShardId::new(server as u16), db: 0 }
+}
+
 pub(super) fn participant(server: usize) -> Participant {
     Participant::Shard { name: Arc::from("p"), db: server as u32 }
 }
@@ -257,5 +261,5 @@ pub(super) fn share(op: &Op, watched: &[Key], server: usize, unshared: bool) -> 
 pub(super) fn routed(server: usize, request: &Request) -> Routed {
     let (spec, mut keys) = (command::lookup(request).unwrap(), Keys::new());
     command::keys(spec, request, &mut keys).unwrap();
-    Routed::new(spec, request.clone(), Place { slot: None, shard: ShardId::new(server as u16), db: 0 }, keys)
+    Routed::new(spec, request.clone(), place(server), keys)
 }
