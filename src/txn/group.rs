@@ -22,8 +22,8 @@
 //! between them respects real time. Every shard carries out the same order, because a batch runs as a whole. The outcome is the same for
 //! all members: applied, not applied, or not known. An error of a single command stays the reply of that command.
 //!
-//! Three kinds run alone (see [`joins`]): transactions that need the native way, large ones, and those with other conditions than NX. An NX
-//! is seldom unmet. If it is, the members go on without the group.
+//! Two kinds run alone (see [`joins`]): transactions that need the native way, and large ones. A group has the conditions of all its
+//! members. If one is unmet, or its key expires soon, the members go on without the group.
 //!
 //! A client that has waited for `lock_wait_timeout` leaves its group unless the group has started, and is told that nothing was applied. A
 //! client that closes its connection stays in the queue: its EXEC was received, and is carried out as Redis would. Only an
@@ -42,7 +42,6 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
-use crate::command::Test;
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Place;
@@ -52,7 +51,7 @@ use crate::txn::coordinator::{BRIEFLY, COMMANDS_AT_ONCE};
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::plan::NAMED_MAX;
 use crate::txn::policy::{Databases, Policy};
-use crate::txn::protocol::part::{Parts, reply_survives_lua};
+use crate::txn::protocol::part::{Parts, conditions, reply_survives_lua};
 use crate::txn::protocol::{Condition, eviction};
 use crate::txn::shards::Shards;
 use crate::txn::shards::health::Need;
@@ -148,9 +147,8 @@ fn databases(parts: &Parts) -> Databases {
 
 /// Whether `parts` may join a group.
 fn joins(parts: &Parts, proto: Proto) -> bool {
-    let bytes: usize = commands_of(parts).map(|command| command.request.bytes().len()).sum();
-    bytes <= MEMBER_BYTES_MAX
-        && parts.values().flat_map(|part| &part.conditions).all(|condition| condition.test == Test::Absent)
+    let checks = conditions(parts).map(|condition| CHECK_BYTES + condition.key.len() + condition.value().map_or(0, Bytes::len));
+    commands_of(parts).map(|command| command.request.bytes().len()).chain(checks).sum::<usize>() <= MEMBER_BYTES_MAX
         && commands_of(parts).all(|command| reply_survives_lua(command, proto))
         && !overflow::commits_alone(commands_of(parts).map(|command| &command.request))
 }
@@ -195,7 +193,7 @@ impl Group {
         };
         members.len() < GROUP_MAX
             && self.places.borrow().len() + member.parts.len() <= NAMED_MAX
-            && !member.parts.values().flat_map(|part| &part.conditions).any(is_written)
+            && !conditions(&member.parts).any(is_written)
     }
 
     fn add(&self, member: GroupMember) {
@@ -239,8 +237,6 @@ impl Groups {
         match result.unwrap_or(Some(Err(ExecError::TxnUnknown))) {
             // Nothing was applied, and a member with time left tries again alone.
             Some(Err(ExecError::LockWait | ExecError::Unreachable)) if Instant::now() < deadline => None,
-            // A shard may have refused another member: for its conditions, or for commands that need memory.
-            Some(Err(ExecError::Refused(_) | ExecError::Unmet(_) | ExecError::Late)) => None,
             result => result,
         }
     }
@@ -307,7 +303,9 @@ impl Groups {
             Awaited::Permit => self.exec_briefly(key.places, &parts, key.proto, turn).await,
         };
         let Ok(Executed::Replies(replies)) = result else {
-            members.into_iter().for_each(|member| member.told(Some(result.clone())));
+            // A shard may have refused another member: for its conditions, or for commands that need memory.
+            let is_own = members.len() == 1 || !matches!(result, Err(ExecError::Refused(_) | ExecError::Unmet(_) | ExecError::Late));
+            members.into_iter().for_each(|member| member.told(is_own.then(|| result.clone())));
             return;
         };
         self.shards.counts.add(Counter::TwoPhaseCommitted, members.len() as u64 - 1);
@@ -357,3 +355,6 @@ const MEMBER_KEYS_MAX: usize = 16;
 
 /// A larger transaction gains little from a group.
 const MEMBER_BYTES_MAX: usize = 4 * 1024;
+
+/// What a condition counts for, apart from its key and its value: about as much as a short command.
+const CHECK_BYTES: usize = 16;

@@ -179,3 +179,36 @@ fn writes_of_a_conditions_key_starve_no_script() {
         stage.client().must_bulk(&["GET", &key], "200");
     });
 }
+
+#[test]
+fn each_member_of_a_group_gets_the_verdict_of_its_own_conditions() {
+    const CLIENTS: usize = 12;
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let weft = Weft::setup(&shards).set("workers", 1).env("WEFT_WAYS", "groups=on").start();
+        let (total, mut clients) = (shards.key_on(0, "total"), Vec::from_iter((0..CLIENTS).map(|_| weft.client())));
+        let versions = Vec::from_iter((0..CLIENTS).map(|number| shards.key_on(1, &format!("version{number}-"))));
+        versions.iter().for_each(|version| clients[0].must_ok(&["SET", version, "0"]));
+        let (mut counts, prepares) = ([0; CLIENTS], || shards.servers()[0].calls("time"));
+        let mut round = |stale: Option<usize>| {
+            for (number, (client, version)) in clients.iter_mut().zip(&versions).enumerate() {
+                let expected = if stale == Some(number) { -1 } else { counts[number] };
+                let transaction = format!("MULTI; INCR {version}; INCR {total}; EXEC IFEQ {version} {expected}");
+                client.send_raw(Vec::from_iter(transaction.split("; ").flat_map(encode)));
+            }
+            for (number, client) in clients.iter_mut().enumerate() {
+                let reply = (0..4).map(|_| client.receive()).last().unwrap();
+                counts[number] += i64::from(stale != Some(number));
+                let version = reply.items().map(|replies| replies[0].clone());
+                assert_eq!(version, (stale != Some(number)).then(|| counts[number].into()), "{mode:?}, client {number}: {reply:?}");
+            }
+        };
+        eventually(PATIENCE, "transactions with IFEQ share a prepare", || {
+            let before = prepares();
+            round(None);
+            prepares() < before + CLIENTS
+        });
+        (0..CLIENTS).for_each(|stale| round(Some(stale)));
+        clients[0].must_bulk(&["GET", &total], &counts.iter().sum::<i64>().to_string());
+    }
+}
