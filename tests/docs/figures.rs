@@ -205,14 +205,18 @@ impl Record {
 
     /// The name and the title of each work.
     fn works(&self, is_distant: bool) -> impl Iterator<Item = (&str, &str)> {
-        let direct = self.rows().filter(move |row| row["target"] == "direct" && row["is_distant"] == is_distant);
-        direct.map(|row| (row["work"].as_str().unwrap(), row["title"].as_str().unwrap()))
+        let is_first = move |row: &&Value| row["shards"] == "static" && row["proxies"] == 1 && row["is_distant"] == is_distant;
+        self.rows()
+            .filter(is_first)
+            .filter(|row| row["target"] == "weft-strict")
+            .map(|row| (row["work"].as_str().unwrap(), row["title"].as_str().unwrap()))
     }
 
+    /// Null if there is none: a plain server has no conditions.
     fn cell(&self, work: &str, (shards, wefts): Place, is_distant: bool) -> &Value {
         let mut ours = self.rows().filter(|row| row["target"] == "direct" || row["target"] == "weft-strict");
         ours.find(|row| row["work"] == work && row["shards"] == shards && row["proxies"] == wefts && row["is_distant"] == is_distant)
-            .unwrap()
+            .unwrap_or(&Value::Null)
     }
 
     fn figure(&self, work: &str, place: Place, pointer: &str) -> Option<f64> {
