@@ -22,9 +22,11 @@ mod worker;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
+use futures::future::OptionFuture;
 use tokio::sync::{Notify, mpsc, watch};
 
 use self::hand_over::Predecessor;
@@ -187,7 +189,8 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
         threads.push(thread.spawn(move || worker::run(index, sockets, shared, asked)).context("cannot start a worker thread")?);
     }
     // It answers until the runtime ends: also while clients are waited for.
-    let admin = admin.map(|listener| tokio::spawn(admin::serve(listener, shared.clone())));
+    let (replace, is_replaced) = watch::channel(false);
+    let admin = admin.map(|listener| tokio::spawn(admin::serve(listener, shared.clone(), is_replaced)));
     tracing::info!(address = %shared.config.listen.names(), workers, "serving");
     if let Some(predecessor) = predecessor {
         predecessor.replace().await?;
@@ -204,7 +207,19 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
     // The next weft may listen there at once.
     drop(sockets);
     // The probes are about the new weft now.
-    admin.iter().filter(|_| first == Stop::HandedOver).for_each(|task| task.abort());
+    let admin = admin.filter(|_| first == Stop::HandedOver).inspect(|_| _ = replace.send(true));
+    let probes = OptionFuture::from(admin.map(|task| tokio::time::timeout(NEWCOMERS, task)));
+    end_workers(threads, &stop, first, stopped, probes).await
+}
+
+/// Stops the workers' `threads` as `first` says, and more firmly at each further signal. Unless that is at once, it waits for `probes` too.
+async fn end_workers(
+    threads: Vec<JoinHandle<Result<()>>>,
+    stop: &watch::Sender<Stop>,
+    first: Stop,
+    mut stopped: impl AsyncFnMut(),
+    probes: impl Future,
+) -> Result<()> {
     // Fails only when all workers have ended already.
     let _ = stop.send(first);
     let mut ended = tokio::task::spawn_blocking(move || {
@@ -212,7 +227,10 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
     });
     for next in [Stop::Gently, Stop::Now].into_iter().filter(|next| *next > first) {
         tokio::select! {
-            ended = &mut ended => return ended?,
+            ended = &mut ended => {
+                probes.await;
+                return ended?;
+            }
             () = stopped() => {}
         }
         let _ = stop.send(next);

@@ -17,10 +17,12 @@ mod guard;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use futures::future::join;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{
@@ -32,7 +34,8 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
 
 use self::console::Console;
 use self::guard::Caller;
@@ -53,33 +56,48 @@ pub(super) fn bind(address: SocketAddr, sockets: &mut ListeningSockets) -> Resul
     listen().with_context(|| format!("cannot listen on {address} (`admin`)"))
 }
 
-/// Answers requests until it is dropped.
-pub(super) async fn serve(listener: TcpListener, shared: Shared) {
-    let (places, console) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new(Console::default()));
+/// Answers requests until it is dropped, or another weft has taken over. Then it returns when the connections that it has are answered.
+pub(super) async fn serve(listener: TcpListener, shared: Shared, mut is_replaced: watch::Receiver<bool>) {
+    let (mut connections, console) = (JoinSet::new(), Arc::new(Console::default()));
     loop {
-        // The semaphore is never closed.
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
-        let Ok((stream, peer)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
-        let (shared, console) = (shared.clone(), Arc::clone(&console));
-        tokio::spawn(async move {
-            serve_connection(stream, peer, &shared, &console).await;
-            drop(place);
-        });
+        tokio::select! {
+            _ = is_replaced.changed() => break,
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                Ok((stream, peer)) => {
+                    connections.spawn(serve_connection(stream, peer, shared.clone(), Arc::clone(&console), is_replaced.clone()));
+                }
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            },
+        }
     }
+    drop(listener);
+    while connections.join_next().await.is_some() {}
 }
 
-async fn serve_connection(stream: TcpStream, peer: SocketAddr, shared: &Shared, console: &Arc<Console>) {
+async fn serve_connection(
+    stream: TcpStream,
+    peer: SocketAddr,
+    shared: Shared,
+    console: Arc<Console>,
+    mut is_replaced: watch::Receiver<bool>,
+) {
+    let asked = Notify::new();
     let service = service_fn(async |request: Request<Incoming>| {
+        asked.notify_one();
         let caller = Caller { headers: request.headers(), peer: peer.into() };
-        Ok::<_, Infallible>(answer(shared, console, caller, request.method(), request.uri().path()).await)
+        Ok::<_, Infallible>(answer(&shared, &console, caller, request.method(), request.uri().path()).await)
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(REQUEST_BYTES_MAX);
+    let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     // A client that breaks off, or sends something else than HTTP, has no one to be told.
-    let _ = http.serve_connection(TokioIo::new(stream), service).await;
+    tokio::select! {
+        _ = &mut connection => return,
+        // A probe does not try again, so its first request is answered in any case.
+        _ = join(is_replaced.changed(), asked.notified()) => connection.as_mut().graceful_shutdown(),
+    }
+    let _ = connection.await;
 }
 
 async fn answer(shared: &Shared, console: &Arc<Console>, caller: Caller<'_>, method: &Method, path: &str) -> Response<Full<Bytes>> {

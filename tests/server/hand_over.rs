@@ -77,6 +77,23 @@ fn no_client_that_connects_notices_it() {
 }
 
 #[test]
+fn the_old_weft_answers_a_probe_that_it_has_accepted() {
+    let (shards, folder) = (Shards::start(Mode::Static, Flavor::Redis, 1), tempfile::tempdir().unwrap());
+    let (port, _reservation) = reserved_port();
+    let admin = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let setup = replaceable(&shards, folder.path()).set("admin", admin);
+    let (mut weft, request) = (setup.clone().start(), "GET /livez HTTP/1.1\r\nHost: weft\r\nConnection: close\r\n\r\n");
+    let probe = TcpStream::connect(admin).unwrap();
+    // Connections are accepted in their order.
+    assert!(answer(TcpStream::connect(admin).unwrap(), request).unwrap().ends_with("alive\n"));
+    let mut before = weft.hand_over_to(setup);
+    eventually(PATIENCE, "the old one stops", || before.log().contains("stopping"));
+    weft.client().must_bulk("PING x", "x");
+    assert!(answer(probe, request).unwrap().ends_with("alive\n"));
+    assert_eq!(before.must_exit().code(), Some(0));
+}
+
+#[test]
 fn a_weft_that_cannot_serve_leaves_the_port_to_the_old_one() {
     let (shards, folder) = (Shards::start(Mode::Static, Flavor::Redis, 1), tempfile::tempdir().unwrap());
     let setup = replaceable(&shards, folder.path());
