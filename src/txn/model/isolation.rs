@@ -26,7 +26,7 @@
 //! The model leaves out:
 //!
 //! - clusters, where slots move; `model::tracked` has the reads that rely on a gate there
-//! - blocking commands and flushes; conditions together with WATCH
+//! - blocking commands and flushes; conditions together with WATCH or a hold; watched keys that expire
 //! - further attempts of an EXEC that watches nothing and met a lock, or of one that computes and lost its locks
 //! - the third try of a snapshot, which is an EXEC that reads
 //! - several workers: they meet only at the servers, like clients on connections of their own
@@ -78,6 +78,8 @@ enum Op {
     Write(&'static [(Key, u8)]),
     /// A write at one participant that no script can do.
     NativeWrite(&'static [(Key, u8)]),
+    /// A key expires, which is a write of 1 that no lock stops. Every deadline is over by then.
+    Expire(&'static [(Key, u8)]),
     Watch(&'static [Key]),
     /// A transaction from MULTI to EXEC.
     Exec {
@@ -103,7 +105,7 @@ impl Op {
         match *self {
             Self::Reads(keys) | Self::ReadMany(keys) | Self::Snapshot(keys) => keys,
             Self::Exec { reads, .. } | Self::Compute { reads, .. } => reads,
-            Self::Write(_) | Self::NativeWrite(_) | Self::Watch(_) | Self::Piped(_) | Self::ExecIf { .. } => &[],
+            Self::Write(_) | Self::NativeWrite(_) | Self::Expire(_) | Self::Watch(_) | Self::Piped(_) | Self::ExecIf { .. } => &[],
         }
     }
 
@@ -111,6 +113,7 @@ impl Op {
         match *self {
             Self::Write(writes)
             | Self::NativeWrite(writes)
+            | Self::Expire(writes)
             | Self::Exec { writes, .. }
             | Self::ExecIf { writes, .. }
             | Self::Compute { writes, .. } => writes,
@@ -140,7 +143,7 @@ impl Op {
     /// The kind of connection that it uses; 1 is a leased one.
     fn connection(&self, watching: bool) -> usize {
         match self {
-            Self::Reads(_) | Self::ReadMany(_) | Self::Write(_) => 0,
+            Self::Reads(_) | Self::ReadMany(_) | Self::Write(_) | Self::Expire(_) => 0,
             Self::Snapshot(_) | Self::NativeWrite(_) | Self::Watch(_) => 1,
             Self::Exec { .. } => usize::from(watching),
             Self::Piped(_) | Self::ExecIf { .. } | Self::Compute { .. } => 0,
@@ -208,6 +211,8 @@ enum Mutant {
     PrepareIgnoresLocks,
     /// prepare refuses for a condition before it has found the key unlocked.
     ConditionBeforeLocks,
+    /// prepare has no deadline although the transaction depends on a key that expires.
+    NoDeadline,
     /// Keys that a transaction only reads, watches or checks are not locked.
     NothingShared,
     /// After a read that met a lock, only that read is sent again, not the later ones.

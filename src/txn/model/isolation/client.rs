@@ -193,6 +193,7 @@ impl World {
             Op::Reads(keys) => keys.iter().for_each(|key| self.send(home(key), client, SHARED, &plain_read(scenario, key))),
             Op::ReadMany(keys) => self.send(home(keys[0]), client, SHARED, &read_many(scenario, keys)),
             Op::Write(_) => self.write(scenario, client, op),
+            Op::Expire(keys) => self.send(server_of(op), client, SHARED, &[Request::new(&["EXPIRED", keys[0].0])]),
             Op::NativeWrite(_) => {
                 let locks = locks_against(scenario, &whole(op));
                 self.send(server_of(op), client, LEASED, &look(scenario, &locks));
@@ -213,6 +214,10 @@ impl World {
             Op::Reads(keys) => self.read_reads(scenario, client, keys),
             Op::ReadMany(keys) => self.read_many(scenario, client, keys),
             Op::Write(_) => self.written(scenario, client, op),
+            Op::Expire(_) => {
+                self.take(server_of(op), client, SHARED);
+                Course::Done(Vec::new())
+            }
             Op::NativeWrite(_) => self.written_natively(scenario, client, op),
             Op::Snapshot(_) if self.clients[client].second => self.end_snapshot(scenario, client, op),
             Op::Snapshot(_) => self.read_snapshot(scenario, client, op),

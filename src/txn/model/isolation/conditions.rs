@@ -65,3 +65,11 @@ fn a_condition_needs_its_lock() {
     must_break(Scenario { mutants: &[Mutant::NothingShared], ..of(CROSSWISE) });
     must_break(Scenario { mutants: &[Mutant::ConditionBeforeLocks], ..of(RESTORED) });
 }
+
+/// A client finds the key of a condition expired, and then reads what the transaction writes.
+#[test]
+fn a_key_that_expires_needs_the_deadline() {
+    const EXPIRING: &[&[Op]] = &[&[IF_A], &[Op::Expire(&[(A, b'1')])], &[Op::Reads(&[A]), Op::Reads(&[C])]];
+    must_hold(Scenario { early: true, resolvers: 1, ..of(EXPIRING) });
+    must_break(Scenario { mutants: &[Mutant::NoDeadline], ..of(EXPIRING) });
+}

@@ -23,6 +23,8 @@ pub(super) struct Server {
     pub(super) connections: Vec<Connection>,
     /// A plain write changed a key that a transaction had locked.
     pub(super) trespassed: bool,
+    /// One of its keys has expired.
+    pub(super) has_expired: bool,
     /// Users' keys that the last step has written.
     pub(super) written: Vec<Bytes>,
 }
@@ -61,6 +63,7 @@ impl Server {
             kept: BTreeMap::new(),
             connections: vec![Connection::default(); connections],
             trespassed: false,
+            has_expired: false,
             written: Vec::new(),
         }
     }
@@ -112,6 +115,10 @@ impl Server {
             }
             // The beginning of a record.
             b"GETRANGE" => bulk(if self.keys.get(&command[1]).is_some_and(|record| record == "prepared") { &b"2p"[..] } else { b"" }),
+            b"EXPIRED" => {
+                self.has_expired = true;
+                self.data(&["SET".into(), command[1].clone(), "1".into()], false)
+            }
             b"EVAL" | b"EVALSHA" => self.eval(at, command),
             _ => self.data(command, true),
         }

@@ -10,7 +10,7 @@ use super::exec::End;
 use super::world::{Act, World, home, participant, share, tid};
 use super::{Key, Mutant, Op, Scenario};
 use crate::resp::{Request, Value, elements};
-use crate::txn::protocol::{Batch, Command, Kind, Participant, State, Step};
+use crate::txn::protocol::{Batch, Command, Kind, Participant, State, Step, prepare};
 use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason, Resolver};
 
 /// A transaction that was begun.
@@ -114,8 +114,11 @@ impl World {
             let writes = writes.iter().filter(|(key, _)| home(key) == server).map(set);
             batch.commands = writes.map(|request| Command { request, kind: Kind::Plain }).collect();
         }
+        let has_deadline = !op.unchanged().is_empty() && !scenario.has(Mutant::NoDeadline);
+        let is_late = has_deadline && self.servers.iter().any(|shard| shard.has_expired);
         let shard = &mut self.servers[server];
         match step {
+            Step::Prepare if is_late => Event::Prepare(at, prepare::Answer::Late),
             Step::Prepare => {
                 // On the watching connection prepare goes as `MULTI, prepare, EXEC`.
                 if held && shard.connections[3 * client + LEASED].unwatch() && !scenario.has(Mutant::PrepareOutsideOfTheWatch) {
