@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use bytes::BytesMut;
 use weft::resp::{Limits, Request, RequestDecoder};
+use weft::txn::Script;
 
 use crate::client::Client;
 use crate::keyspace;
@@ -112,13 +113,27 @@ impl Player {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => new.insert(Client::connect_patiently(self.servers[connection.0], PATIENCE)?),
             };
-            let bytes = Vec::from_iter(requests.iter().map(|request| &request.bytes()[..])).concat();
+            let bytes = Vec::from_iter(requests.iter().flat_map(in_time));
             client.send(&bytes)?;
             requests.iter().try_for_each(|_| client.skip())?;
             size += bytes.len() as u64;
         }
         Ok(size)
     }
+}
+
+/// The bytes of `request`. A tape plays after the deadlines of its prepares, so this moves them an hour on.
+fn in_time(request: &Request) -> Vec<u8> {
+    let mut words = Vec::from_iter(request.args_from(0).map(<[u8]>::to_vec));
+    // The deadline is the last of the packed fields, which come before the batch. No other number there is as large.
+    if let [_, script, .., fields, _] = &mut words[..]
+        && script == Script::Prepare.sha1().as_bytes()
+        && let Some(([.., 0xcf], due)) = fields.split_last_chunk_mut()
+        && u64::from_be_bytes(*due) > u32::MAX.into()
+    {
+        *due = (u64::from_be_bytes(*due) + 3_600_000).to_be_bytes();
+    }
+    Request::new(&words).bytes().to_vec()
 }
 
 /// Enough for a server under valgrind on a busy machine.
