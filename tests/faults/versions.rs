@@ -22,7 +22,9 @@ fn a_release_finishes_a_transaction_with_conditions() {
         let shards = Shards::start(mode, Flavor::Redis, 3);
         let release = setup(&shards).of(earlier()).start();
         for failpoint in ["after-prepare:3", "after-commit"] {
-            let (mut doomed, mut survivor) = (setup(&shards).env("WEFT_FAILPOINT", failpoint).start(), release.client());
+            // The first prepares of a new weft must keep their deadline, an eighth of the lease.
+            let doomed = setup(&shards).set("transactions.lease_ms", 6_000).env("WEFT_FAILPOINT", failpoint);
+            let (mut doomed, mut survivor) = (doomed.start(), release.client());
             let ([expiring, done, checked], mut client) = ([0, 1, 2].map(|shard| shards.key_on(shard, failpoint)), doomed.client());
             survivor.must_ok(&format!("SET {expiring} 5 EX 10"));
             client.must_ok("MULTI");
