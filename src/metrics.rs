@@ -371,6 +371,8 @@ counters! {
     WatchesTracked = "weft_watches_tracked_total";
     /// A command met a lock and waited.
     LockWaits = "weft_lock_waits_total";
+    /// A writer has stopped new shared locks on its keys.
+    TurnstilesClosed = "weft_turnstiles_closed_total";
     /// A transaction waited to run together with others over the same shards.
     LaneWaits = "weft_lane_waits_total";
     /// A command waited for a lock until its time-out.

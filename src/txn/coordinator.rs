@@ -514,24 +514,25 @@ impl Driver {
     /// A proxy that holds the lock may pass the keys on to its next client as soon as they are free. Only the round trip in between gives
     /// this attempt a chance. So it does not check whether the lock is free; it sends its step again, at first without a pause.
     async fn wait(&self, at: usize, locked: Locked) -> Event {
-        if self.is_worth_asking(at, locked).await {
-            return Event::Free(at);
+        let left = self.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()).max(BRIEFLY));
+        let budget = self.budgets.borrow_mut().remove(&at);
+        let mut budget = budget.unwrap_or_else(|| LockWaitBudget::new(left.min(self.waits.shards.config.lease / 2)));
+        if !self.is_worth_asking(at, locked, &mut budget).await {
+            // A step that must be sent anyway, because the transaction is decided, starts a new budget.
+            return Event::GaveUp(at);
         }
-        // A step that must be sent anyway, because the transaction is decided, starts a new budget.
-        self.budgets.borrow_mut().remove(&at);
-        Event::GaveUp(at)
+        self.budgets.borrow_mut().insert(at, budget);
+        Event::Free(at)
     }
 
     /// Waits as [`wait`](Self::wait) does; false when the budget is used up.
-    async fn is_worth_asking(&self, at: usize, locked: Locked) -> bool {
+    async fn is_worth_asking(&self, at: usize, locked: Locked, patience: &mut LockWaitBudget) -> bool {
         let waits = &self.waits;
         let member = &self.members[at];
-        let left = self.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()).max(BRIEFLY));
-        let budget = || LockWaitBudget::new(left.min(waits.shards.config.lease / 2));
-        let patience = *self.budgets.borrow_mut().entry(at).or_insert_with(budget).meet(locked.owner);
         if Instant::now() >= patience.deadline {
             return false;
         }
+        patience.meet(waits, &member.batch, locked);
         let is_short = member.batch.commands.iter().map(|command| command.request.bytes().len()).sum::<usize>() < ASK_BYTES_MAX;
         let pauses = patience.pauses();
         if is_short && locked.lease_left_ms > 0 && pauses.is_none() {
@@ -542,7 +543,7 @@ impl Driver {
         let mut tries = pauses.unwrap_or(0);
         while Instant::now() < patience.deadline {
             if let Ok(Err(Stuck(owner))) =
-                tokio::time::timeout_at(patience.deadline, waits.wait_holding(&member.batch, locked, tries)).await
+                tokio::time::timeout_at(patience.deadline, waits.wait_holding(&member.batch, locked, tries, &mut patience.turnstile)).await
             {
                 self.stuck.set(Some(Box::new((member.batch.clone(), owner))));
                 return false;

@@ -58,6 +58,7 @@ use crate::txn::shards::health::Need;
 use crate::txn::shards::target::Redirect;
 use crate::txn::step::{ParticipantDriver, Role, STEPS_AT_ONCE};
 use crate::txn::wait::latch::LatchGuard;
+use crate::txn::wait::turnstile::Turnstile;
 use crate::txn::wait::{Stuck, Waits};
 use crate::txn::watch::Watch;
 use crate::upstream::{UpstreamError, give_way, give_way_after, read_node};
@@ -211,7 +212,7 @@ impl Hold {
             let is_older = (self.terms.tid.start_ms, self.terms.tid) < (locked.owner.start_ms, locked.owner);
             if polls >= GROWTH_POLLS << (self.setbacks.min(8) + u32::from(is_older))
                 || start.elapsed() >= self.waits.shards.config.lease
-                || self.waits.wait_holding(&self.batches[at].1, Some(locked), polls).await.is_err()
+                || self.waits.wait_holding(&self.batches[at].1, Some(locked), polls, &mut Turnstile::default()).await.is_err()
             {
                 return Ok(false);
             }
@@ -223,6 +224,8 @@ impl Hold {
     /// transaction. In these cases some keys may be held.
     async fn take_all(&mut self, deadline: Instant) -> Result<Option<(usize, Stuck)>, ExecError> {
         let (mut step, mut patience, mut met, mut tries) = (Taking::All, deadline, None, 0);
+        // It is closed only at the participant that is next in the order.
+        let mut turnstile = Turnstile::default();
         loop {
             let taken = match step {
                 Taking::Held => return Ok(None),
@@ -235,12 +238,14 @@ impl Hold {
                 }
                 Taking::Release(_) => {
                     give_back(&self.waits, self.terms.tid, Rc::clone(&self.batches)).await;
-                    step = step.next();
+                    (step, turnstile) = (step.next(), Turnstile::default());
                     continue;
                 }
                 Taking::Wait { at, from } => {
                     let until = if from == 0 { deadline } else { patience };
-                    if let Ok(Err(stuck)) = timeout_at(until, self.waits.wait_holding(&self.batches[at].1, met, tries)).await {
+                    if let Ok(Err(stuck)) =
+                        timeout_at(until, self.waits.wait_holding(&self.batches[at].1, met, tries, &mut turnstile)).await
+                    {
                         return Ok(Some((at, stuck)));
                     }
                     // With nothing held, a new attempt begins.
@@ -253,7 +258,7 @@ impl Hold {
                 }
             };
             match taken {
-                Ok(held) => (step, tries) = (Taking::after(held, self.batches.len()), 0),
+                Ok(held) => (step, tries, turnstile) = (Taking::after(held, self.batches.len()), 0, Turnstile::default()),
                 Err(Obstacle::Locked(at, locked)) => {
                     (step, met) = (step.refused(at, locked.is_some() && Instant::now() < patience), locked)
                 }

@@ -29,7 +29,7 @@ use crate::txn::protocol::snapshot::{Found, Snapshot};
 use crate::txn::shards::Shards;
 use crate::txn::shards::health::Need;
 use crate::txn::shards::target::Redirect;
-use crate::txn::wait::Waits;
+use crate::txn::wait::{Queued, Waits};
 use crate::upstream::{Leased, give_way, give_way_after, reply_room};
 
 /// A worker's snapshots.
@@ -83,7 +83,7 @@ impl Snapshots {
         let count = commands.len();
         let (is_blind, dumps) = (commands.iter().any(tells_of_consumers), positions(&commands, "dump"));
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
-        let mut latched = None;
+        let mut queued = Queued::default();
         give_way_after(count).await;
         let parts = divide(commands);
         give_way_after(count).await;
@@ -112,9 +112,9 @@ impl Snapshots {
             if tries > 0 {
                 reply_room::start_over();
             }
-            if tries > 0 && latched.is_none() {
+            if tries > 0 && queued.latched.is_none() {
                 // A transaction was in the way. With the latches, no other one of this process will be.
-                latched = Some(latch(Need::Replies, &mut deadline).await?);
+                queued.latched = Some(latch(Need::Replies, &mut deadline).await?);
             }
             let reads = join_all(shares.iter().map(|share| self.begin(share, proto))).await;
             // The barrier: every participant has answered.
@@ -127,9 +127,9 @@ impl Snapshots {
             match found.into_iter().zip(&shares).find(|(found, _)| *found != Found::Unchanged) {
                 None if dumps.iter().all(|dump| is_watchable_reply(&replies[*dump])) => return Ok(Some(replies)),
                 None => break,
-                Some((Found::Locked(at), share)) if latched.is_some() => {
+                Some((Found::Locked(at), share)) if queued.latched.is_some() => {
                     let batch = self.batch_to_read(&share[at], proto)?;
-                    Box::pin(self.waits.wait_in_queue(&batch, None, tries, &mut latched, deadline)).await?;
+                    Box::pin(self.waits.wait_in_queue(&batch, None, tries, &mut queued, deadline)).await?;
                 }
                 Some((Found::Moved(redirect), _)) => self.follow_or_fail(redirect).await?,
                 Some(_) => {}
@@ -139,7 +139,7 @@ impl Snapshots {
             return Ok(None);
         }
         self.shards.refuse_unfit(parts.keys(), || false)?;
-        let latched = match latched.filter(|_| self.shards.admits(parts.keys(), Need::Votes)) {
+        let latched = match queued.latched.filter(|_| self.shards.admits(parts.keys(), Need::Votes)) {
             Some(latched) => latched,
             None => latch(Need::Votes, &mut deadline).await?,
         };

@@ -13,11 +13,12 @@
 //! | [`latch`] | transactions that write, or read, the same keys |
 //! | [`permits`] | a free permit among the transactions over the same shards |
 //!
-//! [`lock_time`] adds up how long a command has waited.
+//! At the shard, a [`turnstile`] lets a writer pass the readers of other processes. [`lock_time`] adds up how long a command has waited.
 
 pub(super) mod latch;
 pub(super) mod lock_time;
 pub(super) mod permits;
+pub(super) mod turnstile;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::latch::{LatchRequest, Latches};
 use self::permits::Permit;
+use self::turnstile::Turnstile;
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::txn::one_phase::guarded_answer;
@@ -42,6 +44,7 @@ use crate::txn::wait::lock_time::LockWait;
 use crate::upstream::overload::Unserved;
 
 /// How a worker's commands and transactions wait for each other, and for those of other proxies.
+#[derive(Clone)]
 pub(super) struct Waits {
     pub(super) shards: Rc<Shards>,
     pub(super) recovery: Rc<Recovery>,
@@ -91,7 +94,7 @@ impl Waits {
     /// The error of the last attempt, [`ExecError::LockWait`] or [`ExecError::Unreachable`] at the time-out.
     pub(super) async fn persist<T>(&self, batch: &Batch, mut attempt: impl AsyncFnMut(Target) -> Attempt<T>) -> Result<T, ExecError> {
         let start = Instant::now();
-        let mut latched = None;
+        let mut queued = Queued::default();
         let mut ask = None;
         let mut tries = 0;
         loop {
@@ -110,11 +113,11 @@ impl Waits {
                 }
                 Attempt::Failed(error) => return Err(error),
                 Attempt::Locked(locked) => {
-                    Box::pin(self.wait_in_queue(batch, locked, tries, &mut latched, start + self.shards.config.lock_wait_timeout)).await?;
+                    Box::pin(self.wait_in_queue(batch, locked, tries, &mut queued, start + self.shards.config.lock_wait_timeout)).await?;
                     ExecError::LockWait
                 }
                 Attempt::Redirected(redirect) => {
-                    latched = None;
+                    queued = Queued::default();
                     ask = Box::pin(self.shards.follow(redirect, tries)).await;
                     ExecError::Unreachable
                 }
@@ -129,22 +132,22 @@ impl Waits {
         }
     }
 
-    /// Waits until it is worth sending `batch` again, which has just met a lock. The first time it waits for the latches, which `latched`
+    /// Waits until it is worth sending `batch` again, which has just met a lock. The first time it waits for the latches, which `queued`
     /// then keeps; later it waits for the lock.
     pub(super) async fn wait_in_queue(
         &self,
         batch: &Batch,
         locked: Option<Locked>,
         tries: u32,
-        latched: &mut Option<LatchGuard>,
+        queued: &mut Queued,
         deadline: Instant,
     ) -> Result<(), ExecError> {
-        if let Some(place) = part::place(&self.shards.upstreams.map(), &batch.participant).filter(|_| latched.is_none()) {
+        if let Some(place) = part::place(&self.shards.upstreams.map(), &batch.participant).filter(|_| queued.latched.is_none()) {
             self.shards.counts.count(Counter::LockWaits);
             let taken = self.latches.take_by(&self.latches.wanted_at(&place, &batch.keys), deadline).await;
-            *latched = Some(taken.map_err(|unserved| self.unserved(unserved))?);
-        } else if let Ok(Err(Stuck(owner))) = timeout_at(deadline, self.wait_holding(batch, locked, tries)).await {
-            *latched = None;
+            queued.latched = Some(taken.map_err(|unserved| self.unserved(unserved))?);
+        } else if let Ok(Err(Stuck(owner))) = timeout_at(deadline, self.wait_holding(batch, locked, tries, &mut queued.turnstile)).await {
+            *queued = Queued::default();
             self.outwait(batch, owner, deadline).await?;
         }
         Ok(())
@@ -153,17 +156,23 @@ impl Waits {
     /// Returns when it is worth sending `batch` again, which met a lock `tries` times before. That is after a moment, or when an owner
     /// whose lease is over was resolved. `locked` is the owner if the answer named it.
     pub(super) async fn wait_for_lock(&self, batch: &Batch, locked: Option<Locked>, tries: u32) {
-        if let Err(Stuck(owner)) = self.wait_holding(batch, locked, tries).await {
+        if let Err(Stuck(owner)) = self.wait_holding(batch, locked, tries, &mut Turnstile::default()).await {
             let _wait = LockWait::begin();
             self.recovery.resolve(owner, &batch.participant, batch.keys.clone()).await;
         }
     }
 
-    /// Like [`wait_for_lock`](Self::wait_for_lock), for a waiter that holds latches or locks.
+    /// Like [`wait_for_lock`](Self::wait_for_lock), for a waiter that holds latches or locks. It may close its `turnstile`.
     ///
     /// # Errors
     /// When the waiter has to give them back, and to [`outwait`](Self::outwait) the owner.
-    pub(super) async fn wait_holding(&self, batch: &Batch, locked: Option<Locked>, tries: u32) -> Result<(), Stuck> {
+    pub(super) async fn wait_holding(
+        &self,
+        batch: &Batch,
+        locked: Option<Locked>,
+        tries: u32,
+        turnstile: &mut Turnstile,
+    ) -> Result<(), Stuck> {
         self.shards.counts.count(Counter::LockWaits);
         let _wait = LockWait::begin();
         let locked = match locked {
@@ -171,7 +180,8 @@ impl Waits {
             None if tries % OWNER_LOOKS == 1 => self.owner(batch).await,
             known => known,
         };
-        let Some(Locked { owner, lease_left_ms: ..=0 }) = locked else {
+        locked.into_iter().for_each(|locked| turnstile.meet(self, batch, locked));
+        let Some(Locked { owner, lease_left_ms: ..=0, .. }) = locked else {
             self.shards.pause(tries.min(POLL_DOUBLINGS_MAX)).await;
             return Ok(());
         };
@@ -204,10 +214,11 @@ impl Waits {
         self.owner(batch).await.is_some_and(|locked| locked.owner == owner && locked.lease_left_ms <= 0)
     }
 
-    /// Returns when no lock blocks `batch` any more, which has just met `locked`.
-    pub(super) async fn wait_until_free(&self, batch: &Batch, locked: Locked) {
+    /// Returns when no lock blocks `batch` any more, which has just met `locked`. The caller keeps `turnstile` until it has sent that.
+    pub(super) async fn wait_until_free(&self, batch: &Batch, locked: Locked, turnstile: &mut Turnstile) {
         let (mut locked, mut tries) = (Some(locked), 0);
-        while locked.is_some() {
+        while let Some(met) = locked {
+            turnstile.meet(self, batch, met);
             self.wait_for_lock(batch, locked, tries).await;
             locked = self.owner(batch).await;
             tries += 1;
@@ -245,6 +256,13 @@ impl Waits {
     }
 }
 
+/// What a command keeps while it waits for a lock. A reader may wait at the turnstile with the same latches, so both are given up together.
+#[derive(Default)]
+pub(super) struct Queued {
+    pub(super) latched: Option<LatchGuard>,
+    turnstile: Turnstile,
+}
+
 /// A transaction whose lease is over, and which cannot be resolved at once.
 pub(super) struct Stuck(pub(super) TxnId);
 
@@ -272,25 +290,25 @@ impl From<LatchGuard> for Admission {
 }
 
 /// How long an attempt that holds locks may wait for the locks of others at one participant.
-#[derive(Clone, Copy)]
 pub(super) struct LockWaitBudget {
     /// When the attempt gives up.
     pub(super) deadline: Instant,
     owner: Option<TxnId>,
     /// How often in a row it has met the same owner, not counting the first time.
     met: u32,
+    pub(super) turnstile: Turnstile,
 }
 
 impl LockWaitBudget {
     /// A budget of `time` from now.
     pub(super) fn new(time: Duration) -> Self {
-        Self { deadline: Instant::now() + time, owner: None, met: 0 }
+        Self { deadline: Instant::now() + time, owner: None, met: 0, turnstile: Turnstile::default() }
     }
 
-    /// Notes that a lock of `owner` blocks the attempt.
-    pub(super) fn meet(&mut self, owner: TxnId) -> &Self {
-        self.met = if self.owner.replace(owner) == Some(owner) { self.met + 1 } else { 0 };
-        self
+    /// Notes that `locked` blocks the attempt's `batch`.
+    pub(super) fn meet(&mut self, waits: &Waits, batch: &Batch, locked: Locked) {
+        self.met = if self.owner.replace(locked.owner) == Some(locked.owner) { self.met + 1 } else { 0 };
+        self.turnstile.meet(waits, batch, locked);
     }
 
     /// How many pauses it has made for this owner; `None` while it polls without pauses.

@@ -2,6 +2,7 @@
 //! is lost.
 
 mod lanes;
+mod readers;
 mod watching;
 
 use std::collections::BTreeSet;

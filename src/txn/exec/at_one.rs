@@ -20,6 +20,7 @@ use crate::txn::protocol::watch::{Conditional, Fate, Safeguard};
 use crate::txn::protocol::{Batch, Command, Refusal, Refused};
 use crate::txn::shards::target::Attempt;
 use crate::txn::wait::Waits;
+use crate::txn::wait::turnstile::Turnstile;
 use crate::txn::watch::outset::Outset;
 use crate::txn::watching::Watching;
 use crate::txn::watching::protection::Protection;
@@ -44,6 +45,7 @@ impl Watching {
         }
         // A server that forbids digests has no transactions over shards, but this one can run.
         let mut by_text = waits.shards.refuse_unfit(self.keys.iter().map(|(place, _)| place), || false).is_err();
+        let mut turnstile = Turnstile::default();
         loop {
             let terms = waits.shards.terms(proto);
             let safeguard = Safeguard::new(&terms, &batch.participant, After::Guarded, waits.shards.upstreams.map().affinity(), &self.keys);
@@ -75,7 +77,7 @@ impl Watching {
             };
             // Each refusal leaves shared locks for some round trips. If clients sent their commands again whatever the state of the locks,
             // they would refuse each other long after the first lock was gone.
-            if timeout_at(deadline, Box::pin(waits.wait_until_free(batch, locked))).await.is_err() {
+            if timeout_at(deadline, Box::pin(waits.wait_until_free(batch, locked, &mut turnstile))).await.is_err() {
                 break;
             }
         }

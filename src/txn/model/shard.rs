@@ -154,5 +154,5 @@ impl Shard {
 }
 
 fn locked(owner: usize) -> Locked {
-    Locked { owner: tid(owner), lease_left_ms: 1 }
+    Locked { owner: tid(owner), lease_left_ms: 1, is_shared: false }
 }

@@ -33,6 +33,8 @@ pub struct Locked {
     pub owner: TxnId,
     /// How much of its lease is left by the shard's clock. Zero or less: do not wait, resolve.
     pub lease_left_ms: i64,
+    /// The lock is shared, and the owner is the one whose lease ends first.
+    pub is_shared: bool,
 }
 
 /// A server refused the step, which wrote nothing.
@@ -170,8 +172,12 @@ impl State {
 }
 
 fn parse_locked(text: &[u8]) -> Option<Locked> {
-    let (owner, left) = std::str::from_utf8(text).ok()?.split_once(' ')?;
-    Some(Locked { owner: owner.parse().ok()?, lease_left_ms: left.parse().ok()? })
+    let mut words = std::str::from_utf8(text).ok()?.split(' ');
+    Some(Locked {
+        owner: words.next()?.parse().ok()?,
+        lease_left_ms: words.next()?.parse().ok()?,
+        is_shared: words.next() == Some("shared"),
+    })
 }
 
 #[cfg(test)]
@@ -201,6 +207,6 @@ mod tests {
     fn a_lock_names_its_owner() {
         let frame = Bytes::from_static(b"-WEFTLOCKED a-1-2-3 -40\r\n");
         let owner = TxnId { proxy: 10, incarnation: 1, sequence: 2, start_ms: 3 };
-        assert!(matches!(read(&frame), Ok(Said::Locked(locked)) if locked == Locked { owner, lease_left_ms: -40 }));
+        assert!(matches!(read(&frame), Ok(Said::Locked(locked)) if locked == Locked { owner, lease_left_ms: -40, is_shared: false }));
     }
 }

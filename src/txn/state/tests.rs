@@ -5,7 +5,7 @@ use crate::txn::protocol::fence::Staged;
 use crate::txn::protocol::{KeyLock, LockMode, Participant, TxnId};
 
 const TID: TxnId = TxnId { proxy: 1, incarnation: 1, sequence: 1, start_ms: 1_000 };
-const OWNER: Locked = Locked { owner: TxnId { sequence: 2, ..TID }, lease_left_ms: 5 };
+const OWNER: Locked = Locked { owner: TxnId { sequence: 2, ..TID }, lease_left_ms: 5, is_shared: false };
 const NOW: u64 = TID.start_ms;
 
 /// A coordinator of two participants after `events`, and the actions after the last one.

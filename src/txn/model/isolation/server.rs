@@ -175,7 +175,7 @@ impl Server {
         let unmet = batch.conditions.iter().find(|condition| self.has_changed(&condition.key));
         let gives_way = gives_way && !(unmet.is_some() && scenario.has(Mutant::ConditionBeforeLocks));
         if let Some(owner) = self.in_the_way(tid, &batch.keys).filter(|_| gives_way) {
-            return prepare::Answer::Locked(Locked { owner, lease_left_ms: 1 });
+            return prepare::Answer::Locked(Locked { owner, lease_left_ms: 1, is_shared: false });
         }
         if let Some(condition) = unmet {
             return prepare::Answer::Unmet(Unmet { number: condition.number, is_wrong_type: false });

@@ -7,6 +7,7 @@ local clock, record = require('clock'), require('record')
 local locks = {}
 
 -- The error that names a holder of `lock` other than `own`, and the milliseconds left of its lease; nil if there is none.
+-- Of shared locks it names the lease that ends first: readers that come and go must not hide a dead one.
 function locks.holder(lock, own)
   local kind, tid, deadline = redis.call('TYPE', lock).ok, nil, nil
   if kind == 'string' then
@@ -15,13 +16,14 @@ function locks.holder(lock, own)
   elseif kind == 'hash' then
     local holders = redis.call('HGETALL', lock)
     for i = 1, #holders, 2 do
-      if holders[i] ~= own then tid, deadline = holders[i], holders[i + 1] end
+      local ends = tonumber(holders[i + 1]) or 0
+      if holders[i] ~= own and not (tid and deadline <= ends) then tid, deadline = holders[i], ends end
     end
   elseif kind ~= 'none' then
     tid = '?'
   end
   if tid and tid ~= own then
-    return { err = string.format('WEFTLOCKED %s %d', tid, (deadline or 0) - clock.now()) }
+    return { err = string.format('WEFTLOCKED %s %d%s', tid, (deadline or 0) - clock.now(), kind == 'hash' and ' shared' or '') }
   end
 end
 
@@ -52,7 +54,14 @@ end
 
 -- The answer that keeps tid from its locks, or nil. If `is_held`, tid must have them already.
 function locks.obstacle(names, prefix, exclusive, tid, is_held)
-  local door, last = prefix .. 'x:' .. prefix, is_held and 1 or 1 + (#names - 2) / 3 + exclusive
+  local door, count = prefix .. 'x:' .. prefix, (#names - 2) / 3
+  local last = is_held and 1 or 1 + count + exclusive
+  -- A new shared lock also waits at its turnstile (`txn/wait/turnstile.rs`).
+  if count > exclusive and not is_held then
+    local all = { names[1], 0, 0, 0, 0 }
+    for i = 2, 1 + 2 * count do all[i] = i <= last and names[i] or prefix .. 'x:' .. names[i] end
+    names, last = all, 1 + 2 * count
+  end
   -- The server refuses this EXISTS if the slot is elsewhere, or moves key by key.
   local found = redis.pcall('EXISTS', door, unpack(names, 1, last < 4000 and last or 4000))
   if found ~= 0 and type(found) == 'table' then return found end

@@ -1,0 +1,161 @@
+//! Readers of other proxies keep a key locked without a gap. Its writers still get their turn.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use weft::resp::{Frame, Proto};
+use weft::txn::protocol::{hold, unlock};
+use weft::txn::{Batch, KeyLock, LockMode, Script, Terms, TxnId, TxnIds};
+
+use super::must_have_no_locks;
+use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
+
+/// Takes shared locks on one key, with weft's own scripts.
+struct Readers {
+    shard: Client,
+    batch: Batch,
+    ids: TxnIds,
+}
+
+impl Readers {
+    fn of(shards: &Shards, key: &str, proxy: u32) -> Self {
+        let mut shard = shards.servers()[shards.shard_of(key)].client();
+        for script in [Script::Hold, Script::Unlock] {
+            shard.send_raw(script.load().bytes());
+            shard.receive();
+        }
+        let keys = vec![KeyLock { key: key.to_owned().into(), mode: LockMode::Shared }];
+        Self { shard, batch: Batch::new(shards.participant(key), keys, Vec::new()), ids: TxnIds::new(proxy.into(), 1) }
+    }
+
+    fn call(&mut self, request: &impl Frame) -> Vec<u8> {
+        self.shard.send_raw(request.pieces().concat());
+        self.shard.receive_frame()
+    }
+
+    /// A new reader, unless it has to wait.
+    fn enter(&mut self, lease_ms: u32) -> Option<TxnId> {
+        let tid = self.ids.next(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64);
+        let (participants, proto) = (Default::default(), Proto::Resp2);
+        let terms = Terms { tid, participants, lease_ms, proto, kept_reply_bytes_max: 0, is_frequent: false, deadline: None };
+        let reply = self.call(&hold::request(&terms, &self.batch, false));
+        (hold::answer(&reply.into()).unwrap() == hold::Answer::Held).then_some(tid)
+    }
+
+    fn leave(&mut self, tid: TxnId) {
+        self.call(&unlock::request(tid, &self.batch.participant, &self.batch.keys));
+    }
+
+    /// Lets each reader leave only when the next one has its lock or waits for it, until `work` is done.
+    fn overlap<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        let (is_done, mut reader) = (AtomicBool::new(false), None);
+        eventually(PATIENCE, "the first reader enters", || {
+            reader = self.enter(60_000);
+            reader.is_some()
+        });
+        let begun = std::time::Instant::now();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_done.load(Ordering::Relaxed) && begun.elapsed() < PATIENCE {
+                    std::mem::replace(&mut reader, self.enter(60_000)).into_iter().for_each(|tid| self.leave(tid));
+                }
+                reader.into_iter().for_each(|tid| self.leave(tid));
+            });
+            let result = work();
+            is_done.store(true, Ordering::Relaxed);
+            result
+        })
+    }
+}
+
+/// Sends `commands`, which semicolons separate, in one write. Returns the last reply.
+fn pipeline(client: &mut Client, commands: &str) -> Reply {
+    client.send_raw(Vec::from_iter(commands.split("; ").flat_map(encode)));
+    commands.split("; ").map(|_| client.receive()).last().unwrap()
+}
+
+#[test]
+fn every_kind_of_writer_passes_readers_that_overlap() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let weft = Weft::start(&shards);
+        let [key, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        let (mut readers, mut client) = (Readers::of(&shards, &key, 1), weft.client());
+        let writers = [
+            "SET K V",
+            "MULTI; DEL K; APPEND K V; EXEC",
+            "EVAL return(redis.call('SET',KEYS[1],ARGV[1])) 1 K V",
+            "EVAL return(redis.call('SET',KEYS[1],ARGV[1])) 2 K O V",
+            "MSET K V O V",
+            "MULTI; SET K V; EXEC NX nothing IFNE O none",
+            "SET O V; RENAME O K",
+            "WATCH K; MULTI; SET K V; EXEC",
+            "WATCH K O; MULTI; SET K V; SET O V; EXEC",
+        ];
+        for (value, writer) in writers.into_iter().enumerate() {
+            let commands = writer.replace(" K", &format!(" {key}")).replace(" O", &format!(" {other}")).replace(" V", &format!(" {value}"));
+            let reply = readers.overlap(|| pipeline(&mut client, &commands));
+            assert_eq!(client.call(&["GET", &key]).text(), Some(value.to_string()), "{mode:?}: {writer} has got {reply:?}");
+        }
+        must_have_no_locks(&shards);
+    }
+}
+
+#[test]
+fn two_writers_that_read_each_others_key_both_pass() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    // Turnstiles that stopped each other would stay closed for longer than a writer waits.
+    let wefts = [0, 1].map(|_| Weft::setup(&shards).set("transactions.lease_ms", 60_000).start());
+    let [a, b, c, d] = [(0, "a"), (0, "b"), (1, "c"), (1, "d")].map(|(shard, name)| shards.key_on(shard, name));
+    let write = |weft: &Weft, read: &str, written: &str, other: &str| {
+        let (mut client, commands) = (weft.client(), format!("MULTI; INCR {written}; INCR {other}; EXEC IFNE {read} none"));
+        (1..=20).for_each(|round| assert_eq!(pipeline(&mut client, &commands), Reply::array([round, round])));
+    };
+    let both = || thread::scope(|scope| drop((scope.spawn(|| write(&wefts[0], &a, &b, &c)), write(&wefts[1], &b, &a, &d))));
+    Readers::of(&shards, &a, 1).overlap(|| Readers::of(&shards, &b, 2).overlap(both));
+    must_have_no_locks(&shards);
+}
+
+#[test]
+fn a_writer_behind_a_slow_reader_stops_no_other_reader() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 300).start();
+    let mut readers = Readers::of(&shards, "k", 1);
+    let slow = readers.enter(60_000).unwrap();
+    thread::scope(|scope| {
+        let writer = scope.spawn(|| weft.client().must_err("SET k 1", "LOCKWAIT"));
+        while !writer.is_finished() {
+            let quick = readers.enter(60_000).expect("the turnstile is open");
+            readers.leave(quick);
+        }
+    });
+    readers.leave(slow);
+    must_have_no_locks(&shards);
+}
+
+#[test]
+fn readers_hide_no_dead_one_from_a_writer() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::setup(&shards).set("sweep.interval_ms", 600_000).start();
+    let mut readers = Readers::of(&shards, "k", 1);
+    readers.enter(1).unwrap();
+    readers.overlap(|| weft.client().must_ok("SET k 1"));
+    must_have_no_locks(&shards);
+}
+
+#[test]
+fn a_reader_opens_the_turnstile_of_a_dead_writer() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let weft = Weft::setup(&shards).set("sweep.interval_ms", 600_000).start();
+        let [key, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        let mut writer = Readers::of(&shards, &key, 1);
+        let name = weft::txn::internal_keys::shared_lock(&writer.batch.participant, key.as_bytes());
+        writer.batch = Batch::new(shards.participant(&key), vec![KeyLock { key: name, mode: LockMode::Exclusive }], Vec::new());
+        writer.enter(200).unwrap();
+        weft.client().must_int(&["DBSIZE"], 0);
+        assert_eq!(pipeline(&mut weft.client(), &format!("MULTI; INCR {other}; EXEC NX {key}")), Reply::array([1]));
+        must_have_no_locks(&shards);
+    }
+}
