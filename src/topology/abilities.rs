@@ -20,6 +20,8 @@ pub struct Abilities {
     pub evicts: bool,
     /// Some server does that by frequency of use, so fresh keys go first.
     pub evicts_fresh_keys: bool,
+    /// Some server can let single fields of a hash expire.
+    pub expire_fields: bool,
 }
 
 impl Abilities {
@@ -32,6 +34,7 @@ impl Abilities {
             output_limit: OutputLimit::None,
             evicts: false,
             evicts_fresh_keys: false,
+            expire_fields: true,
         }
     }
 
@@ -46,6 +49,7 @@ impl Abilities {
             output_limit: facts.values().map(|facts| facts.probed.output_limit).max().unwrap_or(self.output_limit),
             evicts: facts.values().any(|facts| facts.may_evict_records()),
             evicts_fresh_keys: facts.values().any(|facts| facts.maxmemory_policy == "allkeys-lfu"),
+            expire_fields: facts.is_empty() || facts.values().any(|facts| facts.expires_fields()),
         }
     }
 

@@ -90,6 +90,11 @@ impl ServerFacts {
         self.maxmemory_policy.starts_with("allkeys-")
     }
 
+    /// Whether single fields of a hash can expire: from Redis 7.4 and Valkey 9 on.
+    pub fn expires_fields(&self) -> bool {
+        (self.version.major, self.version.minor) >= (7, 4) || self.valkey_version.is_some_and(|version| version.major >= 9)
+    }
+
     /// Whether this is Valkey.
     pub fn is_valkey(&self) -> bool {
         self.valkey_version.is_some()

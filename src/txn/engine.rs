@@ -249,9 +249,9 @@ impl Engine {
                 executed => return Ok(executed),
             };
             let replies = probed.split_off(probed.len() - commands.len());
-            match require(&conditions, &probed, begun.elapsed()) {
-                Err(ExecError::Late) => {}
-                required => return required.map(|()| Executed::Replies(replies)),
+            require(&conditions, &probed)?;
+            if !condition::may_be_apart(&conditions, &probed, begun.elapsed(), self.shards.abilities().expire_fields) {
+                return Ok(Executed::Replies(replies));
             }
         }
         let parts = Rc::new(divide_if(commands, conditions));

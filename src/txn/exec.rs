@@ -99,7 +99,7 @@ pub(super) async fn exec_holding(
     let (outset, is_watching) = (Outset::of(&watch), !watch.is_empty());
     // A condition that an expiry can meet must hold before any key is found alive for the last time.
     let conditions = Vec::from_iter(part::conditions(&parts).cloned());
-    let may_expire = watch.time_left().is_some() || conditions.iter().any(Condition::needs_key);
+    let may_expire = watch.time_left().is_some() || watch.may_lose_fields || conditions.iter().any(Condition::needs_key);
     let probed = if may_expire && !conditions.iter().all(Condition::needs_key) { conditions } else { Vec::new() };
     loop {
         let mut hold = Hold::of_locks(waits, keys.clone(), deadline).await?;

@@ -365,8 +365,7 @@ impl Hold {
         self.renewal.replace(self.waits.shards.spawn(renew)).inspect(AbortHandle::abort);
     }
 
-    /// The replies to `commands`, which read only keys that are held; `None` if a slot is moving, a key was taken away, or the
-    /// key of a condition is just expiring.
+    /// The replies to `commands`, which read only keys that are held; `None` if a slot is moving, or a key was taken away.
     ///
     /// # Errors
     /// [`ExecError::Unreachable`] when a shard does not answer.
@@ -386,16 +385,30 @@ impl Hold {
 
     /// Like [`read`](Self::read), with the replies in `proto`.
     pub(super) async fn read_as(&self, commands: &[Routed], proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
+        // A key may expire between two reads, so the conditions are checked before and after the commands.
+        let (probes, begun) = (Vec::from_iter(condition::probes(&self.conditions)), Instant::now());
+        let Some(mut replies) = self.ask(probes.iter().chain(commands).chain(&probes), proto).await? else { return Ok(None) };
+        let (before, after) = (Vec::from_iter(replies.drain(..probes.len())), replies.split_off(commands.len()));
+        require(&self.conditions, &before)?;
+        require(&self.conditions, &after)?;
+        // A key that is found once more has outlived the probes at all other shards.
+        if condition::may_be_apart(&self.conditions, &after, begun.elapsed(), self.waits.shards.abilities().expire_fields) {
+            let Some(again) = Box::pin(self.ask(probes.iter(), proto)).await? else { return Ok(None) };
+            require(&self.conditions, &again)?;
+        }
+        Ok(Some(replies))
+    }
+
+    /// The replies to `reads`, in one round trip. `None` if a slot is moving, or a key was taken away.
+    async fn ask(&self, reads: impl Iterator<Item = &Routed>, proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
         let map = self.waits.shards.upstreams.map();
         let mut shards: BTreeMap<Site, Vec<(usize, Bytes)>> = BTreeMap::new();
-        // A key may expire between two reads, so the conditions are checked before and after the commands.
-        let probes = Vec::from_iter(condition::probes(&self.conditions));
-        for (position, Routed { place, request, .. }) in probes.iter().chain(commands).chain(&probes).enumerate() {
+        for (position, Routed { place, request, .. }) in reads.enumerate() {
             give_way().await;
             let place = place.followed(&map);
             shards.entry(place.site()).or_default().push((position, request.bytes().clone()));
         }
-        let (waits, begun) = (&self.waits, Instant::now());
+        let (waits, count) = (&self.waits, shards.values().map(Vec::len).sum());
         let read = shards.into_iter().map(async |((shard, db), share)| {
             let node = waits.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
             give_way().await;
@@ -422,13 +435,7 @@ impl Hold {
             Ok(Some(positions.into_iter().zip(replies).collect::<Vec<_>>()))
         });
         let replies: Option<Vec<_>> = try_join_all(read).await?.into_iter().collect();
-        let Some(replies) = replies else { return Ok(None) };
-        let mut replies = in_order(commands.len() + 2 * probes.len(), replies.into_iter().flatten());
-        let (before, after) = (Vec::from_iter(replies.drain(..probes.len())), replies.split_off(commands.len()));
-        match [before, after].iter().try_for_each(|probed| require(&self.conditions, probed, begun.elapsed())) {
-            Err(ExecError::Late) => Ok(None),
-            required => required.map(|()| Some(replies)),
-        }
+        Ok(replies.map(|replies| in_order(count, replies.into_iter().flatten())))
     }
 
     /// Requests that read the locks in database `db` of `shard`; [`has_all`] takes the replies.

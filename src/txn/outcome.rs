@@ -1,7 +1,5 @@
 //! What becomes of a command or a transaction. Each error says whether anything was applied.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use crate::txn::protocol::condition::{self, Condition, Unmet};
@@ -60,11 +58,10 @@ pub enum ExecError {
     Rejected(String),
 }
 
-/// Fails unless all `conditions` hold at one moment, by the `replies` to their [probes](condition::probes), which took so long a `time`.
-pub(super) fn require(conditions: &[Condition], replies: &[Bytes], time: Duration) -> Result<(), ExecError> {
+/// Fails unless all `conditions` hold, by the `replies` to their [probes](condition::probes).
+pub(super) fn require(conditions: &[Condition], replies: &[Bytes]) -> Result<(), ExecError> {
     match condition::first_unmet(conditions, &mut replies.iter().cloned()).map_err(ExecError::Refused)? {
         Some(unmet) => Err(ExecError::Unmet(unmet)),
-        None if condition::may_be_apart(conditions, replies, time) => Err(ExecError::Late),
         None => Ok(()),
     }
 }

@@ -74,6 +74,8 @@ pub struct Watch {
     expires: Option<Instant>,
     /// The keys that had a time to live when they were watched.
     pub(super) expiring: Vec<(Place, Bytes)>,
+    /// A key may be a hash with fields that expire.
+    pub(super) may_lose_fields: bool,
     /// Its place in the queue of clients that contend for the keys.
     ticket: Option<QueueTicket>,
 }
@@ -196,7 +198,13 @@ impl Watching {
             if step.watches() {
                 requests.extend(keys.iter().flat_map(|(_, names)| names).map(|key| expiry::question(key)));
             }
+            let timed = requests.len();
+            if step.watches() && shards.abilities().expire_fields {
+                requests.extend(keys.iter().flat_map(|(_, names)| names).map(|key| expiry::encoding(key)));
+            }
             let mut replies = self.leased.call(&requests).await.map_err(|_| Obstacle::Lost)?;
+            self.may_lose_fields |= replies[timed..].iter().any(expiry::may_lose_fields);
+            replies.truncate(timed);
             self.time_left = replies[own..].iter().filter_map(expiry::time_left_in).chain(self.time_left).min();
             if step.watches() {
                 expiring = expiry::expiring(keys, &replies[own..]);
@@ -292,6 +300,7 @@ impl Watches {
         }
         let left = held.connections.iter_mut().filter_map(|watching| watching.time_left.take()).min();
         held.note_expiry(asked, left);
+        held.may_lose_fields |= held.connections.iter().any(|watching| watching.may_lose_fields);
         held.connections.iter_mut().for_each(|watching| held.expiring.append(&mut watching.expiring));
         // Only at the first WATCH: repeated ones must not prolong the turn for ever.
         held.ticket.iter().filter(|_| !is_queued).for_each(|ticket| ticket.prolong(self.shards.config.watch_turn));
@@ -397,7 +406,18 @@ impl Watches {
         loop {
             let node = self.shards.upstreams.primary(shard)?;
             match node.lease_to_watch(db, proto, self.shards.config.lock_wait_timeout).await {
-                Ok(leased) => return Some(Watching { shard, db, proto, leased, keys: Vec::new(), time_left: None, expiring: Vec::new() }),
+                Ok(leased) => {
+                    return Some(Watching {
+                        shard,
+                        db,
+                        proto,
+                        leased,
+                        keys: Vec::new(),
+                        time_left: None,
+                        expiring: Vec::new(),
+                        may_lose_fields: false,
+                    });
+                }
                 // The shard has another server.
                 Err(_) if node.is_closed() => {}
                 Err(_) => return None,

@@ -31,6 +31,8 @@ pub(super) struct Watching {
     pub(super) time_left: Option<Duration>,
     /// The keys of the last WATCH that had a time to live.
     pub(super) expiring: Vec<(Place, Bytes)>,
+    /// A key may be a hash with fields that expire.
+    pub(super) may_lose_fields: bool,
 }
 
 impl Watching {

@@ -51,6 +51,9 @@ pub(super) async fn exec(
     }
     let (mut terms, outset) = (waits.shards.terms_of(parts, proto), Outset::of(watch));
     // A watch vouches for its keys at one prepare, and they must outlive all the others.
+    if watch.may_lose_fields && parts.len() > 1 {
+        return Ok(None);
+    }
     if let Some(left) = watch.time_left().filter(|_| parts.len() > 1) {
         let deadline = waits.shards.deadline();
         if left < Duration::from_millis(deadline.life_ms) {

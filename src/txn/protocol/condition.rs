@@ -93,8 +93,10 @@ pub fn are_opposed<'a>(mut conditions: impl Iterator<Item = &'a Condition>) -> b
 /// The reads that show whether `conditions` hold. They fetch at most one byte more of a string than is compared.
 pub fn probes(conditions: &[Condition]) -> impl Iterator<Item = Routed> {
     conditions.iter().flat_map(|condition| {
-        let head =
-            condition.value().map(|value| Request::new(&[&b"GETRANGE"[..], &condition.key, b"0", value.len().to_string().as_bytes()]));
+        let head = match condition.value() {
+            Some(value) => Some(Request::new(&[&b"GETRANGE"[..], &condition.key, b"0", value.len().to_string().as_bytes()])),
+            None => condition.needs_key().then(|| Request::new(&[&b"TYPE"[..], &condition.key])),
+        };
         let existence = if condition.needs_key() { &b"PTTL"[..] } else { b"EXISTS" };
         [Request::new(&[existence, &condition.key])].into_iter().chain(head).map(|request| {
             let Ok(spec) = command::lookup(&request) else { unreachable!("the table has these commands") };
@@ -113,7 +115,7 @@ pub fn first_unmet(conditions: &[Condition], replies: &mut impl Iterator<Item = 
     let mut first = None;
     for condition in conditions {
         let absent = if condition.needs_key() { ":-2\r\n" } else { ":0\r\n" };
-        let (exists, head) = (next()? != absent, condition.value().map(|_| next()).transpose()?.unwrap_or_default());
+        let (exists, head) = (next()? != absent, (condition.test != Test::Absent).then(&mut next).transpose()?.unwrap_or_default());
         let is_equal = |value: &Bytes| exists && matches!(Value::parse(&head), Ok(Value::Bulk(found)) if found == value);
         let holds = match &condition.test {
             Test::Absent => !exists,
@@ -128,9 +130,13 @@ pub fn first_unmet(conditions: &[Condition], replies: &mut impl Iterator<Item = 
 }
 
 /// Whether one of the `conditions` may have ended before another began to hold, if the `replies` to their [`probes`] took so long a `time`.
-pub fn may_be_apart(conditions: &[Condition], replies: &[Bytes], time: Duration) -> bool {
+/// Where `fields_expire`, a hash may end at any moment.
+pub fn may_be_apart(conditions: &[Condition], replies: &[Bytes], time: Duration, fields_expire: bool) -> bool {
     let left = |reply| u128::try_from(Value::parse(reply).ok()?.integer()?).ok();
-    let is_short = |(probe, reply): (Routed, _)| probe.spec.name == "pttl" && left(reply).is_some_and(|left| left <= time.as_millis() + 1);
+    let is_short = |(probe, reply): (Routed, _)| match probe.spec.name {
+        "pttl" => left(reply).is_some_and(|left| left <= time.as_millis() + 1),
+        _ => fields_expire && reply == "+hash\r\n",
+    };
     are_opposed(conditions.iter()) && probes(conditions).zip(replies).any(is_short)
 }
 

@@ -42,6 +42,16 @@ pub(super) fn question(key: &[u8]) -> Bytes {
     out.into()
 }
 
+/// The request for the encoding of `key`, which follows like a [`question`].
+pub(super) fn encoding(key: &[u8]) -> Bytes {
+    Request::new(&[&b"OBJECT"[..], b"ENCODING", key]).into_bytes()
+}
+
+/// Whether a key may have fields that expire, by the `reply` to [`encoding`]. No command tells when its first field does.
+pub(super) fn may_lose_fields(reply: &Bytes) -> bool {
+    reply.starts_with(b"-") || reply.ends_with(b"\nhashtable\r\n") || reply.ends_with(b"\nlistpackex\r\n")
+}
+
 /// [`time_left`] for a whole `reply`. Most keys do not expire.
 pub(super) fn time_left_in(reply: &Bytes) -> Option<Duration> {
     if reply.starts_with(b":-") { None } else { time_left(Value::parse(reply).ok().and_then(|answer| answer.integer())) }

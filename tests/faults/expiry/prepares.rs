@@ -122,3 +122,62 @@ fn a_key_with_time_left_costs_no_round_trip_although_the_clocks_differ() {
         });
     }
 }
+
+/// Servers whose fields can expire. A lease of a minute leaves a test 7.5 s to hold a prepare back.
+fn with_fields(flavor: Flavor) -> Wire {
+    Wire::before(Shards::fixed(flavor, 2), |setup| unhurried(setup).set("transactions.lease_ms", 60_000))
+}
+
+#[test]
+fn no_write_follows_the_end_of_a_hash_whose_last_field_guards_it() {
+    for flavor in [Flavor::Redis8, Flavor::Valkey] {
+        let wire = with_fields(flavor);
+        let (mut client, mut first) = (wire.weft.client(), wire.shards.servers()[0].client());
+        for (watch, exec) in [("UNWATCH", "EXEC xx A"), ("WATCH A", "EXEC")] {
+            assert_eq!(call(&mut client, &wire, &format!("HSET A f 1; HPEXPIRE A 1000 FIELDS 1 f; {watch}")), Reply::ok());
+            wire.proxy.set(Way::Requests, "~held~", Fault::Hold);
+            let count = send(&mut client, &wire, &format!("MULTI; SET B ~held~; {exec}"));
+            wire.proxy.must_spring();
+            eventually(PATIENCE, "the hash is gone", || first.call(&["EXISTS", &wire.keys[0]]) == 0.into());
+            // Unless B is locked by now, a client can read it as it was.
+            let is_locked = wire.shards.servers()[1].client().call(&["EXISTS", &wire.shards.lock_of(&wire.keys[1])]) == 1.into();
+            wire.proxy.release();
+            let reply = last(&mut client, count);
+            assert!(is_locked || reply == Reply::NilArray, "{flavor:?}: {watch}; {exec} has got {reply:?}");
+            call(&mut client, &wire, "DEL B");
+        }
+    }
+}
+
+#[test]
+fn a_computation_does_not_take_a_hash_that_runs_empty_between_two_reads_for_its_condition() {
+    let wire = with_fields(Flavor::Redis8);
+    let (mut client, first) = (wire.weft.client(), &wire.shards.servers()[0]);
+    let [source, copy] = [0, 1].map(|shard| wire.shards.key_on(shard, "other"));
+    assert_eq!(call(&mut client, &wire, &format!("HSET A f 1; SET B 1 PX 1000; HPEXPIRE A 1000 FIELDS 1 f; SET {source} 1")), Reply::ok());
+    wire.proxy.set(Way::Requests, encode(&["EXISTS", &wire.keys[1]]), Fault::Hold);
+    let count = send(&mut client, &wire, &format!("MULTI; COPY {source} {copy}; EXEC xx A NX B"));
+    wire.proxy.must_spring();
+    eventually(PATIENCE, "the hash is gone", || first.client().call(&["EXISTS", &wire.keys[0]]) == 0.into());
+    wire.proxy.release();
+    assert_eq!(last(&mut client, count), Reply::NilArray);
+    client.must_nil(&["GET", &copy]);
+}
+
+#[test]
+fn a_hash_with_a_field_that_lives_on_costs_no_round_trip() {
+    for flavor in [Flavor::Redis8, Flavor::Valkey] {
+        let wire = with_fields(flavor);
+        let mut client = wire.weft.client();
+        let scripts = || wire.shards.servers().iter().map(|server| server.calls("evalsha")).sum::<usize>();
+        let long = "v".repeat(100);
+        for made in ["HSET A f 1", &format!("HSET A f {long}"), "HSET A f 1; HEXPIRE A 600 FIELDS 1 f", &format!("SADD A {long}")] {
+            call(&mut client, &wire, &format!("DEL A; {made}"));
+            eventually(PATIENCE, "prepare and commit are the only steps", || {
+                let before = scripts();
+                assert_eq!(call(&mut client, &wire, "MULTI; SADD B x; SCARD B; EXEC xx A").items().unwrap()[1], 1.into());
+                scripts() == before + 4
+            });
+        }
+    }
+}

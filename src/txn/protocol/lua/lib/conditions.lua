@@ -11,6 +11,18 @@ function conditions.copy(key, left, soon, very_soon, room)
   return type(copy) == 'string' and #copy <= room and copy
 end
 
+-- Whether `key` is a hash that may lose its last field sooner than `wanted` allows. Any field that lives longer proves the opposite.
+function conditions.may_run_empty(key, now, wanted)
+  if (redis.REDIS_VERSION_NUM or 0) < 0x70400 and (redis.VALKEY_VERSION_NUM or 0) < 0x90000 then return false end
+  local encoding = redis.pcall('OBJECT', 'ENCODING', key)
+  if encoding ~= 'hashtable' and encoding ~= 'listpackex' and type(encoding) == 'string' then return false end
+  local life = cmsgpack.unpack(wanted)
+  if not life or redis.call('TYPE', key).ok ~= 'hash' then return false end
+  local field = redis.pcall('HRANDFIELD', key)
+  local expiry = type(field) == 'string' and redis.pcall('HPEXPIRETIME', key, 'FIELDS', 1, field)[1] or 0
+  return expiry ~= -1 and expiry - now < life
+end
+
 -- Returns the answer if a condition is unmet, or has found a key that expires too soon. Otherwise returns nil and the packed `batch`, with
 -- revivals before its commands. Each condition has four fields in `checks`:
 -- - the answer if it is unmet; one more says that the key has the wrong type
@@ -21,10 +33,12 @@ function conditions.check(checks, batch, now)
   local copied, refusal = 0, nil
   for at = 1, #checks, 4 do
     local key, value, wanted = checks[at + 1], checks[at + 2], checks[at + 3]
-    local found = redis.pcall(value and 'GET' or 'EXISTS', key)
+    local is_timed = batch and wanted and wanted ~= true
+    local found = redis.pcall(value and 'GET' or is_timed and 'PEXPIRETIME' or 'EXISTS', key)
     if type(found) == 'table' then return string.find(found.err, '^WRONGTYPE') and checks[at] + 1 or found end
-    if (found == (value or 1)) == not wanted then return checks[at] end
-    local expiry = batch and wanted and wanted ~= true and redis.call('PEXPIRETIME', key)
+    if (found == value or not value and found ~= 0 and found ~= -2) == not wanted then return checks[at] end
+    local expiry = is_timed and (value and redis.call('PEXPIRETIME', key) or found)
+    if is_timed and not value and conditions.may_run_empty(key, now, wanted) then refusal = { 'late' } end
     if expiry and expiry >= 0 then
       local left, life, soon, very_soon, room = expiry - now, cmsgpack.unpack(wanted)
       if life and left < life then refusal = { 'late' } end
