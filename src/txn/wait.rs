@@ -257,10 +257,15 @@ impl Waits {
 }
 
 /// What a command keeps while it waits for a lock. A reader may wait at the turnstile with the same latches, so both are given up together.
-#[derive(Default)]
 pub(super) struct Queued {
     pub(super) latched: Option<LatchGuard>,
     turnstile: Turnstile,
+}
+
+impl Default for Queued {
+    fn default() -> Self {
+        Self { latched: None, turnstile: Turnstile::lingering() }
+    }
 }
 
 /// A transaction whose lease is over, and which cannot be resolved at once.

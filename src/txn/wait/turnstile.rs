@@ -7,10 +7,11 @@
 //! It holds the turnstiles of the keys that it reads too, shared. So no two writers stop each other.
 
 use std::rc::Rc;
+use std::time::Duration;
 
-use futures::future::pending;
+use futures::future::{FutureExt as _, OptionFuture, pending};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Waits;
 use crate::metrics::Counter;
@@ -18,11 +19,12 @@ use crate::resp::Proto;
 use crate::txn::protocol::hold::{self, Answer};
 use crate::txn::protocol::{Batch, KeyLock, Locked, Script, Terms, TxnId, internal_keys, unlock};
 
-/// The turnstiles of a waiter's keys at one participant. They open when this is dropped.
+/// The turnstiles of a waiter's keys at one participant. Dropping this lets them open.
 #[derive(Default)]
 pub(in crate::txn) struct Turnstile {
-    /// The oldest shared lock at the last look.
-    reader: Option<TxnId>,
+    /// The oldest shared lock at the last look, and the time of the first look.
+    reader: Option<(TxnId, Instant)>,
+    lingers: bool,
     /// How often that has changed.
     changes: u32,
     /// Ends the task that keeps them closed.
@@ -30,19 +32,26 @@ pub(in crate::txn) struct Turnstile {
 }
 
 impl Turnstile {
+    /// For a write in one step. Its turnstiles stay closed afterwards, for as long as it has waited: other writes have queued up meanwhile,
+    /// and each would wait as long again. A transaction has those in its group, and would only keep the keys idle.
+    pub(super) fn lingering() -> Self {
+        Self { lingers: true, ..Self::default() }
+    }
+
     /// Notes that `locked` blocks `batch`, and closes if readers keep coming. A single slow reader is no reason to stop the others.
     pub(in crate::txn) fn meet(&mut self, waits: &Waits, batch: &Batch, locked: Locked) {
         if self.closed.as_ref().is_some_and(oneshot::Sender::is_closed) {
-            *self = Self::default();
+            (self.reader, self.changes, self.closed) = (None, 0, None);
         }
         if !locked.is_shared || self.closed.is_some() {
             return;
         }
-        self.changes += u32::from(self.reader.replace(locked.owner).is_some_and(|before| before != locked.owner));
+        let (before, since) = self.reader.unwrap_or_else(|| (locked.owner, Instant::now()));
+        (self.reader, self.changes) = (Some((locked.owner, since)), self.changes + u32::from(before != locked.owner));
         if self.changes >= CHANGES_MAX {
-            let (closed, opened) = oneshot::channel();
+            let (closed, passed) = oneshot::channel();
             self.closed = Some(closed);
-            waits.shards.spawn(keep_closed(Rc::new(waits.clone()), turnstiles(batch), opened));
+            waits.shards.spawn(keep_closed(Rc::new(waits.clone()), turnstiles(batch), passed, self.lingers.then_some(since)));
         }
     }
 }
@@ -52,12 +61,14 @@ fn turnstiles(batch: &Batch) -> Batch {
     Batch::new(batch.participant.clone(), batch.keys.iter().map(turnstile).collect(), Vec::new())
 }
 
-/// Holds the keys of `batch` until they are `opened`. A reader may get stuck meanwhile, so that lasts a quarter of a lease at most.
-async fn keep_closed(waits: Rc<Waits>, batch: Batch, opened: oneshot::Receiver<()>) {
-    let (shards, terms) = (&waits.shards, waits.shards.terms(Proto::Resp2));
+/// Holds the keys of `batch` until the writer has `passed`, and then for as long as it has waited `since` a time.
+async fn keep_closed(waits: Rc<Waits>, batch: Batch, passed: oneshot::Receiver<()>, since: Option<Instant>) {
+    let (shards, mut terms) = (&waits.shards, waits.shards.terms(Proto::Resp2));
+    // A reader may get stuck meanwhile, or this proxy may die. Neither must stop the other readers for long.
+    terms.lease_ms /= 4;
     tokio::select! {
-        _ = opened => {}
-        () = sleep(shards.config.lease / 4) => {}
+        () = passed.then(|_| OptionFuture::from(since.map(|since| sleep(since.elapsed())))).map(drop) => {}
+        () = sleep(Duration::from_millis(terms.lease_ms.into())) => {}
         () = close(&waits, &terms, &batch) => {}
     }
     if let Some(target) = shards.target(&batch.participant, None) {

@@ -8,7 +8,7 @@ use weft::resp::{Frame, Proto};
 use weft::txn::protocol::{hold, unlock};
 use weft::txn::{Batch, KeyLock, LockMode, Script, Terms, TxnId, TxnIds};
 
-use super::must_have_no_locks;
+use super::{must_have_no_locks, number};
 use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
 
 /// Takes shared locks on one key, with weft's own scripts.
@@ -16,6 +16,8 @@ struct Readers {
     shard: Client,
     batch: Batch,
     ids: TxnIds,
+    /// How often the last one has left a key that no other could enter.
+    stops: usize,
 }
 
 impl Readers {
@@ -26,7 +28,7 @@ impl Readers {
             shard.receive();
         }
         let keys = vec![KeyLock { key: key.to_owned().into(), mode: LockMode::Shared }];
-        Self { shard, batch: Batch::new(shards.participant(key), keys, Vec::new()), ids: TxnIds::new(proxy.into(), 1) }
+        Self { shard, batch: Batch::new(shards.participant(key), keys, Vec::new()), ids: TxnIds::new(proxy.into(), 1), stops: 0 }
     }
 
     fn call(&mut self, request: &impl Frame) -> Vec<u8> {
@@ -58,7 +60,10 @@ impl Readers {
         thread::scope(|scope| {
             scope.spawn(|| {
                 while !is_done.load(Ordering::Relaxed) && begun.elapsed() < PATIENCE {
-                    std::mem::replace(&mut reader, self.enter(60_000)).into_iter().for_each(|tid| self.leave(tid));
+                    if let Some(tid) = std::mem::replace(&mut reader, self.enter(60_000)) {
+                        self.stops += usize::from(reader.is_none());
+                        self.leave(tid);
+                    }
                 }
                 reader.into_iter().for_each(|tid| self.leave(tid));
             });
@@ -100,6 +105,22 @@ fn every_kind_of_writer_passes_readers_that_overlap() {
         }
         must_have_no_locks(&shards);
     }
+}
+
+#[test]
+fn the_writes_behind_a_writer_pass_with_it() {
+    const WRITES: usize = 200;
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::start(&shards);
+    let (mut readers, mut clients) = (Readers::of(&shards, "k", 1), Vec::from_iter((0..WRITES).map(|_| weft.client())));
+    let mut counts = readers.overlap(|| {
+        clients.iter_mut().for_each(|client| client.send("INCR k"));
+        Vec::from_iter(clients.iter_mut().map(|client| number(&client.receive())))
+    });
+    counts.sort_unstable();
+    assert_eq!(counts, Vec::from_iter(1..=WRITES as i64));
+    assert_eq!(readers.overlap(|| pipeline(&mut clients[0], &["INCR k"; WRITES].join("; "))), Reply::Integer(2 * WRITES as i64));
+    assert!(readers.stops < WRITES * 3 / 4, "the readers have stopped {} times", readers.stops);
 }
 
 #[test]
