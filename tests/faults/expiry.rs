@@ -13,8 +13,9 @@ struct Scene {
     client: Client,
 }
 
-/// A weft whose prepares have 2.5 s, and whose keys must live for 5 s then.
+/// A weft whose prepares have 2.5 s, and whose keys must live for 5 s then. It waits for a request that a test holds back.
 fn unhurried(setup: Setup) -> Setup {
+    let setup = setup.set("upstream.reply_timeout_ms", 60_000);
     setup.set("workers", 1).set("sweep.interval_ms", 600_000).set("transactions.lease_ms", 20_000)
 }
 
