@@ -35,7 +35,10 @@ pub fn prepares(script: Script, batches: &[&Batch], terms: &[&Terms], run_id: &s
     fields.flag(requires == Requires::Order).flag(requires == Requires::Held).flag(batches.iter().all(|batch| batch.has_only_sets()));
     let deadline = terms.first().and_then(|terms| terms.deadline);
     if deadline.is_some() || batches.iter().any(|batch| !batch.conditions.is_empty()) {
-        batches.iter().fold(fields.list(batches.len()), |fields, batch| fields.conditions(&batch.conditions, deadline)).due(deadline);
+        batches
+            .iter()
+            .fold(fields.list(batches.len()), |fields, batch| fields.conditions(&batch.conditions, &batch.keys, deadline))
+            .due(deadline);
     }
     let size = batches.iter().zip(terms).map(|(batch, terms)| 2 * SLOT_BYTES + terms.participants.len() + batch.packed_len()).sum();
     let mut call = script.begin(0, 1 + 2 * batches.len(), size);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::fields::Fields;
+use super::{KeyLock, LockMode};
 use crate::command::{self, Access, KeyRef, Keys, Test};
 use crate::resp::{Request, Value};
 use crate::route::{Place, Routed};
@@ -146,31 +147,30 @@ impl Fields {
         deadline.into_iter().fold(self, |fields, deadline| fields.number(deadline.due_ms))
     }
 
-    /// Adds `conditions` as the list that `lua/lib/conditions.lua` reads, or false if there are none.
-    pub(super) fn conditions(&mut self, conditions: &[Condition], deadline: Option<Deadline>) -> &mut Self {
+    /// Adds `conditions` as the text that `lua/lib/conditions.lua` reads, or false if there are none. A prepare names its `locks`.
+    pub(super) fn conditions(&mut self, conditions: &[Condition], locks: &[KeyLock], deadline: Option<Deadline>) -> &mut Self {
         if conditions.is_empty() {
             return self.flag(false);
         }
-        self.list(4 * conditions.len());
+        let mut checks = Self::default();
         for condition in conditions {
-            self.number(2 * u64::from(condition.number)).text(&condition.key);
+            checks.number(2 * u64::from(condition.number)).text(&condition.key);
+            // A field has expired only when its server deletes it. Under an exclusive lock no client can tell when that was.
+            let is_shared = || locks.binary_search(&KeyLock { key: condition.key.clone(), mode: LockMode::Shared }).is_ok();
             match condition.value() {
-                Some(value) => self.text(value),
-                None => self.flag(false),
+                Some(value) => checks.text(value),
+                None => checks.flag(condition.needs_key() && deadline.is_some() && is_shared()),
             };
-            if !condition.needs_key() || deadline.is_none() && condition.revival.is_none() {
-                self.flag(condition.needs_key());
-                continue;
+            checks.flag(condition.needs_key());
+            let life = deadline.filter(|_| condition.needs_key()).map(|deadline| deadline.life_ms);
+            let limits = condition.revival.map(|limits| [limits.soon_ms, limits.very_soon_ms, limits.bytes_max].map(Some));
+            for number in [life].into_iter().chain(limits.unwrap_or_default()) {
+                match number {
+                    Some(number) => checks.number(number),
+                    None => checks.flag(false),
+                };
             }
-            // Most keys do not expire, so the script unpacks these only for one that does.
-            let mut expiry = Self::default();
-            match deadline {
-                Some(deadline) => expiry.number(deadline.life_ms),
-                None => expiry.flag(false),
-            };
-            condition.revival.inspect(|limits| _ = expiry.number(limits.soon_ms).number(limits.very_soon_ms).number(limits.bytes_max));
-            self.text(expiry.bytes());
         }
-        self
+        self.text(checks.bytes())
     }
 }

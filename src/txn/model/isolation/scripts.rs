@@ -37,7 +37,8 @@ impl Server {
         if let Some(receipt) = fields.get(3).filter(|receipt| *receipt != "0") {
             self.keys.insert(receipt.clone(), Bytes::new());
         }
-        if let Some(check) = fields[4..].chunks_exact(4).find(|check| self.has_changed(&check[1])) {
+        let checks = fields.get(4).map(|checks| fields::unpack(checks)).unwrap_or_default();
+        if let Some(check) = checks.chunks_exact(8).find(|check| self.has_changed(&check[1])) {
             return Ok([b":", &check[0][..], b"\r\n"].concat().into());
         }
         let mut args = &args[1..];
