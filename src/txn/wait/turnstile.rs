@@ -1,8 +1,8 @@
 //! Turnstiles (protocol §9): a writer stops new shared locks on its keys, so that readers of other proxies cannot overtake it for ever.
 //!
 //! A key's turnstile is a lock on the name of its shared locks. A step that takes a shared lock waits while that is held exclusively
-//! (`lua/lib/locks.lua`), and nothing else looks at it. The writer [holds](crate::txn::hold) its turnstiles under a tid of their own, so
-//! its step needs no change, and any proxy removes them after their lease.
+//! (`txn/protocol/lua/lib/locks.lua`), and nothing else looks at it. The writer [holds](crate::txn::hold) its turnstiles under a tid of
+//! their own, so its step needs no change, and any proxy removes them after their lease.
 //!
 //! It holds the turnstiles of the keys that it reads too, shared. So no two writers stop each other.
 
