@@ -141,6 +141,8 @@ fn a_key_that_expires_while_a_lock_stands_in_for_its_watch_breaks_it() {
         send_transaction(&mut client, [format!("INCR {key}"), format!("INCR {locked}")]);
         wire.proxy.must_spring();
         eventually(PATIENCE, "EXEC has consumed the watch", || wire.shards.servers()[1].calls("exec") > executed);
+        let mut refusing = wire.shards.servers()[wire.shards.shard_of(&locked)].client();
+        eventually(PATIENCE, "the lock has been met", || refusing.call("INFO errorstats").text().unwrap().contains("WEFTLOCKED"));
         clock.set(20);
         wire.shards.unlock(&locked, "1-1-1-1");
         wire.proxy.release();
