@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::latch::{LatchRequest, Latches};
 use self::permits::Permit;
-use self::turnstile::Turnstile;
+use self::turnstile::{Sightings, Turnstile};
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::txn::one_phase::guarded_answer;
@@ -50,6 +50,7 @@ pub(super) struct Waits {
     pub(super) recovery: Rc<Recovery>,
     /// Shared by all workers.
     pub(super) latches: Arc<Latches>,
+    pub(super) sightings: Rc<Sightings>,
 }
 
 impl Waits {
@@ -264,7 +265,7 @@ pub(super) struct Queued {
 
 impl Default for Queued {
     fn default() -> Self {
-        Self { latched: None, turnstile: Turnstile::lingering() }
+        Self { latched: None, turnstile: Turnstile::of_plain_write() }
     }
 }
 

@@ -6,6 +6,7 @@
 //!
 //! It holds the turnstiles of the keys that it reads too, shared. So no two writers stop each other.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,36 +23,55 @@ use crate::txn::protocol::{Batch, KeyLock, Locked, Script, Terms, TxnId, interna
 /// The turnstiles of a waiter's keys at one participant. Dropping this lets them open.
 #[derive(Default)]
 pub(in crate::txn) struct Turnstile {
-    /// The oldest shared lock at the last look, and the time of the first look.
-    reader: Option<(TxnId, Instant)>,
-    lingers: bool,
-    /// How often that has changed.
-    changes: u32,
+    is_plain: bool,
+    readers: Option<Readers>,
     /// Ends the task that keeps them closed.
     closed: Option<oneshot::Sender<()>>,
 }
 
+/// The shared locks that a waiter has met.
+#[derive(Clone, Copy)]
+struct Readers {
+    /// The oldest one at the last look, and how often that has changed.
+    oldest: TxnId,
+    changes: u32,
+    /// When the wait began.
+    since: Instant,
+}
+
+/// What the plain writes of a worker have met lately: the number of their keys, the readers, and when. Keys that share an entry lose it.
+#[derive(Default)]
+pub(in crate::txn) struct Sightings([Cell<Option<(u64, Readers, Instant)>>; 32]);
+
 impl Turnstile {
-    /// For a write in one step. Its turnstiles stay closed afterwards, for as long as it has waited: other writes have queued up meanwhile,
-    /// and each would wait as long again. A transaction has those in its group, and would only keep the keys idle.
-    pub(super) fn lingering() -> Self {
-        Self { lingers: true, ..Self::default() }
+    /// For a plain write. These come one after the other, so a queue of them may starve although each waits for one reader only. So a write
+    /// continues the wait of the one before it, and the turnstiles stay closed behind it for as long as they have waited together.
+    ///
+    /// A transaction has its queue in its group, and would only keep the keys idle.
+    pub(super) fn of_plain_write() -> Self {
+        Self { is_plain: true, ..Self::default() }
     }
 
     /// Notes that `locked` blocks `batch`, and closes if readers keep coming. A single slow reader is no reason to stop the others.
     pub(in crate::txn) fn meet(&mut self, waits: &Waits, batch: &Batch, locked: Locked) {
-        if self.closed.as_ref().is_some_and(oneshot::Sender::is_closed) {
-            (self.reader, self.changes, self.closed) = (None, 0, None);
-        }
+        self.closed.take_if(|closed| closed.is_closed());
         if !locked.is_shared || self.closed.is_some() {
             return;
         }
-        let (before, since) = self.reader.unwrap_or_else(|| (locked.owner, Instant::now()));
-        (self.reader, self.changes) = (Some((locked.owner, since)), self.changes + u32::from(before != locked.owner));
-        if self.changes >= CHANGES_MAX {
+        let (now, keys, Sightings(all)) = (Instant::now(), waits.latches.number_of((&batch.participant, &batch.keys)), &*waits.sightings);
+        let sighting = self.is_plain.then(|| &all[keys as usize % all.len()]);
+        let earlier = sighting.and_then(Cell::get).filter(|(other, _, then)| *other == keys && now < *then + LATELY);
+        // No write has waited since then.
+        let earlier = earlier.map(|(_, readers, then)| Readers { since: readers.since + (now - then), ..readers });
+        let Readers { oldest, changes, since } =
+            self.readers.or(earlier).unwrap_or(Readers { oldest: locked.owner, changes: 0, since: now });
+        let changes = changes + u32::from(oldest != locked.owner);
+        self.readers = (changes < CHANGES_MAX).then_some(Readers { oldest: locked.owner, changes, since });
+        sighting.inspect(|sighting| sighting.set(self.readers.map(|readers| (keys, readers, now))));
+        if self.readers.is_none() {
             let (closed, passed) = oneshot::channel();
             self.closed = Some(closed);
-            waits.shards.spawn(keep_closed(Rc::new(waits.clone()), turnstiles(batch), passed, self.lingers.then_some(since)));
+            waits.shards.spawn(keep_closed(Rc::new(waits.clone()), turnstiles(batch), passed, self.is_plain.then_some(since)));
         }
     }
 }
@@ -95,3 +115,6 @@ async fn close(waits: &Waits, terms: &Terms, batch: &Batch) {
 
 /// One change may be chance, and closing costs the shard two scripts.
 const CHANGES_MAX: u32 = 2;
+
+/// The next write of a queue meets its reader sooner than this.
+const LATELY: Duration = Duration::from_millis(100);

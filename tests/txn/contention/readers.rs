@@ -8,7 +8,7 @@ use weft::resp::{Frame, Proto};
 use weft::txn::protocol::{hold, unlock};
 use weft::txn::{Batch, KeyLock, LockMode, Script, Terms, TxnId, TxnIds};
 
-use super::{must_have_no_locks, number};
+use super::{must_have_no_locks, number, waits};
 use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
 
 /// Takes shared locks on one key, with weft's own scripts.
@@ -121,6 +121,27 @@ fn the_writes_behind_a_writer_pass_with_it() {
     assert_eq!(counts, Vec::from_iter(1..=WRITES as i64));
     assert_eq!(readers.overlap(|| pipeline(&mut clients[0], &["INCR k"; WRITES].join("; "))), Reply::Integer(2 * WRITES as i64));
     assert!(readers.stops < WRITES * 3 / 4, "the readers have stopped {} times", readers.stops);
+}
+
+#[test]
+fn writes_that_each_wait_for_one_reader_close_the_turnstile_together() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::setup(&shards).set("workers", 1).start();
+    let (mut readers, mut client, mut looker) = (Readers::of(&shards, "k", 1), weft.client(), weft.client());
+    let (mut shard, mut count) = (shards.servers()[shards.shard_of("k")].client(), 0);
+    eventually(PATIENCE, "a reader has to wait", || {
+        let Some(reader) = readers.enter(60_000) else { return true };
+        let before = waits(&mut looker);
+        client.send("INCR k");
+        // The first wait is for the latch.
+        while waits(&mut looker) < before + 2 {}
+        let is_closed = shard.call(&["EXISTS", "__weft:x:__weft:s:k"]) == 1.into();
+        readers.leave(reader);
+        count += 1;
+        assert_eq!(client.receive(), Reply::Integer(count));
+        is_closed
+    });
+    must_have_no_locks(&shards);
 }
 
 #[test]
