@@ -117,7 +117,13 @@ impl<'a> Programs<'a> {
         rig.settle()?;
         rig.proxies.check()?;
         let (has_lost_watches, moved) = (rig.proxies.have_lost_watches(), stage.moved.lock().unwrap().clone());
-        let circumstances = Circumstances { world: self.world, refusable: &self.menu.refusable, has_lost_watches, moved };
+        let circumstances = Circumstances {
+            ended: std::time::SystemTime::now(),
+            world: self.world,
+            refusable: &self.menu.refusable,
+            has_lost_watches,
+            moved,
+        };
         let mut is_certain = true;
         for (program, requests) in &mut record.plays {
             requests.extend(record.flushes.iter().cloned());

@@ -17,6 +17,8 @@ use crate::swarm::world::World;
 
 /// What the checks must know about a round.
 pub(super) struct Circumstances<'a> {
+    /// When the round has ended. To judge it can take many minutes.
+    pub(super) ended: std::time::SystemTime,
     pub(super) world: &'a World,
     /// The names of the commands that some shard lacks or forbids.
     pub(super) refusable: &'a BTreeSet<String>,

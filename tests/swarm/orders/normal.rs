@@ -9,8 +9,8 @@ use crate::swarm::world::Event::{Failover, MoveAtOnce, ShardRestarted};
 use crate::swarm::world::Feature::{Blocking, InFlight, Mixed, Scripts, With};
 use crate::swarm::world::World;
 
-/// The reply to `command` in its normal form.
-pub(super) fn normal(command: &Command, reply: Reply, world: &World) -> Reply {
+/// The reply to `command`, which came within minutes of `when`, in its normal form.
+pub(super) fn normal(command: &Command, reply: Reply, world: &World, when: SystemTime) -> Reply {
     let name = command.name();
     match (name, reply) {
         (_, Reply::NilArray) => Reply::Nil,
@@ -18,7 +18,7 @@ pub(super) fn normal(command: &Command, reply: Reply, world: &World) -> Reply {
         (_, Reply::Nil) => Reply::Nil,
         // PFCOUNT keeps its result in these bytes, unless it runs on a copy.
         (_, Reply::Bulk(bytes)) if bytes.starts_with(b"HYLL") && bytes.len() >= 16 => Reply::Bulk([&bytes[..8], &bytes[16..]].concat()),
-        (_, Reply::Array(items)) if !command.inner.is_empty() => all_normal(&command.inner, items, world),
+        (_, Reply::Array(items)) if !command.inner.is_empty() => all_normal(&command.inner, items, world, when),
         ("HGETALL", Reply::Map(pairs)) => sorted(pairs.into_iter().map(|(field, value)| Reply::Array(vec![field, value])).collect()),
         ("HGETALL", Reply::Array(items)) => sorted(items.chunks(2).map(|pair| Reply::Array(pair.to_vec())).collect()),
         ("HSCAN" | "SSCAN" | "ZSCAN", Reply::Array(parts)) => {
@@ -27,10 +27,10 @@ pub(super) fn normal(command: &Command, reply: Reply, world: &World) -> Reply {
         }
         (_, Reply::Array(items)) if UNORDERED.contains(&name) => sorted(items),
         (_, Reply::Set(items)) => Reply::Set(sorted(items).items().unwrap_or_default().to_vec()),
-        ("TTL" | "HTTL", reply) => time_left(reply, 1_000, false),
-        ("PTTL" | "HPTTL", reply) => time_left(reply, 1, false),
-        ("EXPIRETIME" | "HEXPIRETIME", reply) => time_left(reply, 1_000, true),
-        ("PEXPIRETIME" | "HPEXPIRETIME", reply) => time_left(reply, 1, true),
+        ("TTL" | "HTTL", reply) => time_left(reply, 1_000, None),
+        ("PTTL" | "HPTTL", reply) => time_left(reply, 1, None),
+        ("EXPIRETIME" | "HEXPIRETIME", reply) => time_left(reply, 1_000, Some(when)),
+        ("PEXPIRETIME" | "HPEXPIRETIME", reply) => time_left(reply, 1, Some(when)),
         ("XINFO", Reply::Array(groups)) if command.word(1) == "GROUPS" => Reply::array(groups.into_iter().map(|one| group(one, world))),
         ("DUMP" | "MEMORY" | "OBJECT" | "XINFO", _) => Reply::Simple("something".to_owned()),
         (_, reply) => reply,
@@ -44,24 +44,24 @@ pub(super) fn error(text: String, world: &World) -> Reply {
 }
 
 /// The replies to the commands of a transaction or a script.
-pub(super) fn all_normal(commands: &[Command], replies: Vec<Reply>, world: &World) -> Reply {
+pub(super) fn all_normal(commands: &[Command], replies: Vec<Reply>, world: &World, when: SystemTime) -> Reply {
     if replies.len() != commands.len() {
         return Reply::Array(replies);
     }
-    Reply::array(commands.iter().zip(replies).map(|(command, reply)| normal(command, reply, world)))
+    Reply::array(commands.iter().zip(replies).map(|(command, reply)| normal(command, reply, world, when)))
 }
 
 /// The thousands of seconds that a time to live has left. A short one has 0, also on the [plain server](super::plain).
 ///
-/// A moment in the far future is exact. `unit` is in milliseconds.
-fn time_left(reply: Reply, unit: i64, is_moment: bool) -> Reply {
+/// A moment counts `since` the reply, and one in the far future is exact. `unit` is in milliseconds.
+fn time_left(reply: Reply, unit: i64, since: Option<SystemTime>) -> Reply {
     match reply {
-        Reply::Array(items) => Reply::array(items.into_iter().map(|item| time_left(item, unit, is_moment))),
+        Reply::Array(items) => Reply::array(items.into_iter().map(|item| time_left(item, unit, since))),
         Reply::Integer(time @ 0..) => {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
-            match (time * unit - if is_moment { now } else { 0 } + 500_000) / 1_000_000 {
+            let start = since.map_or(0, |since| since.duration_since(UNIX_EPOCH).unwrap().as_millis() as i64);
+            match (time * unit - start + 500_000) / 1_000_000 {
                 thousands @ 1..super::plain::FIRST_LIFE => Reply::Integer(1_000 * thousands),
-                super::plain::FAR.. => Reply::Integer(if is_moment { time } else { i64::MAX }),
+                super::plain::FAR.. => Reply::Integer(if since.is_some() { time } else { i64::MAX }),
                 _ => Reply::Integer(0),
             }
         }
@@ -102,3 +102,9 @@ fn sorted(mut items: Vec<Reply>) -> Reply {
 
 const UNORDERED: [&str; 10] =
     ["SMEMBERS", "SUNION", "SINTER", "SDIFF", "SPOP", "SRANDMEMBER", "HKEYS", "HVALS", "HRANDFIELD", "ZRANDMEMBER"];
+
+#[test]
+fn a_moment_counts_from_its_reply_however_late_it_is_judged() {
+    let then = UNIX_EPOCH + std::time::Duration::from_secs(1_000_000);
+    assert_eq!(time_left(Reply::Integer(1_003_000_000), 1, Some(then)), Reply::Integer(3_000));
+}

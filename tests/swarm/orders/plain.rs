@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use super::commands::{GENERIC, LIBRARY, each};
 use super::normal::{all_normal, error, normal};
@@ -147,10 +148,10 @@ impl Plain {
     fn receive_reply(&mut self, case: &Case<'_>, step: &Step) -> Reply {
         let mut queued: Vec<Reply> = (0..=step.commands.len()).map(|_| self.main.receive()).collect();
         match self.main.receive() {
-            Reply::Array(replies) if step.is_transaction => all_normal(&step.commands, replies, case.known.world),
-            Reply::Array(mut replies) => normal(&step.commands[0], replies.swap_remove(0), case.known.world),
+            Reply::Array(replies) if step.is_transaction => all_normal(&step.commands, replies, case.known.world, SystemTime::now()),
+            Reply::Array(mut replies) => normal(&step.commands[0], replies.swap_remove(0), case.known.world, SystemTime::now()),
             Reply::Error(text) if step.is_transaction => error(text, case.known.world),
-            _ => normal(&step.commands[0], queued.swap_remove(1), case.known.world),
+            _ => normal(&step.commands[0], queued.swap_remove(1), case.known.world, SystemTime::now()),
         }
     }
 

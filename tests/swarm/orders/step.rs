@@ -141,7 +141,7 @@ impl<'a> Case<'a> {
         }
         let own = &requests[step.request];
         step.commands = vec![with_id(command, step.reply.as_ref())];
-        step.reply = step.reply.map(|reply| normal(command, reply, self.known.world));
+        step.reply = step.reply.map(|reply| normal(command, reply, self.known.world, self.known.ended));
         let (is_error, is_nil) = (matches!(step.reply, Some(Reply::Error(_))), step.reply == Some(Reply::Nil));
         step.is_inert = is_error && !command.is_script() || is_nil && (command.name().contains("POP") || command.name().contains("LMOVE"));
         let Some(wait) = command.wait().filter(|_| !is_error) else { return self.add(step) };
@@ -203,7 +203,7 @@ impl<'a> Case<'a> {
             let with_ids = commands.iter().zip(replies).filter(has_run).map(|(command, reply)| (with_id(command, Some(&reply)), reply));
             let replies;
             (step.commands, replies) = with_ids.unzip();
-            step.reply = Some(all_normal(&step.commands, replies, self.known.world));
+            step.reply = Some(all_normal(&step.commands, replies, self.known.world, self.known.ended));
         }
         if let Some(Reply::Error(text)) = &step.reply {
             // It is refused whatever its watches say.

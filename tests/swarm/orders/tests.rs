@@ -169,7 +169,13 @@ fn is_explained_in(features: &str, requests: &[Request], plain: &mut Plain) -> b
     // Only the first and the last key share a shard.
     let program = Program { keys: ["a", "b", "c", "d"].map(Vec::from).into(), ..Program::default() };
     let world = World::named(0, features);
-    let known = Circumstances { world: &world, refusable: &BTreeSet::new(), has_lost_watches: vec![false], moved: Vec::new() };
+    let known = Circumstances {
+        ended: std::time::SystemTime::now(),
+        world: &world,
+        refusable: &BTreeSet::new(),
+        has_lost_watches: vec![false],
+        moved: Vec::new(),
+    };
     plain.begin(false);
     match explain(&Case::of(&program, requests, &known), plain) {
         Verdict::GivenUp => panic!("the search was given up"),
