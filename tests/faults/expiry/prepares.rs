@@ -1,11 +1,16 @@
 //! A key expires between the checks of two shards. A transaction commits only if all that it demands has held under all of its locks.
 
 use super::*;
+use crate::server::admin::metric_at;
+use crate::support::reserved_port;
 
 /// Two shards with one clock, which is `ahead` of weft's by so many seconds. weft reaches the second one through a fault proxy.
-fn start(mode: Mode, ahead: i64) -> (Wire, Clock) {
-    let clock = Clock::ahead_by(ahead);
-    (Wire::before(Shards::with_clocks(mode, [clock.clone(), clock.clone()]), unhurried), clock)
+///
+/// The function counts the transactions that have prepared at one shard before the other. They do after a request was held back for long.
+fn start(mode: Mode, ahead: i64) -> (Wire, Clock, impl Fn() -> f64) {
+    let (clock, (port, _reserved)) = (Clock::ahead_by(ahead), reserved_port());
+    let wire = Wire::before(Shards::with_clocks(mode, [clock.clone(), clock.clone()]), |setup| unhurried(setup).set("admin", port));
+    (wire, clock, move || metric_at(([127, 0, 0, 1], port).into(), "weft_doubted_first_total"))
 }
 
 /// Sends `commands`, which semicolons separate, in one write. `A` and `B` are the keys at the first shard and the second.
@@ -27,17 +32,18 @@ fn call(client: &mut Client, wire: &Wire, commands: &str) -> Reply {
 #[test]
 fn no_write_follows_the_end_of_the_lease_that_guards_it() {
     for (mode, ahead) in [(Mode::Static, 0), (Mode::Cluster, 0), (Mode::Static, -100)] {
-        let (wire, clock) = start(mode, ahead);
+        let (wire, clock, serial) = start(mode, ahead);
         let mut client = wire.weft.client();
         for (first, exec) in [("UNWATCH", "EXEC IFEQ A mine"), ("UNWATCH", "EXEC xx A"), ("WATCH A", "EXEC")] {
             for write in ["SET B ~held~", "RPUSH B ~held~"] {
                 clock.set(ahead);
                 assert_eq!(call(&mut client, &wire, &format!("SET A mine EX 60; {first}")), Reply::ok());
-                let before = wire.shards.internal_keys();
+                let (before, serials) = (wire.shards.internal_keys(), serial());
                 wire.proxy.set(Way::Requests, "~held~", Fault::Hold);
                 let count = send(&mut client, &wire, &format!("MULTI; {write}; {exec}"));
                 wire.proxy.must_spring();
-                eventually(PATIENCE, "the first shard has locked the lease", || left(&wire.shards, &before).contains(&(0, 's')));
+                let is_locked = || left(&wire.shards, &before).contains(&(0, 's'));
+                eventually(PATIENCE, "the first shard has locked the lease, or comes second", || is_locked() || serial() > serials);
                 clock.set(ahead + 70);
                 assert_eq!(wire.on_shards(), [Reply::Nil, Reply::Nil], "the lease is over, and nothing was written under it");
                 wire.proxy.release();
@@ -51,7 +57,7 @@ fn no_write_follows_the_end_of_the_lease_that_guards_it() {
 #[test]
 fn keys_that_expire_together_meet_no_opposite_conditions() {
     for mode in Mode::ALL {
-        let (wire, clock) = start(mode, 0);
+        let (wire, clock, serial) = start(mode, 0);
         let (mut client, first) = (wire.weft.client(), &wire.shards.servers()[0]);
         let other = wire.shards.key_on(1, "other");
         // A key with three seconds is too short for the deadline, and one with a minute outlives it.
@@ -59,11 +65,13 @@ fn keys_that_expire_together_meet_no_opposite_conditions() {
             for (watch, exec) in [("UNWATCH", "EXEC xx A NX B"), ("UNWATCH", "EXEC IFNE B 1 IFEQ A 1"), ("WATCH A", "EXEC NX B")] {
                 clock.set(0);
                 assert_eq!(call(&mut client, &wire, &format!("SET B 1 EX {seconds}; SET A 1 EX {seconds}; {watch}")), Reply::ok());
-                let scripts = first.calls("evalsha");
+                let (scripts, serials) = (first.calls("evalsha"), serial());
                 wire.proxy.set(Way::Requests, &other, Fault::Hold);
                 let count = send(&mut client, &wire, &format!("MULTI; INCR {other}; {exec}"));
                 wire.proxy.must_spring();
-                eventually(PATIENCE, "the first shard has been asked", || first.calls("evalsha") > scripts);
+                eventually(PATIENCE, "the first shard has been asked, or comes second", || {
+                    first.calls("evalsha") > scripts || serial() > serials
+                });
                 clock.set(seconds + 1);
                 wire.proxy.release();
                 assert_eq!(last(&mut client, count), Reply::NilArray, "{mode:?}, {seconds} s: {watch}; {exec}");
@@ -75,7 +83,7 @@ fn keys_that_expire_together_meet_no_opposite_conditions() {
 
 #[test]
 fn a_computation_does_not_take_an_expiry_between_two_reads_for_its_conditions() {
-    let (wire, _clock) = start(Mode::Static, 0);
+    let (wire, _clock, _) = start(Mode::Static, 0);
     let (mut client, first) = (wire.weft.client(), &wire.shards.servers()[0]);
     let [source, copy] = [0, 1].map(|shard| wire.shards.key_on(shard, "other"));
     assert_eq!(call(&mut client, &wire, &format!("SET {source} 1; SET B 1 PX 1000; SET A 1 PX 1000")), Reply::ok());
@@ -110,7 +118,7 @@ fn a_key_that_expires_soon_still_guards_transactions_and_pipelines() {
 #[test]
 fn a_key_with_time_left_costs_no_round_trip_although_the_clocks_differ() {
     for ahead in [0, 100, -100] {
-        let (wire, _clock) = start(Mode::Static, ahead);
+        let (wire, _clock, _) = start(Mode::Static, ahead);
         let mut client = wire.weft.client();
         assert_eq!(call(&mut client, &wire, "SET A mine EX 60"), Reply::ok());
         let scripts = || wire.shards.servers().iter().map(|server| server.calls("evalsha")).sum::<usize>();
