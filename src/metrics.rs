@@ -371,8 +371,6 @@ counters! {
     WatchesTracked = "weft_watches_tracked_total";
     /// A command met a lock and waited.
     LockWaits = "weft_lock_waits_total";
-    /// A writer has stopped new shared locks on its keys.
-    TurnstilesClosed = "weft_turnstiles_closed_total";
     /// A transaction waited to run together with others over the same shards.
     LaneWaits = "weft_lane_waits_total";
     /// A command waited for a lock until its time-out.
@@ -403,6 +401,10 @@ counters! {
     WayHeldPipeline = "weft_ways_total" r#"way="held_pipeline""#;
     /// Groups of a client's requests that have run on copies.
     WayComputedPipeline = "weft_ways_total" r#"way="computed_pipeline""#;
+    /// A plain command has followed a write through a latch.
+    WayConvoy = "weft_ways_total" r#"way="convoy""#;
+    /// A writer has stopped new shared locks on its keys.
+    WayTurnstile = "weft_ways_total" r#"way="turnstile""#;
     /// A group began with an ordered attempt.
     WayOrderedFirst = "weft_ways_total" r#"way="ordered_first""#;
     /// A client was answered before commit.

@@ -69,7 +69,7 @@ impl Engine {
     ) -> Rc<Self> {
         let shards = Rc::new(Shards::new(upstreams, topology, &config.transactions, ids, counts));
         let recovery = Rc::new(Recovery::new(Rc::clone(&shards), &config.sweep));
-        let waits = Rc::new(Waits { shards: Rc::clone(&shards), recovery: Rc::clone(&recovery), latches, sightings: Rc::default() });
+        let waits = Rc::new(Waits { shards: Rc::clone(&shards), recovery: Rc::clone(&recovery), latches });
         let snapshots = Rc::new(Snapshots::new(Rc::clone(&waits), config.upstream.leased_connections_max));
         Rc::new(Self {
             shards,

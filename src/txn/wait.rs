@@ -6,7 +6,8 @@
 //!    is quick, the waiter first gives back its latches and locks, or the owner would block the waiter's other keys too.
 //!
 //! Short polls are affordable because they are few: of all waiters for a key in one process, only the first in the latch's queue asks a
-//! shard.
+//! shard. When that is a plain write and gets through, the plain commands behind it follow at once, as a convoy. One by one, each would
+//! take a round trip or more, and the last of a long queue would time out.
 //!
 //! | inside this process | waits for |
 //! |---|---|
@@ -27,9 +28,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::latch::{LatchRequest, Latches};
+use self::latch::{Grant, LatchRequest, Latches};
 use self::permits::Permit;
-use self::turnstile::{Sightings, Turnstile};
+use self::turnstile::Turnstile;
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::txn::one_phase::guarded_answer;
@@ -50,7 +51,6 @@ pub(super) struct Waits {
     pub(super) recovery: Rc<Recovery>,
     /// Shared by all workers.
     pub(super) latches: Arc<Latches>,
-    pub(super) sightings: Rc<Sightings>,
 }
 
 impl Waits {
@@ -106,7 +106,10 @@ impl Waits {
                 None => Attempt::Redirected(Redirect::Refresh),
             };
             let error = match error {
-                Attempt::Done(value) => return Ok(value),
+                Attempt::Done(value) => {
+                    queued.pass();
+                    return Ok(value);
+                }
                 // Nothing was sent, and the shard may have another server.
                 Attempt::Failed(ExecError::Unreachable) if node.as_ref().is_some_and(|node| node.is_closed()) => {
                     Box::pin(self.shards.follow(Redirect::TryAgain, tries)).await;
@@ -134,7 +137,7 @@ impl Waits {
     }
 
     /// Waits until it is worth sending `batch` again, which has just met a lock. The first time it waits for the latches, which `queued`
-    /// then keeps; later it waits for the lock.
+    /// then keeps; later it waits for the lock. After a try in a convoy it waits for the latches again.
     pub(super) async fn wait_in_queue(
         &self,
         batch: &Batch,
@@ -143,10 +146,15 @@ impl Waits {
         queued: &mut Queued,
         deadline: Instant,
     ) -> Result<(), ExecError> {
+        if queued.following.take().is_some() {
+            queued.turnstile.hurry();
+        }
         if let Some(place) = part::place(&self.shards.upstreams.map(), &batch.participant).filter(|_| queued.latched.is_none()) {
             self.shards.counts.count(Counter::LockWaits);
-            let taken = self.latches.take_by(&self.latches.wanted_at(&place, &batch.keys), deadline).await;
-            queued.latched = Some(taken.map_err(|unserved| self.unserved(unserved))?);
+            let taken = self.latches.take_or_follow(&self.latches.wanted_at(&place, &batch.keys), deadline, tries < CONVOYS_MAX).await;
+            let (latched, grant) = taken.map_err(|unserved| self.unserved(unserved))?;
+            self.shards.counts.add(Counter::WayConvoy, u64::from(grant == Grant::Convoy));
+            *if grant == Grant::Turn { &mut queued.latched } else { &mut queued.following } = Some(latched);
         } else if let Ok(Err(Stuck(owner))) = timeout_at(deadline, self.wait_holding(batch, locked, tries, &mut queued.turnstile)).await {
             *queued = Queued::default();
             self.outwait(batch, owner, deadline).await?;
@@ -260,12 +268,22 @@ impl Waits {
 /// What a command keeps while it waits for a lock. A reader may wait at the turnstile with the same latches, so both are given up together.
 pub(super) struct Queued {
     pub(super) latched: Option<LatchGuard>,
+    /// The latches that it shares with a convoy, for one try.
+    following: Option<LatchGuard>,
     turnstile: Turnstile,
 }
 
 impl Default for Queued {
     fn default() -> Self {
-        Self { latched: None, turnstile: Turnstile::of_plain_write() }
+        Self { latched: None, following: None, turnstile: Turnstile::of_plain_write() }
+    }
+}
+
+impl Queued {
+    /// The command has met no lock. A follower leads no convoy, or these could keep transactions from the latch for ever.
+    fn pass(self) {
+        assert!(self.latched.is_none() || self.following.is_none(), "a command leads or follows");
+        self.latched.into_iter().for_each(LatchGuard::lead);
     }
 }
 
@@ -331,6 +349,9 @@ const EAGER_POLLS: u32 = 8;
 
 /// The lock of a live owner is gone within a few round trips: 8 ms between two polls are enough.
 const POLL_DOUBLINGS_MAX: u32 = 3;
+
+/// A command that so many convoys have not taken through keeps its place in the queue. It may wait for another key than their leaders.
+const CONVOYS_MAX: u32 = 8;
 
 /// One in so many polls asks for the lock's owner.
 const OWNER_LOOKS: u32 = 4;

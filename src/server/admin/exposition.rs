@@ -224,7 +224,6 @@ fn help(metric: &str) -> &'static str {
         "weft_watches_tracked_total" => "Always 0: WATCH loops share no connection.",
         "weft_ways_total" => "How often each way to prepare, commit or watch was taken, and each optimization.",
         "weft_lock_waits_total" => "Waits for a lock. A command counts again each time that it finds the key still locked.",
-        "weft_turnstiles_closed_total" => "Writers that stopped new readers of their keys, to get their turn.",
         "weft_lane_waits_total" => "Transactions that waited for a group commit with others on the same shards.",
         "weft_doubted_first_total" => "Transactions that locked on one shard first because its replies were late.",
         "weft_requests_shed_total" => "Requests that an overloaded queue has refused, with nothing applied.",

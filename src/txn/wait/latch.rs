@@ -8,7 +8,7 @@
 //!   accident (two keys may hash to the same number) costs time and nothing else.
 //! - **No deadlock.** All transactions take latches in the order of their numbers. None waits for a latch while it holds a lock at a shard.
 //! - **First come, first served**, for readers too: a reader does not pass a writer that came before. [The WATCH queue](crate::txn::watch::queue)
-//!   explains the one exception.
+//!   explains one exception. The other is a [convoy](LatchGuard::lead), which takes only those along that wait already.
 //! - **Cancellation is safe.** Dropping [`LatchGuard`], or the future that waits for it, releases everything at any moment.
 //! - **Bounded.** A transaction releases its latches when its outcome is told, or when an attempt has lasted for longer than a lease. The
 //!   next transaction then finds its locks and may resolve it. A command that waits for a lock of another proxy releases its latches when that
@@ -44,7 +44,8 @@ pub struct Latches {
 /// A latch that is held. A free latch has no entry.
 #[derive(Default)]
 struct Latch {
-    exclusive: bool,
+    /// More than one only in a convoy.
+    exclusive: u32,
     shared: u32,
     /// Boxed, because one transaction may hold thousands of latches that no other wants.
     queue: Option<Box<Queue>>,
@@ -57,8 +58,18 @@ struct Queue(VecDeque<Waiter>);
 /// A waiter in the queue. The other end is in [`Waiting`].
 struct Waiter {
     exclusive: bool,
+    may_follow: bool,
     /// Signalled when the waiter is admitted.
-    grant: oneshot::Sender<()>,
+    grant: oneshot::Sender<Grant>,
+}
+
+/// Why a waiter was admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::txn) enum Grant {
+    /// Its turn has come.
+    Turn,
+    /// It follows in a [convoy](LatchGuard::lead), so others have the same latch, and it may lack its further ones.
+    Convoy,
 }
 
 /// At which end of a queue a waiter is added.
@@ -131,15 +142,28 @@ impl Latches {
 
     /// Like [`take`](Self::take) for a client's request, which leaves a queue at the `deadline` or in an [`overload`].
     pub(in crate::txn) async fn take_by(self: &Arc<Self>, wanted: &LatchRequest, deadline: Instant) -> Result<LatchGuard, Unserved> {
-        let mut latched = self.nothing();
+        self.take_or_follow(wanted, deadline, false).await.map(|(latched, _)| latched)
+    }
+
+    /// Like [`take_by`](Self::take_by). If the request `may_follow`, a convoy can end its wait.
+    pub(in crate::txn) async fn take_or_follow(
+        self: &Arc<Self>,
+        wanted: &LatchRequest,
+        deadline: Instant,
+        may_follow: bool,
+    ) -> Result<(LatchGuard, Grant), Unserved> {
+        let (mut latched, mut grant) = (self.nothing(), Grant::Turn);
         for want in &wanted.0 {
-            if let Some(waiting) = self.queue(*want, VecDeque::push_back) {
+            if let Some(waiting) = self.queue(*want, may_follow, VecDeque::push_back) {
                 let _wait = LockWait::begin();
-                overload::queue(want.number, deadline, waiting.granted()).await?;
+                grant = overload::queue(want.number, deadline, waiting.granted()).await?;
             }
             latched.held.push(*want);
+            if grant == Grant::Convoy {
+                break;
+            }
         }
-        Ok(latched)
+        Ok((latched, grant))
     }
 
     /// Takes all of `wanted`, waiting at the front of each queue.
@@ -150,7 +174,7 @@ impl Latches {
     async fn take_behind(self: &Arc<Self>, wanted: &LatchRequest, push: Push) -> LatchGuard {
         let mut latched = self.nothing();
         for want in &wanted.0 {
-            if let Some(waiting) = self.queue(*want, push) {
+            if let Some(waiting) = self.queue(*want, false, push) {
                 let _wait = LockWait::begin();
                 waiting.granted().await;
             }
@@ -198,14 +222,14 @@ impl Latches {
     }
 
     /// Takes the latch, or queues for it.
-    fn queue(&self, want: Want, push: Push) -> Option<Waiting<'_>> {
+    fn queue(&self, want: Want, may_follow: bool, push: Push) -> Option<Waiting<'_>> {
         let mut stripe = self.stripe(want.number);
         let latch = stripe.entry(want.number).or_default();
         if latch.enter(want.exclusive) {
             return None;
         }
         let (grant, grants) = oneshot::channel();
-        push(&mut latch.queue.get_or_insert_default().0, Waiter { exclusive: want.exclusive, grant });
+        push(&mut latch.queue.get_or_insert_default().0, Waiter { exclusive: want.exclusive, may_follow, grant });
         Some(Waiting { latches: self, want, grants })
     }
 
@@ -230,7 +254,7 @@ impl Latches {
 
 impl Latch {
     fn is_free(&self, exclusive: bool) -> bool {
-        !self.exclusive && (!exclusive || self.shared == 0)
+        self.exclusive == 0 && (!exclusive || self.shared == 0)
     }
 
     fn is_idle(&self) -> bool {
@@ -250,30 +274,35 @@ impl Latch {
     }
 
     fn hold(&mut self, exclusive: bool) {
-        if exclusive {
-            self.exclusive = true;
-        } else {
-            self.shared += 1;
-        }
+        *if exclusive { &mut self.exclusive } else { &mut self.shared } += 1;
     }
 
     fn leave(&mut self, exclusive: bool) {
-        if exclusive {
-            self.exclusive = false;
-        } else {
-            self.shared -= 1;
-        }
+        *if exclusive { &mut self.exclusive } else { &mut self.shared } -= 1;
     }
 
     fn admit(&mut self) {
         while let Some(first) = self.first()
             && self.is_free(first.exclusive)
-            && let Some(Waiter { exclusive, grant }) = self.queue.as_mut().and_then(|queue| queue.0.pop_front())
+            && let Some(first) = self.queue.as_mut().and_then(|queue| queue.0.pop_front())
         {
-            // A waiter that was dropped is skipped.
-            if grant.send(()).is_ok() {
-                self.hold(exclusive);
-            }
+            self.grant(first, Grant::Turn);
+        }
+    }
+
+    /// Admits all waiters that may follow, beside the holder.
+    fn admit_convoy(&mut self) {
+        let Some(mut queue) = self.queue.take() else { return };
+        for waiter in std::mem::take(&mut queue.0) {
+            if waiter.may_follow { self.grant(waiter, Grant::Convoy) } else { queue.0.push_back(waiter) }
+        }
+        self.queue = Some(queue);
+    }
+
+    fn grant(&mut self, waiter: Waiter, grant: Grant) {
+        // A waiter that was dropped is skipped.
+        if waiter.grant.send(grant).is_ok() {
+            self.hold(waiter.exclusive);
         }
     }
 }
@@ -341,6 +370,11 @@ impl LatchGuard {
         }
         Ok(())
     }
+
+    /// Hands the exclusive latches to a *convoy*: all waiters that may follow, at once. For a write that has just found its keys unlocked.
+    pub(in crate::txn) fn lead(self) {
+        self.held.iter().filter(|want| want.exclusive).for_each(|want| self.latches.settle(want.number, Latch::admit_convoy));
+    }
 }
 
 impl Drop for LatchGuard {
@@ -356,13 +390,13 @@ impl Drop for LatchGuard {
 struct Waiting<'a> {
     latches: &'a Latches,
     want: Want,
-    grants: oneshot::Receiver<()>,
+    grants: oneshot::Receiver<Grant>,
 }
 
 impl Waiting<'_> {
-    async fn granted(mut self) {
+    async fn granted(mut self) -> Grant {
         // A waiter leaves the queue only by a grant or by its own drop, so this cannot fail.
-        let _ = (&mut self.grants).await;
+        (&mut self.grants).await.unwrap_or(Grant::Turn)
     }
 }
 
@@ -374,7 +408,7 @@ impl Drop for Waiting<'_> {
         self.grants.close();
         match self.grants.try_recv() {
             // It was admitted at the same moment.
-            Ok(()) => self.latches.leave(self.want),
+            Ok(_) => self.latches.leave(self.want),
             Err(_) => self.latches.settle(self.want.number, |latch| {
                 latch.queue.iter_mut().for_each(|queue| queue.0.retain(|waiter| !waiter.grant.is_closed()))
             }),

@@ -6,7 +6,6 @@
 //!
 //! It holds the turnstiles of the keys that it reads too, shared. So no two writers stop each other.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,33 +22,26 @@ use crate::txn::protocol::{Batch, KeyLock, Locked, Script, Terms, TxnId, interna
 /// The turnstiles of a waiter's keys at one participant. Dropping this lets them open.
 #[derive(Default)]
 pub(in crate::txn) struct Turnstile {
-    is_plain: bool,
-    readers: Option<Readers>,
+    lingers: bool,
+    /// The oldest shared lock at the last look, and when the wait for readers began.
+    readers: Option<(TxnId, Instant)>,
+    /// How often the oldest one has changed.
+    changes: u32,
     /// Ends the task that keeps them closed.
     closed: Option<oneshot::Sender<()>>,
 }
 
-/// The shared locks that a waiter has met.
-#[derive(Clone, Copy)]
-struct Readers {
-    /// The oldest one at the last look, and how often that has changed.
-    oldest: TxnId,
-    changes: u32,
-    /// When the wait began.
-    since: Instant,
-}
-
-/// What the plain writes of a worker have met lately: the number of their keys, the readers, and when. Keys that share an entry lose it.
-#[derive(Default)]
-pub(in crate::txn) struct Sightings([Cell<Option<(u64, Readers, Instant)>>; 32]);
-
 impl Turnstile {
-    /// For a plain write. These come one after the other, so a queue of them may starve although each waits for one reader only. So a write
-    /// continues the wait of the one before it, and the turnstiles stay closed behind it for as long as they have waited together.
+    /// For a plain write. The turnstiles stay closed behind it for as long as it has waited, so that its convoy and its pipeline pass too.
     ///
     /// A transaction has its queue in its group, and would only keep the keys idle.
     pub(super) fn of_plain_write() -> Self {
-        Self { is_plain: true, ..Self::default() }
+        Self { lingers: true, ..Self::default() }
+    }
+
+    /// Lets the next reader suffice to close them, because a lock has come between the writer and the leader of its convoy.
+    pub(super) fn hurry(&mut self) {
+        self.changes = CHANGES_MAX;
     }
 
     /// Notes that `locked` blocks `batch`, and closes if readers keep coming. A single slow reader is no reason to stop the others.
@@ -58,20 +50,12 @@ impl Turnstile {
         if !locked.is_shared || self.closed.is_some() {
             return;
         }
-        let (now, keys, Sightings(all)) = (Instant::now(), waits.latches.number_of((&batch.participant, &batch.keys)), &*waits.sightings);
-        let sighting = self.is_plain.then(|| &all[keys as usize % all.len()]);
-        let earlier = sighting.and_then(Cell::get).filter(|(other, _, then)| *other == keys && now < *then + LATELY);
-        // No write has waited since then.
-        let earlier = earlier.map(|(_, readers, then)| Readers { since: readers.since + (now - then), ..readers });
-        let Readers { oldest, changes, since } =
-            self.readers.or(earlier).unwrap_or(Readers { oldest: locked.owner, changes: 0, since: now });
-        let changes = changes + u32::from(oldest != locked.owner);
-        self.readers = (changes < CHANGES_MAX).then_some(Readers { oldest: locked.owner, changes, since });
-        sighting.inspect(|sighting| sighting.set(self.readers.map(|readers| (keys, readers, now))));
-        if self.readers.is_none() {
+        let (oldest, since) = self.readers.unwrap_or((locked.owner, Instant::now()));
+        (self.readers, self.changes) = (Some((locked.owner, since)), self.changes + u32::from(oldest != locked.owner));
+        if self.changes >= CHANGES_MAX {
             let (closed, passed) = oneshot::channel();
-            self.closed = Some(closed);
-            waits.shards.spawn(keep_closed(Rc::new(waits.clone()), turnstiles(batch), passed, self.is_plain.then_some(since)));
+            *self = Self { lingers: self.lingers, closed: Some(closed), ..Self::default() };
+            waits.shards.spawn(keep_closed(Rc::new(waits.clone()), turnstiles(batch), passed, self.lingers.then_some(since)));
         }
     }
 }
@@ -83,6 +67,8 @@ fn turnstiles(batch: &Batch) -> Batch {
 
 /// Holds the keys of `batch` until the writer has `passed`, and then for as long as it has waited `since` a time.
 async fn keep_closed(waits: Rc<Waits>, batch: Batch, passed: oneshot::Receiver<()>, since: Option<Instant>) {
+    // On a client's key, this tid's lock would block the writer itself.
+    assert!(batch.keys.iter().all(|lock| internal_keys::is_internal(&lock.key)), "a turnstile locks only names of weft's own");
     let (shards, mut terms) = (&waits.shards, waits.shards.terms(Proto::Resp2));
     // A reader may get stuck meanwhile, or this proxy may die. Neither must stop the other readers for long.
     terms.lease_ms /= 4;
@@ -104,7 +90,7 @@ async fn close(waits: &Waits, terms: &Terms, batch: &Batch) {
         let Ok(reply) = target.eval(Proto::Resp2, Script::Hold, &hold::request(terms, batch, false)).await else { return };
         match hold::answer(&reply) {
             Ok(Answer::Held) => {
-                waits.shards.counts.count(Counter::TurnstilesClosed);
+                waits.shards.counts.count(Counter::WayTurnstile);
                 return pending().await;
             }
             Ok(Answer::Locked(locked)) => waits.wait_for_lock(batch, Some(locked), tries).await,
@@ -115,6 +101,3 @@ async fn close(waits: &Waits, terms: &Terms, batch: &Batch) {
 
 /// One change may be chance, and closing costs the shard two scripts.
 const CHANGES_MAX: u32 = 2;
-
-/// The next write of a queue meets its reader sooner than this.
-const LATELY: Duration = Duration::from_millis(100);

@@ -2,14 +2,15 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use weft::resp::{Frame, Proto};
 use weft::txn::protocol::{hold, unlock};
 use weft::txn::{Batch, KeyLock, LockMode, Script, Terms, TxnId, TxnIds};
 
 use super::{must_have_no_locks, number, waits};
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
+use crate::server::admin::Administered;
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, encode, eventually};
 
 /// Takes shared locks on one key, with weft's own scripts.
 struct Readers {
@@ -124,23 +125,52 @@ fn the_writes_behind_a_writer_pass_with_it() {
 }
 
 #[test]
-fn writes_that_each_wait_for_one_reader_close_the_turnstile_together() {
+fn a_queue_of_writes_takes_no_round_trip_for_each() {
+    const WRITES: i64 = 300;
     let shards = Shards::fixed(Flavor::Redis, 2);
-    let weft = Weft::setup(&shards).set("workers", 1).start();
-    let (mut readers, mut client, mut looker) = (Readers::of(&shards, "k", 1), weft.client(), weft.client());
-    let (mut shard, mut count) = (shards.servers()[shards.shard_of("k")].client(), 0);
-    eventually(PATIENCE, "a reader has to wait", || {
-        let Some(reader) = readers.enter(60_000) else { return true };
-        let before = waits(&mut looker);
-        client.send("INCR k");
-        // The first wait is for the latch.
-        while waits(&mut looker) < before + 2 {}
-        let is_closed = shard.call(&["EXISTS", "__weft:x:__weft:s:k"]) == 1.into();
-        readers.leave(reader);
-        count += 1;
-        assert_eq!(client.receive(), Reply::Integer(count));
-        is_closed
+    let server = &shards.servers()[shards.shard_of("k")];
+    let proxy = FaultProxy::start(server.address());
+    let setup = Weft::setup(&shards).through(&proxy, server).set("workers", 1);
+    let admin = Administered::with(setup.set("transactions.lock_wait_timeout_ms", 15_000).set("transactions.lease_ms", 20_000));
+    let (mut readers, mut clients) = (Readers::of(&shards, "k", 1), Vec::from_iter((0..WRITES).map(|_| admin.weft.client())));
+    // The shard is far away, so one after the other the last writes would time out.
+    proxy.mangle(|replies| {
+        thread::sleep(Duration::from_millis(60));
+        replies.to_vec()
     });
+    let mut counts = readers.overlap(|| {
+        clients.iter_mut().for_each(|client| client.send("INCR k"));
+        Vec::from_iter(clients.iter_mut().map(|client| number(&client.receive())))
+    });
+    counts.sort_unstable();
+    assert_eq!(counts, Vec::from_iter(1..=WRITES));
+    assert!(["turnstile", "convoy"].iter().all(|way| admin.metric(&format!("weft_ways_total{{way=\"{way}\"}}")) > 0.0));
+}
+
+#[test]
+fn a_write_whose_convoy_has_met_a_reader_stops_the_next_ones() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let server = &shards.servers()[shards.shard_of("k")];
+    let proxy = FaultProxy::start(server.address());
+    let setup = Weft::setup(&shards).through(&proxy, server).set("workers", 1).set("upstream.reply_timeout_ms", 60_000);
+    let weft = setup.set("transactions.lock_wait_timeout_ms", 60_000).set("transactions.lease_ms", 60_000).start();
+    let (mut readers, [mut leader, mut follower, mut looker]) = (Readers::of(&shards, "k", 1), [0; 3].map(|_| weft.client()));
+    let first = readers.enter(60_000).unwrap();
+    for (client, write) in [(&mut leader, "SET k first"), (&mut follower, "SET k ~held~")] {
+        let before = waits(&mut looker);
+        client.send(write);
+        eventually(PATIENCE, "the leader has polled on the same connection meanwhile", || waits(&mut looker) > before + 20);
+    }
+    proxy.set(Way::Requests, "~held~", Fault::Hold);
+    readers.leave(first);
+    assert_eq!(leader.receive(), Reply::ok());
+    proxy.must_spring();
+    let second = readers.enter(60_000).expect("one reader is no reason to close");
+    proxy.release();
+    eventually(PATIENCE, "new readers have to wait", || readers.enter(60_000).map(|third| readers.leave(third)).is_none());
+    readers.leave(second);
+    assert_eq!(follower.receive(), Reply::ok());
+    leader.must_bulk("GET k", "~held~");
     must_have_no_locks(&shards);
 }
 
