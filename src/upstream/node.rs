@@ -59,6 +59,7 @@ pub struct Node {
     is_abandoned: Cell<bool>,
     /// It leaves the control plane unanswered too.
     pub(super) is_missed: Cell<bool>,
+    pub(super) is_importing: Cell<bool>,
     failed_calls: Cell<u64>,
     leases: Arc<Semaphore>,
     /// Permits for connections on which clients WATCH keys. They are unlimited, as at a server itself, and separate from `leases`, so that
@@ -108,6 +109,7 @@ impl Node {
             closed: Cell::new(false),
             is_abandoned: Cell::new(false),
             is_missed: Cell::new(false),
+            is_importing: Cell::new(false),
             failed_calls: Cell::new(0),
             leases,
             watches: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
@@ -128,6 +130,11 @@ impl Node {
     /// Whether the shard has another server, or the topology no longer names this one.
     pub fn is_closed(&self) -> bool {
         self.closed.get()
+    }
+
+    /// Whether an ASK has named this server, and no map has given it a slot since.
+    pub fn is_importing(&self) -> bool {
+        self.is_importing.get()
     }
 
     /// Whether connections to the server fail or are slow to make, so that one more would only add to that.

@@ -87,9 +87,10 @@ impl Upstreams {
         self.primaries.borrow().clone()
     }
 
-    /// The primary at the address that a redirect names, if the topology knows it.
+    /// The primary at the address that an ASK names, if the topology knows it.
     pub fn known(&self, address: &str) -> Option<Rc<Node>> {
-        self.primary(self.map.borrow().redirected_to(address)?)
+        let map = self.map.borrow();
+        self.primary(map.redirected_to(address)?).inspect(|node| node.is_importing.set(!map.is_serving(node.address())))
     }
 
     /// A node for the replica at `address`. The caller closes it, and checks its time-outs.
@@ -133,6 +134,7 @@ impl Upstreams {
                 }
             })
             .collect();
+        after.iter().for_each(|node| node.is_importing.update(|is| is && !map.is_serving(node.address())));
         let version = self.version.get() + 1;
         let since = {
             let known = self.since.borrow();

@@ -146,13 +146,43 @@ fn must_tear_nothing(rig: &Rig, setup: Setup, near: &[usize]) {
         values.items().is_some()
     });
     assert_eq!(values, Reply::array([if reply.items().is_some() { "2" } else { "1" }; 2]), "{reply:?}");
-    assert_eq!(counted(&weft, "txn_reapplied") + counted(&weft, "txn_torn"), 0);
+    assert_eq!(counted(&weft, "txn_reapplied") + counted(&weft, "txn_torn"), 0, "{reply:?}\n{}", weft.process().log());
 }
 
 #[test]
 fn a_primary_that_is_cut_off_from_its_cluster_tears_nothing() {
     let rig = Rig::start(Mode::Cluster, 1);
     must_tear_nothing(&rig, rig.setup(), &[PRIMARY]);
+}
+
+#[test]
+fn a_vote_that_arrives_after_the_news_of_the_failover_does_not_count() {
+    for replicas in ["auto", "1"] {
+        let mut rig = Rig::start(Mode::Cluster, 1);
+        let _other = (replicas == "1").then(|| {
+            let (replica, mut primary) = (rig.shards.follower_of(1), rig.shards.servers()[1].client());
+            primary.must_ok(&["SET", &rig.shards.key_on(1, "first"), "1"]);
+            eventually(PATIENCE, "the second shard's replica gets the stream", || primary.call("WAIT 1 100") == 1.into());
+            replica
+        });
+        let setup = rig.setup().set("workers", 1).set("transactions.wait_replicas", replicas).set("upstream.reply_timeout_ms", 60_000);
+        let mut weft = setup.set("transactions.patience_ms", 60_000).set("transactions.lease_ms", 60_000).start();
+        let (keys, mut client) = (keys(&rig.shards, 2, "k"), weft.client());
+        let lock = rig.shards.lock_of(&keys[1]);
+        transfer(&mut client, &keys);
+        rig.cut(&[PRIMARY], &FAR_SIDE, Cut::Silent);
+        rig.shards.server(0).process().pause();
+        send_transaction(&mut client, increments(&keys));
+        eventually(PATIENCE, "it is prepared", || rig.shards.servers()[1].client().call(&["EXISTS", &lock]) == 1.into());
+        rig.promote();
+        eventually(PATIENCE, "weft knows the successor", || weft.process().log().contains("shards=4"));
+        rig.shards.server(0).process().resume();
+        // The successor has no replica, so a required one refuses the second attempt.
+        let (reply, count) = (client.receive(), if replicas == "auto" { "2" } else { "1" });
+        assert!(if replicas == "auto" { reply == integers([2, 2]) } else { is_refusal(&reply) }, "{reply:?}");
+        keys.iter().for_each(|key| client.must_bulk(&["GET", key], count));
+        assert_eq!(counted(&weft, "txn_reapplied") + counted(&weft, "txn_torn"), 0, "wait_replicas: {replicas}");
+    }
 }
 
 #[test]

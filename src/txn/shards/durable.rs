@@ -80,6 +80,7 @@ impl Shards {
                 let required =
                     if wait.is_required() { primary.require(&mut conn, &participant, wait).await? } else { Confirmation::Enough };
                 let lag = match required {
+                    Confirmation::TooFew if primary.is_former() => return Ok(Confirmation::Lost),
                     Confirmation::Enough | Confirmation::TooFew if wait.is_auto() => wait.lag,
                     // The replicas have had their time. This only finds out which are absent.
                     Confirmation::TooFew if wait.replicas > Some(0) && primary.has_deciders() => wait.lag.min(ROLL_CALL),

@@ -35,6 +35,7 @@ use crate::upstream::{Confirmation, Leased, Node, SharedConn, UpstreamError, Ups
 /// One primary, as a wait or a probe sees it.
 pub(super) struct Primary {
     pub(super) address: NodeAddr,
+    is_importing: bool,
     topology: Topology,
     counts: Arc<WorkerMetrics>,
     map: Rc<SlotMap>,
@@ -76,7 +77,7 @@ impl Primary {
                 (server.since > begun, server.clearance(now), server.replicas.has_unasked(), server.replicas.have_taken_over(now))
             });
             let Some((has_other_history, clearance, has_unasked, is_taken_over)) = found else {
-                return Ok(if is_former(&self.map, &self.address) { Confirmation::Lost } else { Confirmation::Enough });
+                return Ok(if self.is_former() { Confirmation::Lost } else { Confirmation::Enough });
             };
             match clearance {
                 _ if has_other_history => return Ok(Confirmation::Lost),
@@ -195,6 +196,11 @@ impl Primary {
         replies.first().and_then(|reply| self.observe(reply, asked)).ok_or(Uncounted::Lost)
     }
 
+    /// Whether its shard has another primary now. A cluster goes on listing it without slots, like a new node that imports its first.
+    pub(super) fn is_former(&self) -> bool {
+        !self.is_importing && self.with(|_| ()).is_none()
+    }
+
     pub(super) fn has_deciders(&self) -> bool {
         self.with(|server| server.roll.is_some()) == Some(true)
     }
@@ -244,13 +250,14 @@ type Listing = (Vec<NodeAddr>, Option<(usize, usize)>);
 impl Shards {
     pub(super) fn primary_at(&self, node: &Node) -> Primary {
         let (topology, counts) = (self.topology.clone(), Arc::clone(&self.counts));
-        Primary { address: node.address().clone(), topology, counts, map: self.upstreams.map(), upstreams: Rc::clone(&self.upstreams) }
+        let (address, is_importing) = (node.address().clone(), node.is_importing());
+        Primary { address, is_importing, topology, counts, map: self.upstreams.map(), upstreams: Rc::clone(&self.upstreams) }
     }
 
-    /// Whether a transaction over shards waits for a replica of `node` because that one is in step, or may be about to replace it.
+    /// Whether a transaction over shards waits for a replica of `node` because that one is in step, or may replace or have replaced it.
     pub(in crate::txn) fn awaits_replicas(&self, node: &Node) -> bool {
         let awaits = || self.topology.replication().with(node.address(), Server::delays_votes);
-        self.config.wait.is_auto() && awaits().unwrap_or_else(|| is_former(&self.upstreams.map(), node.address()))
+        self.config.wait.is_auto() && awaits().unwrap_or(!node.is_importing())
     }
 
     /// Asks the primary of `participant` for its replicas, unless that was done just now. The answer comes before that of a later step.
@@ -340,12 +347,6 @@ impl Shards {
         self.spawn(async move { topology.replication().identify_replicas(&address, upstreams.config()).await });
         due.promotion = Some((Instant::now() + PROMOTION_PAUSE, listing));
     }
-}
-
-/// Whether the server at `address`, which the process has as no shard's primary, was one. The `map` of a worker follows a moment later.
-/// Otherwise it is a new node that imports its first slot.
-fn is_former(map: &SlotMap, address: &NodeAddr) -> bool {
-    map.is_serving(address) || map.find(address).is_none()
 }
 
 pub(super) fn info() -> Request {
