@@ -226,7 +226,7 @@ pub(crate) struct CostArgs {
     /// Write the counts to the record instead of comparing them with it.
     #[arg(long)]
     pub(crate) record: bool,
-    /// Subjects to count [default: all].
+    /// Subjects to count [default: all but `conditions`].
     #[arg(long, value_delimiter = ',', conflicts_with = "record", value_parser = cost_names())]
     pub(crate) only: Vec<String>,
     /// Keep callgrind's files there, for callgrind_annotate.

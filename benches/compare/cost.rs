@@ -14,6 +14,7 @@
 
 mod alone;
 mod callgrind;
+mod conditions;
 mod record;
 mod relay;
 mod served;
@@ -74,7 +75,7 @@ pub(crate) const SUBJECTS: [Subject; 13] = [
 
 /// What `--only` can select.
 pub(crate) fn names() -> Vec<&'static str> {
-    SUBJECTS.iter().map(|subject| subject.name).chain([shards::NAME]).collect()
+    SUBJECTS.iter().map(|subject| subject.name).chain([shards::NAME, conditions::NAME]).collect()
 }
 
 /// Counts the selected subjects, then records the counts or compares them with the record.
@@ -94,6 +95,13 @@ pub(crate) fn run(args: &CostArgs) -> anyhow::Result<ExitCode> {
             counted.shards.extend(shards::count(mode, &counter.callgrind)?);
         }
     }
+    // Its counts are shares of one run, so they have no record.
+    let mut holds = true;
+    if args.only.iter().any(|name| name == conditions::NAME) {
+        for mode in [Mode::Static, Mode::Cluster] {
+            holds &= conditions::count(mode, &counter.callgrind)?;
+        }
+    }
     let path = results_directory().join("cost.json");
     if args.record {
         print!("\n{}", counted.table(None));
@@ -104,7 +112,7 @@ pub(crate) fn run(args: &CostArgs) -> anyhow::Result<ExitCode> {
     print!("\n{}", counted.table(Some(&recorded)));
     let verdict = counted.against(&recorded);
     print!("{}", verdict.text);
-    Ok(if verdict.holds { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if verdict.holds && holds { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// The main of this program as the child that runs one subject alone.

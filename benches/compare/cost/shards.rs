@@ -12,6 +12,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
 use weft::topology::Mode;
 
 use crate::client::Client;
@@ -53,50 +54,79 @@ const OPERATIONS: [(&str, &[&[Step]], Draw, u64); 11] = [
 ];
 
 /// So many of each operation run before any is counted. They open the connections, and load the scripts.
-const WARM_UP: u64 = 20;
+pub(super) const WARM_UP: u64 = 20;
 
 /// Counts each operation at shards of `mode`.
 pub(super) fn count(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<Vec<ShardCost>> {
-    let (directory, dumps) = (tempfile::Builder::new().prefix("weft-cost").tempdir()?, tempfile::tempdir()?);
-    let (directory, is_cluster) = (directory.path(), mode == Mode::Cluster);
-    let (_live, live) = start("shard", mode, directory, |_, command| command)?;
-    let (_counted, counted) = start("counted", mode, directory, |name, command| callgrind.server(&command, &dumps.path().join(name)))?;
-    let (mut recorder, mut player) = (Recorder::start(&live)?, Player::new(counted.clone()));
-    if is_cluster {
-        cluster::form(&live, &recorder.addresses)?;
-        cluster::form(&counted, &counted)?;
-    }
-    let site = Site { listen: free_address(), shards: &recorder.addresses, is_cluster, workers: 1, directory };
-    let weft = Server::start("weft", target::quiet_weft(&site)?, site.listen, directory)?;
-    let connect = |servers: &[SocketAddr]| servers.iter().copied().map(Client::connect).collect::<anyhow::Result<Vec<_>>>();
-    let mut stage = Stage { weft: Process::default(), client: Client::connect(weft.address())?, direct: connect(&live)? };
-    let mut counted = connect(&counted)?;
-    stage.fill("1000")?;
-    let placement = Placement::learn(&mut stage.direct, KEYS)?;
+    let mut rig = Rig::start(mode, callgrind)?;
+    rig.stage.fill("1000")?;
+    let placement = Placement::learn(&mut rig.stage.direct, KEYS)?;
     let operation = |hops: &[&[Step]], draw| Operation { hops: hops.iter().map(|hop| hop.to_vec()).collect(), pipeline: 1, draw };
     for (_, hops, draw, _) in OPERATIONS {
-        stage.fill("1000")?;
-        stage.load(&operation(hops, draw), &placement, WARM_UP)?;
+        rig.stage.fill("1000")?;
+        rig.stage.load(&operation(hops, draw), &placement, WARM_UP)?;
     }
-    records::wait_until_deleted(&mut stage.direct)?;
+    records::wait_until_deleted(&mut rig.stage.direct)?;
 
     let mut costs = Vec::new();
     for (name, hops, draw, times) in OPERATIONS {
-        let name = format!("{name}, {}", if is_cluster { "cluster" } else { "static" });
-        stage.fill("1000")?;
-        let set_up = recorder.take();
-        stage.load(&operation(hops, draw), &placement, times).with_context(|| format!("recording {name}"))?;
-        records::wait_until_deleted(&mut stage.direct)?;
-        let work = recorder.take_work();
-        player.play(&set_up)?;
-        spent(&mut counted, dumps.path())?;
-        let bytes = player.play(&work)? / times;
-        let instructions = spent(&mut counted, dumps.path())? / times;
-        ensure!(contents(&mut counted)? == contents(&mut stage.direct)?, "the tape of {name} has had another effect than weft");
-        eprintln!("{name:<36}{instructions:>10} instructions{bytes:>8} bytes at the shards");
-        costs.push(ShardCost { name, instructions, bytes });
+        rig.stage.fill("1000")?;
+        costs.push(rig.count(name, times, |stage| stage.load(&operation(hops, draw), &placement, times))?);
     }
     Ok(costs)
+}
+
+/// A weft in front of two servers, and their twins under callgrind.
+pub(super) struct Rig {
+    pub(super) stage: Stage,
+    mode: Mode,
+    recorder: Recorder,
+    player: Player,
+    counted: Vec<Client>,
+    _servers: Vec<Server>,
+    dumps: TempDir,
+    _directory: TempDir,
+}
+
+impl Rig {
+    pub(super) fn start(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<Self> {
+        let (folder, dumps) = (tempfile::Builder::new().prefix("weft-cost").tempdir()?, tempfile::tempdir()?);
+        let (directory, is_cluster) = (folder.path(), mode == Mode::Cluster);
+        let (live_servers, live) = start("shard", mode, directory, |_, command| command)?;
+        let (twins, counted) = start("counted", mode, directory, |name, command| callgrind.server(&command, &dumps.path().join(name)))?;
+        let (recorder, player) = (Recorder::start(&live)?, Player::new(counted.clone()));
+        if is_cluster {
+            cluster::form(&live, &recorder.addresses)?;
+            cluster::form(&counted, &counted)?;
+        }
+        let site = Site { listen: free_address(), shards: &recorder.addresses, is_cluster, workers: 1, directory };
+        let weft = Server::start("weft", target::quiet_weft(&site)?, site.listen, directory)?;
+        let connect = |servers: &[SocketAddr]| servers.iter().copied().map(Client::connect).collect::<anyhow::Result<Vec<_>>>();
+        let stage = Stage { weft: Process::default(), client: Client::connect(weft.address())?, direct: connect(&live)? };
+        let servers = [weft].into_iter().chain(twins).chain(live_servers).collect();
+        Ok(Self { stage, mode, recorder, player, counted: connect(&counted)?, _servers: servers, dumps, _directory: folder })
+    }
+
+    /// The cost of an operation that `work` repeats so many `times`. What was sent before does not count.
+    pub(super) fn count(
+        &mut self,
+        name: &str,
+        times: u64,
+        work: impl FnOnce(&mut Stage) -> anyhow::Result<()>,
+    ) -> anyhow::Result<ShardCost> {
+        let name = format!("{name}, {}", if self.mode == Mode::Cluster { "cluster" } else { "static" });
+        let set_up = self.recorder.take();
+        work(&mut self.stage).with_context(|| format!("recording {name}"))?;
+        records::wait_until_deleted(&mut self.stage.direct)?;
+        let work = self.recorder.take_work();
+        self.player.play(&set_up)?;
+        spent(&mut self.counted, self.dumps.path())?;
+        let bytes = self.player.play(&work)? / times;
+        let instructions = spent(&mut self.counted, self.dumps.path())? / times;
+        ensure!(contents(&mut self.counted)? == contents(&mut self.stage.direct)?, "the tape of {name} has had another effect than weft");
+        eprintln!("{name:<36}{instructions:>10} instructions{bytes:>8} bytes at the shards");
+        Ok(ShardCost { name, instructions, bytes })
+    }
 }
 
 /// Starts two servers, each by the command that `wrap` makes of its name and its own command.
@@ -129,13 +159,13 @@ fn spent(servers: &mut [Client], dumps: &Path) -> anyhow::Result<u64> {
     Ok(instructions)
 }
 
-/// The clients' keys at `servers` with their values, and the number of records.
+/// The clients' strings at `servers` with their values, and the number of records.
 fn contents(servers: &mut [Client]) -> anyhow::Result<(BTreeMap<String, String>, usize)> {
     let mut values = BTreeMap::new();
     for server in &mut *servers {
         for key in server.call_as::<Vec<String>>(&["KEYS", "[^_]*"])? {
-            let value = server.call_as(&["GET", &key])?;
-            values.insert(key, value);
+            let [value]: [Option<String>; 1] = server.call_as(&["MGET", &key])?;
+            values.insert(key, value.unwrap_or_default());
         }
     }
     Ok((values, records::count(servers)?))

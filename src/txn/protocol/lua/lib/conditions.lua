@@ -18,7 +18,7 @@ function conditions.may_run_empty(key, time)
   if encoding ~= 'hashtable' and encoding ~= 'listpackex' and type(encoding) == 'string' then return false end
   if redis.call('TYPE', key).ok ~= 'hash' then return false end
   local field = redis.pcall('HRANDFIELD', key)
-  local expiry = type(field) == 'string' and redis.pcall('HPEXPIRETIME', key, 'FIELDS', 1, field)[1] or 0
+  local expiry = type(field) == 'string' and redis.pcall('HPEXPIRETIME', key, 'FIELDS', '1', field)[1] or 0
   return expiry ~= -1 and expiry < time
 end
 
