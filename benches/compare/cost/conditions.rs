@@ -78,6 +78,8 @@ pub(super) fn count(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<bool> {
     let mut holds = true;
     for (title, commands, conditions, base) in CASES {
         let share = cost(commands, conditions)? / if base == Base::SharedLock { with_shared_lock } else { cost(commands, "")? } - 1.0;
+        // These commands leave their keys as they were, so no comparison shows a prepare that the tape has got refused.
+        ensure!(share > 0.0, "the tape of {title} has not committed: WEFT_PROGRAM must have this bench's scripts");
         let is_over = base != Base::Cheaper && share > SHARE_MAX;
         println!("{title:<40}{:+6.1} %  {mode:?}{}", 100.0 * share, if is_over { ": more than a check may add" } else { "" });
         holds &= !is_over;
