@@ -28,14 +28,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::latch::{Grant, LatchRequest, Latches};
+use self::latch::{Escort, Grant, LatchRequest, Latches};
 use self::permits::Permit;
 use self::turnstile::Turnstile;
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::txn::one_phase::guarded_answer;
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::{Batch, Locked, Script, TxnId, guarded, part};
+use crate::txn::protocol::{Batch, KeyLock, Locked, Script, TxnId, guarded, part};
 use crate::txn::recovery::Recovery;
 use crate::txn::shards::Shards;
 use crate::txn::shards::health::{Need, Places};
@@ -146,15 +146,23 @@ impl Waits {
         queued: &mut Queued,
         deadline: Instant,
     ) -> Result<(), ExecError> {
-        if queued.following.take().is_some() {
-            queued.turnstile.hurry();
-        }
+        let has_followed = queued.following.take().is_some();
         if let Some(place) = part::place(&self.shards.upstreams.map(), &batch.participant).filter(|_| queued.latched.is_none()) {
             self.shards.counts.count(Counter::LockWaits);
             let taken = self.latches.take_or_follow(&self.latches.wanted_at(&place, &batch.keys), deadline, tries < CONVOYS_MAX).await;
-            let (latched, grant) = taken.map_err(|unserved| self.unserved(unserved))?;
-            self.shards.counts.add(Counter::WayConvoy, u64::from(grant == Grant::Convoy));
-            *if grant == Grant::Turn { &mut queued.latched } else { &mut queued.following } = Some(latched);
+            match taken.map_err(|unserved| self.unserved(unserved))? {
+                (latched, Grant::Convoy(escort)) => {
+                    self.shards.counts.count(Counter::WayConvoy);
+                    queued.following = Some((latched, escort));
+                }
+                (latched, Grant::Turn) => {
+                    queued.latched = Some(latched);
+                    // A lock has come between the last leader and its convoy. This one must not get through by luck too.
+                    if has_followed && batch.keys.iter().any(KeyLock::is_exclusive) {
+                        queued.turnstile.close(self, batch);
+                    }
+                }
+            }
         } else if let Ok(Err(Stuck(owner))) = timeout_at(deadline, self.wait_holding(batch, locked, tries, &mut queued.turnstile)).await {
             *queued = Queued::default();
             self.outwait(batch, owner, deadline).await?;
@@ -268,8 +276,8 @@ impl Waits {
 /// What a command keeps while it waits for a lock. A reader may wait at the turnstile with the same latches, so both are given up together.
 pub(super) struct Queued {
     pub(super) latched: Option<LatchGuard>,
-    /// The latches that it shares with a convoy, for one try.
-    following: Option<LatchGuard>,
+    /// The latches and the turnstile that it shares with a convoy, for one try.
+    following: Option<(LatchGuard, Escort)>,
     turnstile: Turnstile,
 }
 
@@ -283,7 +291,9 @@ impl Queued {
     /// The command has met no lock. A follower leads no convoy, or these could keep transactions from the latch for ever.
     fn pass(self) {
         assert!(self.latched.is_none() || self.following.is_none(), "a command leads or follows");
-        self.latched.into_iter().for_each(LatchGuard::lead);
+        if let Some(latched) = self.latched {
+            latched.lead(&(Arc::new(self.turnstile) as Escort));
+        }
     }
 }
 

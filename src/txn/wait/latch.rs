@@ -64,13 +64,15 @@ struct Waiter {
 }
 
 /// Why a waiter was admitted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::txn) enum Grant {
     /// Its turn has come.
     Turn,
     /// It follows in a [convoy](LatchGuard::lead), so others have the same latch, and it may lack its further ones.
-    Convoy,
+    Convoy(Escort),
 }
+
+/// What the leader of a convoy leaves to its followers. It ends when the last of them drops it.
+pub(in crate::txn) type Escort = Arc<dyn Send + Sync>;
 
 /// At which end of a queue a waiter is added.
 type Push = fn(&mut VecDeque<Waiter>, Waiter);
@@ -159,7 +161,7 @@ impl Latches {
                 grant = overload::queue(want.number, deadline, waiting.granted()).await?;
             }
             latched.held.push(*want);
-            if grant == Grant::Convoy {
+            if matches!(grant, Grant::Convoy(_)) {
                 break;
             }
         }
@@ -291,10 +293,10 @@ impl Latch {
     }
 
     /// Admits all waiters that may follow, beside the holder.
-    fn admit_convoy(&mut self) {
+    fn admit_convoy(&mut self, escort: &Escort) {
         let Some(mut queue) = self.queue.take() else { return };
         for waiter in std::mem::take(&mut queue.0) {
-            if waiter.may_follow { self.grant(waiter, Grant::Convoy) } else { queue.0.push_back(waiter) }
+            if waiter.may_follow { self.grant(waiter, Grant::Convoy(Arc::clone(escort))) } else { queue.0.push_back(waiter) }
         }
         self.queue = Some(queue);
     }
@@ -372,8 +374,11 @@ impl LatchGuard {
     }
 
     /// Hands the exclusive latches to a *convoy*: all waiters that may follow, at once. For a write that has just found its keys unlocked.
-    pub(in crate::txn) fn lead(self) {
-        self.held.iter().filter(|want| want.exclusive).for_each(|want| self.latches.settle(want.number, Latch::admit_convoy));
+    pub(in crate::txn) fn lead(self, escort: &Escort) {
+        self.held
+            .iter()
+            .filter(|want| want.exclusive)
+            .for_each(|want| self.latches.settle(want.number, |latch| latch.admit_convoy(escort)));
     }
 }
 

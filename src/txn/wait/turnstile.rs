@@ -32,16 +32,11 @@ pub(in crate::txn) struct Turnstile {
 }
 
 impl Turnstile {
-    /// For a plain write. The turnstiles stay closed behind it for as long as it has waited, so that its convoy and its pipeline pass too.
+    /// For a plain write. The turnstiles stay closed behind it for as long as it has waited, so that its pipeline passes too.
     ///
     /// A transaction has its queue in its group, and would only keep the keys idle.
     pub(super) fn of_plain_write() -> Self {
         Self { lingers: true, ..Self::default() }
-    }
-
-    /// Lets the next reader suffice to close them, because a lock has come between the writer and the leader of its convoy.
-    pub(super) fn hurry(&mut self) {
-        self.changes = CHANGES_MAX;
     }
 
     /// Notes that `locked` blocks `batch`, and closes if readers keep coming. A single slow reader is no reason to stop the others.
@@ -53,10 +48,15 @@ impl Turnstile {
         let (oldest, since) = self.readers.unwrap_or((locked.owner, Instant::now()));
         (self.readers, self.changes) = (Some((locked.owner, since)), self.changes + u32::from(oldest != locked.owner));
         if self.changes >= CHANGES_MAX {
-            let (closed, passed) = oneshot::channel();
-            *self = Self { lingers: self.lingers, closed: Some(closed), ..Self::default() };
-            waits.shards.spawn(keep_closed(Rc::new(waits.clone()), turnstiles(batch), passed, self.lingers.then_some(since)));
+            self.close(waits, batch);
         }
+    }
+
+    /// Begins to close the turnstiles of `batch`.
+    pub(super) fn close(&mut self, waits: &Waits, batch: &Batch) {
+        let ((closed, passed), since) = (oneshot::channel(), self.readers.filter(|_| self.lingers).map(|(_, since)| since));
+        *self = Self { lingers: self.lingers, closed: Some(closed), ..Self::default() };
+        waits.shards.spawn(keep_closed(Rc::new(waits.clone()), turnstiles(batch), passed, since));
     }
 }
 
@@ -75,7 +75,7 @@ async fn keep_closed(waits: Rc<Waits>, batch: Batch, passed: oneshot::Receiver<(
     tokio::select! {
         () = passed.then(|_| OptionFuture::from(since.map(|since| sleep(since.elapsed())))).map(drop) => {}
         () = sleep(Duration::from_millis(terms.lease_ms.into())) => {}
-        () = close(&waits, &terms, &batch) => {}
+        () = take(&waits, &terms, &batch) => {}
     }
     if let Some(target) = shards.target(&batch.participant, None) {
         // A shard that does not answer keeps the locks until their lease is over.
@@ -84,7 +84,7 @@ async fn keep_closed(waits: Rc<Waits>, batch: Batch, passed: oneshot::Receiver<(
 }
 
 /// Takes the locks of `batch`. Returns only if the shard refuses them.
-async fn close(waits: &Waits, terms: &Terms, batch: &Batch) {
+async fn take(waits: &Waits, terms: &Terms, batch: &Batch) {
     for tries in 0.. {
         let Some(target) = waits.shards.target(&batch.participant, None) else { return };
         let Ok(reply) = target.eval(Proto::Resp2, Script::Hold, &hold::request(terms, batch, false)).await else { return };

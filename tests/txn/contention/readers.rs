@@ -148,13 +148,16 @@ fn a_queue_of_writes_takes_no_round_trip_for_each() {
 }
 
 #[test]
-fn a_write_whose_convoy_has_met_a_reader_stops_the_next_ones() {
+fn after_a_convoy_has_met_a_reader_the_next_one_passes_whole() {
     let shards = Shards::fixed(Flavor::Redis, 2);
     let server = &shards.servers()[shards.shard_of("k")];
     let proxy = FaultProxy::start(server.address());
     let setup = Weft::setup(&shards).through(&proxy, server).set("workers", 1).set("upstream.reply_timeout_ms", 60_000);
     let weft = setup.set("transactions.lock_wait_timeout_ms", 60_000).set("transactions.lease_ms", 60_000).start();
     let (mut readers, [mut leader, mut follower, mut looker]) = (Readers::of(&shards, "k", 1), [0; 3].map(|_| weft.client()));
+    // A script has a connection of its own, so holding it back delays nothing else.
+    let script = "EVAL return(redis.call('SET',KEYS[1],ARGV[1])) 1 k ~last~";
+    leader.must_ok(script);
     let first = readers.enter(60_000).unwrap();
     for (client, write) in [(&mut leader, "SET k first"), (&mut follower, "SET k ~held~")] {
         let before = waits(&mut looker);
@@ -168,9 +171,21 @@ fn a_write_whose_convoy_has_met_a_reader_stops_the_next_ones() {
     let second = readers.enter(60_000).expect("one reader is no reason to close");
     proxy.release();
     eventually(PATIENCE, "new readers have to wait", || readers.enter(60_000).map(|third| readers.leave(third)).is_none());
+    // The follower leads the next convoy. Its own follower is held back for longer than a turnstile stays closed behind a write.
+    let (before, begun) = (waits(&mut looker), std::time::Instant::now());
+    leader.send(script);
+    eventually(PATIENCE, "the new leader has polled meanwhile", || waits(&mut looker) > before + 60);
+    proxy.set(Way::Requests, "~last~", Fault::Hold);
     readers.leave(second);
     assert_eq!(follower.receive(), Reply::ok());
-    leader.must_bulk("GET k", "~held~");
+    proxy.must_spring();
+    let end = std::time::Instant::now() + 2 * begun.elapsed().min(Duration::from_secs(1));
+    while std::time::Instant::now() < end {
+        assert_eq!(readers.enter(60_000), None, "the convoy has not passed");
+    }
+    proxy.release();
+    assert_eq!(leader.receive(), Reply::ok());
+    leader.must_bulk("GET k", "~last~");
     must_have_no_locks(&shards);
 }
 

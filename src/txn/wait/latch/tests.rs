@@ -165,22 +165,22 @@ fn a_large_transaction_leaves_no_large_tables() {
 async fn a_convoy_takes_all_followers_along_and_keeps_the_latch_until_the_last_has_left() {
     let latches = Arc::new(Latches::default());
     let (write, read, both) = (wanted(&[1], &[]), wanted(&[], &[1]), wanted(&[1, 2], &[]));
-    let follow = |wanted, expected| -> Turn<'_> {
+    let follow = |wanted, follows| -> Turn<'_> {
         let taken = latches.take_or_follow(wanted, Instant::now() + std::time::Duration::from_secs(60), true);
         Box::pin(async move {
             let Ok((latched, grant)) = taken.await else { unreachable!("the deadline is far") };
-            assert_eq!(grant, expected);
+            assert_eq!(matches!(grant, Grant::Convoy(_)), follows);
             latched
         })
     };
-    let (leader, other) = (must_hold(&mut follow(&write, Grant::Turn)), latches.try_take(&wanted(&[2], &[])));
+    let (leader, other) = (must_hold(&mut follow(&write, false)), latches.try_take(&wanted(&[2], &[])));
     let mut transaction = take(&latches, &write);
-    let mut followers = Vec::from_iter([&write, &read, &both, &write, &write].map(|wanted| follow(wanted, Grant::Convoy)));
+    let mut followers = Vec::from_iter([&write, &read, &both, &write, &write].map(|wanted| follow(wanted, true)));
     [&mut transaction].into_iter().chain(&mut followers).for_each(must_wait);
     drop(followers.pop());
-    leader.lead();
+    leader.lead(&(Arc::new(()) as Escort));
     drop(followers.pop());
-    let mut late = follow(&write, Grant::Turn);
+    let mut late = follow(&write, false);
     for held in Vec::from_iter(followers.iter_mut().map(must_hold)) {
         [&mut transaction, &mut late].into_iter().for_each(must_wait);
         drop(held);
