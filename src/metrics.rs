@@ -361,7 +361,7 @@ counters! {
     SweptCommitted = "weft_txn_swept_total" r#"state="committed""#;
     /// A tombstone was deleted for its age.
     SweptAborted = "weft_txn_swept_total" r#"state="aborted""#;
-    /// A lock whose record was lost was taken away.
+    /// A lock without a record was taken away: its owner only held the key, or the record was lost.
     LocksOrphaned = "weft_locks_orphaned_total";
     /// EXEC answered nil because a watched key had changed.
     WatchAborts = "weft_watch_aborts_total";

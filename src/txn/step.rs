@@ -198,7 +198,7 @@ impl ParticipantDriver {
                 answer.map(|(locks, record)| {
                     if locks > 0 {
                         shards.counts.add(Counter::LocksOrphaned, locks);
-                        tracing::warn!(tid = %terms.tid, %participant, locks, "took away locks whose record was lost");
+                        tracing::warn!(tid = %terms.tid, %participant, locks, "took away overdue locks that have no record");
                     }
                     Event::Inspect(at, record)
                 })

@@ -32,7 +32,7 @@ pub(in crate::txn) struct Turnstile {
 }
 
 impl Turnstile {
-    /// For a plain write. The turnstiles stay closed behind it for as long as it has waited, so that its pipeline passes too.
+    /// For a plain write. The turnstiles stay closed behind it for as long as it has waited, so that more of its pipeline passes.
     ///
     /// A transaction has its queue in its group, and would only keep the keys idle.
     pub(super) fn of_plain_write() -> Self {
@@ -71,10 +71,12 @@ async fn keep_closed(waits: Rc<Waits>, batch: Batch, passed: oneshot::Receiver<(
     assert!(batch.keys.iter().all(|lock| internal_keys::is_internal(&lock.key)), "a turnstile locks only names of weft's own");
     let (shards, mut terms) = (&waits.shards, waits.shards.terms(Proto::Resp2));
     // A reader may get stuck meanwhile, or this proxy may die. Neither must stop the other readers for long.
-    terms.lease_ms /= 4;
+    let longest = Duration::from_millis((terms.lease_ms / 4).into());
+    // The lease outlasts that. Otherwise a waiting reader would come before the unlock, and report this proxy as dead.
+    terms.lease_ms /= 2;
     tokio::select! {
         () = passed.then(|_| OptionFuture::from(since.map(|since| sleep(since.elapsed())))).map(drop) => {}
-        () = sleep(Duration::from_millis(terms.lease_ms.into())) => {}
+        () = sleep(longest) => {}
         () = take(&waits, &terms, &batch) => {}
     }
     if let Some(target) = shards.target(&batch.participant, None) {

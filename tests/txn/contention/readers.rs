@@ -8,7 +8,7 @@ use weft::resp::{Frame, Proto};
 use weft::txn::protocol::{hold, unlock};
 use weft::txn::{Batch, KeyLock, LockMode, Script, Terms, TxnId, TxnIds};
 
-use super::{must_have_no_locks, number, waits};
+use super::{counted, must_have_no_locks, number, waits};
 use crate::server::admin::Administered;
 use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, encode, eventually};
 
@@ -218,6 +218,35 @@ fn a_writer_behind_a_slow_reader_stops_no_other_reader() {
         }
     });
     readers.leave(slow);
+    must_have_no_locks(&shards);
+}
+
+#[test]
+fn no_reader_takes_the_turnstile_of_a_living_writer_away() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let server = &shards.servers()[shards.shard_of("k")];
+    let proxy = FaultProxy::start(server.address());
+    let setup = || Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 60_000).set("transactions.lease_ms", 16_000);
+    let wefts = [setup().through(&proxy, server).set("upstream.reply_timeout_ms", 60_000).start(), setup().start()];
+    let (mut readers, [mut writer, mut checker, mut looker]) = (Readers::of(&shards, "k", 1), [0, 1, 1].map(|at| wefts[at].client()));
+    let mut slow = readers.enter(60_000).unwrap();
+    writer.send("SET k 1");
+    eventually(PATIENCE, "new readers have to wait", || {
+        readers.enter(60_000).map(|next| readers.leave(std::mem::replace(&mut slow, next))).is_none()
+    });
+    // The last reader stays, so the turnstile stays closed for as long as it may. Then its unlock is late.
+    proxy.set(Way::Requests, Script::Unlock.sha1(), Fault::Hold);
+    proxy.must_spring();
+    let commands = format!("MULTI; INCR {}; EXEC NX k", shards.key_on(1 - shards.shard_of("k"), "other"));
+    thread::scope(|scope| {
+        let checked = scope.spawn(|| pipeline(&mut checker, &commands));
+        eventually(PATIENCE, "the checker has polled", || checked.is_finished() || waits(&mut looker) > 20);
+        proxy.release();
+        assert_eq!(checked.join().unwrap(), Reply::array([1]));
+    });
+    assert_eq!(counted(&mut looker, "locks_orphaned"), 0);
+    readers.leave(slow);
+    assert_eq!(writer.receive(), Reply::ok());
     must_have_no_locks(&shards);
 }
 
