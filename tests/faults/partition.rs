@@ -20,12 +20,18 @@ const FAR_SIDE: [usize; 4] = [2, 3, SENTINEL, REPLICA];
 struct Rig {
     shards: Shards,
     replicas: Vec<Server>,
+    _follower: Option<Server>,
     sentinel: Option<(Process, u16, TempDir)>,
     network: Network,
 }
 
 impl Rig {
     fn start(mode: Mode, replicas: usize) -> Self {
+        Self::start_with(mode, replicas, false)
+    }
+
+    /// The second shard may have a follower. That is a party too, since weft takes a replica for a tool if its port refuses connections.
+    fn start_with(mode: Mode, replicas: usize, has_follower: bool) -> Self {
         let options = ["--repl-diskless-sync-delay", "0", "--cluster-node-timeout", "600000"];
         let mut shards = Shards::start_with(mode, Flavor::Redis, 3, &options);
         let port = shards.servers()[0].address().port().to_string();
@@ -39,6 +45,8 @@ impl Rig {
         let mut ports = Vec::from_iter(servers.map(|server| Vec::from_iter(bus(server).into_iter().chain([server.address().port()]))));
         ports.insert(WEFT, Vec::new());
         ports.insert(SENTINEL, vec![sentinel]);
+        let follower = has_follower.then(|| shards.follower_of(1));
+        ports.extend(follower.iter().map(|follower| vec![follower.address().port()]));
         let network = Network::start(&ports);
         let enter = |server: &mut Server, party| {
             server.set_environment(Network::environment(party));
@@ -46,14 +54,17 @@ impl Rig {
         };
         (0..3).for_each(|at| enter(shards.server(at), PRIMARY + at));
         replicas.iter_mut().zip(REPLICA..).for_each(|(replica, party)| enter(replica, party));
-        let (mut direct, key, all) = (shards.servers()[0].client(), shards.key_on(0, "first"), replicas.len() as i64);
-        eventually(PATIENCE, "the replicas get the stream", || {
-            direct.call(&format!("SET {key} 1")) == Reply::ok() && direct.call(&format!("WAIT {all} 100")) == Reply::Integer(all)
-        });
+        for (at, all) in [(0, replicas.len() as i64), (1, i64::from(has_follower))] {
+            let (mut direct, key) = (shards.servers()[at].client(), shards.key_on(at, "first"));
+            eventually(PATIENCE, "the replicas get the stream", || {
+                let is_online = direct.call(&format!("WAIT {all} 100")) == Reply::Integer(all);
+                is_online && direct.call(&format!("SET {key} 1")) == Reply::ok() && direct.call(&format!("WAIT {all} 100")) == all.into()
+            });
+        }
         let is_up = |node: &Server| node.client().call("CLUSTER INFO").text().is_some_and(|info| info.contains("cluster_state:ok"));
         eventually(PATIENCE, "the cluster is up", || mode == Mode::Static || shards.servers().iter().all(is_up));
         let sentinel = (mode == Mode::Static).then(|| start_sentinel(sentinel, &port, replicas.len(), &Network::environment(SENTINEL)));
-        Self { shards, replicas, sentinel, network }
+        Self { shards, replicas, _follower: follower, sentinel, network }
     }
 
     fn setup(&self) -> Setup {
@@ -158,13 +169,7 @@ fn a_primary_that_is_cut_off_from_its_cluster_tears_nothing() {
 #[test]
 fn a_vote_that_arrives_after_the_news_of_the_failover_does_not_count() {
     for replicas in ["auto", "1"] {
-        let mut rig = Rig::start(Mode::Cluster, 1);
-        let _other = (replicas == "1").then(|| {
-            let (replica, mut primary) = (rig.shards.follower_of(1), rig.shards.servers()[1].client());
-            primary.must_ok(&["SET", &rig.shards.key_on(1, "first"), "1"]);
-            eventually(PATIENCE, "the second shard's replica gets the stream", || primary.call("WAIT 1 100") == 1.into());
-            replica
-        });
+        let mut rig = Rig::start_with(Mode::Cluster, 1, replicas == "1");
         let setup = rig.setup().set("workers", 1).set("transactions.wait_replicas", replicas).set("upstream.reply_timeout_ms", 60_000);
         let mut weft = setup.set("transactions.patience_ms", 60_000).set("transactions.lease_ms", 60_000).start();
         let (keys, mut client) = (keys(&rig.shards, 2, "k"), weft.client());
@@ -193,8 +198,7 @@ fn a_replica_that_is_cut_off_with_its_primary_protects_nothing() {
 
 #[test]
 fn a_vote_that_too_few_replicas_have_needs_evidence_too() {
-    let rig = Rig::start(Mode::Static, 1);
-    let _others = rig.shards.follower_of(1);
+    let rig = Rig::start_with(Mode::Static, 1, true);
     must_tear_nothing(&rig, rig.setup().set("transactions.wait_replicas", 1), &[PRIMARY]);
 }
 
