@@ -6,6 +6,7 @@ use tempfile::TempDir;
 
 use super::semi_sync::{counted, transfer};
 use super::*;
+use crate::server::admin::Administered;
 use crate::support::{Cut, Network, PATIENCE, Process, Server, Way, bus_port, eventually, reserved_port};
 
 /// The parties of a [`Rig`]. A sentinel exists only with static shards.
@@ -100,6 +101,15 @@ impl Rig {
         }
     }
 
+    /// Sends a transaction, and waits until the second shard has prepared it. After a late reply, weft asks only one shard at first.
+    fn begin_transfer(&self, admin: &Administered, client: &mut Client, keys: &[String]) {
+        let (mut healthy, lock) = (self.shards.servers()[1].client(), self.shards.lock_of(&keys[1]));
+        let serial = || admin.metric("weft_doubted_first_total");
+        let before = serial();
+        send_transaction(client, increments(keys));
+        eventually(PATIENCE, "it is prepared, or comes second", || healthy.call(&["EXISTS", &lock]) == 1.into() || serial() > before);
+    }
+
     /// The result of a transaction over two new keys of the first two shards.
     fn try_transfer(&self, weft: &Weft) -> Reply {
         let mut client = weft.client();
@@ -137,13 +147,12 @@ fn must_refuse(rig: &Rig, weft: &mut Weft) {
 
 /// `near` stays with the primary while the first replica replaces it.
 fn must_tear_nothing(rig: &Rig, setup: Setup, near: &[usize]) {
-    let (mut weft, other) = (setup.clone().start(), setup.start());
-    let (keys, mut client, mut reader) = (keys(&rig.shards, 2, "k"), weft.client(), other.client());
+    let (admin, other) = (Administered::with(setup.clone()), setup.start());
+    let (keys, mut client, mut reader) = (keys(&rig.shards, 2, "k"), admin.weft.client(), other.client());
     transfer(&mut client, &keys);
     rig.cut(near, &FAR_SIDE, Cut::Silent);
-    send_transaction(&mut client, increments(&keys));
-    let (mut healthy, lock) = (rig.shards.servers()[1].client(), rig.shards.lock_of(&keys[1]));
-    eventually(PATIENCE, "it is prepared", || healthy.call(&format!("EXISTS {lock}")) == Reply::Integer(1));
+    rig.begin_transfer(&admin, &mut client, &keys);
+    let (mut weft, mut healthy) = (admin.weft, rig.shards.servers()[1].client());
     // The other weft, which was idle, meets the lock and tries to resolve it.
     reader.send(&format!("GET {}", keys[1]));
     must_refuse(rig, &mut weft);
@@ -171,14 +180,13 @@ fn a_vote_that_arrives_after_the_news_of_the_failover_does_not_count() {
     for replicas in ["auto", "1"] {
         let mut rig = Rig::start_with(Mode::Cluster, 1, replicas == "1");
         let setup = rig.setup().set("workers", 1).set("transactions.wait_replicas", replicas).set("upstream.reply_timeout_ms", 60_000);
-        let mut weft = setup.set("transactions.patience_ms", 60_000).set("transactions.lease_ms", 60_000).start();
-        let (keys, mut client) = (keys(&rig.shards, 2, "k"), weft.client());
-        let lock = rig.shards.lock_of(&keys[1]);
+        let admin = Administered::with(setup.set("transactions.patience_ms", 60_000).set("transactions.lease_ms", 60_000));
+        let (keys, mut client) = (keys(&rig.shards, 2, "k"), admin.weft.client());
         transfer(&mut client, &keys);
         rig.cut(&[PRIMARY], &FAR_SIDE, Cut::Silent);
         rig.shards.server(0).process().pause();
-        send_transaction(&mut client, increments(&keys));
-        eventually(PATIENCE, "it is prepared", || rig.shards.servers()[1].client().call(&["EXISTS", &lock]) == 1.into());
+        rig.begin_transfer(&admin, &mut client, &keys);
+        let mut weft = admin.weft;
         rig.promote();
         eventually(PATIENCE, "weft knows the successor", || weft.process().log().contains("shards=4"));
         rig.shards.server(0).process().resume();
@@ -207,13 +215,12 @@ fn info_does_not_wait_with_a_vote_that_waits_for_evidence() {
     let rig = Rig::start(Mode::Cluster, 1);
     // Without PUBLISH the evidence comes by gossip, for which a vote waits longest.
     rig.shards.servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER default -publish"));
-    let mut weft = rig.setup().start();
-    let (keys, mut client) = (keys(&rig.shards, 2, "k"), weft.client());
+    let admin = Administered::with(rig.setup());
+    let (keys, mut client) = (keys(&rig.shards, 2, "k"), admin.weft.client());
     transfer(&mut client, &keys);
     rig.cut(&[PRIMARY], &FAR_SIDE, Cut::Silent);
-    send_transaction(&mut client, increments(&keys));
-    let (mut healthy, lock) = (rig.shards.servers()[1].client(), rig.shards.lock_of(&keys[1]));
-    eventually(PATIENCE, "it is prepared", || healthy.call(&format!("EXISTS {lock}")) == Reply::Integer(1));
+    rig.begin_transfer(&admin, &mut client, &keys);
+    let mut weft = admin.weft;
     weft.client().must_bulk("INFO keyspace", "# Keyspace\r\n");
     assert!(!weft.process().log().contains("refuses transactions"), "INFO has waited for the verdict");
 }
