@@ -125,9 +125,10 @@ impl Player {
 /// The bytes of `request`. A tape plays after the deadlines of its prepares, so this moves them an hour on.
 fn in_time(request: &Request) -> Vec<u8> {
     let mut words = Vec::from_iter(request.args_from(0).map(<[u8]>::to_vec));
-    // The deadline is the last of the packed fields, which come before the batch. No other number there is as large.
-    if let [_, script, .., fields, _] = &mut words[..]
-        && script == Script::Prepare.sha1().as_bytes()
+    // The deadline is the last of the packed fields, which follow the keys. No other number there is as large.
+    if let [_, script, keys, rest @ ..] = &mut words[..]
+        && [Script::Prepare, Script::Prepares].iter().any(|prepare| script == prepare.sha1().as_bytes())
+        && let Some(fields) = String::from_utf8_lossy(keys).parse().ok().and_then(|keys: usize| rest.get_mut(keys))
         && let Some(([.., 0xcf], due)) = fields.split_last_chunk_mut()
         && u64::from_be_bytes(*due) > u32::MAX.into()
     {
