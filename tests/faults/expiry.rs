@@ -130,7 +130,7 @@ fn a_cache_answers_nil_if_a_watched_key_expires_before_it_is_read() {
 fn a_key_that_expires_while_a_lock_stands_in_for_its_watch_breaks_it() {
     for (mode, spans_shards) in Mode::ALL.into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
         let clock = Clock::ahead_by(0);
-        let wire = Wire::before(Shards::with_clocks(mode, [Clock::ahead_by(0), clock.clone()]), |setup| setup.set("workers", 1));
+        let wire = Wire::before(Shards::with_clocks(mode, [Clock::ahead_by(0), clock.clone()]), unhurried);
         let (mut client, key) = (wire.weft.client(), &wire.keys[1]);
         let locked = if spans_shards { wire.keys[0].clone() } else { format!("{{{key}}}beside") };
         client.must_ok(&format!("SET {key} 1000 EX 10"));
