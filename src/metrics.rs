@@ -405,6 +405,8 @@ counters! {
     WayConvoy = "weft_ways_total" r#"way="convoy""#;
     /// A writer has stopped new shared locks on its keys.
     WayTurnstile = "weft_ways_total" r#"way="turnstile""#;
+    /// A participant has put off its prepare, because the key of a condition expires soon.
+    WayShortLife = "weft_ways_total" r#"way="short_life""#;
     /// A group began with an ordered attempt.
     WayOrderedFirst = "weft_ways_total" r#"way="ordered_first""#;
     /// A client was answered before commit.

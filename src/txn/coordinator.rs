@@ -30,7 +30,7 @@ use crate::txn::one_phase;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::condition::Deadline;
 use crate::txn::protocol::part::{Part, Parts, in_order};
-use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, Unmet, condition, eviction, participants_text};
+use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, Unmet, condition, eviction, participants_text, prepare};
 use crate::txn::shards::health::Need;
 use crate::txn::shards::target::Attempt;
 use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
@@ -304,6 +304,8 @@ struct Driver {
     torn: RefCell<Vec<usize>>,
     /// For each participant, whether its shard is in doubt. These prepare first, so that no other has locks while they fail to answer.
     first: Option<Vec<bool>>,
+    /// The [last voter](Coordinator::last_voter) of an attempt with a deadline.
+    last: Cell<Option<usize>>,
     /// The lock for which the attempt has given up, if its owner is [`Stuck`].
     stuck: Cell<Option<Box<(Batch, TxnId)>>>,
 }
@@ -327,7 +329,7 @@ impl Driver {
         waits.shards.counts.add(Counter::WayAnchors, u64::from(anchors.is_some()));
         waits.shards.counts.add(Counter::DoubtedFirst, u64::from(first.is_some()));
         let (waits, begun, (budgets, torn, stuck)) = (Rc::clone(waits), std::time::Instant::now(), Default::default());
-        Self { waits, terms, members, order, deadline, anchors, budgets, begun, torn, first, stuck }
+        Self { waits, terms, members, order, deadline, anchors, budgets, begun, torn, first, last: Cell::new(None), stuck }
     }
 
     /// Starts the attempt in a task of its own.
@@ -380,6 +382,7 @@ impl Driver {
             if under_way == 0 && queue.is_empty() {
                 queue.extend(deferred.drain(..).map(|at| PendingStep::Send(at, Step::Prepare, None)));
             }
+            self.last.set(self.terms.deadline.and_then(|_| machine.last_voter()));
             self.bundle(&mut queue, waiting);
             while under_way < STEPS_AT_ONCE
                 && let Some(pending) = queue.pop_front()
@@ -416,6 +419,9 @@ impl Driver {
                     && actions.last() == Some(&Action::Send(at, Step::Prepare))
                 {
                     actions.pop();
+                }
+                if let Event::Prepare(_, prepare::Answer::Short) = event {
+                    self.waits.shards.counts.count(Counter::WayShortLife);
                 }
                 let mut follows;
                 if let Event::Commit(at, State::Gone | State::Aborted) = event
@@ -504,7 +510,8 @@ impl Driver {
         let mut terms = own.map_or(Cow::Borrowed(&self.terms), Cow::Owned);
         if let Some(deadline) = self.terms.deadline {
             let ahead_ms = self.waits.shards.fact_at(participant, |facts| facts.probed.clock_ahead_ms).unwrap_or(0);
-            terms.to_mut().deadline = Some(Deadline { due_ms: deadline.due_ms.saturating_add_signed(ahead_ms), ..deadline });
+            let life_ms = if self.last.get() == Some(at) { 0 } else { deadline.life_ms };
+            terms.to_mut().deadline = Some(Deadline { due_ms: deadline.due_ms.saturating_add_signed(ahead_ms), life_ms });
         }
         terms
     }

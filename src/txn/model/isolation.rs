@@ -173,6 +173,8 @@ struct Scenario {
     renewals: bool,
     /// Whether a server runs all requests that a client has sent together, with no other client's in between.
     in_one_piece: bool,
+    /// Whether the keys of conditions may expire before the deadline. Otherwise an expiry means that it has passed.
+    short_lives: bool,
     mutants: &'static [Mutant],
 }
 
@@ -213,6 +215,8 @@ enum Mutant {
     ConditionBeforeLocks,
     /// prepare has no deadline although the transaction depends on a key that expires.
     NoDeadline,
+    /// A participant with a key that expires soon prepares whether the others have or not.
+    ShortLifeNotLast,
     /// Keys that a transaction only reads, watches or checks are not locked.
     NothingShared,
     /// After a read that met a lock, only that read is sent again, not the later ones.
@@ -388,6 +392,7 @@ const fn of(clients: &'static [&'static [Op]]) -> Scenario {
         clients,
         resolvers: 0,
         losses: 0,
+        short_lives: false,
         by_gate: false,
         early: false,
         at_once: false,

@@ -152,7 +152,7 @@ impl World {
         let is_held = transaction < spec.held;
         let order = if spec.ordered && transaction > 0 { Order::Ordered } else { Order::Parallel };
         let all_at_once = spec.anchors == 0 || spec.mutant == Some(Mutant::AnchorsFirst);
-        let anchors: Vec<bool> = (0..spec.participants).map(|at| all_at_once || spec.is_anchor(at)).collect();
+        let anchors: Vec<bool> = (0..spec.participants).map(|at| !all_at_once && spec.is_anchor(at)).collect();
         let (mut coordinator, actions) = Coordinator::anchored(tid(transaction), &anchors, order);
         coordinator.set_early(spec.early && !is_held || spec.mutant == Some(Mutant::EarlyAtCache));
         let is_plain = spec.plain && order == Order::Parallel && !is_held;

@@ -35,10 +35,7 @@ pub fn prepares(script: Script, batches: &[&Batch], terms: &[&Terms], run_id: &s
     fields.flag(requires == Requires::Order).flag(requires == Requires::Held).flag(batches.iter().all(|batch| batch.has_only_sets()));
     let deadline = terms.first().and_then(|terms| terms.deadline);
     if deadline.is_some() || batches.iter().any(|batch| !batch.conditions.is_empty()) {
-        batches
-            .iter()
-            .fold(fields.list(batches.len()), |fields, batch| fields.conditions(&batch.conditions, &batch.keys, deadline))
-            .due(deadline);
+        batches.iter().fold(fields.list(batches.len()), |fields, batch| fields.conditions(&batch.conditions, deadline)).due(deadline);
     }
     let size = batches.iter().zip(terms).map(|(batch, terms)| 2 * SLOT_BYTES + terms.participants.len() + batch.packed_len()).sum();
     let mut call = script.begin(0, 1 + 2 * batches.len(), size);
@@ -111,6 +108,9 @@ fn write_slot(call: &mut FrameWriter, names: Names<'_>, about: &[u8]) {
 
 /// A script's answer for a participant where it has done its step.
 pub(in crate::txn) const DONE: &[u8] = b":1\r\n";
+
+/// Its answer for a participant that refuses to prepare as [`Short`](super::prepare::Answer::Short).
+pub(in crate::txn) const SHORT: &[u8] = b":2\r\n";
 
 /// The maximum number of steps in a bundle. Other clients of the shard wait until its script has ended.
 pub(in crate::txn) const STEPS_MAX: usize = 32;

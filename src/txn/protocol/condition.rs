@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::fields::Fields;
-use super::{KeyLock, LockMode};
 use crate::command::{self, Access, KeyRef, Keys, Test};
 use crate::resp::{Request, Value};
 use crate::route::{Place, Routed};
@@ -43,12 +42,12 @@ pub struct RevivalLimits {
     pub bytes_max: u64,
 }
 
-/// Limits the prepares of an attempt that depends on a key's life. A participant that cannot keep it refuses as late.
+/// Limits the prepares of an attempt that depends on a key's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deadline {
     /// When the participant must have prepared, in milliseconds since 1970 on its own clock.
     pub due_ms: u64,
-    /// How long a key that XX or IFEQ finds must still live. That is well beyond the deadline.
+    /// How long a key that XX or IFEQ finds must still live. That is well beyond the deadline, or 0 if all other participants have prepared.
     pub life_ms: u64,
 }
 
@@ -147,29 +146,29 @@ impl Fields {
         deadline.into_iter().fold(self, |fields, deadline| fields.number(deadline.due_ms))
     }
 
-    /// Adds `conditions` as the text that `lua/lib/conditions.lua` reads, or false if there are none. A prepare names its `locks`.
-    pub(super) fn conditions(&mut self, conditions: &[Condition], locks: &[KeyLock], deadline: Option<Deadline>) -> &mut Self {
+    /// Adds `conditions` as the text that `lua/lib/conditions.lua` reads, or false if there are none.
+    pub(super) fn conditions(&mut self, conditions: &[Condition], deadline: Option<Deadline>) -> &mut Self {
         if conditions.is_empty() {
             return self.flag(false);
         }
-        let mut checks = Self::default();
+        let (mut checks, life_ms) = (Self::default(), deadline.map_or(0, |deadline| deadline.life_ms));
         for condition in conditions {
             checks.number(2 * u64::from(condition.number)).text(&condition.key);
-            // A field has expired only when its server deletes it. Under an exclusive lock no client can tell when that was.
-            let is_shared = || locks.binary_search(&KeyLock { key: condition.key.clone(), mode: LockMode::Shared }).is_ok();
             match condition.value() {
                 Some(value) => checks.text(value),
-                None => checks.flag(condition.needs_key() && deadline.is_some() && is_shared()),
+                None => checks.flag(false),
             };
-            checks.flag(condition.needs_key());
-            let life = deadline.filter(|_| condition.needs_key()).map(|deadline| deadline.life_ms);
-            let limits = condition.revival.map(|limits| [limits.soon_ms, limits.very_soon_ms, limits.bytes_max].map(Some));
-            for number in [life].into_iter().chain(limits.unwrap_or_default()) {
-                match number {
-                    Some(number) => checks.number(number),
-                    None => checks.flag(false),
-                };
-            }
+            if condition.needs_key() {
+                checks.number(life_ms)
+            } else {
+                checks.flag(false)
+            };
+            match condition.revival {
+                Some(limits) => {
+                    checks.number(limits.soon_ms).text(Self::default().number(limits.very_soon_ms).number(limits.bytes_max).bytes())
+                }
+                None => checks.flag(false).flag(false),
+            };
         }
         self.text(checks.bytes())
     }

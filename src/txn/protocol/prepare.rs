@@ -17,8 +17,10 @@ pub enum Answer {
     Locked(Locked),
     /// No: a condition does not hold.
     Unmet(Unmet),
-    /// No: it cannot keep the [`Deadline`](super::condition::Deadline).
+    /// No: the [`Deadline`](super::condition::Deadline) has passed.
     Late,
+    /// Not now: the conditions hold, but a key may expire before the deadline.
+    Short,
     /// No: the shard's clock and the transaction's start are more than five minutes apart.
     ClockApart,
 }
@@ -38,7 +40,7 @@ fn request_by(script: Script, terms: &Terms, batch: &Batch, run_id: &str, is_hel
     let is_lone = Command::staged_len(&batch.commands) == 1;
     script.step(Names::of(terms.tid, batch, Locks::All), Some(batch), |fields| {
         terms.to_lock(fields).text(&record::about(terms, batch, run_id)).flag(is_held).flag(is_lone);
-        fields.conditions(&batch.conditions, &batch.keys, terms.deadline).due(terms.deadline)
+        fields.conditions(&batch.conditions, terms.deadline).due(terms.deadline)
     })
 }
 
@@ -64,6 +66,7 @@ pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
         Said::Word(word, rest) => match word.as_ref() {
             b"clock" => Ok(Answer::ClockApart),
             b"late" => Ok(Answer::Late),
+            b"short" => Ok(Answer::Short),
             word => State::of(word, &rest).map(Answer::Found),
         },
     }

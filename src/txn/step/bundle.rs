@@ -20,7 +20,7 @@ use crate::route::{Place, Site};
 use crate::topology::SlotMap;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::plan::{Commit, Prepare};
-use crate::txn::protocol::bundle::{self, DONE, Requires};
+use crate::txn::protocol::bundle::{self, DONE, Requires, SHORT};
 use crate::txn::protocol::{Batch, Command, Script, State, Step, Terms, memory, part, prepare};
 use crate::txn::shards::Shards;
 use crate::txn::shards::target::Target;
@@ -55,6 +55,7 @@ impl ParticipantDriver {
     /// The event for the `answer` to `step`; `None` if the participant was left out.
     fn read(&self, shards: &Shards, at: usize, step: Step, answer: &Bytes) -> Option<Event> {
         match step {
+            Step::Prepare if answer == SHORT => Some(Event::Prepare(at, prepare::Answer::Short)),
             Step::Prepare => (answer == DONE).then_some(Event::Prepare(at, prepare::Answer::Found(State::Prepared))),
             Step::Abort => (answer == DONE).then_some(Event::Abort(at, State::Gone)),
             _ if answer == DONE => {

@@ -110,6 +110,7 @@ fn a_key_that_expires_soon_still_guards_transactions_and_pipelines() {
         assert_eq!(leased(&format!("WATCH A; {}", transfer(2))), Reply::array([2.into(), Reply::ok()]));
         assert_eq!(leased(&Vec::from_iter((1..=30).map(transfer)).join("; ")), Reply::array([30.into(), Reply::ok()]));
         assert_eq!(leased("MULTI; INCR B; EXEC IFEQ A yours"), Reply::NilArray);
+        assert_eq!(leased("EXPIRE B 14; MULTI; INCR B; EXEC IFEQ A mine xx B"), integers([31]));
         assert_eq!(leased("WATCH A; SET A mine EX 14; MULTI; INCR B; EXEC IFEQ A mine NX nothing"), Reply::NilArray);
         eventually(PATIENCE, "no lock is left", || wire.shards.internal_keys().iter().all(|(_, name)| kind(name) == 't'));
     }
@@ -128,6 +129,49 @@ fn a_key_with_time_left_costs_no_round_trip_although_the_clocks_differ() {
             assert_eq!(call(&mut client, &wire, "MULTI; SADD B x; SCARD B; EXEC IFEQ A mine").items().unwrap()[1], 1.into());
             scripts() == before + 4
         });
+    }
+}
+
+#[test]
+fn a_key_that_expires_soon_costs_one_more_prepare_at_its_shard_alone() {
+    // Four more slots make the steps in a cluster travel in bundles.
+    for (mode, more) in [(Mode::Static, 0), (Mode::Cluster, 0), (Mode::Cluster, 4)] {
+        let (wire, _clock, _) = start(mode, 0);
+        let mut client = wire.weft.client();
+        let others = String::from_iter((0..more).map(|number| format!("SADD {} x; ", wire.shards.key_on(1, &format!("more{number}")))));
+        let scripts = || [0, 1].map(|shard| wire.shards.servers()[shard].calls("evalsha"));
+        // Chores of weft's own may fall into any try.
+        eventually(PATIENCE, "nothing is aborted or held", || {
+            assert_eq!(call(&mut client, &wire, "SET A mine EX 4"), Reply::ok());
+            let before = scripts();
+            let replies = call(&mut client, &wire, &format!("MULTI; {others}SADD B x; SCARD B; EXEC IFEQ A mine"));
+            assert_eq!(replies.items().unwrap().last(), Some(&1.into()));
+            scripts() == [before[0] + 3, before[1] + 2]
+        });
+    }
+}
+
+#[test]
+fn the_last_prepare_finds_its_own_key_and_the_others_alive() {
+    for mode in Mode::ALL {
+        let (wire, clock, _) = start(mode, 0);
+        let mut client = wire.weft.client();
+        let other = wire.shards.key_on(0, "other");
+        // B is too short for the deadline. While its second prepare is under way, first B expires, and then A.
+        for (a_lives, b_lives, seconds) in [(60, 1, 2), (6, 4, 7)] {
+            clock.set(0);
+            assert_eq!(call(&mut client, &wire, &format!("SET A 1 EX {a_lives}; SET B ~held~ EX {b_lives}")), Reply::ok());
+            wire.proxy.set_after(1, Way::Requests, "~held~", Fault::Hold);
+            let count = send(&mut client, &wire, &format!("MULTI; INCR {other}; EXEC xx A IFEQ B ~held~"));
+            wire.proxy.must_spring();
+            if a_lives < seconds {
+                wire.shards.servers()[1].client().must_int(&["PERSIST", &wire.keys[1]], 1);
+            }
+            clock.set(seconds);
+            wire.proxy.release();
+            assert_eq!(last(&mut client, count), Reply::NilArray, "{mode:?}, after {seconds} s");
+            client.must_nil(&["GET", &other]);
+        }
     }
 }
 

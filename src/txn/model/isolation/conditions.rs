@@ -49,6 +49,8 @@ const CROSSWISE: &[&[Op]] = &[&[IF_A], &[Op::ExecIf { unchanged: &[C], writes: &
 /// A transaction that the client has seen makes its condition true again.
 const RESTORED: &[&[Op]] =
     &[&[Op::Write(&[(A, b'1')]), Op::Exec { reads: &[], writes: &[(A, b'0'), (C, b'2')] }], &[Op::Reads(&[C]), IF_A]];
+/// A client finds the key of a condition expired, and then reads what the transaction writes.
+const EXPIRING: &[&[Op]] = &[&[IF_A], &[Op::Expire(&[(A, b'1')])], &[Op::Reads(&[A]), Op::Reads(&[C])]];
 const AT_ONE: &[&[Op]] = &[&[TRANSFER], &[Op::Reads(&[C]), Op::ExecIf { unchanged: &[A], writes: &[(B, b'2')] }]];
 const AT_BOTH: &[&[Op]] = &[&[Op::ExecIf { unchanged: &[C, A], writes: &[(B, b'2')] }], &[TRANSFER, Op::Reads(&[B])]];
 
@@ -66,10 +68,17 @@ fn a_condition_needs_its_lock() {
     must_break(Scenario { mutants: &[Mutant::ConditionBeforeLocks], ..of(RESTORED) });
 }
 
-/// A client finds the key of a condition expired, and then reads what the transaction writes.
 #[test]
 fn a_key_that_expires_needs_the_deadline() {
-    const EXPIRING: &[&[Op]] = &[&[IF_A], &[Op::Expire(&[(A, b'1')])], &[Op::Reads(&[A]), Op::Reads(&[C])]];
     must_hold(Scenario { early: true, resolvers: 1, ..of(EXPIRING) });
     must_break(Scenario { mutants: &[Mutant::NoDeadline], ..of(EXPIRING) });
+}
+
+#[test]
+fn a_key_that_expires_before_the_deadline_needs_the_last_prepare() {
+    for clients in [EXPIRING, REPEATED, CROSSWISE] {
+        must_hold(Scenario { short_lives: true, early: true, ..of(clients) });
+    }
+    must_hold(Scenario { short_lives: true, resolvers: 1, ..of(EXPIRING) });
+    must_break(Scenario { short_lives: true, mutants: &[Mutant::ShortLifeNotLast], ..of(EXPIRING) });
 }

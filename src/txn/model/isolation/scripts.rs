@@ -38,7 +38,7 @@ impl Server {
             self.keys.insert(receipt.clone(), Bytes::new());
         }
         let checks = fields.get(4).map(|checks| fields::unpack(checks)).unwrap_or_default();
-        if let Some(check) = checks.chunks_exact(8).find(|check| self.has_changed(&check[1])) {
+        if let Some(check) = checks.chunks_exact(6).find(|check| self.has_changed(&check[1])) {
             return Ok([b":", &check[0][..], b"\r\n"].concat().into());
         }
         let mut args = &args[1..];

@@ -105,7 +105,7 @@ impl World {
         if step == Step::Prepare && self.is_watched(transaction, server) {
             return self.prepare_watched(scenario, sent);
         }
-        let Transaction { client, op, servers, watched, held, .. } = &self.transactions[&transaction];
+        let Transaction { client, op, servers, watched, held, coordinator } = &self.transactions[&transaction];
         let (client, all) = (*client, Vec::from_iter(servers.iter().copied().map(participant)));
         let mut batch: Batch = share(op, watched, server, scenario.has(Mutant::NothingShared));
         let (held, computed) = (held.is_some(), held.unwrap_or_default());
@@ -115,10 +115,13 @@ impl World {
             batch.commands = writes.map(|request| Command { request, kind: Kind::Plain }).collect();
         }
         let has_deadline = !op.unchanged().is_empty() && !scenario.has(Mutant::NoDeadline);
-        let is_late = has_deadline && self.servers.iter().any(|shard| shard.has_expired);
+        let is_late = has_deadline && !scenario.short_lives && self.servers.iter().any(|shard| shard.has_expired);
+        let is_last = coordinator.last_voter() == Some(at) || scenario.has(Mutant::ShortLifeNotLast);
+        let is_short = scenario.short_lives && !batch.conditions.is_empty() && !is_last;
         let shard = &mut self.servers[server];
         match step {
             Step::Prepare if is_late => Event::Prepare(at, prepare::Answer::Late),
+            Step::Prepare if is_short => Event::Prepare(at, prepare::Answer::Short),
             Step::Prepare => {
                 // On the watching connection prepare goes as `MULTI, prepare, EXEC`.
                 if held && shard.connections[3 * client + LEASED].unwatch() && !scenario.has(Mutant::PrepareOutsideOfTheWatch) {

@@ -1,4 +1,5 @@
--- prepare for a bundle of slots. Answers their number if it has prepared all, or else a list with 1 for each that it has prepared.
+-- prepare for a bundle of slots. Answers their number if it has prepared all, or else a list: 1 for each that it has prepared, 2 where a
+-- key's life is too short, and otherwise 0.
 -- ARGV: the packed fields below; then for each slot its packed fields and its packed batch. If `is_ordered`, it stops at the first refusal.
 -- If any slot has conditions, `checks` has those of each.
 local clock, rights, steps = require('clock'), require('rights'), require('steps')
@@ -14,9 +15,13 @@ for at = 2, now and not is_late and #ARGV or 0, 2 do
   if is_allowed and not has_only_sets then
     is_allowed = not rights.batch_denial(batch)
   end
-  local is_done = is_allowed and not lock(names, prefix, exclusive, tid, deadline, is_held, now, about, batch, checks and checks[at / 2])
-  if is_ordered and not is_done then break end
-  answers[at / 2] = is_done and 1 or 0
-  if is_done then done = done + 1 end
+  local refusal = not is_allowed or lock(names, prefix, exclusive, tid, deadline, is_held, now, about, batch, checks and checks[at / 2])
+  if not refusal then
+    answers[at / 2], done = 1, done + 1
+  elseif is_ordered then
+    break
+  else
+    answers[at / 2] = type(refusal) == 'table' and refusal[1] == 'short' and 2 or 0
+  end
 end
 return 1 + 2 * done == #ARGV and done or answers
