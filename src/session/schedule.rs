@@ -7,11 +7,13 @@
 //! |---|---|
 //! | `plan` | chooses the next round by the [rule](super::order) |
 //! | `unit`, `held` | run a round: without locks, or under them |
+//! | `again` | runs requests of the fast path that have met a lock |
 //! | `contention` | which keys are better left unlocked |
 //! | `share` | the memory of jobs that run |
 //!
 //! A job that meets anything unusual has changed nothing, and goes back to the session to run exclusively.
 
+pub(super) mod again;
 mod contention;
 mod held;
 mod job;

@@ -24,6 +24,7 @@ use self::socket::is_filled;
 use super::blocking::Blocked;
 use super::dispatch::Step;
 use super::queue::acts_at_once;
+use super::schedule::again::{self, Together};
 use super::weight::Weight;
 use super::window::{Room, Window};
 use super::{Mode, Pending, Session};
@@ -150,15 +151,16 @@ pub(super) async fn run(
                     break;
                 }
             }
-            FastPathExit::Again => loop {
-                // Write the earlier replies first. They must not wait for this request, which may have to wait for a lock.
-                if !poll_fn(|cx| downstream.poll_room(&mut session, cx)).await {
-                    break 'serving;
+            FastPathExit::Again => {
+                let mut count = 1;
+                while count > 0 {
+                    // Write the earlier replies first. They must not wait for this request, which may have to wait for a lock.
+                    if !poll_fn(|cx| downstream.poll_room(&mut session, cx)).await {
+                        break 'serving;
+                    }
+                    count = Box::pin(run_again(&mut session, count)).await;
                 }
-                if !Box::pin(run_again(&mut session)).await {
-                    break;
-                }
-            },
+            }
             FastPathExit::HeldUp => Box::pin(session.overtake()).await,
             FastPathExit::Move(target) => return session.depart(target, downstream.stream, downstream.input, downstream.decoder),
             FastPathExit::Over => break,
@@ -175,15 +177,31 @@ pub(super) async fn run(
     }
 }
 
-/// Runs the next request that has to be sent again. Returns whether there was one.
-async fn run_again(session: &mut Session) -> bool {
+/// Runs the next requests that have to be sent again, at most `count`. Returns how many may go next, or 0 if there was none.
+///
+/// The count grows while they get through. So a pipeline whose keys are often locked sends little in vain.
+async fn run_again(session: &mut Session, count: usize) -> usize {
     let _running = session.context.barrier.enter().await;
-    let Some(sent) = session.window.take_again() else { return false };
-    let (room, client) = (session.claim.begin(sent.running()), Rc::clone(&session.window));
+    let (client, more) = (Rc::clone(&session.window), (4 * count).min(AGAIN_MAX));
+    // A large reply needs all the room of its client, and a client that caches needs its invalidations between its replies.
+    if count > 1 && client.expected() == 0 && session.client.profile.tracking.is_none() {
+        let executor = session.executor();
+        let together = Box::pin(again::together(&executor, &client, &session.claim, count));
+        match on_behalf_of(Rc::<Window>::clone(&client), with_lock_time(together)).await {
+            Together::Answered => return more,
+            Together::Failed => return 1,
+            Together::Alone => {}
+        }
+    }
+    let Some(sent) = session.window.take_again() else { return 0 };
+    let room = session.claim.begin(sent.running());
     on_behalf_of(client, with_lock_time(reply_room::within(room, Box::pin(session.again(sent))))).await;
     session.claim.end();
-    true
+    more
 }
+
+/// So many requests are sent again in one step, which keeps their shard from other clients.
+const AGAIN_MAX: usize = 256;
 
 /// Runs the jobs of a client that has left, as a server runs what it has read. Of a client that was killed, only those that have begun end.
 async fn finish_jobs(session: &mut Session) {
@@ -194,7 +212,7 @@ async fn finish_jobs(session: &mut Session) {
         if wants_again || session.schedule.is_none() { Poll::Ready(wants_again) } else { Poll::Pending }
     };
     while poll_fn(|cx| next(session, cx)).await {
-        run_again(session).await;
+        run_again(session, 1).await;
     }
 }
 

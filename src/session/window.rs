@@ -4,7 +4,8 @@
 //! shards may come in any order. Complete entries at the head move to the output buffer.
 //!
 //! If an entry's lock check finds a lock, or a server redirects the request, the entry changes to *again*. So do the later entries of its
-//! participant. Their replies are dropped. When nothing is in flight any more, the session sends all of these requests again, in order.
+//! participant. Their replies are dropped. When nothing is in flight any more, the session sends all of these requests again, each
+//! participant's in order.
 
 mod cork;
 mod delivery;
@@ -436,6 +437,22 @@ impl Window {
     pub(super) fn wants_again(&self) -> bool {
         let inner = self.inner.borrow();
         inner.again && inner.open == 0
+    }
+
+    /// The first request, if it is a plain command that is to run again, and those after it for its participant. At most `count`, each with
+    /// its number. The fast path had them in flight beside those for other participants, so they may pass these.
+    pub(super) fn repeats(&self, count: usize) -> Vec<(u64, Request)> {
+        let inner = self.inner.borrow();
+        let is_plain = |entry: &&Entry| matches!(entry.state, State::Again) && entry.class != RequestClass::Message;
+        let Some(place) = inner.entries.front().filter(is_plain).and_then(|entry| entry.place) else { return Vec::new() };
+        // A slot may have changed its shard between two of them.
+        let is_there = |other: Place| other == place || other.slot.is_some() && other.slot == place.slot;
+        let repeats = (inner.base..).zip(&inner.entries).filter(|(_, entry)| is_plain(entry) && entry.place.is_some_and(is_there));
+        let command = |(number, entry): (u64, &Entry)| match &entry.sent {
+            Some(Sent::Command(request)) => Some((number, request.clone())),
+            _ => None,
+        };
+        repeats.map_while(command).take(count).collect()
     }
 
     /// Takes the first request that is to run again. `None` if there is none left. Nothing may be in flight.

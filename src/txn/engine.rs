@@ -117,6 +117,11 @@ impl Engine {
         single::batch(&self.waits, commands, proto)
     }
 
+    /// Like [`batch`](Self::batch), but a lock or a redirect ends it at once, with [`ExecError::LockWait`].
+    pub fn try_batch(&self, commands: &[Routed], proto: Proto) -> impl Future<Output = Result<Vec<Bytes>, ExecError>> {
+        single::try_batch(&self.waits, commands, proto)
+    }
+
     /// Sends each command to its participant, without atomicity between them.
     pub fn scatter(&self, commands: Vec<Routed>, proto: Proto) -> impl Future<Output = Result<Vec<Bytes>, ExecError>> {
         single::scatter(&self.waits, commands, proto)

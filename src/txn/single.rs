@@ -48,22 +48,39 @@ pub(super) async fn command(waits: &Waits, command: Routed, proto: Proto, strict
 /// # Errors
 /// See [`ExecError`].
 pub(super) async fn batch(waits: &Waits, commands: &[Routed], proto: Proto) -> Result<Vec<Bytes>, ExecError> {
-    batch_at(waits, commands, proto, false).await.map(|(replies, _)| replies)
+    batch_at(waits, commands, proto, Manner::Usual).await.map(|(replies, _)| replies)
 }
 
-/// Like [`batch`], with the node that carried it out, if the caller `confirms` the commands there.
-async fn batch_at(waits: &Waits, commands: &[Routed], proto: Proto, confirms: bool) -> Result<(Vec<Bytes>, Option<Rc<Node>>), ExecError> {
+/// Like [`batch`], without a wait.
+pub(super) async fn try_batch(waits: &Waits, commands: &[Routed], proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+    batch_at(waits, commands, proto, Manner::Once).await.map(|(replies, _)| replies)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Manner {
+    Usual,
+    /// The caller confirms the commands at the node that has carried them out.
+    Confirmed,
+    /// A lock or a redirect is final.
+    Once,
+}
+
+/// Like [`batch`], with the node that carried it out.
+async fn batch_at(waits: &Waits, commands: &[Routed], proto: Proto, manner: Manner) -> Result<(Vec<Bytes>, Option<Rc<Node>>), ExecError> {
     let Some(first) = commands.first() else { return Ok((Vec::new(), None)) };
     let batch = waits.shards.batch_of(first.place, commands.iter(), &[], proto)?;
     // In a slot that moves, a second command may find its key elsewhere after the first has run.
-    let may_migrate = commands.len() == 1 && !confirms;
+    let may_migrate = commands.len() == 1 && manner == Manner::Usual;
     waits
         .persist(&batch, async |target| {
             let choose = |may_batch: bool| {
                 let mut batcher = Batcher(|| may_batch && target.write_batcher(proto).is_some_and(|batcher| batcher.is_ready()));
                 Path::choose(commands.iter(), Duty::Atomic, proto, InFlight::default(), &mut batcher)
             };
-            let done = |attempt: Attempt<_>| attempt.map(|replies| (replies, Some(Rc::clone(target.node()))));
+            let done = |attempt: Attempt<_>| match attempt {
+                Attempt::Locked(_) | Attempt::Redirected(_) if manner == Manner::Once => Attempt::Failed(ExecError::LockWait),
+                attempt => attempt.map(|replies| (replies, Some(Rc::clone(target.node())))),
+            };
             let path = match choose(true) {
                 _ if overflow::writes_alone(commands.iter().map(|one| (one.spec, &one.request))) => Some(Path::Native),
                 Some(Path::Batched) if let Some(attempt) = one_phase::batched(&target, proto, &batch).await => return done(attempt),
@@ -99,7 +116,8 @@ pub(super) async fn exec(waits: &Waits, commands: &[Routed], proto: Proto) -> Re
     };
     waits.shards.refuse_unconfirmable(std::iter::once(&place)).await?;
     let participant = part::participant(&waits.shards.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
-    let (replies, node) = batch_at(waits, commands, proto, waits.shards.config.wait.is_required()).await?;
+    let manner = if waits.shards.config.wait.is_required() { Manner::Confirmed } else { Manner::Usual };
+    let (replies, node) = batch_at(waits, commands, proto, manner).await?;
     confirmed(waits, Ok(Executed::Replies(replies)), node, &participant).await
 }
 

@@ -269,6 +269,49 @@ fn commands_about_the_connection_keep_their_place_and_a_client_may_leave_at_once
 }
 
 #[test]
+fn commands_behind_one_that_meets_a_lock_still_share_their_round_trips() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let (weft, keys) = (setup(&shards, "transactions").start(), keys(&shards, "k", 2));
+        let ([mut client, mut other], mut direct) = ([weft.client(), weft.client()], shards.servers()[0].client());
+        for (command, count) in [("INCR", 1), ("GET", 0)] {
+            // Chores of weft's own may fall into any try.
+            eventually(PATIENCE, command, || {
+                keys.iter().for_each(|key| client.must_ok(&format!("SET {key} 0")));
+                let waits = statistic(&mut other, "lock_waits");
+                shards.lock(&keys[0], OWNER, u64::MAX / 2);
+                send(&mut client, (0..200).flat_map(|_| keys.iter().map(|key| format!("{command} {key}"))));
+                eventually(PATIENCE, "the first one waits", || statistic(&mut other, "lock_waits") > waits);
+                let before = statistic(&mut direct, "total_writes_processed");
+                shards.unlock(&keys[0], OWNER);
+                for number in (1..=200).flat_map(|number| [number; 2]) {
+                    assert_eq!(client.receive(), if count == 1 { Reply::Integer(number) } else { "0".into() }, "{mode:?}");
+                }
+                statistic(&mut direct, "total_writes_processed") - before < 32
+            });
+        }
+    }
+}
+
+#[test]
+fn commands_that_are_sent_again_wait_for_no_lock_of_a_later_one() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let weft = setup(&shards, "transactions").start();
+    let [first, free, last] = ["first", "free", "last"].map(|name| shards.key_on(0, name));
+    let [mut client, mut other] = [weft.client(), weft.client()];
+    for (key, owner) in [(&first, OWNER), (&last, "2-2-2-2")] {
+        shards.lock(key, owner, u64::MAX / 2);
+    }
+    send(&mut client, [&first].into_iter().chain([&free; 50]).chain([&last, &free]).map(|key| format!("INCR {key}")));
+    eventually(PATIENCE, "the first one waits", || statistic(&mut other, "lock_waits") > 0);
+    shards.unlock(&first, OWNER);
+    assert_eq!(Vec::from_iter((0..51).map(|_| client.receive())), Vec::from_iter([1].into_iter().chain(1..=50).map(Reply::Integer)));
+    other.must_bulk(&format!("GET {free}"), "50");
+    shards.unlock(&last, "2-2-2-2");
+    assert_eq!([client.receive(), client.receive()], [1, 51].map(Reply::Integer));
+}
+
+#[test]
 fn a_message_behind_a_read_that_meets_a_lock_is_published_once() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
     let (weft, key) = (setup(&shards, "transactions").start(), shards.key_on(0, "k"));

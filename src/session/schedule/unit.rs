@@ -66,6 +66,13 @@ impl<'a> Unit<'a> {
         }
     }
 
+    /// Runs plain commands of one participant, unless they would have to wait.
+    pub(super) async fn try_once(&self) {
+        let Executor { context, proto, .. } = self.executor;
+        let commands = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).cloned());
+        self.conclude(context.writing(&mut { self.jobs }, async |_| Box::pin(context.engine.try_batch(&commands, *proto)).await).await);
+    }
+
     async fn commands(&self, span: Span) -> Result<Vec<Bytes>, ExecError> {
         let Executor { context, proto, .. } = self.executor;
         let (engine, proto) = (&context.engine, *proto);
