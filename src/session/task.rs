@@ -413,7 +413,9 @@ impl Downstream {
         if session.is_doomed(cx) || session.window.poll_write(cx).is_err() || self.is_stuck(session) {
             return Poll::Ready(false);
         }
-        let (held, expected) = (self.input.len() + session.held(), session.window.expected());
+        let (held, expected) = (self.held(session), session.window.expected());
+        // The client has read earlier replies, which must not count against the next one.
+        session.claim.set(held.min(session.claim.bytes()));
         if session.window.room_again() != Room::None && (expected == 0 || session.claim.poll_expect(held, expected, cx).is_ready()) {
             return Poll::Ready(true);
         }

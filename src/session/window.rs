@@ -49,7 +49,7 @@ use crate::resp::Request;
 use crate::route::Place;
 use crate::tls::TlsSession;
 use crate::txn::path::{InFlight, Path, Reader};
-use crate::upstream::Upstreams;
+use crate::upstream::{LARGE_FRAME_BYTES, Upstreams};
 
 /// What is in flight for one session, and what can be written to its client. The session and the connections share it.
 #[repr(C)]
@@ -357,6 +357,11 @@ impl Window {
     /// How many bytes a reply may be expected to take, if a recent one was large.
     pub(super) fn expected(&self) -> usize {
         self.inner.borrow().flow.expected()
+    }
+
+    /// Notes that a large reply was dropped, whose size is not known.
+    pub(super) fn expect_large(&self) {
+        self.inner.borrow_mut().flow.expect(LARGE_FRAME_BYTES);
     }
 
     /// How often the client has read something.

@@ -294,6 +294,27 @@ fn commands_behind_one_that_meets_a_lock_still_share_their_round_trips() {
 }
 
 #[test]
+fn large_reads_behind_a_lock_are_not_fetched_over_and_over_and_free_their_memory() {
+    const SIZE: u64 = 2 << 20;
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let weft = setup(&shards, "transactions").within(256 << 20).start();
+    let ([locked, large], value) = (["locked", "large"].map(|name| shards.key_on(0, name)), "v".repeat(SIZE as usize));
+    let ([mut client, mut other], mut direct) = ([weft.client(), weft.client()], shards.servers()[0].client());
+    direct.must_ok(&["SET", &large, &value]);
+    shards.lock(&locked, OWNER, u64::MAX / 2);
+    send(&mut client, [&locked].into_iter().chain([&large; 120]).map(|key| format!("GET {key}")));
+    eventually(PATIENCE, "the first one waits", || statistic(&mut other, "lock_waits") > 0);
+    let before = statistic(&mut direct, "total_net_output_bytes");
+    shards.unlock(&locked, OWNER);
+    assert_eq!(client.receive(), Reply::Nil);
+    for number in 0..120 {
+        let reply = client.receive();
+        assert!(reply == value.as_str().into(), "read {number}: {:.80}", format!("{reply:?}"));
+    }
+    assert!(statistic(&mut direct, "total_net_output_bytes") - before < 2 * 120 * SIZE);
+}
+
+#[test]
 fn commands_that_are_sent_again_wait_for_no_lock_of_a_later_one() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
     let weft = setup(&shards, "transactions").start();

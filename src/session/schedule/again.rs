@@ -42,5 +42,8 @@ pub(in crate::session) async fn together(executor: &Executor, window: &Rc<Window
     }
     let unit = Unit::new(executor, &jobs, claim, true);
     unit.supervise(unit.try_once()).await;
+    if unit.has_lacked_room() {
+        window.expect_large();
+    }
     if jobs[0].stage.get() == Stage::Answered { Together::Answered } else { Together::Failed }
 }

@@ -36,6 +36,11 @@ impl<'a> Unit<'a> {
         Self { executor, jobs, share: Share::new(claim, reads_max), has_unmet: Cell::new(false) }
     }
 
+    /// Whether a reply was too large for the unit's memory.
+    pub(super) fn has_lacked_room(&self) -> bool {
+        self.share.was_refused()
+    }
+
     /// Runs `work` within the unit's memory. Reads that lack memory, or that a paused shard holds back, are left to run exclusively.
     pub(super) async fn supervise(&self, work: impl Future<Output = ()>) {
         let work = pin!(reply_room::within(Rc::<Share>::clone(&self.share), work));
