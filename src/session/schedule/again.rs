@@ -1,6 +1,6 @@
 //! Sends plain commands again together, after one before them has met a lock or a redirect.
 //!
-//! They get one try, which waits for nothing: all of their keys may never be free at the same moment. If it fails, the first one runs alone.
+//! They get one try, which waits for nothing: their keys may never be free at the same moment. If it fails, the first one runs alone.
 
 use std::rc::Rc;
 

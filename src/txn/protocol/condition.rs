@@ -47,7 +47,7 @@ pub struct RevivalLimits {
 pub struct Deadline {
     /// When the participant must have prepared, in milliseconds since 1970 on its own clock.
     pub due_ms: u64,
-    /// How long a key that XX or IFEQ finds must still live. That is well beyond the deadline, or 0 if all other participants have prepared.
+    /// How long a key that XX or IFEQ finds must still live: well beyond the deadline, or 0 if all other participants have prepared.
     pub life_ms: u64,
 }
 

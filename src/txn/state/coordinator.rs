@@ -125,7 +125,7 @@ impl Coordinator {
         matches!(self.phase, Phase::Committing)
     }
 
-    /// The only participant whose vote is missing. At its prepare the transaction has all of its locks, so its keys need not live any longer.
+    /// The only participant whose vote is missing. At its prepare the transaction has all of its locks, so its keys may end then.
     pub fn last_voter(&self) -> Option<usize> {
         // While several steps are under way, a search after each answer would have quadratic cost.
         if self.under_way > 1 || !self.is_voting() {
