@@ -146,6 +146,10 @@ fn a_write_that_bypasses_weft_is_reported_and_an_expiry_is_not() {
     scene.weft.client().must_bulk("GET early", "v");
     scene.weft.client().must_int("PEXPIRE early 500", 1);
     eventually(PATIENCE, "it expires at the source", || past.call("EXISTS early") == 0.into());
+    // An expiry during one round of the mover also excuses a change in the next. Each round asks for the time twice.
+    let rounds = || scene.source.servers()[0].calls("time") / 2;
+    let before = rounds();
+    eventually(PATIENCE, "the mover has counted the expiry", || rounds() > before + 3);
     past.must_ok("SET k:1 past");
     eventually(PATIENCE, "it is told", || scene.mover.log().contains(&format!("`k:1`, from {}", past.local_address())));
     let counted = "Writes past weft, where clients did not work: 1";
