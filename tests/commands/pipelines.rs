@@ -94,6 +94,17 @@ fn any_mixture_is_answered_as_by_one_server() {
 }
 
 #[test]
+fn an_undeclared_key_keeps_its_order_at_a_single_server() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let weft = setup(&shards, "transactions").start();
+    let (mut client, script) = (weft.client(), format!("EVAL {STRAY} 1 own other"));
+    client.must_int(&script, 1);
+    let replies = pipeline(&mut client, vec![format!("{script}; MULTI; INCR other; EXEC NX nothing"); 8]);
+    let turn = |number: i64| [(2 * number).into(), Reply::ok(), Reply::Simple("QUEUED".into()), Reply::array([2 * number + 1])];
+    assert_eq!(replies, Vec::from_iter((1..=8).flat_map(turn)));
+}
+
+#[test]
 fn requests_of_each_kind_share_their_round_trips() {
     let kinds = [
         format!("EVAL {COUNT} 1 @"),

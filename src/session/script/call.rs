@@ -74,7 +74,9 @@ impl ScriptCall {
         let (context, Routed { spec, request, place, keys, .. }) = (&executor.context, routed);
         (1..=KEYS_MAX).contains(&keys.len()).then_some(())?;
         let (digest, source) = context.known_text(spec, request)?;
-        let (call, notes, sandbox) = match context.scripts.called(spec.name, request, executor.caller.is_some()) {
+        let called = context.scripts.called(spec.name, request, executor.caller.is_some());
+        let is_literal = matches!(called, Called::Literally);
+        let (call, notes, sandbox) = match called {
             Called::Unknown => return None,
             Called::AsItIs => (routed.clone(), None, None),
             Called::Literally => (Routed { reach: Reach::Keys, ..routed.clone() }, None, None),
@@ -89,7 +91,8 @@ impl ScriptCall {
         let (name, text) = sandbox.as_ref().map_or((&digest[..], &source), |(held, _)| (held.digest().as_bytes(), held.text()));
         let (chained, text) = (context.scripts.chained(name, text, &source), text.clone());
         let is_covered = || chained.origins.as_ref().is_some_and(|all| all.iter().all(|one| context.covers(routed, *one)));
-        let is_confined = sandbox.as_ref().is_none_or(|(held, _)| !held.has_strayed() && is_covered());
+        // In front of a single server, a script needs no sandbox to use any key.
+        let is_confined = is_literal || sandbox.as_ref().is_none_or(|(held, _)| !held.has_strayed()) && is_covered();
         let publishes = notes.is_some() && may_publish(&source, request);
         let may_copy = chained.is_simple && !publishes && sandbox.as_ref().is_none_or(|(held, _)| !held.is_costly_on_copies());
         let link = Link::of_script(Arc::clone(&chained.guarded), call, notes, routed.writes() && !pause::says_no_writes(&source));
