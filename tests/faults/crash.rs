@@ -182,9 +182,12 @@ fn a_resolver_that_dies_is_taken_over_from() {
             let mut client = doomed.client();
             client.send(&format!("GET {first}"));
             doomed.process().must_exit();
-            // The key is free when its own shard has committed. The client may get its reply before the other shard has.
+            // The key is free when its own shard has committed. The other shard's commit follows its seal, so it may not even be sent yet.
             match client.try_receive() {
-                Ok(reply) => assert_eq!((*resolver, reply), ("after-commit:2", Reply::from("1"))),
+                Ok(reply) => {
+                    assert!(["before-commit:2", "after-commit:2"].contains(resolver), "{context}: {reply:?}");
+                    assert_eq!([reply, shards.servers()[0].client().call(&["GET", &first])], ["1", "1"].map(Reply::from), "{context}");
+                }
                 Err(_) => client.must_be_closed(),
             }
 
