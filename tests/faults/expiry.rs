@@ -47,10 +47,12 @@ impl Scene {
         self.client.send(&named(&exec));
         wire.proxy.must_spring();
         eventually(PATIENCE, "the first shard is prepared", || left(&wire.shards, &before).contains(&(0, 't')));
-        self.clock.set(20);
+        // Redis 7.0 reads its clock again for a script. On a busy machine, the 2 ms of a revived key could be over by then.
+        self.clock.stop_at(20);
         wire.shards.servers()[0].client().must_int(&["EXISTS", key], 0);
         wire.proxy.release();
         let reply = self.client.receive();
+        self.clock.set(21);
         let (_, replies) = reply.items().and_then(<[Reply]>::split_last).unwrap_or_else(|| panic!("{reply:?}"));
         replies.to_vec()
     }

@@ -1,5 +1,6 @@
 /* Shifts the time of day of a process by the number of seconds in the first eight bytes of the file that CLOCK_FILE names, which may
- * change at any time. What time spans are measured with is passed on as it is. Preloaded by tests/support/clock.rs.
+ * change at any time. A number from STOPPED_MIN on is the time of day itself, which then stands still. What time spans are measured with
+ * is passed on as it is. Preloaded by tests/support/clock.rs.
  *
  * No library of the machine is called on the way to the kernel: the allocator asks for the time before there is anything to call. */
 #define _GNU_SOURCE
@@ -11,7 +12,9 @@
 #include <time.h>
 #include <unistd.h>
 
-static long long shift(void)
+#define STOPPED_MIN 1000000000
+
+static long long setting(void)
 {
     static const long long none;
     static const volatile long long *seconds;
@@ -27,8 +30,12 @@ static long long shift(void)
 int clock_gettime(clockid_t id, struct timespec *now)
 {
     int result = syscall(SYS_clock_gettime, id, now);
-    if (result == 0 && (id == CLOCK_REALTIME || id == CLOCK_REALTIME_COARSE))
-        now->tv_sec += shift();
+    if (result == 0 && (id == CLOCK_REALTIME || id == CLOCK_REALTIME_COARSE)) {
+        long long seconds = setting();
+        if (seconds >= STOPPED_MIN)
+            *now = (struct timespec){ 0 };
+        now->tv_sec += seconds;
+    }
     return result;
 }
 

@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
+use std::time::UNIX_EPOCH;
 
 use tempfile::TempDir;
 
@@ -28,6 +29,11 @@ impl Clock {
         // The processes have this file mapped, so it must not be replaced.
         let file = std::fs::File::options().write(true).open(self.file()).unwrap();
         std::os::unix::fs::FileExt::write_all_at(&file, &seconds.to_ne_bytes(), 0).unwrap();
+    }
+
+    /// Stops it about `seconds` ahead of the machine's clock, until it is [set](Self::set) again.
+    pub(crate) fn stop_at(&self, seconds: i64) {
+        self.set(i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_secs()).unwrap() + seconds);
     }
 
     /// The environment of a process that uses this clock.
