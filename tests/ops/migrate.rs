@@ -7,6 +7,8 @@ mod copies;
 mod interrupted;
 mod restarts;
 
+use std::time::Instant;
+
 use crate::ops::backup::values;
 use crate::ops::copier::WAYS;
 use crate::ops::reshard::{FILLED, fill, must_be_filled, scan_on, while_counting};
@@ -137,6 +139,28 @@ fn verify_names_the_keys_that_were_changed_behind_its_back() {
 }
 
 #[test]
+fn writes_that_bypass_weft_are_counted_while_keys_keep_expiring() {
+    let scene = Scene::start(Mode::Static);
+    scene.operator.must_run(SWITCH);
+    let (mut client, mut past) = (scene.weft.client(), scene.source.servers()[0].client());
+    for number in 0..2000 {
+        client.must_ok(&format!("SET brief:{number} v PX {}", 1000 + number));
+    }
+    for number in 0..2000 {
+        // Without a pause, so that keys expire during the mover's rounds too.
+        let begun = Instant::now();
+        while past.call(&format!("EXISTS brief:{number}")) == 1.into() {
+            assert!(begun.elapsed() < PATIENCE, "brief:{number} expires at the source");
+        }
+        if number % 50 == 0 {
+            past.must_ok(&format!("SET past:{number} v"));
+        }
+    }
+    let told = scene.operator.must_run(BACK);
+    assert!(told.contains("Writes past weft, where clients did not work: 40"), "{told}");
+}
+
+#[test]
 fn a_write_that_bypasses_weft_is_reported_and_an_expiry_is_not() {
     let scene = Scene::start(Mode::Static);
     let (administered, mut past) = (Administered::with(Weft::setup(&scene.source)), scene.source.servers()[0].client());
@@ -146,10 +170,6 @@ fn a_write_that_bypasses_weft_is_reported_and_an_expiry_is_not() {
     scene.weft.client().must_bulk("GET early", "v");
     scene.weft.client().must_int("PEXPIRE early 500", 1);
     eventually(PATIENCE, "it expires at the source", || past.call("EXISTS early") == 0.into());
-    // An expiry during one round of the mover also excuses a change in the next. Each round asks for the time twice.
-    let rounds = || scene.source.servers()[0].calls("time") / 2;
-    let before = rounds();
-    eventually(PATIENCE, "the mover has counted the expiry", || rounds() > before + 3);
     past.must_ok("SET k:1 past");
     eventually(PATIENCE, "it is told", || scene.mover.log().contains(&format!("`k:1`, from {}", past.local_address())));
     let counted = "Writes past weft, where clients did not work: 1";

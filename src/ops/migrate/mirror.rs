@@ -30,7 +30,7 @@ pub(super) struct Mirror<'a> {
     code: Code,
     /// The keys that have changed at the standby without the mover.
     touched: HashSet<Bytes>,
-    /// How many keys had expired at the standby before it was heard last, and at the other side before the last switch.
+    /// How many expiries at the standby can explain no further change, and how many the other side had before the last switch.
     expired: u64,
     expired_before_switch: u64,
     /// How many commands of consumers the standby has run.
@@ -149,12 +149,16 @@ impl<'a> Mirror<'a> {
     /// Trackers do not say who has changed a key. But if more have changed than have expired, a client has.
     async fn hear_standby(&mut self) -> Result<()> {
         self.standby.servers.look().await?;
-        let before = std::mem::replace(&mut self.expired, expired(&self.standby.servers));
+        let before = expired(&self.standby.servers);
         self.standby.servers.hear().await?;
         let full = || Lasting("the servers that get the copies have evicted keys; give them memory, or pass --accept room".into());
         ensure!(self.evicted.is_none_or(|count| count == evicted(&self.standby.servers)), full());
         let heard = std::mem::take(&mut self.standby.servers.changed);
-        let unexplained = (heard.len() as u64).saturating_sub(expired(&self.standby.servers).saturating_sub(before));
+        let after = expired(&self.standby.servers);
+        let explained = after.saturating_sub(self.expired).min(heard.len() as u64);
+        // An expiry explains one change. One that falls between the two looks may be heard now, or in the next round.
+        self.expired = (self.expired + explained).max(before).min(after);
+        let unexplained = heard.len() as u64 - explained;
         // A cluster reports the keys of a slot that moves.
         if unexplained > 0 && self.standby.servers.map.mode() == Mode::Static {
             self.bypassed += unexplained;
