@@ -401,6 +401,8 @@ counters! {
     WayHeldPipeline = "weft_ways_total" r#"way="held_pipeline""#;
     /// Groups of a client's requests that have run on copies.
     WayComputedPipeline = "weft_ways_total" r#"way="computed_pipeline""#;
+    /// Plain commands that had met a lock or a redirect went again in one step.
+    WayRepeatedTogether = "weft_ways_total" r#"way="repeated_together""#;
     /// A plain command has followed a write through a latch.
     WayConvoy = "weft_ways_total" r#"way="convoy""#;
     /// A writer has stopped new shared locks on its keys.

@@ -328,9 +328,9 @@ fn large_reads_behind_a_lock_are_not_fetched_over_and_over_and_free_their_memory
 #[test]
 fn commands_that_are_sent_again_wait_for_no_lock_of_a_later_one() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
-    let weft = setup(&shards, "transactions").start();
+    let admin = Administered::with(setup(&shards, "transactions"));
     let [first, free, last] = ["first", "free", "last"].map(|name| shards.key_on(0, name));
-    let [mut client, mut other] = [weft.client(), weft.client()];
+    let [mut client, mut other] = [admin.weft.client(), admin.weft.client()];
     for (key, owner) in [(&first, OWNER), (&last, "2-2-2-2")] {
         shards.lock(key, owner, u64::MAX / 2);
     }
@@ -341,6 +341,7 @@ fn commands_that_are_sent_again_wait_for_no_lock_of_a_later_one() {
     other.must_bulk(&format!("GET {free}"), "50");
     shards.unlock(&last, "2-2-2-2");
     assert_eq!([client.receive(), client.receive()], [1, 51].map(Reply::Integer));
+    assert!(admin.metric("weft_ways_total{way=\"repeated_together\"}") > 0.0);
 }
 
 #[test]

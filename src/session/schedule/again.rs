@@ -9,6 +9,7 @@ use super::plan::Span;
 use super::unit::Unit;
 use crate::clients::budget::Claim;
 use crate::command;
+use crate::metrics::Counter;
 use crate::session::Pending;
 use crate::session::executor::Executor;
 use crate::session::window::Window;
@@ -45,5 +46,9 @@ pub(in crate::session) async fn together(executor: &Executor, window: &Rc<Window
     if unit.has_lacked_room() {
         window.expect_large();
     }
-    if jobs[0].stage.get() == Stage::Answered { Together::Answered } else { Together::Failed }
+    if jobs[0].stage.get() != Stage::Answered {
+        return Together::Failed;
+    }
+    executor.context.counts.count(Counter::WayRepeatedTogether);
+    Together::Answered
 }
