@@ -30,6 +30,8 @@ pub struct Coordinator {
     members: Vec<ParticipantState>,
     /// How many participants have a step under way, or wait for a lock.
     under_way: usize,
+    /// How many of these steps are prepares.
+    preparing: usize,
     /// Tell the client as soon as the transaction is decided.
     early: bool,
     told: bool,
@@ -71,7 +73,8 @@ impl Coordinator {
     pub fn anchored(tid: TxnId, anchors: &[bool], order: Order) -> (Self, Actions) {
         let member = |&comes_last| ParticipantState { stand: Stand::Idle, comes_last, unanswered: false, refusal: None };
         let (start_ms, members) = (tid.start_ms, anchors.iter().map(member).collect());
-        let mut attempt = Self { start_ms, order, phase: Phase::Voting, members, under_way: 0, early: false, told: false, repaired: false };
+        let (under_way, preparing, early, told, repaired) = Default::default();
+        let mut attempt = Self { start_ms, order, phase: Phase::Voting, members, under_way, preparing, early, told, repaired };
         let mut actions = smallvec![];
         attempt.proceed(&mut actions);
         (attempt, actions)
@@ -90,7 +93,7 @@ impl Coordinator {
         if self.phase == Phase::Done {
             return (self, actions);
         }
-        let (phase, at) = (std::mem::discriminant(&self.phase), event.participant());
+        let (phase, was_preparing, at) = (std::mem::discriminant(&self.phase), self.preparing > 0, event.participant());
         match event {
             Event::Impatient => self.impatient(&mut actions),
             Event::FailedOver(at) => self.members[at].unanswered = false,
@@ -106,10 +109,11 @@ impl Coordinator {
                 self.found(at, state, now_ms, &mut actions);
             }
         }
-        // While other steps are under way, an event concerns its own participant only. Checking all participants each time would have
-        // quadratic cost.
+        // While other steps are under way, an event concerns its own participant only, unless it ends the phase or the prepares. Checking
+        // all participants each time would have quadratic cost.
+        let is_turning_point = std::mem::discriminant(&self.phase) != phase || was_preparing && self.preparing == 0;
         match at {
-            Some(at) if self.under_way > 0 && std::mem::discriminant(&self.phase) == phase => self.follow(at, &mut actions),
+            Some(at) if self.under_way > 0 && !is_turning_point => self.follow(at, &mut actions),
             _ => self.proceed(&mut actions),
         }
         (self, actions)
@@ -389,7 +393,9 @@ impl Coordinator {
     fn proceed_aborting(&mut self, actions: &mut Actions) {
         let Phase::Aborting(reason, evidence) = self.phase.clone() else { return };
         let may_be_overruled = matches!(reason, Reason::Unmet(unmet) if unmet.number > 0 || unmet.is_wrong_type);
-        if evidence == Evidence::Refusal && !(may_be_overruled && self.any(|stand| *stand == Stand::Preparing)) {
+        // A late transaction holds its keys next. That hold would pass the abort of a vote that is still to come, and meet its locks.
+        let awaits_votes = may_be_overruled || reason == Reason::Late;
+        if evidence == Evidence::Refusal && !(awaits_votes && self.preparing > 0) {
             self.tell(Outcome::Aborted(reason.clone()), actions);
         }
         self.send_where(|stand| *stand == Stand::Prepared, Step::Abort, actions);
@@ -456,7 +462,10 @@ impl Coordinator {
     /// The only place where a participant's `stand` changes.
     fn stands(&mut self, at: usize, stand: Stand) {
         self.under_way += usize::from(stand.is_under_way());
-        self.under_way -= usize::from(std::mem::replace(&mut self.members[at].stand, stand).is_under_way());
+        self.preparing += usize::from(stand == Stand::Preparing);
+        let before = std::mem::replace(&mut self.members[at].stand, stand);
+        self.under_way -= usize::from(before.is_under_way());
+        self.preparing -= usize::from(before == Stand::Preparing);
     }
 
     fn all(&self, is: impl Fn(&Stand) -> bool) -> bool {

@@ -80,6 +80,21 @@ fn one_participant_with_a_key_that_expires_soon_prepares_last() {
 }
 
 #[test]
+fn a_late_attempt_ends_after_all_votes_so_that_the_next_does_not_pass_an_abort() {
+    let (late, told) = (|| Event::Prepare(0, prepare::Answer::Late), || Action::Tell(Outcome::Aborted(Reason::Late)));
+    assert_eq!(parallel([late()]), []);
+    for events in [[late(), yes(1)], [yes(1), late()]] {
+        assert_eq!(parallel(events), [told(), Action::Send(1, Step::Abort)]);
+    }
+    // It waits neither for the answer to an abort, nor for a fence.
+    for (last, step) in [(yes(2), Step::Abort), (Event::Lost(2, Step::Prepare), Step::Fence)] {
+        let machine = [yes(1), late()].into_iter().fold(Coordinator::new(TID, 3, Order::Parallel).0, |it, event| it.on(NOW, event).0);
+        let actions = machine.on(NOW, last).1;
+        assert!(actions.len() == 2 && actions.contains(&told()) && actions.contains(&Action::Send(2, step)), "{actions:?}");
+    }
+}
+
+#[test]
 fn a_lock_in_the_way_of_a_parallel_attempt_is_a_no() {
     let locked = Event::Prepare(1, prepare::Answer::Locked(OWNER));
     let told = Action::Tell(Outcome::Aborted(Reason::Locked(OWNER)));
