@@ -37,6 +37,9 @@ pub fn prepares(script: Script, batches: &[&Batch], terms: &[&Terms], run_id: &s
     if deadline.is_some() || batches.iter().any(|batch| !batch.conditions.is_empty()) {
         batches.iter().fold(fields.list(batches.len()), |fields, batch| fields.conditions(&batch.conditions, deadline)).due(deadline);
     }
+    if batches.iter().flat_map(|batch| &batch.conditions).any(|condition| condition.needs_witness(deadline)) {
+        batches.iter().fold(fields.list(batches.len()), |fields, batch| fields.packed(Fields::default().witnessed(batch, deadline)));
+    }
     let size = batches.iter().zip(terms).map(|(batch, terms)| 2 * SLOT_BYTES + terms.participants.len() + batch.packed_len()).sum();
     let mut call = script.begin(0, 1 + 2 * batches.len(), size);
     call.arg(fields.bytes());

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::fields::Fields;
+use super::{Batch, KeyLock};
 use crate::command::{self, Access, KeyRef, Keys, Test};
 use crate::resp::{Request, Value};
 use crate::route::{Place, Routed};
@@ -79,6 +80,18 @@ impl Condition {
         matches!(self.test, Test::Present | Test::Equal(_))
     }
 
+    /// Whether its key may be a hash that clients see run empty before the `deadline`. A field that lives longer is the witness against that.
+    ///
+    /// A key with a revival has an exclusive lock, under which no client can tell when its server has deleted a field.
+    pub(super) fn needs_witness(&self, deadline: Option<Deadline>) -> bool {
+        self.test == Test::Present && self.revival.is_none() && deadline.is_some_and(|deadline| deadline.life_ms > 0)
+    }
+
+    /// What a script answers if it is unmet.
+    fn code(&self) -> u64 {
+        2 * u64::from(self.number)
+    }
+
     /// The string that it compares with.
     pub fn value(&self) -> Option<&Bytes> {
         if let Test::Equal(value) | Test::Unequal(value) = &self.test { Some(value) } else { None }
@@ -141,19 +154,29 @@ pub fn may_be_apart(conditions: &[Condition], replies: &[Bytes], time: Duration,
 }
 
 impl Fields {
-    /// Adds the time at which a prepare is due, if there is one. It must be the last field.
+    /// Adds the time at which a prepare is due, if there is one. Only fields that need a deadline may follow.
     pub(super) fn due(&mut self, deadline: Option<Deadline>) -> &mut Self {
         deadline.into_iter().fold(self, |fields, deadline| fields.number(deadline.due_ms))
     }
 
-    /// Adds `conditions` as the text that `lua/lib/conditions.lua` reads, or false if there are none.
+    /// Adds the conditions of `batch` that need a witness, if there are any, as `steps.lock` takes them in `lua/lib/steps.lua`.
+    pub(super) fn witnessed(&mut self, batch: &Batch, deadline: Option<Deadline>) -> &mut Self {
+        let (mut all, mut others) = (batch.conditions.iter().filter(|condition| condition.needs_witness(deadline)), Self::default());
+        let Some((first, deadline)) = all.next().zip(deadline) else { return self };
+        let Some(at) = KeyLock::exclusive_first(&batch.keys).position(|lock| lock.key == first.key) else {
+            unreachable!("a condition locks its key")
+        };
+        // The record and both locks of each key come first, and Lua counts from 1.
+        self.number(deadline.life_ms).number(first.code()).number((2 + 2 * batch.keys.len() + at) as u64);
+        all.for_each(|condition| _ = others.number(condition.code()).text(&condition.key));
+        if others.bytes().is_empty() { self } else { self.text(others.bytes()) }
+    }
+
+    /// Adds the `conditions` that need no witness as the text that `lua/lib/conditions.lua` reads, or false if there are none.
     pub(super) fn conditions(&mut self, conditions: &[Condition], deadline: Option<Deadline>) -> &mut Self {
-        if conditions.is_empty() {
-            return self.flag(false);
-        }
         let (mut checks, life_ms) = (Self::default(), deadline.map_or(0, |deadline| deadline.life_ms));
-        for condition in conditions {
-            checks.number(2 * u64::from(condition.number)).text(&condition.key);
+        for condition in conditions.iter().filter(|condition| !condition.needs_witness(deadline)) {
+            checks.number(condition.code()).text(&condition.key);
             match condition.value() {
                 Some(value) => checks.text(value),
                 None => checks.flag(false),
@@ -170,6 +193,6 @@ impl Fields {
                 None => checks.flag(false).flag(false),
             };
         }
-        self.text(checks.bytes())
+        self.packed(&checks)
     }
 }

@@ -27,6 +27,11 @@ impl Fields {
         self.put(&[0xc2 | u8::from(flag)])
     }
 
+    /// Adds `fields` as one text, or false if there are none.
+    pub(super) fn packed(&mut self, fields: &Self) -> &mut Self {
+        if fields.0.is_empty() { self.flag(false) } else { self.text(fields.bytes()) }
+    }
+
     /// Begins a list of the next `len` fields.
     pub(super) fn list(&mut self, len: usize) -> &mut Self {
         self.put(&array(len))

@@ -40,7 +40,7 @@ fn request_by(script: Script, terms: &Terms, batch: &Batch, run_id: &str, is_hel
     let is_lone = Command::staged_len(&batch.commands) == 1;
     script.step(Names::of(terms.tid, batch, Locks::All), Some(batch), |fields| {
         terms.to_lock(fields).text(&record::about(terms, batch, run_id)).flag(is_held).flag(is_lone);
-        fields.conditions(&batch.conditions, terms.deadline).due(terms.deadline)
+        fields.conditions(&batch.conditions, terms.deadline).due(terms.deadline).witnessed(batch, terms.deadline)
     })
 }
 

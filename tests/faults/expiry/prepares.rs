@@ -1,7 +1,7 @@
 //! A key expires between the checks of two shards. A transaction commits only if all that it demands has held under all of its locks.
 
 use super::*;
-use crate::server::admin::metric_at;
+use crate::server::admin::{Administered, metric_at};
 use crate::support::reserved_port;
 
 /// Two shards with one clock, which is `ahead` of weft's by so many seconds. weft reaches the second one through a fault proxy.
@@ -231,5 +231,50 @@ fn a_hash_with_a_field_that_lives_on_costs_no_round_trip() {
                 scripts() == before + 4
             });
         }
+    }
+}
+
+#[test]
+fn every_key_of_xx_is_checked_in_the_order_of_the_conditions_and_each_hash_has_its_witness() {
+    // Four more slots make the steps in a cluster travel in bundles.
+    for (mode, more) in [(Mode::Static, 0), (Mode::Cluster, 0), (Mode::Cluster, 4)] {
+        let shards = Shards::start(mode, Flavor::Redis8, 2);
+        let admin = Administered::with(unhurried(Weft::setup(&shards)).set("transactions.lease_ms", 60_000));
+        let (mut client, tag) = (admin.weft.client(), shards.key_on(0, "tag"));
+        let keys = Vec::from_iter((0..=more).map(|number| shards.key_on(number % 2, &format!("more{number}"))));
+        let (written, near) = (shards.key_on(1, "written"), |text: &str| text.replace('@', &format!("{{{tag}}}")));
+        for made in ["SET @text 1", "HSET @hash f 1", "SADD @set 1"] {
+            client.call(&near(made));
+        }
+        let mut commits = 0;
+        for (conditions, expected, shorts) in [
+            ("xx @hash xx @set xx @text IFEQ @text 1", "replies", 0),
+            ("xx @brief xx @hash", "replies", 1),
+            ("xx @text xx @hash xx @brief", "replies", 1),
+            ("xx @absent xx @hash", "nil", 0),
+            ("xx @hash xx @brief xx @absent", "nil", 0),
+            ("xx @brief NX @text", "nil", 0),
+            ("xx @hash xx @absent IFEQ @set 1", "nil", 0),
+            ("xx @hash IFEQ @set 1 xx @absent", "WRONGTYPE", 0),
+        ] {
+            let short = || admin.metric("weft_ways_total{way=\"short_life\"}");
+            let (before, context) = (short(), format!("{mode:?}, {more}: {conditions}"));
+            client.must_int(&near("HSETEX @brief EX 14 FIELDS 1 f 1"), 1);
+            client.must_ok("MULTI");
+            keys.iter().chain([&written, &near("@count")]).for_each(|key| client.must_queue(&format!("INCR {key}")));
+            commits += i64::from(expected == "replies");
+            match (client.call(&near(&format!("EXEC {conditions}"))), expected) {
+                (reply, "replies") => assert_eq!(reply, Reply::Array(vec![commits.into(); more + 3]), "{context}"),
+                (reply, "nil") => assert_eq!(reply, Reply::NilArray, "{context}"),
+                (reply, error) => assert!(matches!(&reply, Reply::Error(text) if text.contains(error)), "{context}: {reply:?}"),
+            }
+            assert_eq!(short() - before, f64::from(shorts), "{context}");
+            client.must_bulk(&["GET", &written], &commits.to_string());
+            // The next transaction would otherwise meet locks that are about to go.
+            eventually(PATIENCE, "no lock is left", || shards.internal_keys().iter().all(|(_, name)| kind(name) == 't'));
+        }
+        let statistics = shards.servers()[0].client().call("INFO commandstats").text().unwrap();
+        let asked = statistics.lines().find(|line| line.starts_with("cmdstat_hrandfield:")).unwrap();
+        assert!(asked.contains("failed_calls=0"), "only hashes are asked for a field: {asked}");
     }
 }

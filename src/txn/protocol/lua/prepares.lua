@@ -1,9 +1,9 @@
 -- prepare for a bundle of slots. Answers their number if it has prepared all, or else a list: 1 for each that it has prepared, 2 where a
 -- key's life is too short, and otherwise 0.
 -- ARGV: the packed fields below; then for each slot its packed fields and its packed batch. If `is_ordered`, it stops at the first refusal.
--- If any slot has conditions, `checks` has those of each.
+-- If any slot has conditions, `checks` has those of each. Likewise `witnessed` has the last parameters of `steps.lock`, packed.
 local clock, rights, steps = require('clock'), require('rights'), require('steps')
-local tid, start, lease, is_ordered, is_held, has_only_sets, checks, due = cmsgpack.unpack(ARGV[1])
+local tid, start, lease, is_ordered, is_held, has_only_sets, checks, due, witnessed = cmsgpack.unpack(ARGV[1])
 
 local now, deadline, is_late = clock.lease(start, lease, due)
 -- A table grows at a cost, so this one begins with room for the usual bundle.
@@ -15,7 +15,10 @@ for at = 2, now and not is_late and #ARGV or 0, 2 do
   if is_allowed and not has_only_sets then
     is_allowed = not rights.batch_denial(batch)
   end
-  local refusal = not is_allowed or lock(names, prefix, exclusive, tid, deadline, is_held, now, about, batch, checks and checks[at / 2])
+  local own, life, unmet, index, others = checks and checks[at / 2]
+  if witnessed and witnessed[at / 2] then life, unmet, index, others = cmsgpack.unpack(witnessed[at / 2]) end
+  local refusal = not is_allowed
+    or lock(names, prefix, exclusive, tid, deadline, is_held, now, about, batch, own, false, life, unmet, index, others)
   if not refusal then
     answers[at / 2], done = 1, done + 1
   elseif is_ordered then

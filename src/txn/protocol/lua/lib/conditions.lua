@@ -11,15 +11,10 @@ function conditions.copy(key, left, soon, very_soon, room)
   return type(copy) == 'string' and #copy <= room and copy
 end
 
--- Whether `key` is a hash that may lose its last field within `life` milliseconds. Any field that lives longer proves the opposite.
--- HRANDFIELD alone would tell the type, but its errors would count in the shard's statistics as a client's.
-function conditions.may_run_empty(key, now, life)
-  local try = redis.pcall
-  local encoding = try('OBJECT', 'ENCODING', key)
-  if encoding ~= 'hashtable' and encoding ~= 'listpackex' and type(encoding) == 'string' or try('TYPE', key).ok ~= 'hash' then return end
-  local field = try('HRANDFIELD', key)
-  local expiry = type(field) == 'string' and try('HPEXPIRETIME', key, 'FIELDS', '1', field)[1] or 0
-  return expiry ~= -1 and expiry < now + life
+-- The answer if a condition is `unmet`, and `conditions.check` has given a `refusal` for the others or none. The lowest number decides.
+function conditions.first(unmet, refusal)
+  if type(refusal) == 'number' then return math.min(unmet, refusal) end
+  return refusal and refusal[1] ~= 'short' and refusal or unmet
 end
 
 -- Returns the answer if a condition is unmet, or has found a key that expires too soon. Otherwise returns nil and the packed `batch`, with
@@ -41,10 +36,6 @@ function conditions.check(checks, batch, now)
       if batch and (soon or life and life > 0) then expiry = call('PEXPIRETIME', key) end
     elseif life then
       expiry = call('PEXPIRETIME', key)
-      -- A key with a revival has an exclusive lock, under which no client can tell when its server has deleted a field.
-      if life > 0 and not soon and (redis.REDIS_VERSION_NUM >= 0x70400 or (redis.VALKEY_VERSION_NUM or 0) >= 0x90000) then
-        if conditions.may_run_empty(key, now, life) then refusal = { 'short' } end
-      end
     elseif call('EXISTS', key) == 1 then
       return unmet
     end

@@ -9,11 +9,32 @@ function steps.slot(prefix, exclusive, about, ...)
 end
 
 -- Takes the locks, and writes the record of `batch` if its `checks` pass. Without a batch it is a hold. Returns the answer if it refuses.
-function steps.lock(names, prefix, exclusive, tid, deadline, is_held, now, about, batch, checks, is_late)
+-- The last four parameters are the conditions that need a witness (`condition.rs`): the milliseconds that their keys must have left, the
+-- first one's answer if it is unmet, its key's index in `names`, and the packed answers and keys of the others.
+function steps.lock(names, prefix, exclusive, tid, deadline, is_held, now, about, batch, checks, is_late, life, unmet, index, others)
   local refusal = locks.obstacle(names, prefix, exclusive, tid, is_held)
+  if refusal then return refusal end
   -- Only now: while another transaction holds a key, the key may still change.
-  if checks and not refusal then
+  if checks then
     refusal, batch = conditions.check(checks, batch, now)
+  end
+  -- A hash takes four commands, which are nearly all that a check may cost. A function, or unpacking the first key, would exceed that.
+  local key, at = index and names[index], 0
+  while key do
+    local server, call = redis, redis.call
+    local left = call('PTTL', key)
+    if left == -2 then
+      return conditions.first(unmet, refusal)
+    end
+    local do_fields_expire = server.REDIS_VERSION_NUM >= 0x70400 or (server.VALKEY_VERSION_NUM or 0) >= 0x90000
+    -- HRANDFIELD alone would tell the type, but its errors would count in the shard's statistics as a client's.
+    if do_fields_expire and (left == -1 or left >= life) and call('TYPE', key).ok == 'hash' then
+      local field = call('HRANDFIELD', key)
+      left = field and server.pcall('HPTTL', key, 'FIELDS', '1', field)[1] or 0
+    end
+    if left ~= -1 and left < life then refusal = refusal or { 'short' } end
+    if not others or at < 0 then break end
+    at, unmet, key = cmsgpack.unpack_limit(others, 2, at)
   end
   if refusal or is_late then return refusal or { 'late' } end
   local text = batch and '2p' .. now .. about .. batch
