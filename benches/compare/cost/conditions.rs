@@ -31,15 +31,17 @@ enum Base {
 }
 
 /// The hashes have names as long as `:text`, with which they are compared: a longer name makes the lock dearer.
-const SET_UP: &str = "SET :number 5; SET :expiring 5 EX 36000; SET :text 5; HSET :hash field 5; CONFIG SET hash-max-listpack-entries 0; \
-                      HSET :wide field 5; HSET :aged field 5; EXPIRE :aged 36000";
+const SET_UP: &str = "SET :number 5; SET :second 5; SET :third 5; SET :fourth 5; SET :expiring 5 EX 36000; SET :text 5; \
+                      HSET :hash field 5; CONFIG SET hash-max-listpack-entries 0; HSET :wide field 5; HSET :aged field 5; \
+                      EXPIRE :aged 36000";
 
 /// The title, the commands and the conditions at one shard. A word that begins with a colon is a key there, and `#` a new number.
 type Case = (&'static str, &'static str, &'static str, Base);
 
 const ADD: &str = "INCRBY :number 0";
+const FOUR: &str = "INCRBY :number 0; INCRBY :second 0; INCRBY :third 0; INCRBY :fourth 0";
 
-const CASES: [Case; 12] = [
+const CASES: [Case; 13] = [
     ("IFEQ", ADD, "IFEQ :number 5", Base::Commands),
     ("IFNE", ADD, "IFNE :number 6", Base::Commands),
     ("XX", ADD, "XX :number", Base::Commands),
@@ -50,6 +52,7 @@ const CASES: [Case; 12] = [
     ("XX of a further large hash", ADD, "XX :wide", Base::SharedLock),
     ("XX of a further large hash with a TTL", ADD, "XX :aged", Base::SharedLock),
     ("IFEQ, and NX of a marker", "INCRBY :number 0; SET :done# 1 EX 3600", "IFEQ :number 5 NX :done#", Base::Commands),
+    ("IFEQ of four keys", FOUR, "IFEQ :number 5 IFEQ :second 5 IFEQ :third 5 IFEQ :fourth 5", Base::Commands),
     ("IFEQ of a further key, and its lock", ADD, "IFEQ :expiring 5", Base::Cheaper),
     ("IFEQ beside SET alone, and its script", "SET :text 5", "IFEQ :text 5", Base::Cheaper),
 ];
