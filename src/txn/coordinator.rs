@@ -83,7 +83,7 @@ pub(super) async fn exec(
         // Acknowledge early only in parallel attempts: ordered ones may block on locks.
         let early = client.filter(|_| *order == Order::Parallel).and_then(|client| Early::of(client, &members, waits.shards.abilities()));
         let driver = Driver::new(waits, waits.shards.terms_of(parts, proto), members, *order, Some(deadline), first);
-        let ClientOutcome { outcome, confirmed, stuck } = within_lease(waits, &mut turn, driver.start(early.clone())).await;
+        let ClientOutcome { outcome, confirmed, stuck, unchecked } = within_lease(waits, &mut turn, driver.start(early.clone())).await;
         if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
             waits.shards.counts.count(Counter::WayEarlyReply);
             return Ok(early.tell(turn, parts.values().map(|part| part.commands.len()).sum()));
@@ -97,10 +97,9 @@ pub(super) async fn exec(
         };
         match reason {
             Reason::WatchBroken => return Ok(Executed::WatchBroken),
-            Reason::Unmet(unmet) if *order == Order::Parallel && !is_doubtful => return Err(ExecError::Unmet(unmet).into()),
             Reason::Unmet(unmet) => {
                 drop(turn);
-                return Err(ExecError::Unmet(Box::pin(first_unmet(waits, parts, unmet)).await).into());
+                return Err(ExecError::Unmet(Box::pin(first_unmet(waits, parts, &unchecked, unmet)).await).into());
             }
             Reason::Late => return Err(ExecError::Late.into()),
             Reason::Locked(_) | Reason::Resolved if is_over => return Err(ExecError::LockWait.into()),
@@ -124,14 +123,15 @@ pub(super) async fn exec(
     }
 }
 
-/// The condition that decides the reply, after an attempt that has ended at `found` before it asked all participants. Earlier conditions
-/// are read if they can turn nil into WRONGTYPE, or the reverse. The read waits for no lock.
-async fn first_unmet(waits: &Waits, parts: &Parts, found: Unmet) -> Unmet {
+/// The condition that decides the reply, after an attempt that has ended at `found`. Earlier conditions of the participants that are
+/// `unchecked` are read if they can turn nil into WRONGTYPE, or the reverse. The read waits for no lock.
+async fn first_unmet(waits: &Waits, parts: &Parts, unchecked: &[bool], found: Unmet) -> Unmet {
+    let parts = || parts.iter().zip(unchecked).filter_map(|(part, is_unchecked)| is_unchecked.then_some(part));
     let earlier = |part: &Part| Vec::from_iter(part.conditions.iter().filter(|condition| condition.number < found.number).cloned());
-    if !found.is_wrong_type && parts.values().flat_map(earlier).all(|condition| condition.value().is_none()) {
+    if !found.is_wrong_type && parts().flat_map(|(_, part)| earlier(part)).all(|condition| condition.value().is_none()) {
         return found;
     }
-    let reads = parts.iter().map(async |(place, part)| {
+    let reads = parts().map(async |(place, part)| {
         let conditions = Some(earlier(part)).filter(|conditions| !conditions.is_empty())?;
         let probes = Part { commands: condition::probes(&conditions).enumerate().collect(), ..Part::default() };
         let batch = waits.shards.batch_of_part(*place, &probes, Proto::Resp2).ok()?;
@@ -181,7 +181,7 @@ pub(super) async fn exec_once(
     // A watch is consumed or renewed by its prepare, so that must be sent whatever the others answer.
     let first = waits.shards.doubted(parts.keys()).filter(|_| !members.iter().any(ParticipantDriver::rests_on_reads));
     let driver = Driver::new(waits, terms, members, Order::Parallel, None, first);
-    let ClientOutcome { outcome, confirmed, .. } = within_lease(waits, turn, driver.start(early.clone())).await;
+    let ClientOutcome { outcome, confirmed, unchecked, .. } = within_lease(waits, turn, driver.start(early.clone())).await;
     if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
         waits.shards.counts.count(Counter::WayEarlyReply);
         return Ok(Some(early.tell(turn.take(), parts.values().map(|part| part.commands.len()).sum())));
@@ -189,7 +189,7 @@ pub(super) async fn exec_once(
     match result_of(parts, outcome, confirmed) {
         ControlFlow::Break(result) => result.map(Some),
         ControlFlow::Continue(Reason::WatchBroken) => Ok(Some(Executed::WatchBroken)),
-        ControlFlow::Continue(Reason::Unmet(unmet)) => Err(ExecError::Unmet(unmet)),
+        ControlFlow::Continue(Reason::Unmet(unmet)) => Err(ExecError::Unmet(Box::pin(first_unmet(waits, parts, &unchecked, unmet)).await)),
         ControlFlow::Continue(Reason::Late) => Err(ExecError::Late),
         // The caller holds the keys again when they have arrived.
         ControlFlow::Continue(Reason::Refused(_)) => {
@@ -249,7 +249,7 @@ async fn within_lease(waits: &Waits, turn: &mut Option<Admission>, (mut attempt,
         }
     };
     // The task ends without an answer only when the worker stops, or its shards are left.
-    let told = told.unwrap_or(ClientOutcome { outcome: Outcome::Unknown, confirmed: false, stuck: None });
+    let told = told.unwrap_or(ClientOutcome { outcome: Outcome::Unknown, confirmed: false, stuck: None, unchecked: Vec::new() });
     waits.shards.counts.count(counter(&told.outcome));
     told
 }
@@ -285,6 +285,8 @@ struct ClientOutcome {
     /// Whether replicas have confirmed it.
     confirmed: bool,
     stuck: Option<Box<(Batch, TxnId)>>,
+    /// After an unmet condition: for each participant, whether the attempt has ended without a check of its conditions.
+    unchecked: Vec<bool>,
 }
 
 /// The state of an attempt's task.
@@ -420,8 +422,9 @@ impl Driver {
                 {
                     actions.pop();
                 }
-                if let Event::Prepare(_, prepare::Answer::Short) = event {
-                    self.waits.shards.counts.count(Counter::WayShortLife);
+                if let Event::Prepare(at, answer) = &event {
+                    self.members[*at].checked.set(answer.has_checked());
+                    self.waits.shards.counts.add(Counter::WayShortLife, u64::from(matches!(answer, prepare::Answer::Short)));
                 }
                 let mut follows;
                 if let Event::Commit(at, State::Gone | State::Aborted) = event
@@ -453,8 +456,12 @@ impl Driver {
                     let is_known = matches!(outcome, Outcome::Aborted(_) | Outcome::Torn { .. })
                         || !self.members.iter().any(|member| member.unwatched.get());
                     let outcome = if is_known { outcome } else { Outcome::Unknown };
+                    let unchecked = match outcome {
+                        Outcome::Aborted(Reason::Unmet(_)) => self.members.iter().map(|member| !member.checked.get()).collect(),
+                        _ => Vec::new(),
+                    };
                     // The client may have gone.
-                    let _ = tell.take().map(|tell| tell.send(ClientOutcome { outcome, confirmed, stuck: self.stuck.take() }));
+                    let _ = tell.take().map(|tell| tell.send(ClientOutcome { outcome, confirmed, stuck: self.stuck.take(), unchecked }));
                 }
                 Action::Repair(at) => {
                     waits.shards.counts.count(Counter::Reapplied);

@@ -54,6 +54,8 @@ pub(super) struct ParticipantDriver {
     unconfirmed: Cell<bool>,
     /// Its prepare may have run although a watched key had changed.
     pub(super) unwatched: Cell<bool>,
+    /// A prepare has checked its conditions.
+    pub(super) checked: Cell<bool>,
     /// The server run that the last step went to.
     run: RefCell<Option<ServerRun>>,
     /// Commits without an answer: the server run that each went to, `None` if it is not known, and the slot map at that time.
@@ -112,6 +114,7 @@ impl ParticipantDriver {
         Self {
             batch,
             plan: Cell::new(Plan::choose(role.footing(), facts)),
+            checked: Cell::new(false),
             role,
             full: Cell::new(false),
             staged: Cell::default(),

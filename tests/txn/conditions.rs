@@ -212,3 +212,38 @@ fn each_member_of_a_group_gets_the_verdict_of_its_own_conditions() {
         clients[0].must_bulk(&["GET", &total], &counts.iter().sum::<i64>().to_string());
     }
 }
+
+#[test]
+fn the_first_unmet_condition_decides_however_many_slots_take_part() {
+    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    // From four slots on, prepares travel in bundles. Beyond 64, some slots prepare only after all others have.
+    for (slots, number) in [2, 80].into_iter().flat_map(|slots| (0..60).map(move |number| (slots, number))) {
+        let writes = String::from_iter((0..slots).map(|slot| format!("INCR n{number}:{slot}; ")));
+        let (absent, list) = (format!("absent{number}"), format!("list{number}"));
+        client.must_int(&["LPUSH", &list, "v"], if slots == 2 { 1 } else { 2 });
+        assert_eq!(last(&mut client, &format!("MULTI; {writes}EXEC xx {absent} IFEQ {list} v")), Reply::NilArray, "{slots}, {number}");
+        let reply = last(&mut client, &format!("MULTI; {writes}EXEC IFEQ {list} v xx {absent}"));
+        assert!(matches!(&reply, Reply::Error(error) if error == WRONG_TYPE), "{slots}, {number}: {reply:?}");
+    }
+    client.must_int("DBSIZE", 60);
+}
+
+#[test]
+fn a_check_that_a_shard_forbids_aborts_the_transaction_with_the_reason() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let weft = Weft::start(&shards);
+        let (mut client, key) = (weft.client(), shards.key_on(0, "checked"));
+        client.must_ok(&["SET", &key, "1"]);
+        shards.servers()[0].client().must_ok("ACL SETUSER default -pttl -pexpiretime");
+        let writes = String::from_iter((0..6).map(|number| format!("INCR {}; ", shards.key_on(number % 3, &format!("n{number}")))));
+        for conditions in [format!("xx {key}"), format!("IFEQ {key} 1")] {
+            let reply = last(&mut client, &format!("MULTI; {writes}EXEC {conditions}"));
+            let is_told = |error: &str| error.starts_with("EXECABORT") && error.contains("can't run this command");
+            assert!(matches!(&reply, Reply::Error(error) if is_told(error)), "{mode:?}, {conditions}: {reply:?}");
+        }
+        client.must_int("DBSIZE", 1);
+    }
+}

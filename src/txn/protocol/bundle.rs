@@ -5,7 +5,7 @@
 
 use super::fields::Fields;
 use super::script::{Locks, Names, Script};
-use super::{Batch, Participant, Terms, TxnId, internal_keys, record};
+use super::{Batch, Participant, Terms, TxnId, Unmet, condition, internal_keys, prepare, record};
 use crate::resp::{FrameWriter, Pieces};
 
 /// What a bundle of prepares requires of its participants.
@@ -112,8 +112,13 @@ fn write_slot(call: &mut FrameWriter, names: Names<'_>, about: &[u8]) {
 /// A script's answer for a participant where it has done its step.
 pub(in crate::txn) const DONE: &[u8] = b":1\r\n";
 
-/// Its answer for a participant that refuses to prepare as [`Short`](super::prepare::Answer::Short).
-pub(in crate::txn) const SHORT: &[u8] = b":2\r\n";
+/// Reads its `answer` for a participant that it has not prepared. `None`: only a prepare of its own tells why.
+pub(in crate::txn) fn refusal(answer: &[u8]) -> Option<prepare::Answer> {
+    match condition::integer(answer)?.checked_sub(2)? {
+        0 => Some(prepare::Answer::Short),
+        code => Some(prepare::Answer::Unmet(Unmet::of_code(code - 1))),
+    }
+}
 
 /// The maximum number of steps in a bundle. Other clients of the shard wait until its script has ended.
 pub(in crate::txn) const STEPS_MAX: usize = 32;

@@ -64,9 +64,17 @@ pub struct Unmet {
 impl Unmet {
     /// Reads the answer of a script, which is an integer only if a condition is unmet.
     pub(super) fn of(frame: &[u8]) -> Option<Self> {
-        let code: u32 = str::from_utf8(frame.strip_prefix(b":")?).ok()?.trim_end().parse().ok()?;
-        Some(Self { number: code / 2, is_wrong_type: code % 2 == 1 })
+        integer(frame).map(Self::of_code)
     }
+
+    pub(super) fn of_code(code: u32) -> Self {
+        Self { number: code / 2, is_wrong_type: code % 2 == 1 }
+    }
+}
+
+/// The number in `frame`, if it is one that a script can answer about conditions.
+pub(super) fn integer(frame: &[u8]) -> Option<u32> {
+    str::from_utf8(frame.strip_prefix(b":")?).ok()?.trim_end().parse().ok()
 }
 
 impl Condition {

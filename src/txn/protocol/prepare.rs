@@ -25,6 +25,13 @@ pub enum Answer {
     ClockApart,
 }
 
+impl Answer {
+    /// Whether the participant has got as far as its conditions.
+    pub fn has_checked(&self) -> bool {
+        matches!(self, Self::Found(State::Prepared) | Self::Unmet(_) | Self::Late | Self::Short)
+    }
+}
+
 /// The prepare of `batch`. `run_id` is the run id of the shard, as far as the proxy knows it. `is_held`: the transaction
 /// [holds](crate::txn::hold) the keys already, and the participant refuses if a lock was taken away meanwhile.
 pub fn request(terms: &Terms, batch: &Batch, run_id: &str, is_held: bool) -> Pieces {

@@ -20,8 +20,8 @@ use crate::route::{Place, Site};
 use crate::topology::SlotMap;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::plan::{Commit, Prepare};
-use crate::txn::protocol::bundle::{self, DONE, Requires, SHORT};
-use crate::txn::protocol::{Batch, Command, Script, State, Step, Terms, memory, part, prepare};
+use crate::txn::protocol::bundle::{self, DONE, Requires};
+use crate::txn::protocol::{Batch, Command, Refused, Script, State, Step, Terms, memory, part, prepare};
 use crate::txn::shards::Shards;
 use crate::txn::shards::target::Target;
 use crate::txn::state::{Event, Order};
@@ -55,8 +55,9 @@ impl ParticipantDriver {
     /// The event for the `answer` to `step`; `None` if the participant was left out.
     fn read(&self, shards: &Shards, at: usize, step: Step, answer: &Bytes) -> Option<Event> {
         match step {
-            Step::Prepare if answer == SHORT => Some(Event::Prepare(at, prepare::Answer::Short)),
-            Step::Prepare => (answer == DONE).then_some(Event::Prepare(at, prepare::Answer::Found(State::Prepared))),
+            Step::Prepare if answer == DONE => Some(Event::Prepare(at, prepare::Answer::Found(State::Prepared))),
+            Step::Prepare if answer.starts_with(b"-") => prepare::answer(answer).err().map(|refusal| Event::Refused(at, step, refusal)),
+            Step::Prepare => bundle::refusal(answer).map(|refusal| Event::Prepare(at, refusal)),
             Step::Abort => (answer == DONE).then_some(Event::Abort(at, State::Gone)),
             _ if answer == DONE => {
                 shards.counts.count_joined(Command::joined_as_one(&self.batch.commands));
@@ -165,6 +166,10 @@ async fn call(shards: &Shards, target: &Target, step: Step, in_order: bool, memb
         // The number of slots says that all are done.
         _ if reply.starts_with(b":") => Ok(vec![Bytes::from_static(DONE); members.len()]),
         Ok(Some(answers)) => Ok(answers),
+        // The script has stopped half way. Fences follow as after a lost answer, but the client learns the reason.
+        _ if step == Step::Prepare && prepare::answer(&reply).is_err_and(|refusal| refusal.kind == Refused::Error) => {
+            Ok(vec![reply; members.len()])
+        }
         _ => Err(UpstreamError::MaybeApplied),
     }
 }

@@ -1,5 +1,5 @@
 -- prepare for a bundle of slots. Answers their number if it has prepared all, or else a list: 1 for each that it has prepared, 2 where a
--- key's life is too short, and otherwise 0.
+-- key's life is too short, 3 more than the answer to an unmet condition, and otherwise 0.
 -- ARGV: the packed fields below; then for each slot its packed fields and its packed batch. If `is_ordered`, it stops at the first refusal.
 -- If any slot has conditions, `checks` has those of each. Likewise `witnessed` has the last parameters of `steps.lock`, packed.
 local clock, rights, steps = require('clock'), require('rights'), require('steps')
@@ -24,7 +24,7 @@ for at = 2, now and not is_late and #ARGV or 0, 2 do
   elseif is_ordered then
     break
   else
-    answers[at / 2] = type(refusal) == 'table' and refusal[1] == 'short' and 2 or 0
+    answers[at / 2] = type(refusal) == 'number' and 3 + refusal or type(refusal) == 'table' and refusal[1] == 'short' and 2 or 0
   end
 end
 return 1 + 2 * done == #ARGV and done or answers
