@@ -234,7 +234,8 @@ impl Executor {
     pub(super) async fn prepare_scripts(&self, commands: &mut Vec<Routed>) -> Result<Brought, ExecError> {
         let (mut brought, mut reloaded, token) = (Vec::new(), Vec::new(), Token::random());
         for command in commands.iter_mut().filter(|command| command.is_script()) {
-            let by_text = matches!(command.spec.name, "eval" | "eval_ro");
+            // A function runs as a script, but must outlive a SCRIPT FLUSH before the transaction. So its text travels with the call.
+            let by_text = !command.spec.name.starts_with("evalsha");
             let called = self.context.called(command, self.caller.is_some()).await?;
             if matches!(called, Called::Literally) {
                 command.reach = Reach::Keys;

@@ -49,6 +49,24 @@ fn a_script_that_is_forgotten_while_it_is_loaded_again_is_loaded_once_more() {
 }
 
 #[test]
+fn a_function_in_a_transaction_runs_although_its_shard_forgets_its_scripts() {
+    const LIBRARY: &str = "#!lua name=lib\nredis.register_function('run', function(keys, words) return redis.call(unpack(words)) end)";
+    for mode in Mode::ALL {
+        let wire = Wire::start(mode);
+        let (mut client, key) = (wire.weft.client(), format!("{{{}}}counter", wire.keys[1]));
+        client.must_bulk(&["FUNCTION", "LOAD", LIBRARY], "lib");
+        for count in 1..=3 {
+            wire.proxy.set(Way::Requests, "7654321", Fault::Hold);
+            send_transaction(&mut client, [format!("INCR {key}"), format!("FCALL run 1 {key} INCRBY {key} 7654321")]);
+            wire.proxy.must_spring();
+            wire.shards.servers()[1].client().must_ok("SCRIPT FLUSH");
+            wire.proxy.release();
+            assert_eq!(client.receive(), integers([(count - 1) * 7_654_322 + 1, count * 7_654_322]), "{mode:?}");
+        }
+    }
+}
+
+#[test]
 fn an_abort_and_a_fence_are_loaded_again() {
     for mode in Mode::ALL {
         let wire = Wire::start(mode);
