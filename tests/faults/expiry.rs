@@ -89,6 +89,25 @@ fn the_copy_of_a_conditions_key_does_not_expire_where_it_is_computed() {
 }
 
 #[test]
+fn a_copy_that_has_expired_by_its_commit_still_breaks_the_watch_of_an_absent_key() {
+    for mode in Mode::ALL {
+        let Scene { wire, clock, mut client } = Scene::start(mode, |setup| setup);
+        let (mut watcher, [destination, source]) = (wire.weft.client(), [&wire.keys[0], &wire.keys[1]]);
+        client.must_ok(&format!("SET {source} 1 EX 10"));
+        watcher.must_ok(&["WATCH", destination]);
+        wire.proxy.set(Way::Replies, "prepared", Fault::Hold);
+        client.send(&["RENAME", source, destination]);
+        wire.proxy.must_spring();
+        clock.set(20);
+        wire.proxy.release();
+        assert_eq!(client.receive(), Reply::ok());
+        send_transaction(&mut watcher, increments(&wire.keys[..1]));
+        assert_eq!(watcher.receive(), Reply::NilArray, "{mode:?}");
+        client.must_int(&["EXISTS", source, destination], 0);
+    }
+}
+
+#[test]
 fn commands_find_a_watched_key_that_has_expired_since_prepare() {
     for mode in Mode::ALL {
         let mut scene = Scene::start(mode, |setup| setup);

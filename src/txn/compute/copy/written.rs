@@ -88,6 +88,11 @@ pub(crate) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_
         let requests = match (after, effects) {
             (Some(after), Some(effects)) => replay(item, &after, effects),
             (None, Some(effects)) if item.copy.is_some() => effects.commands,
+            // RESTORE with an expiry that has passed by then would not touch an absent key, and so would break none of its watches.
+            (Some(after), None) if item.copy.is_none() && after.expires_ms > 0 => {
+                let expiry = with_key(&["PEXPIREAT", &after.expires_ms.to_string()], key);
+                Image { expires_ms: 0, ..after }.requests(key).into_iter().chain([expiry]).collect()
+            }
             (Some(after), None) => after.requests(key),
             // The key existed only in between. Its watches break all the same.
             (None, _) if item.copy.is_none() => vec![with_key(&["SET", ""], key), with_key(&["UNLINK"], key)],
