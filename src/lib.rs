@@ -25,6 +25,7 @@
 //! | | [`ring`], [`dump`] (pure) | where twemproxy puts keys; the values in DUMPs |
 //! | | [`transport`] | opens connections to the shards |
 //! | | [`config`], [`metrics`], [`ways`], [`tls`] | settings; counters; switches of optimizations; certificates |
+//! | | [`threshold`] | when a server counts as slow |
 //!
 //! # The life of a request
 //!
@@ -148,6 +149,7 @@ pub mod server;
 pub mod session;
 pub mod slot;
 pub mod telemetry;
+pub mod threshold;
 pub mod tls;
 pub mod topology;
 pub mod transport;

@@ -24,6 +24,7 @@ mod server;
 mod shards;
 mod spares;
 mod state;
+mod timed;
 mod weft;
 
 use std::time::{Duration, Instant};

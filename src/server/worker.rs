@@ -28,6 +28,7 @@ use crate::metrics::{Counter, Health, Seldom};
 use crate::session::{
     self, ActiveClients, Alarm, Barrier, Closing, Context, Databases, Hub, IdleBuffers, LocalSettings, MigratingClient, Question, Tracker,
 };
+use crate::threshold::Threshold;
 use crate::topology::{Mode, SlotMap};
 use crate::transport::keep_alive;
 use crate::txn::{Engine, Script, TRACE, TxnIds, gate};
@@ -356,7 +357,7 @@ fn follow_abilities(context: &Context) {
 fn check_health(index: usize, context: &Context, now: Instant) {
     let (map, silent) = (context.upstreams.map(), context.topology.silent());
     // The lease says how long others may be kept waiting for a lock.
-    context.upstreams.set_patience(context.config.transactions.lease / 2);
+    context.upstreams.set_patience(Threshold::new(context.config.transactions.lease / 2).duration());
     context.upstreams.distrust(|shard| silent.contains(&shard.address), |shard| context.metrics.health(&shard.name) >= Health::Refused);
     context.upstreams.check_timeouts(now);
     if index == 0 {

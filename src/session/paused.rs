@@ -25,6 +25,7 @@ use crate::clients::pause;
 use crate::command::{self, CommandSpec, Flags, Handling};
 use crate::resp::{Proto, Request};
 use crate::route::{Place, Routed, Site};
+use crate::threshold::Threshold;
 use crate::txn::path::is_redirect;
 use crate::txn::protocol::snapshot::{Found, Snapshot};
 use crate::txn::{ExecError, Executed, part};
@@ -157,7 +158,7 @@ impl Context {
     async fn lease_if_paused(&self, places: impl Iterator<Item = Place>, proto: Proto) -> Option<Vec<Leased>> {
         let lease = async |place: Place| {
             let node = self.upstreams.primary(place.shard).filter(|node| !node.is_hard_to_reach())?;
-            let mut conn = node.lease_to_watch(place.db, proto, LATE).await.ok()?;
+            let mut conn = node.lease_to_watch(place.db, proto, LATE.duration()).await.ok()?;
             let (info, _) = ask_primary(&mut conn, []).await?;
             Some((conn, memmem::find(&info, b"\nblocked_clients:0\r").is_none()))
         };
@@ -168,12 +169,12 @@ impl Context {
 
 /// The result of `usual`. While that is late, `detour` is tried again and again, and its first result counts instead.
 pub(super) async fn or_detour<T>(mut usual: impl Future<Output = T> + Unpin, detour: impl AsyncFn() -> Option<T>) -> T {
-    if let Ok(result) = timeout(LATE, &mut usual).await {
+    if let Ok(result) = timeout(LATE.duration(), &mut usual).await {
         return result;
     }
     // Rare: boxed, so that not every request reserves room for it.
     let tries = Box::pin(async {
-        let mut rest = LATE;
+        let mut rest = LATE.duration();
         loop {
             if let Some(result) = detour().await {
                 return result;
@@ -210,7 +211,7 @@ async fn ask_primary<'a>(conn: &mut Leased, requests: impl IntoIterator<Item = &
 }
 
 /// Hardly any read takes so long at a shard that works.
-const LATE: Duration = Duration::from_millis(100);
+const LATE: Threshold = Threshold::from_millis(100);
 
 /// The longest time between two tries. A read may also be late because it waits for a lock.
 const REST_MAX: Duration = Duration::from_secs(1);

@@ -21,6 +21,7 @@ use crate::config::{Current, TransactionConfig};
 use crate::metrics::{Counter, WorkerMetrics};
 use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed};
+use crate::threshold::Threshold;
 use crate::topology::layout::Side;
 use crate::topology::{Abilities, ServerFacts, ShardId, Topology};
 use crate::txn::outcome::{ExecError, Executed};
@@ -95,7 +96,8 @@ impl Shards {
 
     /// The deadline of prepares that are sent now, on this machine's clock. Keys must live twice as long, because clocks drift.
     pub(super) fn deadline(&self) -> Deadline {
-        let window_ms = u64::from(u32::try_from(self.config.lease.as_millis()).unwrap_or(u32::MAX)) / 8;
+        let window = Threshold::new(self.config.lease / 8).duration();
+        let window_ms = u64::from(u32::try_from(window.as_millis()).unwrap_or(u32::MAX));
         Deadline { due_ms: self.unix_ms() + window_ms, life_ms: 2 * window_ms }
     }
 

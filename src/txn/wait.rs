@@ -33,6 +33,7 @@ use self::permits::Permit;
 use self::turnstile::Turnstile;
 use crate::metrics::Counter;
 use crate::resp::Proto;
+use crate::threshold::Threshold;
 use crate::txn::one_phase::guarded_answer;
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Batch, KeyLock, Locked, Script, TxnId, guarded, part};
@@ -203,7 +204,7 @@ impl Waits {
             return Ok(());
         };
         let _first = self.latches.try_take(&self.latches.behind(owner)).map_err(|_| Stuck(owner))?;
-        timeout(RESOLUTION, Box::pin(self.resolve(batch, owner))).await.map_err(|_| Stuck(owner))
+        timeout(RESOLUTION.duration(), Box::pin(self.resolve(batch, owner))).await.map_err(|_| Stuck(owner))
     }
 
     /// Waits until `owner` no longer blocks `batch`. Of all its waiters in this process, one asks the shards.
@@ -352,7 +353,7 @@ impl LockWaitBudget {
 }
 
 /// With healthy shards, a resolution takes a few round trips.
-const RESOLUTION: Duration = Duration::from_millis(100);
+const RESOLUTION: Threshold = Threshold::from_millis(100);
 
 /// How many polls go without a pause: a transaction without delays holds its lock for little longer.
 const EAGER_POLLS: u32 = 8;

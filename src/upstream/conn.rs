@@ -12,10 +12,12 @@ pub(super) mod server_run;
 
 use std::time::Duration;
 
+use crate::threshold::Threshold;
+
 pub(super) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 /// How long a connection may be idle and still be relied on.
 pub(super) const IDLE: Duration = Duration::from_secs(2);
 
 /// How long the answer to the PING may take before another connection is tried.
-pub(super) const DOUBT: Duration = Duration::from_millis(200);
+pub(super) const DOUBT: Threshold = Threshold::from_millis(200);

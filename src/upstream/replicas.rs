@@ -21,6 +21,7 @@ use super::set::Upstreams;
 use crate::config::{ReadFrom, ReplicaConfig};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Proto, Request};
+use crate::threshold::Threshold;
 use crate::topology::{Mode, ShardId};
 
 /// All that a worker knows of replicas under its present map.
@@ -87,7 +88,7 @@ impl Replicas {
             replica.map(|replica| Pin { group: Rc::clone(&group), replica: Rc::clone(replica), losses: replica.conn.losses() })
         };
         if choose().is_none() && (group.due.get() <= now || has_past && !group.replicas.borrow().is_empty()) {
-            let _ = timeout(PATIENCE, spawn_local(Rc::clone(&group).sample(now))).await;
+            let _ = timeout(PATIENCE.duration(), spawn_local(Rc::clone(&group).sample(now))).await;
         }
         choose()
     }
@@ -155,7 +156,7 @@ impl Group {
         self.samples.borrow_mut().push_front((now, position(&info, "master_repl_offset:")?));
         // A replica that owes an answer is not waited for again.
         let replicas = self.replicas_in(&info).into_iter().filter(|replica| !replica.is_asked.replace(true));
-        timeout(PATIENCE, join_all(replicas.map(|replica| spawn_local(Rc::clone(&self).probe(replica))))).await.ok().map(drop)
+        timeout(PATIENCE.duration(), join_all(replicas.map(|replica| spawn_local(Rc::clone(&self).probe(replica))))).await.ok().map(drop)
     }
 
     async fn probe(self: Rc<Self>, replica: Rc<Replica>) {
@@ -220,7 +221,7 @@ const SAMPLES_PER_LAG: u32 = 8;
 const SAMPLES_MAX: usize = 1024;
 
 /// How long a read waits for the offsets before it goes to the primary.
-const PATIENCE: Duration = Duration::from_millis(100);
+const PATIENCE: Threshold = Threshold::from_millis(100);
 
 /// How long a replica may owe a reply. A read can be repeated, so this is far below `reply_timeout`.
 const SILENCE_MAX: Duration = Duration::from_secs(1);

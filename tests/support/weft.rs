@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::ports::{Reservation, reserved_port};
-use super::{Client, Clock, FaultProxy, PATIENCE, Process, Server, Shards, eventually_some};
+use super::{Client, Clock, FaultProxy, PATIENCE, Process, Server, Shards, eventually_some, timed};
 
 /// A running proxy.
 pub(crate) struct Weft {
@@ -31,13 +31,13 @@ impl Weft {
         Self::setup(shards).start()
     }
 
-    /// The setup of a proxy before `shards`, for changes to the defaults.
+    /// The setup of a proxy before `shards`, for changes to the defaults. Its thresholds are patient, unless the test is [`timed`].
     pub(crate) fn setup(shards: &Shards) -> Setup {
         Setup {
             program: binary(),
             topology: shards.topology(),
             settings: BTreeMap::new(),
-            environment: Vec::new(),
+            environment: timed::environment(),
             limit: None,
             also_listening_on: None,
             hosts: None,
@@ -208,6 +208,12 @@ impl Setup {
     /// Sets a variable of its environment: `("WEFT_FAILPOINT", "…")`.
     pub(crate) fn env(mut self, name: &str, value: &str) -> Self {
         self.environment.push((name.to_owned(), value.to_owned()));
+        self
+    }
+
+    /// Gives it the thresholds of production. That is needed only on a thread that a [`timed`] test has started, which has no name.
+    pub(crate) fn with_usual_thresholds(mut self) -> Self {
+        self.environment.retain(|(name, _)| name != timed::VARIABLE);
         self
     }
 

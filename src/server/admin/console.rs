@@ -26,6 +26,7 @@ use crate::metrics::{Counter, HotKeySample, Timed};
 use crate::resp::{Proto, ReplyWriter, Value};
 use crate::server::Shared;
 use crate::session::{self, Inquiry, OperatorRefusal, Question, ShardReport, Sight};
+use crate::threshold::Threshold;
 use crate::topology::{Mode, ShardId};
 use crate::txn::Scope;
 
@@ -146,7 +147,7 @@ impl Console {
             let list = ask(&shared, inquiry, Sight::default()).await;
             *this.look() = Look { is_running: false, last: list.map(|list| (Instant::now(), begun.elapsed(), list)) };
         });
-        let _ = timeout(LOOK_WAIT, looking).await;
+        let _ = timeout(LOOK_WAIT.duration(), looking).await;
     }
 
     fn look(&self) -> MutexGuard<'_, Look> {
@@ -262,7 +263,7 @@ const LOOK_PAUSE_MIN: Duration = Duration::from_secs(2);
 const LOOK_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// How long an answer waits for the list.
-const LOOK_WAIT: Duration = Duration::from_millis(500);
+const LOOK_WAIT: Threshold = Threshold::from_millis(500);
 
 /// Longer than a shard may take, so that the others' reports come.
 const REPORTS_TIME_MAX: Duration = Duration::from_millis(1500);

@@ -14,7 +14,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
@@ -29,6 +29,7 @@ use crate::metrics::Counter;
 use crate::route::{Place, Routed};
 use crate::session::executor::Executor;
 use crate::session::script::call::{Chained, FirstRun};
+use crate::threshold::Threshold;
 use crate::topology::ShardId;
 use crate::txn::chain::{self, Form, Link};
 use crate::txn::compute::{CrossShardCommand, Search};
@@ -129,7 +130,7 @@ impl<'a> Group<'a> {
             return yield_now().await;
         };
         // The next round waits for a release, but not for a shard that has failed since its last reply.
-        let patience = 4 * begun.elapsed() + RELEASE_PATIENCE;
+        let patience = 4 * begun.elapsed() + RELEASE_PATIENCE.duration();
         let release = |hold: Hold| timeout(patience, spawn_local(hold.release()));
         if !lock_time().is_zero() {
             context.contention.note_wait(Instant::now());
@@ -343,7 +344,7 @@ impl<'a> Group<'a> {
     }
 }
 
-const RELEASE_PATIENCE: Duration = Duration::from_millis(50);
+const RELEASE_PATIENCE: Threshold = Threshold::from_millis(50);
 
 /// What a record keeps of `job`.
 fn staged_commands(job: &Job) -> Vec<Routed> {

@@ -12,7 +12,6 @@
 //! client's PING does not wait for a late answer: until then the shard's last one stands. While no script has run for longer than
 //! [`LONG`](crate::clients::scripts::running::LONG), all this costs the reading of one number.
 
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -22,6 +21,7 @@ use crate::resp::{Proto, ReplyWriter, Request, elements, error_reply};
 use crate::route::{self, Place, Route};
 use crate::session::paused::or_detour;
 use crate::session::{Context, Pending};
+use crate::threshold::Threshold;
 use crate::topology::ShardId;
 use crate::txn::ExecError;
 
@@ -64,7 +64,7 @@ impl Context {
     /// A shard's `BUSY` error, if a script on any shard is overdue. It is the reply to PING then.
     pub(in crate::session) async fn busy_anywhere(&self) -> Option<Bytes> {
         let map = self.upstreams.map();
-        let busy = tokio::time::timeout(PING_PATIENCE, self.busy(map.ids())).await;
+        let busy = tokio::time::timeout(PING_PATIENCE.duration(), self.busy(map.ids())).await;
         // If a shard has not answered yet, its last answer stands.
         busy.unwrap_or_else(|_| self.scripts.running.last_heard())
     }
@@ -107,4 +107,4 @@ impl Context {
 }
 
 /// How long a PING waits for the shards' answers about scripts. A shard with an overdue script answers at once.
-const PING_PATIENCE: Duration = Duration::from_millis(50);
+const PING_PATIENCE: Threshold = Threshold::from_millis(50);

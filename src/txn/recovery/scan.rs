@@ -14,6 +14,7 @@ use crate::metrics::Health;
 use crate::resp::{Proto, Request, Value};
 use crate::route::Place;
 use crate::slot::Slot;
+use crate::threshold::Threshold;
 use crate::topology::{Mode, ShardId, SlotMap};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Participant, Script, internal_keys, part};
@@ -157,7 +158,7 @@ impl Recovery {
     pub(super) async fn unless_silent<T>(&self, shard: ShardId, question: impl Future<Output = Option<T>>) -> Option<T> {
         let mut question = pin!(question);
         loop {
-            match tokio::time::timeout(SILENT_WAIT, &mut question).await {
+            match tokio::time::timeout(SILENT_WAIT.duration(), &mut question).await {
                 Ok(answer) => return answer,
                 Err(_) if self.is_silent(shard) || self.shards.health(shard) == Health::Silent => return None,
                 Err(_) => {}
@@ -195,4 +196,4 @@ async fn ask(node: &Rc<Node>, db: u32, request: &Request) -> Option<Value> {
 const PAGE_KEYS: &str = "500";
 
 /// A shard that has just come back answers within this time.
-const SILENT_WAIT: Duration = Duration::from_millis(250);
+const SILENT_WAIT: Threshold = Threshold::from_millis(250);

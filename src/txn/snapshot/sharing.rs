@@ -7,7 +7,6 @@ use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
@@ -18,6 +17,7 @@ use super::{Effort, Snapshots};
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Routed;
+use crate::threshold::Threshold;
 use crate::txn::outcome::ExecError;
 use crate::txn::policy::Sharing;
 use crate::upstream::reply_room::{self, ReplyRoom};
@@ -95,7 +95,7 @@ impl Snapshots {
                 () = room.exceeded.notified() => None,
             }
         });
-        match timeout(WAIT_MAX, &mut snapshot).await {
+        match timeout(WAIT_MAX.duration(), &mut snapshot).await {
             Ok(Some(replies)) => {
                 self.shards.counts.count(Counter::WaySharedSnapshot);
                 let mut replies = replies.into_iter();
@@ -160,4 +160,4 @@ const REQUEST_BYTES_MAX: usize = 16 * 1024;
 const REPLY_BYTES_MAX: usize = 512 * 1024;
 
 /// How long a reader waits for shards that may only have the keys of others.
-const WAIT_MAX: Duration = Duration::from_millis(100);
+const WAIT_MAX: Threshold = Threshold::from_millis(100);

@@ -17,6 +17,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::metrics::Health;
+use crate::threshold::Threshold;
 
 /// What is known of one server.
 #[derive(Default)]
@@ -122,7 +123,7 @@ impl Breaker {
 
     /// Notes that a connection has waited for a reply during `silence`.
     pub(in crate::upstream) fn note_silence(&self, silence: Duration, is_shared: bool) {
-        if silence >= LATE {
+        if silence >= LATE.duration() {
             self.noted
                 .update(|noted| noted.max(if is_shared && silence > TICK * (self.patience() + 2) { Delay::Stuck } else { Delay::Late }));
         }
@@ -192,7 +193,7 @@ impl Breaker {
 }
 
 /// A reply is late when it is missing at two ticks in a row.
-const LATE: Duration = Duration::from_millis(80);
+const LATE: Threshold = Threshold::from_millis(80);
 
 /// The interval of [`Breaker::tick`].
 const TICK: Duration = Duration::from_millis(100);

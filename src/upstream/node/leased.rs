@@ -214,7 +214,8 @@ impl LeasedConn {
 
     /// This connection if that reply says soon that it watches nothing. Otherwise a new one.
     pub(in crate::upstream) async fn unwatched(mut self) -> io::Result<Self> {
-        let answer = tokio::time::timeout(DOUBT, self.wire.exchange_after(self.ignored, None, &[] as &[Request], Plan::default())).await;
+        let answer =
+            tokio::time::timeout(DOUBT.duration(), self.wire.exchange_after(self.ignored, None, &[] as &[Request], Plan::default())).await;
         if matches!(answer, Ok(Ok(_))) && self.wire.unwatches == Some(true) {
             self.ignored = 0;
             return Ok(self);
@@ -238,7 +239,7 @@ impl LeasedConn {
     pub(in crate::upstream) async fn or_another(mut self) -> io::Result<Self> {
         let (link, limit) = (self.link.clone(), self.link.config.reply_timeout);
         let another = async {
-            tokio::time::sleep(DOUBT).await;
+            tokio::time::sleep(DOUBT.duration()).await;
             Self::connect(link).await
         };
         let ping = [Request::new(&["PING"])];

@@ -85,7 +85,7 @@ impl State {
 
     /// Whether the answer to the PING has just become overdue.
     pub(super) fn doubts(&mut self, now: Instant) -> bool {
-        let doubts = matches!(self.trust, Trust::Asked(at) if now.saturating_duration_since(at) >= DOUBT);
+        let doubts = matches!(self.trust, Trust::Asked(at) if now.saturating_duration_since(at) >= DOUBT.duration());
         if doubts {
             self.trust = Trust::Doubted;
         }
