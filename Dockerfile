@@ -9,7 +9,7 @@ FROM rust:1-bookworm AS build
 WORKDIR /weft
 COPY . .
 ARG WEFT_COMMIT
-RUN cargo build --release --locked --bin weft && deploy/package/tree.sh target/release/weft /image /usr/local
+RUN cargo build --profile best --locked --bin weft && deploy/package/tree.sh target/best/weft /image /usr/local
 
 FROM debian:bookworm-slim
 COPY --from=build /image /

@@ -5,6 +5,8 @@
 
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 MINUTES := 20
+# The lints use the packages that the tests have built. `make test PROFILE=cost` chooses another profile of cargo.
+LINT_PROFILE := --profile $(or $(PROFILE),dev)
 # Debian has no package of ruff. If the machine lacks it, it is installed beside the build.
 RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
 SCRIPTS := .ci/run $(wildcard deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/server/tls/*.sh fuzz/*.sh)
@@ -15,32 +17,20 @@ SCRIPTS := .ci/run $(wildcard deploy/*.sh deploy/compose/*.sh deploy/package/*.s
 help: ## Print this list
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
 
-# A build without optimisation, TLS and line numbers takes a fraction of the time that a release takes. The same with a release:
+# A build without optimisation and TLS takes a fraction of the time that a release takes. The same with a release:
 #   cargo build --release && target/release/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
 run: ## Start three shards and weft in front of them, show a transfer across shards, serve until Ctrl-C
 	@deploy/need.sh cargo cc redis-server redis-cli
-	CARGO_INCREMENTAL=0 cargo build --bin weft --no-default-features --config profile.dev.package.weft.debug=false
-	@exec $(TARGET_DIR)/debug/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
+	cargo build --profile demo --bin weft --no-default-features
+	@exec $(TARGET_DIR)/demo/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
 
-# A test that ARGS selects is built without optimisation, for a short way from an edit to its result.
-OPTIMIZED := --profile cost
-
-# Tests wait for servers and time-outs longer than they compute. tests/support/admission.rs holds them back while the cores are busy.
-test: export RUST_TEST_THREADS ?= $(shell expr 8 '*' "$$(getconf _NPROCESSORS_ONLN)")
 test: ## Run every test; ARGS='name -- --nocapture' goes to cargo test
 	@deploy/need.sh cargo cc redis-server redis-cli
-ifeq ($(strip $(ARGS)),)
-	@$(MAKE) --no-print-directory test-build
-	cargo test $(OPTIMIZED)
-else
-	@tests/setup.sh $(ARGS)
-	cargo test $(ARGS)
-endif
+	@tests/run.sh $(ARGS)
 
 test-build: ## Build and install what `make test` needs, and run nothing
 	@deploy/need.sh cargo cc
-	cargo test $(OPTIMIZED) --no-run
-	@tests/setup.sh $(OPTIMIZED)
+	@tests/run.sh --no-run
 
 test-compose: export RUST_TEST_THREADS ?= 4
 test-compose: ## Run tests against the cluster of docker-compose.yml; BINARY=target/debug/weft puts that build in the image
@@ -49,7 +39,7 @@ test-compose: ## Run tests against the cluster of docker-compose.yml; BINARY=tar
 
 test-console: ## Use the console in Chromium; leaves screenshots in target/tmp/console
 	@deploy/need.sh cargo cc redis-server python3 chromium chromedriver
-	cargo test $(OPTIMIZED) --test main admin::browser -- --ignored
+	cargo test --test main admin::browser -- --ignored
 
 redis-suite: ## Run the test suites of Redis, Valkey and redis-py through weft; ARGS='--of redis-8 --static --only sort' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli python3 tclsh
@@ -66,13 +56,13 @@ applications: ## Run queues, caches and locks of five languages through two weft
 
 versions: ## Run this weft beside each release, and let each finish what the other left
 	@deploy/need.sh cargo cc redis-server redis-cli git
-	@tests/setup.sh $(OPTIMIZED) --test main versions -- --ignored
+	@tests/setup.sh --test main versions -- --ignored
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851) && export WEFT_EARLIER && \
-	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 --skip first_release --skip second_release --skip early_releases $(ARGS)
+	cargo test --test main versions -- --ignored --test-threads 1 --skip first_release --skip second_release --skip early_releases $(ARGS)
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier b484f93) && export WEFT_EARLIER && \
-	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 --skip first_release --skip third_release $(ARGS)
+	cargo test --test main versions -- --ignored --test-threads 1 --skip first_release --skip third_release $(ARGS)
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier f361f85) && export WEFT_EARLIER && \
-	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 --skip second_release --skip third_release --skip later_releases $(ARGS)
+	cargo test --test main versions -- --ignored --test-threads 1 --skip second_release --skip third_release --skip later_releases $(ARGS)
 
 model: ## Explore the larger worlds of the models of the commit protocol and the switch; prints how many states each has
 	@deploy/need.sh cargo cc
@@ -83,7 +73,7 @@ soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is
 	@tests/setup.sh --servers
 	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851)} && export WEFT_EARLIER && \
 	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
-	cargo test $(OPTIMIZED) --test main -- --exact swarm::soak --ignored --nocapture
+	cargo test --test main -- --exact swarm::soak --ignored --nocapture
 
 bench: ## Compare weft with direct Redis, twemproxy and Envoy, then in front of a cluster, as 16 sidecars, and on one connection; ARGS='--only get-p1' or ARGS=sidecars narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
@@ -113,8 +103,8 @@ bench-migrate: ## Take five million keys to a cluster and back under load, with 
 	@deploy/need.sh cargo cc redis-server redis-cli node time
 	@tests/setup.sh --servers
 	@cmp -s tests/libraries/clients/node/package-lock.json tests/libraries/clients/node/node_modules/made-from || tests/setup.sh bullmq
-	cargo build --release --bin weft
-	@tests/.venv/bin/python benches/migrate/run.py --weft $(TARGET_DIR)/release/weft $(ARGS)
+	cargo build --profile best --bin weft
+	@tests/.venv/bin/python benches/migrate/run.py --weft $(TARGET_DIR)/best/weft $(ARGS)
 
 bench-replicas: ## Measure what the wait for replicas costs 1 and 32 clients, at 0 and 1 ms to the replica
 	@deploy/need.sh cargo cc redis-server redis-cli
@@ -134,8 +124,8 @@ fuzz: ## Feed random bytes to what reads from clients, shards and files, each fo
 
 dist: ## Build a Debian package and an archive in target/dist; BINARY=target/debug/weft packs another build
 	@deploy/need.sh cargo cc
-	$(if $(BINARY),,cargo build --release --locked --bin weft)
-	@deploy/package/build.sh $(or $(BINARY),$(TARGET_DIR)/release/weft) $(TARGET_DIR)/dist
+	$(if $(BINARY),,cargo build --profile best --locked --bin weft)
+	@deploy/package/build.sh $(or $(BINARY),$(TARGET_DIR)/best/weft) $(TARGET_DIR)/dist
 
 image: ## Build the container image weft; BINARY=target/debug/weft packs another build
 	@deploy/package/image.sh weft $(BINARY)
@@ -147,13 +137,13 @@ test-dist: ## Install what `make dist` has built in scratch roots, and run it
 lua: ## Write each script as a shard gets it to target/lua; the names have the digests
 	@deploy/need.sh cargo cc
 	rm -rf $(TARGET_DIR)/lua
-	cargo run --example lua $(TARGET_DIR)/lua
+	cargo run $(LINT_PROFILE) --example lua $(TARGET_DIR)/lua
 
 lint: ## Check formatting, clippy, the documentation's links, the shell and Lua scripts and the Python programs
 	@deploy/need.sh cargo cc shellcheck luacheck
 	cargo fmt --check
-	cargo clippy --all-targets -- --deny warnings
-	RUSTDOCFLAGS='--deny warnings' cargo doc --no-deps --document-private-items
+	cargo clippy $(LINT_PROFILE) --all-targets -- --deny warnings
+	RUSTDOCFLAGS='--deny warnings' cargo doc $(LINT_PROFILE) --no-deps --document-private-items
 	shellcheck $(SCRIPTS)
 	luacheck --quiet src/txn/protocol/lua src/txn/chain $(patsubst %,src/txn/compute/sandbox/lua/%.lua,chance cursors globals meter notes options random undo undo_streams)
 	@$(MAKE) --silent lua

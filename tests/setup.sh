@@ -19,6 +19,8 @@ esac
 # With --servers, no test is chosen.
 case " $* " in
     *' --servers '*) chosen= ;;
+    *' --test main '*) chosen=$(cargo test "$@" --list) ;;
+    *' --lib '* | *' --test bench_code '*) exit 0 ;;
     *) chosen=$(cargo test --test main "$@" --list) ;;
 esac
 

@@ -1,4 +1,4 @@
-//! The build script: tells `weft --version` the commit of its source.
+//! The library's build script, which cargo runs in `src`: tells `weft --version` the commit of its source.
 //!
 //! It runs again only when the source changes, so a commit of docs or tests compiles nothing. `WEFT_COMMIT` replaces the question to git.
 
@@ -6,10 +6,11 @@ use std::process::Command;
 
 fn main() {
     let described = || {
-        let output = Command::new("git").args(["--git-dir=.git", "describe", "--always", "--dirty", "--exclude=*"]).output().ok()?;
+        let words = ["-C", "..", "--git-dir=.git", "describe", "--always", "--dirty", "--exclude=*"];
+        let output = Command::new("git").args(words).output().ok()?;
         String::from_utf8(output.stdout).ok().filter(|_| output.status.success())
     };
     let commit = std::env::var("WEFT_COMMIT").ok().filter(|commit| !commit.is_empty()).or_else(described);
     println!("cargo::rustc-env=WEFT_BUILT_FROM={}", commit.as_deref().unwrap_or("unknown commit").trim());
-    println!("cargo::rerun-if-env-changed=WEFT_COMMIT\ncargo::rerun-if-changed=src\ncargo::rerun-if-changed=Cargo.lock");
+    println!("cargo::rerun-if-env-changed=WEFT_COMMIT\ncargo::rerun-if-changed=.\ncargo::rerun-if-changed=../Cargo.lock");
 }

@@ -25,7 +25,7 @@ fn every_command_line_is_understood() {
     let places = [
         ("deploy/weft.service", "ExecStartPre=/usr/local/bin/weft "),
         ("deploy/weft.service", "ExecStart=/usr/local/bin/weft "),
-        ("Makefile", "/debug/weft "),
+        ("Makefile", "/demo/weft "),
         ("Dockerfile", "CMD [\"--"),
     ];
     for (path, beginning) in places {
