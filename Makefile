@@ -5,8 +5,6 @@
 
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 MINUTES := 20
-# The lints use the packages that the tests have built. `make test PROFILE=cost` chooses another profile of cargo.
-LINT_PROFILE := --profile $(or $(PROFILE),dev)
 # Debian has no package of ruff. If the machine lacks it, it is installed beside the build.
 RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
 SCRIPTS := .ci/run $(wildcard deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/server/tls/*.sh fuzz/*.sh)
@@ -66,7 +64,8 @@ versions: ## Run this weft beside each release, and let each finish what the oth
 
 model: ## Explore the larger worlds of the models of the commit protocol and the switch; prints how many states each has
 	@deploy/need.sh cargo cc
-	cargo test --release --lib --test main model -- --ignored --nocapture --test-threads 1
+	cargo test --test models -- --ignored --nocapture --test-threads 1
+	cargo test --config profile.test.package.weft.opt-level=2 --test main model -- --ignored --nocapture --test-threads 1
 
 soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is the first, GO_ON=1 lists all findings
 	@deploy/need.sh cargo cc redis-server redis-cli git
@@ -137,21 +136,21 @@ test-dist: ## Install what `make dist` has built in scratch roots, and run it
 lua: ## Write each script as a shard gets it to target/lua; the names have the digests
 	@deploy/need.sh cargo cc
 	rm -rf $(TARGET_DIR)/lua
-	cargo run $(LINT_PROFILE) --example lua $(TARGET_DIR)/lua
+	cargo run --profile $(or $(PROFILE),dev) --example lua $(TARGET_DIR)/lua
 
 lint: ## Check formatting, clippy, the documentation's links, the shell and Lua scripts and the Python programs
 	@deploy/need.sh cargo cc shellcheck luacheck
-	cargo fmt --check
-	cargo clippy $(LINT_PROFILE) --all-targets -- --deny warnings
-	RUSTDOCFLAGS='--deny warnings' cargo doc $(LINT_PROFILE) --no-deps --document-private-items
+	cargo fmt --all --check
+	cargo clippy --all-targets -- --deny warnings
+	RUSTDOCFLAGS='--deny warnings' cargo doc --no-deps --document-private-items
 	shellcheck $(SCRIPTS)
 	luacheck --quiet src/txn/protocol/lua src/txn/chain $(patsubst %,src/txn/compute/sandbox/lua/%.lua,chance cursors globals meter notes options random undo undo_streams)
-	@$(MAKE) --silent lua
-	@# A linked function stands inside its caller, so its lines are longer, and its names may shadow the caller's.
-	luacheck --quiet --no-max-line-length --no-redefined $(TARGET_DIR)/lua
 	@$(MAKE) --silent $(RUFF) $(TARGET_DIR)/mypy/bin/mypy
 	$(RUFF) check
 	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/migrate examples
+	@$(MAKE) --silent lua
+	@# A linked function stands inside its caller, so its lines are longer, and its names may shadow the caller's.
+	luacheck --quiet --no-max-line-length --no-redefined $(TARGET_DIR)/lua
 
 $(TARGET_DIR)/mypy/bin/mypy:
 	@deploy/need.sh python3 python3-venv

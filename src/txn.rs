@@ -85,7 +85,7 @@
 //! | `watching`, `one_phase` | one request under a watch; one with a lock check |
 //! | `shards` | connections, redirects, confirmation by replicas |
 //! | `plan`, [`policy`] | choose the ways; what load decides (pure) |
-//! | [`state`] | what to do next, as state machines (pure); `model` explores them |
+//! | [`state`] | what to do next, as state machines (pure); the models in `src/models` explore them |
 //! | [`protocol`] | the keys at a shard, and each step as request and answer (pure) |
 
 mod coordinator;
@@ -94,8 +94,6 @@ mod exec;
 mod failpoint;
 mod group;
 mod keyspace;
-#[cfg(test)]
-mod model;
 mod one_phase;
 mod outcome;
 mod plan;
@@ -118,6 +116,7 @@ pub mod watch;
 pub use coordinator::early_ack::PendingAcks;
 pub use engine::Engine;
 pub use keyspace::Keyspace;
+pub use one_phase::{Look, guarded_answer, native_replies, native_transaction};
 pub use outcome::{ExecError, Executed};
 pub use protocol::{
     Batch, Command, Condition, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms,
@@ -129,7 +128,7 @@ pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, Scope
 pub use shards::Shards;
 pub use shards::durable::{TRACE, trace};
 pub use shards::ground::sizes;
-pub use shards::target::Redirect;
+pub use shards::target::{Attempt, Redirect};
 pub use snapshot::KEYS_PER_CONNECTION;
 pub use snapshot::Snapshots;
 pub use wait::latch::Latches;

@@ -7,33 +7,57 @@ cd "$(dirname "$0")/.."
 # Tests wait for servers and time-outs longer than they compute. tests/support/admission.rs holds them back while the cores are busy.
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((8 * $(getconf _NPROCESSORS_ONLN)))}
 
-# Its time is that at which the last optimised build of everything began.
-stamp=${CARGO_TARGET_DIR:-target}/tests-optimised
+target=${CARGO_TARGET_DIR:-target}
+# Its time is that at which the last optimised build began.
+stamp=$target/optimised
+optimised=(--profile "${PROFILE:-test}")
+# Unit tests are compiled with the whole library, and compute little. So they are never optimised.
+if [ "${PROFILE:-test}" = test ]; then
+    unoptimised=(--profile dev)
+else
+    unoptimised=(--profile "$PROFILE" --config "profile.$PROFILE.package.weft-core.opt-level=0")
+fi
 
-build_all() {
-    mkdir -p "$(dirname "$stamp")"
+# Builds all but the unit tests, and installs what the tests need meanwhile.
+build() {
+    mkdir -p "$target"
     touch "$stamp.new"
-    cargo test --profile "$PROFILE" --no-run
-    if [ "$PROFILE" = test ]; then mv "$stamp.new" "$stamp"; fi
-    tests/setup.sh --profile "$PROFILE"
+    tests/setup.sh --all &
+    local setup=$! status=0
+    cargo test "${optimised[@]}" --no-run --test '*' --examples || status=$?
+    wait "$setup"
+    [ "$status" = 0 ] || return "$status"
+    if [ "${PROFILE:-test}" = test ]; then mv "$stamp.new" "$stamp"; fi
 }
 
-# The timed tests come last, so that the load of the others is gone (tests/support/timed.rs).
 run_all() {
     local timed status=0
     mapfile -t timed < <(grep -v -e '^#' -e '^$' tests/timed.txt)
-    build_all
-    cargo test --profile "$PROFILE" --no-fail-fast -- "${timed[@]/#/--skip=}" || status=$?
-    cargo test --profile "$PROFILE" --no-fail-fast --tests -- "${timed[@]}" || status=$?
+    build
+    cargo test "${optimised[@]}" --no-fail-fast --test models --test bench_code || status=$?
+    # The unit tests are built while the integration tests run, whose first line shows that cargo has unlocked the build folder. If that
+    # build fails, the next step repeats it and shows why.
+    cargo test "${optimised[@]}" --test main -- "${timed[@]/#/--skip=}" | {
+        IFS= read -r first_line || true
+        cargo test "${unoptimised[@]}" --lib --no-run </dev/null >/dev/null 2>&1 &
+        printf '%s\n' "$first_line"
+        cat
+        wait
+    } || status=$?
+    cargo test "${unoptimised[@]}" --lib || status=$?
+    cargo test "${optimised[@]}" --doc || status=$?
+    # The timed tests come last, when the load of the others is gone (tests/support/timed.rs).
+    RUST_TEST_THREADS=1 cargo test "${optimised[@]}" --test main -- "${timed[@]}" || status=$?
     return "$status"
 }
 
-# Whether the sources in the folder $1 can have a test with $2 in its name. Each word of a test's name stands somewhere in them.
-may_have() {
-    local word
-    for word in ${2//:/ }; do
-        grep -rqF --include='*.rs' --exclude-dir=.venv --exclude-dir=node_modules -e "$word" "$1" || return
-    done
+# Optimising the library takes minutes, which a few tests do not repay. So they use that build only while it is up to date.
+quickest_profile() {
+    if [ -e "$stamp" ] && [ -z "$(find src Cargo.toml Cargo.lock -path src/models -prune -o -newer "$stamp" -print)" ]; then
+        echo test
+    else
+        echo dev
+    fi
 }
 
 # Whether the arguments are one name, and perhaps flags for the test program.
@@ -45,25 +69,40 @@ is_one_name() {
     done
 }
 
-# Optimising the library takes minutes, which a few tests do not repay. So they use that build only while it is up to date.
-quickest_profile() {
-    if [ -e "$stamp" ] && [ -z "$(find src Cargo.toml Cargo.lock -newer "$stamp")" ]; then echo test; else echo dev; fi
+# may_have NAME ARGS...: whether the sources that grep finds by ARGS can have a test with NAME in its name. They would have each word of it.
+may_have() {
+    local word
+    for word in ${1//:/ }; do
+        grep -rqF --include='*.rs' -e "$word" "${@:2}" || return
+    done
 }
 
-run_some() {
-    local targets=()
-    if is_one_name "$@"; then
-        if may_have src "$1"; then targets+=(--lib); fi
-        if may_have tests "$1"; then targets+=(--test main); fi
-        if may_have benches "$1"; then targets+=(--test bench_code); fi
-        [ ${#targets[@]} -gt 0 ] || { echo "make test: no test has '$1' in its name" >&2 && return 1; }
+run_named() {
+    local profile=${PROFILE:-$(quickest_profile)} targets=() has_unit_tests=
+    if may_have "$1" --exclude-dir=models src; then has_unit_tests=yes; fi
+    if may_have "$1" src/models; then targets+=(--test models); fi
+    if may_have "$1" --exclude-dir=.venv --exclude-dir=node_modules tests; then targets+=(--test main); fi
+    if may_have "$1" benches; then targets+=(--test bench_code); fi
+    if [ -z "$has_unit_tests${targets[*]}" ]; then
+        echo "make test: no test has '$1' in its name" >&2
+        return 1
     fi
-    tests/setup.sh --profile "$PROFILE" "${targets[@]}" "$@"
-    cargo test --profile "$PROFILE" "${targets[@]}" "$@"
+    if [ "$has_unit_tests" ]; then cargo test "${unoptimised[@]}" --lib "$@"; fi
+    if [ "${targets[*]}" ]; then run_with --profile "$profile" "${targets[@]}" "$@"; fi
 }
 
-case $* in
-    '') PROFILE=${PROFILE:-test} run_all ;;
-    --no-run) PROFILE=${PROFILE:-test} build_all ;;
-    *) PROFILE=${PROFILE:-$(quickest_profile)} run_some "$@" ;;
-esac
+run_with() {
+    tests/setup.sh "$@"
+    cargo test "$@"
+}
+
+if [ $# = 0 ]; then
+    run_all
+elif [ "$*" = --no-run ]; then
+    build
+    cargo test "${unoptimised[@]}" --lib --no-run
+elif is_one_name "$@"; then
+    run_named "$@"
+else
+    run_with --profile "${PROFILE:-dev}" "$@"
+fi

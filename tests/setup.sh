@@ -16,23 +16,24 @@ case " $* " in
     *) set -- "$@" -- ;;
 esac
 # Only the tests of tests/main.rs need anything. Naming it avoids listing the documentation's tests, which takes seconds.
-# With --servers, no test is chosen.
+# With --servers, no test is chosen, and with --all every one.
 case " $* " in
     *' --servers '*) chosen= ;;
+    *' --all '*) chosen=all ;;
     *' --test main '*) chosen=$(cargo test "$@" --list) ;;
-    *' --lib '* | *' --test bench_code '*) exit 0 ;;
+    *' --lib '* | *' --test '*) exit 0 ;;
     *) chosen=$(cargo test --test main "$@" --list) ;;
 esac
 
 # The names of the tests in tests/libraries/clients.rs tell which clients are needed. tests/libraries/bullmq.rs needs Node.
 needed='python3 python3-venv'
 node=
-case $chosen in *phpredis*) needed="$needed php php-redis" ;; esac
-case $chosen in *redis_rb*) needed="$needed ruby ruby-redis" ;; esac
-case $chosen in *twemproxy*) needed="$needed nutcracker" ;; esac
-case $chosen in *tls::listed*) needed="$needed openssl" ;; esac
-case $chosen in *hiredis*) needed="$needed libhiredis-dev" ;; esac
-case $chosen in *node_redis* | *ioredis* | *bullmq*) needed="$needed node npm" node=tests/libraries/clients/node ;; esac
+case $chosen in all | *phpredis*) needed="$needed php php-redis" ;; esac
+case $chosen in all | *redis_rb*) needed="$needed ruby ruby-redis" ;; esac
+case $chosen in all | *twemproxy*) needed="$needed nutcracker" ;; esac
+case $chosen in all | *tls::listed*) needed="$needed openssl" ;; esac
+case $chosen in all | *hiredis*) needed="$needed libhiredis-dev" ;; esac
+case $chosen in all | *node_redis* | *ioredis* | *bullmq*) needed="$needed node npm" node=tests/libraries/clients/node ;; esac
 # shellcheck disable=SC2086 # they are words
 deploy/need.sh $needed
 

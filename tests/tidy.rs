@@ -37,7 +37,24 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("topology", &["slot", "ring", "affinity", "node_addr", "resp", "config", "transport"]),
     ("route", &["command", "topology", "slot", "affinity", "resp"]),
     ("upstream", &["command", "topology", "slot", "node_addr", "resp", "config", "metrics", "ways", "threshold", "transport"]),
-    ("txn", &["command", "route", "topology", "slot", "affinity", "resp", "upstream", "node_addr", "config", "dump", "metrics", "ways", "threshold"]),
+    (
+        "txn",
+        &[
+            "command",
+            "route",
+            "topology",
+            "slot",
+            "affinity",
+            "resp",
+            "upstream",
+            "node_addr",
+            "config",
+            "dump",
+            "metrics",
+            "ways",
+            "threshold",
+        ],
+    ),
     ("clients", &["txn", "upstream", "acl", "command", "route", "topology", "affinity", "resp", "config"]),
     (
         "session",
@@ -182,7 +199,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "txn",
         "protocol state policy plan outcome failpoint shards one_phase watching step recovery wait single chain coordinator group watch \
-         hold snapshot exec compute keyspace engine model",
+         hold snapshot exec compute keyspace engine",
     ),
 ];
 
@@ -324,10 +341,10 @@ fn check_session_layers(inner: &str, line: &str, mut flaw: impl FnMut(&str, &str
     }
 }
 
-/// The module of the library that a file belongs to. The crate's roots, tests and benches are outside the layers.
+/// The module of the library that a file belongs to. The crate's roots, models, tests and benches are outside the layers.
 fn module_of(path: &str) -> Option<&str> {
     let name = identifier(path.strip_prefix("src/ops/").or(path.strip_prefix("src/"))?);
-    (!["lib", "main"].contains(&name)).then_some(name)
+    (!["lib", "main", "models"].contains(&name)).then_some(name)
 }
 
 fn identifier(text: &str) -> &str {

@@ -91,7 +91,7 @@ pub(super) async fn scripted(target: &Target, proto: Proto, batch: &Batch) -> At
 }
 
 /// Reads the answer to the guarded script over `batch`.
-pub(super) fn guarded_answer(reply: &Bytes, batch: &Batch) -> Attempt<Vec<Bytes>> {
+pub fn guarded_answer(reply: &Bytes, batch: &Batch) -> Attempt<Vec<Bytes>> {
     match guarded::answer(reply, &batch.commands) {
         Ok(guarded::Answer::Done(replies)) => Attempt::Done(replies),
         Ok(guarded::Answer::Locked(locked)) => Attempt::Locked(Some(locked)),
@@ -144,7 +144,7 @@ async fn is_replica(leased: &mut Leased) -> bool {
 }
 
 /// The result of a lock check.
-pub(super) enum Look {
+pub enum Look {
     /// No lock exists; the connection watches them.
     Free,
     /// At least one lock exists.
@@ -155,7 +155,7 @@ pub(super) enum Look {
 
 impl Look {
     /// Reads the replies to [`LockKeys::watch_and_look`].
-    pub(super) fn of(replies: &[Bytes]) -> Self {
+    pub fn of(replies: &[Bytes]) -> Self {
         match replies.iter().find(|reply| reply.first() == Some(&b'-')) {
             Some(error) => Self::Other(error.clone()),
             None if replies.iter().any(|found| found == ":0\r\n") => Self::Free,
@@ -194,7 +194,7 @@ fn transaction<'a>(asking: bool, check: Option<Request>, commands: impl Iterator
 }
 
 /// The same on a connection that watches the locks.
-pub(super) fn native_transaction<'a>(asking: bool, at: &Participant, commands: impl Iterator<Item = &'a Request> + Clone) -> Vec<Request> {
+pub fn native_transaction<'a>(asking: bool, at: &Participant, commands: impl Iterator<Item = &'a Request> + Clone) -> Vec<Request> {
     transaction(asking, migration_guard::look(at, commands.clone()), commands)
 }
 
@@ -221,7 +221,7 @@ pub(super) fn checked_replies(replies: &[Bytes], batch: &Batch) -> Attempt<Vec<B
 
 /// Reads the replies to a MULTI of `count` commands on a watching connection. weft's own commands come first, and their replies are
 /// skipped. [`Attempt::Locked`]: a watched key has changed.
-pub(super) fn native_replies(replies: &[Bytes], count: usize) -> Attempt<Vec<Bytes>> {
+pub fn native_replies(replies: &[Bytes], count: usize) -> Attempt<Vec<Bytes>> {
     let [multi, queued @ .., executed] = replies else { return Attempt::Failed(ExecError::OutcomeUnknown) };
     if queued.iter().any(|queued| ran_without_multi(multi, queued)) {
         return Attempt::Failed(ExecError::OutcomeUnknown);

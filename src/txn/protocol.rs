@@ -48,13 +48,13 @@ pub mod path;
 pub mod prepare;
 pub mod protect;
 pub mod reapply;
-pub(super) mod renewal;
+pub mod renewal;
 pub mod runs;
 pub(super) mod scriptless;
-pub(crate) mod snapshot;
+pub mod snapshot;
 pub mod tear;
 pub mod unlock;
-pub(super) mod watch;
+pub mod watch;
 
 use bytes::Bytes;
 

@@ -12,7 +12,6 @@
 //! client's PING does not wait for a late answer: until then the shard's last one stands. While no script has run for longer than
 //! [`LONG`](crate::clients::scripts::running::LONG), all this costs the reading of one number.
 
-
 use bytes::Bytes;
 use futures::future::join_all;
 

@@ -60,7 +60,7 @@ impl KeyLock {
     }
 
     /// Rebuilds the locks from the keys and the mode letters of a record.
-    pub(in crate::txn) fn zip(keys: Vec<Bytes>, modes: &[u8]) -> Option<Vec<Self>> {
+    pub fn zip(keys: Vec<Bytes>, modes: &[u8]) -> Option<Vec<Self>> {
         if keys.len() != modes.len() {
             return None;
         }

@@ -25,32 +25,37 @@ pub enum Answer {
 ///
 /// Only an attempt that takes its locks in that order waits while it has some. So there is no deadlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(in crate::txn) enum Taking {
+pub enum Taking {
     /// Asks all participants at once.
     All,
     /// Asks this participant. The keys of all before it are held.
     From(usize),
     /// Releases all keys, because this participant has refused.
     Release(usize),
-    /// Waits for the lock at the participant `at`. The keys of all before the participant `from` are held.
-    Wait { at: usize, from: usize },
+    /// Waits for a lock.
+    Wait {
+        /// The participant that has the lock.
+        at: usize,
+        /// The keys of all before this participant are held.
+        from: usize,
+    },
     /// All keys are held.
     Held,
 }
 
 impl Taking {
     /// The step after the keys of the first `held` of `count` participants were found held.
-    pub(in crate::txn) fn after(held: usize, count: usize) -> Self {
+    pub fn after(held: usize, count: usize) -> Self {
         if held < count { Self::From(held) } else { Self::Held }
     }
 
     /// The step after the participant `at` has refused. Without `patience`, the attempt ends.
-    pub(in crate::txn) fn refused(self, at: usize, patience: bool) -> Self {
+    pub fn refused(self, at: usize, patience: bool) -> Self {
         if patience && self != Self::All { Self::Wait { at, from: at } } else { Self::Release(at) }
     }
 
     /// The step after a release or a wait.
-    pub(in crate::txn) fn next(self) -> Self {
+    pub fn next(self) -> Self {
         match self {
             Self::Release(at) => Self::Wait { at, from: 0 },
             Self::Wait { from, .. } => Self::From(from),
@@ -77,7 +82,7 @@ pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
 }
 
 /// The requests that tell whether `tid` still has all locks on the keys of `batch`.
-pub(in crate::txn) fn looks(tid: TxnId, batch: &Batch) -> impl Iterator<Item = Request> {
+pub fn looks(tid: TxnId, batch: &Batch) -> impl Iterator<Item = Request> {
     let (name, at) = (tid.name(), &batch.participant);
     let look = move |lock: &KeyLock| match lock.mode {
         LockMode::Shared => Request::new(&[&b"HEXISTS"[..], &internal_keys::shared_lock(at, &lock.key), name.as_bytes()]),
@@ -87,7 +92,7 @@ pub(in crate::txn) fn looks(tid: TxnId, batch: &Batch) -> impl Iterator<Item = R
 }
 
 /// Whether `tid` has all locks, by the replies to [`looks`].
-pub(in crate::txn) fn has_all(tid: TxnId, replies: &[Bytes]) -> bool {
+pub fn has_all(tid: TxnId, replies: &[Bytes]) -> bool {
     replies.iter().all(|reply| reply == ":1\r\n" || is_lock_of(tid, reply))
 }
 

@@ -44,13 +44,7 @@ impl Part {
     }
 
     /// The batch for `participant`. The replies are for a client of `proto`.
-    pub(in crate::txn) fn batch(
-        &self,
-        participant: Participant,
-        affinity: &Affinity,
-        proto: Proto,
-        limits: impl Fn() -> RevivalLimits,
-    ) -> Batch {
+    pub fn batch(&self, participant: Participant, affinity: &Affinity, proto: Proto, limits: impl Fn() -> RevivalLimits) -> Batch {
         let commands = || self.commands.iter().map(|(_, command)| command);
         let mut batch = batch(participant, affinity, commands(), &self.watched, proto);
         if self.conditions.is_empty() {

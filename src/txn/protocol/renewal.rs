@@ -21,7 +21,7 @@ use crate::resp::{Pieces, Request};
 
 /// The next round trip at one participant, or the result.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(in crate::txn) enum Renewal {
+pub enum Renewal {
     /// The transaction is prepared. Watches the keys, then checks that it still is.
     Prepared,
     /// It has shared locks, beside the exclusive ones of these owners. Watches the keys, then reads all these locks.
@@ -35,7 +35,7 @@ pub(in crate::txn) enum Renewal {
 }
 
 /// What a step sends.
-pub(in crate::txn) enum Call {
+pub enum Call {
     /// Requests for the connection that is to watch the keys.
     Watching(Vec<Request>),
     /// A script call for any connection.
@@ -44,7 +44,7 @@ pub(in crate::txn) enum Call {
 
 impl Renewal {
     /// What this step sends. `tid` has locks on the keys `watched`, which are among those of `batch`.
-    pub(in crate::txn) fn call(&self, tid: TxnId, batch: &Batch, watched: &[Bytes], affinity: &Affinity) -> Option<Call> {
+    pub fn call(&self, tid: TxnId, batch: &Batch, watched: &[Bytes], affinity: &Affinity) -> Option<Call> {
         let (at, watch) = (&batch.participant, || named(b"WATCH", watched.iter()));
         Some(match self {
             Self::Prepared => Call::Watching(vec![watch(), Request::new(&[&b"GETRANGE"[..], &internal_keys::record(at, tid), b"0", b"1"])]),
@@ -62,7 +62,7 @@ impl Renewal {
     }
 
     /// What follows from the `replies` to this step; there are none if the call failed. The shared locks were taken `age` ago.
-    pub(in crate::txn) fn next(self, replies: &[Bytes], age: Duration) -> Self {
+    pub fn next(self, replies: &[Bytes], age: Duration) -> Self {
         match self {
             Self::Prepared => Self::Over(if replies == ["+OK\r\n", "$2\r\n2p\r\n"] { Fate::Unchanged } else { Fate::Lost }),
             Self::Shared(owners) => released(replies, owners).map_or(Self::Release(Fate::Lost), Self::inspect),

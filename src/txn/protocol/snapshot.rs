@@ -15,16 +15,17 @@ use crate::resp::{EXEC, MULTI};
 
 /// The reads of one connection, at any number of its server's participants.
 #[derive(Default)]
-pub(crate) struct Snapshot {
+pub struct Snapshot {
     /// For each batch the number of its commands, and the check of its locks.
     batches: Vec<(usize, Bytes)>,
 }
 
 /// What the second round trip has found.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub enum Found {
     /// The values of the first one count.
     Unchanged,
+    /// A key was written since the first one.
     Changed,
     /// The batch of this number has a lock in the way.
     Locked(usize),
@@ -34,7 +35,7 @@ pub(crate) enum Found {
 
 impl Snapshot {
     /// Appends the requests for `batch` to those of the first round trip.
-    pub(crate) fn add(&mut self, batch: &Batch, requests: &mut Vec<Bytes>) {
+    pub fn add(&mut self, batch: &Batch, requests: &mut Vec<Bytes>) {
         let locks = LockKeys::against(batch);
         // A script may read keys that it does not name, and only the lock of their group stands for them. WATCH needs some key, too.
         let watch = match batch.keys.is_empty() || batch.keys.iter().any(KeyLock::is_exclusive) {
@@ -47,7 +48,7 @@ impl Snapshot {
     }
 
     /// The replies to the commands, from those of the first round trip. The error is a redirect, or the refusal of a WATCH.
-    pub(crate) fn values(&self, replies: Vec<Bytes>) -> Result<Vec<Bytes>, Bytes> {
+    pub fn values(&self, replies: Vec<Bytes>) -> Result<Vec<Bytes>, Bytes> {
         if let Some(redirect) = replies.iter().find(|reply| is_redirect(reply)) {
             return Err(redirect.clone());
         }
@@ -63,14 +64,14 @@ impl Snapshot {
 
     /// The requests of the second round trip. The checks name keys, so that a slot that has moved away answers with a redirect. They stand
     /// before MULTI, because a server that is out of memory accepts no command after it.
-    pub(crate) fn last_look(&self) -> Vec<&Bytes> {
+    pub fn last_look(&self) -> Vec<&Bytes> {
         self.batches.iter().map(|(_, check)| check).chain([&MULTI, &EXEC]).collect()
     }
 }
 
 impl Found {
     /// Reads the replies to [`Snapshot::last_look`].
-    pub(crate) fn of(replies: &[Bytes]) -> Self {
+    pub fn of(replies: &[Bytes]) -> Self {
         let [checks @ .., _, executed] = replies else { return Self::Changed };
         match checks.iter().position(|check| check != ":0\r\n") {
             Some(at) if is_redirect(&checks[at]) => Self::Moved(checks[at].clone()),

@@ -15,7 +15,8 @@ use crate::route::Place;
 
 /// The result of a watch. Of the results at several shards, the greatest counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(in crate::txn) enum Fate {
+pub enum Fate {
+    /// No watched key was written.
     #[default]
     Unchanged,
     /// The watch is gone, so the keys may have changed.
@@ -26,7 +27,7 @@ pub(in crate::txn) enum Fate {
 
 impl Fate {
     /// Reads the replies to `MULTI, EXEC` on the watching connection.
-    pub(in crate::txn) fn asked(replies: &[Bytes]) -> Self {
+    pub fn asked(replies: &[Bytes]) -> Self {
         match replies.last().map(|executed| &executed[..]) {
             Some(b"*0\r\n") => Self::Unchanged,
             Some(b"*-1\r\n" | b"_\r\n") => Self::Changed,
@@ -35,14 +36,14 @@ impl Fate {
     }
 
     /// The fate of a watch that was asked under locks. An unchanged key may change at any time unless the transaction `has_all` of them.
-    pub(in crate::txn) fn under_locks(self, has_all: bool) -> Self {
+    pub fn under_locks(self, has_all: bool) -> Self {
         if has_all { self } else { self.max(Self::Lost) }
     }
 }
 
 /// What has become of a script call that may run only if no watched key has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::txn) enum Conditional {
+pub enum Conditional {
     /// No watched key had changed, and this is the call's reply.
     Ran(Bytes),
     /// No watched key had changed, and the call has refused with this reply. Shared locks [`protect`] the keys now. These owners of
@@ -64,14 +65,14 @@ pub(in crate::txn) enum Conditional {
 ///
 /// Shared locks keep new writers out. A transaction that has locked a watched key before may write it or not, and only a watch can tell.
 /// So WATCH follows EXEC in the same write, and then a count of the exclusive locks. If none has gone, the new watch has missed nothing.
-pub(in crate::txn) struct Safeguard {
+pub struct Safeguard {
     protect: Pieces,
     behind: SmallVec<[Bytes; 4]>,
 }
 
 impl Safeguard {
     /// For the watched `keys`, all `at` one participant, `after` a step of the transaction with these `terms`.
-    pub(in crate::txn) fn new(terms: &Terms, at: &Participant, after: After, affinity: &Affinity, keys: &[(Place, Vec<Bytes>)]) -> Self {
+    pub fn new(terms: &Terms, at: &Participant, after: After, affinity: &Affinity, keys: &[(Place, Vec<Bytes>)]) -> Self {
         let protect = protect::request(terms, at, after, &protect::names(affinity, keys.iter().flat_map(|(_, names)| names)));
         let mut behind = WatchStep::Watch.requests(affinity, keys);
         behind.extend(WatchStep::Look.requests(affinity, keys));
@@ -88,7 +89,7 @@ fn is_seamless(replies: &[Bytes], owners: &[TxnId]) -> bool {
 
 impl Conditional {
     /// What to send on the watching connection. Unless the transaction holds the keys, the `call` needs a `safeguard`.
-    pub(in crate::txn) fn requests<'a>(call: &'a dyn Frame, safeguard: Option<&'a Safeguard>) -> SmallVec<[&'a dyn Frame; 6]> {
+    pub fn requests<'a>(call: &'a dyn Frame, safeguard: Option<&'a Safeguard>) -> SmallVec<[&'a dyn Frame; 6]> {
         let mut requests = SmallVec::from_iter([&MULTI as &dyn Frame, call]);
         requests.extend(safeguard.map(|safeguard| &safeguard.protect as &dyn Frame));
         requests.push(&EXEC as &dyn Frame);
@@ -97,7 +98,7 @@ impl Conditional {
     }
 
     /// Reads the replies to [`requests`](Self::requests).
-    pub(in crate::txn) fn read(replies: &[Bytes]) -> Self {
+    pub fn read(replies: &[Bytes]) -> Self {
         // Without a safeguard, there is neither protect nor anything behind EXEC.
         let (replies, behind) = replies.split_at(replies.len().min(4));
         let [multi, queued, .., executed] = replies else { return Self::Unknown };
@@ -128,9 +129,12 @@ pub(in crate::txn) fn ran_without_multi(multi: &Bytes, queued: &Bytes) -> bool {
 
 /// The next round trip, or the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(in crate::txn) enum WatchStep {
+pub enum WatchStep {
+    /// Checks the locks of the keys, and watches them.
     LookAndWatch,
+    /// Only checks the locks.
     Look,
+    /// Only watches the keys.
     Watch,
     /// Takes the watch back, because the keys of this number have a lock.
     Unwatch(usize),
@@ -142,7 +146,7 @@ pub(in crate::txn) enum WatchStep {
 
 impl WatchStep {
     /// The first step on a connection.
-    pub(in crate::txn) fn first(watches_others: bool) -> Self {
+    pub fn first(watches_others: bool) -> Self {
         if watches_others { Self::Look } else { Self::LookAndWatch }
     }
 
@@ -152,7 +156,7 @@ impl WatchStep {
     }
 
     /// What this step sends for `keys`, which are grouped by participant.
-    pub(in crate::txn) fn requests(self, affinity: &Affinity, keys: &[(Place, Vec<Bytes>)]) -> SmallVec<[Bytes; 4]> {
+    pub fn requests(self, affinity: &Affinity, keys: &[(Place, Vec<Bytes>)]) -> SmallVec<[Bytes; 4]> {
         let looks = keys.iter().map(|(place, names)| {
             let mut look = Vec::with_capacity(LOOK_BYTES);
             write_exists(&mut look, place.slot, affinity, names.iter().map(|name| &name[..]));
@@ -169,7 +173,7 @@ impl WatchStep {
     }
 
     /// What follows from the `replies` to this step, none of which is an error.
-    pub(in crate::txn) fn next(self, replies: &[Bytes]) -> Self {
+    pub fn next(self, replies: &[Bytes]) -> Self {
         match (self, replies.iter().position(|reply| reply.starts_with(b":") && reply != ":0\r\n")) {
             (Self::LookAndWatch, Some(at)) => Self::Unwatch(at),
             (Self::Look, None) => Self::Watch,

@@ -16,7 +16,7 @@ use crate::txn::protocol::{Locked, Participant, Script, gate, memory, part, scri
 use crate::upstream::{ConnIndex, Leased, Node, ServerRun, StepBatcher, UpstreamError, WriteBatcher, by_text, call_node, write_node};
 
 /// The result of one attempt at a step that was not carried out yet.
-pub(in crate::txn) enum Attempt<T> {
+pub enum Attempt<T> {
     /// The step was carried out.
     Done(T),
     /// Another transaction's lock blocks the step; its owner, if the answer said so.

@@ -140,8 +140,7 @@ impl Coordinator {
     }
 
     /// The same attempt with its participants renumbered: the first one is the former `order[0]`.
-    #[cfg(test)]
-    pub(in crate::txn) fn renumbered(mut self, order: &[usize]) -> Self {
+    pub fn renumbered(mut self, order: &[usize]) -> Self {
         self.members = order.iter().map(|at| self.members[*at].clone()).collect();
         self
     }

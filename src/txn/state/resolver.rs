@@ -126,8 +126,7 @@ impl Resolver {
     }
 
     /// The same resolution with its participants renamed, in the order of their new names.
-    #[cfg(test)]
-    pub(in crate::txn) fn renamed(mut self, name: impl Fn(&Participant) -> Participant) -> Self {
+    pub fn renamed(mut self, name: impl Fn(&Participant) -> Participant) -> Self {
         self.members.iter_mut().for_each(|member| member.participant = name(&member.participant));
         self.members.sort_by(|one, other| one.participant.cmp(&other.participant));
         self

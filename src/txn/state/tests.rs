@@ -1,4 +1,4 @@
-//! Single cases of the state machines. `txn::model` explores all schedules of small configurations.
+//! Single cases of the state machines. `src/models/main.rs` explores all schedules of small configurations.
 
 use super::*;
 use crate::txn::protocol::fence::Staged;

@@ -3,7 +3,7 @@
 //! The connection asks for a slot's gate once, under CLIENT TRACKING. The node then pushes the gate's name inside the command that changes
 //! it, before any later reply. So a reply that arrives while its slot is free here was made while the node had no lock in that slot.
 //!
-//! `txn::model::tracked` explores this table while slots move and proxies have old maps.
+//! `src/models/tracked.rs` explores this table while slots move and proxies have old maps.
 
 use crate::slot::Slot;
 

@@ -14,16 +14,16 @@ use super::transaction::{value, values};
 use super::window::Window;
 use super::world::{BEHIND, World, home, routed, share};
 use super::{IN_VAIN, Key, Mutant, Op, Scenario};
-use crate::affinity::Affinity;
-use crate::resp::{Proto, Request};
-use crate::route::Routed;
-use crate::txn::one_phase::{Look, guarded_answer, native_replies, native_transaction};
-use crate::txn::outcome::ExecError;
-use crate::txn::protocol::path::{Batcher, Duty, InFlight, Path, Pipelined, Verdict};
-use crate::txn::protocol::snapshot::{Found, Snapshot};
-use crate::txn::protocol::watch::WatchStep;
-use crate::txn::protocol::{Batch, LockKeys, guarded};
-use crate::txn::shards::target::Attempt;
+use weft::affinity::Affinity;
+use weft::resp::{Proto, Request};
+use weft::route::Routed;
+use weft::txn::Attempt;
+use weft::txn::ExecError;
+use weft::txn::protocol::path::{Batcher, Duty, InFlight, Path, Pipelined, Verdict};
+use weft::txn::protocol::snapshot::{Found, Snapshot};
+use weft::txn::protocol::watch::WatchStep;
+use weft::txn::protocol::{Batch, LockKeys, guarded};
+use weft::txn::{Look, guarded_answer, native_replies, native_transaction};
 
 /// How far a client is in its program.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -9,9 +9,9 @@ use super::client::LEASED;
 use super::exec::End;
 use super::world::{Act, World, home, participant, share, tid};
 use super::{Key, Mutant, Op, Scenario};
-use crate::resp::{Request, Value, elements};
-use crate::txn::protocol::{Batch, Command, Kind, Participant, State, Step, prepare};
-use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason, Resolver};
+use weft::resp::{Request, Value, elements};
+use weft::txn::protocol::{Batch, Command, Kind, Participant, State, Step, prepare};
+use weft::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason, Resolver};
 
 /// A transaction that was begun.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -133,7 +133,7 @@ impl World {
             Step::Abort => Event::Abort(at, shard.abort(tid(transaction), &batch, scenario)),
             Step::Fence => Event::Fence(at, shard.fence(tid(transaction), &batch, all)),
             Step::Inspect | Step::Unlock => Event::Inspect(at, shard.inspect(tid(transaction), &batch, all)),
-            Step::Reapply => Event::Reapply(at, crate::txn::protocol::reapply::Answer::TooLate),
+            Step::Reapply => Event::Reapply(at, weft::txn::protocol::reapply::Answer::TooLate),
         }
     }
 

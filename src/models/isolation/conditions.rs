@@ -3,12 +3,12 @@
 use super::server::Server;
 use super::world::{home, participant, place, routed};
 use super::*;
-use crate::affinity::Affinity;
-use crate::command::Test;
-use crate::resp::Proto;
-use crate::txn::protocol::condition::RevivalLimits;
-use crate::txn::protocol::part::Part;
-use crate::txn::protocol::{Batch, Condition, Unmet};
+use weft::affinity::Affinity;
+use weft::command::Test;
+use weft::resp::Proto;
+use weft::txn::protocol::condition::RevivalLimits;
+use weft::txn::protocol::part::Part;
+use weft::txn::protocol::{Batch, Condition, Unmet};
 
 impl Op {
     pub(super) fn unchanged(&self) -> &'static [Key] {

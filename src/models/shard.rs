@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Mutant;
 use super::world::tid;
-use crate::txn::protocol::{Locked, State, prepare, reapply};
+use weft::txn::protocol::{Locked, State, prepare, reapply};
 
 /// A participant: one key, its lock, and a record for each transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

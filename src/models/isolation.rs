@@ -3,7 +3,7 @@
 //! mutant.
 //!
 //! Plain commands use both methods that they have. One checks the locks of their own keys. The other relies on the gate
-//! ([`gate`](crate::txn::protocol::gate)), where clients share one check or one watch. So clients share connections in this case (`pool`),
+//! ([`gate`](weft::txn::protocol::gate)), where clients share one check or one watch. So clients share connections in this case (`pool`),
 //! and a client sends one command of its pipeline after another (`window`). Sending, running and answering a request are separate events,
 //! because their order decides whether a check covers a read. If a client was told that the outcome of a write is unknown, the write may
 //! still take effect later, or never.
@@ -41,6 +41,7 @@ mod at_one;
 mod client;
 mod conditions;
 mod exec;
+mod fields;
 mod gated;
 mod held;
 mod history;

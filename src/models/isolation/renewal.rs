@@ -12,11 +12,11 @@ use super::exec::{End, Stage, frame};
 use super::transaction::{AT_ONCE, Sent};
 use super::world::{World, home, tid};
 use super::{Mutant, Scenario};
-use crate::affinity::Affinity;
-use crate::txn::protocol::TxnId;
-use crate::txn::protocol::hold::Taking;
-use crate::txn::protocol::renewal::{Call, Renewal};
-use crate::txn::protocol::watch::Fate;
+use weft::affinity::Affinity;
+use weft::txn::protocol::TxnId;
+use weft::txn::protocol::hold::Taking;
+use weft::txn::protocol::renewal::{Call, Renewal};
+use weft::txn::protocol::watch::Fate;
 
 /// How far the watch of a client at one server is renewed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -9,10 +9,10 @@ use super::renewal::Renewing;
 use super::transaction::{AT_ONCE, Sent, Transaction};
 use super::world::{BEHIND, World, home, share, tid};
 use super::{Mutant, Scenario};
-use crate::txn::protocol::renewal::Renewal;
-use crate::txn::protocol::watch::Fate;
-use crate::txn::protocol::{Batch, KeyLock, LockMode, prepare, unlock};
-use crate::txn::state::{Event, Reason};
+use weft::txn::protocol::renewal::Renewal;
+use weft::txn::protocol::watch::Fate;
+use weft::txn::protocol::{Batch, KeyLock, LockMode, prepare, unlock};
+use weft::txn::state::{Event, Reason};
 
 impl World {
     /// Whether `transaction` prepares at `server` on a connection that watches keys there.

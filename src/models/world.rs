@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::shard::{Cell, Link, Shard};
 use super::{Mutant, Spec};
-use crate::txn::protocol::fence::{Record, Staged};
-use crate::txn::protocol::{KeyLock, LockMode, Participant, State, Step, TxnId, prepare, reapply};
-use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Resolver};
+use weft::txn::protocol::fence::{Record, Staged};
+use weft::txn::protocol::{KeyLock, LockMode, Participant, State, Step, TxnId, prepare, reapply};
+use weft::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Resolver};
 
 /// The state of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

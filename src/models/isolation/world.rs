@@ -9,13 +9,13 @@ use super::pool::Pool;
 use super::server::Server;
 use super::transaction::{Sent, Transaction, entry};
 use super::{A, B, C, IN_VAIN, Key, Op, Scenario};
-use crate::affinity::Affinity;
-use crate::command::{self, Keys};
-use crate::resp::{Proto, Request};
-use crate::route::{Place, Routed};
-use crate::topology::ShardId;
-use crate::txn::protocol::{Batch, KeyLock, LockMode, Participant, State, TxnId, part};
-use crate::txn::state::Resolver;
+use weft::affinity::Affinity;
+use weft::command::{self, Keys};
+use weft::resp::{Proto, Request};
+use weft::route::{Place, Routed};
+use weft::topology::ShardId;
+use weft::txn::protocol::{Batch, KeyLock, LockMode, Participant, State, TxnId, part};
+use weft::txn::state::Resolver;
 
 /// The state of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

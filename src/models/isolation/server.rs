@@ -10,9 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Mutant, Scenario};
-use crate::resp::Request;
-use crate::txn::protocol::fence::{Record, Staged};
-use crate::txn::protocol::{Batch, KeyLock, LockMode, Locked, Participant, State, TxnId, Unmet, internal_keys, prepare};
+use weft::resp::Request;
+use weft::txn::protocol::fence::{Record, Staged};
+use weft::txn::protocol::{Batch, KeyLock, LockMode, Locked, Participant, State, TxnId, Unmet, internal_keys, prepare};
 
 /// One participant. Locks and records are keys among the others, by their real names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -21,10 +21,10 @@ use super::pool::requests;
 use super::transaction::value;
 use super::world::{BEHIND, World, home, share, tid};
 use super::{Key, Mutant, Op, Scenario};
-use crate::resp::{Frame, Proto, Request};
-use crate::txn::protocol::hold::Taking;
-use crate::txn::protocol::watch::Fate;
-use crate::txn::protocol::{Batch, Terms, guarded, hold, unlock};
+use weft::resp::{Frame, Proto, Request};
+use weft::txn::protocol::hold::Taking;
+use weft::txn::protocol::watch::Fate;
+use weft::txn::protocol::{Batch, Terms, guarded, hold, unlock};
 
 /// What a transaction waits for that holds or shares keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

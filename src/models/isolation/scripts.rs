@@ -6,8 +6,9 @@
 
 use bytes::Bytes;
 
+use super::fields;
 use super::server::{Server, array, bulk, number, owner, parse, words};
-use crate::txn::protocol::{KeyLock, LockMode, Participant, Script, State, TxnId, fields, internal_keys, participants_text};
+use weft::txn::protocol::{KeyLock, LockMode, Participant, Script, State, TxnId, internal_keys, participants_text};
 
 impl Server {
     pub(super) fn eval(&mut self, at: usize, command: &[Bytes]) -> Bytes {
@@ -104,7 +105,7 @@ impl Server {
 impl Server {
     /// `locks.obstacle`: the owner of a lock that keeps `tid` from holding `keys`.
     pub(super) fn in_the_way(&self, tid: TxnId, keys: &[KeyLock]) -> Option<TxnId> {
-        let locks = crate::txn::protocol::guarded::locks(&any(), keys);
+        let locks = weft::txn::protocol::guarded::locks(&any(), keys);
         let owners = locks.iter().filter_map(|lock| self.keys.get(lock)).flat_map(words);
         owners.map(|owner| owner.parse::<TxnId>().unwrap()).find(|owner| *owner != tid)
     }

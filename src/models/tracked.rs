@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 use stateright::{Checker, Model, Property};
 
-use crate::slot::Slot;
-use crate::upstream::FreeSlots;
+use weft::slot::Slot;
+use weft::upstream::FreeSlots;
 
 /// A rule that is left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,10 +5,10 @@
 //! the sender sends the step again meanwhile, the first one becomes a duplicate. A crash needs no action of its own. It is a schedule in
 //! which no message of a process is delivered any more, and every prefix of a schedule is checked.
 //!
-//! A step without a script ([`scriptless`](super::protocol::scriptless)) does what the script would do, or nothing. In the second case the
+//! A step without a script (`txn::protocol::scriptless`) does what the script would do, or nothing. In the second case the
 //! script runs afterwards. The difference is that such a prepare reads no clock: it relies on a watch on the tombstone marker.
 //!
-//! A transaction may [hold](super::hold) its keys before anything is prepared. Its locks then exist without a record, any resolver may take
+//! A transaction may [hold](weft::txn::hold) its keys before anything is prepared. Its locks then exist without a record, any resolver may take
 //! them away, and prepare requires them. The model leaves out the order in which locks are requested. It also leaves out a hold that is
 //! executed after its sender gave up, which leaves a lock until another transaction meets it.
 //!
@@ -73,7 +73,7 @@ struct Spec {
     lone_locks: bool,
     /// Whether transactions after the first prepare in order, and wait for locks.
     ordered: bool,
-    /// How many participants are [anchors](super::coordinator::anchor). With 0, each record names all participants.
+    /// How many participants are anchors. With 0, each record names all participants.
     anchors: usize,
     /// Whether resolvers are of a version without anchors, which uses only the record that it met first.
     older: bool,

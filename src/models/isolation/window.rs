@@ -12,12 +12,12 @@ use super::pool::PoolMember;
 use super::transaction::value;
 use super::world::{World, routed};
 use super::{Mutant, Op, Scenario};
-use crate::resp::Proto;
-use crate::txn::one_phase::guarded_answer;
-use crate::txn::protocol::LockKeys;
-use crate::txn::protocol::guarded;
-use crate::txn::protocol::path::{Connections, Duty, InFlight, Path, Pipelined};
-use crate::txn::shards::target::Attempt;
+use weft::resp::Proto;
+use weft::txn::Attempt;
+use weft::txn::guarded_answer;
+use weft::txn::protocol::LockKeys;
+use weft::txn::protocol::guarded;
+use weft::txn::protocol::path::{Connections, Duty, InFlight, Path, Pipelined};
 
 /// The commands of a pipeline that were sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -20,10 +20,10 @@ use bytes::{Bytes, BytesMut};
 use super::server::Server;
 use super::world::{Act, World, home};
 use super::{Mutant, Op, Scenario};
-use crate::resp::{Limits, Request, RequestDecoder};
-use crate::txn::protocol::gate;
-use crate::upstream::Gate;
-use crate::upstream::arming::{Arming, GateGuard, Guard, Heard};
+use weft::resp::{Limits, Request, RequestDecoder};
+use weft::txn::protocol::gate;
+use weft::upstream::Gate;
+use weft::upstream::arming::{Arming, GateGuard, Guard, Heard};
 
 /// The connections to one server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -6,7 +6,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::world::{From, Orphan, Sent, World, participant, place};
-use crate::txn::protocol::Step;
+use weft::txn::protocol::Step;
 
 impl World {
     /// The equivalent world with sorted names.

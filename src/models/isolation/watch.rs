@@ -4,8 +4,8 @@ use super::client::{Course, LEASED, SHARED, plain_read};
 use super::exec::frame;
 use super::world::{World, home, place};
 use super::{Key, Mutant, Op, Scenario};
-use crate::affinity::Affinity;
-use crate::txn::protocol::watch::WatchStep;
+use weft::affinity::Affinity;
+use weft::txn::protocol::watch::WatchStep;
 
 impl World {
     /// Begins to watch those of `keys` that `server` has.

@@ -6,10 +6,10 @@ use super::renewal::Renewing;
 use super::transaction::value;
 use super::world::{World, place};
 use super::{Mutant, Scenario};
-use crate::affinity::Affinity;
-use crate::txn::protocol::guarded::{self, Answer};
-use crate::txn::protocol::protect::After;
-use crate::txn::protocol::watch::{Conditional, Safeguard};
+use weft::affinity::Affinity;
+use weft::txn::protocol::guarded::{self, Answer};
+use weft::txn::protocol::protect::After;
+use weft::txn::protocol::watch::{Conditional, Safeguard};
 
 impl World {
     /// Sends the script in MULTI and EXEC on the watching connection, which uses up the watch.
