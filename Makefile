@@ -5,6 +5,9 @@
 
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 MINUTES := 20
+# What cargo gets for tests that need a quick weft, and for those that do not. .ci/run has other values.
+export OPTIMIZED ?= --config=tests/optimized.toml
+export UNOPTIMIZED ?=
 # Debian has no package of ruff. If the machine lacks it, it is installed beside the build.
 RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
 SCRIPTS := .ci/run $(wildcard deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/server/tls/*.sh fuzz/*.sh)
@@ -37,7 +40,7 @@ test-compose: ## Run tests against the cluster of docker-compose.yml; BINARY=tar
 
 test-console: ## Use the console in Chromium; leaves screenshots in target/tmp/console
 	@deploy/need.sh cargo cc redis-server python3 chromium chromedriver
-	cargo test --test main admin::browser -- --ignored
+	cargo test $(OPTIMIZED) --test main admin::browser -- --ignored
 
 redis-suite: ## Run the test suites of Redis, Valkey and redis-py through weft; ARGS='--of redis-8 --static --only sort' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli python3 tclsh
@@ -54,25 +57,25 @@ applications: ## Run queues, caches and locks of five languages through two weft
 
 versions: ## Run this weft beside each release, and let each finish what the other left
 	@deploy/need.sh cargo cc redis-server redis-cli git
-	@tests/setup.sh --test main versions -- --ignored
+	@tests/setup.sh $(OPTIMIZED) --test main versions -- --ignored
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851) && export WEFT_EARLIER && \
-	cargo test --test main versions -- --ignored --test-threads 1 --skip first_release --skip second_release --skip early_releases $(ARGS)
+	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 --skip first_release --skip second_release --skip early_releases $(ARGS)
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier b484f93) && export WEFT_EARLIER && \
-	cargo test --test main versions -- --ignored --test-threads 1 --skip first_release --skip third_release $(ARGS)
+	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 --skip first_release --skip third_release $(ARGS)
 	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier f361f85) && export WEFT_EARLIER && \
-	cargo test --test main versions -- --ignored --test-threads 1 --skip second_release --skip third_release --skip later_releases $(ARGS)
+	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 --skip second_release --skip third_release --skip later_releases $(ARGS)
 
 model: ## Explore the larger worlds of the models of the commit protocol and the switch; prints how many states each has
 	@deploy/need.sh cargo cc
-	cargo test --test models -- --ignored --nocapture --test-threads 1
-	cargo test --config profile.test.package.weft.opt-level=2 --test main model -- --ignored --nocapture --test-threads 1
+	cargo test $(OPTIMIZED) --test models -- --ignored --nocapture --test-threads 1
+	cargo test $(OPTIMIZED) --config=profile.dev.package.weft.opt-level=2 --test main model -- --ignored --nocapture --test-threads 1
 
 soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is the first, GO_ON=1 lists all findings
 	@deploy/need.sh cargo cc redis-server redis-cli git
 	@tests/setup.sh --servers
 	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851)} && export WEFT_EARLIER && \
 	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
-	cargo test --test main -- --exact swarm::soak --ignored --nocapture
+	cargo test $(OPTIMIZED) --test main -- --exact swarm::soak --ignored --nocapture
 
 bench: ## Compare weft with direct Redis, twemproxy and Envoy, then in front of a cluster, as 16 sidecars, and on one connection; ARGS='--only get-p1' or ARGS=sidecars narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
@@ -136,7 +139,7 @@ test-dist: ## Install what `make dist` has built in scratch roots, and run it
 lua: ## Write each script as a shard gets it to target/lua; the names have the digests
 	@deploy/need.sh cargo cc
 	rm -rf $(TARGET_DIR)/lua
-	cargo run --profile $(or $(PROFILE),dev) --example lua $(TARGET_DIR)/lua
+	cargo run $(UNOPTIMIZED) --example lua $(TARGET_DIR)/lua
 
 lint: ## Check formatting, clippy, the documentation's links, the shell and Lua scripts and the Python programs
 	@deploy/need.sh cargo cc shellcheck luacheck

@@ -15,6 +15,8 @@ if [ ! -x "$program" ]; then
     mkdir "$folder/$release"
     # The releases share the builds of their packages. With the commit's times, cargo would take one's own build for the other's.
     git archive "$release" | tar --extract --touch --directory "$folder/$release"
+    # Otherwise cargo takes the release for a stray member of this clone's workspace.
+    grep -qxF '[workspace]' "$folder/$release/Cargo.toml" || echo '[workspace]' >>"$folder/$release/Cargo.toml"
     CARGO_TARGET_DIR=$folder/target cargo build --manifest-path "$folder/$release/Cargo.toml" --profile "${3:-dev}" --bin weft >&2
     cp "$folder/target/${3:-debug}/weft" "$program"
 fi

@@ -1,71 +1,67 @@
 #!/bin/bash
 # run.sh [ARGS...]: what `make test` does. It runs every test, or those that the arguments of `cargo test` select. It builds and installs
-# only what these need. PROFILE may name a profile of cargo.
+# only what these need. The Makefile sets OPTIMIZED and UNOPTIMIZED.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # Tests wait for servers and time-outs longer than they compute. tests/support/admission.rs holds them back while the cores are busy.
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((8 * $(getconf _NPROCESSORS_ONLN)))}
 
-target=${CARGO_TARGET_DIR:-target}
-# Its time is that at which the last optimised build began.
-stamp=$target/optimised
-optimised=(--profile "${PROFILE:-test}")
+read -ra optimized <<<"${OPTIMIZED:?}"
 # Unit tests are compiled with the whole library, and compute little. So they are never optimised.
-if [ "${PROFILE:-test}" = test ]; then
-    unoptimised=(--profile dev)
-else
-    unoptimised=(--profile "$PROFILE" --config "profile.$PROFILE.package.weft-core.opt-level=0")
-fi
+read -ra unoptimized <<<"${UNOPTIMIZED-}"
+# Its time is that at which the last optimised build began.
+stamp=${CARGO_TARGET_DIR:-target}/optimized
+
+# Starts a command in the background. Unlike with a plain `&`, Ctrl-C ends it.
+beside() {
+    (trap - INT && exec "$@") &
+}
 
 # Builds all but the unit tests, and installs what the tests need meanwhile.
 build() {
-    mkdir -p "$target"
+    local status=0
+    mkdir -p "$(dirname "$stamp")"
     touch "$stamp.new"
-    tests/setup.sh --all &
-    local setup=$! status=0
-    cargo test "${optimised[@]}" --no-run --test '*' --examples || status=$?
-    wait "$setup"
+    beside tests/setup.sh --all
+    cargo test "${optimized[@]}" --no-run --test '*' --examples || status=$?
+    wait $!
     [ "$status" = 0 ] || return "$status"
-    if [ "${PROFILE:-test}" = test ]; then mv "$stamp.new" "$stamp"; fi
+    mv "$stamp.new" "$stamp"
 }
 
 run_all() {
     local timed status=0
     mapfile -t timed < <(grep -v -e '^#' -e '^$' tests/timed.txt)
     build
-    cargo test "${optimised[@]}" --no-fail-fast --test models --test bench_code || status=$?
+    cargo test "${optimized[@]}" --no-fail-fast --test models --test bench_code || status=$?
     # The unit tests are built while the integration tests run, whose first line shows that cargo has unlocked the build folder. If that
     # build fails, the next step repeats it and shows why.
-    cargo test "${optimised[@]}" --test main -- "${timed[@]/#/--skip=}" | {
+    cargo test "${optimized[@]}" --test main -- "${timed[@]/#/--skip=}" | {
         IFS= read -r first_line || true
-        cargo test "${unoptimised[@]}" --lib --no-run </dev/null >/dev/null 2>&1 &
+        beside cargo test "${unoptimized[@]}" --lib --no-run >/dev/null 2>&1
         printf '%s\n' "$first_line"
         cat
         wait
     } || status=$?
-    cargo test "${unoptimised[@]}" --lib || status=$?
-    cargo test "${optimised[@]}" --doc || status=$?
+    cargo test "${unoptimized[@]}" --lib || status=$?
+    cargo test "${optimized[@]}" --doc || status=$?
     # The timed tests come last, when the load of the others is gone (tests/support/timed.rs).
-    RUST_TEST_THREADS=1 cargo test "${optimised[@]}" --test main -- "${timed[@]}" || status=$?
+    RUST_TEST_THREADS=1 cargo test "${optimized[@]}" --test main -- "${timed[@]}" || status=$?
     return "$status"
 }
 
-# Optimising the library takes minutes, which a few tests do not repay. So they use that build only while it is up to date.
-quickest_profile() {
-    if [ -e "$stamp" ] && [ -z "$(find src Cargo.toml Cargo.lock -path src/models -prune -o -newer "$stamp" -print)" ]; then
-        echo test
-    else
-        echo dev
-    fi
+is_optimized_build_fresh() {
+    [ -e "$stamp" ] && [ -z "$(find src/* Cargo.toml Cargo.lock -path src/models -prune -o -newer "$stamp" -print)" ]
 }
 
-# Whether the arguments are one name, and perhaps flags for the test program.
+# Whether the arguments are one name, and perhaps options for the test program.
 is_one_name() {
-    local flag
+    local word previous=
     [[ $1 != -* && ${2:---} = -- ]] || return
-    for flag in "${@:3}"; do
-        [[ $flag = -* ]] || return
+    for word in "${@:3}"; do
+        [[ $word = -* || $previous = --test-threads || $previous = --skip ]] || return
+        previous=$word
     done
 }
 
@@ -78,7 +74,9 @@ may_have() {
 }
 
 run_named() {
-    local profile=${PROFILE:-$(quickest_profile)} targets=() has_unit_tests=
+    local targets=() has_unit_tests='' flags=("${unoptimized[@]}")
+    # Optimising the library takes minutes, which a few tests do not repay. So they use that build only while it is up to date.
+    if is_optimized_build_fresh; then flags=("${optimized[@]}"); fi
     if may_have "$1" --exclude-dir=models src; then has_unit_tests=yes; fi
     if may_have "$1" src/models; then targets+=(--test models); fi
     if may_have "$1" --exclude-dir=.venv --exclude-dir=node_modules tests; then targets+=(--test main); fi
@@ -87,8 +85,8 @@ run_named() {
         echo "make test: no test has '$1' in its name" >&2
         return 1
     fi
-    if [ "$has_unit_tests" ]; then cargo test "${unoptimised[@]}" --lib "$@"; fi
-    if [ "${targets[*]}" ]; then run_with --profile "$profile" "${targets[@]}" "$@"; fi
+    if [ "$has_unit_tests" ]; then cargo test "${unoptimized[@]}" --lib "$@"; fi
+    if [ "${targets[*]}" ]; then run_with "${flags[@]}" "${targets[@]}" "$@"; fi
 }
 
 run_with() {
@@ -100,9 +98,9 @@ if [ $# = 0 ]; then
     run_all
 elif [ "$*" = --no-run ]; then
     build
-    cargo test "${unoptimised[@]}" --lib --no-run
+    cargo test "${unoptimized[@]}" --lib --no-run
 elif is_one_name "$@"; then
     run_named "$@"
 else
-    run_with --profile "${PROFILE:-dev}" "$@"
+    run_with "$@"
 fi

@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-fn main() {
+fn main() -> std::io::Result<()> {
     let described = || {
         let words = ["-C", "..", "--git-dir=.git", "describe", "--always", "--dirty", "--exclude=*"];
         let output = Command::new("git").args(words).output().ok()?;
@@ -12,5 +12,12 @@ fn main() {
     };
     let commit = std::env::var("WEFT_COMMIT").ok().filter(|commit| !commit.is_empty()).or_else(described);
     println!("cargo::rustc-env=WEFT_BUILT_FROM={}", commit.as_deref().unwrap_or("unknown commit").trim());
-    println!("cargo::rerun-if-env-changed=WEFT_COMMIT\ncargo::rerun-if-changed=.\ncargo::rerun-if-changed=../Cargo.lock");
+    println!("cargo::rerun-if-env-changed=WEFT_COMMIT\ncargo::rerun-if-changed=../Cargo.lock");
+    for entry in std::fs::read_dir(".")? {
+        let name = entry?.file_name();
+        if name != "models" {
+            println!("cargo::rerun-if-changed={}", name.display());
+        }
+    }
+    Ok(())
 }

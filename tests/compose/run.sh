@@ -14,18 +14,18 @@ docker compose version >/dev/null 2>&1 || fail "Docker has no Compose plugin of 
 said=$(docker ps 2>&1) || fail "no Docker engine answers. Start one, or get the right to use it. Docker says: $said"
 
 # The build of `make test`.
-profile=--profile=${PROFILE:-test}
+read -ra optimized <<<"${OPTIMIZED:?}"
 
 # The modules whose tests share their servers. Tests there that start a server or a weft of their own are left to `make test`.
 modules=(libraries/{clients,python} txn/multi commands/{compute,connection,excerpts,groups,heavy,pipeline,protocol,reruns}
     commands/{scripts,scripts_over_shards,several_keys,sort,values,write_back})
-shared=$(cargo test "$profile" --test main -- --list | sed -n 's/: test$//p' | grep -e "$(printf '^%s::\n' "${modules[@]//\//::}")")
+shared=$(cargo test "${optimized[@]}" --test main -- --list | sed -n 's/: test$//p' | grep -e "$(printf '^%s::\n' "${modules[@]//\//::}")")
 own=$(awk '/^fn / { name = $2; sub(/\(.*/, "", name) }
     /on_each_(alone|isolation)\(|(Fleet|Server|Shards|Weft)::/ { print "::" name "$" }' tests/{libraries/clients,commands,txn/multi}/*.rs tests/libraries/python.rs)
 # So is the test of RESET, which expects no password. In a container weft has one.
 mapfile -t chosen < <(grep -v -e "$own" -e ::reset_forgets_everything -e "${SKIP:-^$}" <<<"$shared")
 [ ${#chosen[@]} -gt 0 ] || fail "no tests are chosen"
-tests/setup.sh "$profile" -- --exact "${chosen[@]}"
+tests/setup.sh "${optimized[@]}" -- --exact "${chosen[@]}"
 
 export WEFT_COMPOSE=weft-test-$$ WEFT_PORT=
 export COMPOSE_PROJECT_NAME=$WEFT_COMPOSE COMPOSE_FILE=docker-compose.yml:tests/compose/override.yml
@@ -52,8 +52,8 @@ client=$(docker compose ps --all --quiet client)
 [ "$(timeout 60 docker wait "$client")" = 0 ] || fail "the demonstration's transfer has failed"
 docker logs --tail 5 "$client"
 
-cargo test "$profile" --test main -- --exact "${chosen[@]}"
+cargo test "${optimized[@]}" --test main -- --exact "${chosen[@]}"
 # Each of these needs the whole cluster.
-cargo test "$profile" --test main compose:: -- --ignored --test-threads 1
+cargo test "${optimized[@]}" --test main compose:: -- --ignored --test-threads 1
 logs=$(docker compose logs weft)
 if grep -A5 panicked <<<"$logs"; then fail "a weft has logged a panic"; fi
