@@ -319,6 +319,7 @@ fn begin(
 ) -> impl Future<Output = ()> {
     let SessionState { input, decoder, stalled, contention_hint, writes, tls, has_past } = state;
     let window = Window::new(Arc::clone(&context.counts), Rc::downgrade(&context.upstreams));
+    window.set_muted(client.reply_mode.mutes());
     context.barrier.add(&window);
     window.log_slow_requests(&context.slow_log, client.shared());
     let claim = Rc::new(Claim::new(Arc::clone(&context.budget), Arc::clone(client.shared())));

@@ -113,13 +113,10 @@ impl Session {
         self.refuse_outright(|reply| reply.error(text));
     }
 
-    /// Refuses a request before it runs or is queued. The client gets the error unless CLIENT REPLY has turned replies off.
+    /// Refuses a request before it runs or is queued.
     pub(super) fn refuse_outright(&mut self, write: impl FnOnce(&mut ReplyWriter<'_>)) {
-        let muted = self.client.reply_mode.mutes();
-        self.client.reply_mode = self.client.reply_mode.next();
-        if !muted {
-            self.reply(write);
-        }
+        self.reply(write);
+        self.advance_reply_mode();
     }
 
     /// Notes that a command was not queued, so that EXEC fails.

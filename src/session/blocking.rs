@@ -64,8 +64,6 @@ pub(super) struct Blocked {
     seen: Option<u64>,
     /// When a stream becomes another type, the client waits on, as if the key did not exist. XREAD does that.
     bears_other_types: bool,
-    /// The client has turned replies off.
-    pub(super) muted: bool,
     /// What the command does to keys. Only needed for a client that uses CLIENT TRACKING.
     pub(super) touched: Touched,
     /// The memory for the keys.
@@ -219,7 +217,6 @@ impl Executor {
             is_unsure: false,
             seen: None,
             bears_other_types: form.family == Family::Stream && !spec.is_write(),
-            muted: false,
             touched: Touched::default(),
             kept: Kept::new(&self.context.budget),
             form,

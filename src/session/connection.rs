@@ -50,10 +50,15 @@ impl Session {
             users: &context.users,
             slow_log: &context.slow_log,
         };
+        let reply_mode = self.client.reply_mode;
         let mut out = Vec::new();
         let call = Call { request: &pending.request, client: &mut self.client, context: &local, out: &mut out };
         let outcome = local::answer(pending.spec.name, call);
         self.client.profile.buffered_input = 0;
+        // CLIENT REPLY and RESET decide about their own replies.
+        if self.client.reply_mode != reply_mode {
+            self.follow_reply_mode();
+        }
         if out.starts_with(b"-WRONGPASS")
             && let Some(times) = context.refused.due(context.engine.now())
         {

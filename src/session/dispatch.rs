@@ -21,18 +21,33 @@ pub(super) enum Step {
 impl Session {
     /// Runs, sends or queues `pending`.
     pub(super) fn dispatch(&mut self, pending: Pending) -> Step {
-        // A muted reply is removed after the command has run, which works only for commands that run exclusively. A command without a name
-        // is unknown, so a shard is asked about it.
-        if self.client.reply_mode != ReplyMode::On || pending.spec.name.is_empty() {
+        // A command without a name is unknown, so a shard is asked about it.
+        if pending.spec.name.is_empty() {
             return Step::Alone(pending);
         }
         let step = match self.client.profile.tracking {
-            None => self.dispatch_aloud(pending),
+            None => self.dispatch_by_row(pending),
             Some(terms) => self.dispatch_tracked(pending, terms),
         };
-        // CLIENT REPLY SKIP means the command after it.
-        self.client.reply_mode = self.client.reply_mode.next();
+        if matches!(step, Step::Sent) {
+            self.advance_reply_mode();
+        }
         step
+    }
+
+    /// Notes that a request has its reply, or its entry in the window. CLIENT REPLY SKIP means the request after it.
+    #[inline(always)]
+    pub(super) fn advance_reply_mode(&mut self) {
+        if self.client.reply_mode != ReplyMode::On {
+            self.client.reply_mode = self.client.reply_mode.next();
+            self.follow_reply_mode();
+        }
+    }
+
+    /// Makes the window mute as CLIENT REPLY says now.
+    #[inline(never)]
+    pub(super) fn follow_reply_mode(&self) {
+        self.window.set_muted(self.client.reply_mode.mutes());
     }
 
     /// Dispatches a request of a client that uses CLIENT TRACKING.
@@ -40,16 +55,15 @@ impl Session {
     fn dispatch_tracked(&mut self, pending: Pending, terms: TrackingOptions) -> Step {
         // This client's EXEC runs exclusively, and its keys are noted then.
         if matches!(self.mode, Mode::Multi(_)) && (pending.spec.name == "exec" || !acts_at_once(pending.spec.name)) {
-            return self.dispatch_aloud(pending);
+            return self.dispatch_by_row(pending);
         }
         let Some(touched) = self.tracking().before_sending(&pending, terms) else { return Step::Alone(pending) };
-        let (spec, step) = (pending.spec, self.dispatch_aloud(pending));
+        let (spec, step) = (pending.spec, self.dispatch_by_row(pending));
         self.tracking().after_sending(matches!(step, Step::Sent).then_some(spec), &touched, terms);
         step
     }
 
-    /// Like [`dispatch`](Self::dispatch), for a client that wants the reply.
-    pub(super) fn dispatch_aloud(&mut self, pending: Pending) -> Step {
+    fn dispatch_by_row(&mut self, pending: Pending) -> Step {
         if matches!(self.mode, Mode::Multi(_)) && !acts_at_once(pending.spec.name) {
             return if self.context.scripts.running.is_long() { Step::Alone(pending) } else { self.enqueue(pending) };
         }
@@ -65,7 +79,9 @@ impl Session {
             Handling::PubSub => self.pubsub(pending),
             Handling::Local if pending.spec.name == "ping" && self.context.scripts.running.is_long() => Step::Alone(pending),
             // It may change what jobs run with, or tell of what they have done.
-            Handling::Local if self.schedule.is_some() && !matches!(pending.spec.name, "ping" | "echo" | "client|caching") => {
+            Handling::Local
+                if self.schedule.is_some() && !matches!(pending.spec.name, "ping" | "echo" | "client|caching" | "client|reply") =>
+            {
                 Step::Stalled(pending)
             }
             // Requests in flight may have to be sent again, in the same database and with the same protocol version.

@@ -19,11 +19,11 @@ use super::order::Class;
 use super::queue::{Element, Queue};
 use super::split;
 use super::window::{RequestClass, Shape, Window};
-use super::{Context, Mode, Pending, Session, local, pubsub, rescue};
+use super::{Context, Mode, Pending, Session, local, rescue};
 use crate::clients::state::Queued;
 use crate::command::{self, CommandSpec, Flags, Handling, Scope};
 use crate::metrics::Counter;
-use crate::resp::{ReplyWriter, Request, error_reply};
+use crate::resp::{Request, error_reply};
 use crate::route::{Place, Routed};
 use crate::slot::Slot;
 use crate::topology::ShardId;
@@ -283,28 +283,28 @@ impl Session {
         let (begun, mut watch) = (Instant::now(), self.watch.take());
         let context = Rc::clone(&self.context);
         if let Err(text) = self.reroute(&mut queue) {
-            self.reply_aloud(|reply| reply.error(&error_reply::exec_abort(&text)));
+            self.reply(|reply| reply.error(&error_reply::exec_abort(&text)));
             return false;
         }
         if let Some(busy) = context.busy(queue.elements.iter().flat_map(Element::shards)).await {
-            self.reply_aloud(|reply| rescue::transaction(reply, &ExecError::Refused(busy), &context.upstreams));
+            self.reply(|reply| rescue::transaction(reply, &ExecError::Refused(busy), &context.upstreams));
             return false;
         }
         if queue.is_aborted {
-            self.reply_aloud(|reply| reply.error(error_reply::EXECABORT));
+            self.reply(|reply| reply.error(error_reply::EXECABORT));
             return false;
         }
         let conditions = match context.conditions(&queue, self.client.profile.db) {
             Ok(conditions) => conditions,
             Err(text) => {
-                self.reply_aloud(|reply| reply.error(&error_reply::exec_abort(&text)));
+                self.reply(|reply| reply.error(&error_reply::exec_abort(&text)));
                 return false;
             }
         };
         if queue.keyless().next().is_some()
             && let Err(error) = Box::pin(context.vet(&queue)).await
         {
-            self.reply_aloud(|reply| rescue::transaction(reply, &error, &context.upstreams));
+            self.reply(|reply| rescue::transaction(reply, &error, &context.upstreams));
             return false;
         }
         let broken = match &mut watch {
@@ -340,21 +340,14 @@ impl Session {
             }
             Ok(Executed::WatchBroken) => {
                 context.counts.count(Counter::WatchAborts);
-                self.reply_aloud(|reply| reply.null_array());
+                self.reply(|reply| reply.null_array());
             }
             Err(error) => {
-                self.reply_aloud(|reply| rescue::transaction(reply, &error, &context.upstreams));
+                self.reply(|reply| rescue::transaction(reply, &error, &context.upstreams));
             }
         }
         slow.into_iter().for_each(|words| self.note_time(begun, || words));
         carried_out
-    }
-
-    /// Appends a reply, unless CLIENT REPLY has turned replies off.
-    fn reply_aloud(&self, write: impl FnOnce(&mut ReplyWriter<'_>)) {
-        if !self.client.reply_mode.mutes() {
-            self.reply(write);
-        }
     }
 
     /// Writes EXEC's array. `replies` are those of the shards' commands, in the order in which the elements contain them.
@@ -362,10 +355,8 @@ impl Session {
         let mut replies = replies.into_iter();
         // Messages that arrive meanwhile go after the array.
         let _messages = self.window.withhold();
-        self.reply_aloud(|reply| reply.array(queue.elements.len()));
+        self.reply(|reply| reply.array(queue.elements.len()));
         for element in queue.elements {
-            let before = self.window.out_len();
-            let confirms = matches!(&element, Element::Local(pending) if pubsub::is_confirmed(pending.spec));
             match element {
                 Element::Local(pending) => {
                     // No command that may wait is queued as local.
@@ -385,10 +376,6 @@ impl Session {
                     let parts: Vec<Bytes> = replies.by_ref().take(plan.commands.len()).collect();
                     self.window.reply_in_pieces(split::merge(&plan, &parts, self.client.proto()));
                 }
-            }
-            // A queued CLIENT REPLY takes effect for the commands after it.
-            if self.client.reply_mode.mutes() && !confirms {
-                self.window.with_out(|out| out.truncate(before));
             }
         }
     }

@@ -2,22 +2,18 @@
 //! or is simply the only one.
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::Poll;
 use std::time::Instant;
 
 use bytes::Bytes;
 
 use super::blocking::Blocked;
-use super::dispatch::Step;
 use super::keyed::Reply;
 use super::local::cluster;
 use super::tracking::TrackedCall;
 use super::window::Sent;
 use super::{Mode, Pending, Session, pubsub, queue, rescue};
 use crate::clients::slow_log::Words;
-use crate::clients::state::ReplyMode;
 use crate::command::{self, Handling, KeyRef, Scope};
 use crate::metrics::{ONE_IN, Timed};
 use crate::resp::{Request, error_reply};
@@ -27,7 +23,7 @@ use crate::txn::watch::Watch;
 use crate::txn::{ExecError, lock_time};
 
 impl Session {
-    /// Runs `pending` and appends its reply, unless the client has turned replies off.
+    /// Runs `pending` and appends its reply.
     ///
     /// If the client has to wait in a blocking command, this returns [`Blocked`], which the session's task then handles. It is boxed,
     /// because each poll of this future moves its result several times.
@@ -38,13 +34,7 @@ impl Session {
         if pending.spec.name.is_empty() {
             pending = Box::pin(self.learn(pending.request)).await?;
         }
-        // A muted reply is removed below. Messages that arrive meanwhile must remain.
-        let _messages = (self.client.reply_mode != ReplyMode::On).then(|| self.window.withhold());
         let before = self.window.out_len();
-        let heard = self.client.reply_mode == ReplyMode::On;
-        // As in Redis, a client that has turned replies off still gets the confirmations of its subscriptions.
-        let confirms = pubsub::is_confirmed(pending.spec) && matches!(self.mode, Mode::Plain);
-        // EXEC mutes its replies one by one, because CLIENT REPLY may be among the commands.
         let is_transaction = pending.spec.name == "exec" && matches!(self.mode, Mode::Multi(_));
         let (mut turn, spec) = (self.tracking().begin_turn(&pending), pending.spec);
         let (begun, sent) = (Instant::now(), pending.request.clone());
@@ -57,15 +47,10 @@ impl Session {
         if blocked.is_none() && !is_transaction && !command::waits_for_servers(spec) {
             self.note_time(begun, || Words::Command(sent));
         }
-        let muted = self.client.reply_mode.mutes() && !confirms && !is_transaction;
-        if !heard || is_transaction {
-            self.client.reply_mode = self.client.reply_mode.next();
-        }
-        if muted {
-            self.window.with_out(|out| out.truncate(before));
+        if blocked.is_none() {
+            self.advance_reply_mode();
         }
         if let Some(blocked) = &mut blocked {
-            blocked.muted = muted;
             blocked.touched = turn.as_mut().map(TrackedCall::put_off).unwrap_or_default();
         }
         match turn {
@@ -89,16 +74,6 @@ impl Session {
             }
             return None;
         }
-        // The fast path dispatches no muted command.
-        if self.client.reply_mode != ReplyMode::On {
-            match self.dispatch_aloud(pending) {
-                Step::Sent => {
-                    self.settle().await;
-                    return None;
-                }
-                Step::Stalled(pending) | Step::Alone(pending) => return self.carry_out_now(pending).await,
-            }
-        }
         self.carry_out_now(pending).await
     }
 
@@ -111,6 +86,12 @@ impl Session {
             }
             Handling::Transaction if pending.spec.name == "exec" => self.exec(&pending.request).await,
             Handling::Transaction => self.watch(pending).await,
+            Handling::PubSub if pubsub::is_confirmed(pending.spec) => {
+                // As in Redis, a client that has turned replies off still gets the confirmations of its subscriptions.
+                let was_muted = self.window.set_muted(false);
+                Box::pin(self.alone_local(pending)).await;
+                self.window.set_muted(was_muted);
+            }
             Handling::Local | Handling::PubSub | Handling::AnyShard => Box::pin(self.alone_local(pending)).await,
             Handling::Everywhere | Handling::Keyspace(_) => Box::pin(self.everywhere(pending)).await,
             Handling::Learnt(Scope::Index | Scope::Shard) => Box::pin(self.learnt_alone(pending)).await,
@@ -142,6 +123,7 @@ impl Session {
             }
         }
         self.window.carried_out();
+        self.follow_reply_mode();
     }
 
     async fn command_again(&mut self, request: Request) {
@@ -205,6 +187,9 @@ impl Session {
             blocked.touched = turn.put_off();
         }
         self.tracking().end_turn(turn, before);
+        if answered {
+            self.advance_reply_mode();
+        }
         answered
     }
 
@@ -213,9 +198,7 @@ impl Session {
         let checks = !self.client.is_free && self.context.is_since_7_2();
         let denied = checks.then(|| self.denied(blocked.sent.spec, &blocked.sent.request, self.client.profile.db)).flatten();
         let Some(result) = self.executor().attempt(blocked, denied).await else { return false };
-        if !blocked.muted {
-            self.deliver(result);
-        }
+        self.deliver(result);
         true
     }
 
@@ -247,19 +230,6 @@ impl Session {
             self.watch_kept.set(kept);
         }
         self.client.profile.watched_keys = now_watched as u32;
-    }
-
-    /// Waits until everything in flight is answered.
-    async fn settle(&mut self) {
-        self.flush_runs();
-        poll_fn(|cx| {
-            self.register(cx);
-            if self.window.is_settled() { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
-        while let Some(sent) = self.window.take_again() {
-            Box::pin(self.again(sent)).await;
-        }
     }
 }
 

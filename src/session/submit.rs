@@ -9,7 +9,6 @@ use super::queue::Element;
 use super::schedule::{Job, Schedule};
 use super::window::{Room, Sent};
 use super::{Mode, Pending, Session};
-use crate::clients::state::ReplyMode;
 use crate::command::Handling;
 use crate::config::PipelineOrder;
 
@@ -53,7 +52,7 @@ impl Session {
     /// Makes a job of `pending`, which has keys or is a message or EXEC. With nothing before or behind it, it runs exclusively instead.
     pub(super) fn submit(&mut self, pending: Pending) -> Step {
         let jobs = self.schedule.as_ref().map_or(0, |schedule| schedule.len());
-        if self.is_idle() && !self.is_followed || self.client.reply_mode != ReplyMode::On || !self.window.has_room_for_replies(jobs) {
+        if self.is_idle() && !self.is_followed || !self.window.has_room_for_replies(jobs) {
             return Step::Alone(pending);
         }
         if let Mode::Multi(queue) = &mut self.mode {

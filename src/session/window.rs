@@ -6,6 +6,8 @@
 //! If an entry's lock check finds a lock, or a server redirects the request, the entry changes to *again*. So do the later entries of its
 //! participant. Their replies are dropped. When nothing is in flight any more, the session sends all of these requests again, each
 //! participant's in order.
+//!
+//! A request is *muted* if CLIENT REPLY has turned its reply off. Its entry is like any other, until its reply would move to the output.
 
 mod cork;
 mod delivery;
@@ -72,6 +74,8 @@ struct Inner {
     held_up: bool,
     /// The window is in its worker's [`IdleBuffers`].
     listed: bool,
+    /// The request that the session works on is muted.
+    mutes: bool,
     /// How often the session has paused, and the same number at the last check.
     turns: u32,
     turns_seen: u32,
@@ -112,9 +116,18 @@ struct Inner {
 struct Entry {
     state: State,
     class: RequestClass,
+    /// The client does not get the reply.
+    is_muted: bool,
     place: Option<Place>,
     /// For sending the request again. `None` if that never happens.
     sent: Option<Sent>,
+}
+
+impl Entry {
+    /// The entry for a `frame` that waits only for the replies before it.
+    fn done(frame: Bytes) -> Self {
+        Self { state: State::Done(frame.into()), class: RequestClass::Read, is_muted: false, place: None, sent: None }
+    }
 }
 
 /// What an entry contains.
@@ -184,7 +197,7 @@ pub(super) enum Shape {
         /// How many more receivers there are.
         excess: i64,
     },
-    /// A reply for each of so many commands, which EXEC has run. Nothing else may be in flight before it.
+    /// A reply for each of so many commands, which EXEC has run. It is not muted, and nothing else may be in flight before it.
     Exec(u32),
 }
 
@@ -218,6 +231,7 @@ impl Window {
                 turns: 0,
                 turns_seen: 0,
                 listed: false,
+                mutes: false,
                 waker: None,
                 counts,
             }),
@@ -246,8 +260,14 @@ impl Window {
             let Inner { timing, counts, .. } = &mut *inner;
             timing.begin(number, &sent, counts);
         }
-        inner.entries.push_back(Entry { state, class, place: Some(place), sent: Some(sent) });
+        let is_muted = inner.mutes;
+        inner.entries.push_back(Entry { state, class, is_muted, place: Some(place), sent: Some(sent) });
         number
+    }
+
+    /// Sets whether the requests and replies that are added from now on are muted. Returns the earlier setting. Messages are never muted.
+    pub(super) fn set_muted(&self, mutes: bool) -> bool {
+        std::mem::replace(&mut self.inner.borrow_mut().mutes, mutes)
     }
 
     /// The number of the next entry.
@@ -268,7 +288,7 @@ impl Window {
     /// Appends a reply of weft's own behind everything that is in flight.
     pub(super) fn reply(&self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut inner = self.inner.borrow_mut();
-        if inner.entries.is_empty() {
+        if inner.entries.is_empty() && !inner.mutes {
             let Inner { out, counts, .. } = &mut *inner;
             let start = out.end().len();
             write(out.end());
@@ -277,13 +297,10 @@ impl Window {
         let mut reply = Vec::new();
         write(&mut reply);
         rescue::count(&inner.counts, &reply);
-        inner.held += reply.len();
-        inner.entries.push_back(Entry {
-            state: State::Done(Bytes::from(reply).into()),
-            class: RequestClass::Read,
-            place: None,
-            sent: None,
-        });
+        if !inner.mutes {
+            inner.held += reply.len();
+            inner.entries.push_back(Entry::done(reply.into()));
+        }
     }
 
     /// Like [`reply`](Self::reply), for a frame of `pieces` that exist already. They are not copied if they are large in all. Nothing may
@@ -292,21 +309,26 @@ impl Window {
         let mut inner = self.inner.borrow_mut();
         assert!(inner.entries.is_empty(), "a reply in pieces would overtake the requests in flight");
         pieces.first().into_iter().for_each(|head| rescue::count(&inner.counts, head));
-        inner.out.append_pieces(pieces);
+        if !inner.mutes {
+            inner.out.append_pieces(pieces);
+        }
     }
 
     /// Like [`reply`](Self::reply), for whole frames that exist already. Large ones are not copied.
     pub(super) fn reply_with(&self, pieces: impl IntoIterator<Item = Bytes>) {
         let mut inner = self.inner.borrow_mut();
-        let Inner { out, held, entries, counts, flow, .. } = &mut *inner;
+        let Inner { out, held, entries, counts, flow, mutes, .. } = &mut *inner;
         for piece in pieces {
             flow.note_exclusive(piece.len());
             rescue::count(counts, &piece);
+            if *mutes {
+                continue;
+            }
             if entries.is_empty() {
                 out.append(piece);
             } else {
                 *held += piece.len();
-                entries.push_back(Entry { state: State::Done(piece.into()), class: RequestClass::Read, place: None, sent: None });
+                entries.push_back(Entry::done(piece));
             }
         }
     }
@@ -463,14 +485,15 @@ impl Window {
     /// Takes the first request that is to run again. `None` if there is none left. Nothing may be in flight.
     ///
     /// Complete replies before it have moved to the output. The entries after it are set aside until [`carried_out`](Self::carried_out), so
-    /// that the reply that the session appends gets the right place.
+    /// that the reply that the session appends gets the right place. The window [mutes](Self::set_muted) as it did for that request.
     pub(super) fn take_again(&self) -> Option<Sent> {
         let mut inner = self.inner.borrow_mut();
         assert!(inner.open == 0 && inner.behind.is_empty(), "requests run again one at a time, with nothing in flight");
         inner.advance();
         match inner.entries.pop_front() {
-            Some(Entry { state: State::Again, sent: Some(sent), .. }) => {
+            Some(Entry { state: State::Again, sent: Some(sent), is_muted, .. }) => {
                 inner.base += 1;
+                inner.mutes = is_muted;
                 inner.behind = std::mem::take(&mut inner.entries);
                 Some(sent)
             }

@@ -1,6 +1,6 @@
 //! Commands about the connection and their effects, and the commands that weft refuses.
 
-use crate::support::{Reply, Weft, on_each};
+use crate::support::{Flavor, PATIENCE, Reply, Shards, Weft, eventually, on_each};
 
 #[test]
 fn hello_switches_the_protocol_back_and_forth() {
@@ -83,6 +83,40 @@ fn client_reply_off_and_skip_mute_exactly_what_redis_mutes() {
         client.send_raw(format!("MULTI\r\nINCR {y}\r\nEXEC\r\nCLIENT REPLY ON\r\nMGET {x} {y}\r\n"));
         client.must_receive("+OK\r\n*2\r\n$1\r\n5\r\n$1\r\n1\r\n");
     });
+}
+
+#[test]
+fn muted_requests_of_each_kind_keep_their_places_among_the_others() {
+    on_each(|stage| {
+        let [x, y, z] = stage.keys();
+        let mut client = stage.client();
+        let mut pipeline = String::new();
+        let mut expected = String::new();
+        let script = format!("EVAL \"return redis.call('INCR', KEYS[1])\" 1 {y}");
+        let kinds = [format!("GET {x}"), script, format!("MGET {x} {y}"), format!("BLPOP {z} 0.01"), "DBSIZE".into(), "PUBLISH c m".into()];
+        for (count, kind) in (1..).zip(&kinds) {
+            pipeline += &format!("CLIENT REPLY SKIP\r\n{kind}\r\nINCR {x}\r\n");
+            expected += &format!(":{count}\r\n");
+        }
+        pipeline += &format!("CLIENT REPLY OFF\r\n{}\r\nCLIENT REPLY ON\r\nINCR {y}\r\n", kinds.join("\r\n"));
+        client.send_raw(pipeline);
+        client.must_receive(expected + "+OK\r\n:3\r\n");
+    });
+}
+
+#[test]
+fn muted_requests_are_pipelined_and_stay_muted_when_they_are_sent_again() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 600_000).start();
+    let [locked, free] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let mut client = weft.client();
+    shards.lock(&locked, "1-1-1-1", 99_999_999_999_999);
+    client
+        .send_raw(format!("CLIENT REPLY OFF\r\nINCR {locked}\r\nINCR {free}\r\nCLIENT REPLY ON\r\nINCR {locked}\r\nCLIENT REPLY OFF\r\n"));
+    eventually(PATIENCE, "a write passes the one before it", || shards.servers()[1].client().call(&["GET", &free]) == "1".into());
+    shards.unlock(&locked, "1-1-1-1");
+    client.send_raw("PING\r\nCLIENT REPLY ON\r\n");
+    client.must_receive("+OK\r\n:2\r\n+OK\r\n");
 }
 
 #[test]

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 
-use crate::clients::state::ReplyMode;
 use crate::command::Handling;
 use crate::route::{self, Located, Routed};
 use crate::session::dispatch::Step;
@@ -72,7 +71,6 @@ impl Session {
         let is_wanted = self.client.reads_replicas.unwrap_or(!self.context.is_strict())
             && !routed.writes()
             && !routed.keys.is_empty()
-            && self.client.reply_mode == ReplyMode::On
             && self.watch.is_none()
             && self.client.profile.tracking.is_none()
             && !routed.spec.name.ends_with("scan");

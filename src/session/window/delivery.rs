@@ -63,6 +63,14 @@ impl Window {
 
 impl Requester for Window {
     fn has_left(&self) -> bool {
+        // The client of a muted request waits for no reply, so it does not give up by closing.
+        !self.inner.borrow().mutes && self.is_closed_by_client()
+    }
+}
+
+impl Window {
+    /// Whether the client has closed its connection, or the half on which it sends.
+    pub(in crate::session) fn is_closed_by_client(&self) -> bool {
         // The kernel reports the end of the input while requests before it are still unread.
         let is_closed = |client: &OwnedWriteHalf| client.ready(Interest::READABLE).now_or_never()?.ok().map(|ready| ready.is_read_closed());
         self.inner.borrow().client.as_ref().and_then(is_closed) == Some(true)

@@ -107,7 +107,9 @@ impl Inner {
         }
         self.flow.note_small();
         if index == 0 {
-            self.out.end().extend_from_slice(reply);
+            if !self.entries[0].is_muted {
+                self.out.end().extend_from_slice(reply);
+            }
             self.entries.pop_front();
             self.base += 1;
             self.advance();
@@ -194,9 +196,13 @@ impl Inner {
     }
 
     fn move_complete(&mut self) {
-        while let Some(Entry { state: State::Done(reply), .. }) = self.entries.front_mut() {
+        while let Some(Entry { state: State::Done(reply), is_muted, .. }) = self.entries.front_mut() {
             self.held = self.held.saturating_sub(reply.len());
-            self.early.pass_on(reply, &mut self.out);
+            if *is_muted {
+                self.early.discard(reply);
+            } else {
+                self.early.pass_on(reply, &mut self.out);
+            }
             self.entries.pop_front();
             self.base += 1;
         }

@@ -4,7 +4,7 @@ use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 
-use super::{Entry, Inner, RequestClass, State, Window};
+use super::{Entry, Inner, Window};
 use crate::clients::budget::Claim;
 use crate::resp::Proto;
 
@@ -53,7 +53,7 @@ impl Window {
             None if queue.is_empty() => out.end().extend_from_slice(&frame),
             None => {
                 *held += frame.len();
-                queue.push_back(Entry { state: State::Done(frame.into()), class: RequestClass::Read, place: None, sent: None });
+                queue.push_back(Entry::done(frame));
             }
         }
     }
@@ -94,7 +94,7 @@ mod tests {
     use crate::metrics::Metrics;
     use crate::resp::Request;
     use crate::route::Place;
-    use crate::session::window::Shape;
+    use crate::session::window::{RequestClass, Shape};
     use crate::topology::ShardId;
     use crate::upstream::ReplySink;
 

@@ -18,7 +18,8 @@ impl Window {
         if is_sampled(number) {
             inner.timing.begin(number, &sent, &inner.counts);
         }
-        inner.entries.push_back(Entry { state: State::Scheduled, class: RequestClass::Read, place: None, sent: Some(sent) });
+        let is_muted = inner.mutes;
+        inner.entries.push_back(Entry { state: State::Scheduled, class: RequestClass::Read, is_muted, place: None, sent: Some(sent) });
     }
 
     /// Whether there is room for the replies of one more job than these `jobs`, if they are as large as the last ones.
