@@ -51,8 +51,8 @@ services:
       cluster: {condition: service_completed_successfully}
     volumes: ["./deploy/compose/proxy.yaml:/etc/weft/proxy.yaml:ro"]
     ports: ["127.0.0.1:${WEFT_PORT-6380}:6380"]
-    # weft drains for at most 20 s.
-    stop_grace_period: 25s
+    # weft first runs the requests that it has read.
+    stop_grace_period: 30s
 
   # Shows the transfer and ends.
   client:

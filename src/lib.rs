@@ -116,6 +116,7 @@
 //! | how are replies of several shards merged? | `route/merge.rs`, `session/split.rs` |
 //! | why can no client's text shift the replies on a connection? | `upstream/delimiter.rs` |
 //! | where does an error text come from? | [`resp::error_reply`], chosen in `session/rescue.rs` |
+//! | what becomes of the requests of a client that has closed? | `session/task/ending.rs`; at a stop, `server/worker/drain.rs` |
 //! | which worker serves a client? | `session/placement.rs` |
 //! | what is the default of a setting? | [`config`] |
 //! | which settings change while weft runs? | `config/running.rs` |

@@ -377,7 +377,7 @@ counters! {
     LockTimeouts = "weft_lock_timeouts_total";
     /// A transaction has locked at a shard in doubt before the others.
     DoubtedFirst = "weft_doubted_first_total";
-    /// An overloaded queue has shed a request.
+    /// A request was shed: by an overloaded queue, or at the end of its session.
     Shed = "weft_requests_shed_total";
     /// Reads shared one check of the gate.
     WayGatedRead = "weft_ways_total" r#"way="gated_read""#;

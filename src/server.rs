@@ -93,11 +93,12 @@ impl Stop {
 /// Serves clients as `running` says until SIGTERM or SIGINT, or until another weft takes over. With `takes_over`, it replaces the weft that
 /// serves now.
 ///
-/// After the first signal it accepts no more clients and answers all requests that were read. It closes each connection as soon as no
+/// After the first signal it accepts no more clients and runs all requests that were read. It closes each connection as soon as no
 /// transaction is under way on it, and then returns. A second signal closes all connections at once.
 ///
 /// # Errors
-/// When the shards cannot be used or the port cannot be bound. Both happen before any client is served.
+/// When the shards cannot be used or the port cannot be bound. Both happen before any client is served. Also when requests
+/// do not end at the stop.
 pub fn run(running: Arc<Running>, takes_over: bool) -> Result<()> {
     let sockets = ListeningSockets::passed()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
@@ -223,7 +224,9 @@ async fn end_workers(
     // Fails only when all workers have ended already.
     let _ = stop.send(first);
     let mut ended = tokio::task::spawn_blocking(move || {
-        threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| anyhow!("a worker panicked"))?)
+        // The failure of one worker must not cut the others short.
+        let ends = Vec::from_iter(threads.into_iter().map(JoinHandle::join));
+        ends.into_iter().try_for_each(|end| end.map_err(|_| anyhow!("a worker panicked"))?)
     });
     for next in [Stop::Gently, Stop::Now].into_iter().filter(|next| *next > first) {
         tokio::select! {

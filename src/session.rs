@@ -102,7 +102,7 @@ use crate::clients::precedence::Subscribing;
 use crate::clients::{Budget, ClientRegistry, ClientState, Registration, Scripts, SlowLog, Users, WaitingRoom};
 use crate::command::{CommandSpec, Handling, MultiKeyClass};
 use crate::config::{self, Config, Current, Isolation, MultiKey, PipelineOrder, ReadFrom};
-use crate::metrics::{Metrics, Seldom, WorkerMetrics};
+use crate::metrics::{Counter, Metrics, Seldom, WorkerMetrics};
 use crate::resp::{Limits, ReplyWriter, Request, error_reply};
 use crate::topology::{OutputLimit, Topology};
 use crate::txn::watch::Watch;
@@ -180,6 +180,8 @@ pub struct Context {
     pub refused: Seldom,
     /// Clients that speak TLS on a port without it, for the log.
     pub misdirected: Seldom,
+    /// Sessions that have ended without running all requests, for the log.
+    pub cut_short: Seldom,
     /// The commands that took long.
     pub slow_log: Arc<SlowLog>,
     /// What INFO reports about the process.
@@ -191,6 +193,11 @@ pub struct Context {
 }
 
 impl Context {
+    /// A number that changes when a request of this worker's clients begins or ends.
+    pub fn progress(&self) -> u64 {
+        self.barrier.answered().wrapping_add(self.counts.get(Counter::Commands))
+    }
+
     fn is_strict(&self) -> bool {
         self.config.isolation == Isolation::Strict
     }
@@ -291,7 +298,7 @@ struct Pending {
     request: Request,
 }
 
-/// Serves a client until it disconnects, is disconnected, or migrates to another worker.
+/// Serves a client until it has disconnected and its requests have run, it is disconnected, or it migrates to another worker.
 ///
 /// This is not an `async fn`, because that would keep its arguments as long as it runs. An idle client costs mostly this future and the
 /// session.

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 mod hand_over;
+mod leaving;
 mod memory;
 mod permissions;
 mod placement;

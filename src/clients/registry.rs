@@ -26,6 +26,7 @@ pub struct ClientRegistry {
     pause: Pause,
     precedence: Precedence,
     draining: AtomicBool,
+    overdue: AtomicBool,
     /// For how long a client that has connected is served in any case, in milliseconds.
     newcomers: AtomicU64,
 }
@@ -48,6 +49,7 @@ impl ClientRegistry {
             pause: Pause::default(),
             precedence: Precedence::default(),
             draining: AtomicBool::new(false),
+            overdue: AtomicBool::new(false),
             newcomers: AtomicU64::new(0),
         }
     }
@@ -160,7 +162,17 @@ impl ClientRegistry {
     pub fn drain(&self, newcomers: Duration) {
         self.newcomers.store(newcomers.as_millis() as u64, Ordering::Relaxed);
         self.draining.store(true, Ordering::Release);
-        self.lock().clients.values().for_each(|client| client.wake());
+        self.lock().clients.values().for_each(|client| client.note_stop());
+    }
+
+    /// Makes sessions take no further input from the next [`drain`](Self::drain) on.
+    pub fn set_overdue(&self) {
+        self.overdue.store(true, Ordering::Release);
+    }
+
+    /// Whether sessions are to take no further input.
+    pub fn is_overdue(&self) -> bool {
+        self.overdue.load(Ordering::Acquire)
     }
 
     /// Whether sessions are to end.

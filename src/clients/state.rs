@@ -44,6 +44,8 @@ pub struct ClientState {
     pub reply_mode: ReplyMode,
     /// Whether its last word was READONLY or READWRITE, if it has sent either.
     pub(crate) reads_replicas: Option<bool>,
+    /// It has closed its connection while one of its requests waited.
+    pub(crate) is_long_gone: bool,
     /// The registry holds the other reference.
     shared: Arc<ClientShared>,
     /// What `CLIENT LIST` shows and commands change.
@@ -80,6 +82,7 @@ impl ClientState {
             authenticated,
             is_free: false,
             reads_replicas: None,
+            is_long_gone: false,
             account: None,
             cluster: None,
             reply_mode: ReplyMode::On,
@@ -200,7 +203,7 @@ impl ClientState {
         self.shared.is_killed()
     }
 
-    /// Whether the session has anything to do at once: the client was killed, or its user has changed.
+    /// Whether the session has anything to do at once: the client was killed, its user has changed, or the process is to stop.
     pub(crate) fn is_called(&self) -> bool {
         self.shared.calls.load(Ordering::Acquire) != 0
     }
@@ -385,7 +388,7 @@ pub enum Label {
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct ClientShared {
-    /// What the session has to do at once: [`KILLED`], [`USER_CHANGED`].
+    /// What the session has to do at once: [`KILLED`], [`USER_CHANGED`], [`STOPPING`].
     calls: AtomicU8,
     /// The task of the client's session.
     session: AtomicWaker,
@@ -407,6 +410,9 @@ const KILLED: u8 = 1;
 /// A user was changed or deleted, perhaps the client's.
 const USER_CHANGED: u8 = 1 << 1;
 
+/// The process is to stop.
+const STOPPING: u8 = 1 << 2;
+
 impl ClientShared {
     /// Where other workers put invalidations for the client.
     pub(crate) fn mailbox(&self) -> Arc<InvalidationQueue> {
@@ -427,6 +433,12 @@ impl ClientShared {
     /// Makes the client's session look at its user again, before it takes another request.
     pub(crate) fn note_user_change(&self) {
         self.calls.fetch_or(USER_CHANGED, Ordering::Release);
+        self.session.wake();
+    }
+
+    /// Makes the client's session check whether it is to end, now and whenever it runs.
+    pub(crate) fn note_stop(&self) {
+        self.calls.fetch_or(STOPPING, Ordering::Release);
         self.session.wake();
     }
 

@@ -1,5 +1,7 @@
 //! One worker thread: accepts clients and maintains what their sessions share.
 
+mod drain;
+
 use std::cell::{Cell, RefCell};
 use std::os::fd::AsRawFd;
 use std::pin::pin;
@@ -7,13 +9,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use bytes::BytesMut;
 use cpu_time::ThreadTime;
 use futures::FutureExt as _;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{mpsc, watch};
+use tokio::task::coop::unconstrained;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 
@@ -37,7 +40,7 @@ use crate::upstream::{Handshake, Replicas, ScriptSet, Upstreams, contained_task,
 /// Runs worker `index` until the process stops. If it gets `questions`, it answers them.
 ///
 /// # Errors
-/// When the runtime or the listener cannot be set up.
+/// When the runtime or the listener cannot be set up, or requests do not end at the stop.
 pub(super) fn run(index: usize, sockets: Sockets, shared: Shared, questions: Option<mpsc::Receiver<Question>>) -> Result<()> {
     let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default()).context("cannot start a runtime")?;
     runtime.block_on(work(index, sockets, shared, questions))
@@ -56,8 +59,9 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
     check_health(index, &context, Instant::now());
     let handshakes = Rc::new(Handshakes::new(shared.config, Arc::clone(&shared.counts[index]), shared.stop.clone()));
     let mut sessions = JoinSet::new();
+    let mut aborted = 0;
     tokio::select! {
-        () = admit_all(index, listeners, &handshakes, &context, &mut sessions, &mut stop) => {}
+        count = admit_all(index, listeners, &handshakes, &context, &mut sessions, &mut stop) => aborted = count,
         () = lasting(|| context.tracker.deliver()) => {}
         () = lasting(|| housekeeping(index, &context, &shared.pulses[index])) => {}
         () = lasting(|| forget(&context)) => {}
@@ -74,6 +78,7 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
     }
     sessions.shutdown().await;
     context.engine.shards.finish().await;
+    ensure!(aborted == 0, "stopped although the requests of {aborted} clients had not ended");
     Ok(())
 }
 
@@ -147,6 +152,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         },
         refused: Seldom::default(),
         misdirected: Seldom::default(),
+        cut_short: Seldom::default(),
         searches_together: None.into(),
         detours: session::Detours::default(),
         slow_log: Arc::clone(&shared.slow_log),
@@ -167,7 +173,7 @@ fn databases(topology: &TopologyConfig, map: &SlotMap) -> Databases {
     }
 }
 
-/// Accepts clients until the process is to stop. Then serves the connected clients until they are done, or `transactions.patience` is over.
+/// Accepts clients until the process is to stop. Then [drains](drain::drain), and returns how many sessions that has aborted.
 async fn admit_all(
     index: usize,
     listeners: Listeners,
@@ -175,34 +181,22 @@ async fn admit_all(
     context: &Rc<Context>,
     sessions: &mut JoinSet<()>,
     stop: &mut watch::Receiver<Stop>,
-) {
+) -> usize {
     tokio::select! {
         () = accept(index, &listeners, handshakes, context, sessions) => {}
         _ = stop.wait_for(|stop| *stop != Stop::No) => {}
     }
     // When a listener closes, the kernel resets connections that it has accepted and weft has not. So take those first.
-    while let Some(Ok(accepted)) = listeners.accept().now_or_never() {
+    while let Some(Ok(accepted)) = unconstrained(listeners.accept()).now_or_never() {
         admit(index, accepted, handshakes, context, sessions);
     }
     drop(listeners);
     let stops = stop.clone();
     tokio::select! {
-        () = drain(index, context, sessions, &stops) => {}
-        () = tokio::time::sleep(stops.borrow().newcomers() + context.config.transactions.patience) => {
-            tracing::warn!(clients = context.registry.connected(), "stopping although clients are in the middle of something");
-        }
-        _ = stop.wait_for(|stop| *stop == Stop::Now) => {}
-    }
-}
-
-/// Ends when no worker has a client any more. Until then a client may migrate to this worker.
-async fn drain(index: usize, context: &Rc<Context>, sessions: &mut JoinSet<()>, stop: &watch::Receiver<Stop>) {
-    let mut looks = tokio::time::interval(DRAIN_LOOK);
-    while context.registry.connected() > 0 {
-        tokio::select! {
-            _ = looks.tick() => context.registry.drain(stop.borrow().newcomers()),
-            migrants = context.placement.arrivals(index) => receive(migrants, context, sessions),
-            Some(ended) = sessions.join_next(), if !sessions.is_empty() => note_end(ended),
+        aborted = drain::drain(index, context, sessions, &stops) => aborted,
+        _ = stop.wait_for(|stop| *stop == Stop::Now) => {
+            tracing::warn!(clients = context.registry.connected(), "stopping at once: requests that have not begun are dropped");
+            0
         }
     }
 }
@@ -257,6 +251,8 @@ fn admit(index: usize, accepted: Accepted, handshakes: &Rc<Handshakes>, context:
                 return;
             }
             if home != index {
+                // During a stop, the other worker may have ended.
+                let home = if context.registry.is_draining() { index } else { home };
                 // A socket that cannot be handed over is closed.
                 return stream
                     .into_std()
@@ -301,7 +297,7 @@ async fn greet(
     };
     let Some(migrant) = migrant else { return };
     match context.placement.home(index) {
-        home if home != index => context.placement.send(home, migrant),
+        home if home != index && !context.registry.is_draining() => context.placement.send(home, migrant),
         _ => {
             if let Ok(session) = session::receive(context, migrant) {
                 session.await;
@@ -442,8 +438,5 @@ async fn follow_topology(index: usize, context: &Context) {
 
 /// How often a worker reads the clock. Ages in CLIENT LIST and time-outs of replies have this resolution.
 const TICK: Duration = Duration::from_millis(100);
-
-/// How often busy sessions are asked to end.
-const DRAIN_LOOK: Duration = Duration::from_millis(50);
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

@@ -46,6 +46,11 @@ impl Barrier {
         }
     }
 
+    /// A number that changes when a request leaves one of the windows.
+    pub(in crate::session) fn answered(&self) -> u64 {
+        self.windows.borrow().iter().filter_map(Weak::upgrade).fold(0, |sum, window| sum.wrapping_add(window.head()))
+    }
+
     pub(in crate::session) fn add(&self, window: &Rc<Window>) {
         let mut windows = self.windows.borrow_mut();
         if windows.len() == windows.capacity() {

@@ -189,7 +189,7 @@ impl Session {
         }
     }
 
-    /// Whether the worker holds nothing for the client except what is in flight.
+    /// Whether the session goes on, and the worker holds nothing for the client except what is in flight.
     fn is_free(&self) -> bool {
         matches!(self.mode, Mode::Plain)
             && self.watch.is_none()
@@ -197,6 +197,7 @@ impl Session {
             && self.client.profile.tracking.is_none()
             && !self.client.profile.subscriptions.any()
             && !self.closing
+            && !self.context.registry.is_draining()
     }
 
     /// The worker that the client migrates to now, if all its requests are answered.

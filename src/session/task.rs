@@ -4,8 +4,11 @@
 //! On the **fast path**, requests are decoded and sent as they arrive, with many in flight. Scripts, transactions and commands over several
 //! participants become jobs of the [scheduler](super::schedule), which this task drives too. A request that needs the session itself runs
 //! **exclusively**: everything in flight is answered first, and the fast path goes on after it.
+//!
+//! The session outlasts its connection until the requests that it has read have run: see `ending`.
 
 pub(super) mod closing;
+mod ending;
 mod input;
 mod socket;
 
@@ -16,7 +19,6 @@ use std::task::{Context, Poll};
 
 use bytes::BytesMut;
 use futures::future::OptionFuture;
-use rustix::net::{RecvFlags, recv};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 
@@ -48,7 +50,7 @@ pub(super) struct Downstream {
     sends_much: bool,
     /// The last read has probably emptied the socket.
     is_emptied: bool,
-    /// The client will send nothing more.
+    /// Nothing more is read: the client has closed, or the process stops.
     ended: bool,
 }
 
@@ -129,8 +131,9 @@ pub(super) async fn run(
         is_emptied: false,
         ended: false,
     };
-    'serving: loop {
+    loop {
         match poll_fn(|cx| downstream.poll(&mut session, cx)).await {
+            FastPathExit::Alone(pending) if session.is_late_pop(&pending) => downstream.shed_input(&mut session),
             FastPathExit::Alone(pending) => {
                 let room = session.claim.begin(session.running(&pending));
                 let running = session.context.barrier.pass(pending.spec);
@@ -140,24 +143,15 @@ pub(super) async fn run(
                 let blocked = on_behalf_of(client, with_lock_time(reply_room::within(room, alone))).await;
                 session.claim.end();
                 drop(running);
-                if let Some(blocked) = blocked
-                    && !Box::pin(downstream.wait_while_blocked(&mut session, blocked)).await
-                {
-                    break;
+                if let Some(blocked) = blocked {
+                    Box::pin(downstream.wait_while_blocked(&mut session, blocked)).await;
                 }
             }
-            FastPathExit::Paused => {
-                if !Box::pin(downstream.wait_out_pause(&mut session)).await {
-                    break;
-                }
-            }
+            FastPathExit::Paused => Box::pin(downstream.wait_out_pause(&mut session)).await,
             FastPathExit::Again => {
                 let mut count = 1;
-                while count > 0 {
-                    // Write the earlier replies first. They must not wait for this request, which may have to wait for a lock.
-                    if !poll_fn(|cx| downstream.poll_room(&mut session, cx)).await {
-                        break 'serving;
-                    }
+                // Write the earlier replies first. They must not wait for this request, which may have to wait for a lock.
+                while count > 0 && poll_fn(|cx| downstream.poll_room(&mut session, cx)).await {
                     count = Box::pin(run_again(&mut session, count)).await;
                 }
             }
@@ -165,11 +159,14 @@ pub(super) async fn run(
             FastPathExit::Move(target) => return session.depart(target, downstream.stream, downstream.input, downstream.decoder),
             FastPathExit::Over => break,
         }
+        session.look_back();
     }
     if session.schedule.is_some() {
         drop(WayOut(Rc::clone(&session.window)));
-        Box::pin(finish_jobs(&mut session)).await;
+        Box::pin(session.finish_rounds()).await;
     }
+    session.note_shed(session.window.unsent());
+    downstream.shed_input(&mut session);
     if downstream.ended {
         let context = Rc::clone(&session.context);
         drop(session);
@@ -202,19 +199,6 @@ async fn run_again(session: &mut Session, count: usize) -> usize {
 
 /// So many requests are sent again in one step, which keeps their shard from other clients.
 const AGAIN_MAX: usize = 256;
-
-/// Runs the jobs of a client that has left, as a server runs what it has read. Of a client that was killed, only those that have begun end.
-async fn finish_jobs(session: &mut Session) {
-    let next = |session: &mut Session, cx: &mut Context<'_>| {
-        session.window.with_out(|out| out.truncate(0));
-        session.poll_schedule(cx);
-        let wants_again = session.window.wants_again() && !session.client.is_killed();
-        if wants_again || session.schedule.is_none() { Poll::Ready(wants_again) } else { Poll::Pending }
-    };
-    while poll_fn(|cx| next(session, cx)).await {
-        run_again(session, 1).await;
-    }
-}
 
 impl Downstream {
     fn poll(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<FastPathExit> {
@@ -263,6 +247,7 @@ impl Downstream {
                 if session.is_doomed(cx) {
                     return Poll::Ready(FastPathExit::Over);
                 }
+                self.heed_stop(session, cx);
                 if session.window.wants_again() {
                     return Poll::Ready(FastPathExit::Again);
                 }
@@ -279,8 +264,8 @@ impl Downstream {
                 DispatchResult::Alone(pending) => session.answers_together(pending),
                 _ => session.window.awaits_exec(),
             };
-            if !joined && session.window.poll_write(cx).is_err() {
-                return Poll::Ready(FastPathExit::Over);
+            if !joined {
+                session.window.poll_write(cx);
             }
             match advance {
                 // Requests that were in flight may be answered by now.
@@ -301,44 +286,41 @@ impl Downstream {
                 let flushed = session.window.len() == 0 && session.window.out_len() == 0;
                 return if flushed { Poll::Ready(FastPathExit::Over) } else { Poll::Pending };
             }
-            match self.poll_read(session, cx) {
-                Poll::Ready(Ok(0)) => self.ended = true,
-                Poll::Ready(Ok(_)) => {}
-                Poll::Ready(Err(_)) => {
-                    self.ended = true;
-                    return Poll::Ready(FastPathExit::Over);
-                }
-                Poll::Pending if session.is_idle_for_long() || (self.input.is_empty() && session.is_drained()) => {
-                    return Poll::Ready(FastPathExit::Over);
-                }
-                Poll::Pending => {
-                    session.client.publish();
-                    // While the process stops, the session checks after each reply whether it can end. Its client may never pause for
-                    // longer.
-                    let free = self.held(session) <= FREE_BYTES && !session.context.registry.is_draining();
-                    session.window.rest(&session.context.resting, free);
-                    return Poll::Pending;
-                }
+            if self.poll_input(session, cx).is_ready() {
+                continue;
             }
+            if session.is_idle_for_long() || (self.input.is_empty() && session.is_drained() && !self.has_unread()) {
+                return Poll::Ready(FastPathExit::Over);
+            }
+            session.client.publish();
+            // While the process stops, the session checks after each reply whether it can end. Its client may never pause for longer.
+            let free = self.held(session) <= FREE_BYTES && !session.context.registry.is_draining();
+            session.window.rest(&session.context.resting, free);
+            return Poll::Pending;
         }
     }
 
-    /// Handles a client in a blocking command until it is answered. Returns false if the client is gone.
+    /// Handles a client in a blocking command until it is answered, or has gone.
     ///
     /// A try is never dropped halfway, because the element that it fetches could get lost.
-    async fn wait_while_blocked(&mut self, session: &mut Session, mut blocked: Box<Blocked>) -> bool {
+    async fn wait_while_blocked(&mut self, session: &mut Session, mut blocked: Box<Blocked>) {
         // `blocked` keeps what the command needs from now on. Other clients must not wait for its weight until a key is written.
         session.claim.set(self.input.len() + session.held());
         session.client.profile.blocked = true;
         session.client.publish();
+        let gives_up = |downstream: &Self, session: &Session| downstream.ended || session.is_leaving();
         let stays = loop {
             let next = blocked.next_look(&session.context, session.client.profile.db);
             tokio::select! {
                 biased;
-                () = poll_fn(|cx| self.poll_gone(session, cx)) => break false,
+                () = poll_fn(|cx| self.poll_waiting(session, gives_up, cx)) => break false,
                 () = blocked.rest(next) => {}
             }
             let _running = session.context.barrier.enter().await;
+            // The client may have left while keys moved, or behind more input than was read.
+            if session.window.is_closed_by_client() {
+                break false;
+            }
             // Boxed, so that waiting costs little: very many clients may wait.
             if Box::pin(session.attempt_again(&mut blocked)).await {
                 break true;
@@ -346,11 +328,13 @@ impl Downstream {
         };
         session.client.profile.blocked = false;
         session.client.publish();
-        stays
+        if !stays {
+            self.shed_input(session);
+        }
     }
 
-    /// Handles a client until its next request may go on: after a CLIENT PAUSE, and after SUBSCRIBEs. Returns false if the client is gone.
-    async fn wait_out_pause(&mut self, session: &mut Session) -> bool {
+    /// Handles a client until its next request may go on: after a CLIENT PAUSE, and after SUBSCRIBEs.
+    async fn wait_out_pause(&mut self, session: &mut Session) {
         let (registry, subscribes_over) = (Arc::clone(&session.context.registry), session.subscribes_over());
         let writes = session.stalled.as_ref().is_some_and(|pending| session.may_replicate(pending));
         let (pause, number) = (registry.pause(), registry.pause().number());
@@ -370,47 +354,39 @@ impl Downstream {
         };
         session.client.profile.blocked = true;
         session.client.publish();
-        let stays = tokio::select! {
+        tokio::select! {
             biased;
-            () = poll_fn(|cx| self.poll_gone(session, cx)) => false,
-            reads_in_pause = over => {
-                session.reads_in_pause = reads_in_pause;
-                true
-            }
-        };
+            () = poll_fn(|cx| self.poll_waiting(session, Self::leaves_pause, cx)) => self.shed_input(session),
+            reads_in_pause = over => session.reads_in_pause = reads_in_pause,
+        }
         session.client.profile.blocked = false;
-        stays
     }
 
-    /// Ready when the client is gone, or the process is to stop. Meanwhile the client gets its earlier replies, and what it sends is kept.
-    fn poll_gone(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<()> {
+    /// Serves a client whose request waits: it gets its earlier replies, and what it sends is kept. Ready when the session is doomed, or
+    /// `gives_up` says so.
+    fn poll_waiting(&mut self, session: &mut Session, gives_up: fn(&Self, &Session) -> bool, cx: &mut Context<'_>) -> Poll<()> {
         session.register(cx);
         session.drain_monitor(cx);
         session.poll_schedule(cx);
-        if self.ended || session.is_doomed(cx) || session.window.poll_write(cx).is_err() {
+        if session.is_doomed(cx) {
             return Poll::Ready(());
         }
-        if session.is_leaving() && session.window.out_len() == 0 {
-            return Poll::Ready(());
-        }
-        while self.input.len() < WAITING_BYTES_MAX {
-            match self.poll_read(session, cx) {
-                Poll::Ready(Ok(0) | Err(_)) => {
-                    self.ended = true;
-                    return Poll::Ready(());
-                }
-                Poll::Ready(Ok(_)) => {}
-                Poll::Pending => return Poll::Pending,
-            }
-        }
-        Poll::Pending
+        session.window.poll_write(cx);
+        self.heed_stop(session, cx);
+        self.read_ahead(session, WAITING_BYTES_MAX, cx);
+        if gives_up(self, session) { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Ready when the next request may be sent again. False means that the client is gone.
+    /// Ready when the next request may be sent again. False means that the session is doomed.
     fn poll_room(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<bool> {
         session.register(cx);
         session.drain_monitor(cx);
-        if session.is_doomed(cx) || session.window.poll_write(cx).is_err() || self.is_stuck(session) {
+        if session.is_doomed(cx) {
+            return Poll::Ready(false);
+        }
+        session.window.poll_write(cx);
+        self.heed_stop(session, cx);
+        if self.is_stuck(session) {
             return Poll::Ready(false);
         }
         let (held, expected) = (self.held(session), session.window.expected());
@@ -427,11 +403,7 @@ impl Downstream {
 
     /// Whether the client waits for weft to read more, and reads nothing itself.
     fn is_stuck(&self, session: &Session) -> bool {
-        let sends = || {
-            let peeked = recv(self.stream.as_ref(), &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT);
-            session.stalled.is_some() || !self.input.is_empty() || peeked.is_ok_and(|(received, _)| received > 0)
-        };
-        let is_stuck = session.window.is_stuck() && sends();
+        let is_stuck = session.window.is_stuck() && (session.stalled.is_some() || !self.input.is_empty() || self.has_unread());
         if is_stuck {
             session.give_up("disconnected: it sends more and reads no replies, of which limits.client_output_bytes_max wait");
         }
@@ -447,7 +419,10 @@ impl Downstream {
             let stalled = session.stalled.take();
             let is_new = stalled.is_none();
             let pending = match stalled {
-                Some(pending) => *pending,
+                Some(pending) => {
+                    session.look_back();
+                    *pending
+                }
                 None if self.input.is_empty() => return DispatchResult::Hungry,
                 None => match self.decoder.decode(&mut self.input, session.limits()) {
                     Ok(Some(request)) => match session.admit(&request) {

@@ -92,7 +92,7 @@ struct Inner {
     /// Writes that are not answered yet.
     writes: usize,
     counts: Arc<WorkerMetrics>,
-    /// Where `out` is written, as long as the client is connected.
+    /// Where `out` is written, as long as the session lasts.
     client: Option<OwnedWriteHalf>,
     /// Encrypts and decrypts if the client speaks TLS.
     tls: Option<Box<TlsSession>>,
@@ -268,6 +268,16 @@ impl Window {
     /// Sets whether the requests and replies that are added from now on are muted. Returns the earlier setting. Messages are never muted.
     pub(super) fn set_muted(&self, mutes: bool) -> bool {
         std::mem::replace(&mut self.inner.borrow_mut().mutes, mutes)
+    }
+
+    /// The number of the first entry.
+    pub(super) fn head(&self) -> u64 {
+        self.inner.borrow().base
+    }
+
+    /// How many requests wait to be sent, for the first time or again.
+    pub(super) fn unsent(&self) -> usize {
+        self.inner.borrow().entries.iter().filter(|entry| matches!(entry.state, State::Again | State::Scheduled)).count()
     }
 
     /// The number of the next entry.

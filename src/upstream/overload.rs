@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// The client of a request.
 pub trait Requester {
-    /// Whether it has closed its connection, or the half on which it sends.
+    /// Whether it has closed its connection, or the half on which it sends, although it has asked for the reply.
     fn has_left(&self) -> bool;
 }
 
@@ -58,6 +58,8 @@ async fn queue_long<F: Future + Unpin>(number: u64, since: Instant, deadline: In
     let (Waiter { queue, .. }, mut presence) = (&Waiter::enter(number), if client.has_left() { Presence::Absent } else { Presence::Waits });
     loop {
         if queue.sheds(since, Instant::now(), presence) {
+            // The log writes a line that repeats only once in a while.
+            tracing::warn!("a queue is overloaded, and sheds requests that have not begun: see weft_requests_shed_total");
             return Err(Unserved::Shed);
         }
         if let Ok(turn) = timeout_at(deadline.min(Instant::now() + LOOK), &mut turn).await {

@@ -207,7 +207,8 @@ fn a_client_connects_and_runs_scripts_while_the_first_shard_is_silent() {
 #[test]
 fn a_queue_sheds_the_requests_of_clients_that_have_given_up() {
     let shards = static_shards(2);
-    let (admin, keys) = (Administered::with(patient(&shards)), keys(&shards, 2, "k"));
+    let mut admin = Administered::with(patient(&shards));
+    let keys = keys(&shards, 2, "k");
     let (call, owner) = (["EVAL", BOTH, "2", &keys[0], &keys[1]], "1-1-1-1");
     let queue = |count| {
         let mut clients = Vec::from_iter((0..count).map(|_| admin.weft.client()));
@@ -236,4 +237,5 @@ fn a_queue_sheds_the_requests_of_clients_that_have_given_up() {
         admin.weft.client().must_bulk(&format!("GET {}", keys[1]), &applied.to_string());
     }
     assert_eq!(admin.metric("weft_requests_shed_total"), 8.0);
+    assert!(admin.weft.process().log().contains("a queue is overloaded"));
 }

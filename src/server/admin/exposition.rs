@@ -226,7 +226,7 @@ fn help(metric: &str) -> &'static str {
         "weft_lock_waits_total" => "Waits for a lock. A command counts again each time that it finds the key still locked.",
         "weft_lane_waits_total" => "Transactions that waited for a group commit with others on the same shards.",
         "weft_doubted_first_total" => "Transactions that locked on one shard first because its replies were late.",
-        "weft_requests_shed_total" => "Requests that an overloaded queue has refused, with nothing applied.",
+        "weft_requests_shed_total" => "Requests that were read and not run: in an overload, or of a killed or blocked client.",
         "weft_lock_timeouts_total" => "Commands that timed out waiting for a lock.",
         "weft_errors_total" => "Error replies by their code.",
         _ => "",

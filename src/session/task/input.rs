@@ -15,11 +15,25 @@ use crate::resp::read_buffer;
 use crate::session::Session;
 
 impl Downstream {
+    /// Ready when there is more input, or the input has ended. After a failure the client gets no more replies, but its requests still run.
+    #[inline(always)]
+    pub(super) fn poll_input(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<()> {
+        match ready!(self.poll_read(session, cx)) {
+            Ok(0) => self.ended = true,
+            Ok(_) => {}
+            Err(_) => {
+                self.ended = true;
+                session.window.end_output();
+            }
+        }
+        Poll::Ready(())
+    }
+
     /// Reads more input. Normally it goes into the worker's scratch buffer, so that an idle session holds no buffer. After an unfinished
     /// frame, it is appended to that.
     ///
     /// The memory for a large request is claimed before it is read. Until then the client's bytes stay in its socket.
-    pub(super) fn poll_read(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn poll_read(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if !self.input.is_empty() {
             let announced = self.input.len() + self.decoder.needed();
             if announced > session.context.config.limits.client_query_bytes_max {

@@ -12,12 +12,13 @@ use std::task::{Context, Poll};
 
 use bytes::BytesMut;
 use futures::FutureExt as _;
-use rustix::net::{SendFlags, send};
+use rustix::net::{SendFlags, Shutdown, send, shutdown};
 use tokio::io::AsyncWrite;
 use tokio::io::Interest;
 use tokio::net::tcp::OwnedWriteHalf;
 
 use super::flow::Flow;
+use super::output::Output;
 use super::{Inner, Window};
 use crate::clients::budget::Claim;
 use crate::metrics::Counter;
@@ -25,15 +26,28 @@ use crate::tls::TlsSession;
 use crate::upstream::overload::Requester;
 
 impl Window {
-    /// Writes as much as the client takes now. The task is woken when it takes more.
-    ///
-    /// # Errors
-    /// When the client is gone.
-    pub(in crate::session) fn poll_write(&self, cx: &mut Context<'_>) -> io::Result<()> {
-        self.inner.borrow_mut().write(|client, bytes| match Pin::new(client).poll_write(cx, bytes) {
+    /// Writes as much as the client takes now. The task is woken when it takes more. The output for a client that is gone is dropped.
+    pub(in crate::session) fn poll_write(&self, cx: &mut Context<'_>) {
+        let written = self.inner.borrow_mut().write(|client, bytes| match Pin::new(client).poll_write(cx, bytes) {
             Poll::Ready(written) => written,
             Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
-        })
+        });
+        if written.is_err() {
+            self.end_output();
+        }
+    }
+
+    /// Drops the output, and shuts the socket down for writing. So later writes fail too, and no reply follows a gap.
+    #[cold]
+    pub(in crate::session) fn end_output(&self) {
+        let mut inner = self.inner.borrow_mut();
+        if let Some(client) = &inner.client {
+            // This fails only for a socket that is closed already.
+            let _ = shutdown(client.as_ref(), Shutdown::Write);
+        }
+        inner.out = Output::default();
+        inner.flow.takes();
+        inner.flow.is_drained();
     }
 
     /// Sets the socket `client` that output is written to. The client may leave `bytes_max` bytes unread. `claim` is its part of the
@@ -52,6 +66,13 @@ impl Window {
         inner.client.take().map(|client| (client, tls))
     }
 
+    /// Whether the client has closed its connection, or the half on which it sends.
+    pub(in crate::session) fn is_closed_by_client(&self) -> bool {
+        // The kernel reports the end of the input while requests before it are still unread.
+        let is_closed = |client: &OwnedWriteHalf| client.ready(Interest::READABLE).now_or_never()?.ok().map(|ready| ready.is_read_closed());
+        self.inner.borrow().client.as_ref().and_then(is_closed) == Some(true)
+    }
+
     /// Decrypts `wire`, which a client that speaks TLS has sent, and appends the result to `input`. Returns whether it may send more.
     ///
     /// # Errors
@@ -65,15 +86,6 @@ impl Requester for Window {
     fn has_left(&self) -> bool {
         // The client of a muted request waits for no reply, so it does not give up by closing.
         !self.inner.borrow().mutes && self.is_closed_by_client()
-    }
-}
-
-impl Window {
-    /// Whether the client has closed its connection, or the half on which it sends.
-    pub(in crate::session) fn is_closed_by_client(&self) -> bool {
-        // The kernel reports the end of the input while requests before it are still unread.
-        let is_closed = |client: &OwnedWriteHalf| client.ready(Interest::READABLE).now_or_never()?.ok().map(|ready| ready.is_read_closed());
-        self.inner.borrow().client.as_ref().and_then(is_closed) == Some(true)
     }
 }
 
@@ -307,7 +319,7 @@ mod tests {
             assert_eq!(woken, 1);
             assert!(got.is_empty() && scene.window.out_len() > 0, "the task counts the memory of a large one, so it also writes it");
             poll_fn(|cx| {
-                scene.window.poll_write(cx).unwrap();
+                scene.window.poll_write(cx);
                 got += &scene.seen().0;
                 if scene.window.out_len() > 0 { Poll::Pending } else { Poll::Ready(()) }
             })
@@ -322,7 +334,8 @@ mod tests {
             scene.socket.shutdown(std::net::Shutdown::Write).unwrap();
             scene.reply(0, b"+one\r\n");
             assert_eq!(scene.seen(), (String::new(), 1));
-            assert!(scene.window.poll_write(&mut Context::from_waker(Waker::noop())).is_err());
+            scene.window.poll_write(&mut Context::from_waker(Waker::noop()));
+            assert_eq!(scene.window.out_len(), 0);
         });
     }
 

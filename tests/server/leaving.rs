@@ -1,0 +1,167 @@
+//! Clients that close without waiting for their replies: what they have sent runs, also at a stop.
+
+use rustix::process::Signal;
+
+use super::admin::Administered;
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, eventually};
+
+#[test]
+fn requests_of_each_kind_run_after_a_reset_behind_a_lock() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let weft = patient(&shards).set("workers", 2).env("WEFT_ROVING", "1").start();
+        let [locked, free] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        let mut watcher = weft.client();
+        for writes in [
+            format!("INCR {locked}\r\nINCR {locked}\r\n"),
+            format!("MULTI\r\nINCRBY {locked} 2\r\nEXEC\r\n"),
+            format!("WATCH {free}\r\nMULTI\r\nINCRBY {locked} 2\r\nGET {free}\r\nEXEC\r\n"),
+            format!("EVAL \"redis.call('GET', KEYS[2]) redis.call('INCRBY', KEYS[1], 2)\" 2 {locked} {free}\r\n"),
+            format!("MSET {locked} 2 {free} 0\r\n"),
+        ] {
+            watcher.must_ok(&format!("MSET {locked} 0 {free} 0"));
+            shards.lock(&locked, OWNER, FOR_EVER);
+            // DBSIZE waits for the requests before it.
+            send_and_reset(&weft, &format!("{writes}DBSIZE\r\nINCR {free}\r\nQUIT\r\nINCR {free}\r\n"));
+            shards.unlock(&locked, OWNER);
+            until_left(&mut watcher);
+            assert_eq!(watcher.call(&["MGET", &locked, &free]), Reply::array(["2", "1"]), "{mode:?} {writes}");
+        }
+    }
+}
+
+#[test]
+fn a_write_runs_whose_client_closes_while_its_host_subscribes() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let wire = FaultProxy::start(shards.servers()[0].address());
+    let weft = patient(&shards).through(&wire, &shards.servers()[0]).start();
+    let mut subscriber = weft.client();
+    subscriber.call("SUBSCRIBE first");
+    wire.set(Way::Requests, "second", Fault::Hold);
+    subscriber.send("SUBSCRIBE second");
+    wire.must_spring();
+    let mut writer = weft.client();
+    writer.send("INCR k");
+    writer.finish_sending();
+    writer.must_receive(":1\r\n");
+}
+
+#[test]
+fn after_a_pause_the_writes_of_a_client_that_has_left_run_and_its_pop_does_not() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let mut admin = Administered::with(patient(&shards));
+    let mut operator = admin.weft.client();
+    operator.must_int("RPUSH jobs one", 1);
+    operator.must_ok("CLIENT PAUSE 600000 WRITE");
+    send_and_reset(&admin.weft, "INCR k\r\nINCR k\r\n");
+    send_and_reset(&admin.weft, "BLPOP jobs 0\r\nINCR behind\r\n");
+    eventually(PATIENCE, "the pop and the write behind it are shed", || admin.metric(SHED) == 2.0);
+    operator.must_ok("CLIENT UNPAUSE");
+    until_left(&mut operator);
+    operator.must_reply("MGET k behind", Reply::Array(vec!["2".into(), Reply::Nil]));
+    operator.must_int("LLEN jobs", 1);
+    eventually(PATIENCE, "it is logged", || admin.weft.process().log().contains("requests were shed"));
+}
+
+#[test]
+fn clients_that_have_left_a_pause_do_not_take_the_last_places() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let admin = Administered::with(patient(&shards).set("limits.clients_max", 4));
+    let mut operator = admin.weft.client();
+    operator.must_ok("CLIENT PAUSE 600000 WRITE");
+    eventually(PATIENCE, "the operator is alone", || operator.call("CLIENT LIST").text().unwrap().lines().count() == 1);
+    for _ in 0..3 {
+        send_and_reset(&admin.weft, "INCR k\r\n");
+    }
+    eventually(PATIENCE, "another client gets a place", || admin.weft.client().answers());
+    operator.must_ok("CLIENT UNPAUSE");
+    until_left(&mut operator);
+    let applied = operator.call("GET k").text().map_or(0.0, |count| count.parse().unwrap());
+    assert_eq!(applied + admin.metric(SHED), 3.0);
+}
+
+#[test]
+fn a_pop_takes_nothing_that_was_pushed_after_its_client_had_left() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = patient(&shards).start();
+    let [locked, jobs] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let mut watcher = weft.client();
+    send_and_reset(&weft, &format!("INCR {locked}\r\nBLPOP {jobs} 0\r\nINCR {locked}\r\n"));
+    until_left(&mut watcher);
+    shards.lock(&locked, OWNER, FOR_EVER);
+    send_and_reset(&weft, &format!("INCR {locked}\r\nBLPOP {jobs} 0\r\n"));
+    eventually(PATIENCE, "it has waited", || leavers(&mut watcher).iter().any(|line| !line.contains(" idle=0 ")));
+    watcher.must_int(&format!("RPUSH {jobs} one"), 1);
+    shards.unlock(&locked, OWNER);
+    until_left(&mut watcher);
+    watcher.must_bulk(&format!("GET {locked}"), "2");
+    watcher.must_int(&format!("LLEN {jobs}"), 1);
+}
+
+#[test]
+fn the_requests_of_a_killed_client_are_counted() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let admin = Administered::with(patient(&shards));
+    let mut operator = admin.weft.client();
+    operator.must_ok("CLIENT PAUSE 600000 WRITE");
+    send_and_reset(&admin.weft, "INCR k\r\nINCR k\r\nINCR k\r\n");
+    operator.call("CLIENT KILL TYPE normal");
+    eventually(PATIENCE, "they are counted", || admin.metric(SHED) == 3.0);
+    operator.must_ok("CLIENT UNPAUSE");
+    operator.must_nil("GET k");
+}
+
+#[test]
+fn a_stop_outlasts_its_patience_for_requests_that_were_sent_and_not_for_clients() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let mut weft = patient(&shards).set("transactions.patience_ms", 100).start();
+    let mut undecided = weft.client();
+    undecided.must_ok("MULTI");
+    shards.lock("k", OWNER, FOR_EVER);
+    let mut job = weft.client();
+    // More than weft reads at once.
+    job.send_raw(format!("PING\r\nCLIENT REPLY OFF\r\n{}", format!("APPEND k {}\r\n", "x".repeat(100)).repeat(1000)));
+    job.must_receive("+PONG\r\n");
+    drop(job);
+    weft.process().signal(Signal::TERM);
+    undecided.must_be_closed();
+    shards.unlock("k", OWNER);
+    assert_eq!(weft.process().must_exit().code(), Some(0));
+    shards.servers()[0].client().must_int("STRLEN k", 100 * 1000);
+}
+
+#[test]
+fn a_stop_fails_that_has_to_drop_requests() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let mut weft = Weft::setup(&shards).set("transactions.patience_ms", 100).set("transactions.lock_wait_timeout_ms", 100).start();
+    weft.client().must_ok("CLIENT PAUSE 600000 WRITE");
+    send_and_reset(&weft, "INCR k\r\n");
+    assert_eq!(weft.terminate().code(), Some(1));
+    assert!(weft.process().log().contains("had not ended"));
+}
+
+fn patient(shards: &Shards) -> Setup {
+    Weft::setup(shards).set("transactions.lock_wait_timeout_ms", 600_000)
+}
+
+/// Sends `requests` in one piece, and closes when weft has read them. A reply is unread then, so the kernel resets the connection.
+fn send_and_reset(weft: &Weft, requests: &str) {
+    let mut client = weft.client();
+    client.send_raw(format!("CLIENT SETNAME leaver\r\n{requests}"));
+    eventually(PATIENCE, "a reply arrives", || client.stream().peek(&mut [0]).is_ok());
+}
+
+/// The lines of CLIENT LIST for the clients of [`send_and_reset`].
+fn leavers(watcher: &mut Client) -> Vec<String> {
+    let list = watcher.call("CLIENT LIST").text().unwrap();
+    list.lines().filter(|line| line.contains(" name=leaver ")).map(str::to_owned).collect()
+}
+
+#[track_caller]
+fn until_left(watcher: &mut Client) {
+    eventually(PATIENCE, "the sessions have ended", || leavers(watcher).is_empty());
+}
+
+const OWNER: &str = "1-1-1-1";
+const FOR_EVER: u64 = 99_999_999_999_999;
+const SHED: &str = "weft_requests_shed_total";
