@@ -11,6 +11,7 @@
 //! | a request on healthy, unlocked keys succeeds promptly, whatever else is ill | [`bystanders`] |
 //! | a script that finds its keys in data that others change never gives up | [`seekers`] |
 //! | every request is answered within its time-outs | [`stage`] |
+//! | the writes of a client that closes without waiting apply | [`leavers`] |
 //! | weft stays within its memory, and no assertion fires | [`rig`] |
 //! | no lock outlasts a round, and none of weft's keys outlasts the world | [`rig`] |
 //! | a move of a slot or a shard can finish, and so can a backup and a migration | [`events`] |
@@ -22,6 +23,7 @@ mod bystanders;
 mod events;
 mod finding;
 mod histories;
+mod leavers;
 mod marks;
 mod orders;
 mod rig;
@@ -92,6 +94,14 @@ fn scripts_find_their_keys_in_data_that_others_change() {
     for features in ["Seekers,SeveralWefts", "Seekers,Cluster,SeveralWefts,Excerpts,WeftKilled,ScriptFlush"] {
         let tally = must_hold(&World::named(1, features), Length::Usual);
         assert!(tally.of(Count::AcrossShards) >= 20, "hardly any script succeeds\n{tally}");
+    }
+}
+
+#[test]
+fn the_writes_of_clients_that_leave_apply() {
+    for features in ["Leavers,SeveralWefts,Roving,WeftStopped", "Leavers,Cluster,SeveralWefts,Delay,MoveByKeys"] {
+        let tally = must_hold(&World::named(1, features), Length::Usual);
+        assert!(tally.of(Count::Operations) > 2 * tally.of(Count::Unknown), "hardly any write succeeds\n{tally}");
     }
 }
 

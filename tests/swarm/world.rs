@@ -74,6 +74,8 @@ pub(crate) enum Feature {
     Histories,
     /// The clients call scripts that find their keys, in place of short programs.
     Seekers,
+    /// The clients write and close without waiting, in place of short programs.
+    Leavers,
     /// Up to ten programs run at a time.
     Teams,
     /// Up to 38 clients of a program send the same commands.
@@ -158,7 +160,7 @@ impl World {
         let drawn = CHANCES.iter().filter(|(feature, percent)| plain.dice(&feature.to_string(), 0).u8(..100) < *percent);
         let (needed, harmful) = RECIPES.get((seed % RECIPES_PERIOD) as usize).copied().unwrap_or_default();
         let drawn = drawn.map(|(feature, _)| *feature).filter(|feature| !harmful.contains(feature));
-        let drawn = drawn.filter(|feature| needed.is_empty() || !DOMINANT.contains(feature) && *feature != Seekers);
+        let drawn = drawn.filter(|feature| needed.is_empty() || !DOMINANT.contains(feature) && ![Seekers, Leavers].contains(feature));
         Self::fitted(seed, drawn.chain(needed.iter().copied()).collect())
     }
 
@@ -357,11 +359,11 @@ const CHANCES: &[(Feature, u8)] = &[
     (With(Delay), 25), (With(Cut), 12), (With(WeftKilled), 10), (With(WeftDies), 10), (With(WeftStopped), 6), (With(WeftPaused), 10),
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
     (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
-    (With(Backup), 75), (With(Migration), 30), (With(Partition), 5), (With(Outage), 4),
+    (With(Backup), 75), (With(Migration), 30), (With(Partition), 5), (With(Outage), 4), (Leavers, 10),
 ];
 
 /// Some ways need several features at once, which chance seldom gives. So the first seeds of each period get those on the left, and none
-/// of those on the right. Nor do they draw one of [`DOMINANT`], or [`Seekers`].
+/// of those on the right. Nor do they draw one of [`DOMINANT`], [`Seekers`] or [`Leavers`].
 #[rustfmt::skip]
 const RECIPES: [(&[Feature], &[Feature]); 7] = [
     // Groups and tracked reads.
@@ -390,7 +392,7 @@ const NOT_WITH_NETWORK: &[Feature] = &[
     OneShard, Name, Eviction, MissingRight, Earlier, TinyLimits, TinyTimeouts, Teams, Crowd, Resp3, SecondDatabase, Pipelines, Transactions,
     Watches, Scripts, Blocking, ShortLives, LargeValues, Congestion, ManyKeys, OddBytes, SharedSlots, Keyspace, Keyless, NewCommands, Mixed,
     With(Delay), With(Cut), With(ShardRestarted), With(ShardPaused), With(Failover), With(MoveByKeys), With(MoveAtOnce), With(Reshard),
-    With(Flush), With(FullMemory), With(Backup), With(Migration), Seekers,
+    With(Flush), With(FullMemory), With(Backup), With(Migration), Seekers, Leavers,
 ];
 
 /// Each feature on the left rules out those on its right.
@@ -401,12 +403,19 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
         OneShard, Replicas, Eviction, MissingRight, Earlier, TinyLimits, TinyTimeouts, Histories, Teams, Crowd, Resp3, SecondDatabase,
         Pipelines, Transactions, Watches, Scripts, Blocking, ShortLives, LargeValues, Congestion, ManyKeys, OddBytes, SharedSlots, Keyspace,
         Keyless, NewCommands, Mixed, With(MoveByKeys), With(MoveAtOnce), With(Reshard), With(Flush), With(FullMemory), With(Migration),
-        With(Partition), With(Outage), Seekers,
+        With(Partition), With(Outage), Seekers, Leavers,
     ]),
     (With(Partition), NOT_WITH_NETWORK),
     (With(Outage), NOT_WITH_NETWORK),
     // Their checker knows neither refusals nor flushes, and the release gives up their searches.
     (Seekers, &[Histories, Earlier, Eviction, MissingRight, TinyLimits, TinyTimeouts, With(Flush), With(FullMemory)]),
+    (Seekers, &[Leavers]),
+    (Histories, &[Leavers]),
+    // Nothing tells these clients of a failure. So their world has no fault that is meant to cause one, and no release that drops writes.
+    (Leavers, &[
+        Earlier, Eviction, MissingRight, WaitReplicas, TinyLimits, TinyTimeouts, With(Cut), With(WeftKilled), With(WeftDies),
+        With(ShardRestarted), With(Failover), With(Reshard), With(Flush), With(FullMemory),
+    ]),
     (Cluster, &[OneShard, Sentinel, Name, SecondDatabase, With(Reshard), With(Migration)]),
     (OneShard, &[Mixed, Histories]),
     (Valkey, &[Redis8]),
