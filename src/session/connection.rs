@@ -8,7 +8,7 @@ use futures::future::join_all;
 use super::dispatch::Step;
 use super::local::info::{self, Facts, Memory, Persistence, Sections, ShardsFacts, Statistics, aggregate_keyspace};
 use super::local::{self, Call, LocalContext, LocalOutcome};
-use super::{Context, Pending, Session};
+use super::{Context, Pending, Session, pubsub};
 use crate::command::{self, CommandSpec, Flags, Handling};
 use crate::metrics::{Counter, ProcessUsage};
 use crate::resp::{Proto, Request, Value, error_reply};
@@ -18,6 +18,9 @@ use crate::txn::ContentionHint;
 impl Session {
     /// Answers a command about the connection, if no shard has to be asked.
     pub(super) fn local(&mut self, pending: Pending) -> Step {
+        if self.ends_subscriptions(&pending) {
+            return Step::Alone(pending);
+        }
         match self.answer(&pending) {
             LocalOutcome::Replied | LocalOutcome::Close | LocalOutcome::Reset => Step::Sent,
             LocalOutcome::Info(_)
@@ -27,6 +30,10 @@ impl Session {
             | LocalOutcome::Inquiry(_)
             | LocalOutcome::NotLocal => Step::Alone(pending),
         }
+    }
+
+    fn ends_subscriptions(&self, pending: &Pending) -> bool {
+        self.client.profile.subscriptions.any() && pubsub::ends_all(pending.spec)
     }
 
     fn answer(&mut self, pending: &Pending) -> LocalOutcome {
@@ -65,7 +72,10 @@ impl Session {
             tracing::warn!(address = %self.client.peer().addr, times, "a client gave a wrong user or password");
         }
         match outcome {
-            LocalOutcome::Close => self.closing = true,
+            LocalOutcome::Close => {
+                self.closing = true;
+                self.subscriptions.clear();
+            }
             LocalOutcome::Reset => {
                 self.leave_multi();
                 self.unwatch();
@@ -99,6 +109,9 @@ impl Session {
             && let Some(busy) = self.context.busy_anywhere().await
         {
             return self.deliver(Ok(busy));
+        }
+        if self.ends_subscriptions(&pending) {
+            self.subscriptions.see_off_all(&self.context).await;
         }
         match self.answer(&pending) {
             LocalOutcome::Replied | LocalOutcome::Close | LocalOutcome::Reset => {}

@@ -11,6 +11,7 @@
 //! notifications, and to patterns that may match them ([`notification`]). Other messages that match such a pattern are taken from the post
 //! alone.
 
+mod leaving;
 mod notification;
 pub(super) mod subscriber_counts;
 
@@ -24,6 +25,7 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use self::leaving::Leaver;
 use self::subscriber_counts::SubscriberCounts;
 use crate::clients::budget::{Budget, Kept};
 use crate::resp::{Proto, elements};
@@ -56,6 +58,8 @@ type Homes = SmallVec<[Rc<Subscriber>; 1]>;
 #[derive(Default)]
 struct Entry {
     listeners: SmallVec<[Rc<Listener>; 1]>,
+    /// Clients that unsubscribe, and still get the messages that are on their way.
+    leavers: Vec<Leaver>,
     homes: Homes,
     /// The only one of `homes` whose messages count, except for keyspace notifications. `None` if there is only one home.
     post: Option<Rc<Subscriber>>,
@@ -93,7 +97,7 @@ impl Hub {
     }
 
     /// How many clients of all workers subscribe to what.
-    pub(super) fn census(&self) -> &SubscriberCounts {
+    pub(super) fn census(&self) -> &Arc<SubscriberCounts> {
         &self.census
     }
 
@@ -106,31 +110,38 @@ impl Hub {
     /// Returns the [price](Self::price).
     pub(super) fn join(&self, topic: &Topic, listener: &Rc<Listener>) -> usize {
         let mut entries = self.entries.borrow_mut();
+        let price = if entries.contains_key(topic) { 0 } else { weight(topic) };
         let entry = entries.entry(topic.clone()).or_default();
         entry.listeners.push(Rc::clone(listener));
         let is_first = entry.listeners.len() == 1;
         self.census.change(topic, 1, is_first.into());
         if is_first {
-            (entry.homes, entry.post) = self.subscribers(topic);
+            self.find_homes(topic, entry);
         }
         entry.listen(topic);
-        let price = if is_first { weight(topic) } else { 0 };
         self.kept.set(self.kept.bytes() + price);
         price
     }
 
-    /// Unsubscribes `listener` from `topic`.
+    /// Unsubscribes `listener` from `topic` at once. It misses the messages that are on their way, unless it was [seen off](Self::see_off).
     pub(super) fn leave(&self, topic: &Topic, listener: &Rc<Listener>) {
         let mut entries = self.entries.borrow_mut();
         let Some(entry) = entries.get_mut(topic) else { return };
-        entry.listeners.retain(|other| !Rc::ptr_eq(other, listener));
-        let was_last = entry.listeners.is_empty();
-        self.census.change(topic, -1, -i64::from(was_last));
+        self.uncount(topic, entry, listener);
+        entry.leavers.retain(|leaver| !Rc::ptr_eq(&leaver.listener, listener));
         entry.listen(topic);
-        if was_last {
+        if entry.listeners.is_empty() && entry.leavers.is_empty() {
             entries.remove(topic);
             self.kept.set(self.kept.bytes() - weight(topic));
         }
+    }
+
+    /// Takes `listener` out of the entry's listeners and of the census. Returns whether it was there.
+    fn uncount(&self, topic: &Topic, entry: &mut Entry, listener: &Rc<Listener>) -> bool {
+        let Some(at) = entry.listeners.iter().position(|other| Rc::ptr_eq(other, listener)) else { return false };
+        entry.listeners.remove(at);
+        self.census.change(topic, -1, -i64::from(entry.listeners.is_empty()));
+        true
     }
 
     /// Ready when every shard of `topics` sends their messages to the worker. The error is the text of a shard's refusal.
@@ -198,23 +209,30 @@ impl Hub {
 
     /// Moves subscriptions to the shards that they belong to under the current topology.
     pub fn follow_topology(&self) {
-        let is_cluster = self.upstreams.map().mode() == Mode::Cluster;
         for (topic, entry) in &mut *self.entries.borrow_mut() {
-            let (mut homes, mut post) = self.subscribers(topic);
-            let home = post.clone().or_else(|| homes.first().filter(|_| !may_be_notified(topic)).cloned());
-            let source = entry.former.take().or(entry.post.take()).or_else(|| entry.homes.first().cloned());
-            let stays = |source: &Rc<Subscriber>| !source.is_closed() && home.as_ref().is_none_or(|home| !Rc::ptr_eq(home, source));
-            entry.former = source.filter(|source| is_cluster && topic.kind != TopicKind::Shard && stays(source));
-            if let Some(former) = entry.former.as_ref().filter(|_| !may_be_notified(topic)) {
-                homes.push(Rc::clone(former));
-                post = home;
-            }
-            let is_left = |home: &&Rc<Subscriber>| !homes.iter().any(|other| Rc::ptr_eq(other, home));
-            entry.homes.iter().filter(is_left).for_each(|home| home.listen(topic, 0));
-            (entry.homes, entry.post) = (homes, post);
+            self.find_homes(topic, entry);
             entry.listen(topic);
         }
         self.wake();
+    }
+
+    /// Gives `entry` the homes that the current topology has for `topic`, and unsubscribes at the others.
+    fn find_homes(&self, topic: &Topic, entry: &mut Entry) {
+        let is_cluster = self.upstreams.map().mode() == Mode::Cluster;
+        let (mut homes, mut post) = self.subscribers(topic);
+        let home = post.clone().or_else(|| homes.first().filter(|_| !may_be_notified(topic)).cloned());
+        let source = entry.former.take().or(entry.post.take()).or_else(|| entry.homes.first().cloned());
+        let stays = |source: &Rc<Subscriber>| !source.is_closed() && home.as_ref().is_none_or(|home| !Rc::ptr_eq(home, source));
+        entry.former = source.filter(|source| is_cluster && topic.kind != TopicKind::Shard && stays(source));
+        if let Some(former) = entry.former.as_ref().filter(|_| !may_be_notified(topic)) {
+            homes.push(Rc::clone(former));
+            post = home;
+        }
+        for left in entry.homes.iter().filter(|home| !is_among(home, &homes)) {
+            left.listen(topic, 0);
+        }
+        entry.homes = homes;
+        entry.post = post;
     }
 
     /// Where to subscribe to `topic`. Also the post, if the subscription is at other shards as well.
@@ -233,6 +251,10 @@ impl Hub {
     fn wake(&self) {
         self.waiting.take().into_iter().for_each(Waker::wake);
     }
+}
+
+fn is_among(home: &Rc<Subscriber>, homes: &[Rc<Subscriber>]) -> bool {
+    homes.iter().any(|other| Rc::ptr_eq(other, home))
 }
 
 /// What a worker keeps for `topic`, however many of its clients subscribe to it.
@@ -258,8 +280,10 @@ fn may_be_notified(topic: &Topic) -> bool {
 }
 
 impl Entry {
+    /// How many clients the shards are to count.
     fn clients(&self) -> u32 {
-        u32::try_from(self.listeners.len()).unwrap_or(u32::MAX)
+        let leavers = self.leavers.iter().filter(|leaver| leaver.is_at_shards).count();
+        u32::try_from(self.listeners.len() + leavers).unwrap_or(u32::MAX)
     }
 
     /// Tells the homes how many clients subscribe to `topic`. Of several homes, only the post is asked for counts.
@@ -297,7 +321,9 @@ impl MessageSink for Hub {
             if may_be_notified(topic) { entry.believes(&self.upstreams.map(), from, frame) } else { entry.is_source(from) }
         };
         if let Some(entry) = self.entries.borrow().get(topic).filter(is_heard) {
-            for listener in &entry.listeners {
+            // Those who have come since would get this message, and miss the next ones until the shard has their subscription.
+            let listeners = if from.is_ending(topic) { &[] } else { &entry.listeners[..] };
+            for listener in listeners.iter().chain(entry.leavers.iter().map(|leaver| &leaver.listener)) {
                 listener.window.message(listener.proto.get(), frame, self.output_bytes_max);
             }
         }

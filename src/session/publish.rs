@@ -17,6 +17,7 @@ use crate::resp::{Proto, Request, Value};
 use crate::route::{Place, Routed};
 use crate::session::Context;
 use crate::session::hub::home_slot;
+use crate::session::hub::subscriber_counts::Excess;
 use crate::session::window::add_receivers;
 use crate::topology::{Mode, ShardId};
 use crate::txn::ExecError;
@@ -62,7 +63,7 @@ impl Context {
 
     async fn publish_at(&self, shard: ShardId, messages: Vec<Request>, proto: Proto) -> Vec<Result<Bytes, ExecError>> {
         let (begun, census) = (Instant::now(), self.hub.census());
-        let own = Vec::from_iter(messages.iter().map(|message| census.excess_receivers(&topic_of(message))));
+        let own = Vec::from_iter(messages.iter().map(|message| census.excess(&topic_of(message))));
         let topics = if self.unshared.holds_at(shard) { BTreeSet::new() } else { messages.iter().map(topic_of).collect() };
         let own_markers = Vec::from_iter(topics.iter().map(|topic| census.excess_subscribers(topic)));
         let announced = (!topics.is_empty()).then(|| question(TopicKind::Channel, Topic::announcements().map(|topic| topic.name)));
@@ -92,6 +93,7 @@ impl Context {
         for ((message, reply), own) in messages.iter().zip(replies).zip(own) {
             let reply =
                 if reply.is_empty() || is_redirect(&reply) { Box::pin(self.publish_again(message, proto)).await } else { Ok(reply) };
+            let own = own.as_ref().map_or(0, Excess::receivers);
             results.push(reply.map(|reply| add_receivers(&reply, own + others.get(&topic_of(message)).unwrap_or(&0))));
         }
         results

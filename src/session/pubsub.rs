@@ -6,6 +6,7 @@
 //! their host behind a SUBSCRIBE. If the shard refuses one of its names, the client gets that error and none of the subscriptions.
 //!
 //! **Counts.** The confirmation also waits until the shard counts the client, or no longer does. So PUBSUB is exact ([`questions`]).
+//! A client that a PUBLISH has counted gets that message before the reply to its UNSUBSCRIBE, RESET or QUIT.
 //!
 //! **Order.** All messages are published at one shard and arrive in one order, whatever their channels. Shard channels (SPUBLISH) are
 //! spread over the shards, and each has an order of its own. Messages go between a client's replies, never into one. A client that does not
@@ -16,6 +17,7 @@
 //! it is sent after the transaction has run, and not at all if that fails. Its reply is the number of receivers, as far as weft can know
 //! it; see [`publish`](super::publish).
 
+mod counted;
 mod precedence;
 mod questions;
 
@@ -23,7 +25,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use self::counted::Counted;
 use super::dispatch::Step;
+use super::hub::subscriber_counts::Excess;
 use super::order::Class;
 use super::publish::topic_of;
 use super::window::{RequestClass, Shape, Window};
@@ -34,12 +38,17 @@ use crate::upstream::{ReplySink, TopicKind, needs_own_conn};
 
 /// Whether a RESP2 client with subscriptions may send the command. It reads messages, and could not tell other replies from them.
 pub(super) fn is_for_listeners(spec: &CommandSpec) -> bool {
-    is_confirmed(spec) || matches!(spec.name, "ping" | "quit" | "reset")
+    is_confirmed(spec) || ends_all(spec) || spec.name == "ping"
 }
 
 /// Whether the command is answered by messages.
 pub(super) fn is_confirmed(spec: &CommandSpec) -> bool {
     matches!(spec.name, "subscribe" | "psubscribe" | "ssubscribe" | "unsubscribe" | "punsubscribe" | "sunsubscribe")
+}
+
+/// Whether the command ends all subscriptions.
+pub(super) fn ends_all(spec: &CommandSpec) -> bool {
+    matches!(spec.name, "quit" | "reset")
 }
 
 /// What the names after a command that [is confirmed](is_confirmed) are.
@@ -95,9 +104,13 @@ impl Session {
             return self.submit(pending);
         }
         let Some(node) = context.upstreams.primary(place.shard) else { return self.refuse(error_reply::UPSTREAM_UNAVAILABLE) };
-        let shape = Shape::Published { excess: context.hub.census().excess_receivers(&topic) };
+        let excess = context.hub.census().excess(&topic);
+        let shape = Shape::Published { excess: excess.as_ref().map_or(0, Excess::receivers) };
         let ticket = self.window.push(shape, place, RequestClass::Message, request.clone());
-        let sink: Rc<dyn ReplySink> = Rc::<Window>::clone(&self.window);
+        let sink: Rc<dyn ReplySink> = match excess {
+            Some(excess) => Rc::new(Counted::new(&self.window, excess)),
+            None => Rc::<Window>::clone(&self.window),
+        };
         node.shared(0, self.client.proto()).send(sink, ticket, 1, |out| out.extend_from_slice(request.bytes()));
         Step::Sent
     }

@@ -49,6 +49,17 @@ impl Subscriptions {
         self.listener.proto.set(proto);
     }
 
+    /// Returns when the client has all messages for which a PUBLISH has counted it. It then has to [`clear`](Self::clear).
+    pub(super) async fn see_off_all(&self, context: &Context) {
+        let topics: Vec<Topic> = self.topics.iter().cloned().collect();
+        self.see_off(context, &topics).await;
+    }
+
+    async fn see_off(&self, context: &Context, topics: &[Topic]) {
+        // A shard that does not answer sends no messages either.
+        let _ = self.hub.see_off(topics, &self.listener, context.config.upstream.reply_timeout).await;
+    }
+
     /// Ends all subscriptions.
     pub(super) fn clear(&mut self) {
         std::mem::take(&mut self.topics).iter().for_each(|topic| self.hub.leave(topic, &self.listener));
@@ -162,14 +173,14 @@ impl Subscriptions {
             1 => self.of(kind).cloned().collect(),
             argc => (1..argc).map(|index| Topic { kind, name: request.arg_bytes(index) }).collect(),
         };
+        if topics.iter().any(|topic| self.topics.contains(topic)) {
+            self.see_off(context, &topics).await;
+        }
         let mut counts = Vec::with_capacity(topics.len());
         for topic in &topics {
             counts.push(self.remove(topic));
             give_way().await;
         }
-        // A shard that does not answer sends no messages either.
-        let hub = Rc::clone(&context.hub);
-        let _ = tokio::time::timeout(context.config.upstream.reply_timeout, hub.settled(&topics)).await;
         if topics.is_empty() {
             self.tell(client, kind, UNSUBSCRIBED, None, self.count);
         }

@@ -3,14 +3,18 @@
 //! A shard counts connections as subscribers. Each worker has one connection, however many of its clients subscribe. For its own process,
 //! weft knows both numbers and corrects the count. [`publish`](crate::session::publish) adds the subscribers of channels in other processes.
 //! Their patterns count once for each worker: no command tells which patterns match.
+//!
+//! The correction is taken before the shard has the message. So a client that unsubscribes meanwhile waits for the shard's reply.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
+use super::home_slot;
 use crate::glob;
+use crate::slot::Slot;
 use crate::upstream::{Topic, TopicKind};
 
 /// The subscribers of all workers.
@@ -23,6 +27,35 @@ pub struct SubscriberCounts {
     begun: AtomicU64,
     ended: AtomicU64,
     confirmed: Notify,
+    /// Notified when an [`Excess`] is dropped.
+    published: Notify,
+}
+
+/// What to add to the number of receivers that a shard reports for a message. Drop it when the shard has answered.
+pub(in crate::session) struct Excess {
+    counts: Arc<SubscriberCounts>,
+    id: MessageId,
+    receivers: i64,
+}
+
+impl Excess {
+    pub(in crate::session) fn receivers(&self) -> i64 {
+        self.receivers
+    }
+}
+
+impl Drop for Excess {
+    fn drop(&mut self) {
+        self.counts.lock().publishing.remove(&self.id);
+        self.counts.published.notify_waiters();
+    }
+}
+
+/// Names a message on its way to the shard with `slot`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct MessageId {
+    slot: Slot,
+    number: u64,
 }
 
 /// A SUBSCRIBE that a shard has not confirmed.
@@ -44,9 +77,22 @@ impl Drop for Unconfirmed<'_> {
 struct Counts {
     channels: HashMap<Topic, Count>,
     patterns: HashMap<Topic, Count>,
+    /// The messages that have an [`Excess`], and how many have had one.
+    publishing: BTreeSet<MessageId>,
+    messages: u64,
 }
 
 impl Counts {
+    fn excess_receivers(&self, channel: &Topic) -> i64 {
+        let excess = |count: &Count| count.clients - count.workers;
+        let direct = self.of(channel.kind).get(channel).map_or(0, excess);
+        if channel.kind != TopicKind::Channel {
+            return direct;
+        }
+        let patterns = self.patterns.iter().filter(|(topic, _)| glob::matches(&topic.name, &channel.name));
+        direct + patterns.map(|(_, count)| excess(count)).sum::<i64>()
+    }
+
     fn of(&self, kind: TopicKind) -> &HashMap<Topic, Count> {
         if kind == TopicKind::Pattern { &self.patterns } else { &self.channels }
     }
@@ -80,16 +126,32 @@ impl SubscriberCounts {
         self.lock().of(channel.kind).get(channel).map_or(0, |count| count.clients - count.workers)
     }
 
-    /// What to add to the number of receivers that a shard reports for a message on `channel`.
-    pub(in crate::session) fn excess_receivers(&self, channel: &Topic) -> i64 {
-        let all = self.lock();
-        let excess = |count: &Count| count.clients - count.workers;
-        let direct = all.of(channel.kind).get(channel).map_or(0, excess);
-        if channel.kind != TopicKind::Channel {
-            return direct;
+    /// Counts the receivers of a message on `channel` that its shard does not know of. `None` if there are none.
+    pub(in crate::session) fn excess(self: &Arc<Self>, channel: &Topic) -> Option<Excess> {
+        let mut counts = self.lock();
+        let receivers = counts.excess_receivers(channel);
+        if receivers == 0 {
+            return None;
         }
-        let patterns = all.patterns.iter().filter(|(topic, _)| glob::matches(&topic.name, &channel.name));
-        direct + patterns.map(|(_, count)| excess(count)).sum::<i64>()
+        let id = MessageId { slot: home_slot(channel), number: counts.messages };
+        counts.messages += 1;
+        counts.publishing.insert(id);
+        Some(Excess { counts: Arc::clone(self), id, receivers })
+    }
+
+    /// Ready when the shards with `slots` have answered each message that has an [`Excess`] now.
+    pub(super) async fn published(&self, slots: &BTreeSet<Slot>) {
+        let end = self.lock().messages;
+        for &slot in slots {
+            let earlier = MessageId { slot, number: 0 }..MessageId { slot, number: end };
+            loop {
+                let published = self.published.notified();
+                if self.lock().publishing.range(earlier.clone()).next().is_none() {
+                    break;
+                }
+                published.await;
+            }
+        }
     }
 
     /// Notes that a client subscribes to `topics`, until the result is dropped.
@@ -139,15 +201,16 @@ mod tests {
 
     #[test]
     fn clients_count_instead_of_the_workers_that_listen_for_them() {
-        let census = SubscriberCounts::default();
+        let census = Arc::<SubscriberCounts>::default();
         let channel = Topic { kind: TopicKind::Channel, name: Bytes::from_static(b"news.a") };
         let pattern = Topic { kind: TopicKind::Pattern, name: Bytes::from_static(b"news.*") };
         for (topic, clients, workers) in [(&channel, 3, 2), (&pattern, 5, 1)] {
             census.change(topic, clients, workers);
         }
-        assert_eq!(census.excess_receivers(&channel), 1 + 4);
+        let receivers = || census.excess(&channel).map(|excess| excess.receivers());
+        assert_eq!(receivers(), Some(1 + 4));
         census.change(&channel, -3, -2);
-        assert_eq!(census.excess_receivers(&channel), 4);
+        assert_eq!(receivers(), Some(4));
         let counts = census.lock();
         assert_eq!((counts.channels.len(), counts.patterns.len()), (0, 1));
     }

@@ -289,7 +289,7 @@ async fn stay_authenticated(listener: &impl Listens) {
 /// How long nothing may be heard before a PING is sent.
 const QUIET_MAX: Duration = Duration::from_secs(1);
 
-const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+pub(super) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 /// After so many bytes the worker serves its other sockets.
 const TURN_BYTES: usize = 128 * 1024;

@@ -7,6 +7,9 @@
 //! A channel has one subscription for each client ([`topic`]). At most one request about a topic is in flight, and it starts from what the
 //! server has confirmed. So a refusal leaves no gap among the markers, on which counting relies.
 //!
+//! A server sends messages and answers in one order. So every message that it has published before a PING comes before the answer
+//! ([`Subscriber::fence`]).
+//!
 //! A refusal concerns its topic alone. The connection stays, and asks again after a pause while the change is still wanted.
 //!
 //! A subscriber can send AUTH only in RESP3. So with a password the connection asks for that, and goes on in RESP2 if the server refuses.
@@ -34,7 +37,7 @@ pub trait MessageSink {
     /// A message on `topic` that `from` received, in the form of RESP2: an array of `message`, channel, text, or of `pmessage`, pattern,
     /// channel, text.
     fn message(&self, from: &Subscriber, topic: &Topic, frame: &Bytes);
-    /// The server has confirmed or refused a change of subscriptions. Or the connection is lost, and no outstanding answer will come.
+    /// The server has answered a change of subscriptions, or a PING. Or the connection is lost, and no outstanding answer will come.
     fn answered(&self);
     /// The server does not serve the slot of a shard channel.
     fn moved(&self);
@@ -68,7 +71,14 @@ struct State {
     last_shared: Option<Instant>,
     /// When the server has confirmed the announcement.
     announced: Option<Instant>,
+    /// How many PINGs were sent, and how many of them are answered or lost with their connection.
+    pings: u64,
+    pongs: u64,
 }
+
+/// A place among the messages of a [`Subscriber`].
+#[derive(Clone, Copy, Debug)]
+pub struct Fence(u64);
 
 /// The numbers of subscriptions for one topic.
 #[derive(Default)]
@@ -161,7 +171,29 @@ impl Subscriber {
     /// Whether the server counts no more than so many `clients` for `topic`, or than there are now. Also true if it has refused that.
     pub fn is_down_to(&self, topic: &Topic, clients: u32) -> bool {
         let state = self.state.borrow();
-        state.topics.get(topic).is_none_or(|wish| wish.asked.is_none_or(|asked| asked.max(wish.held) <= clients.max(wish.wanted)))
+        let Some(wish) = state.topics.get(topic) else { return true };
+        // New clients take the places of those that leave, except in a subscription that ends: they do not get its messages.
+        wish.asked.is_none_or(|asked| asked > 0 && asked.max(wish.held) <= clients.max(wish.wanted))
+    }
+
+    /// Whether the server is about to end the subscription for `topic`. Messages until then are for the clients that had it.
+    pub fn is_ending(&self, topic: &Topic) -> bool {
+        self.state.borrow().topics.get(topic).is_some_and(|wish| wish.asked == Some(0))
+    }
+
+    /// Sets a fence behind all messages that the server has published until now.
+    pub fn fence(&self) -> Fence {
+        let mut state = self.state.borrow_mut();
+        if self.wire.is_connected() {
+            self.wire.send(listener_conn::PING);
+            state.note_ping();
+        }
+        Fence(state.pings)
+    }
+
+    /// Whether no message from before `fence` is still to come.
+    pub fn has_passed(&self, fence: Fence) -> bool {
+        self.state.borrow().pongs >= fence.0
     }
 
     /// From when on all publishers know that this connection has markers.
@@ -208,7 +240,7 @@ impl Subscriber {
         let has_pinged = self.wire.check_timeouts(now, is_lost);
         let mut state = self.state.borrow_mut();
         if has_pinged {
-            state.due.push_back(Due::Pong);
+            state.note_ping();
         }
         if state.retry.take_if(|retry| *retry <= now).is_some() {
             state.stuck = 0;
@@ -284,7 +316,10 @@ impl Subscriber {
         let slot = words.next().and_then(|slot| Slot::new(slot.parse().ok()?));
         let is_meant =
             |Change { topic, .. }: &Change| code != "MOVED" || (topic.kind == TopicKind::Shard && slot == Some(Slot::of(&topic.name)));
-        let Some(Change { topic, from, to, .. }) = state.take_change(is_meant) else { return code == "MOVED" || state.take_pong() };
+        let Some(Change { topic, from, to, .. }) = state.take_change(is_meant) else {
+            drop(state);
+            return code == "MOVED" || self.take_pong();
+        };
         let Some(wish) = state.topics.get_mut(&topic) else { return false };
         (wish.held, wish.asked) = (if code == "MOVED" { 0 } else { wish.held }, None);
         let refusal = match code {
@@ -311,6 +346,18 @@ impl Subscriber {
         is_bounded
     }
 
+    /// Takes in the answer to the oldest request in flight. False if that is no PING.
+    fn take_pong(&self) -> bool {
+        let mut state = self.state.borrow_mut();
+        if !matches!(state.due.pop_front(), Some(Due::Pong)) {
+            return false;
+        }
+        state.pongs += 1;
+        drop(state);
+        self.sink.answered();
+        true
+    }
+
     /// Takes in one frame. False when a subscriber does not expect it.
     fn understands(&self, frame: &Bytes) -> bool {
         if self.state.borrow_mut().due.pop_front_if(|due| matches!(due, Due::Hello)).is_some() {
@@ -321,7 +368,7 @@ impl Subscriber {
         }
         // The answer to a PING while there is no subscription.
         if frame == "+PONG\r\n" {
-            return self.state.borrow_mut().take_pong();
+            return self.take_pong();
         }
         let Ok(Some(parts)) = elements(frame) else { return false };
         let (Some(word), Some(name)) = (parts.first().and_then(text), parts.get(1).and_then(text)) else { return false };
@@ -335,7 +382,7 @@ impl Subscriber {
             b"subscribe" | b"unsubscribe" => return self.confirm(&heard(TopicKind::Channel), word == "subscribe"),
             b"psubscribe" | b"punsubscribe" => return self.confirm(&heard(TopicKind::Pattern), word == "psubscribe"),
             b"ssubscribe" | b"sunsubscribe" => return self.confirm(&heard(TopicKind::Shard), word == "ssubscribe"),
-            b"pong" => return self.state.borrow_mut().take_pong(),
+            b"pong" => return self.take_pong(),
             _ => return false,
         }
         true
@@ -355,9 +402,9 @@ impl State {
         Some(change)
     }
 
-    /// Takes the oldest request in flight. Returns whether it is a PING.
-    fn take_pong(&mut self) -> bool {
-        matches!(self.due.pop_front(), Some(Due::Pong))
+    fn note_ping(&mut self) {
+        self.due.push_back(Due::Pong);
+        self.pings += 1;
     }
 }
 
@@ -407,10 +454,10 @@ impl Listens for Subscriber {
     }
 
     fn end(&self) {
-        let State { mut topics, shared, last_shared, .. } = self.state.take();
+        let State { mut topics, shared, last_shared, pings, .. } = self.state.take();
         topics.retain(|_, wish| wish.wanted > 0);
         topics.values_mut().for_each(|wish| (wish.held, wish.asked) = (0, None));
-        self.state.replace(State { topics, shared, last_shared, ..State::default() });
+        self.state.replace(State { topics, shared, last_shared, pings, pongs: pings, ..State::default() });
         self.sink.answered();
     }
 }
