@@ -8,9 +8,10 @@
 //! from the former post, as long as that is a primary. The new post only counts it.
 //!
 //! A keyspace notification is published only at the shard that has the key. So the worker subscribes at every shard to the channels of
-//! notifications, and to patterns that may match them ([`notification`]). Other messages that match such a pattern are taken from the post
-//! alone.
+//! notifications, and to patterns that may match them ([`notification`]). Clients' messages on these topics are taken from the post
+//! alone ([`echoes`]).
 
+pub(super) mod echoes;
 mod leaving;
 mod notification;
 pub(super) mod subscriber_counts;
@@ -25,6 +26,7 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use self::echoes::Echoes;
 use self::leaving::Leaver;
 use self::subscriber_counts::SubscriberCounts;
 use crate::clients::budget::{Budget, Kept};
@@ -33,8 +35,8 @@ use crate::route::is_hidden;
 use crate::session::weight::TOPIC_BYTES;
 use crate::session::window::Window;
 use crate::slot::Slot;
-use crate::topology::{Mode, SlotMap, Topology};
-use crate::upstream::{MessageSink, Subscriber, Topic, TopicKind, Upstreams};
+use crate::topology::{Mode, Topology};
+use crate::upstream::{MessageSink, Subscriber, Topic, TopicKind, Upstreams, bulk_text};
 
 /// All subscriptions of one worker's clients.
 pub struct Hub {
@@ -45,6 +47,7 @@ pub struct Hub {
     /// A client is disconnected when more than this waits for it.
     output_bytes_max: usize,
     entries: RefCell<HashMap<Topic, Entry>>,
+    echoes: RefCell<Echoes>,
     /// The memory for `entries`.
     kept: Kept,
     /// Sessions that wait for the confirmation of a subscription.
@@ -91,6 +94,7 @@ impl Hub {
             census,
             output_bytes_max,
             entries: RefCell::default(),
+            echoes: RefCell::default(),
             kept: Kept::new(budget),
             waiting: RefCell::default(),
         })
@@ -117,6 +121,10 @@ impl Hub {
         self.census.change(topic, 1, is_first.into());
         if is_first {
             self.find_homes(topic, entry);
+            if may_be_notified(topic) {
+                self.echoes.borrow_mut().add(topic);
+                self.listen_for_notices();
+            }
         }
         entry.listen(topic);
         self.kept.set(self.kept.bytes() + price);
@@ -133,6 +141,10 @@ impl Hub {
         if entry.listeners.is_empty() && entry.leavers.is_empty() {
             entries.remove(topic);
             self.kept.set(self.kept.bytes() - weight(topic));
+            if may_be_notified(topic) {
+                self.echoes.borrow_mut().remove(topic);
+                self.listen_for_notices();
+            }
         }
     }
 
@@ -209,6 +221,7 @@ impl Hub {
 
     /// Moves subscriptions to the shards that they belong to under the current topology.
     pub fn follow_topology(&self) {
+        self.listen_for_notices();
         for (topic, entry) in &mut *self.entries.borrow_mut() {
             self.find_homes(topic, entry);
             entry.listen(topic);
@@ -235,21 +248,61 @@ impl Hub {
         entry.post = post;
     }
 
+    /// Subscribes to the notices of echoes at each node of a cluster, while any topic may have notifications.
+    fn listen_for_notices(&self) {
+        let mut echoes = self.echoes.borrow_mut();
+        let is_needed = echoes.has_topics() && self.upstreams.map().mode() == Mode::Cluster;
+        echoes.listen_at(if is_needed { self.all_subscribers() } else { Homes::new() });
+    }
+
+    /// The connections to all shards, in their order.
+    fn all_subscribers(&self) -> Homes {
+        let Some(me) = self.me.upgrade() else { return Homes::new() };
+        let sink: Rc<dyn MessageSink> = me;
+        self.upstreams.primaries().iter().map(|node| node.subscriber(&sink)).collect()
+    }
+
     /// Where to subscribe to `topic`. Also the post, if the subscription is at other shards as well.
     fn subscribers(&self, topic: &Topic) -> (Homes, Option<Rc<Subscriber>>) {
         let Some(me) = self.me.upgrade() else { return Default::default() };
         let sink: Rc<dyn MessageSink> = me;
         let home = self.upstreams.map().owner(home_slot(topic)).and_then(|shard| self.upstreams.primary(shard));
         let home = home.map(|node| node.subscriber(&sink));
-        if may_be_notified(topic) {
-            (self.upstreams.primaries().iter().map(|node| node.subscriber(&sink)).collect(), home)
-        } else {
-            (home.into_iter().collect(), None)
+        if may_be_notified(topic) { (self.all_subscribers(), home) } else { (home.into_iter().collect(), None) }
+    }
+
+    /// Whether the clients of `entry` get a message that `from` received. Only the shard with the key sends a notification. All other
+    /// messages are taken from the post.
+    fn believes(&self, topic: &Topic, entry: &Entry, from: &Subscriber, frame: &Bytes) -> bool {
+        if !may_be_notified(topic) {
+            return entry.is_source(from);
         }
+        let Some(Published { channel, text }) = Published::of(frame) else { return false };
+        if !notification::is_channel(&channel) || self.echoes.borrow_mut().take(from, topic, &channel, &text) {
+            return entry.is_source(from);
+        }
+        // Such a topic has a home at each shard, in their order.
+        let map = self.upstreams.map();
+        let shard = map.ids().zip(&entry.homes).find(|(_, home)| std::ptr::eq(Rc::as_ptr(home), from));
+        shard.is_some_and(|(shard, _)| notification::key(&channel, &text).is_none_or(|key| !is_hidden(&map, shard, key)))
     }
 
     fn wake(&self) {
         self.waiting.take().into_iter().for_each(Waker::wake);
+    }
+}
+
+/// The last two parts of a message.
+struct Published {
+    channel: Bytes,
+    text: Bytes,
+}
+
+impl Published {
+    fn of(frame: &Bytes) -> Option<Self> {
+        let parts = elements(frame).ok()??;
+        let [.., channel, text] = &parts[..] else { return None };
+        Some(Self { channel: bulk_text(channel)?, text: bulk_text(text)? })
     }
 }
 
@@ -294,21 +347,6 @@ impl Entry {
         }
     }
 
-    /// Whether clients get a message that `from` received on a topic of keyspace notifications. Only the shard with the key sends a
-    /// notification. All other messages are taken from the post.
-    fn believes(&self, map: &SlotMap, from: &Subscriber, frame: &Bytes) -> bool {
-        let parts = elements(frame).ok().flatten().unwrap_or_default();
-        let text = |part: &Bytes| memchr::memchr(b'\n', part).map(|start| part.slice(start + 1..part.len() - 2));
-        let [.., channel, message] = &parts[..] else { return false };
-        let (Some(channel), Some(message)) = (text(channel), text(message)) else { return false };
-        if notification::is_channel(&channel) {
-            // Such a topic has a home at each shard, in their order.
-            let shard = map.ids().zip(&self.homes).find(|(_, home)| std::ptr::eq(Rc::as_ptr(home), from));
-            return shard.is_some_and(|(shard, _)| notification::key(&channel, &message).is_none_or(|key| !is_hidden(map, shard, key)));
-        }
-        self.is_source(from)
-    }
-
     /// Whether clients get the messages that others have published and that `from` receives.
     fn is_source(&self, from: &Subscriber) -> bool {
         self.former.as_ref().or(self.post.as_ref()).is_none_or(|source| std::ptr::eq(Rc::as_ptr(source), from))
@@ -317,10 +355,13 @@ impl Entry {
 
 impl MessageSink for Hub {
     fn message(&self, from: &Subscriber, topic: &Topic, frame: &Bytes) {
-        let is_heard = |entry: &&Entry| {
-            if may_be_notified(topic) { entry.believes(&self.upstreams.map(), from, frame) } else { entry.is_source(from) }
-        };
-        if let Some(entry) = self.entries.borrow().get(topic).filter(is_heard) {
+        if topic == Topic::echo_notices() {
+            if let Some(notice) = Published::of(frame) {
+                self.echoes.borrow_mut().expect(from, &notice.text);
+            }
+            return;
+        }
+        if let Some(entry) = self.entries.borrow().get(topic).filter(|entry| self.believes(topic, entry, from, frame)) {
             // Those who have come since would get this message, and miss the next ones until the shard has their subscription.
             let listeners = if from.is_ending(topic) { &[] } else { &entry.listeners[..] };
             for listener in listeners.iter().chain(entry.leavers.iter().map(|leaver| &leaver.listener)) {

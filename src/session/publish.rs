@@ -16,8 +16,8 @@ use crate::command::{self, Keys};
 use crate::resp::{Proto, Request, Value};
 use crate::route::{Place, Routed};
 use crate::session::Context;
-use crate::session::hub::home_slot;
 use crate::session::hub::subscriber_counts::Excess;
+use crate::session::hub::{echoes, home_slot};
 use crate::session::window::add_receivers;
 use crate::topology::{Mode, ShardId};
 use crate::txn::ExecError;
@@ -41,6 +41,11 @@ impl Context {
     pub(super) fn place_of(&self, topic: &Topic) -> Option<Place> {
         let (map, slot) = (self.upstreams.map(), home_slot(topic));
         Some(Place { slot: (map.mode() == Mode::Cluster).then_some(slot), shard: map.owner(slot)?, db: 0 })
+    }
+
+    /// Whether a message on `topic` needs a [notice](echoes::notice) before it.
+    pub(super) fn has_echoes(&self, topic: &Topic) -> bool {
+        echoes::has_echoes(self.upstreams.map().mode(), topic)
     }
 
     /// The replies to `messages`, each a PUBLISH or SPUBLISH. Those for one shard go together, in their order.
@@ -67,7 +72,16 @@ impl Context {
         let topics = if self.unshared.holds_at(shard) { BTreeSet::new() } else { messages.iter().map(topic_of).collect() };
         let own_markers = Vec::from_iter(topics.iter().map(|topic| census.excess_subscribers(topic)));
         let announced = (!topics.is_empty()).then(|| question(TopicKind::Channel, Topic::announcements().map(|topic| topic.name)));
-        let requests = Vec::from_iter(announced.into_iter().chain(topics.iter().map(markers)).chain(messages.iter().cloned()));
+        let mut requests = Vec::from_iter(announced.into_iter().chain(topics.iter().map(markers)));
+        let questions = requests.len();
+        let mut positions = Vec::with_capacity(messages.len());
+        for message in &messages {
+            if self.has_echoes(&topic_of(message)) {
+                requests.push(echoes::notice(message));
+            }
+            positions.push(requests.len());
+            requests.push(message.clone());
+        }
         let sent = match self.upstreams.primary(shard) {
             Some(node) => call_node(&node, 0, proto, &requests, &mut None).await.map_err(|error| (error, node.is_closed())),
             None => Err((UpstreamError::NotSent, false)),
@@ -79,7 +93,9 @@ impl Context {
             Err((UpstreamError::NotSent, false)) => return vec![Err(ExecError::Unreachable); messages.len()],
             Err((UpstreamError::MaybeApplied, _)) => return vec![Err(ExecError::OutcomeUnknown); messages.len()],
         };
-        let (replies, mut others) = (answers.split_off(requests.len() - messages.len()), BTreeMap::new());
+        let replies: Vec<Bytes> = positions.iter().map(|at| std::mem::take(&mut answers[*at])).collect();
+        answers.truncate(questions);
+        let mut others = BTreeMap::new();
         match answers.first().map(counts).as_deref() {
             Some([all, own]) if all > own => {
                 for ((topic, answer), own) in topics.iter().zip(&answers[1..]).zip(own_markers) {
@@ -108,7 +124,12 @@ impl Context {
 
     async fn publish_again(&self, message: &Request, proto: Proto) -> Result<Bytes, ExecError> {
         let (spec, place) = command::lookup(message).ok().zip(self.place_of(&topic_of(message))).ok_or(ExecError::Unreachable)?;
-        self.engine.single(Routed::new(spec, message.clone(), place, Keys::new()), proto, false).await
+        let send = |request| self.engine.single(Routed::new(spec, request, place, Keys::new()), proto, false);
+        if self.has_echoes(&topic_of(message)) {
+            // A notice that may have been published tells nothing about the message.
+            send(echoes::notice(message)).await.map_err(|_| ExecError::Unreachable)?;
+        }
+        send(message.clone()).await
     }
 
     /// Passes on what scripts that have taken effect have published, or called on copies. A message can get lost, as for any subscriber.

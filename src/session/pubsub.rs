@@ -100,7 +100,8 @@ impl Session {
         }
         let (context, request, topic) = (&self.context, &pending.request, topic_of(&pending.request));
         let Some(place) = context.place_of(&topic) else { return self.refuse(error_reply::CLUSTERDOWN_SLOT) };
-        if needs_own_conn([request]) || context.hub.census().is_awaited(&topic) || !context.unshared.holds_at(place.shard) {
+        let is_alone = context.unshared.holds_at(place.shard) && !context.has_echoes(&topic);
+        if !is_alone || needs_own_conn([request]) || context.hub.census().is_awaited(&topic) {
             return self.submit(pending);
         }
         let Some(node) = context.upstreams.primary(place.shard) else { return self.refuse(error_reply::UPSTREAM_UNAVAILABLE) };

@@ -417,6 +417,44 @@ fn changes_of_keys_are_told_from_every_shard_without_wefts_own() {
 }
 
 #[test]
+fn a_clients_message_on_a_channel_of_key_events_arrives_once_and_hides_no_event() {
+    const CHANNEL: &str = "__keyevent@0__:set";
+    for mode in Mode::ALL {
+        let shards = Shards::start_with(mode, Flavor::Redis, 3, &["--notify-keyspace-events", "E$"]);
+        let weft = Weft::setup(&shards).set("workers", 1).start();
+        let mut listeners = [counts::listener(&weft, "subscribe", CHANNEL), counts::listener(&weft, "psubscribe", "__keyevent@*:set")];
+        let mut writer = weft.client();
+        let keys = [0, 1, 2].map(|index| shards.key_on(index, "k"));
+        let mut must_hear = |key: &str| {
+            for listener in &mut listeners {
+                let heard = listener.receive();
+                assert_eq!(heard.items().and_then(<[Reply]>::last), Some(&key.into()), "{mode:?}");
+            }
+        };
+        // A node that has passed this channel's message on has passed on the earlier ones.
+        let mut witnesses: Vec<Client> = shards.servers().iter().map(Server::client).collect();
+        witnesses.truncate(if mode == Mode::Cluster { 3 } else { 1 });
+        for witness in &mut witnesses {
+            witness.call("SUBSCRIBE done");
+        }
+        for key in &keys {
+            writer.must_int(&["PUBLISH", CHANNEL, key], 2);
+            writer.call(&["EVAL", "redis.call('PUBLISH', ARGV[1], KEYS[1])", "1", key, CHANNEL]);
+            writer.call("PUBLISH done x");
+            for witness in &mut witnesses {
+                witness.receive();
+            }
+            writer.must_ok(&["SET", key, "v"]);
+            for _ in 0..3 {
+                must_hear(key);
+            }
+        }
+        listeners[0].must_reply("UNSUBSCRIBE", confirmation("unsubscribe", CHANNEL, 0));
+        listeners[1].must_reply("PUNSUBSCRIBE", confirmation("punsubscribe", "__keyevent@*:set", 0));
+    }
+}
+
+#[test]
 fn who_mutes_replies_hears_confirmations_and_messages() {
     everywhere(|proxies, [channel, ..]| {
         for mut listener in [proxies[0].client(), proxies[0].client_resp3()] {

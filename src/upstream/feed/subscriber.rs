@@ -176,6 +176,11 @@ impl Subscriber {
         wish.asked.is_none_or(|asked| asked > 0 && asked.max(wish.held) <= clients.max(wish.wanted))
     }
 
+    /// Whether the server has confirmed `topic`, and sends its messages.
+    pub fn holds(&self, topic: &Topic) -> bool {
+        self.state.borrow().topics.get(topic).is_some_and(|wish| wish.held > 0)
+    }
+
     /// Whether the server is about to end the subscription for `topic`. Messages until then are for the clients that had it.
     pub fn is_ending(&self, topic: &Topic) -> bool {
         self.state.borrow().topics.get(topic).is_some_and(|wish| wish.asked == Some(0))
@@ -286,7 +291,7 @@ impl Subscriber {
         };
         let Some(wish) = state.topics.get_mut(&topic).filter(|wish| !joins || wish.held == from) else { return false };
         (wish.held, wish.asked) = (if joins { to } else { to.min(wish.held) }, None);
-        if topic.is_marker() {
+        if Topic::announcements().contains(&topic) {
             state.announced = joins.then(Instant::now);
         }
         self.advance(&mut state, &topic);
@@ -371,12 +376,12 @@ impl Subscriber {
             return self.take_pong();
         }
         let Ok(Some(parts)) = elements(frame) else { return false };
-        let (Some(word), Some(name)) = (parts.first().and_then(text), parts.get(1).and_then(text)) else { return false };
+        let (Some(word), Some(name)) = (parts.first().and_then(bulk_text), parts.get(1).and_then(bulk_text)) else { return false };
         let heard = |kind| Topic { kind, name: name.clone() };
         match &word[..] {
             b"message" => self.sink.message(self, &heard(TopicKind::Channel), frame),
-            // A beacon of the control plane.
-            b"pmessage" if parts.get(2).and_then(text).is_some_and(|name| Topic { kind: TopicKind::Channel, name }.is_marker()) => {}
+            // A beacon of the control plane, or the notice of an echo.
+            b"pmessage" if parts.get(2).and_then(bulk_text).is_some_and(|name| Topic { kind: TopicKind::Channel, name }.is_marker()) => {}
             b"pmessage" => self.sink.message(self, &heard(TopicKind::Pattern), frame),
             b"smessage" => self.sink.message(self, &heard(TopicKind::Shard), frame),
             b"subscribe" | b"unsubscribe" => return self.confirm(&heard(TopicKind::Channel), word == "subscribe"),
@@ -463,7 +468,7 @@ impl Listens for Subscriber {
 }
 
 /// The text of a bulk string.
-fn text(frame: &Bytes) -> Option<Bytes> {
+pub fn bulk_text(frame: &Bytes) -> Option<Bytes> {
     let start = memchr::memchr(b'\n', frame)? + 1;
     (frame.first() == Some(&b'$') && frame.len() >= start + 2).then(|| frame.slice(start..frame.len() - 2))
 }

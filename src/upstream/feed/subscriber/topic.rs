@@ -55,6 +55,12 @@ impl Topic {
         NAMES.clone().map(|name| Self { kind: TopicKind::Channel, name })
     }
 
+    /// The channel on which publishers tell that their next message is no keyspace notification.
+    pub fn echo_notices() -> &'static Self {
+        static TOPIC: LazyLock<Topic> = LazyLock::new(|| Topic { kind: TopicKind::Channel, name: format!("{MARKER_PREFIX}echo").into() });
+        &TOPIC
+    }
+
     /// The command that changes a connection's subscriptions for this topic from `held` to `asked`.
     pub(super) fn change(&self, held: u32, asked: u32) -> Vec<Bytes> {
         let command = match (self.kind, asked > held) {
