@@ -331,8 +331,7 @@ fn begin(
     window.log_slow_requests(&context.slow_log, client.shared());
     let claim = Rc::new(Claim::new(Arc::clone(&context.budget), Arc::clone(client.shared())));
     window.charge_messages_to(&claim);
-    let subscriptions = Subscriptions::new(Rc::clone(&context.hub), Rc::clone(&window), &context.budget);
-    subscriptions.set_proto(client.proto());
+    let subscriptions = Subscriptions::new(Rc::clone(&context.hub), &client, Rc::clone(&window), &context.budget);
     let seen = context.active_clients.turn();
     let session = Box::new(Session {
         tracked: CacheTracking::new(Rc::clone(&context.tracker), client.id(), Rc::clone(subscriptions.listener()), &context.budget),

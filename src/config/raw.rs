@@ -13,7 +13,7 @@ use super::error::ConfigError;
 use super::text::misleading;
 use super::tls::YesNo;
 use super::value::{CountOrAuto, Loose, Text};
-use super::{Isolation, LogFormat, LogLevel, MultiKey, PipelineOrder, ReadFrom, Secret, Spread, WaitFsync};
+use super::{Isolation, LogFormat, LogLevel, MultiKey, PipelineOrder, ReadFrom, Secret, Spread, SubscriberGap, WaitFsync};
 use crate::ring::{Distribution, Hash};
 
 #[derive(Debug, Default, Deserialize)]
@@ -35,6 +35,7 @@ pub(super) struct RawConfig {
     pub(super) hand_over: Option<Text>,
     pub(super) isolation: Option<Loose<Isolation>>,
     pub(super) pipeline_order: Option<Loose<PipelineOrder>>,
+    pub(super) subscriber_gap: Option<Loose<SubscriberGap>>,
     pub(super) read_from: Option<Loose<ReadFrom>>,
     pub(super) replica_lag_ms_max: Option<Loose<u64>>,
     pub(super) topology: Option<RawTopology>,

@@ -128,7 +128,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
             Arc::clone(shared.placement.mailbox(index)),
             output_bytes_max,
         ),
-        hub: Hub::new(Rc::clone(&upstreams), shared.topology.clone(), Arc::clone(&shared.census), &shared.budget, output_bytes_max),
+        hub: Hub::new(Rc::clone(&upstreams), shared.topology.clone(), Arc::clone(&shared.census), &shared.budget, shared.config),
         alarm: Alarm::new(Rc::clone(&upstreams), Arc::clone(&shared.waiting)),
         replicas: Replicas::new(Rc::clone(&upstreams), shared.config.replicas),
         config: Current::new(shared.config),

@@ -12,6 +12,7 @@
 //! alone ([`echoes`]).
 
 pub(super) mod echoes;
+mod gaps;
 mod leaving;
 mod notification;
 pub(super) mod subscriber_counts;
@@ -30,6 +31,8 @@ use self::echoes::Echoes;
 use self::leaving::Leaver;
 use self::subscriber_counts::SubscriberCounts;
 use crate::clients::budget::{Budget, Kept};
+use crate::clients::state::ClientShared;
+use crate::config::{Config, SubscriberGap};
 use crate::resp::{Proto, elements};
 use crate::route::is_hidden;
 use crate::session::weight::TOPIC_BYTES;
@@ -46,6 +49,7 @@ pub struct Hub {
     census: Arc<SubscriberCounts>,
     /// A client is disconnected when more than this waits for it.
     output_bytes_max: usize,
+    gap: SubscriberGap,
     entries: RefCell<HashMap<Topic, Entry>>,
     echoes: RefCell<Echoes>,
     /// The memory for `entries`.
@@ -72,6 +76,7 @@ struct Entry {
 
 /// A client, for code that sends it messages. Its session holds the other reference.
 pub(in crate::session) struct Listener {
+    pub(in crate::session) client: Arc<ClientShared>,
     pub(in crate::session) window: Rc<Window>,
     pub(in crate::session) proto: Cell<Proto>,
     /// Whether the client has any subscription.
@@ -85,14 +90,15 @@ impl Hub {
         topology: Topology,
         census: Arc<SubscriberCounts>,
         budget: &Arc<Budget>,
-        output_bytes_max: usize,
+        config: &Config,
     ) -> Rc<Self> {
         Rc::new_cyclic(|me| Self {
             me: me.clone(),
             upstreams,
             topology,
             census,
-            output_bytes_max,
+            output_bytes_max: config.limits.client_output_bytes_max,
+            gap: config.subscriber_gap,
             entries: RefCell::default(),
             echoes: RefCell::default(),
             kept: Kept::new(budget),
@@ -222,10 +228,17 @@ impl Hub {
     /// Moves subscriptions to the shards that they belong to under the current topology.
     pub fn follow_topology(&self) {
         self.listen_for_notices();
+        let mut disconnected = 0;
         for (topic, entry) in &mut *self.entries.borrow_mut() {
+            let before = entry.sources(topic);
+            let was_heard = before.iter().any(|source| source.holds(topic));
             self.find_homes(topic, entry);
             entry.listen(topic);
+            if was_heard && !gaps::are_same(&before, &entry.sources(topic)) {
+                disconnected += self.report_gap(entry.all_listeners());
+            }
         }
+        gaps::log(disconnected);
         self.wake();
     }
 
@@ -339,6 +352,11 @@ impl Entry {
         u32::try_from(self.listeners.len() + leavers).unwrap_or(u32::MAX)
     }
 
+    /// The listeners and the leavers.
+    fn all_listeners(&self) -> impl Iterator<Item = &Rc<Listener>> {
+        self.listeners.iter().chain(self.leavers.iter().map(|leaver| &leaver.listener))
+    }
+
     /// Tells the homes how many clients subscribe to `topic`. Of several homes, only the post is asked for counts.
     fn listen(&self, topic: &Topic) {
         for home in &self.homes {
@@ -363,8 +381,8 @@ impl MessageSink for Hub {
         }
         if let Some(entry) = self.entries.borrow().get(topic).filter(|entry| self.believes(topic, entry, from, frame)) {
             // Those who have come since would get this message, and miss the next ones until the shard has their subscription.
-            let listeners = if from.is_ending(topic) { &[] } else { &entry.listeners[..] };
-            for listener in listeners.iter().chain(entry.leavers.iter().map(|leaver| &leaver.listener)) {
+            let newcomers = if from.is_ending(topic) { entry.listeners.len() } else { 0 };
+            for listener in entry.all_listeners().skip(newcomers) {
                 listener.window.message(listener.proto.get(), frame, self.output_bytes_max);
             }
         }
@@ -372,6 +390,19 @@ impl MessageSink for Hub {
 
     fn answered(&self) {
         self.wake();
+    }
+
+    fn interrupted(&self, from: &Subscriber, topics: &[Topic]) {
+        let entries = self.entries.borrow();
+        let mut disconnected = 0;
+        for topic in topics {
+            if let Some(entry) = entries.get(topic)
+                && entry.sources(topic).iter().any(|source| std::ptr::eq(Rc::as_ptr(source), from))
+            {
+                disconnected += self.report_gap(entry.all_listeners());
+            }
+        }
+        gaps::log(disconnected);
     }
 
     fn moved(&self) {

@@ -28,11 +28,16 @@ pub(super) struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// No subscriptions yet, for the client behind `window`.
-    pub(super) fn new(hub: Rc<Hub>, window: Rc<Window>, budget: &Arc<Budget>) -> Self {
+    /// No subscriptions yet, for `client`, which is behind `window`.
+    pub(super) fn new(hub: Rc<Hub>, client: &ClientState, window: Rc<Window>, budget: &Arc<Budget>) -> Self {
         Self {
             hub,
-            listener: Rc::new(Listener { window, proto: Cell::new(Proto::Resp2), listens: Cell::new(false) }),
+            listener: Rc::new(Listener {
+                client: Arc::clone(client.shared()),
+                window,
+                proto: Cell::new(client.proto()),
+                listens: Cell::new(false),
+            }),
             topics: BTreeSet::new(),
             count: state::Subscriptions::default(),
             kept: Kept::new(budget),
@@ -52,12 +57,7 @@ impl Subscriptions {
     /// Returns when the client has all messages for which a PUBLISH has counted it. It then has to [`clear`](Self::clear).
     pub(super) async fn see_off_all(&self, context: &Context) {
         let topics: Vec<Topic> = self.topics.iter().cloned().collect();
-        self.see_off(context, &topics).await;
-    }
-
-    async fn see_off(&self, context: &Context, topics: &[Topic]) {
-        // A shard that does not answer sends no messages either.
-        let _ = self.hub.see_off(topics, &self.listener, context.config.upstream.reply_timeout).await;
+        self.hub.see_off(&topics, &self.listener, context.config.upstream.reply_timeout).await;
     }
 
     /// Ends all subscriptions.
@@ -174,7 +174,7 @@ impl Subscriptions {
             argc => (1..argc).map(|index| Topic { kind, name: request.arg_bytes(index) }).collect(),
         };
         if topics.iter().any(|topic| self.topics.contains(topic)) {
-            self.see_off(context, &topics).await;
+            self.hub.see_off(&topics, &self.listener, context.config.upstream.reply_timeout).await;
         }
         let mut counts = Vec::with_capacity(topics.len());
         for topic in &topics {

@@ -1,6 +1,7 @@
 //! Publish and subscribe, through several proxies before several shards.
 
 mod counts;
+mod gaps;
 mod leaving;
 mod refusals;
 

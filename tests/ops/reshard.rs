@@ -124,6 +124,22 @@ fn a_shard_comes_and_another_goes_and_no_client_notices() {
 }
 
 #[test]
+fn subscribers_whose_channel_gets_another_shard_can_be_disconnected() {
+    let (shards, new) = (Shards::fixed(Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+    let weft = Weft::setup(&shards).set("subscriber_gap", "disconnect").start();
+    let [mut moved, mut notified, mut stayed] = std::array::from_fn(|_| weft.client());
+    moved.call(&["SSUBSCRIBE", &moving("news")]);
+    notified.call("SUBSCRIBE __keyevent@0__:del");
+    stayed.call(&["SSUBSCRIBE", &staying("news")]);
+    stayed.call("SUBSCRIBE news");
+    must_reshard(&weft, &add(&new));
+    moved.must_be_closed();
+    notified.must_be_closed();
+    weft.client().must_int("PUBLISH news x", 1);
+    assert_eq!(stayed.receive(), Reply::array(["message", "news", "x"]));
+}
+
+#[test]
 fn what_clients_have_begun_before_goes_on_afterwards() {
     let (shards, new) = (Shards::fixed(Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
     let weft = Weft::start(&shards);

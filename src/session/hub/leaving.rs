@@ -13,10 +13,9 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
-use super::{Homes, Hub, Listener, home_slot, is_among};
+use super::{Homes, Hub, Listener, gaps, home_slot, is_among};
 use crate::upstream::{Fence, Topic, give_way};
 
 /// A client that unsubscribes from a topic.
@@ -28,11 +27,8 @@ pub(super) struct Leaver {
 
 impl Hub {
     /// Returns when nobody counts `listener` for `topics`, and it has all messages for which it was counted. It then has to
-    /// [leave](Self::leave) them.
-    ///
-    /// # Errors
-    /// A shard has not answered within `patience`.
-    pub(in crate::session) async fn see_off(&self, topics: &[Topic], listener: &Rc<Listener>, patience: Duration) -> Result<(), Elapsed> {
+    /// [leave](Self::leave) them. If a shard does not answer within `patience`, that is a [gap](gaps).
+    pub(in crate::session) async fn see_off(&self, topics: &[Topic], listener: &Rc<Listener>, patience: Duration) {
         let mut slots = BTreeSet::new();
         for topic in topics {
             self.leave_census(topic, listener);
@@ -51,7 +47,9 @@ impl Hub {
             self.settled(topics).await;
             let _ = self.each(homes.len(), |at| if homes[at].has_passed(fences[at]) { Poll::Ready(Ok(())) } else { Poll::Pending }).await;
         };
-        timeout(patience, passed).await
+        if timeout(patience, passed).await.is_err() {
+            gaps::log(self.report_gap([listener]));
+        }
     }
 
     fn leave_census(&self, topic: &Topic, listener: &Rc<Listener>) {

@@ -2,7 +2,7 @@
 //!
 //! It carries only subscriptions: on a connection that also publishes to the channel, a server may split a message. The connection is made
 //! when the first topic is wanted, and again after a loss. It then subscribes again to all wanted topics. Messages published in between are
-//! lost, as for any subscriber that loses its connection.
+//! lost, and the sink is [told of the gap](MessageSink::interrupted).
 //!
 //! A channel has one subscription for each client ([`topic`]). At most one request about a topic is in flight, and it starts from what the
 //! server has confirmed. So a refusal leaves no gap among the markers, on which counting relies.
@@ -39,6 +39,8 @@ pub trait MessageSink {
     fn message(&self, from: &Subscriber, topic: &Topic, frame: &Bytes);
     /// The server has answered a change of subscriptions, or a PING. Or the connection is lost, and no outstanding answer will come.
     fn answered(&self);
+    /// The subscriptions of `from` for `topics` have ended unasked. No later message on them has been passed on yet.
+    fn interrupted(&self, from: &Subscriber, topics: &[Topic]);
     /// The server does not serve the slot of a shard channel.
     fn moved(&self);
 }
@@ -302,6 +304,9 @@ impl Subscriber {
 
     /// Notes that the server has ended the subscriptions for `topic` by itself, as it does when their slot moves away.
     fn lose(&self, topic: &Topic) {
+        if self.holds(topic) {
+            self.sink.interrupted(self, std::slice::from_ref(topic));
+        }
         let mut state = self.state.borrow_mut();
         state.refusals.remove(topic);
         if let Some(wish) = state.topics.get_mut(topic) {
@@ -326,6 +331,7 @@ impl Subscriber {
             return code == "MOVED" || self.take_pong();
         };
         let Some(wish) = state.topics.get_mut(&topic) else { return false };
+        let interrupted = (code == "MOVED" && wish.held > 0).then(|| topic.clone());
         (wish.held, wish.asked) = (if code == "MOVED" { 0 } else { wish.held }, None);
         let refusal = match code {
             "MOVED" | "ASK" | "TRYAGAIN" | "CLUSTERDOWN" => Refusal::Moved,
@@ -347,6 +353,7 @@ impl Subscriber {
         }
         let is_bounded = state.stuck <= STUCK_MAX;
         drop(state);
+        self.sink.interrupted(self, interrupted.as_slice());
         self.sink.answered();
         is_bounded
     }
@@ -460,9 +467,11 @@ impl Listens for Subscriber {
 
     fn end(&self) {
         let State { mut topics, shared, last_shared, pings, .. } = self.state.take();
+        let held: Vec<Topic> = topics.iter().filter(|(_, wish)| wish.held > 0).map(|(topic, _)| topic.clone()).collect();
         topics.retain(|_, wish| wish.wanted > 0);
         topics.values_mut().for_each(|wish| (wish.held, wish.asked) = (0, None));
         self.state.replace(State { topics, shared, last_shared, pings, pongs: pings, ..State::default() });
+        self.sink.interrupted(self, &held);
         self.sink.answered();
     }
 }
