@@ -84,7 +84,7 @@ pub use hub::subscriber_counts::SubscriberCounts;
 pub use local::info::ServerIdentity;
 pub use local::weft::Inquiry;
 pub use local::{Databases, LocalSettings};
-pub use monitor::Monitors;
+pub use monitor::{Monitors, ScriptFeed};
 pub use operator::console::{Operator, OperatorRefusal, Question, ShardReport, answer_questions, clients};
 pub use operator::sight::Sight;
 pub use paused::Detours;
@@ -158,6 +158,8 @@ pub struct Context {
     pub alarm: Alarm,
     /// The clients of all workers that are in MONITOR.
     pub monitors: Arc<Monitors>,
+    /// What scripts call at the shards, while one of them is a client of this worker.
+    pub script_feed: RefCell<std::rc::Weak<ScriptFeed>>,
     /// The channels that this worker's clients subscribe to.
     pub hub: Rc<Hub>,
     /// CLIENT TRACKING for this worker's clients.

@@ -47,6 +47,7 @@ pub use delimiter::{delimit_by_echo, trust_scripts};
 pub use error::UpstreamError;
 pub use feed::invalidation_conn::{InvalidationConn, InvalidationSink};
 pub use feed::key_tracking_conn::{KeySink, KeyTrackingConn};
+pub use feed::listener_conn::note_fan_out;
 pub use feed::monitor_conn::{MonitorConn, MonitorSink};
 pub use feed::subscriber::{Fence, MessageSink, SHARING_LEASE, Subscriber, Topic, TopicKind, bulk_text};
 pub use give_way::{give_way, give_way_after};

@@ -20,6 +20,7 @@
 //!   disconnected first, after [`HASTE`]. One whose next message [does not fit](Claim::take_unasked) gets no such time.
 
 mod kept;
+mod messages;
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -31,6 +32,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 pub(crate) use self::kept::Kept;
+pub(crate) use self::messages::SharedBytes;
 use crate::clients::state::ClientShared;
 use crate::upstream::reply_room::ReplyRoom;
 
@@ -48,6 +50,8 @@ pub struct Budget {
 #[derive(Debug, Default)]
 struct State {
     used: usize,
+    /// What all holders pin together. A message counts here for each of them, and in `used` once.
+    pinned: usize,
     holders: BTreeMap<u64, Holder>,
     /// The tasks of the clients that need more.
     waiting: BTreeMap<u64, Waker>,
@@ -59,6 +63,8 @@ struct State {
 struct Holder {
     client: Arc<ClientShared>,
     bytes: usize,
+    /// The [`SharedBytes`] that wait for the client.
+    pinned: usize,
     /// Since when weft has been waiting for the client to send or read something.
     since: Option<Instant>,
 }
@@ -73,13 +79,19 @@ impl State {
     fn hold(&mut self, client: &Arc<ClientShared>, before: usize, bytes: usize, bytes_max: usize) {
         let id = client.id;
         self.used = self.used - before + bytes;
-        if bytes == 0 {
-            self.holders.remove(&id);
-        } else {
-            self.holders.entry(id).or_insert_with(|| Holder { client: Arc::clone(client), bytes, since: None }).bytes = bytes;
-        }
+        self.change_holder(client, |holder| holder.bytes = bytes);
         if self.used <= bytes_max || (bytes == 0 && self.beyond == Some(id)) {
             self.beyond = None;
+        }
+    }
+
+    /// Applies `change` to what `client` holds. A client that holds nothing is no holder.
+    fn change_holder(&mut self, client: &Arc<ClientShared>, change: impl FnOnce(&mut Holder)) {
+        let holder =
+            self.holders.entry(client.id).or_insert_with(|| Holder { client: Arc::clone(client), bytes: 0, pinned: 0, since: None });
+        change(holder);
+        if holder.bytes == 0 && holder.pinned == 0 {
+            self.holders.remove(&client.id);
         }
     }
 }
@@ -118,16 +130,23 @@ impl Budget {
         // What the client beyond the budget holds is allowed.
         let mut excess = state.used.saturating_sub(self.bytes_max + state.held_beyond());
         let mut holders: Vec<&Holder> = state.holders.values().collect();
-        holders.sort_unstable_by_key(|holder| Reverse(holder.bytes));
-        for Holder { client, bytes, since } in holders {
+        holders.sort_unstable_by_key(|holder| Reverse(holder.bytes + holder.pinned));
+        // A message is freed with the last client that pins it. So those who are about as far behind as one that goes have to go too.
+        let mut far_behind = usize::MAX;
+        for Holder { client, bytes, pinned, since } in holders {
             let idle = since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
-            if client.is_killed() {
-                excess = excess.saturating_sub(*bytes);
-            } else if idle >= PATIENCE || (excess > 0 && idle >= HASTE) {
-                excess = excess.saturating_sub(*bytes);
+            let is_in_the_way = excess > 0 || *pinned > far_behind;
+            let has_to_go = idle >= PATIENCE || (is_in_the_way && idle >= HASTE);
+            if has_to_go || client.is_killed() {
+                if excess > 0 && *pinned > 0 {
+                    far_behind = far_behind.min(pinned / 2);
+                }
+                excess = excess.saturating_sub(bytes + pinned);
+            }
+            if has_to_go && !client.is_killed() {
                 tracing::warn!(
                     client = client.id,
-                    bytes,
+                    bytes = bytes + pinned,
                     "disconnected: it holds what others need (limits.clients_bytes_max), and neither sends nor reads"
                 );
                 client.kill();
@@ -198,6 +217,8 @@ pub(crate) struct Claim {
     budget: Arc<Budget>,
     client: Arc<ClientShared>,
     bytes: Cell<usize>,
+    /// The [`SharedBytes`] that wait for the client. They are no part of `bytes`.
+    pinned: Cell<usize>,
     /// How much of `bytes` is for replies that are arriving.
     arriving: Cell<usize>,
     /// How much of `bytes` was claimed for the reply to a read that is repeated, and has not been used yet.
@@ -213,8 +234,8 @@ pub(crate) struct Claim {
 impl Claim {
     /// An empty claim for `client`.
     pub(crate) fn new(budget: Arc<Budget>, client: Arc<ClientShared>) -> Self {
-        let (bytes, arriving, reserved, needed) = Default::default();
-        Self { budget, client, bytes, arriving, reserved, needed, running: Cell::new(None), acted: Cell::new(0) }
+        let (bytes, pinned, arriving, reserved, needed) = Default::default();
+        Self { budget, client, bytes, pinned, arriving, reserved, needed, running: Cell::new(None), acted: Cell::new(0) }
     }
 
     /// How many bytes the client holds, beside replies that are arriving.
@@ -244,25 +265,8 @@ impl Claim {
         counted(bytes) <= self.budget.room_beyond()
     }
 
-    /// Claims `bytes` in all for output that cannot be held back. Returns whether the process has memory for them.
-    ///
-    /// A growing buffer takes up to twice its length. The last of the room is for clients that hold less than others, since those read.
-    pub(crate) fn take_unasked(&self, bytes: usize) -> bool {
-        let (bytes, before) = (counted(bytes + self.arriving.get()), self.bytes.get());
-        if bytes <= before {
-            return true;
-        }
-        let mut state = self.budget.lock();
-        let all = state.used - before + bytes;
-        let used = if state.beyond == Some(self.client.id) { all } else { all - state.held_beyond() };
-        let most = self.budget.bytes_max.max(self.budget.kept_max());
-        let is_modest = bytes.saturating_mul(2 * state.holders.len()) < used;
-        let fits = used <= if is_modest { most.saturating_add(most / 8) } else { most };
-        if fits {
-            state.hold(&self.client, before, bytes, self.budget.bytes_max);
-            self.bytes.set(bytes);
-        }
-        fits
+    fn is_holder(&self) -> bool {
+        self.bytes.get() | self.pinned.get() != 0
     }
 
     /// Notes that the client no longer waits for room.
@@ -342,7 +346,7 @@ impl Claim {
     /// Notes at time `now` that weft waits for the client to send or read something. It has done so `acted` times. A client that waits for
     /// room is excused, unless it has something to read.
     pub(crate) fn rests(&self, now: Instant, acted: u32, may_read: bool) {
-        if self.bytes.get() == 0 {
+        if !self.is_holder() {
             return;
         }
         let has_acted = self.acted.replace(acted) != acted;
@@ -356,7 +360,7 @@ impl Claim {
 
     /// Notes that weft does something for the client, so the client need not act.
     pub(crate) fn works(&self) {
-        if self.bytes.get() > 0
+        if self.is_holder()
             && let Some(holder) = self.budget.lock().holders.get_mut(&self.client.id)
         {
             holder.since = None;
@@ -369,6 +373,7 @@ impl Drop for Claim {
         self.stop_waiting();
         self.arriving.set(0);
         self.set(0);
+        self.set_pinned(0);
     }
 }
 

@@ -126,6 +126,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
             Arc::clone(&shared.registry),
             Arc::clone(&shared.tracking),
             Arc::clone(shared.placement.mailbox(index)),
+            &shared.budget,
             output_bytes_max,
         ),
         hub: Hub::new(Rc::clone(&upstreams), shared.topology.clone(), Arc::clone(&shared.census), &shared.budget, shared.config),
@@ -144,6 +145,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         scripts: Arc::clone(&shared.scripts),
         waiting: Arc::clone(&shared.waiting),
         monitors: Arc::clone(&shared.monitors),
+        script_feed: Default::default(),
         topology: shared.topology.clone(),
         settings: LocalSettings {
             databases: Cell::new(databases),

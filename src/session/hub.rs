@@ -30,13 +30,13 @@ use smallvec::SmallVec;
 use self::echoes::Echoes;
 use self::leaving::Leaver;
 use self::subscriber_counts::SubscriberCounts;
-use crate::clients::budget::{Budget, Kept};
+use crate::clients::budget::{Budget, FREE_BYTES, Kept};
 use crate::clients::state::ClientShared;
 use crate::config::{Config, SubscriberGap};
 use crate::resp::{Proto, elements};
 use crate::route::is_hidden;
 use crate::session::weight::TOPIC_BYTES;
-use crate::session::window::Window;
+use crate::session::window::{BODY_BYTES_MIN, Bodies, Message, Window};
 use crate::slot::Slot;
 use crate::topology::{Mode, Topology};
 use crate::upstream::{MessageSink, Subscriber, Topic, TopicKind, Upstreams, bulk_text};
@@ -52,6 +52,7 @@ pub struct Hub {
     gap: SubscriberGap,
     entries: RefCell<HashMap<Topic, Entry>>,
     echoes: RefCell<Echoes>,
+    bodies: Bodies<Topic>,
     /// The memory for `entries`.
     kept: Kept,
     /// Sessions that wait for the confirmation of a subscription.
@@ -101,6 +102,7 @@ impl Hub {
             gap: config.subscriber_gap,
             entries: RefCell::default(),
             echoes: RefCell::default(),
+            bodies: Bodies::new(budget),
             kept: Kept::new(budget),
             waiting: RefCell::default(),
         })
@@ -300,6 +302,19 @@ impl Hub {
         shard.is_some_and(|(shard, _)| notification::key(&channel, &text).is_none_or(|key| !is_hidden(&map, shard, key)))
     }
 
+    /// The message in `frame`, for the clients of `entry`.
+    fn message_of(&self, topic: &Topic, entry: &Entry, frame: &Bytes) -> Message {
+        // A single client's copy of a smaller one is part of what it may hold without being counted.
+        let shared_min = if entry.listeners.len() + entry.leavers.len() > 1 { BODY_BYTES_MIN } else { FREE_BYTES };
+        if frame.len() < shared_min {
+            return Message::copied(frame.clone());
+        }
+        // The text is the same for all topics that match. Long names before it have to be shared too.
+        let text_len = Published::of(frame).map_or(0, |published| published.text.len() + b"\r\n".len());
+        let head_len = frame.len() - text_len;
+        self.bodies.share(frame.clone(), if head_len < BODY_BYTES_MIN { head_len } else { 1 }, topic)
+    }
+
     fn wake(&self) {
         self.waiting.take().into_iter().for_each(Waker::wake);
     }
@@ -379,12 +394,16 @@ impl MessageSink for Hub {
             }
             return;
         }
-        if let Some(entry) = self.entries.borrow().get(topic).filter(|entry| self.believes(topic, entry, from, frame)) {
-            // Those who have come since would get this message, and miss the next ones until the shard has their subscription.
-            let newcomers = if from.is_ending(topic) { entry.listeners.len() } else { 0 };
-            for listener in entry.all_listeners().skip(newcomers) {
-                listener.window.message(listener.proto.get(), frame, self.output_bytes_max);
-            }
+        let entries = self.entries.borrow();
+        let Some((topic, entry)) = entries.get_key_value(topic) else { return };
+        if !self.believes(topic, entry, from, frame) {
+            return;
+        }
+        let message = self.message_of(topic, entry, frame);
+        // Those who have come since would get this message, and miss the next ones until the shard has their subscription.
+        let newcomers = if from.is_ending(topic) { entry.listeners.len() } else { 0 };
+        for listener in entry.all_listeners().skip(newcomers).filter(|listener| !listener.client.is_killed()) {
+            listener.window.message(listener.proto.get(), &message, self.output_bytes_max);
         }
     }
 

@@ -28,16 +28,15 @@ use std::task::Context as TaskContext;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use futures::future::join_all;
 use futures::task::AtomicWaker;
 
-use self::scripts::Calls;
+pub use self::scripts::ScriptFeed;
 use super::queue::{Shown, acts_at_once};
-use super::window::Window;
+use super::window::{Message, Window};
 use super::{Context, Mode, Session, local};
+use crate::clients::Budget;
 use crate::command::{CommandSpec, Flags};
 use crate::resp::{Proto, Request, Value};
-use crate::upstream::MonitorConn;
 
 /// The clients of all workers that monitor.
 #[derive(Debug, Default)]
@@ -50,10 +49,18 @@ pub struct Monitors {
 /// The lines that wait for one of these clients. Its session holds the other reference.
 #[derive(Debug)]
 struct MonitorQueue {
-    lines: Mutex<Vec<u8>>,
+    lines: Mutex<Lines>,
     bytes_max: usize,
+    budget: Arc<Budget>,
     /// The session's task.
     reader: AtomicWaker,
+}
+
+#[derive(Debug, Default)]
+struct Lines {
+    messages: Vec<Message>,
+    /// The length of all of them.
+    len: usize,
 }
 
 impl Monitors {
@@ -79,11 +86,11 @@ impl Monitors {
         let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut lines = Vec::new();
         commands.into_iter().for_each(|(db, request)| line::write(&mut lines, time, db, from, request));
-        posts.iter().for_each(|post| post.put(&lines));
+        put_all(&posts, lines.into());
     }
 
-    fn join(&self, bytes_max: usize) -> Arc<MonitorQueue> {
-        let post = Arc::new(MonitorQueue { lines: Mutex::default(), bytes_max, reader: AtomicWaker::new() });
+    fn join(&self, bytes_max: usize, budget: &Arc<Budget>) -> Arc<MonitorQueue> {
+        let post = Arc::new(MonitorQueue { lines: Mutex::default(), bytes_max, budget: Arc::clone(budget), reader: AtomicWaker::new() });
         self.lock().push(Arc::clone(&post));
         self.count.fetch_add(1, Ordering::Relaxed);
         post
@@ -99,23 +106,35 @@ impl Monitors {
     }
 }
 
+/// Puts `lines` into all `posts`, which share their memory.
+fn put_all(posts: &[Arc<MonitorQueue>], lines: Bytes) {
+    let message = match posts {
+        [first, _, ..] => Message::shared(lines, &first.budget),
+        _ => Message::copied(lines),
+    };
+    for post in posts {
+        post.put(&message);
+    }
+}
+
 impl MonitorQueue {
-    fn put(&self, lines: &[u8]) {
+    fn put(&self, lines: &Message) {
         let mut waiting = self.lock();
         // Over the limit, the session disconnects the client when it reads this queue. More lines are not needed.
-        if waiting.len() <= self.bytes_max {
-            waiting.extend_from_slice(lines);
+        if waiting.len <= self.bytes_max {
+            waiting.len += lines.len();
+            waiting.messages.push(lines.clone());
         }
         drop(waiting);
         self.reader.wake();
     }
 
-    fn take(&self, cx: &TaskContext<'_>) -> Vec<u8> {
+    fn take(&self, cx: &TaskContext<'_>) -> Lines {
         self.reader.register(cx.waker());
         std::mem::take(&mut *self.lock())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<u8>> {
+    fn lock(&self) -> MutexGuard<'_, Lines> {
         self.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -124,32 +143,19 @@ impl MonitorQueue {
 pub(super) struct Monitoring {
     monitors: Arc<Monitors>,
     post: Arc<MonitorQueue>,
-    monitor_conns: Vec<MonitorConn>,
-    /// The version of the topology whose primaries `monitor_conns` are connected to.
-    version: u64,
+    feed: Rc<ScriptFeed>,
 }
 
 impl Monitoring {
     fn new(context: &Context) -> Self {
-        let post = context.monitors.join(context.config.limits.client_output_bytes_max);
-        let mut monitoring = Self { monitors: Arc::clone(&context.monitors), post, monitor_conns: Vec::new(), version: 0 };
-        monitoring.follow(context);
-        monitoring
-    }
-
-    /// Connects to the present primaries.
-    fn follow(&mut self, context: &Context) {
-        self.version = context.upstreams.version();
-        self.monitor_conns = context.upstreams.primaries().iter().map(|node| node.monitor_conn(Box::new(Calls::new(&self.post)))).collect();
+        let post = context.monitors.join(context.config.limits.client_output_bytes_max, &context.budget);
+        Self { monitors: Arc::clone(&context.monitors), feed: ScriptFeed::join(context, &post), post }
     }
 
     /// Appends the waiting lines to the client's output.
     fn show(&mut self, context: &Context, window: &Window, cx: &TaskContext<'_>) {
-        if self.version != context.upstreams.version() {
-            self.follow(context);
-        }
-        let lines = self.post.take(cx);
-        if !lines.is_empty() {
+        self.feed.follow(&context.upstreams);
+        for lines in self.post.take(cx).messages {
             window.message(Proto::Resp2, &lines, self.post.bytes_max);
         }
     }
@@ -158,6 +164,7 @@ impl Monitoring {
 impl Drop for Monitoring {
     fn drop(&mut self) {
         self.monitors.leave(&self.post);
+        self.feed.leave(&self.post);
     }
 }
 
@@ -170,11 +177,7 @@ impl Session {
         let context = Rc::clone(&self.context);
         let monitoring = self.monitoring.insert(Box::new(Monitoring::new(&context)));
         // If a shard cannot be reached, the commands that its scripts call are not shown.
-        let _ = tokio::time::timeout(
-            context.config.upstream.connect_timeout,
-            join_all(monitoring.monitor_conns.iter().map(MonitorConn::ready)),
-        )
-        .await;
+        let _ = tokio::time::timeout(context.config.upstream.connect_timeout, monitoring.feed.ready()).await;
         self.client.profile.monitors = true;
         self.reply(|reply| reply.simple("OK"));
     }
@@ -228,16 +231,16 @@ mod tests {
     fn who_does_not_read_is_kept_no_more_than_it_may_have() {
         let monitors = Monitors::default();
         assert!(!monitors.is_any());
-        let post = monitors.join(100);
+        let post = monitors.join(100, &Arc::new(Budget::new(usize::MAX, usize::MAX)));
         let from = "127.0.0.1:1";
         let request = Request::new(&["SET", "key", "value"]);
         (0..100).for_each(|_| monitors.show(from, [(0, &request)]));
         let cx = TaskContext::from_waker(Waker::noop());
-        let waiting = post.take(&cx).len();
+        let waiting = post.take(&cx).len;
         assert!((101..200).contains(&waiting), "{waiting}");
-        assert!(post.take(&cx).is_empty());
+        assert!(post.take(&cx).messages.is_empty());
         monitors.leave(&post);
         monitors.show(from, [(0, &request)]);
-        assert!(!monitors.is_any() && post.take(&cx).is_empty());
+        assert!(!monitors.is_any() && post.take(&cx).messages.is_empty());
     }
 }

@@ -12,6 +12,7 @@
 mod cork;
 mod delivery;
 mod early;
+mod fan_out;
 mod flow;
 mod frames;
 mod held_up;
@@ -33,6 +34,7 @@ use tokio::net::tcp::OwnedWriteHalf;
 
 use self::cork::Cork;
 use self::early::{EarlyReplies, EarlyReply};
+pub(super) use self::fan_out::{BODY_BYTES_MIN, Bodies, Message};
 use self::flow::Flow;
 pub(super) use self::flow::Room;
 pub(super) use self::frames::add_receivers;
@@ -70,6 +72,8 @@ struct Inner {
     again: bool,
     /// The client does not read what it is sent.
     overrun: bool,
+    /// Bodies of messages may wait for the client; see `fan_out`.
+    pins: bool,
     /// A request waits behind large replies, and the session has not heard of it.
     held_up: bool,
     /// The window is in its worker's [`IdleBuffers`].
@@ -107,7 +111,7 @@ struct Inner {
     traffic: Traffic,
     timing: Timing,
     /// Messages that arrive in the middle of a reply. They go behind it.
-    withheld: Option<Vec<u8>>,
+    withheld: Option<Output>,
     /// Has the names of the shards, for errors.
     upstreams: Weak<Upstreams>,
 }
@@ -226,6 +230,7 @@ impl Window {
                 withheld: None,
                 upstreams,
                 overrun: false,
+                pins: false,
                 held_up: false,
                 held_up_by: 0,
                 turns: 0,
@@ -433,7 +438,7 @@ impl Window {
         self.inner.borrow().out.len()
     }
 
-    /// How many bytes of replies weft holds for the client, ready to be written or not.
+    /// How many bytes of replies weft holds for the client alone, ready to be written or not.
     pub(super) fn held(&self) -> usize {
         let inner = self.inner.borrow();
         inner.out.size() + inner.held

@@ -228,3 +228,25 @@ fn a_node_that_answers_late_need_not_greet_another_connection() {
     eventually(PATIENCE, "it answers again", || is_logged("answers again"));
     assert_eq!(unnamed().iter().filter(|id| before.contains(id)).count(), 1, "{}", secured.weft.process().log());
 }
+
+#[test]
+fn a_subscriber_that_reads_late_gets_shared_messages_whole_and_in_order() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let secured = Secured::start(Authority::new(), Weft::setup(&shards).set("workers", 1));
+    let mut listener = secured.client().unwrap();
+    assert_eq!(listener.call("SUBSCRIBE news").unwrap(), "*3");
+    while listener.line().unwrap() != ":1" {}
+    let mut other = secured.weft.client();
+    other.call("SUBSCRIBE news");
+    // Together they are more than the sockets take.
+    let texts: Vec<String> = (0..90).map(|number| format!("{number}{}", "m".repeat([10, 3000, 200_000][number % 3]))).collect();
+    let mut publisher = secured.weft.client();
+    for text in &texts {
+        publisher.must_int(&["PUBLISH", "news", text], 2);
+    }
+    for text in &texts {
+        for expected in ["*3", "$7", "message", "$4", "news", &format!("${}", text.len()), text] {
+            assert!(listener.line().unwrap() == expected, "message {}", &text[..2]);
+        }
+    }
+}

@@ -104,3 +104,21 @@ fn who_does_nothing_is_sent_away_when_others_need_what_it_holds() {
     budget.check_timeouts(late);
     assert_eq!([&idle, &busy, &waiting].map(is_killed), [true, false, false]);
 }
+
+#[test]
+fn a_message_counts_once_and_all_who_leave_it_unread_are_sent_away_together() {
+    let budget = Arc::new(Budget::new(10 * MIB, usize::MAX));
+    let clients = [1, 2, 3, 4].map(|id| claim(&budget, id));
+    let message = SharedBytes::new(&budget, &vec![0; 11 * MIB]);
+    let start = Instant::now();
+    for ((claim, _), pinned) in clients.iter().zip([11 * MIB, 11 * MIB, 10 * MIB, MIB]) {
+        assert!(claim.take_unasked(0, pinned));
+        claim.rests(start, 0, true);
+    }
+    assert_eq!(budget.lock().used, 11 * MIB);
+    budget.check_timeouts(start + HASTE);
+    assert_eq!(clients.each_ref().map(|(_, client)| is_killed(client)), [true, true, true, false]);
+    drop((message, clients));
+    let state = budget.lock();
+    assert_eq!((state.used, state.pinned, state.holders.len()), (0, 0, 0));
+}

@@ -1,7 +1,7 @@
 //! What happens to clients that may have missed messages: [`SubscriberGap`].
 //!
 //! A topic has a gap when the subscription at one of its *sources* ends unasked, or when it gets other sources. A client that is
-//! disconnected for that gets no message from behind the gap, because its session writes nothing more once it is killed.
+//! disconnected for that gets no message from behind the gap, because the hub passes none to a killed client.
 
 use std::rc::Rc;
 

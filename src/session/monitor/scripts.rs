@@ -6,33 +6,73 @@
 //! Inside a user's script, weft calls some commands itself, to be able to undo the script's writes (`txn/compute/sandbox/lua/undo.lua`). It spells
 //! those in a special way: `gET`.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::MonitorQueue;
+use super::{MonitorQueue, put_all};
 use crate::route::INTERNAL_PREFIX;
+use crate::session::Context;
 use crate::txn::chain::CLIENT_MARK;
-use crate::upstream::MonitorSink;
+use crate::upstream::{MonitorConn, MonitorSink, Upstreams};
 
-/// Passes on to one client the commands that users' scripts call on one shard.
-pub(super) struct Calls {
-    post: Arc<MonitorQueue>,
-    /// The last call of a script was a user's.
-    of_user: Cell<bool>,
+/// A worker's connections that monitor the shards. Its clients in MONITOR own it together.
+#[derive(Default)]
+pub struct ScriptFeed {
+    posts: Posts,
+    conns: RefCell<Vec<Rc<MonitorConn>>>,
+    /// The version of the topology whose primaries `conns` are connected to.
+    version: Cell<Option<u64>>,
 }
 
-impl Calls {
-    pub(super) fn new(post: &Arc<MonitorQueue>) -> Self {
-        Self { post: Arc::clone(post), of_user: Cell::new(false) }
+type Posts = Rc<RefCell<Vec<Arc<MonitorQueue>>>>;
+
+impl ScriptFeed {
+    /// The worker's feed, which puts its lines into `post` too from now on.
+    pub(super) fn join(context: &Context, post: &Arc<MonitorQueue>) -> Rc<Self> {
+        let feed = context.script_feed.borrow().upgrade().unwrap_or_default();
+        context.script_feed.replace(Rc::downgrade(&feed));
+        feed.posts.borrow_mut().push(Arc::clone(post));
+        feed.follow(&context.upstreams);
+        feed
     }
+
+    pub(super) fn leave(&self, post: &Arc<MonitorQueue>) {
+        self.posts.borrow_mut().retain(|other| !Arc::ptr_eq(other, post));
+    }
+
+    /// Connects to the present primaries, if they have changed.
+    pub(super) fn follow(&self, upstreams: &Upstreams) {
+        let version = Some(upstreams.version());
+        if self.version.replace(version) != version {
+            let calls = || Box::new(Calls { posts: Rc::clone(&self.posts), of_user: Cell::new(false) });
+            self.conns.replace(upstreams.primaries().iter().map(|node| Rc::new(node.monitor_conn(calls()))).collect());
+        }
+    }
+
+    /// Returns when each shard reports its commands, or has refused that.
+    pub(super) async fn ready(&self) {
+        let conns = self.conns.borrow().clone();
+        for conn in conns {
+            conn.ready().await;
+        }
+    }
+}
+
+/// Passes on the commands that users' scripts call on one shard.
+struct Calls {
+    posts: Posts,
+    /// The last call of a script was a user's.
+    of_user: Cell<bool>,
 }
 
 impl MonitorSink for Calls {
     fn line(&self, line: &Bytes) {
         match Heard::of(line) {
-            Some(Heard::Call) if self.of_user.get() => self.post.put(line),
+            // A slice would keep the connection's whole buffer.
+            Some(Heard::Call) if self.of_user.get() => put_all(&self.posts.borrow(), Bytes::copy_from_slice(line)),
             Some(Heard::Call) | None => {}
             Some(Heard::Script { of_user }) => self.of_user.set(of_user),
             Some(Heard::Other) => self.of_user.set(false),

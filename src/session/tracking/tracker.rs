@@ -20,13 +20,14 @@ use bytes::Bytes;
 use self::own::Own;
 use super::table::Table;
 use super::totals::TrackingTotals;
-use crate::clients::ClientRegistry;
 use crate::clients::invalidation_queue::{Invalidation, InvalidationQueue};
 use crate::clients::tracking_options::{Kind, TrackingOptions};
+use crate::clients::{Budget, ClientRegistry};
 use crate::resp::{Proto, ReplyWriter};
 use crate::route;
 use crate::session::hub::Listener;
 use crate::session::local::info::Totals;
+use crate::session::window::{Bodies, Message};
 use crate::upstream::{InvalidationConn, InvalidationSink, Node, Upstreams};
 
 /// CLIENT TRACKING for the clients of one worker.
@@ -38,6 +39,8 @@ pub struct Tracker {
     mailbox: Arc<InvalidationQueue>,
     /// A client is disconnected when more than this waits for it.
     output_bytes_max: usize,
+    /// The lists of keys that several clients are told, by the clients' ids.
+    bodies: Bodies<u64>,
     feeds: RefCell<Vec<(Rc<Node>, Rc<InvalidationConn>)>>,
     /// The most flushes that one of them has reported.
     flushes: Cell<u64>,
@@ -100,6 +103,7 @@ impl Tracker {
         registry: Arc<ClientRegistry>,
         totals: Arc<TrackingTotals>,
         mailbox: Arc<InvalidationQueue>,
+        budget: &Arc<Budget>,
         output_bytes_max: usize,
     ) -> Rc<Self> {
         Rc::new_cyclic(|me| Self {
@@ -109,6 +113,7 @@ impl Tracker {
             totals,
             mailbox,
             output_bytes_max,
+            bodies: Bodies::new(budget),
             feeds: RefCell::default(),
             flushes: Cell::new(0),
             waiting: RefCell::default(),
@@ -404,36 +409,36 @@ impl Tracker {
         }
         client.terms.is_broken = true;
         if listener.proto.get() == Proto::Resp3 {
-            self.write(listener, |reply| {
-                reply.push(2);
-                reply.bulk(b"tracking-redir-broken");
-                reply.integer(other as i64);
-            });
+            let mut frame = Vec::new();
+            let mut reply = ReplyWriter::new(&mut frame, Proto::Resp3);
+            reply.push(2);
+            reply.bulk(b"tracking-redir-broken");
+            reply.integer(other as i64);
+            listener.window.message_behind(Message::copied(frame.into()), self.output_bytes_max);
         }
     }
 
     /// Writes `news` to `listener`. A RESP2 client can only get them `instead` of another client, and only while it has a subscription.
     fn send(&self, listener: &Listener, news: &Invalidation, instead: bool) {
-        match listener.proto.get() {
-            Proto::Resp3 => self.write(listener, |reply| {
-                reply.push(2);
-                reply.bulk(b"invalidate");
-                write_news(reply, news);
-            }),
-            Proto::Resp2 if instead && listener.listens.get() => self.write(listener, |reply| {
-                reply.array(3);
-                reply.bulk(b"message");
-                reply.bulk(b"__redis__:invalidate");
-                write_news(reply, news);
-            }),
-            Proto::Resp2 => {}
-        }
-    }
-
-    fn write(&self, listener: &Listener, write: impl FnOnce(&mut ReplyWriter<'_>)) {
+        let proto = listener.proto.get();
         let mut frame = Vec::new();
-        write(&mut ReplyWriter::new(&mut frame, listener.proto.get()));
-        listener.window.message_behind(frame.into(), self.output_bytes_max);
+        let mut head = ReplyWriter::new(&mut frame, proto);
+        match proto {
+            Proto::Resp3 => {
+                head.push(2);
+                head.bulk(b"invalidate");
+            }
+            Proto::Resp2 if instead && listener.listens.get() => {
+                head.array(3);
+                head.bulk(b"message");
+                head.bulk(b"__redis__:invalidate");
+            }
+            Proto::Resp2 => return,
+        }
+        let head_len = frame.len();
+        write_news(&mut ReplyWriter::new(&mut frame, proto), news);
+        let message = self.bodies.share(frame.into(), head_len, &listener.client.id);
+        listener.window.message_behind(message, self.output_bytes_max);
     }
 
     /// Updates the process's totals.

@@ -28,13 +28,23 @@ use crate::upstream::overload::Requester;
 impl Window {
     /// Writes as much as the client takes now. The task is woken when it takes more. The output for a client that is gone is dropped.
     pub(in crate::session) fn poll_write(&self, cx: &mut Context<'_>) {
-        let written = self.inner.borrow_mut().write(|client, bytes| match Pin::new(client).poll_write(cx, bytes) {
-            Poll::Ready(written) => written,
-            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
-        });
+        let mut inner = self.inner.borrow_mut();
+        let written = if inner.pins { self.poll_write_messages(&mut inner, cx) } else { inner.poll_write(cx) };
+        drop(inner);
         if written.is_err() {
             self.end_output();
         }
+    }
+
+    /// The same while bodies of messages wait.
+    #[cold]
+    fn poll_write_messages(&self, inner: &mut Inner, cx: &mut Context<'_>) -> io::Result<()> {
+        // Each message wakes the task, and gathering for a full socket would be in vain.
+        if inner.client.as_ref().is_some_and(|client| client.as_ref().poll_write_ready(cx).is_ready()) {
+            inner.poll_write(cx)?;
+        }
+        self.count_pinned(inner);
+        Ok(())
     }
 
     /// Drops the output, and shuts the socket down for writing. So later writes fail too, and no reply follows a gap.
@@ -48,6 +58,7 @@ impl Window {
         inner.out = Output::default();
         inner.flow.takes();
         inner.flow.is_drained();
+        self.count_pinned(&mut inner);
     }
 
     /// Sets the socket `client` that output is written to. The client may leave `bytes_max` bytes unread. `claim` is its part of the
@@ -106,6 +117,14 @@ impl Inner {
         }
     }
 
+    #[inline(always)]
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        self.write(|client, bytes| match Pin::new(client).poll_write(cx, bytes) {
+            Poll::Ready(written) => written,
+            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+        })
+    }
+
     /// Writes the output by `write`, until that would have to wait.
     fn write(&mut self, mut write: impl FnMut(&mut OwnedWriteHalf, &[u8]) -> io::Result<usize>) -> io::Result<()> {
         if self.out.is_empty() {
@@ -114,8 +133,10 @@ impl Inner {
         let Some(client) = &mut self.client else { return Ok(()) };
         while !self.out.is_empty() {
             let written = match &mut self.tls {
-                None => write(client, self.out.first()),
-                Some(tls) => tls.write(self.out.first(), |bytes| write(client, bytes)),
+                None if self.out.shared_len() == 0 => write(client, self.out.first()),
+                None => write(client, &self.out.gather()),
+                Some(tls) if self.out.shared_len() == 0 => tls.write(self.out.first(), |bytes| write(client, bytes)),
+                Some(tls) => tls.write(&self.out.gather(), |bytes| write(client, bytes)),
             };
             match written {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),

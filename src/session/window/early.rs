@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::fan_out::Message;
 use super::output::Output;
 
 /// A complete reply that is not at the head of the window.
@@ -14,6 +15,8 @@ pub(super) enum EarlyReply {
     Copied(Range<usize>),
     /// It has memory of its own.
     Owned(Bytes),
+    /// No reply, but a message whose body other clients have too.
+    Shared(Box<Message>),
 }
 
 /// The small early replies of one window. The buffer exists only while one of them waits.
@@ -22,13 +25,17 @@ pub(super) struct EarlyReplies {
     bytes: Vec<u8>,
     /// How many of the copied replies still wait.
     waiting: usize,
+    /// The length of the bodies of the messages that wait.
+    shared_len: usize,
 }
 
 impl EarlyReply {
+    /// How many bytes it takes of the client's memory.
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Copied(range) => range.len(),
             Self::Owned(reply) => reply.len(),
+            Self::Shared(message) => message.own_size(),
         }
     }
 }
@@ -55,12 +62,30 @@ impl EarlyReplies {
         EarlyReply::Copied(start..self.bytes.len())
     }
 
+    /// Keeps `message` until it is [passed on](Self::pass_on).
+    pub(super) fn keep_message(&mut self, message: Message) -> EarlyReply {
+        if message.body.is_empty() {
+            return message.head.into();
+        }
+        self.shared_len += message.body.len();
+        EarlyReply::Shared(Box::new(message))
+    }
+
+    /// How many of the bytes that wait are shared with other clients.
+    pub(super) fn shared_len(&self) -> usize {
+        self.shared_len
+    }
+
     /// Appends `reply` to `out`.
     #[inline(always)]
     pub(super) fn pass_on(&mut self, reply: &mut EarlyReply, out: &mut Output) {
         match reply {
             EarlyReply::Copied(range) => out.end().extend_from_slice(&self.bytes[range.clone()]),
             EarlyReply::Owned(reply) => out.append(std::mem::take(reply)),
+            EarlyReply::Shared(message) => {
+                self.shared_len -= message.body.len();
+                out.append_message(message, false);
+            }
         }
         self.discard(reply);
     }

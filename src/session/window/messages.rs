@@ -2,11 +2,12 @@
 
 use std::rc::{Rc, Weak};
 
-use bytes::Bytes;
-
+use super::fan_out::Message;
+use super::output::Output;
 use super::{Entry, Inner, Window};
 use crate::clients::budget::Claim;
 use crate::resp::Proto;
+use crate::upstream::note_fan_out;
 
 impl Window {
     /// Lets messages take their memory from `claim`.
@@ -14,44 +15,58 @@ impl Window {
         self.claim.get_or_init(|| Rc::downgrade(claim));
     }
 
-    /// Whether the client gets a message, with which `waiting` bytes wait for it. If not, it gets none again, and is disconnected.
-    fn admits(&self, inner: &mut Inner, waiting: usize, bytes_max: usize) -> bool {
-        let has_memory = || self.claim.get().and_then(Weak::upgrade).is_none_or(|claim| claim.take_unasked(waiting));
+    /// Whether the client gets `message`, while `held` bytes wait for it outside its output. If not, it gets none again, and is
+    /// disconnected.
+    fn admits(&self, inner: &mut Inner, message: &Message, held: usize, bytes_max: usize) -> bool {
+        let withheld = inner.withheld.as_ref();
+        let waiting = inner.out.len() + withheld.map_or(0, Output::len) + inner.early.shared_len() + held + message.len();
+        let own = inner.out.size() + withheld.map_or(0, Output::size) + held + message.own_size();
+        let pinned = inner.pinned() + message.body.len();
+        let has_memory = || self.claim().is_none_or(|claim| claim.take_unasked(own, pinned));
         inner.overrun = inner.overrun || waiting > bytes_max || !has_memory();
+        inner.pins |= pinned > 0;
         inner.wake();
+        note_fan_out(message.own_size());
         !inner.overrun
     }
 
-    /// Appends a message of a subscription, behind the last whole reply. A client with more than `bytes_max` bytes to read is disconnected.
-    pub(in crate::session) fn message(&self, proto: Proto, frame: &[u8], bytes_max: usize) {
-        let mut inner = self.inner.borrow_mut();
-        let waiting = inner.out.len() + inner.withheld.as_ref().map_or(0, Vec::len) + frame.len();
-        if !self.admits(&mut inner, waiting, bytes_max) {
-            return;
+    /// Tells the budget how much the client pins after a write.
+    pub(super) fn count_pinned(&self, inner: &mut Inner) {
+        let pinned = inner.pinned();
+        inner.pins = pinned > 0;
+        if let Some(claim) = self.claim() {
+            claim.set_pinned(pinned);
         }
-        let Inner { out, withheld, .. } = &mut *inner;
-        let out = withheld.as_mut().unwrap_or_else(|| out.end());
-        let start = out.len();
-        out.extend_from_slice(frame);
-        if proto == Proto::Resp3 {
-            out[start] = b'>';
+    }
+
+    fn claim(&self) -> Option<Rc<Claim>> {
+        self.claim.get().and_then(Weak::upgrade)
+    }
+
+    /// Appends a message of a subscription, behind the last whole reply. A client with more than `bytes_max` bytes to read is disconnected.
+    pub(in crate::session) fn message(&self, proto: Proto, message: &Message, bytes_max: usize) {
+        let mut inner = self.inner.borrow_mut();
+        if self.admits(&mut inner, message, 0, bytes_max) {
+            let Inner { out, withheld, .. } = &mut *inner;
+            withheld.as_mut().unwrap_or(out).append_message(message, proto == Proto::Resp3);
         }
     }
 
     /// Appends a message that must not overtake the replies to requests in flight. It goes behind them. A client with more than `bytes_max`
     /// bytes to read is disconnected.
-    pub(in crate::session) fn message_behind(&self, frame: Bytes, bytes_max: usize) {
+    pub(in crate::session) fn message_behind(&self, message: Message, bytes_max: usize) {
         let mut inner = self.inner.borrow_mut();
-        let waiting = inner.out.len() + inner.held + inner.withheld.as_ref().map_or(0, Vec::len) + frame.len();
-        if !self.admits(&mut inner, waiting, bytes_max) {
+        let held = inner.held;
+        if !self.admits(&mut inner, &message, held, bytes_max) {
             return;
         }
-        let Inner { out, held, entries, behind, withheld, .. } = &mut *inner;
+        let Inner { out, held, early, entries, behind, withheld, .. } = &mut *inner;
         let queue = if behind.is_empty() { entries } else { behind };
         match withheld {
-            Some(withheld) => withheld.extend_from_slice(&frame),
-            None if queue.is_empty() => out.end().extend_from_slice(&frame),
+            Some(withheld) => withheld.append_message(&message, false),
+            None if queue.is_empty() => out.append_message(&message, false),
             None => {
+                let frame = early.keep_message(message);
                 *held += frame.len();
                 queue.push_back(Entry::done(frame));
             }
@@ -64,6 +79,13 @@ impl Window {
         let outer = inner.withheld.is_none();
         inner.withheld.get_or_insert_default();
         Withheld(outer.then(|| Rc::clone(self)))
+    }
+}
+
+impl Inner {
+    /// The length of the shared bodies of all messages that wait for the client.
+    fn pinned(&self) -> usize {
+        self.out.shared_len() + self.withheld.as_ref().map_or(0, Output::shared_len) + self.early.shared_len()
     }
 }
 
@@ -83,8 +105,10 @@ impl Drop for Withheld {
     fn drop(&mut self) {
         let Some(window) = &self.0 else { return };
         let mut inner = window.inner.borrow_mut();
-        let messages = inner.withheld.take().unwrap_or_default();
-        inner.out.end().extend_from_slice(&messages);
+        if let Some(messages) = inner.withheld.take_if(|messages| !messages.is_empty()) {
+            inner.out.append_output(messages);
+        }
+        inner.withheld = None;
     }
 }
 
@@ -108,7 +132,7 @@ mod tests {
     }
 
     fn tell(window: &Window, text: &'static str) {
-        window.message_behind(Bytes::from_static(text.as_bytes()), 1024);
+        window.message_behind(Message::copied(text.into()), 1024);
     }
 
     #[track_caller]
@@ -156,9 +180,9 @@ mod tests {
     fn who_is_told_more_than_it_reads_is_given_up() {
         let window = window();
         read(&window);
-        window.message_behind(Bytes::from_static(b"12345"), 9);
+        window.message_behind(Message::copied("12345".into()), 9);
         assert!(!window.is_overrun());
-        window.message_behind(Bytes::from_static(b"12345"), 9);
+        window.message_behind(Message::copied("12345".into()), 9);
         assert!(window.is_overrun());
     }
 }

@@ -3,11 +3,15 @@
 //! Small replies are collected in one buffer, which is sent in one write. A large one stays in the memory in which it arrived. So a value
 //! of a hundred megabytes exists only once in the process, and is freed as soon as it is written. The same holds for a reply that consists
 //! of pieces of several shards' replies. Small pieces are joined just before they are written.
+//!
+//! The body of a [`Message`] is a piece that other clients have too. It is copied only for the time of a write.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
 
+use super::fan_out::{Message, REFERENCE_BYTES};
 use crate::clients::slow_log::Answered;
 use crate::resp::SendBuffer;
 
@@ -19,6 +23,9 @@ pub(in crate::session) struct Output {
     pieces_len: usize,
     /// How many bytes were written whose memory is not free yet.
     lingering: usize,
+    /// How much of `pieces_len` is in shared pieces, and how many those are.
+    shared_len: usize,
+    shared_count: usize,
     /// Comes before `tail`.
     pieces: VecDeque<Piece>,
 }
@@ -28,6 +35,8 @@ struct Piece {
     bytes: Bytes,
     /// It is the last part, so the memory of the reply is free when it is written.
     is_last: bool,
+    /// It is the body of a message, whose memory does not count for this client.
+    is_shared: bool,
     /// The command that it answers, if that is timed until this is written.
     answered: Option<Box<Answered>>,
 }
@@ -41,9 +50,17 @@ impl Output {
         self.len() == 0
     }
 
-    /// How much memory it takes.
+    /// How much memory it takes, beside what it shares with other clients.
     pub(super) fn size(&self) -> usize {
-        self.len() + self.lingering
+        if self.pieces_len == 0 {
+            return self.tail.len();
+        }
+        self.len() - self.shared_len + self.shared_count * REFERENCE_BYTES + self.lingering
+    }
+
+    /// How many of its bytes it shares with other clients.
+    pub(super) fn shared_len(&self) -> usize {
+        self.shared_len
     }
 
     /// The buffer to which small replies are appended.
@@ -75,6 +92,28 @@ impl Output {
         }
     }
 
+    /// Appends `message`. If it `is_push`, it gets the type of RESP3's pushes.
+    pub(super) fn append_message(&mut self, message: &Message, is_push: bool) {
+        let start = self.end().len();
+        self.end().extend_from_slice(&message.head);
+        if is_push && let Some(kind) = self.end().get_mut(start) {
+            *kind = b'>';
+        }
+        if !message.body.is_empty() {
+            self.close_tail();
+            self.push_piece(Piece { bytes: message.body.clone(), is_last: true, is_shared: true, answered: None });
+        }
+    }
+
+    /// Appends `other`, of which nothing was written.
+    pub(super) fn append_output(&mut self, other: Self) {
+        for piece in other.pieces {
+            self.close_tail();
+            self.push_piece(piece);
+        }
+        self.end().extend_from_slice(other.tail.rest());
+    }
+
     /// Makes the tail a piece, so that others can follow it.
     fn close_tail(&mut self) {
         if !self.tail.is_empty() {
@@ -85,23 +124,34 @@ impl Output {
 
     /// Whether a large reply waits to be written.
     pub(in crate::session) fn has_large(&self) -> bool {
-        !self.pieces.is_empty()
+        self.pieces.back().is_some_and(|last| !last.is_shared)
     }
 
     /// Drops `answered` when everything is written that is large, or at once if nothing is.
     pub(in crate::session) fn note_written(&mut self, answered: Answered) {
-        if let Some(last) = self.pieces.back_mut() {
+        if let Some(last) = self.pieces.back_mut().filter(|last| !last.is_shared) {
             last.answered = Some(Box::new(answered));
         }
     }
 
     fn push(&mut self, bytes: Bytes, is_last: bool) {
-        self.pieces_len += bytes.len();
-        self.pieces.push_back(Piece { bytes, is_last, answered: None });
+        self.push_piece(Piece { bytes, is_last, is_shared: false, answered: None });
+    }
+
+    fn push_piece(&mut self, piece: Piece) {
+        self.pieces_len += piece.bytes.len();
+        if piece.is_shared {
+            self.shared_len += piece.bytes.len();
+            self.shared_count += 1;
+        }
+        self.pieces.push_back(piece);
     }
 
     /// Joins small pieces of the first reply, so that one write takes many of them.
     fn join_first(&mut self) {
+        if self.pieces.front().is_some_and(|first| first.is_last && !first.bytes.is_empty()) {
+            return;
+        }
         let (mut bytes, mut is_last, mut answered) = (Vec::new(), false, None);
         while let Some(piece) = self.pieces.front()
             && !is_last
@@ -112,7 +162,7 @@ impl Output {
             answered = self.pieces.pop_front().and_then(|piece| piece.answered);
         }
         if !bytes.is_empty() {
-            self.pieces.push_front(Piece { bytes: bytes.into(), is_last, answered });
+            self.pieces.push_front(Piece { bytes: bytes.into(), is_last, is_shared: false, answered });
         }
     }
 
@@ -121,18 +171,48 @@ impl Output {
         self.pieces.front().map_or(self.tail.rest(), |piece| &piece.bytes[..])
     }
 
-    /// Removes the first `count` bytes of [`first`](Self::first), which are written.
-    pub(in crate::session) fn advance(&mut self, count: usize) {
-        let Some(piece) = self.pieces.front_mut() else { return self.tail.advance(count) };
-        piece.bytes.advance(count);
-        self.pieces_len -= count;
-        self.lingering += count;
-        if piece.bytes.is_empty() {
-            if piece.is_last {
-                self.lingering = 0;
+    /// Like [`first`](Self::first), but a small piece comes with a copy of what follows it.
+    pub(super) fn gather(&self) -> Cow<'_, [u8]> {
+        if self.first().len() >= PIECE_BYTES_MIN {
+            return self.first().into();
+        }
+        let len = self.len().min(PIECE_BYTES_MIN);
+        let mut bytes = Vec::with_capacity(len);
+        for part in self.pieces.iter().map(|piece| &piece.bytes[..]).chain([self.tail.rest()]) {
+            bytes.extend_from_slice(&part[..part.len().min(len - bytes.len())]);
+            if bytes.len() == len {
+                break;
             }
-            self.pieces.pop_front();
-            self.join_first();
+        }
+        bytes.into()
+    }
+
+    /// Removes the first `count` bytes, which are written.
+    #[inline]
+    pub(in crate::session) fn advance(&mut self, count: usize) {
+        if self.pieces.is_empty() { self.tail.advance(count) } else { self.advance_pieces(count) }
+    }
+
+    fn advance_pieces(&mut self, mut count: usize) {
+        while count > 0 {
+            let Some(piece) = self.pieces.front_mut() else { return self.tail.advance(count) };
+            let step = count.min(piece.bytes.len());
+            count -= step;
+            piece.bytes.advance(step);
+            self.pieces_len -= step;
+            if piece.is_shared {
+                self.shared_len -= step;
+            } else {
+                self.lingering += step;
+            }
+            if piece.bytes.is_empty() {
+                if piece.is_last {
+                    self.lingering = 0;
+                }
+                self.shared_count -= usize::from(piece.is_shared);
+                self.pieces.pop_front();
+                self.join_first();
+            }
         }
     }
 
@@ -140,11 +220,15 @@ impl Output {
     pub(in crate::session) fn truncate(&mut self, len: usize) {
         self.tail.truncate(len.saturating_sub(self.pieces_len));
         while self.pieces_len > len {
-            let Some(Piece { mut bytes, .. }) = self.pieces.pop_back() else { return };
+            let Some(Piece { mut bytes, is_shared, .. }) = self.pieces.pop_back() else { return };
             self.pieces_len -= bytes.len();
+            if is_shared {
+                self.shared_len -= bytes.len();
+                self.shared_count -= 1;
+            }
             if self.pieces_len < len {
                 bytes.truncate(len - self.pieces_len);
-                return self.push(bytes, true);
+                return self.push_piece(Piece { bytes, is_last: true, is_shared, answered: None });
             }
         }
     }
@@ -245,6 +329,24 @@ mod tests {
         assert!(output.is_empty() && output.size() == 0);
         output.append_pieces(vec![piece.clone(); 2]);
         assert_eq!(output.first().len(), 2 * piece.len(), "a few bytes are copied");
+    }
+
+    #[test]
+    fn one_write_takes_many_messages_whose_bodies_take_no_memory_of_the_client() {
+        let message = Message { head: Bytes::from_static(b"*h"), body: vec![b'b'; 1000].into() };
+        let mut withheld = Output::default();
+        withheld.append_message(&message, true);
+        withheld.append(Bytes::from_static(b"c"));
+        let mut output = Output::default();
+        output.append_message(&message, false);
+        output.append_output(withheld);
+        assert_eq!((output.size(), output.shared_len()), (5 + 2 * REFERENCE_BYTES, 2000));
+        let all = [&b"*h"[..], &message.body, b">h", &message.body, b"c"].concat();
+        assert_eq!(output.gather(), all);
+        output.advance(1500);
+        assert_eq!((&output.gather()[..], output.shared_len()), (&all[1500..], 504));
+        output.advance(505);
+        assert_eq!((output.len(), output.size(), output.shared_count), (0, 0, 0));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //!
 //! It also sends AUTH when the password changes, and keeps the reply from the listener.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -45,6 +45,21 @@ pub(in crate::upstream) trait Listens {
     fn answers_login(&self, _frame: &[u8], is_next: bool) -> bool {
         is_next
     }
+}
+
+thread_local! {
+    /// How many bytes the outputs of clients have grown by, since the turn of a connection has begun.
+    static FANNED_OUT: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Notes that a frame which is being taken in has put `bytes` into a client's output. When that adds up, the connection ends its turn, so
+/// that the clients' sessions can write.
+pub fn note_fan_out(bytes: usize) {
+    FANNED_OUT.set(FANNED_OUT.get().saturating_add(bytes));
+}
+
+fn has_fanned_out_enough() -> bool {
+    FANNED_OUT.get() >= TURN_FAN_OUT_BYTES
 }
 
 /// A connection that is made again after each loss, until it is closed.
@@ -157,11 +172,12 @@ impl ListenerConn {
     /// Moves bytes both ways. Ready when the connection has ended.
     fn poll(&self, listener: &impl Listens, stream: &mut ShardStream, read: &mut Read, cx: &mut Context<'_>) -> Poll<()> {
         let mut heard = 0;
+        FANNED_OUT.set(0);
         loop {
-            if self.is_closed() {
+            if self.is_closed() || !self.hear(listener, read) {
                 return Poll::Ready(());
             }
-            if heard >= TURN_BYTES && pin!(tokio::task::yield_now()).poll(cx).is_pending() {
+            if (heard >= TURN_BYTES || has_fanned_out_enough()) && pin!(tokio::task::yield_now()).poll(cx).is_pending() {
                 break;
             }
             read.input.reserve(READ_BYTES.max(read.scanner.needed().min(READ_BYTES_MAX)));
@@ -169,9 +185,6 @@ impl ListenerConn {
                 Poll::Ready(Ok(received)) if received > 0 => heard += received,
                 Poll::Ready(_) => return Poll::Ready(()),
                 Poll::Pending => break,
-            }
-            if !self.hear(listener, read) {
-                return Poll::Ready(());
             }
         }
         self.register(cx);
@@ -186,9 +199,9 @@ impl ListenerConn {
         if state.stalled { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Takes in every complete frame. False when there is no point in listening on.
+    /// Takes in the complete frames, as far as the turn allows. False when there is no point in listening on.
     fn hear<L: Listens>(&self, listener: &L, read: &mut Read) -> bool {
-        loop {
+        while !has_fanned_out_enough() {
             let mut frame = match read.scanner.scan(&read.input) {
                 Ok(Some(len)) => read.input.split_to(len),
                 Ok(None) => return true,
@@ -224,6 +237,7 @@ impl ListenerConn {
                 return false;
             }
         }
+        true
     }
 }
 
@@ -293,6 +307,9 @@ pub(super) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 /// After so many bytes the worker serves its other sockets.
 const TURN_BYTES: usize = 128 * 1024;
+
+/// The same for the bytes that clients have got copies of.
+const TURN_FAN_OUT_BYTES: usize = 4 * 1024 * 1024;
 
 const READ_BYTES: usize = 8 * 1024;
 const READ_BYTES_MAX: usize = 1024 * 1024;

@@ -1,4 +1,4 @@
-//! The connection on which a client of MONITOR hears every command that one server runs, for any client.
+//! The connection on which a worker with a client in MONITOR hears every command that one server runs, for any client.
 //!
 //! A monitored server works harder for every command, so the connection exists only while a client monitors.
 
@@ -54,7 +54,7 @@ impl Drop for MonitorConn {
 impl Inner {
     fn settle(&self) {
         self.ready.set(true);
-        self.changed.notify_one();
+        self.changed.notify_waiters();
     }
 }
 

@@ -84,12 +84,7 @@ fn all_read(clients: &mut [Client], expected: &[u8]) {
     thread::scope(|scope| {
         for client in clients {
             client.set_patience(3 * PATIENCE);
-            scope.spawn(|| {
-                let mut at = 0;
-                while at < expected.len() {
-                    assert!(read_on(client.stream(), expected, &mut at), "nothing more after {at} bytes");
-                }
-            });
+            scope.spawn(|| must_read(client, expected));
         }
     });
 }
@@ -187,9 +182,71 @@ fn a_subscriber_that_reads_outlasts_those_that_fill_the_memory() {
     panic!("a silent subscriber has got 200 MiB");
 }
 
+/// One shard, and a weft with one worker that has a quarter of the container's memory. So fewer clients make a crowd.
+fn crowded() -> (Shards, Weft) {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let weft = Weft::setup(&shards).set("workers", 1).within(CONTAINER / 4).env("MALLOC_MMAP_THRESHOLD_", "1048576").start();
+    (shards, weft)
+}
+
+/// So many copies of 150 KB would take more than the 24 MiB that [`crowded`] has for messages.
+const CROWD: usize = 200;
+
+#[test]
+fn a_crowd_of_subscribers_gets_a_large_message_and_a_burst_of_small_ones() {
+    let (_shards, weft) = crowded();
+    let mut crowd = Vec::new();
+    for number in 0..CROWD {
+        let mut client = if number % 2 == 0 { weft.client() } else { weft.client_resp3() };
+        client.call(["SUBSCRIBE news", "PSUBSCRIBE news", "PSUBSCRIBE n*"][number % 3]);
+        crowd.push(client);
+    }
+    let mut publisher = weft.client();
+    for (count, size) in [(1, 150_000), (40, 5000), (300, 500)] {
+        let texts: Vec<String> = (0..count).map(|number| format!("{number:03}{}", "m".repeat(size))).collect();
+        publisher.send_raw(texts.iter().flat_map(|text| encode(&["PUBLISH", "news", text])).collect::<Vec<u8>>());
+        for _ in 0..count {
+            assert_eq!(publisher.receive(), Reply::Integer(CROWD as i64));
+        }
+        for (number, client) in crowd.iter_mut().enumerate() {
+            let mut expected = Vec::new();
+            for text in &texts {
+                let head = [&["message"][..], &["pmessage", "news"], &["pmessage", "n*"]][number % 3];
+                let mut frame = encode(&[head, &["news", text]].concat()[..]);
+                frame[0] = b"*>"[number % 2];
+                expected.append(&mut frame);
+            }
+            must_read(client, &expected);
+        }
+    }
+}
+
+#[test]
+fn a_crowd_of_monitors_and_one_of_caches_get_a_large_message() {
+    let (_shards, weft) = crowded();
+    let key = "k".repeat(150_000);
+    let mut writer = weft.client();
+    for command in ["MONITOR", "CLIENT TRACKING ON BCAST"] {
+        let mut crowd: Vec<Client> = (0..CROWD).map(|_| weft.client_resp3()).collect();
+        for client in &mut crowd {
+            client.must_ok(command);
+        }
+        writer.must_ok(&["SET", &key, "v"]);
+        for client in &mut crowd {
+            assert!(client.receive_frame().len() > key.len(), "{command}");
+        }
+    }
+}
+
+fn must_read(client: &Client, expected: &[u8]) {
+    let mut at = 0;
+    while at < expected.len() {
+        assert!(read_on(client.stream(), expected, &mut at), "nothing more after {at} bytes");
+    }
+}
+
 #[test]
 fn messages_for_silent_subscribers_do_not_fill_the_memory() {
-    // The copies of a single message would fill it in the last case.
     for (subscribers, kib) in [(1, 1000), (8, 256), (64, 256), (100, 4000)] {
         let mut scene = Scene::new(Mode::Static);
         let mut silent = scene.ask(subscribers, "SUBSCRIBE news");
