@@ -1,5 +1,6 @@
 //! One connection to a server: dialling, the handshake, and what its failures say about the server's health.
 
+pub(super) mod backoff;
 pub(super) mod breaker;
 pub(super) mod framed;
 pub(super) mod handshake;

@@ -6,6 +6,7 @@ pub(super) mod leased;
 mod roles;
 
 use std::cell::{Cell, RefCell};
+use std::io;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use self::roles::{Role, SharedConns};
+use super::conn::backoff::{Backoff, Scope, is_full};
 use super::conn::handshake::Handshake;
 use super::conn::link::{Link, is_passing};
 use super::conn::meter::Meter;
@@ -51,6 +53,7 @@ pub struct Node {
     seats: RefCell<Vec<Weak<Seat>>>,
     subscriber: RefCell<Option<Rc<Subscriber>>>,
     pulse: Rc<Pulse>,
+    backoff: Rc<Backoff>,
     pub(super) meter: Rc<Meter>,
     complaints: Rc<Seldom>,
     /// The shard has another server, or the topology no longer names this one.
@@ -105,6 +108,7 @@ impl Node {
             seats: RefCell::default(),
             subscriber: RefCell::default(),
             pulse: Rc::default(),
+            backoff: Rc::default(),
             complaints: Rc::default(),
             closed: Cell::new(false),
             is_abandoned: Cell::new(false),
@@ -366,22 +370,31 @@ impl Node {
                 Some(conn) if conn.is_stale() => conn.or_another().await.map(Box::new),
                 Some(conn) => Ok(conn),
                 None => {
+                    let since = self.backoff.latest();
                     let turn = timeout(end.saturating_duration_since(Instant::now()), self.dials.acquire()).await;
                     let Ok(Ok(_turn)) = turn else { return Err(UpstreamError::NotSent) };
-                    LeasedConn::connect(self.link(db, proto)).await.map(Box::new)
+                    match self.backoff.known_failure(Scope::Handshake { db, proto }, since) {
+                        Some(error) => Err(error),
+                        None => self.dial(db, proto).await,
+                    }
                 }
             };
             match connected {
                 Ok(conn) => return Ok(conn),
-                Err(error) if is_passing(&error) && Instant::now() < end => {
-                    // Close idle connections for other databases to make room.
-                    self.idle.borrow_mut().clear();
-                    tokio::time::sleep(CROWD_PAUSE).await;
-                }
+                Err(error) if is_passing(&error) && Instant::now() < end => tokio::time::sleep(CROWD_PAUSE).await,
                 Err(_) => return Err(UpstreamError::NotSent),
             }
             idle = self.take_idle(db, proto);
         }
+    }
+
+    /// Makes a connection to lease. If there is no room for it, this closes the idle ones that cannot take its place.
+    async fn dial(&self, db: u32, proto: Proto) -> io::Result<Box<LeasedConn>> {
+        let connected = LeasedConn::connect(self.link(db, proto)).await;
+        if connected.as_ref().is_err_and(is_full) {
+            self.idle.borrow_mut().retain(|conn| conn.db() == db && conn.proto() == proto);
+        }
+        connected.map(Box::new)
     }
 
     fn take_idle(&self, db: u32, proto: Proto) -> Option<Box<LeasedConn>> {
@@ -467,6 +480,7 @@ impl Node {
     pub fn close(&self) {
         self.closed.set(true);
         self.meter.breaker.changed.notify_waiters();
+        self.backoff.reset();
         let last = self.shared.close();
         self.subscriber.take().iter().for_each(|subscriber| subscriber.close());
         self.idle.borrow_mut().clear();
@@ -497,6 +511,7 @@ impl Node {
             counts: Arc::clone(&self.counts),
             complaints: Rc::clone(&self.complaints),
             pulse: Rc::clone(&self.pulse),
+            backoff: Rc::clone(&self.backoff),
             meter: Rc::clone(&self.meter),
         }
     }
@@ -508,7 +523,7 @@ const USED_WITHIN: Duration = Duration::from_millis(150);
 /// How many connections to lease are made at the same time.
 const DIALS_MAX: usize = 16;
 
-/// The pause before the next attempt.
+/// How often a caller that has found no room for a connection looks for an idle one.
 const CROWD_PAUSE: Duration = Duration::from_millis(50);
 
 /// How long a server that is given up may take for the replies that it still owes. Meanwhile the shard has no other server.

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::support::{Client, Flavor, PATIENCE, Reply, Shards, Weft, eventually};
+use crate::support::{Client, Flavor, PATIENCE, Reply, Shards, Weft, eventually_some};
 
 #[test]
 fn idle_clients_leave_descriptors_for_the_shards() {
@@ -20,18 +20,25 @@ fn idle_clients_leave_descriptors_for_the_shards() {
 }
 
 #[test]
-fn a_shard_that_takes_no_more_connections_is_logged_once() {
+fn a_shard_that_takes_no_more_connections_is_tried_seldom_and_logged_once() {
     let shards = Shards::fixed(Flavor::Redis, 1);
-    let mut weft = Weft::setup(&shards).set("workers", 1).set("transactions.lock_wait_timeout_ms", 60_000).start();
+    let setup = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 60_000);
+    let mut weft = setup.set("transactions.lock_wait_timeout_ms", 60_000).start();
     let (mut clients, mut direct) = ([(); 10].map(|()| weft.client()), shards.servers()[0].client());
     let (begun, before) = (Instant::now(), weft.process().log().len());
     direct.must_ok("CONFIG SET maxclients 1");
-    // Each WATCH needs a connection of its own.
-    clients.iter_mut().enumerate().for_each(|(number, client)| client.send(&format!("WATCH k{number}")));
-    eventually(PATIENCE, "the shard has turned many connections away", || {
+    // Each WATCH needs a connection of its own, and each database a shared one.
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.must_ok(&format!("SELECT {}", number + 1));
+        client.send(if number % 2 == 0 { "WATCH k" } else { "SET k v" });
+    }
+    let rejected = eventually_some(PATIENCE, "the shard has turned many connections away", || {
         let info = direct.call("INFO stats").text().unwrap();
-        info.lines().find_map(|line| line.strip_prefix("rejected_connections:")).unwrap().parse::<u32>().unwrap() >= 100
+        let rejected: u32 = info.lines().find_map(|line| line.strip_prefix("rejected_connections:")).unwrap().parse().unwrap();
+        Some(rejected).filter(|rejected| *rejected >= 10 && begun.elapsed().as_secs() >= 1)
     });
+    // Each client tries once, and the first pauses are short. Then the worker and the control plane each try a few times a second.
+    assert!(f64::from(rejected) <= 20.0 + 10.0 * begun.elapsed().as_secs_f64(), "{rejected} in {:?}", begun.elapsed());
     let log = weft.process().log().split_off(before);
     // A warning that goes on is repeated after ten seconds, which may pass on a busy machine.
     let most = 1 + begun.elapsed().as_secs() as usize / 10;

@@ -258,9 +258,17 @@ fn scouted(layout: &Layout) -> Vec<String> {
 /// Keeps in touch with the deciding shard whenever a switch may come.
 async fn report(register: Arc<Register>, published: Arc<Published>) {
     let mut known = register.known.subscribe();
+    let mut pause = RETRY_PAUSE_MIN;
     while known.wait_for(|layout| layout.is_alert()).await.is_ok() {
-        if report_to_decider(&register, &published).await.is_err() {
-            sleep(5 * POLL).await;
+        let start = Instant::now();
+        let reported = report_to_decider(&register, &published).await;
+        // Only attempts that the server turns away at once are a load for it.
+        if matches!(reported, Ok(()) | Err(AskError::NoPrimary)) || start.elapsed() > RETRY_PAUSE_MIN {
+            pause = RETRY_PAUSE_MIN;
+        }
+        if reported.is_err() {
+            sleep(pause).await;
+            pause = (2 * pause).min(RETRY_PAUSE_MAX);
         }
     }
 }
@@ -310,6 +318,10 @@ const POLL: Duration = Duration::from_millis(10);
 
 /// How often one is asked that does, because they may cease. Hundreds of proxies that asked every millisecond would fill its core.
 const POLL_BESIDE_NOTICES: Duration = Duration::from_millis(250);
+
+/// The pause before a deciding shard is connected to again. It doubles with each failure in a row.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// How long [`Hold::New`] lasts at most.
 const COURTESY: Duration = Duration::from_millis(200);

@@ -8,8 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use rustix::io::Errno;
-
+use super::backoff::{Backoff, Scope, is_full};
 use super::framed::FramedStream;
 use super::handshake::Handshake;
 use super::meter::Meter;
@@ -36,6 +35,7 @@ pub struct Link {
     pub(in crate::upstream) counts: Arc<WorkerMetrics>,
     pub(in crate::upstream) complaints: Rc<Seldom>,
     pub(in crate::upstream) pulse: Rc<Pulse>,
+    pub(in crate::upstream) backoff: Rc<Backoff>,
     pub(in crate::upstream) meter: Rc<Meter>,
 }
 
@@ -117,7 +117,12 @@ pub(in crate::upstream) async fn connect_listener(link: &Link) -> io::Result<Con
 }
 
 async fn open(link: &Link) -> io::Result<(Connected, Unasked<'_>)> {
+    let scope = Scope::Handshake { db: link.db, proto: link.proto };
+    let attempt = link.backoff.begin(scope).await?;
     let connected = introduce(link).await;
+    // While the control plane forbids connections, none reaches the server.
+    let failure = connected.as_ref().err().filter(|error| !is_left(error) && link.handshake.bar.is_none());
+    link.backoff.end(attempt, scope, failure);
     link.counts.count(if connected.is_ok() { Counter::UpstreamOpened } else { Counter::UpstreamFailed });
     tracing::debug!(shard = %link.address, db = link.db, opened = connected.is_ok(), "a new connection to a shard");
     connected
@@ -141,12 +146,9 @@ pub(in crate::upstream) fn is_left(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|error| error.is::<NoPrimary>())
 }
 
-/// Whether connecting has failed for a reason that may soon be over: the shard has no primary, or there are too many connections, at the
-/// server or in this process. A full server reports an error and hangs up during the handshake.
+/// Whether connecting has failed for a reason that may soon be over: the shard has no primary, or there is no room for a connection.
 pub(in crate::upstream) fn is_passing(error: &io::Error) -> bool {
-    let hung_up = matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe);
-    let is_full = [Errno::MFILE, Errno::NFILE].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()));
-    hung_up || is_full || is_left(error)
+    is_full(error) || is_left(error)
 }
 
 /// Sends the handshake of a new connection. Returns which run of the server answered.
