@@ -10,6 +10,7 @@ mod at_one;
 mod cache;
 mod clock;
 mod crash;
+mod crowds;
 mod databases;
 mod descriptors;
 mod desync;

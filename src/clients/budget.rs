@@ -14,7 +14,7 @@
 //!
 //! - One client at a time may go *beyond* the budget, as far as the memory of the process allows. So if several clients each hold a part of
 //!   what they need, one of them can finish. The process then holds at most the budget and one more request. What not even this client may
-//!   hold is refused.
+//!   hold is refused. It queues for no leased connection, because their holders may be waiting for its room.
 //! - A client that neither sends nor reads for [`PATIENCE`] while the budget is used up is disconnected, which frees what it holds.
 //! - Some data cannot be held back, such as messages for subscribers, and may exceed the budget. Then the clients that hold most are
 //!   disconnected first, after [`HASTE`]. One whose next message [does not fit](Claim::take_unasked) gets no such time.
@@ -419,6 +419,10 @@ impl ReplyRoom for Claim {
 
     fn is_for_reads(&self) -> bool {
         self.running.get() == Some(Running::Read)
+    }
+
+    fn is_beyond(&self) -> bool {
+        self.bytes.get() > 0 && self.budget.lock().beyond == Some(self.client.id)
     }
 
     fn has_arrived(&self, bytes: usize) {

@@ -8,6 +8,10 @@
 //!
 //! A server compares each key of a WATCH with all that the connection watches already. So that many keys do not block it for other clients,
 //! they are divided among several connections. If they are too many for that, the snapshot reads under locks at once.
+//!
+//! A try needs all of its connections at the same time. It takes its latches, then its turn among the large snapshots, and then
+//! [its places in the pools](reserve), so no two snapshots wait for each other. It gives up at a server that has no room for a connection:
+//! reads under locks need only the shared ones.
 
 mod sharing;
 
@@ -30,7 +34,7 @@ use crate::txn::shards::Shards;
 use crate::txn::shards::health::Need;
 use crate::txn::shards::target::Redirect;
 use crate::txn::wait::{Queued, Waits};
-use crate::upstream::{Leased, give_way, give_way_after, reply_room};
+use crate::upstream::{Leased, Reservation, WhenFull, give_way, give_way_after, reply_room, reserve};
 
 /// A worker's snapshots.
 pub struct Snapshots {
@@ -89,9 +93,10 @@ impl Snapshots {
         give_way_after(count).await;
         let is_apart = self.shards.abilities().keep_to_one_slot();
         let shares = by_connection(&parts, self.connections_max, is_apart);
-        let most = shares.values().map(Vec::len).max().unwrap_or(0);
+        let most = most_at_one_shard(&shares);
         let fits = by_shard(&parts).into_values().all(|keys| keys <= self.connections_max * KEYS_PER_CONNECTION_MAX)
-            && (!is_apart || most <= self.connections_max.min(SLOTS_APART_MAX));
+            && most <= self.connections_max
+            && (!is_apart || most <= SLOTS_APART_MAX);
         let tries_without_locks = match effort {
             _ if is_blind || !fits => 0,
             Effort::OneTry => 1,
@@ -102,7 +107,6 @@ impl Snapshots {
             Box::pin(self.reach(&parts, proto)).await?;
             deadline = Instant::now() + self.shards.config.lock_wait_timeout;
         }
-        let _turn = if fits && most > 1 { Some(self.reserve(most).await?) } else { None };
         let shares: Vec<Share<'_>> = shares.into_values().flatten().collect();
         let latch = async |need, deadline: &mut Instant| {
             Box::pin(self.waits.turn(parts.keys(), need, &self.waits.latches.wanted(&parts), deadline)).await
@@ -116,13 +120,18 @@ impl Snapshots {
                 // A transaction was in the way. With the latches, no other one of this process will be.
                 queued.latched = Some(latch(Need::Replies, &mut deadline).await?);
             }
-            let reads = join_all(shares.iter().map(|share| self.begin(share, proto))).await;
+            let turn = if most > 1 { Box::pin(self.large_turn(most)).await? } else { None };
+            let end = std::time::Instant::now() + self.shards.config.lock_wait_timeout;
+            let Some(places) = self.places(&shares, end).await? else { continue };
+            let when_full = if tries > 0 && !self.can_lock(&parts) { WhenFull::Wait } else { WhenFull::Fail };
+            let reads = join_all(shares.iter().zip(places).map(|(share, place)| self.begin(share, place, proto, end, when_full))).await;
             // The barrier: every participant has answered.
             let reads = reads.into_iter().collect::<Result<Vec<_>, _>>()?;
             let Some(mut open) = reads.into_iter().collect::<Option<Vec<_>>>() else { continue };
             let found = join_all(open.iter_mut().map(Open::look_again)).await;
             let positions = shares.iter().flatten().flat_map(|(_, commands)| commands.iter().map(|(position, _)| *position));
             let replies = in_order(count, positions.zip(open.into_iter().flat_map(|read| read.values)));
+            drop(turn);
             give_way_after(count).await;
             match found.into_iter().zip(&shares).find(|(found, _)| *found != Found::Unchanged) {
                 None if dumps.iter().all(|dump| is_watchable_reply(&replies[*dump])) => return Ok(Some(replies)),
@@ -161,24 +170,51 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Waits for permission to hold `connections` at one shard.
-    async fn reserve(&self, connections: usize) -> Result<SemaphorePermit<'_>, ExecError> {
+    /// Whether `parts` can be read under locks now.
+    fn can_lock(&self, parts: &BTreeMap<Place, Part>) -> bool {
+        self.shards.refuse_unfit(parts.keys(), || false).is_ok() && !self.shards.is_ill(parts.keys(), Need::Votes)
+    }
+
+    /// Waits for permission to hold `connections` at one shard. The client that [exceeds the budget](reply_room::is_beyond) needs none.
+    async fn large_turn(&self, connections: usize) -> Result<Option<SemaphorePermit<'_>>, ExecError> {
+        if reply_room::is_beyond() {
+            return Ok(None);
+        }
         let turn = self.connections.acquire_many(u32::try_from(connections).unwrap_or(u32::MAX));
         match tokio::time::timeout(self.shards.config.lock_wait_timeout, turn).await {
-            Ok(Ok(turn)) => Ok(turn),
+            Ok(Ok(turn)) => Ok(Some(turn)),
             Ok(Err(_)) | Err(_) => Err(ExecError::LockWait),
         }
     }
 
-    /// Watches and reads at the participants of one share. `None`: the connection broke, or a slot is moving.
-    async fn begin(&self, share: &Share<'_>, proto: Proto) -> Result<Option<Open>, ExecError> {
+    /// A place in a pool for each of `shares`. `None`: a shard has got another server meanwhile.
+    async fn places(&self, shares: &[Share<'_>], end: std::time::Instant) -> Result<Option<Vec<Reservation>>, ExecError> {
+        let nodes = shares.iter().map(|share| self.shards.upstreams.primary(share.first()?.0.shard));
+        let nodes = nodes.collect::<Option<Vec<_>>>().ok_or(ExecError::Unreachable)?;
+        match reserve(&nodes, end).await {
+            Ok(places) => Ok(Some(places)),
+            Err(_) if nodes.iter().any(|node| node.is_closed()) => Ok(None),
+            Err(_) => Err(ExecError::Unreachable),
+        }
+    }
+
+    /// Watches and reads at the participants of one share. `None`: the connection broke or found no room, or a slot is moving.
+    async fn begin(
+        &self,
+        share: &Share<'_>,
+        reserved: Reservation,
+        proto: Proto,
+        end: std::time::Instant,
+        when_full: WhenFull,
+    ) -> Result<Option<Open>, ExecError> {
         give_way().await;
         let Some((place, _)) = share.first() else { return Err(ExecError::Unreachable) };
-        let Some(node) = self.shards.upstreams.primary(place.shard) else { return Err(ExecError::Unreachable) };
-        let mut leased = match node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await {
+        let node = Rc::clone(reserved.node());
+        let mut leased = match reserved.lease(place.db, proto, end, when_full).await {
             Ok(leased) => leased,
             // The shard has another server.
             Err(_) if node.is_closed() => return Ok(None),
+            Err(_) if node.is_full() && when_full == WhenFull::Fail => return Ok(None),
             Err(_) => return Err(ExecError::Unreachable),
         };
         leased.set_watching(true);
@@ -238,6 +274,12 @@ fn by_connection(parts: &BTreeMap<Place, Part>, connections_max: usize, apart: b
         }
     }
     shares.into_iter().map(|(shard, (shares, _))| (shard, shares)).collect()
+}
+
+/// The most connections that `shares` need at one shard, in all of its databases.
+fn most_at_one_shard(shares: &BTreeMap<Site, Vec<Share<'_>>>) -> usize {
+    let at_shard = |shard| shares.range((shard, 0)..=(shard, u32::MAX)).map(|(_, shares)| shares.len()).sum();
+    shares.keys().map(|(shard, _)| at_shard(*shard)).max().unwrap_or(0)
 }
 
 /// A connection that has read its share and still watches what it read.

@@ -12,7 +12,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use crate::metrics::{Counter, Timed, is_sampled};
-use crate::resp::{Frame, Proto};
+use crate::resp::{Frame, Pieces, Proto};
 use crate::topology::{Abilities, SlotMap};
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::plan::{Commit, Facts, Footing, Plan, Prepare};
@@ -28,7 +28,7 @@ use crate::txn::shards::target::Redirect;
 use crate::txn::state::Event;
 use crate::txn::watching::Watching;
 use crate::txn::watching::renewable::Renewable;
-use crate::upstream::{Confirmation, Node, ServerRun, UpstreamError, overflow};
+use crate::upstream::{Confirmation, Node, ServerRun, UpstreamError, needs_own_conn, overflow};
 use crate::ways::Optimization;
 
 pub(super) mod bundle;
@@ -423,7 +423,11 @@ impl ParticipantDriver {
             Commit::Plain => self.staged.take(),
             // Only the record tells whether prepare has staged revivals.
             Commit::Native if self.batch.conditions.iter().any(|condition| condition.revival.is_some()) => {
-                return Box::pin(self.commit_natively(shards, terms, at, None)).await;
+                // A very large script call takes a leased connection, and must not wait for it beside the one of the native commit.
+                if !needs_own_conn([&self.commit_request(terms, false)]) {
+                    return Box::pin(self.commit_natively(shards, terms, at, None)).await;
+                }
+                None
             }
             Commit::Native => {
                 // The commit script would only return the commands and the record's text, which are known here. Rare: boxed, so that not
@@ -458,8 +462,12 @@ impl ParticipantDriver {
 
     /// Commit by the script. It carries out `all` commands, or leaves a batch that has to run natively.
     async fn commit_by_script(&self, shards: &Shards, terms: &Terms, at: usize, all: bool) -> Result<commit::Answer, Event> {
-        let request = commit::request(terms.tid, &self.batch.participant, &self.batch.keys, terms.kept_reply_bytes_max, all);
+        let request = self.commit_request(terms, all);
         self.eval(shards, terms.proto, at, Step::Commit, &request, |reply| commit::answer(reply, &self.batch.commands)).await
+    }
+
+    fn commit_request(&self, terms: &Terms, all: bool) -> Pieces {
+        commit::request(terms.tid, &self.batch.participant, &self.batch.keys, terms.kept_reply_bytes_max, all)
     }
 
     fn run_id(&self, shards: &Shards) -> String {

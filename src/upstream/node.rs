@@ -3,6 +3,7 @@
 pub(super) mod call;
 mod health;
 pub(super) mod leased;
+pub(super) mod reservation;
 mod roles;
 
 use std::cell::{Cell, RefCell};
@@ -12,9 +13,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use self::reservation::WhenFull;
 use self::roles::{Role, SharedConns};
 use super::conn::backoff::{Backoff, Scope, is_full};
 use super::conn::handshake::Handshake;
@@ -32,6 +34,7 @@ use super::pipeline::replica_wait_conn::ReplicaWaitConn;
 use super::pipeline::shared::{FlushPolicy, SharedConn};
 use super::pipeline::step_batcher::{Names, StepBatcher};
 use super::pipeline::write_batcher::WriteBatcher;
+use super::reply_room;
 use crate::config::UpstreamConfig;
 use crate::metrics::{Counter, Failure, Seldom, WorkerMetrics};
 use crate::node_addr::NodeAddr;
@@ -144,6 +147,11 @@ impl Node {
     /// Whether connections to the server fail or are slow to make, so that one more would only add to that.
     pub fn is_hard_to_reach(&self) -> bool {
         self.pulse.is_crowded()
+    }
+
+    /// Whether the last attempt to connect has found no room, at the server or in this process.
+    pub fn is_full(&self) -> bool {
+        self.backoff.is_full()
     }
 
     /// How many calls have found their leased connection lost.
@@ -309,6 +317,7 @@ impl Node {
     }
 
     /// Leases a connection to the caller: one from the pool, or a new one while fewer than `leased_connections_max` are leased.
+    /// The caller must not wait for another one while it has this one; see [`reserve`](reservation::reserve).
     ///
     /// # Errors
     /// [`UpstreamError::NotSent`] when no connection becomes free within `wait`, or when connecting fails.
@@ -331,11 +340,22 @@ impl Node {
 
     async fn lease_as(self: &Rc<Self>, kind: &Arc<Semaphore>, db: u32, proto: Proto, wait: Duration) -> Result<Leased, UpstreamError> {
         let end = Instant::now() + wait;
+        let permit = self.permits(kind, 1, end).await?;
+        self.lease_with(permit, db, proto, end, WhenFull::Wait).await
+    }
+
+    /// Takes `count` permits of a `kind` at once. `None` if the caller goes on without them.
+    async fn permits(&self, kind: &Arc<Semaphore>, count: usize, end: Instant) -> Result<Option<OwnedSemaphorePermit>, UpstreamError> {
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
         // What seldom happens is boxed. Otherwise each future that may lease a connection would contain it, and be moved with it.
-        let permit = match Arc::clone(kind).try_acquire_owned() {
+        let permit = match Arc::clone(kind).try_acquire_many_owned(count) {
             Ok(permit) => permit,
+            // The holders of the pool may be waiting for memory that this client frees only when it is done.
+            Err(_) if reply_room::is_beyond() => return Ok(None),
             Err(_) => {
-                match Box::pin(overload::queue(Arc::as_ptr(kind).addr() as u64, end.into(), Arc::clone(kind).acquire_owned())).await {
+                match Box::pin(overload::queue(Arc::as_ptr(kind).addr() as u64, end.into(), Arc::clone(kind).acquire_many_owned(count)))
+                    .await
+                {
                     Ok(Ok(permit)) => permit,
                     unserved => {
                         self.counts.add(Counter::Shed, u64::from(matches!(unserved, Err(Unserved::Shed))));
@@ -345,20 +365,32 @@ impl Node {
                 }
             }
         };
+        Ok(Some(permit))
+    }
+
+    async fn lease_with(
+        self: &Rc<Self>,
+        permit: Option<OwnedSemaphorePermit>,
+        db: u32,
+        proto: Proto,
+        end: Instant,
+        when_full: WhenFull,
+    ) -> Result<Leased, UpstreamError> {
         let conn = match self.take_idle(db, proto) {
             Some(conn) if !conn.is_stale() && !conn.may_still_watch() => conn,
-            stale => Box::pin(self.connect(stale, db, proto, end)).await?,
+            stale => Box::pin(self.connect(stale, db, proto, end, when_full)).await?,
         };
         Ok(Leased::new(conn, Rc::clone(self), permit))
     }
 
-    /// Makes a connection, or checks the `idle` one. Waits until `end` while the server has as many connections as it takes.
+    /// Makes a connection, or checks the `idle` one. Waits until `end` while the shard has no primary, or its server no room.
     async fn connect(
         &self,
         mut idle: Option<Box<LeasedConn>>,
         db: u32,
         proto: Proto,
         end: Instant,
+        when_full: WhenFull,
     ) -> Result<Box<LeasedConn>, UpstreamError> {
         loop {
             if self.closed.get() {
@@ -381,6 +413,7 @@ impl Node {
             };
             match connected {
                 Ok(conn) => return Ok(conn),
+                Err(error) if is_full(&error) && when_full == WhenFull::Fail => return Err(UpstreamError::NotSent),
                 Err(error) if is_passing(&error) && Instant::now() < end => tokio::time::sleep(CROWD_PAUSE).await,
                 Err(_) => return Err(UpstreamError::NotSent),
             }

@@ -42,6 +42,11 @@ pub trait ReplyRoom {
     /// Whether the requests that the running task sends change nothing, so that they can be repeated.
     fn is_for_reads(&self) -> bool;
 
+    /// Whether this is the one client that may exceed the budget. All that wait for room wait for it, so it must wait for none of them.
+    fn is_beyond(&self) -> bool {
+        false
+    }
+
     /// Notes that a reply has arrived for which `bytes` were taken. The client keeps them, and counts them as it counts its other data.
     fn has_arrived(&self, bytes: usize);
 
@@ -118,6 +123,11 @@ pub fn can_afford(bytes: usize) -> bool {
 /// Notes that the running task has dropped all replies that it has received.
 pub fn start_over() {
     current().iter().for_each(|room| room.start_over());
+}
+
+/// Whether the running task's client [exceeds the budget](ReplyRoom::is_beyond).
+pub fn is_beyond() -> bool {
+    current().is_some_and(|room| room.is_beyond())
 }
 
 /// The room of the running task. `None` if nothing limits it.

@@ -71,6 +71,10 @@ impl ReplyRoom for Share {
         self.reads_max.is_some()
     }
 
+    fn is_beyond(&self) -> bool {
+        self.claim.is_beyond()
+    }
+
     fn has_arrived(&self, _bytes: usize) {}
 
     fn give_back(&self, bytes: usize) {

@@ -58,6 +58,8 @@ impl ParticipantDriver {
             leased.set_watching(false);
             let [_, queued @ .., executed, _] = &replies[..] else { return Err(not_sent()) };
             if let Some(refusal) = queued.iter().filter_map(error_in).find(|refusal| refusal.kind.is_passing()) {
+                // The script may need a leased connection itself.
+                drop(leased);
                 if memory::is_refusal(&refusal.text)
                     && memory::can_run(commands.iter(), |_| true)
                     && let commit::Answer::Found(state) = self.commit_by_script(shards, terms, at, true).await?

@@ -38,15 +38,15 @@ pub struct Leased {
     seat: Rc<Seat>,
     node: Rc<Node>,
     is_poisoned: bool,
-    /// One of the node's permits for leased connections.
-    _permit: OwnedSemaphorePermit,
+    /// One of the node's permits for leased connections, unless this one is beyond their limit.
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Where a leased connection is between two calls. When its node is closed, the node takes it away.
 pub(in crate::upstream) type Seat = RefCell<Option<Box<LeasedConn>>>;
 
 impl Leased {
-    pub(in crate::upstream) fn new(conn: Box<LeasedConn>, node: Rc<Node>, permit: OwnedSemaphorePermit) -> Self {
+    pub(in crate::upstream) fn new(conn: Box<LeasedConn>, node: Rc<Node>, permit: Option<OwnedSemaphorePermit>) -> Self {
         assert!(conn.clean && !conn.watching, "a connection is leased without the replies and watches of its last holder");
         let seat = Rc::new(RefCell::new(Some(conn)));
         node.note_seat(&seat);

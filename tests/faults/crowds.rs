@@ -1,0 +1,91 @@
+//! More clients come at once than a pool, the memory budget or a shard has room for. They wait for their turn, and none gets an error.
+
+use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Weft};
+
+/// A weft of one worker, whose own time-outs end no wait.
+fn patient(shards: &Shards) -> Setup {
+    let waits = ["upstream.reply_timeout_ms", "transactions.lock_wait_timeout_ms", "transactions.patience_ms"];
+    waits.into_iter().fold(Weft::setup(shards).set("workers", 1), |setup, key| setup.set(key, 3 * PATIENCE.as_millis()))
+}
+
+/// So many clients, whose `command` weft finds all at once.
+fn crowd(weft: &mut Weft, count: usize, command: &str) -> Vec<Client> {
+    let mut clients = Vec::from_iter((0..count).map(|_| weft.client()));
+    for client in &mut clients {
+        assert!(client.answers());
+    }
+    weft.process().pause();
+    for client in &mut clients {
+        client.send(command);
+    }
+    weft.process().resume();
+    clients
+}
+
+/// Gives a key at each of two shards this `value`. Returns an MGET that names both so many `times`, and its reply.
+fn mget(shards: &Shards, weft: &Weft, value: &str, times: usize) -> (String, Reply) {
+    let keys = [0, 1].map(|index| shards.key_on(index, "k"));
+    for key in &keys {
+        weft.client().must_ok(&["SET", key, value]);
+    }
+    (format!("MGET{}", format!(" {}", keys.join(" ")).repeat(times)), Reply::array(vec![value; 2 * times]))
+}
+
+#[test]
+fn reads_across_shards_never_wait_for_each_others_connections() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let mut weft = patient(&shards).set("upstream.leased_connections_max", 1).start();
+        // Unlike MGETs, transactions share no snapshot.
+        let reads = [0, 1, 2, 0].map(|index| format!("GET {}", shards.key_on(index, "k"))).join("; ");
+        for mut client in crowd(&mut weft, 400, &format!("MULTI; {reads}; EXEC")) {
+            client.must_receive(format!("+OK\r\n{}", "+QUEUED\r\n".repeat(4)));
+            assert_eq!(client.receive(), Reply::Array(vec![Reply::Nil; 4]));
+        }
+    }
+}
+
+#[test]
+fn a_read_of_two_databases_does_not_wait_for_its_own_connection() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let weft = patient(&shards).set("upstream.leased_connections_max", 1).start();
+    let mut client = weft.client();
+    client.must_ok("SET k v");
+    client.must_ok("MULTI");
+    for command in ["GET k", "SELECT 1", "GET k"] {
+        client.must_queue(command);
+    }
+    client.must_reply("EXEC", Reply::Array(vec!["v".into(), Reply::ok(), Reply::Nil]));
+}
+
+#[test]
+fn reads_with_memory_and_reads_with_connections_never_wait_for_each_other() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let mut weft = patient(&shards).set("upstream.leased_connections_max", 4).set("limits.clients_bytes_max", 1 << 20).start();
+    // Each request claims memory for its keys before it has a connection, and more for its reply when it has one.
+    for times in [100, 200] {
+        let (command, reply) = mget(&shards, &weft, &"v".repeat(2_000), times);
+        let clients = crowd(&mut weft, 24, &command);
+        std::thread::scope(|scope| {
+            for mut client in clients {
+                let reply = &reply;
+                scope.spawn(move || assert!(client.receive() == *reply));
+            }
+        });
+    }
+}
+
+#[test]
+fn reads_across_shards_need_no_new_connection_at_a_full_shard() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let mut weft = patient(&shards).start();
+    let (command, reply) = mget(&shards, &weft, "v", 1);
+    // This opens the shared connections that transactions use.
+    weft.client().must_ok(&["MSET", &shards.key_on(0, "k"), "v", &shards.key_on(1, "k"), "v"]);
+    for server in shards.servers() {
+        server.client().must_ok("CONFIG SET maxclients 1");
+    }
+    for mut client in crowd(&mut weft, 20, &command) {
+        assert_eq!(client.receive(), reply);
+    }
+}
