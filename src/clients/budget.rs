@@ -175,6 +175,13 @@ impl ReplyRoom for CommonRoom {
         false
     }
 
+    fn take_spare(&self, bytes: usize) -> bool {
+        let mut state = self.0.lock();
+        let fits = state.used + bytes <= self.0.bytes_max;
+        state.used += if fits { bytes } else { 0 };
+        fits
+    }
+
     fn poll_take(&self, bytes: usize, _cx: &Context<'_>) -> Poll<bool> {
         Poll::Ready(self.0.can_hold(self.0.lock().used + bytes))
     }

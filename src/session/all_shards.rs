@@ -38,6 +38,8 @@ use crate::command::{Flags, Handling, Survey};
 use crate::resp::{Proto, ReplyWriter, Request, elements, error_reply};
 use crate::route;
 use crate::txn::ExecError;
+use crate::txn::compute::room;
+use crate::upstream::needs_own_conn;
 
 impl Session {
     /// Runs a command for all shards.
@@ -53,6 +55,12 @@ impl Session {
             };
         }
         let context = Rc::clone(&self.context);
+        // The shared connection to each shard copies the request.
+        if !needs_own_conn([&request])
+            && let Err(error) = room::afford(request.bytes().len() * context.upstreams.map().shards().len()).await
+        {
+            return self.deliver(Err(error));
+        }
         let proto = self.client.proto();
         if matches!(spec.name, "flushall" | "flushdb" | "swapdb") {
             context.let_all_look().await;

@@ -11,7 +11,7 @@ use super::local::{self, Call, LocalContext, LocalOutcome};
 use super::{Context, Pending, Session, pubsub};
 use crate::command::{self, CommandSpec, Flags, Handling};
 use crate::metrics::{Counter, ProcessUsage};
-use crate::resp::{Proto, Request, Value, error_reply};
+use crate::resp::error_reply;
 use crate::topology::Mode;
 use crate::txn::ContentionHint;
 
@@ -135,7 +135,7 @@ impl Session {
     async fn info(&mut self, sections: Sections) {
         let context = Rc::clone(&self.context);
         let keyspace = async { if sections.contains(Sections::KEYSPACE) { context.keyspace().await } else { String::new() } };
-        let told = async |flag, name| if sections.contains(flag) { context.infos(&["INFO", name]).await } else { Vec::new() };
+        let told = async |flag, name| if sections.contains(flag) { context.engine.shards.infos(name).await } else { Rc::default() };
         let statistics =
             async { if sections.intersects(Sections::ASKED_FOR_STATISTICS) { context.statistics().await } else { Statistics::default() } };
         let (keyspace, memory, persistence, modules, statistics) = tokio::join!(
@@ -200,22 +200,14 @@ impl Context {
     /// Calls and errors on all shards together, and what weft has counted.
     async fn statistics(&self) -> Statistics {
         // Servers before 7.0 take only one section at a time.
-        let texts =
-            join_all(["stats", "commandstats", "errorstats"].map(async |section| self.infos(&["INFO", section]).await)).await.concat();
+        let sections = join_all(["stats", "commandstats", "errorstats"].map(|section| self.engine.shards.infos(section))).await;
+        let texts = Vec::from_iter(sections.iter().flat_map(|texts| texts.iter()));
         let counted = |name: &str| command::all().any(|spec| spec.name == name && is_counted(spec));
         let counters = self.metrics.since_reset();
         let of_shards = Statistics::of_shards(&texts);
         let of_shards = if self.is_strict() { of_shards.without_looks() } else { of_shards };
         let of_shards = of_shards.with_sets(self.metrics.joined()).without(&self.metrics.tries());
         of_shards.with_own(&self.metrics.calls(), counted).with_errors(counters.errors(), Counter::is_error_code)
-    }
-
-    /// Each shard's reply to `info`. Empty if one does not answer.
-    async fn infos(&self, info: &[&str]) -> Vec<String> {
-        let (shards, request) = (&self.engine.shards, Request::new(info));
-        let replies = shards.unless_outage(shards.every_shard(&request, 0, Proto::Resp2)).await.and_then(Result::ok).unwrap_or_default();
-        let text = |reply| Value::parse(reply).ok()?.text().map(|text| String::from_utf8_lossy(text).into_owned());
-        replies.iter().filter_map(text).collect()
     }
 }
 

@@ -8,9 +8,12 @@ pub(super) mod swap;
 use std::cell::Cell;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::txn::outcome::ExecError;
 use crate::txn::shards::Shards;
+use crate::txn::shards::questions::Questions;
 use crate::txn::wait::Waits;
 
 /// A worker's commands about all keys.
@@ -19,10 +22,25 @@ pub struct Keyspace {
     waits: Rc<Waits>,
     /// When the next flush may begin.
     next_flush: Cell<Instant>,
+    /// The waits for prepared transactions, and the counts of keys.
+    settlings: ByDatabase<()>,
+    counts: ByDatabase<Rc<[String]>>,
+    /// Which slots the nodes have.
+    claims: Questions<(), Result<Vec<Bytes>, ExecError>>,
 }
+
+/// Questions about one database, or about all.
+type ByDatabase<A> = Questions<Option<u32>, Result<A, ExecError>>;
 
 impl Keyspace {
     pub(super) fn new(waits: Rc<Waits>) -> Self {
-        Self { shards: Rc::clone(&waits.shards), waits, next_flush: Cell::new(Instant::now()) }
+        Self {
+            shards: Rc::clone(&waits.shards),
+            waits,
+            next_flush: Cell::new(Instant::now()),
+            settlings: Questions::default(),
+            counts: Questions::default(),
+            claims: Questions::default(),
+        }
     }
 }

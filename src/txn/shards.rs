@@ -5,6 +5,7 @@
 pub(super) mod durable;
 pub(super) mod ground;
 pub(super) mod health;
+pub(super) mod questions;
 mod semi_sync;
 pub(super) mod target;
 
@@ -17,9 +18,10 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::task::{AbortHandle, JoinSet};
 
+use self::questions::Questions;
 use crate::config::{Current, TransactionConfig};
 use crate::metrics::{Counter, WorkerMetrics};
-use crate::resp::{Proto, Request, error_reply};
+use crate::resp::{Proto, Request, Value, error_reply};
 use crate::route::{Place, Routed};
 use crate::threshold::Threshold;
 use crate::topology::layout::Side;
@@ -38,6 +40,10 @@ pub struct Shards {
     pub(super) counts: Arc<WorkerMetrics>,
     abilities: Cell<Abilities>,
     ids: RefCell<TxnIds>,
+    /// INFO, by its section.
+    infos: Questions<&'static str, Rc<[String]>>,
+    /// The loads of weft's scripts.
+    loads: Questions<(), ()>,
     /// Tasks that finish transactions although no client waits for them.
     tasks: RefCell<JoinSet<()>>,
 }
@@ -52,7 +58,17 @@ impl Shards {
     ) -> Self {
         let (config, ids) = (Current::new(config), RefCell::new(ids));
         let abilities = Cell::new(Abilities::unproven(upstreams.map().mode()).after(&topology.facts()));
-        Self { upstreams, topology, config, counts, abilities, ids, tasks: RefCell::default() }
+        Self {
+            upstreams,
+            topology,
+            config,
+            counts,
+            abilities,
+            ids,
+            infos: Questions::default(),
+            loads: Questions::default(),
+            tasks: RefCell::default(),
+        }
     }
 
     /// Runs `task` until it ends, or the worker does.
@@ -215,6 +231,16 @@ impl Shards {
         join_all(self.upstreams.map().ids().map(|shard| self.one_shard(shard, request, db, proto))).await.into_iter().collect()
     }
 
+    /// Each shard's INFO with this `section`. Empty if one does not answer.
+    pub async fn infos(&self, section: &'static str) -> Rc<[String]> {
+        let ask = || async {
+            let replies = self.every_shard(&Request::new(&["INFO", section]), 0, Proto::Resp2).await.unwrap_or_default();
+            let text = |reply| Value::parse(reply).ok()?.text().map(|text| String::from_utf8_lossy(text).into_owned());
+            replies.iter().filter_map(text).collect()
+        };
+        self.unless_outage(self.infos.answer(section, 0, ask)).await.unwrap_or_default()
+    }
+
     /// Sends `request` to `shard`, database `db`.
     ///
     /// # Errors
@@ -240,8 +266,11 @@ impl Shards {
     /// Loads weft's own scripts at every shard, after a client has flushed all scripts. A shard that does not answer gets them when it is
     /// next connected to.
     pub async fn load_scripts(&self) {
-        let loads = Script::ALL.map(Script::load);
-        join_all(loads.iter().map(|load| self.every_shard(load, 0, Proto::Resp2))).await;
+        let load = || async {
+            let loads = Script::ALL.map(Script::load);
+            join_all(loads.iter().map(|load| self.every_shard(load, 0, Proto::Resp2))).await;
+        };
+        self.loads.answer((), 0, load).await;
     }
 
     /// Waits for unfinished transactions, for as long as a client would.

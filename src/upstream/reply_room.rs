@@ -27,6 +27,11 @@ pub trait ReplyRoom {
     /// Takes `bytes` more for a reply that cannot be repeated. Returns false if the process has no memory for them.
     fn take_anyway(&self, bytes: usize) -> bool;
 
+    /// Takes `bytes` more if they fit into the budget itself. Only the room [for others](for_others) does.
+    fn take_spare(&self, _bytes: usize) -> bool {
+        false
+    }
+
     /// Takes `bytes` more when there is room for them. False if there never will be.
     fn poll_take(&self, bytes: usize, cx: &Context<'_>) -> Poll<bool>;
 
@@ -108,6 +113,26 @@ pub fn set_for_others(room: Rc<dyn ReplyRoom>) {
 /// Runs `task`. The large replies that it waits for take their room from `room`.
 pub fn within<F: Future>(room: Rc<dyn ReplyRoom>, task: F) -> impl Future<Output = F::Output> {
     ROOM.scope(room, task)
+}
+
+/// Runs `task`, which several clients wait for, in the room for others. The `bytes` that it builds count there until it ends,
+/// unless the budget is used up already. It cannot wait for room, which those clients may hold. So the caller limits the number of such tasks.
+pub async fn for_others<F: Future>(bytes: usize, task: F) -> F::Output {
+    let Some(room) = OTHERS.with_borrow(Clone::clone) else { return task.await };
+    let _taken = (bytes > 0 && room.take_spare(bytes)).then(|| Taken { room: Rc::clone(&room), bytes });
+    within(room, task).await
+}
+
+/// Room that is given back when this is dropped.
+struct Taken {
+    room: Rc<dyn ReplyRoom>,
+    bytes: usize,
+}
+
+impl Drop for Taken {
+    fn drop(&mut self) {
+        self.room.give_back(self.bytes);
+    }
 }
 
 /// Waits until the running task [has room](ReplyRoom::poll_afford) for `bytes`.

@@ -1,6 +1,6 @@
 //! More clients come at once than a pool, the memory budget or a shard has room for. They wait for their turn, and none gets an error.
 
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Weft};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft};
 
 /// A weft of one worker, whose own time-outs end no wait.
 fn patient(shards: &Shards) -> Setup {
@@ -88,4 +88,40 @@ fn reads_across_shards_need_no_new_connection_at_a_full_shard() {
     for mut client in crowd(&mut weft, 20, &command) {
         assert_eq!(client.receive(), reply);
     }
+}
+
+#[test]
+fn a_crowd_asks_the_shards_about_all_keys_once() {
+    let shards = Shards::cluster(Flavor::Redis, 2);
+    let mut weft = patient(&shards).start();
+    weft.client().must_ok("SET k v");
+    let server = &shards.servers()[0];
+    let scripts = || server.calls("evalsha") + server.calls("eval");
+    for (command, sign) in [("INFO", "db0:keys=1,"), ("DBSIZE", "1"), ("SCAN 0 COUNT 1000", "k")] {
+        let before = scripts();
+        for mut client in crowd(&mut weft, 200, command) {
+            let frame = String::from_utf8(client.receive_frame()).unwrap();
+            assert!(!frame.starts_with('-') && frame.contains(sign), "{command}: {frame}");
+        }
+        let ran = scripts() - before;
+        assert!(ran < 100, "{command}: {ran} scripts");
+    }
+}
+
+#[test]
+fn no_client_gets_a_count_from_before_its_request() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let proxy = FaultProxy::start(shards.servers()[0].address());
+    let weft = patient(&shards).through(&proxy, &shards.servers()[0]).start();
+    let [mut first, mut second] = [(); 2].map(|()| weft.client());
+    proxy.set(Way::Replies, "# Keyspace", Fault::Hold);
+    first.send("DBSIZE");
+    proxy.must_spring();
+    shards.servers()[0].client().must_ok(&["SET", &shards.key_on(0, "k"), "v"]);
+    second.send("DBSIZE");
+    // The one worker has read the request before it answers a later client.
+    assert!(weft.client().answers());
+    proxy.release();
+    assert!(matches!(first.receive(), Reply::Integer(0 | 1)));
+    assert_eq!(second.receive(), 1.into());
 }

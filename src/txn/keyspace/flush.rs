@@ -41,6 +41,7 @@ use super::Keyspace;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request};
 use crate::route::Place;
+use crate::txn::compute::room;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Script, internal_keys};
@@ -54,6 +55,7 @@ impl Keyspace {
     /// # Errors
     /// See [`ExecError`]. Unless it is [`ExecError::LockWait`] or [`ExecError::Rejected`], some shards may have carried it out.
     pub async fn flush(&self, request: &Request, db: Option<u32>) -> Result<Vec<Bytes>, ExecError> {
+        room::afford(self.shards.ground_bytes()).await?;
         // Leave the doors open for as long as the last flush kept them closed.
         tokio::time::sleep_until(self.next_flush.get()).await;
         // Closed doors would stop the transactions of the healthy shards.

@@ -64,7 +64,8 @@ impl Keyspace {
 
     /// Each primary's reply to [`OWN_SLOTS`].
     async fn claims(&self) -> Result<Vec<Bytes>, ExecError> {
-        self.shards.every_shard(&Request::new(&["EVAL", OWN_SLOTS, "0"]), 0, Proto::Resp2).await
+        let ask = || async { self.shards.every_shard(&Request::new(&["EVAL", OWN_SLOTS, "0"]), 0, Proto::Resp2).await };
+        self.claims.answer((), 0, ask).await
     }
 }
 

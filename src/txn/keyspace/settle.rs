@@ -12,12 +12,16 @@
 //! A static shard has a gate for each database. A node of a cluster has one for each of its slots in each database, which are some
 //! thousands. One script checks all of them, without declared keys. If the node has few keys, the script lists their names instead. A slot
 //! that is moving to another node, or has arrived there, is asked for separately.
+//!
+//! Commands that wait together [share](crate::txn::shards::questions) these scripts.
+
+use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
-use super::Keyspace;
+use super::{ByDatabase, Keyspace};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, elements};
 use crate::route::is_hidden;
@@ -34,14 +38,21 @@ impl Keyspace {
     /// # Errors
     /// [`ExecError::LockWait`] if that takes too long, or the error of a shard that does not answer.
     pub async fn settle(&self, db: Option<u32>) -> Result<(), ExecError> {
-        let deadline = Instant::now() + self.shards.config.lock_wait_timeout;
+        let settled = self.together(&self.settlings, db, |deadline| self.settle_by(db, deadline)).await;
+        if settled == Err(ExecError::LockWait) {
+            self.shards.counts.count(Counter::LockTimeouts);
+        }
+        settled
+    }
+
+    async fn settle_by(&self, db: Option<u32>, deadline: Instant) -> Result<(), ExecError> {
         let looks = self.shards.upstreams.map().ids().map(async |shard| {
             let Some(ground) = self.shards.ground(shard, db) else { return Ok(Vec::new()) };
             let reply = self.shards.call_ground(&ground, Script::Standing, &[]).await?;
             self.standing(&ground, &reply).await
         });
         let standing: Vec<Vec<Standing>> = try_join_all(looks).await?;
-        self.outlast(standing.concat(), deadline).await.inspect_err(|_| self.shards.counts.count(Counter::LockTimeouts))
+        self.outlast(standing.concat(), deadline).await
     }
 
     /// INFO's keyspace section of each shard, without internal keys, for database `db` or for all. Transactions that were prepared before
@@ -49,8 +60,28 @@ impl Keyspace {
     ///
     /// # Errors
     /// As [`settle`](Self::settle).
-    pub async fn keyspaces(&self, db: Option<u32>) -> Result<Vec<String>, ExecError> {
+    pub async fn keyspaces(&self, db: Option<u32>) -> Result<Rc<[String]>, ExecError> {
+        self.together(&self.counts, db, |deadline| self.keyspaces_by(db, deadline)).await
+    }
+
+    /// The result of `ask` about `db`, or that of another caller. It gets the deadline for locks.
+    async fn together<A: Clone, F: Future<Output = Result<A, ExecError>>>(
+        &self,
+        questions: &ByDatabase<A>,
+        db: Option<u32>,
+        ask: impl Fn(Instant) -> F,
+    ) -> Result<A, ExecError> {
         let deadline = Instant::now() + self.shards.config.lock_wait_timeout;
+        loop {
+            match questions.answer(db, self.shards.ground_bytes(), || ask(deadline)).await {
+                // The caller that has asked came earlier.
+                Err(ExecError::LockWait) if Instant::now() < deadline => {}
+                answer => return answer,
+            }
+        }
+    }
+
+    async fn keyspaces_by(&self, db: Option<u32>, deadline: Instant) -> Result<Rc<[String]>, ExecError> {
         let ask =
             || self.between_handovers(async || try_join_all(self.shards.upstreams.map().ids().map(|shard| self.keyspace(shard, db))).await);
         let (mut keyspaces, standing): (Vec<_>, Vec<_>) = ask().await?.into_iter().unzip();
@@ -60,7 +91,7 @@ impl Keyspace {
             // Later transactions were not answered when this began.
             keyspaces = ask().await?.into_iter().map(|(text, _)| text).collect();
         }
-        Ok(keyspaces)
+        Ok(keyspaces.into())
     }
 
     /// INFO's keyspace section of `shard`, and the transactions that are prepared there. The count of a large database includes locks

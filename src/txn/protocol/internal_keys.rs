@@ -121,7 +121,7 @@ pub fn door(participant: &Participant) -> Bytes {
 
 /// The prefixes of the internal keys at each of `participants`, separated by spaces.
 pub(in crate::txn) fn prefixes(participants: impl Iterator<Item = Participant>) -> Vec<u8> {
-    let mut prefixes = Vec::with_capacity(PREFIXES_BYTES);
+    let mut prefixes = Vec::new();
     for participant in participants {
         prefixes.extend_from_slice(PREFIX);
         tag(&participant).into_iter().for_each(|part| prefixes.extend_from_slice(part));
@@ -182,9 +182,6 @@ pub(super) fn tag(participant: &Participant) -> [&'static [u8]; 3] {
         Participant::Shard { .. } => [b""; 3],
     }
 }
-
-/// Enough for a third of all slots.
-const PREFIXES_BYTES: usize = 80 * 1024;
 
 #[cfg(test)]
 mod tests {

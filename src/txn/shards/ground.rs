@@ -11,7 +11,7 @@ use super::Shards;
 use super::target::Target;
 use crate::resp::{Proto, Value};
 use crate::route::Place;
-use crate::slot::Slot;
+use crate::slot::{SLOT_COUNT, Slot};
 use crate::topology::{Mode, ShardId};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Participant, Script, TxnId, internal_keys, part};
@@ -51,6 +51,11 @@ impl Shards {
             map.ranges(shard).into_iter().flatten().filter_map(Slot::new).map(|slot| Participant::Slot(slot, db.unwrap_or(0))).peekable();
         let first = slots.peek()?.clone();
         Some(Ground { shard, first, db, prefixes: internal_keys::prefixes(slots) })
+    }
+
+    /// The memory that a script over the grounds of all shards takes while it runs.
+    pub(in crate::txn) fn ground_bytes(&self) -> usize {
+        if self.upstreams.map().mode() == Mode::Cluster { usize::from(SLOT_COUNT) * SLOT_BYTES } else { 0 }
     }
 
     /// Runs `script` over all of `ground`, with `args` after the participants.
@@ -114,5 +119,8 @@ pub fn sizes(keyspace: &str) -> impl Iterator<Item = (u32, i64)> {
     let lines = keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
     lines.filter_map(|(db, rest)| Some((db.parse().ok()?, rest.split(',').next()?.parse().ok()?)))
 }
+
+/// A slot's prefix has 13 bytes. It is in the ground, in the request, and in the buffer of the connection, and buffers grow by doubling.
+const SLOT_BYTES: usize = 64;
 
 const NO_KEYS: [&[u8]; 0] = [];
