@@ -53,8 +53,8 @@ pub use feed::subscriber::{Fence, MessageSink, SHARING_LEASE, Subscriber, Topic,
 pub use give_way::{give_way, give_way_after};
 pub use node::call::{call_dedicated, call_node, needs_own_conn, read_node, write_node};
 pub use node::leased::{Leased, LeasedConn};
-pub use node::reservation::{Reservation, WhenFull, reserve};
-pub use node::{ConnIndex, Node};
+pub use node::several::{Wanted, lease_several};
+pub use node::{ConnIndex, Node, Pool};
 pub use pipeline::call::{SentCall, call, call_armed, call_by, call_noting, call_written};
 pub use pipeline::free_slots::FreeSlots;
 pub use pipeline::replica_wait_conn::{Confirmation, ReplicaWaitConn};

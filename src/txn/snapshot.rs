@@ -10,8 +10,7 @@
 //! they are divided among several connections. If they are too many for that, the snapshot reads under locks at once.
 //!
 //! A try needs all of its connections at the same time. It takes its latches, then its turn among the large snapshots, and then
-//! [its places in the pools](reserve), so no two snapshots wait for each other. It gives up at a server that has no room for a connection:
-//! reads under locks need only the shared ones.
+//! [the connections](lease_several), so no two snapshots wait for each other.
 
 mod sharing;
 
@@ -34,7 +33,7 @@ use crate::txn::shards::Shards;
 use crate::txn::shards::health::Need;
 use crate::txn::shards::target::Redirect;
 use crate::txn::wait::{Queued, Waits};
-use crate::upstream::{Leased, Reservation, WhenFull, give_way, give_way_after, reply_room, reserve};
+use crate::upstream::{Leased, Pool, Wanted, give_way, give_way_after, lease_several, reply_room};
 
 /// A worker's snapshots.
 pub struct Snapshots {
@@ -121,10 +120,8 @@ impl Snapshots {
                 queued.latched = Some(latch(Need::Replies, &mut deadline).await?);
             }
             let turn = if most > 1 { Box::pin(self.large_turn(most)).await? } else { None };
-            let end = std::time::Instant::now() + self.shards.config.lock_wait_timeout;
-            let Some(places) = self.places(&shares, end).await? else { continue };
-            let when_full = if tries > 0 && !self.can_lock(&parts) { WhenFull::Wait } else { WhenFull::Fail };
-            let reads = join_all(shares.iter().zip(places).map(|(share, place)| self.begin(share, place, proto, end, when_full))).await;
+            let Some(conns) = self.lease(&shares, proto).await? else { continue };
+            let reads = join_all(shares.iter().zip(conns).map(|(share, leased)| self.begin(share, leased, proto))).await;
             // The barrier: every participant has answered.
             let reads = reads.into_iter().collect::<Result<Vec<_>, _>>()?;
             let Some(mut open) = reads.into_iter().collect::<Option<Vec<_>>>() else { continue };
@@ -170,11 +167,6 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Whether `parts` can be read under locks now.
-    fn can_lock(&self, parts: &BTreeMap<Place, Part>) -> bool {
-        self.shards.refuse_unfit(parts.keys(), || false).is_ok() && !self.shards.is_ill(parts.keys(), Need::Votes)
-    }
-
     /// Waits for permission to hold `connections` at one shard. The client that [exceeds the budget](reply_room::is_beyond) needs none.
     async fn large_turn(&self, connections: usize) -> Result<Option<SemaphorePermit<'_>>, ExecError> {
         if reply_room::is_beyond() {
@@ -187,36 +179,23 @@ impl Snapshots {
         }
     }
 
-    /// A place in a pool for each of `shares`. `None`: a shard has got another server meanwhile.
-    async fn places(&self, shares: &[Share<'_>], end: std::time::Instant) -> Result<Option<Vec<Reservation>>, ExecError> {
-        let nodes = shares.iter().map(|share| self.shards.upstreams.primary(share.first()?.0.shard));
-        let nodes = nodes.collect::<Option<Vec<_>>>().ok_or(ExecError::Unreachable)?;
-        match reserve(&nodes, end).await {
-            Ok(places) => Ok(Some(places)),
-            Err(_) if nodes.iter().any(|node| node.is_closed()) => Ok(None),
+    /// A connection for each of `shares`. `None`: a shard has got another server meanwhile.
+    async fn lease(&self, shares: &[Share<'_>], proto: Proto) -> Result<Option<Vec<Leased>>, ExecError> {
+        let mut wanted = Vec::with_capacity(shares.len());
+        for share in shares {
+            let (place, _) = share.first().ok_or(ExecError::Unreachable)?;
+            wanted.push(Wanted { node: self.shards.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?, db: place.db });
+        }
+        match lease_several(&wanted, Pool::Leases, proto, self.shards.config.lock_wait_timeout).await {
+            Ok(conns) => Ok(Some(conns)),
+            Err(_) if wanted.iter().any(|wanted| wanted.node.is_closed()) => Ok(None),
             Err(_) => Err(ExecError::Unreachable),
         }
     }
 
-    /// Watches and reads at the participants of one share. `None`: the connection broke or found no room, or a slot is moving.
-    async fn begin(
-        &self,
-        share: &Share<'_>,
-        reserved: Reservation,
-        proto: Proto,
-        end: std::time::Instant,
-        when_full: WhenFull,
-    ) -> Result<Option<Open>, ExecError> {
+    /// Watches and reads at the participants of one share. `None`: the connection broke, or a slot is moving.
+    async fn begin(&self, share: &Share<'_>, mut leased: Leased, proto: Proto) -> Result<Option<Open>, ExecError> {
         give_way().await;
-        let Some((place, _)) = share.first() else { return Err(ExecError::Unreachable) };
-        let node = Rc::clone(reserved.node());
-        let mut leased = match reserved.lease(place.db, proto, end, when_full).await {
-            Ok(leased) => leased,
-            // The shard has another server.
-            Err(_) if node.is_closed() => return Ok(None),
-            Err(_) if node.is_full() && when_full == WhenFull::Fail => return Ok(None),
-            Err(_) => return Err(ExecError::Unreachable),
-        };
         leased.set_watching(true);
         let (mut snapshot, mut requests) = (Snapshot::default(), Vec::with_capacity(2 * share.len()));
         for reads in share {

@@ -53,7 +53,7 @@ use crate::txn::shards::target::Redirect;
 use crate::txn::wait::Waits;
 use crate::txn::watch::queue::{ContentionHint, QueueTicket};
 use crate::txn::watching::{Keys, Watching};
-use crate::upstream::Upstreams;
+use crate::upstream::{Pool, Upstreams, Wanted, lease_several};
 
 /// The watched keys of a client. Dropping it is UNWATCH. EXEC needs [`Watches::recall`] first.
 #[derive(Default)]
@@ -329,6 +329,17 @@ impl Watches {
                     }
                 }
             }
+            // If each shard's connection came by itself, clients could wait for each other at servers that are full.
+            if begun.iter().filter(|(_, before, _)| before.is_none()).count() > 1 {
+                let sites = Vec::from_iter(begun.iter().filter(|(_, before, _)| before.is_none()).map(|(site, ..)| *site));
+                let Some(new) = Box::pin(self.begin_watching_all(&sites, proto)).await else {
+                    connections.extend(begun.into_iter().filter_map(|(_, before, _)| before));
+                    return Err(ExecError::Unreachable);
+                };
+                for ((_, before, _), new) in begun.iter_mut().filter(|(_, before, _)| before.is_none()).zip(new) {
+                    *before = Some(new);
+                }
+            }
             let watched = begun.into_iter().map(async |(shard, before, mut keys)| {
                 let (watching, result) = self.watch_at(shard, before, &mut keys, proto).await;
                 (watching, result, keys)
@@ -402,22 +413,27 @@ impl Watches {
         (watching, Ok(()))
     }
 
+    /// A connection for each of `sites`, which are sorted.
+    async fn begin_watching_all(&self, sites: &[Site], proto: Proto) -> Option<Vec<Watching>> {
+        loop {
+            let wanted = sites.iter().map(|&(shard, db)| Some(Wanted { node: self.shards.upstreams.primary(shard)?, db }));
+            let wanted = wanted.collect::<Option<Vec<_>>>()?;
+            match lease_several(&wanted, Pool::Watches, proto, self.shards.config.lock_wait_timeout).await {
+                Ok(all) => {
+                    return Some(sites.iter().zip(all).map(|(&(shard, db), leased)| Watching::new(shard, db, proto, leased)).collect());
+                }
+                // A shard has another server.
+                Err(_) if wanted.iter().any(|wanted| wanted.node.is_closed()) => {}
+                Err(_) => return None,
+            }
+        }
+    }
+
     async fn begin_watching(&self, shard: ShardId, db: u32, proto: Proto) -> Option<Watching> {
         loop {
             let node = self.shards.upstreams.primary(shard)?;
             match node.lease_to_watch(db, proto, self.shards.config.lock_wait_timeout).await {
-                Ok(leased) => {
-                    return Some(Watching {
-                        shard,
-                        db,
-                        proto,
-                        leased,
-                        keys: Vec::new(),
-                        time_left: None,
-                        expiring: Vec::new(),
-                        may_lose_fields: false,
-                    });
-                }
+                Ok(leased) => return Some(Watching::new(shard, db, proto, leased)),
                 // The shard has another server.
                 Err(_) if node.is_closed() => {}
                 Err(_) => return None,

@@ -36,6 +36,11 @@ pub(super) struct Watching {
 }
 
 impl Watching {
+    /// A connection to database `db` of `shard` that watches nothing yet.
+    pub(super) fn new(shard: ShardId, db: u32, proto: Proto, leased: Leased) -> Self {
+        Self { shard, db, proto, leased, keys: Vec::new(), time_left: None, expiring: Vec::new(), may_lose_fields: false }
+    }
+
     /// Whether it watches keys of one participant only.
     pub(super) fn is_apart(&self) -> bool {
         self.keys.windows(2).all(|pair| pair[0].0 == pair[1].0)

@@ -3,8 +3,8 @@
 pub(super) mod call;
 mod health;
 pub(super) mod leased;
-pub(super) mod reservation;
 mod roles;
+pub(super) mod several;
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -16,7 +16,6 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use self::reservation::WhenFull;
 use self::roles::{Role, SharedConns};
 use super::conn::backoff::{Backoff, Scope, is_full};
 use super::conn::handshake::Handshake;
@@ -73,6 +72,15 @@ pub struct Node {
     watches: Arc<Semaphore>,
     /// Limits how many connections to lease are made at once. A server that gets many at once greets none of them in time.
     dials: Semaphore,
+}
+
+/// The limit against which a leased connection counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pool {
+    /// `leased_connections_max`.
+    Leases,
+    /// None: a client that watches keys may keep its connection for as long as it likes.
+    Watches,
 }
 
 /// The index of a write batcher among those for one database.
@@ -147,11 +155,6 @@ impl Node {
     /// Whether connections to the server fail or are slow to make, so that one more would only add to that.
     pub fn is_hard_to_reach(&self) -> bool {
         self.pulse.is_crowded()
-    }
-
-    /// Whether the last attempt to connect has found no room, at the server or in this process.
-    pub fn is_full(&self) -> bool {
-        self.backoff.is_full()
     }
 
     /// How many calls have found their leased connection lost.
@@ -317,12 +320,12 @@ impl Node {
     }
 
     /// Leases a connection to the caller: one from the pool, or a new one while fewer than `leased_connections_max` are leased.
-    /// The caller must not wait for another one while it has this one; see [`reserve`](reservation::reserve).
+    /// The caller must not wait for another one while it has this one; see [`lease_several`](several::lease_several).
     ///
     /// # Errors
     /// [`UpstreamError::NotSent`] when no connection becomes free within `wait`, or when connecting fails.
     pub async fn lease(self: &Rc<Self>, db: u32, proto: Proto, wait: Duration) -> Result<Leased, UpstreamError> {
-        self.lease_as(&self.leases, db, proto, wait).await
+        self.lease_as(Pool::Leases, db, proto, wait).await
     }
 
     /// Like [`lease`](Self::lease), for a client that watches keys. The client may keep the connection for as long as it likes.
@@ -330,7 +333,7 @@ impl Node {
     /// # Errors
     /// [`UpstreamError::NotSent`] when connecting fails.
     pub async fn lease_to_watch(self: &Rc<Self>, db: u32, proto: Proto, wait: Duration) -> Result<Leased, UpstreamError> {
-        self.lease_as(&self.watches, db, proto, wait).await
+        self.lease_as(Pool::Watches, db, proto, wait).await
     }
 
     /// How many connections are leased for watching.
@@ -338,14 +341,27 @@ impl Node {
         Semaphore::MAX_PERMITS - self.watches.available_permits()
     }
 
-    async fn lease_as(self: &Rc<Self>, kind: &Arc<Semaphore>, db: u32, proto: Proto, wait: Duration) -> Result<Leased, UpstreamError> {
+    async fn lease_as(self: &Rc<Self>, pool: Pool, db: u32, proto: Proto, wait: Duration) -> Result<Leased, UpstreamError> {
         let end = Instant::now() + wait;
-        let permit = self.permits(kind, 1, end).await?;
-        self.lease_with(permit, db, proto, end, WhenFull::Wait).await
+        let permit = self.permits(pool, 1, end).await?;
+        loop {
+            if let Some(mut leased) = self.try_lease(db, proto, end).await? {
+                leased.permit = permit;
+                return Ok(leased);
+            }
+            if Instant::now() >= end {
+                return Err(UpstreamError::NotSent);
+            }
+            Box::pin(tokio::time::sleep(CROWD_PAUSE)).await;
+        }
     }
 
-    /// Takes `count` permits of a `kind` at once. `None` if the caller goes on without them.
-    async fn permits(&self, kind: &Arc<Semaphore>, count: usize, end: Instant) -> Result<Option<OwnedSemaphorePermit>, UpstreamError> {
+    /// Takes `count` permits of `pool` at once, or all that it has. `None` if the caller goes on without them.
+    async fn permits(&self, pool: Pool, count: usize, end: Instant) -> Result<Option<OwnedSemaphorePermit>, UpstreamError> {
+        let (kind, count) = match pool {
+            Pool::Leases => (&self.leases, count.min(self.config.leased_connections_max)),
+            Pool::Watches => (&self.watches, count),
+        };
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         // What seldom happens is boxed. Otherwise each future that may lease a connection would contain it, and be moved with it.
         let permit = match Arc::clone(kind).try_acquire_many_owned(count) {
@@ -353,9 +369,8 @@ impl Node {
             // The holders of the pool may be waiting for memory that this client frees only when it is done.
             Err(_) if reply_room::is_beyond() => return Ok(None),
             Err(_) => {
-                match Box::pin(overload::queue(Arc::as_ptr(kind).addr() as u64, end.into(), Arc::clone(kind).acquire_many_owned(count)))
-                    .await
-                {
+                let turn = Arc::clone(kind).acquire_many_owned(count);
+                match Box::pin(overload::queue(Arc::as_ptr(kind).addr() as u64, end.into(), turn)).await {
                     Ok(Ok(permit)) => permit,
                     unserved => {
                         self.counts.add(Counter::Shed, u64::from(matches!(unserved, Err(Unserved::Shed))));
@@ -368,56 +383,34 @@ impl Node {
         Ok(Some(permit))
     }
 
-    async fn lease_with(
-        self: &Rc<Self>,
-        permit: Option<OwnedSemaphorePermit>,
-        db: u32,
-        proto: Proto,
-        end: Instant,
-        when_full: WhenFull,
-    ) -> Result<Leased, UpstreamError> {
+    /// An idle connection or a new one, for a caller that has its permit. `None` while the shard has no primary, or its server no room.
+    async fn try_lease(self: &Rc<Self>, db: u32, proto: Proto, end: Instant) -> Result<Option<Leased>, UpstreamError> {
         let conn = match self.take_idle(db, proto) {
             Some(conn) if !conn.is_stale() && !conn.may_still_watch() => conn,
-            stale => Box::pin(self.connect(stale, db, proto, end, when_full)).await?,
+            _ if self.closed.get() => return Err(UpstreamError::NotSent),
+            stale => match Box::pin(self.connect(stale, db, proto, end)).await {
+                Ok(conn) => conn,
+                Err(error) if is_passing(&error) => return Ok(None),
+                Err(_) => return Err(UpstreamError::NotSent),
+            },
         };
-        Ok(Leased::new(conn, Rc::clone(self), permit))
+        Ok(Some(Leased::new(conn, Rc::clone(self))))
     }
 
-    /// Makes a connection, or checks the `idle` one. Waits until `end` while the shard has no primary, or its server no room.
-    async fn connect(
-        &self,
-        mut idle: Option<Box<LeasedConn>>,
-        db: u32,
-        proto: Proto,
-        end: Instant,
-        when_full: WhenFull,
-    ) -> Result<Box<LeasedConn>, UpstreamError> {
-        loop {
-            if self.closed.get() {
-                return Err(UpstreamError::NotSent);
-            }
-            let connected = match idle {
-                Some(conn) if conn.may_still_watch() => conn.unwatched().await.map(Box::new),
-                // A firewall or NAT on the path may have dropped the idle connection.
-                Some(conn) if conn.is_stale() => conn.or_another().await.map(Box::new),
-                Some(conn) => Ok(conn),
-                None => {
-                    let since = self.backoff.latest();
-                    let turn = timeout(end.saturating_duration_since(Instant::now()), self.dials.acquire()).await;
-                    let Ok(Ok(_turn)) = turn else { return Err(UpstreamError::NotSent) };
-                    match self.backoff.known_failure(Scope::Handshake { db, proto }, since) {
-                        Some(error) => Err(error),
-                        None => self.dial(db, proto).await,
-                    }
+    /// Makes a connection, or checks the `idle` one. Waits until `end` for its turn to dial.
+    async fn connect(&self, idle: Option<Box<LeasedConn>>, db: u32, proto: Proto, end: Instant) -> io::Result<Box<LeasedConn>> {
+        match idle {
+            Some(conn) if conn.may_still_watch() => conn.unwatched().await.map(Box::new),
+            // A firewall or NAT on the path may have dropped the idle connection.
+            Some(conn) => conn.or_another().await.map(Box::new),
+            None => {
+                let since = self.backoff.latest();
+                let _turn = timeout(end.saturating_duration_since(Instant::now()), self.dials.acquire()).await?;
+                match self.backoff.known_failure(Scope::Handshake { db, proto }, since) {
+                    Some(error) => Err(error),
+                    None => self.dial(db, proto).await,
                 }
-            };
-            match connected {
-                Ok(conn) => return Ok(conn),
-                Err(error) if is_full(&error) && when_full == WhenFull::Fail => return Err(UpstreamError::NotSent),
-                Err(error) if is_passing(&error) && Instant::now() < end => tokio::time::sleep(CROWD_PAUSE).await,
-                Err(_) => return Err(UpstreamError::NotSent),
             }
-            idle = self.take_idle(db, proto);
         }
     }
 

@@ -1,6 +1,6 @@
 //! More clients come at once than a pool, the memory budget or a shard has room for. They wait for their turn, and none gets an error.
 
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, encode};
 
 /// A weft of one worker, whose own time-outs end no wait.
 fn patient(shards: &Shards) -> Setup {
@@ -8,15 +8,16 @@ fn patient(shards: &Shards) -> Setup {
     waits.into_iter().fold(Weft::setup(shards).set("workers", 1), |setup, key| setup.set(key, 3 * PATIENCE.as_millis()))
 }
 
-/// So many clients, whose `command` weft finds all at once.
-fn crowd(weft: &mut Weft, count: usize, command: &str) -> Vec<Client> {
+/// So many clients, whose `commands` weft finds all at once. Semicolons separate them.
+fn crowd(weft: &mut Weft, count: usize, commands: &str) -> Vec<Client> {
     let mut clients = Vec::from_iter((0..count).map(|_| weft.client()));
     for client in &mut clients {
         assert!(client.answers());
     }
+    let pipeline = Vec::from_iter(commands.split("; ").flat_map(encode));
     weft.process().pause();
     for client in &mut clients {
-        client.send(command);
+        client.send_raw(&pipeline);
     }
     weft.process().resume();
     clients
@@ -76,17 +77,16 @@ fn reads_with_memory_and_reads_with_connections_never_wait_for_each_other() {
 }
 
 #[test]
-fn reads_across_shards_need_no_new_connection_at_a_full_shard() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+fn reads_and_watches_across_full_shards_never_wait_for_each_other() {
+    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--maxclients", "20"]);
     let mut weft = patient(&shards).start();
-    let (command, reply) = mget(&shards, &weft, "v", 1);
-    // This opens the shared connections that transactions use.
-    weft.client().must_ok(&["MSET", &shards.key_on(0, "k"), "v", &shards.key_on(1, "k"), "v"]);
-    for server in shards.servers() {
-        server.client().must_ok("CONFIG SET maxclients 1");
-    }
-    for mut client in crowd(&mut weft, 20, &command) {
+    let (command, reply) = mget(&shards, &weft, "v", 33);
+    for mut client in crowd(&mut weft, 100, &command) {
         assert_eq!(client.receive(), reply);
+    }
+    let watch = format!("WATCH {} {}; UNWATCH", shards.key_on(0, "k"), shards.key_on(1, "k"));
+    for mut client in crowd(&mut weft, 200, &watch) {
+        client.must_receive("+OK\r\n+OK\r\n");
     }
 }
 

@@ -61,11 +61,6 @@ impl Backoff {
         self.latest.get()
     }
 
-    /// Whether the last attempt has found no room.
-    pub(in crate::upstream) fn is_full(&self) -> bool {
-        self.streaks.borrow().get(&Scope::Server).is_some_and(|streak| is_full(&streak.error))
-    }
-
     /// Why a caller that came after the attempt `since` need not [`begin`](Self::begin) one: a later attempt has failed, or a full server
     /// has its pause. A caller that can use a connection of the pool waits for that meanwhile.
     pub(in crate::upstream) fn known_failure(&self, scope: Scope, since: Attempt) -> Option<io::Error> {

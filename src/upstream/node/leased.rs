@@ -39,18 +39,18 @@ pub struct Leased {
     node: Rc<Node>,
     is_poisoned: bool,
     /// One of the node's permits for leased connections, unless this one is beyond their limit.
-    _permit: Option<OwnedSemaphorePermit>,
+    pub(super) permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Where a leased connection is between two calls. When its node is closed, the node takes it away.
 pub(in crate::upstream) type Seat = RefCell<Option<Box<LeasedConn>>>;
 
 impl Leased {
-    pub(in crate::upstream) fn new(conn: Box<LeasedConn>, node: Rc<Node>, permit: Option<OwnedSemaphorePermit>) -> Self {
+    pub(in crate::upstream) fn new(conn: Box<LeasedConn>, node: Rc<Node>) -> Self {
         assert!(conn.clean && !conn.watching, "a connection is leased without the replies and watches of its last holder");
         let seat = Rc::new(RefCell::new(Some(conn)));
         node.note_seat(&seat);
-        Self { seat, node, is_poisoned: false, _permit: permit }
+        Self { seat, node, is_poisoned: false, permit: None }
     }
 
     /// Sends `requests` adjacent to each other and returns the reply frame of each.
