@@ -9,6 +9,7 @@
 //! | that order keeps what `pipeline_order` promises | [`orders`] |
 //! | no partition, and no failover that loses writes, tears a transaction | [`marks`] |
 //! | a request on healthy, unlocked keys succeeds promptly, whatever else is ill | [`bystanders`] |
+//! | more clients at once than a pool has room for are all served | [`herds`] |
 //! | a script that finds its keys in data that others change never gives up | [`seekers`] |
 //! | every request is answered within its time-outs | [`stage`] |
 //! | the writes of a client that closes without waiting apply | [`leavers`] |
@@ -22,6 +23,7 @@
 mod bystanders;
 mod events;
 mod finding;
+mod herds;
 mod histories;
 mod leavers;
 mod marks;
@@ -87,6 +89,14 @@ fn transactions_stay_whole_when_a_primary_is_cut_off_and_replaced() {
 fn an_ill_shard_holds_up_no_bystander() {
     let tally = must_hold(&World::named(26, "SeveralWefts,Partition,Outage"), Length::Usual);
     assert!(tally.of(Count::Prompt) > 0, "no bystander is judged\n{tally}");
+}
+
+#[test]
+fn herds_that_exceed_each_pool_are_served() {
+    for features in ["Stampedes,OneWorker,Transactions", "Stampedes,Cluster,Transactions,Watches,ShardPaused"] {
+        let tally = must_hold(&World::named(1, features), Length::Usual);
+        assert!(tally.of(Count::InHerds) > 0, "no herd is served\n{tally}");
+    }
 }
 
 #[test]

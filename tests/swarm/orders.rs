@@ -154,7 +154,7 @@ impl<'a> Programs<'a> {
 }
 
 /// Whether more than three threads for each core have wanted to run in the last minute. Then a time-out may end without any fault.
-fn is_starved() -> bool {
+pub(super) fn is_starved() -> bool {
     let load = std::fs::read_to_string("/proc/loadavg").ok().and_then(|text| text.split(' ').next()?.parse::<f64>().ok());
     load.is_some_and(|load| load > 3.0 * std::thread::available_parallelism().map_or(1, usize::from) as f64)
 }

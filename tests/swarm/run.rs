@@ -10,7 +10,7 @@ use crate::swarm::rig::Rig;
 use crate::swarm::stage::Stage;
 use crate::swarm::tally::{Count, Tally};
 use crate::swarm::world::{Event, Feature, World};
-use crate::swarm::{histories, marks, orders, seekers};
+use crate::swarm::{herds, histories, marks, orders, seekers};
 
 /// How long a world plays.
 #[derive(Clone, Copy)]
@@ -120,12 +120,14 @@ fn perform<'w, T: Send>(
 ) -> (Option<T>, Vec<String>) {
     std::thread::scope(|scope| {
         let clients = scope.spawn(|| catching(Kind::Rig, clients).map_err(|finding| stage.report(finding)).ok());
+        let herds = scope.spawn(|| catching(Kind::Rig, || herds::play(stage)).map_err(|finding| stage.report(finding)));
         let mut conductor = Conductor::new(rig, stage);
         check(stage, || event_of(stage.world, stage.round).and_then(|event| conductor.scenes(event).err()));
         let (happened, timeline) = (std::mem::take(&mut conductor.happened), std::mem::take(&mut conductor.timeline));
         drop(conductor);
         stage.end();
         let record = clients.join().expect("their panic is caught");
+        tally.count(Count::InHerds, herds.join().expect("their panic is caught").unwrap_or(0));
         happened.into_iter().for_each(|event| tally.note_event(event, stage.longest_ms.load(Ordering::Relaxed)));
         (record, timeline)
     })

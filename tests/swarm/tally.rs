@@ -34,6 +34,8 @@ pub(crate) enum Count {
     Heard,
     /// Programs with an error of weft, although neither their world nor a starved machine gives it a reason for one.
     Unprovoked,
+    /// Clients of herds that got no error.
+    InHerds,
     /// Transactions of histories that committed on several shards.
     AcrossShards,
     /// Backups that were restored and judged. Like any read, one that overlaps a flush has no verdict.

@@ -80,6 +80,8 @@ pub(crate) enum Feature {
     Teams,
     /// Up to 38 clients of a program send the same commands.
     Crowd,
+    /// The pools are small, and herds of further clients exceed them.
+    Stampedes,
     Resp3,
     SecondDatabase,
     Pipelines,
@@ -350,7 +352,7 @@ impl fmt::Display for Feature {
 #[rustfmt::skip]
 const CHANCES: &[(Feature, u8)] = &[
     (Cluster, 55), (OneShard, 8), (Redis8, 30), (Valkey, 30), (Mixed, 15), (Replicas, 18), (Sentinel, 35), (Name, 50), (WaitReplicas, 30),
-    (Eviction, 10), (MissingRight, 15), (Elections, 50),
+    (Eviction, 10), (MissingRight, 15), (Elections, 50), (Stampedes, 15),
     (SeveralWefts, 70), (Earlier, 15), (Forced, 55), (Eager, 10), (OneWorker, 40), (Roving, 15), (EagerMap, 45), (TinyLimits, 15), (TinyTimeouts, 12),
     (EagerSweeper, 10), (Relaxed, 0), (NoWait, 0), (OrderAll, 30), (OrderNone, 30), (Disorder, 0),
     (Histories, 10), (Teams, 30), (Crowd, 30), (Resp3, 25), (SecondDatabase, 15), (Pipelines, 45), (Transactions, 70), (Watches, 60),
@@ -469,6 +471,12 @@ const EXCLUDES_LAST: &[(Feature, &[Feature])] = &[
     (WaitReplicas, &[With(Migration)]),
     // A primary that is cut off loses plain writes and serves stale reads. With a number, weft commits what no replica has confirmed.
     (Elections, &[Histories, WaitReplicas]),
+    // Herds deadlock the release. Bystanders must not queue behind them, and nor must a switch or a cut.
+    (Earlier, &[Stampedes]),
+    (With(Partition), &[Stampedes]),
+    (With(Outage), &[Stampedes]),
+    (With(Backup), &[Stampedes]),
+    (With(Migration), &[Stampedes]),
     // These commands have no file of hosts either.
     (Name, &[With(Backup), With(Migration)]),
 ];

@@ -10,6 +10,7 @@ use weft::ways::Optimization;
 use super::Servers;
 use crate::support::{Network, PATIENCE, Process, Setup, Weft, free_port};
 use crate::swarm::finding::{Finding, Kind, catching};
+use crate::swarm::herds;
 use crate::swarm::world::Event::LossyFailover;
 use crate::swarm::world::Feature::*;
 use crate::swarm::world::{Order, World};
@@ -136,6 +137,7 @@ impl<'a> Proxies<'a> {
             // A wire that holds the stream to a replica must not leave the shard unprotected just before its failover.
             settings.push(("transactions.wait_lag_ms", reply / 2));
         }
+        settings.extend(herds::settings(world));
         let mut rng = world.dice("limits", door);
         settings.extend(TINY_LIMITS.into_iter().filter(|_| world.has(TinyLimits) && rng.u8(..3) == 0));
         if world.has(Forced) {
