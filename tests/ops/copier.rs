@@ -2,9 +2,10 @@
 
 mod harm;
 mod link;
+mod replicas;
 mod writes;
 
-use crate::ops::backup::instant::behind_wire;
+use crate::ops::backup::instant::{behind_wire, held_before_cut};
 use crate::ops::backup::{BACKUP, restored};
 use crate::ops::migrate::{BACK, FOLLOWS, SWITCH, to};
 use crate::support::{Client, Fault, Flavor, Mode, Operator, PATIENCE, Process, Reply, Server, Shards, Way, Weft, eventually};

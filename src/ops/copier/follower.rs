@@ -51,8 +51,8 @@ impl Follower {
         let links = try_join_all(origins.map(|(origin, server)| Link::open(origin, None, spool_bytes_max(server)))).await?;
         let mut this = Self::new(links, source.homes());
         source.hear().await?;
-        for (link, server) in this.links.iter().zip(&source.all) {
-            ensure!(link.position.history == server.field("master_replid"), Broken(format!("`{}`, but from another server", server.name)));
+        this.ensure_histories(source)?;
+        for server in &source.all {
             busy::note(Duration::from_micros(server.number("latest_fork_usec")));
         }
         // A key may have moved and been deleted between two forks, which no stream would show.
@@ -114,7 +114,7 @@ impl Follower {
 
     /// Copies the writes from before this call. Returns how many it has met.
     pub(super) async fn round(&mut self, source: &mut Servers, sink: &mut impl Sink) -> Result<usize> {
-        let ends = offsets(source).await?;
+        let ends = self.ends(source).await?;
         self.advance(&ends, source, sink).await?;
         for (db, keys) in self.delivered.list() {
             for keys in keys.chunks(BATCH) {
@@ -145,7 +145,7 @@ impl Follower {
     /// Passes over the writes from before this call, and starts anew behind them. Returns their keys.
     pub(super) async fn skip(&mut self, source: &mut Servers) -> Result<HashSet<Bytes>> {
         let mut keys = HashSet::new();
-        for (at, end) in offsets(source).await?.into_iter().enumerate() {
+        for (at, end) in self.ends(source).await?.into_iter().enumerate() {
             while let Some(request) = self.links[at].command(end).await? {
                 for write in lookup(&request, &mut source.all[at]).await?.map(|spec| Write::split(spec, request)).unwrap_or_default() {
                     keys.extend(write.written().filter(|key| source.wants(at, key)).map(Bytes::copy_from_slice));
@@ -154,6 +154,22 @@ impl Follower {
         }
         self.homes = source.homes();
         Ok(keys)
+    }
+
+    /// Where the streams of `source` are now.
+    async fn ends(&self, source: &mut Servers) -> Result<Vec<u64>> {
+        source.look().await?;
+        self.ensure_histories(source)?;
+        Ok(source.all.iter().map(|server| server.number("master_repl_offset")).collect())
+    }
+
+    /// Fails unless each link has the replication ID of its server's last look. Offsets under two IDs cannot be compared.
+    fn ensure_histories(&self, source: &Servers) -> Result<()> {
+        for (link, server) in self.links.iter().zip(&source.all) {
+            let is_same = link.position.history == server.field("master_replid");
+            ensure!(is_same, Broken(format!("`{}`, which has another replication ID than the stream that was read", server.name)));
+        }
+        Ok(())
     }
 
     /// Copies how many entries the groups of the streams `keys` have read.
@@ -302,12 +318,6 @@ impl Names {
 fn origins(source: &Servers, method: &Method<'_>, needs_fork: bool) -> Result<Vec<Origin>> {
     let origin = |server: &Server| method.origin(server, &source.map.shard(server.shard).context("a shard is gone")?.address, needs_fork);
     source.all.iter().map(origin).collect()
-}
-
-/// Where the streams of `source` are now.
-async fn offsets(source: &mut Servers) -> Result<Vec<u64>> {
-    source.look().await?;
-    Ok(source.all.iter().map(|server| server.number("master_repl_offset")).collect())
 }
 
 /// Where the stream of `server` is. It has one only since it was first asked for a snapshot, which need not be waited for.

@@ -5,10 +5,12 @@
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Context as _, Error, Result, anyhow};
 use bytes::BytesMut;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::timeout;
 
 use super::Entry;
 use super::method::{Broken, Unfit};
@@ -20,6 +22,7 @@ use crate::resp::{Limits, Request, RequestDecoder};
 /// The reading end. Dropping it ends the thread.
 pub(super) struct Link {
     name: String,
+    is_replica: bool,
     inbox: Arc<Inbox>,
     failure: oneshot::Receiver<Error>,
     input: BytesMut,
@@ -40,6 +43,7 @@ impl Link {
     /// Reads `origin` from a position, or else from a new snapshot. At most `bytes_max` may wait to be read.
     pub(super) async fn open(origin: Origin, from: Option<Position>, bytes_max: u64) -> Result<Self> {
         let (name, spool) = (origin.address.to_string(), Spool::new(bytes_max).map_err(no_room)?);
+        let is_replica = origin.is_replica;
         let inbox = Arc::new(Inbox { spool: Mutex::new(spool), arrival: Notify::new() });
         let ((begun, position), (mut failed, mut failure), filled) = (oneshot::channel(), oneshot::channel(), Arc::clone(&inbox));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -53,7 +57,7 @@ impl Link {
         })?;
         let Ok(position) = position.await else { return Err(cause(&mut failure, &name).await) };
         let (input, snapshot, decoder) = Default::default();
-        Ok(Self { name, inbox, failure, input, snapshot, decoder, position, db: 0 })
+        Ok(Self { name, is_replica, inbox, failure, input, snapshot, decoder, position, db: 0 })
     }
 
     /// The next key of the snapshot, with its database. Commands follow the first `None`.
@@ -70,7 +74,7 @@ impl Link {
         }
     }
 
-    /// The next command before offset `end`.
+    /// The next command before offset `end`, which the primary has reached.
     pub(super) async fn command(&mut self, end: u64) -> Result<Option<Request>> {
         while self.position.offset < end {
             let len = self.input.len();
@@ -81,6 +85,11 @@ impl Link {
                     self.db = request.args_from(1).next().and_then(database).context("the stream selects no database")?
                 }
                 Some(request) => return Ok(Some(request)),
+                // A replica that has lost its primary keeps the link open.
+                None if self.is_replica => match timeout(RELAY_MAX, self.receive()).await {
+                    Ok(received) => received?,
+                    Err(_) => return Err(anyhow!("the replica does not get its primary's writes").context(Broken(self.name.clone()))),
+                },
                 None => self.receive().await?,
             }
         }
@@ -132,6 +141,9 @@ fn no_room(error: std::io::Error) -> Error {
 pub(super) fn database(digits: &[u8]) -> Option<u32> {
     str::from_utf8(digits).ok()?.parse().ok()
 }
+
+/// How long a replica may pass on nothing although its primary is ahead. A lost connection is made again in less.
+const RELAY_MAX: Duration = Duration::from_secs(15);
 
 /// The server has taken these commands by its own limits. The decoder takes memory only for bytes that have arrived.
 const LIMITS: Limits = Limits { bulk_bytes_max: i32::MAX as u32, multibulk_len_max: i32::MAX as u32, ..Limits::UNAUTHENTICATED };

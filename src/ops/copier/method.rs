@@ -76,14 +76,15 @@ impl<'a> Method<'a> {
             let name = &server.name;
             bail!(Unfit(format!("`{name}` would count a reader of its stream for `min-replicas-to-write`; see --read")));
         }
-        let mut address = address.clone();
+        let valkey_version = server.field("valkey_version").to_owned();
+        let primary = Origin { upstream: self.upstream.clone(), address: address.clone(), is_replica: false, valkey_version };
         if self.reading == Reading::Replicas && needs_fork {
             match server.replica() {
-                Some(replica) => address = replica,
+                Some(address) => return Ok(Origin { address, is_replica: true, ..primary }),
                 None => say(&format!("warning: `{}` has no replica, and is read itself", server.name)),
             }
         }
-        Ok(Origin { upstream: self.upstream.clone(), address, valkey_version: server.field("valkey_version").to_owned() })
+        Ok(primary)
     }
 }
 

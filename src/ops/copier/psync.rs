@@ -22,6 +22,8 @@ use crate::transport::{self, ShardStream};
 pub(super) struct Origin {
     pub(super) address: NodeAddr,
     pub(super) upstream: UpstreamConfig,
+    /// It only passes on the stream of the primary that is copied.
+    pub(super) is_replica: bool,
     /// Empty for Redis. Valkey writes its newer types only for a replica that tells such a version.
     pub(super) valkey_version: String,
 }
@@ -53,20 +55,26 @@ impl Psync {
     }
 
     /// Asks for the commands behind `position`.
+    ///
+    /// A promoted replica also continues its former primary's stream, but with writes of its own. Only the ID in its reply tells.
     pub(super) async fn partial(origin: &Origin, position: &Position) -> Result<Self> {
         let start = Instant::now();
-        let reply = loop {
+        let (this, reply) = loop {
             let asked = async {
                 let mut this = Self::connect(origin).await?;
                 let reply = this.call(&["PSYNC", &position.history, &position.offset.saturating_add(1).to_string()]).await?;
-                anyhow::Ok(reply.starts_with("+CONTINUE").then_some(this))
+                anyhow::Ok((this, reply))
             };
             match asked.await {
                 Err(error) if !error.is::<Unfit>() && start.elapsed() < OUTAGE_MAX => sleep(Duration::from_millis(50)).await,
                 reply => break reply?,
             }
         };
-        reply.context("the server no longer has the writes that were missed; a higher `repl-backlog-size` keeps more")
+        let history = reply.strip_prefix("+CONTINUE").map(str::trim);
+        let history = history.context("the server no longer has the writes that were missed; a higher `repl-backlog-size` keeps more")?;
+        // A server that names no ID has only one.
+        ensure!(history.is_empty() || history == position.history, "the server was promoted, or follows another primary");
+        Ok(this)
     }
 
     /// Gives the bytes of the snapshot to `take`.
@@ -124,7 +132,7 @@ impl Psync {
         }
     }
 
-    async fn connect(Origin { address, upstream, valkey_version }: &Origin) -> Result<Self> {
+    async fn connect(Origin { address, upstream, valkey_version, .. }: &Origin) -> Result<Self> {
         let stream = timeout(SILENCE_MAX, transport::dial(address, upstream).await?.secure()).await??;
         let mut this = Self { stream, input: BytesMut::new() };
         if let Some(login) = upstream.at(address).credentials.login() {

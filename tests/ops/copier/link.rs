@@ -42,7 +42,7 @@ fn a_backup_reads_a_replica_whose_snapshot_is_a_file() {
     let (replica, mut client) = (source.follower_of(0), source.servers()[0].client());
     replica.client().must_ok("CONFIG SET repl-diskless-sync no");
     run(&mut client, "SELECT 3,INCR n");
-    let (wire, operator, mut backup) = crate::ops::backup::instant::held_before_cut(&source, "--read replicas");
+    let (wire, operator, mut backup) = held_before_cut(&source, "--read replicas");
     client.must_int("INCR n", 2);
     wire.release();
     backup.must_succeed(5 * PATIENCE);
