@@ -30,7 +30,7 @@ pub use layout::register::sides::cluster_map;
 pub use output_limit::OutputLimit;
 pub use published::Facts;
 pub use refresh::{Topology, UnfitShards};
-pub use replication::{Clearance, Need, Replication, Report, Roll, Server, Standing};
+pub use replication::{Clearance, Identity, Need, Replication, Report, Roll, Server, Standing};
 pub use slot_map::numbering::Order;
 pub use slot_map::{Hold, IdCheck, Mode, Moves, Shard, ShardId, SlotMap};
 pub use standalone::lookup::connect_shard;

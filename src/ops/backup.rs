@@ -85,7 +85,7 @@ async fn connect(config: &Config, topology: &Topology, name: &str) -> Result<Ser
             cluster_map(&config.upstream, &Vec::from_iter(topology.current().shards().iter().map(|shard| shard.address.clone()))).await?
         }
     };
-    Servers::connect(&config.upstream, map, name).await
+    Servers::connect(&config.upstream, topology.replication(), map, name).await
 }
 
 const NAME: &str = "weft-backup";

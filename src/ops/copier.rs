@@ -21,6 +21,7 @@ mod pieces;
 mod prune;
 mod psync;
 mod read;
+mod replicas;
 mod scan;
 mod server;
 mod servers;

@@ -92,14 +92,14 @@ impl Fleet {
         self.upstreams.apply(self.topology.current());
         let (id, node) =
             self.upstreams.map().shard_named(shard).and_then(|id| Some((id, self.upstreams.primary(id)?))).context("a shard is gone")?;
-        let server = Server::connect(id, shard.to_owned(), node, self.config.upstream.connect_timeout).await?;
+        let server = Server::connect(id, shard.to_owned(), node, &self.config.upstream, self.topology.replication()).await?;
         server.with_context(|| format!("cannot connect to the shard `{shard}`"))
     }
 
     /// Connections under `name` for the keys and values of `side`. No fence stops them.
     pub(crate) async fn connect(&self, side: &Side, name: &str) -> Result<Servers> {
         let map = self.register.map_of(side).await.map_err(|error| anyhow!("{}: {error}", side.text()))?;
-        let mut servers = Servers::connect(&self.config.upstream, map, name).await?;
+        let mut servers = Servers::connect(&self.config.upstream, self.topology.replication(), map, name).await?;
         servers.database_count = side.cluster.as_ref().map(|cluster| cluster.databases);
         Ok(servers)
     }

@@ -131,7 +131,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         ),
         hub: Hub::new(Rc::clone(&upstreams), shared.topology.clone(), Arc::clone(&shared.census), &shared.budget, shared.config),
         alarm: Alarm::new(Rc::clone(&upstreams), Arc::clone(&shared.waiting)),
-        replicas: Replicas::new(Rc::clone(&upstreams), shared.config.replicas),
+        replicas: Replicas::new(Rc::clone(&upstreams), Arc::clone(shared.topology.replication()), shared.config.replicas),
         config: Current::new(shared.config),
         running: Arc::clone(&shared.running),
         upstreams,

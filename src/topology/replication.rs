@@ -24,6 +24,7 @@ use tracing::{info, warn};
 use self::absence::Absence;
 pub use self::absence::Clearance;
 pub use self::evidence::Roll;
+pub use self::identity::Identity;
 use self::replicas::Replicas;
 pub use self::replicas::{Need, Standing};
 pub use self::report::Report;

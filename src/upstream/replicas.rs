@@ -3,10 +3,13 @@
 //! While clients read, the worker asks the primary for its replication offset, and then each replica. A replica with that offset has
 //! everything from before the question. So its age needs no clock but this process's. The question goes on the connection that carries the
 //! reads, and counts only as long as that lasts: a replica that restarts may have less.
+//!
+//! A static primary lists whatever address a follower announces. The worker connects to one only after it knows its [`Identity`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
@@ -22,11 +25,12 @@ use crate::config::{ReadFrom, ReplicaConfig};
 use crate::node_addr::NodeAddr;
 use crate::resp::{Proto, Request};
 use crate::threshold::Threshold;
-use crate::topology::{Mode, ShardId};
+use crate::topology::{Identity, Mode, Replication, Report, ShardId};
 
 /// All that a worker knows of replicas under its present map.
 pub struct Replicas {
     upstreams: Rc<Upstreams>,
+    replication: Arc<Replication>,
     config: ReplicaConfig,
     groups: RefCell<HashMap<Key, Rc<Group>>>,
 }
@@ -37,6 +41,7 @@ type Key = (ShardId, u32, Proto);
 /// The replicas of one shard.
 struct Group {
     upstreams: Rc<Upstreams>,
+    replication: Arc<Replication>,
     /// The version of the map that it belongs to.
     version: u64,
     lag_max: Duration,
@@ -47,7 +52,16 @@ struct Group {
     asked: Mutex<Option<Instant>>,
     due: Cell<Instant>,
     round_trip: Cell<Duration>,
+    listed: RefCell<HashMap<NodeAddr, Candidate>>,
     replicas: RefCell<Vec<Rc<Replica>>>,
+}
+
+/// What is known of an address that a static primary lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Candidate {
+    /// It was last asked then, and has not answered as a replica.
+    Asked(Instant),
+    Admitted,
 }
 
 /// A replication ID and an offset.
@@ -71,8 +85,8 @@ pub struct Pin {
 
 impl Replicas {
     /// None are known yet.
-    pub fn new(upstreams: Rc<Upstreams>, config: ReplicaConfig) -> Self {
-        Self { upstreams, config, groups: RefCell::default() }
+    pub fn new(upstreams: Rc<Upstreams>, replication: Arc<Replication>, config: ReplicaConfig) -> Self {
+        Self { upstreams, replication, config, groups: RefCell::default() }
     }
 
     /// A replica that is recent enough, if one should be read. `has_past`: it must have everything from before this call.
@@ -96,6 +110,7 @@ impl Replicas {
     fn group(&self, key: Key) -> Rc<Group> {
         let new = || Group {
             upstreams: Rc::clone(&self.upstreams),
+            replication: Arc::clone(&self.replication),
             version: self.upstreams.version(),
             lag_max: self.config.lag_max,
             key,
@@ -103,6 +118,7 @@ impl Replicas {
             asked: Mutex::default(),
             due: Cell::new(Instant::now()),
             round_trip: Cell::new(Duration::MAX),
+            listed: RefCell::default(),
             replicas: RefCell::default(),
         };
         Rc::clone(self.groups.borrow_mut().entry(key).or_insert_with(|| Rc::new(new())))
@@ -170,15 +186,12 @@ impl Group {
     }
 
     /// Takes over the replicas that the primary's `info` or the cluster names.
-    fn replicas_in(&self, info: &str) -> Vec<Rc<Replica>> {
+    fn replicas_in(self: &Rc<Self>, info: &str) -> Vec<Rc<Replica>> {
         let map = self.upstreams.map();
-        let listed = |line: &str| {
-            let (host, rest) = line.split_once(":ip=").filter(|_| line.contains(",state=online"))?.1.split_once(",port=")?;
-            NodeAddr::new(host, rest.split(',').next()?.parse().ok()?)
-        };
-        let addresses = match map.mode() {
-            Mode::Cluster => map.shard(self.key.0).map(|shard| shard.replicas.clone()).unwrap_or_default(),
-            Mode::Static => info.lines().filter_map(listed).collect(),
+        let addresses = match (map.shard(self.key.0), map.mode()) {
+            (Some(shard), Mode::Cluster) => shard.replicas.clone(),
+            (Some(shard), Mode::Static) => self.admitted(&shard.address, info),
+            (None, _) => Vec::new(),
         };
         let mut replicas = self.replicas.borrow_mut();
         replicas.extract_if(.., |replica| !addresses.contains(replica.node.address())).for_each(|replica| replica.node.close());
@@ -190,6 +203,35 @@ impl Group {
             }
         }
         replicas.clone()
+    }
+
+    /// The addresses in the `info` of `primary` that may be read. It begins to ask the others who they are.
+    fn admitted(self: &Rc<Self>, primary: &NodeAddr, info: &str) -> Vec<NodeAddr> {
+        let Some(report) = Report::read(info, Instant::now()) else { return Vec::new() };
+        let mut addresses = report.addresses();
+        let mut listed = self.listed.borrow_mut();
+        listed.retain(|address, _| addresses.contains(address));
+        for address in &addresses {
+            match listed.get(address) {
+                Some(Candidate::Admitted) => {}
+                Some(Candidate::Asked(at)) if at.elapsed() < IDENTIFY_PAUSE => {}
+                Some(Candidate::Asked(_)) | None => {
+                    listed.insert(address.clone(), Candidate::Asked(report.asked));
+                    spawn_local(Rc::clone(self).admit(primary.clone(), report.clone(), address.clone()));
+                }
+            }
+        }
+        addresses.retain(|address| listed.get(address) == Some(&Candidate::Admitted));
+        addresses
+    }
+
+    /// Lets reads go to `address` if a replica of `primary` answers there.
+    async fn admit(self: Rc<Self>, primary: NodeAddr, report: Report, address: NodeAddr) {
+        let identity = self.replication.identify(&primary, &report, &address, self.upstreams.config()).await;
+        if matches!(identity, Identity::Replica { .. }) {
+            self.listed.borrow_mut().insert(address, Candidate::Admitted);
+            self.due.set(Instant::now());
+        }
     }
 }
 
@@ -222,6 +264,9 @@ const SAMPLES_MAX: usize = 1024;
 
 /// How long a read waits for the offsets before it goes to the primary.
 const PATIENCE: Threshold = Threshold::from_millis(100);
+
+/// How long it takes until an address is asked again at which no replica has answered.
+const IDENTIFY_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long a replica may owe a reply. A read can be repeated, so this is far below `reply_timeout`.
 const SILENCE_MAX: Duration = Duration::from_secs(1);

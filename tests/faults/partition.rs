@@ -118,7 +118,7 @@ impl Rig {
     }
 }
 
-fn start_sentinel(port: u16, watched: &str, replicas: usize, environment: &[(String, String)]) -> (Process, u16, TempDir) {
+pub(crate) fn start_sentinel(port: u16, watched: &str, replicas: usize, environment: &[(String, String)]) -> (Process, u16, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let (file, mut command) = (folder.path().join("sentinel.conf"), Command::new(Flavor::Redis.program()));
     let watch =

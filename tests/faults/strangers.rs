@@ -5,10 +5,10 @@ use std::net::TcpListener;
 
 use super::semi_sync::{counted, must_wait_for, patient, replica, transfer, unreplicated};
 use super::*;
-use crate::support::{PATIENCE, Server, eventually, reserved_port};
+use crate::support::{Operator, PATIENCE, Server, eventually, reserved_port};
 
 /// A program that gets the stream of `primary`, announces `port`, and acknowledges `offset` once.
-fn tool(primary: &Server, port: u16, offset: u64) -> Client {
+pub(crate) fn tool(primary: &Server, port: u16, offset: u64) -> Client {
     let mut tool = primary.client();
     tool.must_ok(&format!("REPLCONF listening-port {port}"));
     tool.send("PSYNC ? -1");
@@ -19,7 +19,7 @@ fn tool(primary: &Server, port: u16, offset: u64) -> Client {
     tool
 }
 
-const EVERYTHING: u64 = 1 << 40;
+pub(crate) const EVERYTHING: u64 = 1 << 40;
 
 #[test]
 fn no_transaction_waits_for_a_tool() {
@@ -28,6 +28,14 @@ fn no_transaction_waits_for_a_tool() {
     let weft = Weft::start(&shards);
     transfer(&mut weft.client(), &keys(&shards, 2, "k"));
     assert_eq!(counted(&weft, "replica_waits"), 0);
+}
+
+#[test]
+fn the_doctor_counts_no_reader_as_a_replica() {
+    let shards = static_shards(1);
+    let _tool = tool(&shards.servers()[0], 0, 1);
+    let told = Operator::of(&shards).must_run("doctor --config proxy.yaml");
+    assert!(told.contains("it has no replica"), "{told}");
 }
 
 #[test]
@@ -73,16 +81,54 @@ fn the_priority_of_another_shards_replica_does_not_count() {
     must_wait_for(&lag, &mut client, &keys);
 }
 
+/// The port that a tool announces, with a program behind it that is no Redis.
+pub(crate) struct StatusPage(TcpListener);
+
+impl StatusPage {
+    pub(crate) fn open() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        Self(listener)
+    }
+
+    pub(crate) fn port(&self) -> u16 {
+        self.0.local_addr().unwrap().port()
+    }
+
+    /// Hangs up on those that have called, none of which may have sent the password of [`LOGIN`]. Returns their number.
+    #[track_caller]
+    pub(crate) fn must_hear_no_password(&self) -> usize {
+        let mut callers = 0;
+        while let Ok((mut caller, _)) = self.0.accept() {
+            let mut sent = [0; 1000];
+            caller.set_read_timeout(Some(PATIENCE)).unwrap();
+            let count = caller.read(&mut sent).unwrap_or(0);
+            let sent = String::from_utf8_lossy(&sent[..count]);
+            assert!(!sent.contains("sesame"), "{sent}");
+            callers += usize::from(sent.contains("weft") || sent.contains("replication"));
+        }
+        callers
+    }
+}
+
+pub(crate) const LOGIN: &str = "ACL SETUSER weft on >sesame ~* &* +@all";
+
 #[test]
 fn an_address_that_only_a_replica_names_gets_no_password() {
-    let (shards, elsewhere) = (static_shards(1), TcpListener::bind("127.0.0.1:0").unwrap());
-    let _tool = tool(&shards.servers()[0], elsewhere.local_addr().unwrap().port(), 1);
-    shards.servers()[0].client().must_ok("ACL SETUSER weft on >sesame ~* &* +@all");
-    let _weft = Weft::setup(&shards).set("upstream.username", "weft").set("upstream.password", "sesame").start();
-    elsewhere.set_nonblocking(true).unwrap();
-    let mut sent = String::new();
-    eventually(PATIENCE, "weft asks, and gives up", || {
-        elsewhere.accept().is_ok_and(|(mut caller, _)| caller.read_to_string(&mut sent).is_ok())
+    let shards = static_shards(1);
+    let page = StatusPage::open();
+    let _tool = tool(&shards.servers()[0], page.port(), 1);
+    shards.servers()[0].client().must_ok(LOGIN);
+    let setup = Weft::setup(&shards).set("upstream.username", "weft").set("upstream.password", "sesame");
+    let weft = setup.clone().start();
+    eventually(PATIENCE, "weft asks who is there", || page.must_hear_no_password() > 0);
+    drop(weft);
+    page.must_hear_no_password();
+
+    let weft = setup.set("transactions.wait_replicas", 0).set("read_from", "replicas").set("isolation", "relaxed").start();
+    let mut client = weft.client();
+    eventually(PATIENCE, "a read makes weft ask", || {
+        client.must_nil("GET k");
+        page.must_hear_no_password() > 0
     });
-    assert!(!sent.contains("sesame"), "{sent}");
 }

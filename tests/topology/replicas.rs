@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::faults::strangers::LOGIN;
 use crate::support::{Client, Fault, FaultProxy, Flavor, PATIENCE, Reply, Server, Shards, Way, Weft, eventually};
 
 /// A shard with a replica behind a wire. The key `where` tells which of them answers.
@@ -121,4 +122,16 @@ fn a_replica_of_a_cluster_answers_reads() {
             calls.contains("cmdstat_lrange:") && !calls.contains("cmdstat_lrange:calls=0")
         });
     }
+}
+
+#[test]
+fn a_replica_that_wants_a_password_answers_reads() {
+    let (shards, _wire, replica) = scene();
+    shards.servers()[0].client().must_ok(LOGIN);
+    let mut direct = replica.client();
+    direct.must_ok(LOGIN);
+    direct.must_ok("ACL SETUSER default off");
+    let setup = Weft::setup(&shards).set("upstream.username", "weft").set("upstream.password", "sesame");
+    let weft = setup.set("read_from", "replicas").set("isolation", "relaxed").start();
+    must_come_to(&mut weft.client(), "replica");
 }

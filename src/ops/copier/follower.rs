@@ -47,7 +47,7 @@ pub(super) struct Follower {
 impl Follower {
     /// Has each server of `source` make a snapshot.
     pub(super) async fn with_snapshots(source: &mut Servers, method: &Method<'_>) -> Result<Self> {
-        let origins = origins(source, method, true)?.into_iter().zip(&source.all);
+        let origins = origins(source, method, true).await?.into_iter().zip(&source.all);
         let links = try_join_all(origins.map(|(origin, server)| Link::open(origin, None, spool_bytes_max(server)))).await?;
         let mut this = Self::new(links, source.homes());
         source.hear().await?;
@@ -64,7 +64,7 @@ impl Follower {
     /// Reads the writes at `source` from now on, without a snapshot.
     pub(super) async fn from_now(source: &mut Servers, method: &Method<'_>) -> Result<Self> {
         source.look().await?;
-        let origins = origins(source, method, false)?.into_iter().zip(&mut source.all);
+        let origins = origins(source, method, false).await?.into_iter().zip(&mut source.all);
         let links = origins.map(async |(origin, server): (Origin, &mut Server)| {
             let position = ensure_backlog(&origin, server).await.context(Broken(origin.address.to_string()))?;
             Link::open(origin, Some(position), spool_bytes_max(server)).await
@@ -315,9 +315,12 @@ impl Names {
     }
 }
 
-fn origins(source: &Servers, method: &Method<'_>, needs_fork: bool) -> Result<Vec<Origin>> {
-    let origin = |server: &Server| method.origin(server, &source.map.shard(server.shard).context("a shard is gone")?.address, needs_fork);
-    source.all.iter().map(origin).collect()
+async fn origins(source: &Servers, method: &Method<'_>, needs_fork: bool) -> Result<Vec<Origin>> {
+    let origin = async |server: &Server| {
+        let shard = source.map.shard(server.shard).context("a shard is gone")?;
+        method.origin(server, &shard.address, needs_fork).await
+    };
+    try_join_all(source.all.iter().map(origin)).await
 }
 
 /// Where the stream of `server` is. It has one only since it was first asked for a snapshot, which need not be waited for.

@@ -71,7 +71,7 @@ impl<'a> Method<'a> {
     }
 
     /// Where to read the stream of `server`, which is at `address`. Only a reader that `needs_fork` has a use for a replica.
-    pub(super) fn origin(&self, server: &Server, address: &NodeAddr, needs_fork: bool) -> Result<Origin> {
+    pub(super) async fn origin(&self, server: &Server, address: &NodeAddr, needs_fork: bool) -> Result<Origin> {
         if self.reading == Reading::Auto && !server.field("min_slaves_good_slaves").is_empty() {
             let name = &server.name;
             bail!(Unfit(format!("`{name}` would count a reader of its stream for `min-replicas-to-write`; see --read")));
@@ -79,9 +79,9 @@ impl<'a> Method<'a> {
         let valkey_version = server.field("valkey_version").to_owned();
         let primary = Origin { upstream: self.upstream.clone(), address: address.clone(), is_replica: false, valkey_version };
         if self.reading == Reading::Replicas && needs_fork {
-            match server.replica() {
-                Some(address) => return Ok(Origin { address, is_replica: true, ..primary }),
-                None => say(&format!("warning: `{}` has no replica, and is read itself", server.name)),
+            match server.replica().await {
+                Ok(address) => return Ok(Origin { address, is_replica: true, ..primary }),
+                Err(reason) => say(&format!("warning: `{}` {reason}, and is read itself", server.name)),
             }
         }
         Ok(primary)

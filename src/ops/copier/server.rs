@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Error, Result, anyhow, ensure};
@@ -12,10 +13,12 @@ use tokio::time::sleep;
 
 use super::busy;
 use super::read::LARGE_BYTES;
+use super::replicas::{NoReplica, Replicas};
+use crate::config::UpstreamConfig;
 use crate::node_addr::NodeAddr;
 use crate::ops::job::{Lasting, say};
 use crate::resp::{Proto, Request, Value};
-use crate::topology::{OutputLimit, Report, ShardId};
+use crate::topology::{OutputLimit, Replication, Report, ShardId};
 use crate::upstream::{Leased, Node};
 
 /// A replica of this primary has not confirmed in time. The copies are as good as before.
@@ -33,6 +36,7 @@ pub(crate) struct Server {
     db: u32,
     /// Its INFO at the last look.
     info: String,
+    replicas: Replicas,
     /// Whether it closes connections whose buffers hold a large value.
     pub(super) is_tight: bool,
     pub(super) role: Role,
@@ -97,10 +101,18 @@ impl Drop for Conn {
 }
 
 impl Server {
-    /// Connects to `node`, within `wait`. `None` if that fails.
-    pub(crate) async fn connect(shard: ShardId, name: String, node: Rc<Node>, wait: Duration) -> Result<Option<Self>> {
-        let Ok(conn) = Conn::open(&node, wait).await else { return Ok(None) };
-        let mut this = Self { shard, name, node, conn, db: 0, info: String::new(), role: Role::Plain, is_flushed: false, is_tight: false };
+    /// Connects to `node`. `None` if that fails.
+    pub(crate) async fn connect(
+        shard: ShardId,
+        name: String,
+        node: Rc<Node>,
+        upstream: &UpstreamConfig,
+        replication: &Arc<Replication>,
+    ) -> Result<Option<Self>> {
+        let Ok(conn) = Conn::open(&node, upstream.connect_timeout).await else { return Ok(None) };
+        let replicas = Replicas::new(node.address(), upstream, replication);
+        let mut this =
+            Self { shard, name, node, conn, db: 0, info: String::new(), replicas, role: Role::Plain, is_flushed: false, is_tight: false };
         let limits = this.call(&OutputLimit::QUESTION).await.unwrap_or(Value::Null);
         let words = limits.pairs().unwrap_or_default().into_iter().flat_map(|(name, value)| [name, value]).filter_map(Value::text);
         this.is_tight = OutputLimit::read(&Vec::from_iter(words.map(|word| String::from_utf8_lossy(word)))) == OutputLimit::Tight;
@@ -239,9 +251,9 @@ impl Server {
         ["subexpiry=", "volatile_items="].iter().any(|name| self.info.split(name).skip(1).any(|count| !count.starts_with('0')))
     }
 
-    /// The replica that has most of its writes.
-    pub(super) fn replica(&self) -> Option<NodeAddr> {
-        Report::read(&self.info, Instant::now())?.foremost().cloned()
+    /// The replica to read in its place.
+    pub(super) async fn replica(&self) -> Result<NodeAddr, NoReplica> {
+        self.replicas.choose(&self.info).await
     }
 
     /// The names of its modules. Valkey's engine for scripts has no values.
@@ -282,7 +294,16 @@ impl Server {
 
     /// Returns when its replicas have what it has. `trace` is a key of weft's own that it may write.
     pub(super) async fn replicate(&mut self, trace: &[u8]) -> Result<()> {
-        let replicas = Report::read(&self.info, Instant::now()).map_or(0, |report| report.online());
+        let confirmed = self.await_confirmations(trace).await;
+        // Clients may be held, so the replicas are asked who they are only when one is late.
+        if confirmed.as_ref().is_err_and(Error::is::<Lagging>) && self.replicas.find_tools(&self.info).await {
+            return self.await_confirmations(trace).await;
+        }
+        confirmed
+    }
+
+    async fn await_confirmations(&mut self, trace: &[u8]) -> Result<()> {
+        let replicas = self.replicas.report(&self.info, Instant::now()).map_or(0, |report| report.online());
         if replicas == 0 {
             return Ok(());
         }
@@ -302,7 +323,7 @@ impl Server {
 
     async fn replication(&mut self) -> Result<Report> {
         let (asked, info) = (Instant::now(), self.text(&["INFO", "replication"]).await?);
-        Report::read(&info, asked).with_context(|| format!("`{}` is a replica now", self.name))
+        self.replicas.report(&info, asked).with_context(|| format!("`{}` is a replica now", self.name))
     }
 }
 

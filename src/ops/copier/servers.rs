@@ -19,7 +19,7 @@ use crate::resp::{Request, Value};
 use crate::route::is_internal;
 use crate::slot::{SLOT_COUNT, Slot};
 use crate::topology::layout::key_text;
-use crate::topology::{Mode, ShardId, SlotMap};
+use crate::topology::{Mode, Replication, ShardId, SlotMap};
 use crate::txn::{Participant, internal_keys};
 use crate::upstream::{Handshake, Upstreams};
 
@@ -70,13 +70,13 @@ pub(crate) type Errand = (usize, Vec<Request>);
 
 impl Servers {
     /// Connects to the primaries of `map` under `name`, for the keys of clients.
-    pub(crate) async fn connect(upstream: &UpstreamConfig, map: SlotMap, name: &str) -> Result<Self> {
+    pub(crate) async fn connect(upstream: &UpstreamConfig, replication: &Arc<Replication>, map: SlotMap, name: &str) -> Result<Self> {
         let handshake = Handshake { credentials: upstream.credentials.clone(), name: Some(name.into()), ..Handshake::default() };
         let upstreams = Upstreams::new(Arc::new(map.clone()), handshake, upstream.clone(), Metrics::default().worker());
         let mut all = Vec::new();
         for ((id, shard), node) in map.ids().zip(map.shards()).zip(upstreams.primaries()) {
             let name = if map.mode() == Mode::Cluster { shard.address.to_string() } else { shard.name.clone() };
-            match Server::connect(id, name, node, upstream.connect_timeout).await? {
+            match Server::connect(id, name, node, upstream, replication).await? {
                 None if map.is_serving(&shard.address) => bail!("cannot connect to {}", shard.address),
                 server => all.extend(server),
             }

@@ -20,7 +20,7 @@ use crate::command;
 use crate::resp::{Proto, ReplyWriter, Request, Value};
 use crate::session::local::weft::Inquiry;
 use crate::session::{Context, operator};
-use crate::topology::ShardId;
+use crate::topology::{Report, ShardId};
 
 /// A question to a worker, and where the answer goes.
 #[derive(Debug)]
@@ -76,17 +76,11 @@ impl Context {
         let info = Value::parse(&ask(&["INFO", "memory", "stats", "replication"]).await?).ok()?;
         let info = String::from_utf8_lossy(info.text()?).into_owned();
         let fields = info.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| REPORTED.contains(name));
-        let replicas = info.lines().filter_map(replica).collect();
+        let addresses = Report::read(&info, asked).map(|report| report.addresses()).unwrap_or_default();
+        let mut replicas = Vec::from_iter(addresses.iter().map(ToString::to_string));
+        replicas.sort();
         Some(ShardReport { latency, info: fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(), replicas })
     }
-}
-
-/// The address in a `line` of INFO like `slave0:ip=10.0.0.2,port=6379,state=online`.
-fn replica(line: &str) -> Option<String> {
-    let (_, fields) = line.strip_prefix("slave")?.split_once(':')?;
-    let field = |name: &str| fields.split(',').find_map(|field| field.strip_prefix(name));
-    let (host, port) = (field("ip=")?, field("port=")?);
-    Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 
 /// Why the admin port refuses something.

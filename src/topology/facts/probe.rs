@@ -8,6 +8,7 @@ use redis::{RedisError, RedisResult, Value};
 
 use super::ServerFacts;
 use crate::topology::output_limit::OutputLimit;
+use crate::topology::replication::report::Report;
 use crate::topology::rights;
 
 /// What the last try at a server has shown.
@@ -63,10 +64,11 @@ impl Probed {
         let time = number("server_time_usec").map(Duration::from_micros);
         let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
         let connections = number("connected_clients").zip(number("maxclients"));
+        let readers = Report::read(info, Instant::now()).map_or(0, |report| report.readers() as u64);
         Self {
             clock_ahead_ms: time.map_or(0, |time| millis(time.saturating_sub(answered)) - millis(asked.saturating_sub(time))),
             scarce_connections: connections.filter(|(open, max)| CONNECTIONS_OF_A_WEFT.max(*open) >= max / 2),
-            replicas: number("connected_slaves"),
+            replicas: number("connected_slaves").map(|all| all.saturating_sub(readers)),
             lacks_aof: number("aof_enabled") == Some(0),
             ..Self::default()
         }

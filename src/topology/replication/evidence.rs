@@ -23,7 +23,7 @@ pub struct Roll {
     pub replicas: usize,
     /// How many of these have never answered them.
     pub unreached: usize,
-    /// Where the replicas are, as far as they tell.
+    /// Where the replicas are, as far as they tell. A sentinel also lists the address that a tool announces, but has no answer from there.
     pub addresses: BTreeSet<NodeAddr>,
     /// They have just chosen this primary, so they have heard from it.
     pub is_elected: bool,

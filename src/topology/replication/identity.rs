@@ -1,14 +1,15 @@
-//! Finds out who answers at the address that a replica announces.
+//! Finds out who answers at the address that a replica announces. Transactions, reads and the operator's commands all go by this.
 //!
-//! The replica chooses that address, and a NAT may give it another meaning. So weft logs in only if the shard's deciders name the address
-//! too, and believes only a server that has the primary's history.
+//! The replica chooses that address, and a NAT may give it another meaning. So weft believes only a server that has the primary's history.
+//! It asks without a password, unless the shard's deciders name the address too. Where replicas are to be read, a server that wants a
+//! password as Redis does then gets it, because nothing else could name the replicas of a plain address.
 
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::{Replication, Report, Roll};
+use super::{Replication, Report, Roll, Server};
 use crate::config::{Credentials, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, connect};
@@ -16,9 +17,14 @@ use crate::transport::resolve;
 
 /// Who is at a replica's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Identity {
+pub enum Identity {
     /// A replica of this primary.
-    Replica { is_promotable: bool },
+    Replica {
+        /// Whether a failover could choose it.
+        is_promotable: bool,
+        /// Whether it takes writes, and so may have keys that its primary lacks.
+        is_writable: bool,
+    },
     /// A primary that has taken over this one's history.
     Successor,
     /// A server that tells nothing without a password.
@@ -34,22 +40,22 @@ pub(super) enum Identity {
 impl Replication {
     /// Asks the online replicas of `primary` whether a failover could promote them.
     pub async fn identify_replicas(&self, primary: &NodeAddr, upstream: &UpstreamConfig) {
-        let addresses = self.with(primary, |server| server.replicas.addresses()).unwrap_or_default();
-        let found = join_all(addresses.iter().map(|address| self.identify(primary, address, upstream, upstream.connect_timeout))).await;
-        let told = found.iter().filter(|identity| matches!(identity, Identity::Replica { .. })).count();
+        let known = self.with(primary, |server| (Examiner::of(server, upstream), server.replicas.addresses()));
+        let Some((examiner, addresses)) = known else { return };
+        let found = examiner.identify_all(addresses, upstream.connect_timeout).await;
         self.with(primary, |server| {
-            let are_all = server.roll.as_ref().is_some_and(|roll| told + roll.unreached >= roll.replicas);
-            for (address, &identity) in addresses.iter().zip(&found) {
-                server.replicas.identify(address, if are_all && identity == Identity::Nobody { Identity::Tool } else { identity });
+            for (address, identity) in found {
+                server.replicas.identify(&address, identity);
             }
         });
     }
 
     /// Asks the replicas that have just left `primary` whether they were promoted. Each has so long a `limit` to answer.
     pub async fn ask_departed(&self, primary: &NodeAddr, upstream: &UpstreamConfig, limit: Duration) {
-        let unasked = self.with(primary, |server| server.replicas.unasked()).unwrap_or_default();
+        let known = self.with(primary, |server| (Examiner::of(server, upstream), server.replicas.unasked()));
+        let Some((examiner, unasked)) = known else { return };
         join_all(unasked.iter().map(async |address| {
-            let identity = self.identify(primary, address, upstream, limit).await;
+            let identity = examiner.identify(address, limit).await;
             self.with(primary, |server| {
                 // Without deciders, only this shows the promotion of a replica that has a password.
                 let has_hung_up = identity == Identity::Guarded && server.roll.is_none() && !server.replicas.addresses().contains(address);
@@ -59,38 +65,105 @@ impl Replication {
         .await;
     }
 
-    async fn identify(&self, primary: &NodeAddr, address: &NodeAddr, upstream: &UpstreamConfig, limit: Duration) -> Identity {
-        let Some((Some(history), roll)) = self.with(primary, |server| (server.history.clone(), server.roll.clone())) else {
-            return Identity::Unknown;
-        };
-        match timeout(limit, ask(address, &history, roll.as_ref(), upstream)).await {
+    /// Who is at each address that the `report` of `primary` lists, in the order of [`Report::addresses`]. One of them is to be read.
+    pub async fn identify_listed(&self, primary: &NodeAddr, report: &Report, upstream: &UpstreamConfig) -> Vec<(NodeAddr, Identity)> {
+        let examiner = Examiner { login: Login::WhereWanted, ..self.examiner(primary, report, upstream) };
+        examiner.identify_all(report.addresses(), upstream.reply_timeout).await
+    }
+
+    /// Who is at one `address` that the `report` of `primary` lists, and that is to be read.
+    pub async fn identify(&self, primary: &NodeAddr, report: &Report, address: &NodeAddr, upstream: &UpstreamConfig) -> Identity {
+        let examiner = Examiner { login: Login::WhereWanted, ..self.examiner(primary, report, upstream) };
+        examiner.identify(address, upstream.connect_timeout).await
+    }
+
+    /// The [tools](Identity::Tool) among the addresses that the `report` of `primary` lists.
+    pub async fn find_tools(&self, primary: &NodeAddr, report: &Report, upstream: &UpstreamConfig) -> Vec<NodeAddr> {
+        let examiner = self.examiner(primary, report, upstream);
+        if examiner.roll.is_none() {
+            return Vec::new();
+        }
+        let found = examiner.identify_all(report.addresses(), upstream.connect_timeout).await;
+        found.into_iter().filter(|(_, identity)| *identity == Identity::Tool).map(|(address, _)| address).collect()
+    }
+
+    fn examiner<'a>(&self, primary: &NodeAddr, report: &Report, upstream: &'a UpstreamConfig) -> Examiner<'a> {
+        let roll = self.with(primary, |server| server.roll.clone()).flatten();
+        Examiner { history: Some(report.history.clone()), roll, upstream, login: Login::WhereNamed }
+    }
+}
+
+/// Which addresses get the shard's password.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Login {
+    /// Those that the deciders name.
+    WhereNamed,
+    /// Also those at which a server asks for it.
+    WhereWanted,
+}
+
+/// What the answers at the addresses of one primary's replicas are judged by.
+struct Examiner<'a> {
+    /// The primary's replication ID; `None` before its first report.
+    history: Option<String>,
+    roll: Option<Roll>,
+    upstream: &'a UpstreamConfig,
+    login: Login,
+}
+
+impl<'a> Examiner<'a> {
+    fn of(primary: &Server, upstream: &'a UpstreamConfig) -> Self {
+        Self { history: primary.history.clone(), roll: primary.roll.clone(), upstream, login: Login::WhereNamed }
+    }
+
+    /// Who is at each of `addresses`, which are all that the primary lists.
+    async fn identify_all(&self, addresses: Vec<NodeAddr>, limit: Duration) -> Vec<(NodeAddr, Identity)> {
+        let found = join_all(addresses.iter().map(|address| self.identify(address, limit))).await;
+        let told = found.iter().filter(|identity| matches!(identity, Identity::Replica { .. })).count();
+        let are_all = self.roll.as_ref().is_some_and(|roll| told + roll.unreached >= roll.replicas);
+        let found = found.into_iter().map(|identity| if are_all && identity == Identity::Nobody { Identity::Tool } else { identity });
+        addresses.into_iter().zip(found).collect()
+    }
+
+    async fn identify(&self, address: &NodeAddr, limit: Duration) -> Identity {
+        let Some(history) = &self.history else { return Identity::Unknown };
+        match timeout(limit, self.ask(address, history)).await {
             Ok(Ok(identity)) => identity,
             Ok(Err(AskError::Redis(error))) if error.is_connection_refusal() => Identity::Nobody,
             Ok(Err(error)) if error.is_lasting() => Identity::Guarded,
             _ => Identity::Unknown,
         }
     }
-}
 
-async fn ask(address: &NodeAddr, history: &str, roll: Option<&Roll>, upstream: &UpstreamConfig) -> Result<Identity, AskError> {
-    let mut connection = match named(roll, address).await {
-        Some(named) => connect(upstream, named).await?,
-        None => connect(&UpstreamConfig { credentials: Credentials::default(), ..upstream.at(address) }, address).await?,
-    };
-    let info: String = redis::cmd("INFO").arg("replication").query_async(&mut connection).await?;
-    if let Some(report) = Report::read(&info, Instant::now()) {
-        return Ok(if report.predecessor.as_deref() == Some(history) { Identity::Successor } else { Identity::Unknown });
+    async fn ask(&self, address: &NodeAddr, history: &str) -> Result<Identity, AskError> {
+        if let Some(named) = named(self.roll.as_ref(), address).await {
+            return self.ask_with(self.upstream, named, history).await;
+        }
+        let anonymous = UpstreamConfig { credentials: Credentials::default(), ..self.upstream.at(address) };
+        match self.ask_with(&anonymous, address, history).await {
+            Err(error) if error.is_lasting() && self.login == Login::WhereWanted => self.ask_with(self.upstream, address, history).await,
+            answer => answer,
+        }
     }
-    if !info.lines().any(|line| line.strip_prefix("master_replid:") == Some(history)) {
-        return Ok(Identity::Unknown);
+
+    async fn ask_with(&self, upstream: &UpstreamConfig, address: &NodeAddr, history: &str) -> Result<Identity, AskError> {
+        let mut connection = connect(upstream, address).await?;
+        let info: String = redis::cmd("INFO").arg("replication").query_async(&mut connection).await?;
+        if let Some(report) = Report::read(&info, Instant::now()) {
+            return Ok(if report.predecessor.as_deref() == Some(history) { Identity::Successor } else { Identity::Unknown });
+        }
+        if !info.lines().any(|line| line.strip_prefix("master_replid:") == Some(history)) {
+            return Ok(Identity::Unknown);
+        }
+        let declines = if self.roll.as_ref().is_some_and(|roll| roll.sentinels.is_none()) {
+            let nodes: String = redis::cmd("CLUSTER").arg("NODES").query_async(&mut connection).await.unwrap_or_default();
+            nodes.lines().filter_map(|line| line.split(' ').nth(2)).any(|flags| flags.contains("myself") && flags.contains("nofailover"))
+        } else {
+            info.lines().any(|line| line == "slave_priority:0")
+        };
+        let is_writable = info.lines().any(|line| line == "slave_read_only:0");
+        Ok(Identity::Replica { is_promotable: !declines, is_writable })
     }
-    let declines = if roll.is_some_and(|roll| roll.sentinels.is_none()) {
-        let nodes: String = redis::cmd("CLUSTER").arg("NODES").query_async(&mut connection).await.unwrap_or_default();
-        nodes.lines().filter_map(|line| line.split(' ').nth(2)).any(|flags| flags.contains("myself") && flags.contains("nofailover"))
-    } else {
-        info.lines().any(|line| line == "slave_priority:0")
-    };
-    Ok(Identity::Replica { is_promotable: !declines })
 }
 
 /// The deciders' name for `address`. A cluster may have hostnames, while a primary lists IP addresses.

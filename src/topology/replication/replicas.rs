@@ -210,7 +210,7 @@ impl Replicas {
                 (known @ Identity::Replica { .. }, Identity::Nobody | Identity::Tool) => known,
                 _ => identity,
             };
-            replica.is_promotable = !matches!(replica.identity, Identity::Tool | Identity::Replica { is_promotable: false });
+            replica.is_promotable = !matches!(replica.identity, Identity::Tool | Identity::Replica { is_promotable: false, .. });
         }
     }
 
@@ -502,7 +502,7 @@ mod tests {
     fn a_replica_that_is_never_promoted_neither_protects_nor_needs_anything() {
         let mut scene = Scene::new();
         scene.hear(1, 10, &[(1, 5)]);
-        scene.0.identify(&"h:1".parse().unwrap(), Identity::Replica { is_promotable: false });
+        scene.0.identify(&"h:1".parse().unwrap(), Identity::Replica { is_promotable: false, is_writable: false });
         assert_eq!((scene.0.awaited(), scene.0.is_unprotected(), scene.need(2, 2)), (0, false, Need::None));
     }
 }

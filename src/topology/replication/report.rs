@@ -1,5 +1,6 @@
 //! A primary's `INFO replication`.
 
+use std::cmp::Reverse;
 use std::time::Instant;
 
 use crate::node_addr::NodeAddr;
@@ -62,9 +63,17 @@ impl Report {
         self.online.len()
     }
 
-    /// The address of the replica that has acknowledged most.
-    pub fn foremost(&self) -> Option<&NodeAddr> {
-        self.online.iter().max_by_key(|replica| replica.offset)?.address.as_ref()
+    /// The addresses that the online replicas announce, of the one that has acknowledged most first. Anything may be at one of them.
+    pub fn addresses(&self) -> Vec<NodeAddr> {
+        let mut online = Vec::from_iter(&self.online);
+        online.sort_by_key(|replica| Reverse(replica.offset));
+        online.into_iter().filter_map(|replica| replica.address.clone()).collect()
+    }
+
+    /// Counts those that announce one of the addresses of `tools` as readers.
+    pub fn set_apart(&mut self, tools: &[NodeAddr]) {
+        let found = self.online.extract_if(.., |listed| listed.address.as_ref().is_some_and(|address| tools.contains(address)));
+        self.readers.extend(found.map(|tool| tool.offset));
     }
 
     /// How many tools read the stream. WAIT counts them like replicas, but no failover promotes one.

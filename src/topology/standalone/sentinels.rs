@@ -250,8 +250,8 @@ impl Sentinels {
         if let Some(roll) = roll.as_mut().filter(|roll| roll.replicas > 0) {
             let mut replicas: Vec<Instance> = question("REPLICAS").query_async(&mut connection).await.unwrap_or_default();
             roll.replicas = roll.replicas.saturating_sub(drop_readers(&mut replicas));
+            roll.unreached = replicas.extract_if(.., |replica| replica.get("runid").is_some_and(String::is_empty)).count();
             roll.addresses = replicas.iter().filter_map(address_of).collect();
-            roll.unreached = replicas.iter().filter(|replica| replica.get("runid").is_some_and(String::is_empty)).count();
         }
         Ok(Vote { sentinel, address, roll, epoch: state.get("config-epoch").and_then(|epoch| epoch.parse().ok()).unwrap_or(0) })
     }
