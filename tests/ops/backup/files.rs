@@ -122,3 +122,22 @@ fn several_snapshots_are_merged_and_their_keys_are_selected_and_counted() {
     }
     weft.client().must_int("DBSIZE", 3);
 }
+
+#[test]
+fn the_base_of_an_append_only_file_is_rejected_under_any_name() {
+    let target = Shards::fixed(Flavor::Redis, 1);
+    let operator = Operator::of(&target);
+    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+        let server = Server::start(flavor, &["--appendonly", "yes"]);
+        server.client().must_ok("SET k v");
+        let snapshot = saved(&server);
+        let base = snapshot.replace("dump.rdb", "appendonlydir/appendonly.aof.1.base.rdb");
+        fs::copy(&base, operator.path("renamed.rdb")).unwrap();
+        fs::copy(&snapshot, operator.path("adopted.aof.2.base.rdb")).unwrap();
+        for from in [&base, "renamed.rdb", "adopted.aof.2.base.rdb", &format!("{snapshot} renamed.rdb")] {
+            operator.must_fail(&format!("restore --from {from}"), "is the base of an append-only file");
+        }
+        operator.must_fail("backup --verify renamed.rdb", "is the base of an append-only file");
+    }
+    target.servers()[0].client().must_int("DBSIZE", 0);
+}

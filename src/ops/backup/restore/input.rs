@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal as _, Read, Seek as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{BufMut as _, BytesMut};
 
 use crate::dump::{Item, Snapshot};
@@ -93,6 +93,7 @@ impl Snapshots<'_> {
                 Some(Item::Key { db, key, expiry, dump }) => return Ok(Record::Key(db, Entry { expiry, dump, ..Entry::absent(key) })),
                 Some(Item::Library { name, text }) => return Ok(Record::Library(name, text)),
                 Some(Item::Aux { name, value }) if name == "ctime" => self.time = file::number(&value).unwrap_or(0).saturating_mul(1000),
+                Some(Item::Aux { name: field, value }) if field == "aof-base" && value == "1" => bail!(only_a_base(name)),
                 Some(Item::Aux { .. }) => {}
                 Some(Item::ModuleAux(kind)) => {
                     self.warnings.insert(format!("what the module of `{kind}` keeps outside of keys, such as an index, is left out"));
@@ -127,8 +128,17 @@ fn open(path: &Path) -> Result<(String, File)> {
         return spool(name(path), io::stdin().lock());
     }
     let path = file::locate(path)?;
+    // A replica may keep its primary's snapshot as its base, which then has no `aof-base 1`.
+    ensure!(!name(&path).ends_with(".base.rdb"), only_a_base(&name(&path)));
     let file = File::open(&path).with_context(|| format!("cannot read {}", path.display()))?;
     if file.metadata()?.is_file() { Ok((name(&path), file)) } else { spool(name(&path), file) }
+}
+
+fn only_a_base(name: &str) -> String {
+    format!(
+        "{name} is the base of an append-only file, and lacks all writes since its last rewrite; \
+        start a server on that folder with `appendonly yes`, and restore what SAVE writes there"
+    )
 }
 
 /// Nothing is restored before all is checked, and a pipe can be read only once. So it goes to a file without a name.
