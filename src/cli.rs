@@ -3,6 +3,7 @@
 mod backup;
 mod migrate;
 mod passwords;
+mod paths;
 mod reshard;
 mod source;
 
@@ -52,7 +53,7 @@ enum Command {
     /// Validate a configuration file, and print it with all defaults
     Check {
         /// The file to check
-        #[arg(long, value_name = "FILE", required_unless_present = "import")]
+        #[arg(long, value_name = "FILE", required_unless_present = "import", value_parser = paths::local())]
         config: Option<PathBuf>,
         /// Compare the file with the layout and keys of the static shards, and print the layout. For a cluster, run `doctor`
         #[arg(long, conflicts_with = "import")]
@@ -61,7 +62,7 @@ enum Command {
         #[arg(long, requires = "shards")]
         accept_strays: bool,
         /// Convert this twemproxy configuration, and print the result
-        #[arg(long, value_name = "FILE", conflicts_with = "config")]
+        #[arg(long, value_name = "FILE", conflicts_with = "config", value_parser = paths::local())]
         import: Option<PathBuf>,
         /// The pool to import, if the file has several
         #[arg(long, value_name = "NAME", requires = "import")]
@@ -88,7 +89,7 @@ enum Command {
     /// List the transactions of a permanently lost shard, and release their locks on the other shards
     DeclareLost {
         /// The configuration file of the running wefts
-        #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
+        #[arg(long, value_name = "FILE", default_value = "proxy.yaml", value_parser = paths::local())]
         config: PathBuf,
         /// The name or the address of each lost shard
         #[arg(value_name = "SHARD", required = true)]
@@ -114,7 +115,7 @@ struct DevArgs {
     #[arg(long, value_name = "COUNT")]
     workers: Option<NonZeroUsize>,
     /// The server to run [default: redis-server or valkey-server from PATH]
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", value_parser = paths::local())]
     server: Option<PathBuf>,
     /// Run some transfers across shards, then keep serving
     #[arg(long)]

@@ -7,20 +7,20 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Args, value_parser};
 
-use super::with_config;
+use super::{paths, with_config};
 use crate::ops::Reading;
 use crate::ops::backup::{Order, Selection};
 
 #[derive(Debug, Args)]
 pub(super) struct BackupArgs {
     /// The configuration file of the running wefts
-    #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
+    #[arg(long, value_name = "FILE", default_value = "proxy.yaml", value_parser = paths::local())]
     config: PathBuf,
     /// The folder for the backup; it is created if missing. `-` is the standard output
-    #[arg(long, value_name = "DIR", required_unless_present = "verify")]
+    #[arg(long, value_name = "DIR", required_unless_present = "verify", value_parser = paths::local())]
     to: Option<PathBuf>,
     /// Check the backup in this folder or file instead, without a server. `-` is the standard input
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["to", "hold_ms"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["to", "hold_ms"], value_parser = paths::local())]
     verify: Option<PathBuf>,
     /// Maximum keys to read per second, not counting those that clients change [default: 0, no limit]
     #[arg(long, value_name = "KEYS")]
@@ -47,10 +47,10 @@ impl BackupArgs {
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
     /// The configuration file that names the target: static shards, a cluster, or one server
-    #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
+    #[arg(long, value_name = "FILE", default_value = "proxy.yaml", value_parser = paths::local())]
     config: PathBuf,
     /// The folder or file of a backup, or one or more RDB files. `-` is the standard input
-    #[arg(long, value_name = "PATH", required = true, num_args = 1..)]
+    #[arg(long, value_name = "PATH", required = true, num_args = 1.., value_parser = paths::local())]
     from: Vec<PathBuf>,
     /// Restore only the keys that match this pattern, as in SCAN; can be repeated
     #[arg(long = "match", value_name = "PATTERN")]

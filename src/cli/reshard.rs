@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, value_parser};
 
+use super::paths;
 use crate::config::{Config, SentinelConfig, StaticShard, TopologyConfig};
 use crate::node_addr::NodeAddr;
 use crate::ops::reshard::{Order, Pace};
@@ -14,7 +15,7 @@ use crate::topology::layout::Change;
 #[command(group(ArgGroup::new("order").required(true).multiple(true)))]
 pub(super) struct ReshardArgs {
     /// The configuration file of the running wefts
-    #[arg(long, value_name = "FILE", default_value = "proxy.yaml")]
+    #[arg(long, value_name = "FILE", default_value = "proxy.yaml", value_parser = paths::local())]
     pub(super) config: PathBuf,
     /// Add an empty server as a shard; with Sentinel, NAME=MASTER@SENTINEL,SENTINEL
     #[arg(long, value_name = "NAME=HOST:PORT", value_parser = shard, groups = ["change", "order"])]

@@ -8,6 +8,7 @@ use clap::Args;
 use futures::future::select_ok;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::paths;
 use crate::config::{Config, Sidecar, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::topology::introduce;
@@ -15,7 +16,7 @@ use crate::topology::introduce;
 #[derive(Debug, Args)]
 pub(super) struct Source {
     /// The configuration file; the sample `proxy.yaml` documents every key
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = paths::local())]
     pub(super) config: Option<PathBuf>,
     /// Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings
     /// come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]

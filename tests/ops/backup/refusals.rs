@@ -94,3 +94,20 @@ fn functions_that_it_may_not_read_are_not_left_out() {
     client.must_ok("ACL SETUSER default -function");
     Operator::of(&shards).must_fail(&format!("{BACKUP} b"), "cannot read the functions");
 }
+
+#[test]
+fn an_address_is_taken_for_no_path() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let operator = Operator::of(&shards);
+    operator.must_run(&format!("{BACKUP} ./s3://kept/at-12:30"));
+    let options = "backup --verify,restore --from,--config,check --config,check --import,doctor --config,dev --server,\
+        backup --to b --config,restore --from b --config,reshard --status --config,migrate --status --config,declare-lost s0 --config";
+    let reading = options.split(',').map(|option| format!("{option} s3://kept/at-12:30"));
+    let writing = ["gs://bucket/b", "gs:/bucket", "sftp://me:sesame@host/b", "me@host:/b"].map(|to| format!("backup --to {to}"));
+    for args in writing.into_iter().chain(reading) {
+        let mut run = operator.begin(&args);
+        assert_eq!(run.must_exit().code(), Some(64), "{args}");
+        assert!(run.log().contains("only local paths") && !run.log().contains("sesame"), "{}", run.log());
+    }
+    assert!(!Path::new(&operator.path("gs:")).exists());
+}
