@@ -39,7 +39,7 @@ mod renewal;
 mod repeated;
 mod resolvers;
 mod runs;
-mod semi_sync;
+pub(crate) mod semi_sync;
 mod silence;
 mod slots;
 pub(crate) mod strangers;

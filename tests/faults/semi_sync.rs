@@ -60,7 +60,7 @@ pub(super) fn unreplicated() -> Shards {
 }
 
 /// No replica falls behind during a test.
-pub(super) fn patient(setup: Setup) -> Setup {
+pub(crate) fn patient(setup: Setup) -> Setup {
     setup.set("transactions.wait_lag_ms", 20_000).set("upstream.reply_timeout_ms", 40_000)
 }
 

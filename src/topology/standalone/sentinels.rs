@@ -81,9 +81,34 @@ pub(in crate::topology) fn address_of(instance: &Instance) -> Option<NodeAddr> {
     NodeAddr::new(instance.get("ip")?, instance.get("port")?.parse().ok()?)
 }
 
-/// Takes the readers of the stream out of `replicas`, and returns their number. A sentinel lists one for ever, but has no port to promote.
-pub(in crate::topology) fn drop_readers(replicas: &mut Vec<Instance>) -> usize {
-    replicas.extract_if(.., |replica| replica.get("port").is_some_and(|port| port == "0")).count()
+/// The replicas that a sentinel knows. It also remembers each reader of the stream for ever, but could promote none: they have no port.
+pub(in crate::topology) struct KnownReplicas {
+    pub(in crate::topology) listed: Vec<Instance>,
+    /// How many it counts and does not list, because they have `replica-announced no`.
+    pub(in crate::topology) hidden: usize,
+}
+
+impl KnownReplicas {
+    /// From the replies to SENTINEL MASTER and SENTINEL REPLICAS.
+    pub(in crate::topology) fn new(master: &Instance, mut listed: Vec<Instance>) -> Self {
+        let hidden = count_of_replicas(master).unwrap_or(0).saturating_sub(listed.len());
+        listed.retain(|replica| replica.get("port").is_none_or(|port| port != "0"));
+        Self { listed, hidden }
+    }
+
+    fn roll(&self) -> Roll {
+        let reached = self.listed.iter().filter(|replica| replica.get("runid").is_none_or(|run| !run.is_empty()));
+        Roll {
+            replicas: self.hidden.saturating_add(self.listed.len()),
+            unreached: self.listed.len() - reached.clone().count(),
+            addresses: reached.filter_map(address_of).collect(),
+            ..Roll::default()
+        }
+    }
+}
+
+fn count_of_replicas(master: &Instance) -> Option<usize> {
+    master.get("num-slaves")?.parse().ok()
 }
 
 impl Sentinels {
@@ -246,13 +271,14 @@ impl Sentinels {
         let named = named.or_else(|error| state.get("ip").cloned().zip(state.get("port").cloned()).map(Some).ok_or(error))?;
         let address = named.and_then(|(host, port)| NodeAddr::new(&host, port.parse().ok()?));
         let address = address.ok_or_else(|| AskError::NoMaster(self.config.master.clone()))?;
-        let mut roll = state.get("num-slaves").and_then(|count| Some(Roll { replicas: count.parse().ok()?, ..Roll::default() }));
-        if let Some(roll) = roll.as_mut().filter(|roll| roll.replicas > 0) {
-            let mut replicas: Vec<Instance> = question("REPLICAS").query_async(&mut connection).await.unwrap_or_default();
-            roll.replicas = roll.replicas.saturating_sub(drop_readers(&mut replicas));
-            roll.unreached = replicas.extract_if(.., |replica| replica.get("runid").is_some_and(String::is_empty)).count();
-            roll.addresses = replicas.iter().filter_map(address_of).collect();
-        }
+        let roll = match count_of_replicas(&state) {
+            None => None,
+            Some(0) => Some(Roll::default()),
+            Some(_) => {
+                let listed = question("REPLICAS").query_async(&mut connection).await.unwrap_or_default();
+                Some(KnownReplicas::new(&state, listed).roll())
+            }
+        };
         Ok(Vote { sentinel, address, roll, epoch: state.get("config-epoch").and_then(|epoch| epoch.parse().ok()).unwrap_or(0) })
     }
 }

@@ -4,6 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use super::*;
+use crate::faults::partition;
+use crate::faults::semi_sync::patient;
+use crate::faults::strangers::tool;
 use crate::support::{Flavor, Mode, Process, free_port};
 
 /// A sentinel on `port` that watches `primary` under the name `shard`. Its file is in `folder`.
@@ -35,6 +38,37 @@ fn a_reader_of_the_stream_that_a_sentinel_remembers_is_not_missed() {
     let (mut client, start) = (weft.client(), std::time::Instant::now());
     eventually(PATIENCE, "that time is over", || {
         client.must_ok(&format!("MSET {} 1 {} 1", shards.key_on(0, "k"), shards.key_on(1, "k")));
+        start.elapsed().as_secs() >= 3
+    });
+}
+
+#[test]
+fn a_remembered_reader_is_not_taken_for_a_hidden_replica_when_another_dies() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let primary = &shards.servers()[0];
+    let _kept = shards.follower_of(0);
+    let mut dying = shards.follower_of(0);
+    let reader = tool(primary, 0, 0);
+    eventually(PATIENCE, "all are online", || primary.client().call("INFO replication").text().unwrap().matches("=online").count() == 3);
+    let (sentinel, port, _folder) = partition::start_sentinel(free_port(), &primary.address().port().to_string(), 2, &[]);
+    drop(reader);
+    dying.process().kill();
+    let mut asker = Client::connect(([127, 0, 0, 1], port).into());
+    eventually(PATIENCE, "the sentinel has lost the reader and a replica", || {
+        let known = asker.call("SENTINEL REPLICAS m");
+        known.items().unwrap().iter().filter(|one| one.items().unwrap().contains(&"slave,disconnected".into())).count() == 2
+    });
+
+    let named = format!("sentinel: {{master: m, sentinels: ['127.0.0.1:{port}']}}");
+    let weft = patient(Weft::setup(&shards)).naming(primary, &named).start();
+    let mut client = weft.client();
+    let write = format!("MSET {} 1 {} 1", shards.key_on(0, "k"), shards.key_on(1, "k"));
+    eventually(PATIENCE, "the sentinel vouches for the primary", || client.call(&write) == Reply::ok());
+    // That has written the dead replica off, so no evidence is needed when the sentinel's runs out.
+    sentinel.pause();
+    let start = std::time::Instant::now();
+    eventually(PATIENCE, "that time is over", || {
+        client.must_ok(&write);
         start.elapsed().as_secs() >= 3
     });
 }

@@ -14,7 +14,7 @@ use crate::config::{SentinelConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, connect};
 use crate::topology::replication::evidence::{Candidates, Stance, Testimony};
-use crate::topology::standalone::sentinels::{Instance, address_of, drop_readers};
+use crate::topology::standalone::sentinels::{Instance, KnownReplicas, address_of};
 
 /// Asks the sentinels of `config` for ever. If one of them knows more sentinels than the file lists, those are the deciders.
 pub(super) async fn ask(inquest: &Inquest, config: &SentinelConfig) {
@@ -70,11 +70,11 @@ impl Decider for Sentinel<'_> {
     async fn testify(&self, line: &mut Self::Line) -> Result<Testimony, AskError> {
         let asked = Instant::now();
         let master: Option<Instance> = self.ask(line, "MASTER").await?;
-        let mut replicas: Option<Vec<Instance>> = self.ask(line, "REPLICAS").await?;
-        replicas.iter_mut().for_each(|replicas| _ = drop_readers(replicas));
+        let replicas: Option<Vec<Instance>> = self.ask(line, "REPLICAS").await?;
         if let Some(master) = master.filter(|master| self.is_primary(master)) {
             self.inquest.findings().quorum = master.get("quorum").and_then(|quorum| quorum.parse().ok());
-            return Ok(Testimony { stance: stance(&master, asked), candidates: replicas.map(|replicas| candidates(&master, &replicas)) });
+            let candidates = replicas.map(|listed| candidates(&KnownReplicas::new(&master, listed)));
+            return Ok(Testimony { stance: stance(&master, asked), candidates });
         }
         // The leader of a failover lists the new primary as a replica until all others follow it.
         let named: Option<Option<(String, u16)>> = self.ask(line, "GET-MASTER-ADDR-BY-NAME").await?;
@@ -98,10 +98,8 @@ fn stance(primary: &Instance, asked: Instant) -> Stance {
     age.and_then(|age| asked.checked_sub(Duration::from_millis(age))).map_or(Stance::Abstains, Stance::heard_at)
 }
 
-fn candidates(master: &Instance, replicas: &[Instance]) -> Candidates {
-    // The list lacks those with `replica-announced no`.
-    let hidden = master.get("num-slaves").and_then(|all| all.parse::<usize>().ok()).unwrap_or(0).saturating_sub(replicas.len());
-    let known = replicas.iter().filter(|replica| number(replica, "slave-priority") != Some(0));
+fn candidates(KnownReplicas { listed, hidden }: &KnownReplicas) -> Candidates {
+    let known = listed.iter().filter(|replica| number(replica, "slave-priority") != Some(0));
     let linked = known.clone().filter(|replica| !has_flag(replica, DOWN));
     Candidates { known: hidden.saturating_add(known.count()), linked: hidden.saturating_add(linked.count()) }
 }
