@@ -1,7 +1,11 @@
 //! The replica's side of PSYNC, as bytes.
 //!
 //! It announces no port, so no failover finds a server to promote. It only ever acknowledges offset 0, which keeps the connection alive and
-//! confirms no write to any WAIT.
+//! confirms no write to any WAIT. So nothing else may wait for its acknowledgement either:
+//!
+//! | a server waits | so the reader |
+//! |---|---|
+//! | in Valkey's CLUSTER SETSLOT, for each replica that has told a version above 7.2 | tells its version only until the server has forked |
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -48,7 +52,12 @@ impl Psync {
         if !has_keys {
             this.call(&["REPLCONF", "rdb-filter-only", ""]).await?;
         }
+        let tells_version = !origin.valkey_version.is_empty() && this.call(&["REPLCONF", "version", &origin.valkey_version]).await.is_ok();
         let reply = this.call(&["PSYNC", "?", "-1"]).await?;
+        if tells_version {
+            // A server closes the link of a replica that it would have to answer. With GETACK at its end, REPLCONF has no reply.
+            this.send(&["REPLCONF", "version", "7.2.0", "GETACK", "*"]).await?;
+        }
         let read = |(history, offset): (&str, &str)| Some(Position { history: history.to_owned(), offset: offset.parse().ok()? });
         let position = reply.strip_prefix("+FULLRESYNC ").and_then(|rest| read(rest.split_once(' ')?));
         Ok((this, position.ok_or_else(|| Unfit("PSYNC has an unknown reply".into()))?))
@@ -132,7 +141,7 @@ impl Psync {
         }
     }
 
-    async fn connect(Origin { address, upstream, valkey_version, .. }: &Origin) -> Result<Self> {
+    async fn connect(Origin { address, upstream, .. }: &Origin) -> Result<Self> {
         let stream = timeout(SILENCE_MAX, transport::dial(address, upstream).await?.secure()).await??;
         let mut this = Self { stream, input: BytesMut::new() };
         if let Some(login) = upstream.at(address).credentials.login() {
@@ -141,9 +150,6 @@ impl Psync {
         let _ = this.call(&["CLIENT", "SETNAME", "weft-reader"]).await;
         // With `eof`, the snapshot needs no file at the server.
         this.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
-        if !valkey_version.is_empty() {
-            let _ = this.call(&["REPLCONF", "version", valkey_version]).await;
-        }
         Ok(this)
     }
 

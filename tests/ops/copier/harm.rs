@@ -95,3 +95,28 @@ fn a_backup_waits_for_a_move_that_its_pause_would_cancel() {
     Operator::of(&shards).must_run(&format!("{BACKUP} b"));
     importer.must_bulk(&format!("GET {{{key}}}7"), "7");
 }
+
+#[test]
+fn valkey_does_not_wait_for_the_reader_to_move_a_slot() {
+    let shards = Shards::cluster(Flavor::Valkey, 1);
+    let _replica = shards.replica_of(0, Flavor::Valkey);
+    let server = &shards.servers()[0];
+    let mut client = server.client();
+    // Only a reader that tells its version gets a snapshot with this hash.
+    client.must_int("HSETEX {a}h EX 900 FIELDS 1 f v", 1);
+    repeat(server, 100, "'SET', '{a}' .. i, i");
+    let operator = Operator::of(&shards);
+    let backup = operator.until(&format!("{BACKUP} b --read stream --rate 1"), "reading the replication stream");
+    for continued in [0, 1] {
+        eventually(PATIENCE, "the reader is online", || figure(server, "sync_partial_ok") == continued && has_reader(server));
+        client.must_ok("CLUSTER SETSLOT 77 STABLE TIMEOUT 15000");
+        let list = client.call("CLIENT LIST TYPE replica").text().unwrap();
+        let reader = list.lines().find(|line| line.contains("name=weft-reader")).unwrap();
+        client.must_int(&format!("CLIENT KILL ID {}", &reader.split(' ').next().unwrap()["id=".len()..]), 1);
+    }
+    assert_eq!(figure(server, "sync_full"), 2, "{}", backup.log());
+}
+
+fn has_reader(server: &Server) -> bool {
+    server.client().call("INFO replication").text().unwrap().contains("port=0,state=online")
+}
