@@ -51,6 +51,7 @@ impl Link {
             runtime.block_on(async {
                 tokio::select! {
                     Err(error) = filled.fill(&origin, from, begun) => drop(failed.send(error)),
+                    () = origin.await_shutdown() => drop(failed.send(anyhow!("the server shuts down"))),
                     () = failed.closed() => {}
                 }
             })

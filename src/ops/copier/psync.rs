@@ -6,6 +6,7 @@
 //! | a server waits | so the reader |
 //! |---|---|
 //! | in Valkey's CLUSTER SETSLOT, for each replica that has told a version above 7.2 | tells its version only until the server has forked |
+//! | at a shutdown, for all replicas, with writes paused | leaves: see [`Origin::await_shutdown`] |
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use super::server::OUTAGE_MAX;
 use crate::config::UpstreamConfig;
 use crate::node_addr::NodeAddr;
 use crate::resp::Request;
+use crate::topology::{introduce, set_name};
 use crate::transport::{self, ShardStream};
 
 /// A server whose stream is read.
@@ -30,6 +32,28 @@ pub(super) struct Origin {
     pub(super) is_replica: bool,
     /// Empty for Redis. Valkey writes its newer types only for a replica that tells such a version.
     pub(super) valkey_version: String,
+}
+
+impl Origin {
+    /// Returns when the server has begun to shut down. Its stream does not tell, so this asks on another connection.
+    pub(super) async fn await_shutdown(&self) {
+        // The link notices by itself if the server is gone.
+        while self.poll_shutdown().await.is_err() {
+            sleep(SHUTDOWN_POLL).await;
+        }
+    }
+
+    async fn poll_shutdown(&self) -> Result<()> {
+        let (mut connection, _) = introduce(&self.upstream, &self.address).await?;
+        let _ = set_name(&mut connection, NAME).await;
+        loop {
+            let info: String = redis::cmd("INFO").arg("server").query_async(&mut connection).await?;
+            if info.contains("\nshutdown_in_milliseconds:") {
+                return Ok(());
+            }
+            sleep(SHUTDOWN_POLL).await;
+        }
+    }
 }
 
 /// A place in a stream: its replication ID, and the number of bytes before.
@@ -147,7 +171,7 @@ impl Psync {
         if let Some(login) = upstream.at(address).credentials.login() {
             this.call(&["AUTH", login.username.as_deref().unwrap_or("default"), &login.password.expose()]).await?;
         }
-        let _ = this.call(&["CLIENT", "SETNAME", "weft-reader"]).await;
+        let _ = this.call(&["CLIENT", "SETNAME", NAME]).await;
         // With `eof`, the snapshot needs no file at the server.
         this.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
         Ok(this)
@@ -185,6 +209,11 @@ impl Psync {
         Ok(())
     }
 }
+
+const NAME: &str = "weft-reader";
+
+/// About so long, the reader delays a shutdown.
+const SHUTDOWN_POLL: Duration = Duration::from_millis(200);
 
 /// Errors that end by themselves.
 const PASSING: [&str; 4] = ["BUSY", "LOADING", "NOMASTERLINK", "MASTERDOWN"];

@@ -205,7 +205,7 @@ impl Server {
         );
         let before = std::mem::replace(&mut self.info, now);
         ensure!(self.field("role") != "slave", "`{}` is a replica now", self.name);
-        // It waits for its replicas then, and a reader of its stream never catches up.
+        // A new reader of its stream would delay that.
         ensure!(self.field("shutdown_in_milliseconds").is_empty(), "`{}` shuts down", self.name);
         let unnoticed = &EMPTYING[usize::from(matches!(self.role, Role::Tracked | Role::Followed))..];
         let [then, now] = [&before, &self.info].map(|info| BTreeSet::from_iter(statistics(info, unnoticed)));

@@ -1,5 +1,7 @@
 //! What a copy costs the servers and their clients, and the settings that it has to live with.
 
+use rustix::process::Signal;
+
 use super::*;
 
 #[test]
@@ -119,4 +121,20 @@ fn valkey_does_not_wait_for_the_reader_to_move_a_slot() {
 
 fn has_reader(server: &Server) -> bool {
     server.client().call("INFO replication").text().unwrap().contains("port=0,state=online")
+}
+
+#[test]
+fn a_server_does_not_wait_for_the_reader_to_shut_down() {
+    for (flavor, delay) in [(Flavor::Redis, "0"), (Flavor::Valkey, "0"), (Flavor::Redis8, "600")] {
+        let mut shards = Shards::fixed_with(flavor, 1, &["--shutdown-timeout", "600", "--repl-diskless-sync-delay", delay]);
+        repeat(&shards.servers()[0], 100, "'SET', i, i");
+        let operator = Operator::of(&shards);
+        let _backup = operator.begin(&format!("{BACKUP} b --read stream --rate 1"));
+        let server = shards.server(0);
+        // With a delay, the reader still waits for its snapshot.
+        eventually(PATIENCE, "the reader is there", || has_reader(server) || delay != "0" && figure(server, "connected_slaves") == 1);
+        server.client().must_ok("SET k v");
+        server.process().signal(Signal::TERM);
+        server.process().must_succeed(PATIENCE);
+    }
 }
