@@ -45,6 +45,22 @@ fn a_shard_that_restarts_empty_ends_the_backup_and_its_keys_are_kept() {
 }
 
 #[test]
+fn so_does_one_whose_stream_was_read_to_its_end() {
+    for way in ["--read stream", "--read replicas"] {
+        let mut shards = filled(Mode::Static, &[]);
+        let _replica = shards.follower_of(0);
+        let (wire, operator, mut run) = instant::held_before_cut(&shards, way);
+        shards.server(0).restart();
+        wire.cut_all();
+        must_report_loss(&operator, &mut run);
+        let kept = run.log().lines().find_map(|line| Some(operator.path(line.split_once(" has the keys that were read")?.0))).unwrap();
+        let target = Shards::fixed(Flavor::Redis, 1);
+        Operator::of(&target).must_run(&format!("restore --from {kept}"));
+        must_be_filled(&mut target.servers()[0].client());
+    }
+}
+
+#[test]
 fn so_does_an_older_snapshot_with_as_many_keys_at_a_shard_that_was_not_read_yet() {
     let mut shards = filled(Mode::Static, &[]);
     shards.servers()[2].save();
