@@ -30,7 +30,7 @@ use crate::txn::shards::Shards;
 use crate::txn::snapshot::Snapshots;
 use crate::txn::wait::Waits;
 use crate::txn::wait::latch::Latches;
-use crate::txn::watch::expiry::{if_alive, life_check, without_revivals};
+use crate::txn::watch::expiry::{if_alive, is_guarded_by_watch, life_check, life_condition, without_revivals};
 use crate::txn::watch::{Watch, Watches};
 use crate::txn::{exec, single};
 use crate::upstream::{Upstreams, call_written};
@@ -203,7 +203,7 @@ impl Engine {
     pub async fn exec_watching(
         &self,
         mut commands: Vec<Routed>,
-        conditions: Vec<Condition>,
+        mut conditions: Vec<Condition>,
         watch: Watch,
         proto: Proto,
         client: Option<&Rc<PendingAcks>>,
@@ -216,10 +216,13 @@ impl Engine {
         };
         // Rare: boxed, so that not every EXEC reserves room for it.
         if self.watches.expires_soon(&watch) {
-            let Some(revivals) = Box::pin(self.watches.revivals(&commands, &watch)).await? else {
+            let Some(mut revivals) = Box::pin(self.watches.revivals(&commands, &watch)).await? else {
                 return single::counted(&self.waits, Ok(self.shards.watch_lost()));
             };
             if may_revive() {
+                for stale in revivals.extract_if(.., |revival| !is_guarded_by_watch(revival)) {
+                    conditions.push(life_condition(&stale, conditions.len() as u32));
+                }
                 revived = revivals.len();
                 commands.splice(..0, revivals);
             } else {

@@ -220,6 +220,48 @@ fn a_read_for_a_group_takes_from_a_stream_that_has_expired_since_its_check() {
 }
 
 #[test]
+fn a_watched_stream_comes_back_with_what_its_consumers_have_done() {
+    for mode in Mode::ALL {
+        let clock = Clock::ahead_by(0);
+        let wire = Wire::before(Shards::with_clocks(mode, [Clock::ahead_by(0), clock.clone()]), unhurried);
+        let stream = &wire.keys[1];
+        let mut client = wire.weft.client();
+        let mut shard = wire.shards.servers()[1].client();
+        let reading = [format!("XPENDING {stream} g"), format!("EXISTS {stream}")];
+        let writing = [format!("XACK {stream} g 1-0"), format!("PERSIST {stream}")];
+        for [look, other] in [reading, writing] {
+            clock.set(0);
+            client.call(&["DEL", stream]);
+            client.must_ok(&format!("XGROUP CREATE {stream} g 0 MKSTREAM"));
+            for id in ["1-0", "2-0"] {
+                client.must_bulk(&format!("XADD {stream} {id} f v"), id);
+            }
+            client.call(&format!("XREADGROUP GROUP g first COUNT 1 STREAMS {stream} >"));
+            client.must_int(&["EXPIRE", stream, "10"], 1);
+            client.must_ok(&["WATCH", stream]);
+
+            // Consumers work between the first copy and prepare. They meet no lock yet, and break no watch.
+            wire.proxy.set(Way::Requests, "~held~", Fault::Hold);
+            send_transaction(&mut client, [look.clone(), other, format!("EXISTS {{{stream}}}~held~"), format!("GET {}", wire.keys[0])]);
+            wire.proxy.must_spring();
+            shard.must_int(&["XACK", stream, "g", "1-0"], 1);
+            shard.call(&format!("XREADGROUP GROUP g second STREAMS {stream} >"));
+            let expected = shard.call(&look);
+
+            // The stream expires between prepare and commit.
+            wire.proxy.set(Way::Replies, "prepared", Fault::Hold);
+            wire.proxy.release();
+            wire.proxy.must_spring();
+            clock.stop_at(20);
+            shard.must_int(&["EXISTS", stream], 0);
+            wire.proxy.release();
+            assert_eq!(client.receive(), Reply::Array(vec![expected, 1.into(), 0.into(), Reply::Nil]), "{mode:?}");
+            clock.set(21);
+        }
+    }
+}
+
+#[test]
 fn a_watch_needs_no_right_to_pttl() {
     let mut scene = Scene::start(Mode::Static, |setup| setup);
     scene.wire.shards.servers()[0].client().must_ok("ACL SETUSER default -pttl");

@@ -7,6 +7,9 @@
 //! that its commands use, and puts a *revival* before them: a RESTORE without REPLACE. It fails while the key lives. Otherwise the key is
 //! back for the commands, and expires again at once unless they give it more time.
 //!
+//! That copy is made before the key is locked, so only the watch tells that it is still right. But no watch notices what consumers do to a
+//! stream, and a stale copy would undo their XACKs. So a stream gets the condition XX instead, and prepare copies it under its lock.
+//!
 //! Nor does a lock stop an expiry while it stands in for a watch. The renewed watch would take the key for one that was absent all along. So
 //! weft then asks whether the keys that had a time to live still exist.
 //!
@@ -22,11 +25,12 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{Watch, Watches};
-use crate::command::{self, Access, KeyRef, Keys};
+use crate::command::{self, Access, KeyRef, Keys, Test};
+use crate::dump::{self, Format};
 use crate::resp::{Proto, Request, Value, head_len, write_head};
 use crate::route::{Place, Routed};
 use crate::txn::outcome::{ExecError, Executed};
-use crate::txn::protocol::{Script, part};
+use crate::txn::protocol::{Condition, Script, part};
 use crate::txn::shards::target::Redirect;
 use crate::txn::watching::{self, Watching};
 
@@ -133,6 +137,16 @@ impl Watches {
         }
         Ok(Some(keys.into_iter().zip(&answers).filter_map(|(key, answer)| Some(revival(place, key, answer.text()?))).collect()))
     }
+}
+
+/// Whether each write to the key of `revival` breaks a watch. That is not so for a stream, and not known for the value of a module.
+pub(in crate::txn) fn is_guarded_by_watch(revival: &Routed) -> bool {
+    dump::format(revival.request.arg(3)).is_some_and(Format::is_plain)
+}
+
+/// In place of a `revival`, the condition with this `number` that its key exists. If that is unmet, the watched key has expired.
+pub(in crate::txn) fn life_condition(revival: &Routed, number: u32) -> Condition {
+    Condition { place: revival.place, key: Bytes::copy_from_slice(revival.request.arg(1)), test: Test::Present, number, revival: None }
 }
 
 /// In place of a `revival`, asks behind the commands whether its key has outlived them. That serves only transactions that read.
