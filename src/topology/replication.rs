@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tracing::{info, warn};
 
 use self::absence::Absence;
@@ -35,7 +35,7 @@ use crate::node_addr::NodeAddr;
 #[derive(Debug, Default)]
 pub struct Replication {
     known: Mutex<Known>,
-    broke: Notify,
+    broke: watch::Sender<()>,
     /// Whether any server has an [`Absence`], so that the usual transaction takes no lock to find out.
     has_absence: AtomicBool,
     evidence_wanted: Notify,
@@ -238,9 +238,9 @@ impl Replication {
         *during.start() < since && own.any(|doubtful| doubtful.start() <= during.end())
     }
 
-    /// Returns when a shard has got another history since the last call. Only one task may call it.
-    pub async fn broken(&self) {
-        self.broke.notified().await;
+    /// A receiver that is told whenever a shard has got another history.
+    pub fn subscribe_to_breaks(&self) -> watch::Receiver<()> {
+        self.broke.subscribe()
     }
 
     fn note_breaks(&self, known: &mut Known, broken: impl IntoIterator<Item = RangeInclusive<Instant>>) {
@@ -249,7 +249,7 @@ impl Replication {
                 known.breaks.pop_front();
             }
             known.breaks.push_back(doubtful);
-            self.broke.notify_one();
+            self.broke.send_replace(());
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use super::semi_sync::{counted, torn_keys};
 use super::*;
-use crate::support::{Lagging, PATIENCE, earlier, eventually, eventually_some};
+use crate::support::{FaultProxy, Lagging, PATIENCE, Server, earlier, eventually, eventually_some};
 
 const FOR_EVER: Duration = Duration::from_secs(600);
 
@@ -124,6 +124,46 @@ fn a_span_begins_where_the_promoted_replica_ends() {
     lose_primary(&mut servers);
     let spans = eventually_some(PATIENCE, "the span is listed", || spans(&weft));
     assert!(matches!(spans[..], [ends] if ends.iter().all(|end| during.contains(end))), "{spans:?}, {during:?}");
+}
+
+#[test]
+fn a_restart_and_a_failover_that_lose_nothing_leave_no_span() {
+    let mut shards = Shards::fixed_with(Flavor::Redis, 2, &["--appendonly", "yes", "--repl-diskless-sync-delay", "0"]);
+    let address = FaultProxy::start(shards.servers()[0].address());
+    let mut weft = setup(&shards).through(&address, &shards.servers()[0]).set("workers", 1).start();
+    pay(&weft, &keys(&shards, 2, "k"));
+    for shard in 0..2 {
+        await_forgetting(&shards, shard);
+    }
+
+    // The server gets one replication ID by its restart, and another one for its first replica.
+    shards.server(0).process().kill();
+    shards.server(0).restart();
+    let port = shards.servers()[0].address().port().to_string();
+    let replica = Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &port]);
+    let mut client = weft.client();
+    let mset = format!("MSET {} 1", keys(&shards, 2, "later").join(" 1 "));
+    eventually(PATIENCE, "weft waits for the replica", || client.call(&mset) == Reply::ok() && shards.servers()[0].calls("wait") > 0);
+    client.must_ok(&mset);
+    let mut primary = shards.servers()[0].client();
+    primary.must_ok("SET last 1");
+    primary.must_int("WAIT 1 20000", 1);
+
+    shards.server(0).process().kill();
+    replica.client().must_ok("REPLICAOF NO ONE");
+    address.lead_to(replica.address());
+    eventually(PATIENCE, "the replica serves", || client.call(&mset) == Reply::ok());
+
+    // The span of a real loss shows that weft has judged all that came before.
+    shards.server(1).process().kill();
+    shards.server(1).restart_with(&["--appendonly", "no"]);
+    let mut reported = Vec::new();
+    eventually(PATIENCE, "the second shard's span is logged", || {
+        client.call("DBSIZE");
+        reported = weft.process().log().lines().filter(|line| line.contains("cannot vouch")).map(str::to_owned).collect();
+        reported.iter().any(|line| line.contains("s1"))
+    });
+    assert_eq!(reported.len(), 1, "{reported:?}");
 }
 
 /// Of two shards that restart, one has no file. Returns them when the note of its span is there.

@@ -97,13 +97,7 @@ impl Recovery {
 
     /// Looks after the transactions that this worker has forgotten, for ever.
     pub async fn forget_again(&self) {
-        let report = async {
-            loop {
-                tokio::time::sleep(AGAIN_PAUSE).await;
-                self.report_unvouched().await;
-            }
-        };
-        tokio::join!(self.repeat_deletions(), report);
+        tokio::join!(self.repeat_deletions(), self.follow_histories());
     }
 
     /// Repeats the deletions that a shard has missed or may have lost, for ever. It asks no shard about the others.

@@ -46,13 +46,14 @@ use crate::upstream::{Confirmation, Node};
 impl Recovery {
     /// Sweeps round after round, for ever.
     pub async fn sweep(&self, config: &SweepConfig) {
+        let mut breaks = self.shards.topology.replication().subscribe_to_breaks();
         let mut last_break: Option<Instant> = None;
         loop {
             // A new primary may refuse the note of a loss at first. So rounds follow a break closely, and then less and less so.
             let interval = last_break.map_or(config.interval, |at| (at.elapsed() / 2).max(REPAIR_TIME / 2).min(config.interval));
             // Random, so that proxies do not sweep in step. A turn is over before its holder comes again.
             let (pause, mut lasts) = (interval.mul_f64(0.5 + fastrand::f64()), interval / 2);
-            if tokio::time::timeout(pause, self.shards.topology.replication().broken()).await.is_ok() {
+            if tokio::time::timeout(pause, breaks.changed()).await.is_ok() {
                 tokio::time::sleep(REPAIR_TIME).await;
                 (last_break, lasts) = (Some(Instant::now()), lasts.min(REPAIR_TIME / 2));
             }

@@ -12,8 +12,11 @@
 //! | is any other | nothing that weft can prove |
 //!
 //! The rest of the trail is logged, counted, and [noted](tear::span) at the shard.
+//!
+//! Only the server itself can tell that it is the same process, or has its file. Its successor names just a replication ID. So a worker
+//! asks as soon as the process knows of the new history, before a failover replaces that server too.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
@@ -118,8 +121,20 @@ impl Recovery {
         Some(())
     }
 
+    /// Reports what the shards lack whenever one gets another history, for ever.
+    pub(super) async fn follow_histories(&self) {
+        let mut breaks = self.shards.topology.replication().subscribe_to_breaks();
+        let mut pause = PAUSE_MAX;
+        loop {
+            let is_news = tokio::time::timeout(pause, breaks.changed()).await.is_ok();
+            self.report_unvouched().await;
+            // The worker may lack the new map, or its connection to the new server, for a moment.
+            pause = if is_news { PAUSE_MIN } else { PAUSE_MAX.min(2 * pause) };
+        }
+    }
+
     /// Reports what the shards with another history may lack. It asks no other shard.
-    pub(super) async fn report_unvouched(&self) {
+    async fn report_unvouched(&self) {
         let has_ended =
             |trail: &mut Trail| self.shards.topology.replication().with(&trail.address, |server| server.since) != Some(trail.since);
         let ended: Vec<Trail> = self.trails.borrow_mut().all.extract_if(.., has_ended).collect();
@@ -202,3 +217,7 @@ fn add(stretches: &mut Vec<Stretch>, new: Stretch) {
 }
 
 const STRETCHES_MAX: usize = 64;
+
+/// The pauses between the tries to hand a trail on, or to leave a note.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
