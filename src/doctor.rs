@@ -1,12 +1,13 @@
 //! `weft doctor`: what stands between the shards and weft's guarantees. It writes no key.
 //!
-//! `described` judges what the control plane knows anyway, so a weft that serves logs the same. `checkup`, `commits` and `backups`
-//! ask each primary for more.
+//! `described` and `differences` judge what the control plane knows anyway, so a weft that serves logs the same. `checkup`, `commits` and
+//! `backups` ask each primary for more.
 
 mod backups;
 mod checkup;
 mod commits;
 mod described;
+mod differences;
 mod finding;
 mod writers;
 
@@ -60,6 +61,7 @@ fn known(config: &Config, topology: &Topology) -> Vec<Finding> {
             findings.push(Finding { severity, ..finding }.at(address));
         }
     }
+    findings.extend(differences::of(&topology.facts()));
     findings
 }
 

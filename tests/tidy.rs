@@ -34,7 +34,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("telemetry", &["config", "metrics"]),
     ("command", &["resp", "slot"]),
     ("acl", &["command", "glob", "resp"]),
-    ("topology", &["slot", "ring", "affinity", "node_addr", "resp", "config", "transport"]),
+    ("topology", &["command", "slot", "ring", "affinity", "node_addr", "resp", "config", "transport"]),
     ("route", &["command", "topology", "slot", "affinity", "resp"]),
     ("upstream", &["command", "topology", "slot", "node_addr", "resp", "config", "metrics", "ways", "threshold", "transport"]),
     (

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::faults::troubled_servers::full_disk::fill_disk;
 use crate::server::admin::Administered;
-use crate::support::{Clock, Flavor, Mode, PATIENCE, Server, Shards, Weft, binary, eventually, in_tests};
+use crate::support::{Clock, Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, binary, eventually, in_tests};
 
 fn run(shards: &Shards, args: &[&str]) -> Output {
     run_with(shards, "", args)
@@ -175,6 +175,41 @@ fn the_start_logs_what_the_doctor_finds_and_a_missing_right_fails_the_probe() {
     for problem in ["lacks +smove", "lacks +dump", "its clock is ", "it has no replica", "it has no append-only file"] {
         assert!(log.contains(problem), "{problem}: {log}");
     }
+}
+
+#[test]
+fn a_server_whose_commands_differ_is_named_and_logged() {
+    let common = ["--rename-command", "LCS", ""];
+    let odd = [&common[..], &["--rename-command", "GETEX", "", "--rename-command", "GEOSEARCHSTORE", "secret"]].concat();
+    let problem = "it lacks, has renamed or forbids commands that other shards have: geosearchstore, getex, incr, xinfo|groups";
+    for (mode, flavor) in [(Mode::Cluster, Flavor::Valkey), (Mode::Cluster, Flavor::Redis), (Mode::Static, Flavor::Redis8)] {
+        let shards = Shards::mixed(mode, &[(flavor, &common[..]), (flavor, &odd[..])]);
+        shards.servers()[1].client().must_ok("ACL SETUSER default -incr -xinfo|groups");
+        assert_eq!(findings(&shards), [format!("warning commands: {problem}")], "{flavor:?}");
+        let named = format!("{}: {problem}", shards.servers()[1].address());
+        assert!(String::from_utf8(run(&shards, &["doctor"]).stdout).unwrap().contains(&format!("warning: {named}\n")));
+        let mut weft = Weft::start(&shards);
+        eventually(PATIENCE, "the server is logged", || weft.process().log().contains(&named));
+        shards.servers()[1].client().must_reply("ACL LOG", Reply::Array(Vec::new()));
+    }
+}
+
+#[test]
+fn a_server_that_restarts_without_a_command_is_logged() {
+    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut weft = Weft::start(&shards);
+    shards.server(1).process().kill();
+    shards.server(1).restart_with(&["--rename-command", "GETEX", "other"]);
+    let named = format!("{}: it lacks, has renamed or forbids commands that other shards have: getex", shards.servers()[1].address());
+    eventually(PATIENCE, "the server is logged", || weft.process().log().contains(&named));
+}
+
+#[test]
+fn an_older_server_lacks_only_the_newer_commands_and_modules() {
+    let found = findings(&Shards::mixed(Mode::Static, &[(Flavor::Redis, &[]), (Flavor::Redis8, &[])]));
+    let [commands, modules, _versions] = &found[..] else { panic!("{found:?}") };
+    assert!(commands.contains(" hexpire,") && !commands.contains(" zrank"), "{commands}");
+    assert_eq!(modules, "warning commands: it lacks modules that other shards have: vectorset");
 }
 
 #[test]

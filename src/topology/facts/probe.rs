@@ -7,6 +7,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{RedisError, RedisResult, Value};
 
 use super::ServerFacts;
+use crate::command::{self, CommandSpec, Handling};
 use crate::topology::output_limit::OutputLimit;
 use crate::topology::replication::report::Report;
 use crate::topology::rights;
@@ -20,6 +21,10 @@ pub struct Probed {
     pub kind: Option<ServerKind>,
     /// The commands that weft needs, and that it lacks or forbids.
     pub missing: Vec<&'static str>,
+    /// The other commands that clients may send it, and that it lacked or forbade when weft met it; `None` until it has run a script.
+    pub lacking: Option<Vec<&'static str>>,
+    /// The names of its modules; `None` if it does not tell.
+    pub modules: Option<Vec<String>>,
     /// How far its clock is ahead of this machine's, or behind. Only what the time of the question cannot explain counts.
     pub clock_ahead_ms: i64,
     /// How many connections it has and how many it takes, if they are scarce.
@@ -69,10 +74,16 @@ impl Probed {
             clock_ahead_ms: time.map_or(0, |time| millis(time.saturating_sub(answered)) - millis(asked.saturating_sub(time))),
             scarce_connections: connections.filter(|(open, max)| CONNECTIONS_OF_A_WEFT.max(*open) >= max / 2),
             replicas: number("connected_slaves").map(|all| all.saturating_sub(readers)),
+            modules: info.contains("# Modules").then(|| modules(info).map(str::to_owned).collect()),
             lacks_aof: number("aof_enabled") == Some(0),
             ..Self::default()
         }
     }
+}
+
+/// The names of the modules in the text of `INFO`. Valkey 9.1 lists its engine for Lua there, which other servers have built in.
+fn modules(info: &str) -> impl Iterator<Item = &str> {
+    info.lines().filter_map(|line| line.strip_prefix("module:name=")?.split(',').next()).filter(|name| *name != "lua")
 }
 
 /// The tries at one server.
@@ -114,21 +125,34 @@ fn rights_to_ask(replicas: Option<u64>, before: Option<&Probed>) -> Vec<&'static
     rights::names(replicas > Some(0)).filter(is_open).collect()
 }
 
+/// The commands that weft passes on to the shards, other than its own rights.
+fn clients_commands() -> impl Iterator<Item = &'static CommandSpec> {
+    let is_passed_on = |spec: &&CommandSpec| {
+        spec.subcommands.is_empty()
+            && !matches!(spec.handling, Handling::Local | Handling::Disabled(_) | Handling::Later(_) | Handling::Refused(_))
+    };
+    command::all().filter(is_passed_on).filter(|spec| rights::names(true).all(|right| right != spec.name))
+}
+
 async fn ask(connection: &MultiplexedConnection, is_clustered: bool, before: Option<&Probed>) -> Option<Probed> {
-    let (asked, sections) = (SystemTime::now(), ["server", "clients", "persistence", "replication"]);
+    let (asked, sections) = (SystemTime::now(), ["server", "clients", "persistence", "replication", "module_list"]);
     let info: String = redis::cmd("INFO").arg(&sections).query_async(&mut connection.clone()).await.unwrap_or_default();
     let mut found = Probed::from_info(&info, [asked, SystemTime::now()]);
     let names = rights_to_ask(found.replicas, before);
+    // A server renames commands only when it starts, so a repetition does not ask again.
+    found.lacking = before.and_then(|before| before.lacking.clone());
+    let commands = if found.lacking.is_none() { Vec::from_iter(clients_commands()) } else { Vec::new() };
     // A static shard has to take keys of any slots in one script.
-    let mut answer = run(connection, if is_clustered { &[] } else { &KEYS }, &names).await;
+    let mut answer = run(connection, if is_clustered { &[] } else { &KEYS }, &commands, &names).await;
     if is_clustered && answer.as_ref().is_err_and(|error| error.code() == Some("ERR") && !is_for_good(error)) {
         found.kind = Some(ServerKind::Endpoint);
-        answer = run(connection, &KEYS[..1], &names).await;
+        answer = run(connection, &KEYS[..1], &commands, &names).await;
     }
     match answer {
-        Ok((has_checked, missing)) => {
+        Ok((has_checked, missing, lacking)) => {
             found.kind = Some(if has_checked || !is_clustered { ServerKind::Node } else { ServerKind::Endpoint });
             found.missing = missing.into_iter().filter_map(|index| names.get(index).copied()).collect();
+            found.lacking.get_or_insert_with(|| lacking.into_iter().filter_map(|index| Some(commands.get(index)?.name)).collect());
         }
         Err(error) if error.to_string().to_uppercase().contains("CROSSSLOT") => {
             (found.kind, found.script_refusal) = (Some(ServerKind::Endpoint), Some(SHARDED.to_owned()));
@@ -150,12 +174,18 @@ async fn output_limit(connection: &MultiplexedConnection) -> OutputLimit {
     OutputLimit::read(&Vec::from_iter(answer.into_iter().flatten().flat_map(<[String; 2]>::from)))
 }
 
-/// The answer of the script, with these `keys`, for the rights of these `names`.
-async fn run(connection: &MultiplexedConnection, keys: &[&str], names: &[&str]) -> RedisResult<(bool, Vec<usize>)> {
+/// The answer of the script, with these `keys`, for `commands` and the rights of these `names`.
+async fn run(
+    connection: &MultiplexedConnection,
+    keys: &[&str],
+    commands: &[&CommandSpec],
+    names: &[&str],
+) -> RedisResult<(bool, Vec<usize>, Vec<usize>)> {
+    let commands = Vec::from_iter(commands.iter().map(|spec| format!("{} {}", spec.name, spec.arity.unsigned_abs()))).join(" ");
     let digest = sha1_smol::Sha1::from(SCRIPT).digest().to_string();
     let load = async { redis::cmd("SCRIPT").arg(&["LOAD", SCRIPT]).query_async::<Value>(&mut connection.clone()).await };
     let call = |verb: &str, script: &str| {
-        let call = redis::cmd(verb).arg(script).arg(keys.len()).arg(keys).arg(names).clone();
+        let call = redis::cmd(verb).arg(script).arg(keys.len()).arg(keys).arg(&commands).arg(names).clone();
         async move { call.query_async(&mut connection.clone()).await }
     };
     match join(load, call("EVALSHA", &digest)).await {
