@@ -129,7 +129,7 @@ struct Entry {
 
 impl Entry {
     /// The entry for a `frame` that waits only for the replies before it.
-    fn done(frame: Bytes) -> Self {
+    fn done(frame: impl Into<EarlyReply>) -> Self {
         Self { state: State::Done(frame.into()), class: RequestClass::Read, is_muted: false, place: None, sent: None }
     }
 }
@@ -314,7 +314,7 @@ impl Window {
         rescue::count(&inner.counts, &reply);
         if !inner.mutes {
             inner.held += reply.len();
-            inner.entries.push_back(Entry::done(reply.into()));
+            inner.entries.push_back(Entry::done(Bytes::from(reply)));
         }
     }
 

@@ -105,7 +105,7 @@ impl Session {
     /// Lets the rounds of jobs end that have begun, so that they release their locks.
     pub(super) async fn finish_rounds(&mut self) {
         poll_fn(|cx| {
-            self.window.with_out(|out| out.truncate(0));
+            self.window.end_output();
             self.poll_schedule(cx);
             if self.schedule.is_some() { Poll::Pending } else { Poll::Ready(()) }
         })

@@ -216,23 +216,6 @@ impl Output {
         }
     }
 
-    /// Removes everything after the first `len` bytes.
-    pub(in crate::session) fn truncate(&mut self, len: usize) {
-        self.tail.truncate(len.saturating_sub(self.pieces_len));
-        while self.pieces_len > len {
-            let Some(Piece { mut bytes, is_shared, .. }) = self.pieces.pop_back() else { return };
-            self.pieces_len -= bytes.len();
-            if is_shared {
-                self.shared_len -= bytes.len();
-                self.shared_count -= 1;
-            }
-            if self.pieces_len < len {
-                bytes.truncate(len - self.pieces_len);
-                return self.push_piece(Piece { bytes, is_last: true, is_shared, answered: None });
-            }
-        }
-    }
-
     /// Whether exactly `bytes`, which are few, follow the first `len` bytes.
     pub(in crate::session) fn is_behind(&self, len: usize, bytes: &[u8]) -> bool {
         len.checked_sub(self.pieces_len).and_then(|start| self.tail.rest().get(start..)) == Some(bytes)
@@ -290,17 +273,6 @@ mod tests {
         (output, PIECE_BYTES_MIN + 2)
     }
 
-    fn must_be_the_first(mut output: Output, len: usize) {
-        let all = output.take();
-        let (whole, _) = output_bytes();
-        assert!(all == whole[..len], "{} bytes instead of {len}", all.len());
-    }
-
-    fn output_bytes() -> (Vec<u8>, usize) {
-        let (mut output, len) = output();
-        (output.take(), len)
-    }
-
     #[test]
     fn small_and_large_leave_in_order_and_the_large_is_not_copied() {
         let large: Bytes = vec![b'b'; PIECE_BYTES_MIN].into();
@@ -347,16 +319,6 @@ mod tests {
         assert_eq!((&output.gather()[..], output.shared_len()), (&all[1500..], 504));
         output.advance(505);
         assert_eq!((output.len(), output.size(), output.shared_count), (0, 0, 0));
-    }
-
-    #[test]
-    fn it_is_cut_off_anywhere() {
-        for cut in [0, 1, 2, PIECE_BYTES_MIN, PIECE_BYTES_MIN + 1, PIECE_BYTES_MIN + 2, PIECE_BYTES_MIN + 3] {
-            let (mut output, len) = output();
-            output.truncate(cut);
-            assert_eq!(output.len(), cut.min(len));
-            must_be_the_first(output, cut.min(len));
-        }
     }
 
     #[test]
