@@ -109,7 +109,7 @@ fn scripts_find_their_keys_in_data_that_others_change() {
 
 #[test]
 fn the_writes_of_clients_that_leave_apply() {
-    for features in ["Leavers,SeveralWefts,Roving,WeftStopped", "Leavers,Cluster,SeveralWefts,Delay,MoveByKeys"] {
+    for features in ["EarlyClose,SeveralWefts,Roving,WeftStopped", "EarlyClose,Cluster,SeveralWefts,Delay,MoveByKeys"] {
         let tally = must_hold(&World::named(1, features), Length::Usual);
         assert!(tally.of(Count::Operations) > 2 * tally.of(Count::Unknown), "hardly any write succeeds\n{tally}");
     }

@@ -35,7 +35,7 @@ pub(crate) fn run(world: &World, length: Length) -> (Tally, Vec<Finding>) {
 
 fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>, Finding> {
     let mut rig = Rig::start(world)?;
-    let has_own_clients = world.has_any(&[Feature::Histories, Feature::Seekers, Feature::Leavers]) || world.has_marks();
+    let has_own_clients = world.has_any(&[Feature::Histories, Feature::Seekers, Feature::EarlyClose]) || world.has_marks();
     let mut programs = if has_own_clients { None } else { Some(orders::Programs::start(world, &mut rig)?) };
     let began = Instant::now();
     for turn in 0.. {
@@ -83,7 +83,7 @@ fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::
             check(&stage, || seekers::judge(&record?, &stage, rig, tally).err());
             timeline
         }
-        None if stage.world.has(Feature::Leavers) => {
+        None if stage.world.has(Feature::EarlyClose) => {
             let (record, timeline) = perform(rig, &stage, tally, || leavers::play(&stage));
             check(&stage, || leavers::judge(&record?, &stage, rig, tally).err());
             timeline

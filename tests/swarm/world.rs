@@ -75,7 +75,7 @@ pub(crate) enum Feature {
     /// The clients call scripts that find their keys, in place of short programs.
     Seekers,
     /// The clients write and close without waiting, in place of short programs.
-    Leavers,
+    EarlyClose,
     /// Up to ten programs run at a time.
     Teams,
     /// Up to 38 clients of a program send the same commands.
@@ -162,7 +162,7 @@ impl World {
         let drawn = CHANCES.iter().filter(|(feature, percent)| plain.dice(&feature.to_string(), 0).u8(..100) < *percent);
         let (needed, harmful) = RECIPES.get((seed % RECIPES_PERIOD) as usize).copied().unwrap_or_default();
         let drawn = drawn.map(|(feature, _)| *feature).filter(|feature| !harmful.contains(feature));
-        let drawn = drawn.filter(|feature| needed.is_empty() || !DOMINANT.contains(feature) && ![Seekers, Leavers].contains(feature));
+        let drawn = drawn.filter(|feature| needed.is_empty() || !DOMINANT.contains(feature) && ![Seekers, EarlyClose].contains(feature));
         Self::fitted(seed, drawn.chain(needed.iter().copied()).collect())
     }
 
@@ -361,11 +361,11 @@ const CHANCES: &[(Feature, u8)] = &[
     (With(Delay), 25), (With(Cut), 12), (With(WeftKilled), 10), (With(WeftDies), 10), (With(WeftStopped), 6), (With(WeftPaused), 10),
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
     (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
-    (With(Backup), 75), (With(Migration), 30), (With(Partition), 5), (With(Outage), 4), (Leavers, 10),
+    (With(Backup), 75), (With(Migration), 30), (With(Partition), 5), (With(Outage), 4), (EarlyClose, 10),
 ];
 
 /// Some ways need several features at once, which chance seldom gives. So the first seeds of each period get those on the left, and none
-/// of those on the right. Nor do they draw one of [`DOMINANT`], [`Seekers`] or [`Leavers`].
+/// of those on the right. Nor do they draw one of [`DOMINANT`], [`Seekers`] or [`EarlyClose`].
 #[rustfmt::skip]
 const RECIPES: [(&[Feature], &[Feature]); 7] = [
     // Groups and tracked reads.
@@ -394,7 +394,7 @@ const NOT_WITH_NETWORK: &[Feature] = &[
     OneShard, Name, Eviction, MissingRight, Earlier, TinyLimits, TinyTimeouts, Teams, Crowd, Resp3, SecondDatabase, Pipelines, Transactions,
     Watches, Scripts, Blocking, ShortLives, LargeValues, Congestion, ManyKeys, OddBytes, SharedSlots, Keyspace, Keyless, NewCommands, Mixed,
     With(Delay), With(Cut), With(ShardRestarted), With(ShardPaused), With(Failover), With(MoveByKeys), With(MoveAtOnce), With(Reshard),
-    With(Flush), With(FullMemory), With(Backup), With(Migration), Seekers, Leavers,
+    With(Flush), With(FullMemory), With(Backup), With(Migration), Seekers, EarlyClose,
 ];
 
 /// Each feature on the left rules out those on its right.
@@ -405,18 +405,18 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
         OneShard, Replicas, Eviction, MissingRight, Earlier, TinyLimits, TinyTimeouts, Histories, Teams, Crowd, Resp3, SecondDatabase,
         Pipelines, Transactions, Watches, Scripts, Blocking, ShortLives, LargeValues, Congestion, ManyKeys, OddBytes, SharedSlots, Keyspace,
         Keyless, NewCommands, Mixed, With(MoveByKeys), With(MoveAtOnce), With(Reshard), With(Flush), With(FullMemory), With(Migration),
-        With(Partition), With(Outage), Seekers, Leavers,
+        With(Partition), With(Outage), Seekers, EarlyClose,
     ]),
     (With(Partition), NOT_WITH_NETWORK),
     (With(Outage), NOT_WITH_NETWORK),
     // Their checker knows neither refusals nor flushes, and the release gives up their searches.
     (Seekers, &[Histories, Earlier, Eviction, MissingRight, TinyLimits, TinyTimeouts, With(Flush), With(FullMemory)]),
-    (Seekers, &[Leavers]),
-    (Histories, &[Leavers]),
+    (Seekers, &[EarlyClose]),
+    (Histories, &[EarlyClose]),
     // Nothing tells these clients of a failure. So their world has no fault that is meant to cause one, and no release that drops writes.
-    (Leavers, &[
+    (EarlyClose, &[
         Earlier, Eviction, MissingRight, WaitReplicas, TinyLimits, TinyTimeouts, With(Cut), With(WeftKilled), With(WeftDies),
-        With(ShardRestarted), With(Failover), With(Reshard), With(Flush), With(FullMemory),
+        With(ShardRestarted), With(Failover), With(Reshard), With(Flush), With(FullMemory), Stampedes,
     ]),
     (Cluster, &[OneShard, Sentinel, Name, SecondDatabase, With(Reshard), With(Migration)]),
     (OneShard, &[Mixed, Histories]),
