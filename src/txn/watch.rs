@@ -31,6 +31,7 @@ mod scarcity;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -329,19 +330,21 @@ impl Watches {
                     }
                 }
             }
+            let mut wait = self.shards.config.lock_wait_timeout;
             // If each shard's connection came by itself, clients could wait for each other at servers that are full.
             if begun.iter().filter(|(_, before, _)| before.is_none()).count() > 1 {
                 let sites = Vec::from_iter(begun.iter().filter(|(_, before, _)| before.is_none()).map(|(site, ..)| *site));
-                let Some(new) = Box::pin(self.begin_watching_all(&sites, proto)).await else {
-                    connections.extend(begun.into_iter().filter_map(|(_, before, _)| before));
-                    return Err(ExecError::Unreachable);
-                };
+                let new = Box::pin(self.begin_watching_all(&sites, proto)).await.unwrap_or_default();
+                if new.is_empty() {
+                    // The client may have sent its EXEC already, so the shards that can be reached still watch their keys.
+                    wait = Duration::ZERO;
+                }
                 for ((_, before, _), new) in begun.iter_mut().filter(|(_, before, _)| before.is_none()).zip(new) {
                     *before = Some(new);
                 }
             }
             let watched = begun.into_iter().map(async |(shard, before, mut keys)| {
-                let (watching, result) = self.watch_at(shard, before, &mut keys, proto).await;
+                let (watching, result) = self.watch_at(shard, before, &mut keys, proto, wait).await;
                 (watching, result, keys)
             });
             let mut redirect = None;
@@ -372,19 +375,20 @@ impl Watches {
     }
 
     /// Watches `keys`, all of one `shard` and database, on the connection `watching` if the client has one there. Earlier watches stay
-    /// unless the connection is lost.
+    /// unless the connection is lost. It may `wait` so long for a new one.
     async fn watch_at(
         &self,
         (shard, db): Site,
         mut watching: Option<Watching>,
         keys: &mut Keys,
         proto: Proto,
+        wait: Duration,
     ) -> (Option<Watching>, Result<(), Unwatched>) {
         let start = Instant::now();
         for tries in 0.. {
             let mut current = match watching.take() {
                 Some(current) => current,
-                None => match self.begin_watching(shard, db, proto).await {
+                None => match self.begin_watching(shard, db, proto, wait).await {
                     Some(current) => current,
                     None => return (None, Err(Unwatched::Failed(ExecError::Unreachable))),
                 },
@@ -429,10 +433,10 @@ impl Watches {
         }
     }
 
-    async fn begin_watching(&self, shard: ShardId, db: u32, proto: Proto) -> Option<Watching> {
+    async fn begin_watching(&self, shard: ShardId, db: u32, proto: Proto, wait: Duration) -> Option<Watching> {
         loop {
             let node = self.shards.upstreams.primary(shard)?;
-            match node.lease_to_watch(db, proto, self.shards.config.lock_wait_timeout).await {
+            match node.lease_to_watch(db, proto, wait).await {
                 Ok(leased) => return Some(Watching::new(shard, db, proto, leased)),
                 // The shard has another server.
                 Err(_) if node.is_closed() => {}

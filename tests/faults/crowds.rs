@@ -91,6 +91,20 @@ fn reads_and_watches_across_full_shards_never_wait_for_each_other() {
 }
 
 #[test]
+fn a_watch_that_fails_at_one_shard_still_guards_the_keys_of_the_others() {
+    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 500).start();
+    let keys = [0, 1].map(|index| shards.key_on(index, "k"));
+    shards.server(0).process().kill();
+    let mut client = weft.client();
+    client.must_err(&["WATCH", &keys[0], &keys[1]], "UNAVAILABLE");
+    weft.client().must_ok(&["SET", &keys[1], "other"]);
+    client.must_ok("MULTI");
+    client.must_queue(&["SET", &keys[1], "mine"]);
+    client.must_reply("EXEC", Reply::NilArray);
+}
+
+#[test]
 fn a_crowd_asks_the_shards_about_all_keys_once() {
     let shards = Shards::cluster(Flavor::Redis, 2);
     let mut weft = patient(&shards).start();

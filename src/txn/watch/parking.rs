@@ -102,7 +102,8 @@ impl Watches {
     }
 
     async fn unpark(&self, parked: Parked) -> Recalled {
-        let mut watching = self.begin_watching(parked.shard, parked.db, parked.proto).await.ok_or(Fate::Lost)?;
+        let wait = self.shards.config.lock_wait_timeout;
+        let mut watching = self.begin_watching(parked.shard, parked.db, parked.proto, wait).await.ok_or(Fate::Lost)?;
         let requests: Vec<Request> = each(b"WATCH", &parked.keys).collect();
         watching.leased.set_watching(true);
         watching.call(&requests).await.map_err(|_| Fate::Lost)?;
