@@ -140,6 +140,27 @@ fn a_stop_fails_that_has_to_drop_requests() {
     assert!(weft.process().log().contains("had not ended"));
 }
 
+#[test]
+fn a_stop_does_not_wait_for_one_time_out_after_the_other() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let mut weft = Weft::setup(&shards).set("transactions.patience_ms", 100).set("transactions.lock_wait_timeout_ms", 500).start();
+    shards.lock("k", OWNER, FOR_EVER);
+    send_and_reset(&weft, &format!("CLIENT REPLY OFF\r\n{}", "INCR k\r\n".repeat(2000)));
+    assert_eq!(weft.terminate().code(), Some(1));
+}
+
+#[test]
+fn a_stop_is_clean_that_disconnects_a_paused_client_which_waits_for_its_reply() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let mut weft = Weft::setup(&shards).set("transactions.patience_ms", 100).set("transactions.lock_wait_timeout_ms", 100).start();
+    let mut client = weft.client();
+    client.send_raw("CLIENT PAUSE 600000 WRITE\r\nINCR k\r\n");
+    client.must_receive("+OK\r\n");
+    assert_eq!(weft.terminate().code(), Some(0));
+    client.must_be_closed();
+    shards.servers()[0].client().must_nil("GET k");
+}
+
 fn patient(shards: &Shards) -> Setup {
     Weft::setup(shards).set("transactions.lock_wait_timeout_ms", 600_000)
 }

@@ -3,7 +3,8 @@
 //! 1. For `transactions.patience`, clients may finish what they are in the middle of. A session ends when it owes its client nothing.
 //! 2. Then the stop is *overdue*. Sessions take no further input, and run what they have.
 //! 3. The worker waits for that as long as requests end. If none does for longer than the time-outs of a request allow, the worker aborts
-//!    its sessions, and the process fails.
+//!    its sessions, and the process fails. From the first request that a shard or a lock fails, further ends gain no time: a pipeline
+//!    would run into one time-out after the other for hours.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -13,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use super::{note_end, receive};
+use crate::metrics::Counter;
 use crate::server::Stop;
 use crate::session::Context;
 
@@ -51,25 +53,32 @@ pub(super) async fn drain(index: usize, context: &Rc<Context>, sessions: &mut Jo
     aborted
 }
 
-/// When a request of the worker last began or ended.
+/// When a request of the worker last began or ended, before any has failed.
 struct Progress {
     mark: u64,
+    failures: u64,
     since: Instant,
 }
 
 impl Progress {
     fn new(context: &Context) -> Self {
-        Self { mark: context.progress(), since: Instant::now() }
+        Self { mark: context.progress(), failures: failures(context), since: Instant::now() }
     }
 
     /// Whether that was longer ago than a request may wait for a lock, a reply and an outcome together.
     fn has_stalled(&mut self, context: &Context) -> bool {
-        if self.mark != context.progress() {
+        if self.mark != context.progress() && self.failures == failures(context) {
             *self = Self::new(context);
         }
         let config = &context.config;
         self.since.elapsed() > config.transactions.lock_wait_timeout + config.upstream.reply_timeout + config.transactions.patience
     }
+}
+
+/// How many requests of the worker have got an error that a time-out may cause.
+fn failures(context: &Context) -> u64 {
+    let errors = [Counter::ErrorUnavailable, Counter::ErrorUnknown, Counter::ErrorLockWait, Counter::ErrorTxnUnknown];
+    errors.into_iter().map(|error| context.counts.get(error)).sum()
 }
 
 /// How often busy sessions are asked to end.

@@ -9,6 +9,7 @@
 //! | the client closes or resets its connection | runs; replies that the socket refuses are dropped |
 //! | the process stops | runs; when the stop is overdue, the session takes no further input |
 //! | the client leaves while a blocking command waits | is shed: it was to run after a reply that never comes |
+//! | the stop is overdue during a CLIENT PAUSE, and the client waits for its replies | is shed |
 //! | the client is killed | is shed |
 //! | the client leaves during a CLIENT PAUSE, and nearly all places for clients are taken | is shed |
 //!
@@ -43,12 +44,11 @@ impl Downstream {
         if !session.context.registry.is_overdue() {
             return;
         }
-        if session.client.reply_mode.mutes() || session.window.is_closed_by_client() {
+        if session.awaits_replies() {
+            self.ended = true;
+        } else {
             self.read_ahead(session, LAST_INPUT_BYTES_MAX, cx);
             self.ended |= self.input.len() >= LAST_INPUT_BYTES_MAX || !self.has_unread();
-        } else {
-            // This client learns from the missing replies which requests have not run.
-            self.ended = true;
         }
         session.window.poll_write(cx);
         if session.window.out_len() > 0 {
@@ -62,6 +62,10 @@ impl Downstream {
         let Some(next) = session.stalled.as_ref().filter(|next| registry.pause().holds(session.may_replicate(next))) else { return false };
         if session.may_block(next) {
             return self.ended || session.is_leaving();
+        }
+        // Nobody can connect to end the pause.
+        if registry.is_overdue() && session.awaits_replies() {
+            return true;
         }
         // Clients that time out and connect again would otherwise take every place, also that of the operator who ends the pause.
         self.ended && registry.connected() >= registry.clients_max() - registry.clients_max() / 10
@@ -82,6 +86,11 @@ impl Downstream {
 }
 
 impl Session {
+    /// Whether the client learns from missing replies which of its requests have not run.
+    fn awaits_replies(&self) -> bool {
+        !self.client.reply_mode.mutes() && !self.window.is_closed_by_client()
+    }
+
     /// Whether `pending` is a blocking command that runs now, and not in a transaction.
     fn may_block(&self, pending: &Pending) -> bool {
         let is_keyed = matches!(pending.spec.handling, Handling::Blocking | Handling::Keyed);
