@@ -127,10 +127,9 @@ fn while_writes_are_paused_reads_go_on() {
     other.send(&format!("SET {b} 1"));
     until_held(&mut operator, commands.len() + 1);
     operator.must_reply(&format!("MGET {a} {b}"), Reply::Array(vec![Reply::Nil, Reply::Nil]));
-    // A client that is killed while it is held leaves nothing behind.
-    for index in [4, 1] {
-        operator.must_ok(&format!("CLIENT KILL {}", held.remove(index).local_address()));
-    }
+    // A client that disconnects while it is held leaves nothing behind.
+    drop(held.remove(4));
+    drop(held.remove(1));
     until_held(&mut operator, commands.len() - 1);
     operator.must_ok("CLIENT UNPAUSE");
     let replies: Vec<Reply> = held.iter_mut().map(Client::receive).collect();

@@ -47,7 +47,7 @@ fn a_write_runs_whose_client_closes_while_its_host_subscribes() {
 }
 
 #[test]
-fn after_a_pause_the_writes_of_a_client_that_has_left_run_and_its_pop_does_not() {
+fn what_a_client_leaves_in_a_pause_is_shed_counted_and_logged() {
     let shards = Shards::fixed(Flavor::Redis, 2);
     let mut admin = Administered::with(patient(&shards));
     let mut operator = admin.weft.client();
@@ -55,29 +55,12 @@ fn after_a_pause_the_writes_of_a_client_that_has_left_run_and_its_pop_does_not()
     operator.must_ok("CLIENT PAUSE 600000 WRITE");
     send_and_reset(&admin.weft, "INCR k\r\nINCR k\r\n");
     send_and_reset(&admin.weft, "BLPOP jobs 0\r\nINCR behind\r\n");
-    eventually(PATIENCE, "the pop and the write behind it are shed", || admin.metric(SHED) == 2.0);
+    eventually(PATIENCE, "all four are shed", || admin.metric(SHED) == 4.0);
     operator.must_ok("CLIENT UNPAUSE");
     until_left(&mut operator);
-    operator.must_reply("MGET k behind", Reply::Array(vec!["2".into(), Reply::Nil]));
+    operator.must_reply("MGET k behind", Reply::Array(vec![Reply::Nil, Reply::Nil]));
     operator.must_int("LLEN jobs", 1);
     eventually(PATIENCE, "it is logged", || admin.weft.process().log().contains("requests were shed"));
-}
-
-#[test]
-fn clients_that_have_left_a_pause_do_not_take_the_last_places() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
-    let admin = Administered::with(patient(&shards).set("limits.clients_max", 4));
-    let mut operator = admin.weft.client();
-    operator.must_ok("CLIENT PAUSE 600000 WRITE");
-    eventually(PATIENCE, "the operator is alone", || operator.call("CLIENT LIST").text().unwrap().lines().count() == 1);
-    for _ in 0..3 {
-        send_and_reset(&admin.weft, "INCR k\r\n");
-    }
-    eventually(PATIENCE, "another client gets a place", || admin.weft.client().answers());
-    operator.must_ok("CLIENT UNPAUSE");
-    until_left(&mut operator);
-    let applied = operator.call("GET k").text().map_or(0.0, |count| count.parse().unwrap());
-    assert_eq!(applied + admin.metric(SHED), 3.0);
 }
 
 #[test]
@@ -104,7 +87,9 @@ fn the_requests_of_a_killed_client_are_counted() {
     let admin = Administered::with(patient(&shards));
     let mut operator = admin.weft.client();
     operator.must_ok("CLIENT PAUSE 600000 WRITE");
-    send_and_reset(&admin.weft, "INCR k\r\nINCR k\r\nINCR k\r\n");
+    let mut killed = admin.weft.client();
+    killed.send_raw("PING\r\nINCR k\r\nINCR k\r\nINCR k\r\n");
+    killed.must_receive("+PONG\r\n");
     operator.call("CLIENT KILL TYPE normal");
     eventually(PATIENCE, "they are counted", || admin.metric(SHED) == 3.0);
     operator.must_ok("CLIENT UNPAUSE");
@@ -131,22 +116,13 @@ fn a_stop_outlasts_its_patience_for_requests_that_were_sent_and_not_for_clients(
 }
 
 #[test]
-fn a_stop_fails_that_has_to_drop_requests() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
-    let mut weft = Weft::setup(&shards).set("transactions.patience_ms", 100).set("transactions.lock_wait_timeout_ms", 100).start();
-    weft.client().must_ok("CLIENT PAUSE 600000 WRITE");
-    send_and_reset(&weft, "INCR k\r\n");
-    assert_eq!(weft.terminate().code(), Some(1));
-    assert!(weft.process().log().contains("had not ended"));
-}
-
-#[test]
 fn a_stop_does_not_wait_for_one_time_out_after_the_other() {
     let shards = Shards::fixed(Flavor::Redis, 1);
     let mut weft = Weft::setup(&shards).set("transactions.patience_ms", 100).set("transactions.lock_wait_timeout_ms", 500).start();
     shards.lock("k", OWNER, FOR_EVER);
     send_and_reset(&weft, &format!("CLIENT REPLY OFF\r\n{}", "INCR k\r\n".repeat(2000)));
     assert_eq!(weft.terminate().code(), Some(1));
+    assert!(weft.process().log().contains("had not ended"));
 }
 
 #[test]

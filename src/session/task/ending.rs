@@ -9,9 +9,8 @@
 //! | the client closes or resets its connection | runs; replies that the socket refuses are dropped |
 //! | the process stops | runs; when the stop is overdue, the session takes no further input |
 //! | the client leaves while a blocking command waits | is shed: it was to run after a reply that never comes |
-//! | the stop is overdue during a CLIENT PAUSE, and the client waits for its replies | is shed |
+//! | the client leaves, or the stop is overdue, during a CLIENT PAUSE | is shed, as by a server: a client that times out sends it again |
 //! | the client is killed | is shed |
-//! | the client leaves during a CLIENT PAUSE, and nearly all places for clients are taken | is shed |
 //!
 //! What is shed is counted and logged.
 
@@ -60,15 +59,7 @@ impl Downstream {
     pub(super) fn leaves_pause(&self, session: &Session) -> bool {
         let registry = &session.context.registry;
         let Some(next) = session.stalled.as_ref().filter(|next| registry.pause().holds(session.may_replicate(next))) else { return false };
-        if session.may_block(next) {
-            return self.ended || session.is_leaving();
-        }
-        // Nobody can connect to end the pause.
-        if registry.is_overdue() && session.awaits_replies() {
-            return true;
-        }
-        // Clients that time out and connect again would otherwise take every place, also that of the operator who ends the pause.
-        self.ended && registry.connected() >= registry.clients_max() - registry.clients_max() / 10
+        self.ended || session.may_block(next) && session.is_leaving()
     }
 
     /// Drops the requests that are not in the window yet, and lets the session end when those in the window have.
