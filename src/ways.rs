@@ -56,6 +56,18 @@ optimizations! {
     WatchTurns = "watch_turns";
     /// Idle watches share a connection at a server that runs out of them.
     Parking = "parking";
+    /// A connection's requests for one participant go in one round trip.
+    Chains = "chains";
+    /// A connection's requests for several participants keep their order by locks, and run at once.
+    HeldPipelines = "held_pipelines";
+    /// The scripts over shards among these are one computation.
+    ComputedPipelines = "computed_pipelines";
+    /// The commands of a pipeline that has met a lock are sent again together.
+    RepeatsTogether = "repeats_together";
+    /// The commands that wait for a key follow the first write that gets through.
+    Convoys = "convoys";
+    /// A writer that waits stops new readers of other proxies.
+    Turnstiles = "turnstiles";
 }
 
 impl Optimization {

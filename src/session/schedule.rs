@@ -40,6 +40,7 @@ use crate::session::order::Class;
 use crate::session::window::Window;
 use crate::txn::with_lock_time;
 use crate::upstream::overload::on_behalf_of;
+use crate::ways::Optimization;
 
 /// The unfinished jobs of a connection.
 pub(super) struct Schedule {
@@ -162,6 +163,10 @@ async fn run(executor: &Executor, round: &Round, units: &[Vec<Rc<Job>>], claim: 
 
 /// Whether `job` may join a group: no other job should wait for its shards, or other clients for its keys.
 fn may_lock(context: &Context, job: &Job, now: Instant) -> bool {
+    let is_computed = matches!(job.profile.span, Span::Computed(_));
+    if !Optimization::HeldPipelines.is_allowed() || is_computed && !Optimization::ComputedPipelines.is_allowed() {
+        return false;
+    }
     let shards = &context.engine.shards;
     let locks_anyway = job.writes && matches!(job.profile.span, Span::Transaction(_) | Span::Computed(_));
     job.places().all(|place| shards.is_well(place.shard))

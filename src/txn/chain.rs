@@ -28,6 +28,7 @@ use crate::txn::protocol::{TxnId, part};
 use crate::txn::shards::target::{Attempt, Redirect, Target};
 use crate::txn::wait::Waits;
 use crate::upstream::{call, call_dedicated, call_written, needs_own_conn, overflow};
+use crate::ways::Optimization;
 
 /// What one request does at one participant.
 pub struct Link {
@@ -89,7 +90,8 @@ pub fn reach<'a>(links: impl Iterator<Item = &'a Link>) -> usize {
         is_closed |= link.script.is_some() && !link.writes;
         !(is_closed && link.writes)
     };
-    links.take(LINKS_MAX).take_while(fits).count()
+    let links_max = if Optimization::Chains.is_allowed() { LINKS_MAX } else { 1 };
+    links.take(links_max).take_while(fits).count()
 }
 
 /// Sends `links` until the first has run. Returns the replies of those that have, or none if the server lacks the first one's script.

@@ -44,6 +44,7 @@ use crate::txn::shards::target::{Attempt, Redirect, Target};
 use crate::txn::wait::latch::LatchGuard;
 use crate::txn::wait::lock_time::LockWait;
 use crate::upstream::overload::Unserved;
+use crate::ways::Optimization;
 
 /// How a worker's commands and transactions wait for each other, and for those of other proxies.
 #[derive(Clone)]
@@ -150,7 +151,8 @@ impl Waits {
         let has_followed = queued.following.take().is_some();
         if let Some(place) = part::place(&self.shards.upstreams.map(), &batch.participant).filter(|_| queued.latched.is_none()) {
             self.shards.counts.count(Counter::LockWaits);
-            let taken = self.latches.take_or_follow(&self.latches.wanted_at(&place, &batch.keys), deadline, tries < CONVOYS_MAX).await;
+            let may_follow = tries < CONVOYS_MAX && Optimization::Convoys.is_allowed();
+            let taken = self.latches.take_or_follow(&self.latches.wanted_at(&place, &batch.keys), deadline, may_follow).await;
             match taken.map_err(|unserved| self.unserved(unserved))? {
                 (latched, Grant::Convoy(escort)) => {
                     self.shards.counts.count(Counter::WayConvoy);

@@ -13,6 +13,7 @@ use crate::metrics::Counter;
 use crate::session::Pending;
 use crate::session::executor::Executor;
 use crate::session::window::Window;
+use crate::ways::Optimization;
 
 /// What became of the first request that is to be sent again.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,6 +28,9 @@ pub(in crate::session) enum Together {
 
 /// Tries the first request of `window`, and at most `count` in all of its participant.
 pub(in crate::session) async fn together(executor: &Executor, window: &Rc<Window>, claim: &Rc<Claim>, count: usize) -> Together {
+    if !Optimization::RepeatsTogether.is_allowed() {
+        return Together::Alone;
+    }
     let job = |(ticket, request)| {
         let pending = Pending { spec: command::lookup(&request).ok()?, request };
         let element = executor.context.routed_element(pending, executor.db).ok()?;

@@ -18,6 +18,7 @@ use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::txn::protocol::hold::{self, Answer};
 use crate::txn::protocol::{Batch, KeyLock, Locked, Script, Terms, TxnId, internal_keys, unlock};
+use crate::ways::Optimization;
 
 /// The turnstiles of a waiter's keys at one participant. Dropping this lets them open.
 #[derive(Default)]
@@ -54,6 +55,9 @@ impl Turnstile {
 
     /// Begins to close the turnstiles of `batch`.
     pub(super) fn close(&mut self, waits: &Waits, batch: &Batch) {
+        if !Optimization::Turnstiles.is_allowed() {
+            return;
+        }
         let ((closed, passed), since) = (oneshot::channel(), self.readers.filter(|_| self.lingers).map(|(_, since)| since));
         *self = Self { lingers: self.lingers, closed: Some(closed), ..Self::default() };
         waits.shards.spawn(keep_closed(Rc::new(waits.clone()), turnstiles(batch), passed, since));
