@@ -411,7 +411,7 @@ counters! {
     WayShortLife = "weft_ways_total" r#"way="short_life""#;
     /// A group began with an ordered attempt.
     WayOrderedFirst = "weft_ways_total" r#"way="ordered_first""#;
-    /// A client was answered before commit.
+    /// Always 0. Dashboards for weft 0.3.0 may ask for it.
     WayEarlyReply = "weft_ways_total" r#"way="early_reply""#;
     /// An attempt had anchors.
     WayAnchors = "weft_ways_total" r#"way="anchors""#;

@@ -100,13 +100,13 @@ use crate::clients::budget::{Claim, Kept, Running};
 use crate::clients::pause;
 use crate::clients::precedence::Subscribing;
 use crate::clients::{Budget, ClientRegistry, ClientState, Registration, Scripts, SlowLog, Users, WaitingRoom};
-use crate::command::{CommandSpec, Handling, MultiKeyClass};
+use crate::command::{CommandSpec, MultiKeyClass};
 use crate::config::{self, Config, Current, Isolation, MultiKey, PipelineOrder, ReadFrom};
 use crate::metrics::{Counter, Metrics, Seldom, WorkerMetrics};
 use crate::resp::{Limits, ReplyWriter, Request, error_reply};
 use crate::topology::{OutputLimit, Topology};
 use crate::txn::watch::Watch;
-use crate::txn::{ContentionHint, Engine, PendingAcks};
+use crate::txn::{ContentionHint, Engine};
 use crate::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 
 use executor::Executor;
@@ -274,8 +274,6 @@ struct Session {
     watch: Option<Watch>,
     /// The memory for those keys.
     watch_kept: Kept,
-    /// The client's transactions that are acknowledged early and not finished yet.
-    unsettled: Option<Rc<PendingAcks>>,
     /// What the last EXEC over watched keys tells about the next one.
     contention_hint: ContentionHint,
     subscriptions: Subscriptions,
@@ -353,7 +351,6 @@ fn begin(
         mode: Mode::Plain,
         monitoring: None,
         watch: None,
-        unsettled: None,
         contention_hint,
         stalled,
         full_conn: None,
@@ -512,26 +509,6 @@ impl Session {
     /// What `pending` may do if it runs now.
     fn running(&self, pending: &Pending) -> Running {
         if self.may_replicate(pending) { Running::Write } else { Running::Read }
-    }
-
-    /// Where to note an early acknowledgement to the client. `None` if the client gets none.
-    fn unsettled(&mut self) -> Option<Rc<PendingAcks>> {
-        // CLIENT TRACKING tells a client's own writes from those of others by when they happen. So a client that uses it gets no early
-        // acknowledgements.
-        let told = self.context.is_strict() && self.client.profile.tracking.is_none();
-        told.then(|| Rc::clone(self.unsettled.get_or_insert_default()))
-    }
-
-    /// Whether `pending` has to wait until all transactions are done that were acknowledged early. The session's task is woken then.
-    ///
-    /// Commands that need no shard do not have to wait, nor does a transaction that writes at several participants.
-    fn must_settle(&self, pending: &Pending, cx: &TaskContext<'_>) -> bool {
-        let Some(unsettled) = self.unsettled.as_ref().filter(|unsettled| !unsettled.is_settled()) else { return false };
-        let goes_on = match &self.mode {
-            Mode::Plain => matches!(pending.spec.handling, Handling::Local | Handling::PubSub) || pending.spec.name == "multi",
-            Mode::Multi(queue) => pending.spec.name != "exec" || queue.is_spread_write(),
-        };
-        !goes_on && unsettled.poll_settled(cx).is_pending()
     }
 
     /// How many bytes the session holds, beside input that is not decoded yet.

@@ -32,9 +32,7 @@
 //!
 //! A transaction takes two round trips. *Prepare* goes to all participants and carries the locks and the commands. *Commit* goes to all,
 //! runs the commands, answers the replies and unlocks. More than 64 participants need a third round trip between the two (`anchor`).
-//! A client whose replies are known before commit is
-//! answered after the first round trip (`early_ack`). A transaction with a single participant takes one round trip and no record
-//! ([`guarded`]).
+//! A transaction with a single participant takes one round trip and no record ([`guarded`]).
 //!
 //! The price is care about absence. A missing record means *never prepared* only where no prepare can still arrive and no record was ever
 //! deleted. Therefore:
@@ -113,7 +111,6 @@ pub mod protocol;
 pub mod state;
 pub mod watch;
 
-pub use coordinator::early_ack::PendingAcks;
 pub use engine::Engine;
 pub use keyspace::Keyspace;
 pub use one_phase::{Look, guarded_answer, native_replies, native_transaction};

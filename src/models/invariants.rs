@@ -34,15 +34,13 @@ impl World {
 
     /// A transaction has committed although a participant lost its part.
     pub(super) fn is_repaired(&self) -> bool {
-        let told = |told: &Told| matches!(told, Told::Committed | Told::Decided);
-        self.wipes > 0 && !self.torn && self.is_applied() && self.is_whole() && self.told.iter().any(told)
+        self.wipes > 0 && !self.torn && self.is_applied() && self.is_whole() && self.told.contains(&Told::Committed)
     }
 
     /// A client has its replies, although some replica knows nothing of its transaction.
     pub(super) fn has_committed_unprotected(&self) -> bool {
         let mut replicas = self.shards.iter().filter_map(|shard| shard.replica.as_deref());
-        matches!(self.told[0], Told::Committed | Told::Decided)
-            && replicas.any(|replica| replica.records[0] == Cell::Absent && replica.log.is_empty())
+        self.told[0] == Told::Committed && replicas.any(|replica| replica.records[0] == Cell::Absent && replica.log.is_empty())
     }
 
     pub(super) fn is_applied(&self) -> bool {
@@ -80,8 +78,6 @@ impl World {
             let mut applied = self.shards.iter().map(|shard| shard.applied(transaction));
             match self.told[transaction] {
                 Told::Committed => applied.all(|times| times == 1),
-                // If something was lost, another property checks the result.
-                Told::Decided => self.wipes > 0 || !self.is_quiet() || applied.all(|times| times == 1),
                 Told::Aborted => applied.all(|times| times == 0),
                 Told::Nothing | Told::Unknown => true,
             }
@@ -93,7 +89,7 @@ impl World {
         self.transactions().all(|transaction| {
             let has = |shard: &Shard| shard.applied(transaction) == 1 || shard.records[transaction] == Cell::Prepared;
             match self.told[transaction] {
-                Told::Committed | Told::Decided => self.shards.iter().all(has),
+                Told::Committed => self.shards.iter().all(has),
                 Told::Aborted => self.shards.iter().all(|shard| shard.applied(transaction) == 0),
                 Told::Nothing | Told::Unknown => true,
             }
@@ -103,7 +99,7 @@ impl World {
     /// What a cache promises. After the reply, each key has the new value or is locked, and is not written by that transaction again. An
     /// evicted value is a miss, and an evicted gate only hides locks, so the model needs no action for these.
     pub(super) fn is_fresh(&self) -> bool {
-        let mut answered = self.transactions().filter(|transaction| matches!(self.told[*transaction], Told::Committed | Told::Decided));
+        let mut answered = self.transactions().filter(|transaction| self.told[*transaction] == Told::Committed);
         !self.applied_late && answered.all(|one| self.shards.iter().all(|shard| shard.applied(one) > 0 || shard.lock == Some(one)))
     }
 

@@ -163,7 +163,7 @@ struct Scenario {
     losses: usize,
     /// Whether clients watch the gate instead of locks.
     by_gate: bool,
-    /// Whether clients of transactions that only write are answered as soon as the transaction is decided.
+    /// Whether clients of transactions that only write learn of the decision before commit: by `TXNPENDING`, or from weft 0.3.0.
     early: bool,
     /// Whether an EXEC that watches keys of several participants prepares at once, as it usually does. Otherwise
     /// it takes its locks first.
@@ -469,7 +469,7 @@ fn a_resolver_in_the_middle_of_it() {
     }
 }
 
-/// A client was answered early. Any request after that, its own included, meets the locks or sees the new values.
+/// A client learns of the decision before commit. Any request after that, its own included, meets the locks or sees the new values.
 #[test]
 fn clients_are_told_when_it_is_decided() {
     let itself: &[&[Op]] = &[&[TRANSFER, Op::Reads(&[C]), Op::Write(&[(A, b'3')])], &[Op::Reads(&[C]), Op::Reads(&[A])]];

@@ -79,8 +79,6 @@ struct Spec {
     older: bool,
     /// Whether batches run natively. A lost part is then prepared again before it is applied again.
     native: bool,
-    /// Whether clients are answered as soon as the transaction is decided.
-    early: bool,
     /// Whether prepares first go without a script, as on static shards.
     plain: bool,
     /// How many transactions, counted from the first, hold their keys before anything is prepared.
@@ -137,8 +135,6 @@ enum Mutant {
     OldEvidence,
     /// Records are forgotten before the replicas have the commits.
     ForgetUnreplicated,
-    /// A cache's client is answered as soon as the transaction is decided.
-    EarlyAtCache,
 }
 
 const SMALL: Spec = Spec {
@@ -156,7 +152,6 @@ const SMALL: Spec = Spec {
     anchors: 0,
     older: false,
     native: false,
-    early: false,
     plain: false,
     held: 0,
     mutant: None,
@@ -283,13 +278,6 @@ fn the_last_participants_are_anchors() {
 }
 
 #[test]
-fn clients_are_told_when_it_is_decided() {
-    must_hold(Spec { early: true, transactions: 2, ..SMALL });
-    must_hold(Spec { early: true, resolvers: 2, losses: 2, ..SMALL });
-    must_hold(Spec { early: true, wipes: 1, resolvers: 0, losses: 3, ..SMALL });
-}
-
-#[test]
 fn records_grow_old() {
     for plain in [false, true] {
         must_hold(Spec { plain, resolvers: 1, losses: 2, ages: true, ..SMALL });
@@ -300,7 +288,7 @@ fn records_grow_old() {
 fn who_is_refused_without_a_script_asks_one() {
     must_hold(Spec { plain: true, transactions: 2, ..SMALL });
     must_hold(Spec { plain: true, resolvers: 2, losses: 2, ..SMALL });
-    must_hold(Spec { plain: true, early: true, participants: 3, transactions: 2, losses: 0, ..SMALL });
+    must_hold(Spec { plain: true, participants: 3, transactions: 2, losses: 0, ..SMALL });
 }
 
 /// The coordinator dies while it holds keys, or a resolver takes it for dead. The resolver takes its locks away, and its prepares come too
@@ -345,7 +333,6 @@ fn a_committed_participant_loses_its_record() {
 fn a_failover_takes_a_transaction_whole_or_not_at_all() {
     let lagging = Spec { failovers: 1, ..SMALL };
     must_hold(Spec { resolvers: 2, losses: 0, failovers: 2, ..lagging.clone() });
-    must_hold(Spec { early: true, ..lagging.clone() });
     must_hold(lagging.clone());
     must_break(Spec { losses: 0, ..lagging.clone() }, Mutant::VoteUnreplicated);
     must_break(Spec { losses: 0, ..lagging }, Mutant::ForgetUnreplicated);
@@ -356,7 +343,7 @@ fn a_failover_takes_a_transaction_whole_or_not_at_all() {
 fn a_partition_tears_nothing() {
     let cut = Spec { failovers: 1, partitions: true, losses: 0, ..SMALL };
     must_hold(cut.clone());
-    must_hold(Spec { early: true, resolvers: 0, losses: 1, ..cut.clone() });
+    must_hold(Spec { resolvers: 0, losses: 1, ..cut.clone() });
     for mutant in [Mutant::SilentReplicaGivenUp, Mutant::ResolverNeedsNoEvidence, Mutant::OldEvidence] {
         must_break(cut.clone(), mutant);
     }
@@ -367,8 +354,7 @@ fn a_cache_evicts_any_key_at_any_moment() {
     let cache = Spec { evicts: true, ..SMALL };
     must_hold(cache.clone());
     must_hold(Spec { plain: true, resolvers: 0, losses: 2, ..cache.clone() });
-    must_hold(Spec { transactions: 2, resolvers: 0, losses: 0, ..cache.clone() });
-    must_break(cache, Mutant::EarlyAtCache);
+    must_hold(Spec { transactions: 2, resolvers: 0, losses: 0, ..cache });
 }
 
 /// Larger worlds, in which everything happens together. `make model` runs them.

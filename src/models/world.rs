@@ -69,8 +69,6 @@ pub(super) enum From {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Told {
     Nothing,
-    /// That it will be applied.
-    Decided,
     Committed,
     Aborted,
     Unknown,
@@ -153,8 +151,7 @@ impl World {
         let order = if spec.ordered && transaction > 0 { Order::Ordered } else { Order::Parallel };
         let all_at_once = spec.anchors == 0 || spec.mutant == Some(Mutant::AnchorsFirst);
         let anchors: Vec<bool> = (0..spec.participants).map(|at| !all_at_once && spec.is_anchor(at)).collect();
-        let (mut coordinator, actions) = Coordinator::anchored(tid(transaction), &anchors, order);
-        coordinator.set_early(spec.early && !is_held || spec.mutant == Some(Mutant::EarlyAtCache));
+        let (coordinator, actions) = Coordinator::anchored(tid(transaction), &anchors, order);
         let is_plain = spec.plain && order == Order::Parallel && !is_held;
         self.plain.extend((0..spec.participants).filter(|_| is_plain).map(|at| (transaction, at)));
         self.coordinators[transaction] = Some(coordinator);
@@ -419,7 +416,6 @@ impl World {
                         self.releasing.extend((0..spec.participants).map(|at| (transaction, at)));
                     }
                     self.told[transaction] = match outcome {
-                        Outcome::Decided => Told::Decided,
                         Outcome::Committed(_) => Told::Committed,
                         Outcome::Aborted(_) => Told::Aborted,
                         Outcome::Pending | Outcome::Torn { .. } | Outcome::Unknown => Told::Unknown,

@@ -1,7 +1,6 @@
 //! Runs one command with keys, or the commands of one EXEC, in the way that the places of their keys need.
 
 use std::pin::pin;
-use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -17,7 +16,7 @@ use crate::resp::error_reply;
 use crate::route::{self, Located, Place, Route, RouteError, Routed};
 use crate::txn::compute::Search;
 use crate::txn::watch::Watch;
-use crate::txn::{Condition, ExecError, Executed, PendingAcks};
+use crate::txn::{Condition, ExecError, Executed};
 use crate::upstream::give_way_after;
 
 /// The reply to a command.
@@ -28,9 +27,8 @@ pub(super) enum Reply {
 }
 
 impl Executor {
-    /// Runs a command with keys. With `acks`, it may be acknowledged early. What only some commands need is boxed, so that the others do
-    /// not reserve room for it.
-    pub(super) async fn command(&self, Pending { spec, request }: Pending, acks: Option<Rc<PendingAcks>>) -> Result<Reply, ExecError> {
+    /// Runs a command with keys. What only some commands need is boxed, so that the others do not reserve room for it.
+    pub(super) async fn command(&self, Pending { spec, request }: Pending) -> Result<Reply, ExecError> {
         let (context, db, proto) = (&self.context, self.db, self.proto);
         if spec.handling == Handling::Script && context.lacks_text(spec, &request) && Box::pin(context.cannot_find(request.arg(1))).await {
             return Err(ExecError::Rejected(error_reply::NOSCRIPT.to_owned()));
@@ -48,7 +46,7 @@ impl Executor {
                 context.writing(&mut routed, async |routed| context.single_command(routed, proto, context.is_strict()).await).await
             }
             (Ok(Route::Several(keys)), _) if let Some(kind) = spec.split() => {
-                return self.split(kind, PlacedRequest { spec, request: &request, keys: &keys }, acks).await;
+                return self.split(kind, PlacedRequest { spec, request: &request, keys: &keys }).await;
             }
             (Ok(Route::Several(keys)), Handling::Move) => {
                 let mut moving = context.spread(spec, &request, db, &keys).map_err(ExecError::Rejected)?;
@@ -68,25 +66,19 @@ impl Executor {
     }
 
     /// Runs a command that is split over several participants.
-    async fn split(&self, kind: SplitKind, mut whole: PlacedRequest<'_>, acks: Option<Rc<PendingAcks>>) -> Result<Reply, ExecError> {
+    async fn split(&self, kind: SplitKind, mut whole: PlacedRequest<'_>) -> Result<Reply, ExecError> {
         let PlacedRequest { spec, request, keys } = whole;
         give_way_after(keys.len()).await;
         let mut plan = split::divide(kind, spec, request, keys).ok_or_else(|| ExecError::Rejected(error_reply::wrong_arity(spec.name)))?;
         let parts = std::mem::take(&mut plan.commands);
-        Ok(match self.context.writing(&mut whole, async |whole| self.run_parts(parts, kind, whole, acks).await).await? {
+        Ok(match self.context.writing(&mut whole, async |whole| self.run_parts(parts, kind, whole).await).await? {
             Some(replies) => Reply::Pieces(split::merge(&plan, &replies, self.proto)),
             None => Reply::Whole(Bytes::from_static(b":0\r\n")),
         })
     }
 
     /// The replies to the parts of `whole`. `None`: MSETNX has found one of its keys.
-    async fn run_parts(
-        &self,
-        commands: Vec<Routed>,
-        kind: SplitKind,
-        whole: &PlacedRequest<'_>,
-        acks: Option<Rc<PendingAcks>>,
-    ) -> Result<Option<Vec<Bytes>>, ExecError> {
+    async fn run_parts(&self, commands: Vec<Routed>, kind: SplitKind, whole: &PlacedRequest<'_>) -> Result<Option<Vec<Bytes>>, ExecError> {
         let (engine, proto) = (&self.context.engine, self.proto);
         let PlacedRequest { spec, request, keys } = *whole;
         let detour = async || {
@@ -105,7 +97,7 @@ impl Executor {
                 let keys = commands.iter().flat_map(Routed::written).map(|(place, key)| (*place, Bytes::copy_from_slice(key))).collect();
                 Box::pin(engine.exec_if_absent(commands, keys, proto)).await
             }
-            MultiKey::Split | MultiKey::Atomic => match engine.exec(commands, proto, acks.as_ref()).await? {
+            MultiKey::Split | MultiKey::Atomic => match engine.exec(commands, proto).await? {
                 Executed::Replies(replies) => Ok(Some(replies)),
                 // Nothing is watched.
                 Executed::WatchBroken => Err(ExecError::Unreachable),
@@ -119,7 +111,6 @@ impl Executor {
         queue: &Queue,
         conditions: Vec<Condition>,
         mut watch: Option<Watch>,
-        unsettled: Option<Rc<PendingAcks>>,
     ) -> Result<Executed, ExecError> {
         let context = &self.context;
         let queued = || queue.elements.iter().flat_map(Element::commands);
@@ -143,10 +134,10 @@ impl Executor {
         }
         let (engine, proto) = (&context.engine, self.proto);
         let exec = async |_: &mut _| match watch {
-            Some(watch) => engine.exec_watching(commands, conditions, watch, proto, unsettled.as_ref()).await,
-            None if !conditions.is_empty() => Box::pin(engine.exec_if(commands, conditions, proto, unsettled.as_ref())).await,
+            Some(watch) => engine.exec_watching(commands, conditions, watch, proto).await,
+            None if !conditions.is_empty() => Box::pin(engine.exec_if(commands, conditions, proto)).await,
             None if brought.is_none() && !commands.iter().any(Routed::writes) => Box::pin(context.exec_reads(commands, proto)).await,
-            None => engine.exec(commands, proto, unsettled.as_ref()).await,
+            None => engine.exec(commands, proto).await,
         };
         let begun = brought.is_some().then(Instant::now);
         let mut executed = context.writing(&mut &*queue, exec).await;

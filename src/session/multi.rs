@@ -320,9 +320,7 @@ impl Session {
             let commands = queue.elements.iter().flat_map(Element::spread).collect();
             Box::pin(context.compute_from(Search::on(conditions), commands, &mut watch, self.client.proto(), self.caller())).await
         } else {
-            // Only a transaction of nothing but writes may be acknowledged early. Other commands are answered when everything is done.
-            let unsettled = queue.is_spread_write().then(|| self.unsettled()).flatten();
-            self.executor().exec_queued(&queue, conditions, watch, unsettled).await
+            self.executor().exec_queued(&queue, conditions, watch).await
         };
         if let Some(mut contention_hint) = contention_hint {
             contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));

@@ -91,12 +91,12 @@ impl Context {
     /// The same for a transaction that neither writes nor watches.
     pub(super) async fn exec_reads(&self, reads: Vec<Routed>, proto: Proto) -> Result<Executed, ExecError> {
         if reads.len() > KEYS_MAX {
-            return self.engine.exec(reads, proto, None).await;
+            return self.engine.exec(reads, proto).await;
         }
         // A server might have given another error in place of QUEUED, and discarded the transaction.
         let has_run = |reply: &Bytes| !reply.starts_with(b"-") || reply.starts_with(b"-WRONGTYPE ");
         let detour = async || self.detour(&reads, proto).await.filter(|all| all.iter().all(has_run)).map(Executed::Replies).map(Ok);
-        or_detour(pin!(self.engine.exec(reads.clone(), proto, None)), detour).await
+        or_detour(pin!(self.engine.exec(reads.clone(), proto)), detour).await
     }
 
     /// [Notes](Self::note_script) that `script` has run. Storing its text is a write, for which a read-only script does not wait in a pause.

@@ -121,14 +121,6 @@ impl Queue {
             || (any(|element| matches!(element, Element::Greeting(_))) && any(|element| !element.commands().is_empty()))
     }
 
-    /// Whether the transaction writes at several participants, and does nothing but write.
-    pub(in crate::session) fn is_spread_write(&self) -> bool {
-        let mut commands = self.routed();
-        let first = commands.next().map(|command| command.place);
-        commands.any(|command| Some(command.place) != first)
-            && self.elements.iter().all(|element| !element.commands().is_empty() && element.commands().iter().all(Routed::writes))
-    }
-
     /// The commands for participants.
     fn routed(&self) -> impl Iterator<Item = &Routed> {
         self.elements.iter().flat_map(Element::commands)

@@ -150,8 +150,7 @@ impl Session {
 
     /// Runs a command with keys.
     pub(super) async fn keyed_alone(&mut self, pending: Pending) {
-        let acks = (pending.spec.split().is_some() && pending.spec.is_write()).then(|| self.unsettled()).flatten();
-        match self.executor().command(pending, acks).await {
+        match self.executor().command(pending).await {
             Ok(Reply::Whole(reply)) => self.deliver(Ok(reply)),
             Ok(Reply::Pieces(pieces)) => self.window.reply_in_pieces(pieces),
             Err(error) => self.deliver(Err(error)),

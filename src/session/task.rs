@@ -446,7 +446,7 @@ impl Downstream {
                 session.stalled = Some(Box::new(pending));
                 return DispatchResult::Paused;
             }
-            if session.must_settle(&pending, cx) || session.context.barrier.holds_back(pending.spec, || session.watch.is_none(), cx) {
+            if session.context.barrier.holds_back(pending.spec, || session.watch.is_none(), cx) {
                 session.stalled = Some(Box::new(pending));
                 return DispatchResult::Blocked;
             }

@@ -293,7 +293,7 @@ impl Computations {
             }
         };
         let mut watched = watch.take();
-        let executed = match hold.exec(staged.commands, watched.as_mut(), job.proto, None).await {
+        let executed = match hold.exec(staged.commands, watched.as_mut(), job.proto).await {
             Err(ExecError::Refused(error)) if is_denial(&error) && watched.is_none() && !replace(&mut steps.search.by_value, true) => None,
             executed => executed?,
         };

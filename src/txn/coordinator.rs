@@ -23,7 +23,6 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use self::anchor::Anchors;
-use self::early_ack::{Early, PendingAcks};
 use crate::metrics::Counter;
 use crate::resp::{Proto, error_reply};
 use crate::txn::one_phase;
@@ -40,7 +39,6 @@ use crate::txn::wait::lock_time::part_of_command;
 use crate::txn::wait::{Admission, LockWaitBudget, Stuck, Waits};
 
 pub(super) mod anchor;
-pub(super) mod early_ack;
 mod pending;
 
 use pending::PendingStep;
@@ -49,7 +47,7 @@ use pending::PendingStep;
 ///
 /// `order` is that of the first attempt, and afterwards that of the last one.
 ///
-/// It waits for locks of others until `deadline`. A `client` may be answered [early](self::early_ack).
+/// It waits for locks of others until `deadline`.
 pub(super) async fn exec(
     waits: &Rc<Waits>,
     parts: &Parts,
@@ -57,7 +55,6 @@ pub(super) async fn exec(
     mut turn: Option<Admission>,
     order: &mut Order,
     deadline: Instant,
-    client: Option<&Rc<PendingAcks>>,
 ) -> Result<Executed, Setback> {
     let mut tries = 0;
     loop {
@@ -80,14 +77,8 @@ pub(super) async fn exec(
             let role = if is_probably_free { Role::Free } else { Role::Contended };
             members.push(ParticipantDriver::new(batch, role, parts.len(), waits.shards.abilities()));
         }
-        // Acknowledge early only in parallel attempts: ordered ones may block on locks.
-        let early = client.filter(|_| *order == Order::Parallel).and_then(|client| Early::of(client, &members, waits.shards.abilities()));
         let driver = Driver::new(waits, waits.shards.terms_of(parts, proto), members, *order, Some(deadline), first);
-        let ClientOutcome { outcome, confirmed, stuck, unchecked } = within_lease(waits, &mut turn, driver.start(early.clone())).await;
-        if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
-            waits.shards.counts.count(Counter::WayEarlyReply);
-            return Ok(early.tell(turn, parts.values().map(|part| part.commands.len()).sum()));
-        }
+        let ClientOutcome { outcome, confirmed, stuck, unchecked } = within_lease(waits, &mut turn, driver.start()).await;
         turn.iter_mut().for_each(Admission::give_back_permit);
         // The wait for a shard in doubt was no wait for a lock, so another attempt follows.
         let is_over = Instant::now() >= deadline && !is_doubtful;
@@ -165,7 +156,7 @@ impl Setback {
 }
 
 /// Makes one attempt at `parts` by `members`, while `turn` admits them. `None`: another transaction has one of the keys, or a slot is moving,
-/// and nothing was applied. A `client` may be answered [early](self::early_ack).
+/// and nothing was applied.
 ///
 /// `members` are in the order of `parts`.
 pub(super) async fn exec_once(
@@ -174,18 +165,12 @@ pub(super) async fn exec_once(
     parts: &Parts,
     members: Vec<ParticipantDriver>,
     turn: &mut Option<Admission>,
-    client: Option<&Rc<PendingAcks>>,
 ) -> Result<Option<Executed>, ExecError> {
     waits.shards.refuse_unconfirmable(parts.keys()).await?;
-    let early = client.and_then(|client| Early::of(client, &members, waits.shards.abilities()));
     // A watch is consumed or renewed by its prepare, so that must be sent whatever the others answer.
     let first = waits.shards.doubted(parts.keys()).filter(|_| !members.iter().any(ParticipantDriver::rests_on_reads));
     let driver = Driver::new(waits, terms, members, Order::Parallel, None, first);
-    let ClientOutcome { outcome, confirmed, unchecked, .. } = within_lease(waits, turn, driver.start(early.clone())).await;
-    if let (Outcome::Decided, true, Some(early)) = (&outcome, confirmed, early) {
-        waits.shards.counts.count(Counter::WayEarlyReply);
-        return Ok(Some(early.tell(turn.take(), parts.values().map(|part| part.commands.len()).sum())));
-    }
+    let ClientOutcome { outcome, confirmed, unchecked, .. } = within_lease(waits, turn, driver.start()).await;
     match result_of(parts, outcome, confirmed) {
         ControlFlow::Break(result) => result.map(Some),
         ControlFlow::Continue(Reason::WatchBroken) => Ok(Some(Executed::WatchBroken)),
@@ -207,10 +192,9 @@ pub(super) async fn exec_alone(
     proto: Proto,
     mut turn: Admission,
     mut deadline: Instant,
-    client: Option<&Rc<PendingAcks>>,
 ) -> Result<Executed, ExecError> {
     loop {
-        match exec(waits, parts, proto, Some(turn), &mut Order::Parallel, deadline, client).await {
+        match exec(waits, parts, proto, Some(turn), &mut Order::Parallel, deadline).await {
             Ok(executed) => return Ok(executed),
             Err(Setback::Failed(error)) => {
                 waits.shards.counts.add(Counter::LockTimeouts, u64::from(error == ExecError::LockWait));
@@ -226,9 +210,9 @@ pub(super) async fn exec_alone(
 /// The client's result after an attempt, or why it was aborted. The only refusal among these reasons is [`Refused::Moving`].
 fn result_of(parts: &Parts, outcome: Outcome, confirmed: bool) -> ControlFlow<Result<Executed, ExecError>, Reason> {
     ControlFlow::Break(match outcome {
-        Outcome::Committed(_) | Outcome::Decided if !confirmed => Err(ExecError::Unconfirmed),
+        Outcome::Committed(_) if !confirmed => Err(ExecError::Unconfirmed),
         Outcome::Committed(replies) => replies_of(parts, replies),
-        Outcome::Pending | Outcome::Decided => Err(ExecError::TxnPending),
+        Outcome::Pending => Err(ExecError::TxnPending),
         Outcome::Unknown => Err(ExecError::TxnUnknown),
         Outcome::Torn { is_certain } => Err(ExecError::TxnTorn { is_certain }),
         Outcome::Aborted(Reason::Refused(refusal)) if refusal.kind != Refused::Moving => {
@@ -267,7 +251,7 @@ fn integers_of(outcome: &Outcome) -> Option<SmallVec<[i64; 8]>> {
 /// The counter for an attempt's outcome.
 fn counter(outcome: &Outcome) -> Counter {
     match outcome {
-        Outcome::Committed(_) | Outcome::Decided => Counter::TwoPhaseCommitted,
+        Outcome::Committed(_) => Counter::TwoPhaseCommitted,
         Outcome::Pending => Counter::TwoPhasePending,
         Outcome::Unknown | Outcome::Torn { .. } => Counter::TwoPhaseUnknown,
         Outcome::Aborted(Reason::Locked(_)) => Counter::TwoPhaseLocked,
@@ -335,13 +319,13 @@ impl Driver {
     }
 
     /// Starts the attempt in a task of its own.
-    fn start(self, early: Option<Rc<Early>>) -> Started {
+    fn start(self) -> Started {
         let (shards, (tell, told)) = (Rc::clone(&self.waits.shards), oneshot::channel());
         // While it waits for a shard in doubt, the keys at the others are free.
         let lease = if self.first.is_some() { shards.config.lease / 8 } else { shards.config.lease };
         let span = tracing::debug_span!("txn", tid = %self.terms.tid);
         // Boxed, because spawning moves a future several times. With the allocation first, it is built in place.
-        shards.spawn(part_of_command(Box::into_pin(Box::write(Box::new_uninit(), self.run(tell, early)))).instrument(span));
+        shards.spawn(part_of_command(Box::into_pin(Box::write(Box::new_uninit(), self.run(tell)))).instrument(span));
         (told, lease)
     }
 
@@ -360,14 +344,13 @@ impl Driver {
         deferred
     }
 
-    /// Runs the state machine to its end. `early` is dropped when the client's patience ends, at the latest.
-    async fn run(self, tell: oneshot::Sender<ClientOutcome>, mut early: Option<Rc<Early>>) {
+    /// Runs the state machine to its end.
+    async fn run(self, tell: oneshot::Sender<ClientOutcome>) {
         let mut tell = Some(tell);
         let (mut machine, mut actions) = match &self.anchors {
             Some(anchors) => Coordinator::anchored(self.terms.tid, anchors.are(), self.order),
             None => Coordinator::new(self.terms.tid, self.members.len(), self.order),
         };
-        machine.set_early(early.is_some());
         let mut deferred = self.defer(&mut actions);
         let (mut queue, mut steps, mut under_way) = (VecDeque::new(), FuturesUnordered::new(), 0);
         let mut patience = pin!(tokio::time::sleep(self.waits.shards.config.patience).map(|()| Event::Impatient).fuse());
@@ -401,7 +384,6 @@ impl Driver {
                     results
                 }
                 event = &mut patience, if !patience.is_terminated() => {
-                    drop(early.take());
                     // A prepare that is never sent makes the abort certain.
                     deferred.drain(..).map(|at| unreachable(at, Step::Prepare)).chain([event]).map(StepResult::Event).collect()
                 }

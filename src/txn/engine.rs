@@ -18,7 +18,6 @@ use crate::topology::Topology;
 use crate::txn::chain::{self, ChainTerms, Link};
 use crate::txn::compute::{self, Computations, CrossShardCommand};
 use crate::txn::coordinator::COMMANDS_AT_ONCE;
-use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::group::Groups;
 use crate::txn::hold::Hold;
 use crate::txn::keyspace::Keyspace;
@@ -172,11 +171,11 @@ impl Engine {
         chain::advance(&self.waits, links, terms).await
     }
 
-    /// Carries out EXEC: `commands` on all their participants or on none. A `client` that checks locks may be answered before commit.
+    /// Carries out EXEC: `commands` on all their participants or on none.
     ///
     /// # Errors
     /// See [`ExecError`].
-    pub async fn exec(&self, commands: Vec<Routed>, proto: Proto, client: Option<&Rc<PendingAcks>>) -> Result<Executed, ExecError> {
+    pub async fn exec(&self, commands: Vec<Routed>, proto: Proto) -> Result<Executed, ExecError> {
         let same = commands.windows(2).all(|pair| pair[0].place == pair[1].place);
         if !same && commands.len() > COMMANDS_AT_ONCE {
             yield_now().await;
@@ -192,7 +191,7 @@ impl Engine {
                     None => Ok(Executed::Replies(replies)),
                 }
             }
-            () => self.groups.exec(divide(commands).into(), proto, client).await,
+            () => self.groups.exec(divide(commands).into(), proto).await,
         }
     }
 
@@ -206,7 +205,6 @@ impl Engine {
         mut conditions: Vec<Condition>,
         watch: Watch,
         proto: Proto,
-        client: Option<&Rc<PendingAcks>>,
     ) -> Result<Executed, ExecError> {
         let (mut revived, mut checked) = (0, 0);
         // A revival is a write, for which a cache would refuse a transaction that only reads.
@@ -230,7 +228,7 @@ impl Engine {
                 commands.extend(revivals.iter().map(life_check));
             }
         }
-        let executed = exec::if_unchanged(&self.waits, commands, conditions, watch, proto, client).await?;
+        let executed = exec::if_unchanged(&self.waits, commands, conditions, watch, proto).await?;
         Ok(if revived > 0 { Box::pin(without_revivals(executed, revived)).await } else { if_alive(executed, checked) })
     }
 
@@ -238,21 +236,15 @@ impl Engine {
     ///
     /// # Errors
     /// See [`ExecError`].
-    pub async fn exec_if(
-        &self,
-        commands: Vec<Routed>,
-        conditions: Vec<Condition>,
-        proto: Proto,
-        client: Option<&Rc<PendingAcks>>,
-    ) -> Result<Executed, ExecError> {
+    pub async fn exec_if(&self, commands: Vec<Routed>, conditions: Vec<Condition>, proto: Proto) -> Result<Executed, ExecError> {
         if conditions.is_empty() {
-            return self.exec(commands, proto, client).await;
+            return self.exec(commands, proto).await;
         }
         let begun = tokio::time::Instant::now();
         if !commands.iter().any(|command| command.writes() || command.is_script()) {
             // Reads may run whatever the conditions say, and in the same snapshot.
             let reads = condition::probes(&conditions).chain(commands.iter().cloned()).collect();
-            let mut probed = match Box::pin(self.exec(reads, proto, client)).await? {
+            let mut probed = match Box::pin(self.exec(reads, proto)).await? {
                 Executed::Replies(replies) => replies,
                 executed => return Ok(executed),
             };
@@ -268,12 +260,12 @@ impl Engine {
         {
             return single::counted(&self.waits, executed);
         }
-        match self.groups.exec(Rc::clone(&parts), proto, client).await {
+        match self.groups.exec(Rc::clone(&parts), proto).await {
             Err(ExecError::Late) => {}
             executed => return executed,
         }
         let deadline = begun + self.shards.config.lock_wait_timeout;
-        Box::pin(exec::exec_holding(&self.waits, Rc::unwrap_or_clone(parts), Watch::default(), proto, deadline, client)).await
+        Box::pin(exec::exec_holding(&self.waits, Rc::unwrap_or_clone(parts), Watch::default(), proto, deadline)).await
     }
 
     /// Carries out `commands` if none of the keys `absent`, each with its place, exists; `None` if one does.
@@ -286,7 +278,7 @@ impl Engine {
         absent: Vec<(Place, Bytes)>,
         proto: Proto,
     ) -> Result<Option<Vec<Bytes>>, ExecError> {
-        match self.exec_if(commands, absent.into_iter().map(|(place, key)| Condition::absent(place, key)).collect(), proto, None).await {
+        match self.exec_if(commands, absent.into_iter().map(|(place, key)| Condition::absent(place, key)).collect(), proto).await {
             Ok(Executed::Replies(replies)) => Ok(Some(replies)),
             Ok(Executed::WatchBroken) | Err(ExecError::Unmet(_)) => Ok(None),
             Err(error) => Err(error),

@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use crate::metrics::{Counter, Health};
 use crate::resp::Proto;
 use crate::route::Routed;
-use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::hold::Hold;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::plan::AfterWatch;
@@ -30,7 +29,6 @@ pub(super) async fn if_unchanged(
     conditions: Vec<Condition>,
     mut watch: Watch,
     proto: Proto,
-    client: Option<&Rc<PendingAcks>>,
 ) -> Result<Executed, ExecError> {
     let shards = &waits.shards;
     let path = Path::choose(commands.iter(), Duty::Watched, proto, InFlight::default(), &mut Batcher(|| false));
@@ -57,14 +55,14 @@ pub(super) async fn if_unchanged(
         AfterWatch::AtOne => return Box::pin(exec_at_one(waits, &parts, watch, proto)).await,
         AfterWatch::AtOnce => {
             shards.counts.count(Counter::ExecAtOnce);
-            if let Some(executed) = at_once::exec(waits, &parts, &mut watch, proto, client).await? {
+            if let Some(executed) = at_once::exec(waits, &parts, &mut watch, proto).await? {
                 return Ok(executed);
             }
         }
         AfterWatch::Holding => {}
     }
     // Rare: boxed, so that not every EXEC reserves room for it.
-    Box::pin(exec_holding(waits, parts, watch, proto, Instant::now() + shards.config.lock_wait_timeout, client)).await
+    Box::pin(exec_holding(waits, parts, watch, proto, Instant::now() + shards.config.lock_wait_timeout)).await
 }
 
 /// Carries out EXEC as one step at the only participant of `parts`.
@@ -90,7 +88,6 @@ pub(super) async fn exec_holding(
     mut watch: Watch,
     proto: Proto,
     deadline: Instant,
-    client: Option<&Rc<PendingAcks>>,
 ) -> Result<Executed, ExecError> {
     waits.shards.counts.count(Counter::ExecHolding);
     let keys = parts.iter().map(|(place, part)| Ok((*place, waits.shards.batch_of_part(*place, part, proto)?.keys)));
@@ -106,9 +103,9 @@ pub(super) async fn exec_holding(
         let replies = hold.probe(&probed).await?;
         let unmet = replies.map(|replies| condition::first_unmet(&probed, &mut replies.into_iter())).transpose();
         let executed = match unmet.map_err(ExecError::Refused)? {
-            Some(None) => hold.exec_parts(&parts, Some(&mut watch), proto, client).await?,
+            Some(None) => hold.exec_parts(&parts, Some(&mut watch), proto).await?,
             // A broken watch counts before the conditions.
-            Some(Some(unmet)) => match hold.exec_parts(&Parts::new(), Some(&mut watch), proto, None).await? {
+            Some(Some(unmet)) => match hold.exec_parts(&Parts::new(), Some(&mut watch), proto).await? {
                 Some(Executed::Replies(_)) => return Err(ExecError::Unmet(unmet)),
                 executed => executed,
             },

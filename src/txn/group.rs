@@ -46,7 +46,6 @@ use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Place;
 use crate::txn::coordinator;
-use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::coordinator::{BRIEFLY, COMMANDS_AT_ONCE};
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::plan::NAMED_MAX;
@@ -83,16 +82,10 @@ impl Groups {
     }
 
     /// Carries out `parts` on all their participants or on none, once admitted.
-    /// A `client` may be answered [early](crate::txn::coordinator::early_ack).
     ///
     /// # Errors
     /// See [`ExecError`].
-    pub(super) async fn exec(
-        self: &Rc<Self>,
-        parts: Rc<Parts>,
-        proto: Proto,
-        client: Option<&Rc<PendingAcks>>,
-    ) -> Result<Executed, ExecError> {
+    pub(super) async fn exec(self: &Rc<Self>, parts: Rc<Parts>, proto: Proto) -> Result<Executed, ExecError> {
         self.shards.refuse_unfit(parts.keys(), || !eviction::is_harmless(&parts))?;
         if parts.len() > COMMANDS_AT_ONCE {
             yield_now().await;
@@ -111,7 +104,7 @@ impl Groups {
             let permit = if joins { self.permits.try_enter(&key.places) } else { None };
             needs_permit = joins && permit.is_none();
             if !needs_permit {
-                return coordinator::exec_alone(&self.waits, &parts, proto, Admission::new(latched, permit), deadline, client).await;
+                return coordinator::exec_alone(&self.waits, &parts, proto, Admission::new(latched, permit), deadline).await;
             }
         }
         if needs_permit {
@@ -133,7 +126,7 @@ impl Groups {
             }
         };
         // Rare: boxed, so that not every transaction reserves room for two of these.
-        Box::pin(coordinator::exec_alone(&self.waits, &parts, proto, latched.into(), deadline, client)).await
+        Box::pin(coordinator::exec_alone(&self.waits, &parts, proto, latched.into(), deadline)).await
     }
 }
 

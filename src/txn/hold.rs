@@ -46,7 +46,6 @@ use crate::resp::{Proto, Request, error_reply};
 use crate::route::{Place, Routed, Site};
 use crate::topology::ShardId;
 use crate::txn::coordinator;
-use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::outcome::{ExecError, Executed, require};
 use crate::txn::protocol::hold::{Answer, Taking, answer, has_all, looks, request};
@@ -453,30 +452,17 @@ impl Hold {
 
     /// Carries out `commands` on all their participants or on none, if no key of `watch` has changed, and releases all keys. The commands
     /// write only keys that are held exclusively. `None`: keys were taken away meanwhile or the watch was lost, and nothing was applied.
-    /// A `client` may be answered early.
     ///
     /// This ends the watch. Only after `None` it may still watch all of its keys, for another attempt; otherwise it is empty.
     ///
     /// # Errors
     /// See [`ExecError`].
-    pub async fn exec(
-        self,
-        commands: Vec<Routed>,
-        watch: Option<&mut Watch>,
-        proto: Proto,
-        client: Option<&Rc<PendingAcks>>,
-    ) -> Result<Option<Executed>, ExecError> {
-        self.exec_parts(&part::divide(commands), watch, proto, client).await
+    pub async fn exec(self, commands: Vec<Routed>, watch: Option<&mut Watch>, proto: Proto) -> Result<Option<Executed>, ExecError> {
+        self.exec_parts(&part::divide(commands), watch, proto).await
     }
 
     /// Like [`exec`](Self::exec), for `parts` that may have conditions on held keys.
-    pub async fn exec_parts(
-        mut self,
-        parts: &Parts,
-        mut given: Option<&mut Watch>,
-        proto: Proto,
-        client: Option<&Rc<PendingAcks>>,
-    ) -> Result<Option<Executed>, ExecError> {
+    pub async fn exec_parts(mut self, parts: &Parts, mut given: Option<&mut Watch>, proto: Proto) -> Result<Option<Executed>, ExecError> {
         self.renewal.take().inspect(AbortHandle::abort);
         let writes = || parts.values().any(|part| part.writes());
         let shards = &self.waits.shards;
@@ -527,7 +513,7 @@ impl Hold {
         // It has all locks, so a key that is found has outlived them. But its expiry may come before another's, which meets a condition.
         let is_timed = !self.has_probed && parts.len() > 1 && condition::are_opposed(part::conditions(parts));
         let terms = Terms { proto, deadline: is_timed.then(|| self.waits.shards.deadline()), ..self.terms.clone() };
-        let executed = coordinator::exec_once(&self.waits, terms, parts, members, &mut { turn }, client).await;
+        let executed = coordinator::exec_once(&self.waits, terms, parts, members, &mut { turn }).await;
         match executed {
             // The records own the locks now, or have released them.
             Ok(Some(Executed::Replies(_)))

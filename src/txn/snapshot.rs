@@ -149,7 +149,7 @@ impl Snapshots {
             Some(latched) => latched,
             None => latch(Need::Votes, &mut deadline).await?,
         };
-        match coordinator::exec_alone(&self.waits, &parts, proto, latched.into(), deadline, None).await? {
+        match coordinator::exec_alone(&self.waits, &parts, proto, latched.into(), deadline).await? {
             Executed::Replies(replies) => Ok(Some(replies)),
             Executed::WatchBroken => Err(ExecError::LockWait),
         }

@@ -101,8 +101,6 @@ pub type Actions = SmallVec<[Action; 4]>;
 pub enum Outcome {
     /// Applied everywhere; the replies of each participant's batch, unless they were too long to be kept.
     Committed(Vec<Option<Vec<Bytes>>>),
-    /// Every participant has been prepared, so it will be applied everywhere. Sent only if the client's replies are known in advance.
-    Decided,
     /// Applied nowhere, and never will be.
     Aborted(Reason),
     /// Decided, but some participant has not answered yet: `TXNPENDING`.

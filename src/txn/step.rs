@@ -133,11 +133,6 @@ impl ParticipantDriver {
         self.batch.keys.iter()
     }
 
-    /// Whether every reply to its commands can only be `OK`.
-    pub(super) fn answers_ok(&self) -> bool {
-        self.batch.has_only_sets()
-    }
-
     /// Whether its commands were chosen for values that the transaction has read here, or depend on conditions here.
     pub(super) fn rests_on_reads(&self) -> bool {
         self.role.is_held() || matches!(self.role, Role::Watched(_)) || !self.batch.conditions.is_empty()
@@ -440,7 +435,7 @@ impl ParticipantDriver {
             Commit::Script | Commit::Bundled => None,
         };
         if let Some(staged) = plain.map(|staged| *staged) {
-            assert!(self.answers_ok(), "one MSET commits nothing but SETs");
+            assert!(self.batch.has_only_sets(), "one MSET commits nothing but SETs");
             let commands = &self.batch.commands;
             let write = |out: &mut Vec<u8>| scriptless::commit(out, terms, &self.batch, &staged.about);
             if let Some(answer) = self.close(staged.kept, (scriptless::COMMIT_REQUESTS, 1), write, at, Step::Commit).await {

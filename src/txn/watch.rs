@@ -19,7 +19,7 @@
 //! before. If a participant has commands but no watched key, all connections are asked, and watch their keys again under the locks. Then
 //! the transaction can start again when that participant's slot moves.
 //!
-//! WATCH itself waits for transactions that hold one of the keys. A transaction may be answered before all of its shards have applied it.
+//! WATCH itself waits for transactions that hold one of the keys. A client may know of a transaction before all of its shards have applied it.
 //! Its writes must not break the watch of a client that was told of them before.
 
 pub(crate) mod expiry;

@@ -36,7 +36,6 @@ fn commands_are_logged_as_their_clients_sent_them() {
         client.must_queue(&format!("INCR {other}"));
         client.must_reply("EXEC", Reply::Array(vec![2.into(), 1.into()]));
         client.must_int(&["EVAL", "return 7", "1", &one], 7);
-        // It is answered before its commit, so a transaction behind it could wait for its locks.
         client.must_ok(&format!("MSET {one} 2 {other} 2"));
         let (took, logged): (Vec<i64>, Vec<Vec<String>>) = entries(&mut client).into_iter().unzip();
         assert!(took.iter().all(|took| *took > 0));

@@ -213,7 +213,6 @@ fn a_sort_sees_one_moment_and_stores_one() {
                 });
             }
         });
-        // An MSET is answered before its commits have released its locks. A read waits for them.
         for (n, key) in weights.iter().enumerate() {
             client.must_bulk(&format!("GET {key}"), &(590 + ELEMENTS - n).to_string());
         }

@@ -273,9 +273,7 @@ fn scripts_of_two_wefts_hold_many_slots_in_turn_though_one_has_moved() {
 
 #[test]
 fn sets_in_many_slots_keep_their_replies_for_a_commit_that_is_sent_again() {
-    let (shards, proxies, _weft, keys) = counters();
-    // It answers only after commit.
-    let weft = setup(&shards).set("isolation", "relaxed").start();
+    let (_shards, proxies, weft, keys) = counters();
     let mut client = weft.client();
     proxies[1].set(Way::Requests, Script::Commits.sha1(), Fault::Hold);
     send_transaction(&mut client, keys.iter().map(|key| format!("SET {key} 2")));

@@ -44,7 +44,6 @@ fn no_flush_takes_a_part_of_a_transaction_or_fails_one() {
             writers.into_iter().map(|writer| writer.join().unwrap()).sum()
         });
         assert!(written > 0);
-        // An MSET may be answered before its commit. DBSIZE waits for that, and the shards' own KEYS does not.
         let size = wefts[0].client().call("DBSIZE");
         let sizes = [0, 1].map(|shard| {
             let names =

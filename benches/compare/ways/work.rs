@@ -67,7 +67,6 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         "ordered_first" => {
             [hot_pair(), work("transfer from the same key", TRANSFER, Draw::HotKey)].map(|work| work.first(2, CLIENTS)).into()
         }
-        "early_replies" => vec![Work { title: "MULTI of two SETs, 1 ms from the shards", kind: Kind::Distant, ..two_sets().first(1, 1) }],
         "scriptless" => vec![two_sets()],
         "bundles" => vec![many("MULTI of 100 SETs", 100)],
         "anchors" => vec![Work { kind: Kind::Long, ..many("MULTI of 1,000 SETs", 1000) }],
@@ -96,7 +95,6 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "shared_snapshots" => &["shared_snapshot"],
         "groups" => &["group"],
         "ordered_first" => &["ordered_first"],
-        "early_replies" => &["early_reply"],
         "scriptless" => &["prepare_plain", "commit_plain"],
         "bundles" => &["prepare_bundled", "commit_bundled"],
         "anchors" => &["anchors"],

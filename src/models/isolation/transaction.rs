@@ -43,8 +43,7 @@ impl World {
         let watched = self.clients[client].watched.clone();
         let at_once = held.is_none() && !watched.is_empty();
         let transaction = self.entry(scenario, client) + if at_once { AT_ONCE } else { 0 };
-        let (mut coordinator, actions) = Coordinator::new(tid(transaction), servers.len(), Order::Parallel);
-        coordinator.set_early(scenario.early && op.reads().is_empty());
+        let (coordinator, actions) = Coordinator::new(tid(transaction), servers.len(), Order::Parallel);
         self.transactions.insert(transaction, Transaction { client, op, servers, watched, held, coordinator });
         self.send_steps(scenario, transaction, None, &actions);
     }
@@ -77,7 +76,12 @@ impl World {
         match sent.resolver {
             None => {
                 let begun = self.transactions.get_mut(&sent.transaction).unwrap();
-                let (coordinator, actions) = begun.coordinator.clone().on(0, event);
+                let (mut coordinator, mut actions) = begun.coordinator.clone().on(0, event);
+                if scenario.early && begun.op.reads().is_empty() && coordinator.is_decided() {
+                    let told;
+                    (coordinator, told) = coordinator.on(0, Event::Impatient);
+                    actions.extend(told);
+                }
                 begun.coordinator = coordinator;
                 for action in &actions {
                     match action {
@@ -175,13 +179,13 @@ impl World {
                 }
                 self.complete(entry(transaction), reads);
             }
-            Outcome::Decided => self.complete(entry(transaction), BTreeMap::new()),
+            Outcome::Pending => self.complete(entry(transaction), BTreeMap::new()),
             Outcome::Aborted(Reason::Unmet(unmet)) => {
                 let read = self.unmet(transaction, op, unmet);
                 self.complete(transaction, read);
             }
             Outcome::Aborted(_) => self.history.void(transaction),
-            Outcome::Pending | Outcome::Torn { .. } | Outcome::Unknown => panic!("nothing was in doubt"),
+            Outcome::Torn { .. } | Outcome::Unknown => panic!("nothing was in doubt"),
         }
         self.clients[client].unwatch();
         self.next(scenario, client);

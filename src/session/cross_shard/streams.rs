@@ -100,7 +100,7 @@ impl Context {
                 hold.release().await;
                 return refusal.and_then(|mut replies| replies.pop()).ok_or(ExecError::Unreachable);
             }
-            let Some(executed) = hold.exec([&revivals[..], &commands].concat(), None, proto, None).await? else { continue };
+            let Some(executed) = hold.exec([&revivals[..], &commands].concat(), None, proto).await? else { continue };
             match without_revivals(executed, revivals.len()).await {
                 Executed::Replies(replies) => return Ok(merge(request, keys, &replies, proto)),
                 Executed::WatchBroken => {}

@@ -59,7 +59,7 @@ impl Context {
             command(source, &[transfer.take.as_bytes(), &source.1])?,
             command(destination, &[transfer.add.as_bytes(), &destination.1, &value])?,
         ];
-        match hold.exec(commands.clone(), None, proto, None).await? {
+        match hold.exec(commands.clone(), None, proto).await? {
             None | Some(Executed::WatchBroken) => Ok(None),
             Some(Executed::Replies(_)) => {
                 commands.iter().for_each(|command| self.signal_key_ready(command));

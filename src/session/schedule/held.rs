@@ -258,7 +258,7 @@ impl<'a> Group<'a> {
     /// Commits the `staged` jobs as they are.
     async fn commit(&self, hold: Hold, staged: &[usize], parts: &Parts) -> Result<(), ExecError> {
         let (Unit { executor, jobs, .. }, begun) = (&self.unit, Instant::now());
-        let Some(Executed::Replies(replies)) = hold.exec_parts(parts, None, executor.proto, None).await? else {
+        let Some(Executed::Replies(replies)) = hold.exec_parts(parts, None, executor.proto).await? else {
             return Err(ExecError::LockWait);
         };
         let mut replies = replies.into_iter();

@@ -86,7 +86,7 @@ impl<'a> Unit<'a> {
         match span {
             _ if has_exec || matches!(span, Span::Transaction(_)) => {
                 let conditions = self.jobs.iter().flat_map(|job| &job.conditions).cloned().collect();
-                let replies = replies_of(Box::pin(engine.exec_if(commands, conditions, proto, None)).await)?;
+                let replies = replies_of(Box::pin(engine.exec_if(commands, conditions, proto)).await)?;
                 self.jobs.iter().filter_map(|job| counter(job)).skip(1).for_each(|counter| context.counts.count(counter));
                 Ok(replies)
             }

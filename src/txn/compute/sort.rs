@@ -145,7 +145,7 @@ impl Computations {
                 return Err(setback);
             }
         };
-        match hold.exec(self.stored(&values, destination, db)?, None, Proto::Resp2, None).await? {
+        match hold.exec(self.stored(&values, destination, db)?, None, Proto::Resp2).await? {
             None | Some(Executed::WatchBroken) => Err(Setback::Again),
             Some(Executed::Replies(replies)) => match replies.iter().find(|reply| integer(reply).is_none()) {
                 None => Ok(Bytes::from(format!(":{}\r\n", values.len()))),

@@ -15,7 +15,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::resp::Proto;
 use crate::txn::coordinator;
-use crate::txn::coordinator::early_ack::PendingAcks;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::part::Parts;
 use crate::txn::protocol::path::Redirect;
@@ -35,13 +34,7 @@ use crate::txn::watching::renewable::{Consumed, Renewable, Renewed};
 ///
 /// # Errors
 /// See [`ExecError`].
-pub(super) async fn exec(
-    waits: &Rc<Waits>,
-    parts: &Parts,
-    watch: &mut Watch,
-    proto: Proto,
-    client: Option<&Rc<PendingAcks>>,
-) -> Result<Option<Executed>, ExecError> {
+pub(super) async fn exec(waits: &Rc<Waits>, parts: &Parts, watch: &mut Watch, proto: Proto) -> Result<Option<Executed>, ExecError> {
     waits.shards.refuse_unfit(parts.keys(), || parts.values().any(|part| part.writes()))?;
     let mut deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
     let turn = waits.turn(parts.keys(), Need::Votes, &waits.latches.wanted(parts), &mut deadline).await?.into();
@@ -75,7 +68,7 @@ pub(super) async fn exec(
         members.push(ParticipantDriver::new(batch, role, parts.len(), waits.shards.abilities()));
     }
     assert!(watch.is_empty(), "a prepare vouches for each watching connection");
-    let executed = coordinator::exec_once(waits, terms.clone(), parts, members, &mut Some(turn), client).await;
+    let executed = coordinator::exec_once(waits, terms.clone(), parts, members, &mut Some(turn)).await;
     match executed {
         Ok(None) | Err(ExecError::Late) => {}
         // Every participant has prepared, so none shares anything.

@@ -27,7 +27,7 @@ impl Groups {
         let first = if self.policy.borrow().orders_latch(latch.number) { Order::Ordered } else { Order::Parallel };
         self.shards.counts.add(Counter::WayOrderedFirst, u64::from(first == Order::Ordered));
         let mut last = first;
-        let result = coordinator::exec(&self.waits, parts, proto, turn, &mut last, deadline, None).await.map_err(Setback::for_group);
+        let result = coordinator::exec(&self.waits, parts, proto, turn, &mut last, deadline).await.map_err(Setback::for_group);
         if last != first {
             self.policy.borrow_mut().note_contention(latch.number);
         }
@@ -53,9 +53,7 @@ impl Groups {
                 return result;
             }
         }
-        coordinator::exec(&self.waits, parts, proto, turn, &mut Order::Ordered, Instant::now() + BRIEFLY, None)
-            .await
-            .map_err(Setback::for_group)
+        coordinator::exec(&self.waits, parts, proto, turn, &mut Order::Ordered, Instant::now() + BRIEFLY).await.map_err(Setback::for_group)
     }
 
     /// Makes one parallel attempt of a group. [`ExecError::LockWait`] says that something stood in its way.
@@ -65,8 +63,6 @@ impl Groups {
             let batch = self.shards.batch_of_part(*place, part, proto)?;
             members.push(ParticipantDriver::new(batch, Role::Free, parts.len(), self.shards.abilities()));
         }
-        coordinator::exec_once(&self.waits, self.shards.terms_of(parts, proto), parts, members, turn, None)
-            .await?
-            .ok_or(ExecError::LockWait)
+        coordinator::exec_once(&self.waits, self.shards.terms_of(parts, proto), parts, members, turn).await?.ok_or(ExecError::LockWait)
     }
 }

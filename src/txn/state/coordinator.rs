@@ -32,8 +32,6 @@ pub struct Coordinator {
     under_way: usize,
     /// How many of these steps are prepares.
     preparing: usize,
-    /// Tell the client as soon as the transaction is decided.
-    early: bool,
     told: bool,
     repaired: bool,
 }
@@ -73,17 +71,10 @@ impl Coordinator {
     pub fn anchored(tid: TxnId, anchors: &[bool], order: Order) -> (Self, Actions) {
         let member = |&comes_last| ParticipantState { stand: Stand::Idle, comes_last, unanswered: false, refusal: None };
         let (start_ms, members) = (tid.start_ms, anchors.iter().map(member).collect());
-        let (under_way, preparing, early, told, repaired) = Default::default();
-        let mut attempt = Self { start_ms, order, phase: Phase::Voting, members, under_way, preparing, early, told, repaired };
+        let mut attempt = Self { start_ms, order, phase: Phase::Voting, members, under_way: 0, preparing: 0, told: false, repaired: false };
         let mut actions = smallvec![];
         attempt.proceed(&mut actions);
         (attempt, actions)
-    }
-
-    /// Sets whether to tell the client as soon as the transaction is decided, because its replies are known. Call it before the first
-    /// event.
-    pub fn set_early(&mut self, early: bool) {
-        self.early = early;
     }
 
     /// Handles an event that happened at `now_ms`.
@@ -300,9 +291,6 @@ impl Coordinator {
             self.phase = Phase::Committing;
             // Commit also fetches the replies of a participant that has committed.
             self.send_where(|stand| !matches!(stand, Stand::Committed(Some(_))), Step::Commit, actions);
-            if self.early {
-                self.tell(Outcome::Decided, actions);
-            }
             return self.proceed_committing(actions);
         }
         match self.order {

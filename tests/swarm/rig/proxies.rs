@@ -218,7 +218,7 @@ impl Proxy {
         self.metrics()
             .lines()
             .filter_map(way)
-            .filter(|(name, _)| !["prepare_last_agent", "commit_with_prepare", "commit_adopted"].contains(&name.as_str()))
+            .filter(|(name, _)| !["prepare_last_agent", "commit_with_prepare", "commit_adopted", "early_reply"].contains(&name.as_str()))
             .collect()
     }
 }
