@@ -178,6 +178,7 @@ const PURE: &[&str] = &[
     "src/txn/policy.rs",
     "src/txn/state.rs",
     "src/txn/state/",
+    "src/txn/wait/waiter.rs",
     "tests/swarm/histories/checker.rs",
     "tests/swarm/histories/checker/",
     "tests/swarm/histories/flushes.rs",

@@ -1,13 +1,11 @@
-//! EXEC over several participants: one attempt after another until one is decided.
+//! One attempt at a transaction over several participants. [`Attempts`] makes one after another until one is decided.
 //!
 //! Each attempt is a [`Coordinator`] state machine in a task of its own. The task outlives the client: it finishes a transaction that it
-//! began even when the client has gone. The first attempt prepares everywhere at once and aborts at any lock. Later attempts prepare in
-//! order and may wait (protocol §9).
+//! began even when the client has gone.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::ControlFlow;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,99 +16,126 @@ use futures::future::{FusedFuture as _, FutureExt as _, join_all};
 use futures::stream::FuturesUnordered;
 use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
-use tokio::task::yield_now;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use self::anchor::Anchors;
 use crate::metrics::Counter;
-use crate::resp::{Proto, error_reply};
+use crate::resp::Proto;
 use crate::txn::one_phase;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::condition::Deadline;
 use crate::txn::protocol::part::{Part, Parts, in_order};
-use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, Unmet, condition, eviction, participants_text, prepare};
-use crate::txn::shards::health::Need;
+use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, Unmet, condition, participants_text, prepare};
 use crate::txn::shards::target::Attempt;
 use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
 use crate::txn::step::bundle::{self, StepResult};
-use crate::txn::step::{ParticipantDriver, Role, STEPS_AT_ONCE, unreachable};
+use crate::txn::step::{ParticipantDriver, STEPS_AT_ONCE, unreachable};
 use crate::txn::wait::lock_time::part_of_command;
-use crate::txn::wait::{Admission, LockWaitBudget, Stuck, Waits};
+use crate::txn::wait::{Admission, BRIEFLY, GiveUp, Poll, Stake, Wait, Waits};
 
 pub(super) mod anchor;
+mod attempts;
 mod pending;
 
+pub(super) use attempts::Attempts;
 use pending::PendingStep;
 
-/// Carries out `parts` on all their participants or on none, while `turn` admits them.
-///
-/// `order` is that of the first attempt, and afterwards that of the last one.
-///
-/// It waits for locks of others until `deadline`.
-pub(super) async fn exec(
+/// Makes the only attempt of `members`, which are in the order of `parts`. It uses up their holds and watches, so only the caller can try
+/// again. `None`: another transaction has one of the keys, or a slot is moving, and nothing was applied.
+pub(super) async fn exec_once(
     waits: &Rc<Waits>,
+    terms: Terms,
     parts: &Parts,
-    proto: Proto,
-    mut turn: Option<Admission>,
-    order: &mut Order,
-    deadline: Instant,
-) -> Result<Executed, Setback> {
-    let mut tries = 0;
-    loop {
-        if tries > 0 && !waits.shards.admits(parts.keys(), Need::Votes) {
-            return Err(Setback::Ill);
+    members: Vec<ParticipantDriver>,
+    admission: &mut Option<Admission>,
+) -> Result<Option<Executed>, ExecError> {
+    waits.shards.refuse_unconfirmable(parts.keys()).await?;
+    // A watch is consumed or renewed by its prepare, so that must be sent whatever the others answer.
+    let first = waits.shards.doubted(parts.keys()).filter(|_| !members.iter().any(ParticipantDriver::rests_on_reads));
+    let started = Driver::new(waits, terms, members, Order::Parallel, None, first).start();
+    match started.finish(waits, parts, admission).await? {
+        Attempted::Executed(executed) => Ok(Some(executed)),
+        Attempted::Aborted(Setback::Moving) => {
+            waits.shards.pause(0).await;
+            Ok(None)
         }
-        let first = waits.shards.doubted(parts.keys()).filter(|_| tries == 0);
-        let is_doubtful = first.is_some();
-        if is_doubtful {
-            *order = Order::Parallel;
-        }
-        let mut members = Vec::with_capacity(parts.len());
-        for (place, part) in parts {
-            if members.len() % COMMANDS_AT_ONCE == COMMANDS_AT_ONCE - 1 {
-                yield_now().await;
+        Attempted::Aborted(_) => Ok(None),
+    }
+}
+
+/// What has come of an attempt, apart from an error for its client.
+enum Attempted {
+    Executed(Executed),
+    /// Nothing was applied.
+    Aborted(Setback),
+}
+
+/// Why an attempt was aborted, where another one may succeed.
+enum Setback {
+    /// Another transaction has a key.
+    Locked,
+    Stuck(Box<Stuck>),
+    /// A resolver or a flush was in the way, or a prepare was lost.
+    Fenced,
+    /// A slot is moving.
+    Moving,
+    /// A shard's clock is too far from the start of the attempt.
+    ClockApart,
+    /// Every participant has lost its record.
+    AllLost,
+}
+
+/// A [stuck](GiveUp::Stuck) `owner` has a key of `batch`.
+struct Stuck {
+    batch: Batch,
+    owner: TxnId,
+}
+
+/// An attempt whose task runs.
+struct Started {
+    told: oneshot::Receiver<ClientOutcome>,
+    /// For how long it may keep its latches.
+    lease: Duration,
+}
+
+impl Started {
+    /// Waits for the outcome. If the attempt outlasts its lease, this drops its `admission`: the next transaction may resolve its locks.
+    async fn finish(mut self, waits: &Waits, parts: &Parts, admission: &mut Option<Admission>) -> Result<Attempted, ExecError> {
+        let told = match tokio::time::timeout(self.lease, &mut self.told).await {
+            Ok(told) => told,
+            Err(_) => {
+                *admission = None;
+                self.told.await
             }
-            let batch = waits.shards.batch_of_part(*place, part, proto)?;
-            // Ordered attempts that want the same keys wait for each other at their first participant.
-            let is_probably_free = *order == Order::Parallel || tries == 0 && !members.is_empty();
-            let role = if is_probably_free { Role::Free } else { Role::Contended };
-            members.push(ParticipantDriver::new(batch, role, parts.len(), waits.shards.abilities()));
-        }
-        let driver = Driver::new(waits, waits.shards.terms_of(parts, proto), members, *order, Some(deadline), first);
-        let ClientOutcome { outcome, confirmed, stuck, unchecked } = within_lease(waits, &mut turn, driver.start()).await;
-        turn.iter_mut().for_each(Admission::give_back_permit);
-        // The wait for a shard in doubt was no wait for a lock, so another attempt follows.
-        let is_over = Instant::now() >= deadline && !is_doubtful;
-        let reason = match result_of(parts, outcome, confirmed) {
-            ControlFlow::Break(result) => return Ok(result?),
-            ControlFlow::Continue(reason) => reason,
         };
-        match reason {
-            Reason::WatchBroken => return Ok(Executed::WatchBroken),
+        // The task ends without an answer only when the worker stops, or its shards are left.
+        let told = told.unwrap_or(ClientOutcome { outcome: Outcome::Unknown, confirmed: false, stuck: None, unchecked: Vec::new() });
+        waits.shards.counts.count(counter(&told.outcome));
+        let reason = match told.outcome {
+            Outcome::Committed(_) if !told.confirmed => return Err(ExecError::Unconfirmed),
+            Outcome::Committed(replies) => return replies_of(parts, replies).map(Attempted::Executed),
+            Outcome::Pending => return Err(ExecError::TxnPending),
+            Outcome::Unknown => return Err(ExecError::TxnUnknown),
+            Outcome::Torn { is_certain } => return Err(ExecError::TxnTorn { is_certain }),
+            Outcome::Aborted(reason) => reason,
+        };
+        let setback = match reason {
+            Reason::WatchBroken => return Ok(Attempted::Executed(Executed::WatchBroken)),
             Reason::Unmet(unmet) => {
-                drop(turn);
-                return Err(ExecError::Unmet(Box::pin(first_unmet(waits, parts, &unchecked, unmet)).await).into());
+                *admission = None;
+                let first = Box::pin(first_unmet(waits, parts, &told.unchecked, unmet)).await;
+                return Err(ExecError::Unmet(first));
             }
-            Reason::Late => return Err(ExecError::Late.into()),
-            Reason::Locked(_) | Reason::Resolved if is_over => return Err(ExecError::LockWait.into()),
-            Reason::Locked(_) if let Some(stuck) = stuck => return Err(Setback::Stuck(stuck)),
-            // The next attempt waits, at the participant that has the lock.
-            Reason::Locked(_) => {}
-            Reason::Resolved => waits.shards.pause(tries).await,
-            Reason::Refused(_) => {
-                if is_over {
-                    return Err(ExecError::Unreachable.into());
-                }
-                waits.shards.topology.request_refresh();
-                waits.shards.pause(tries).await;
-            }
-            Reason::ClockApart => return Err(ExecError::Rejected(error_reply::CLOCK_APART.to_owned()).into()),
-            Reason::AllLost if waits.shards.abilities().evicts && eviction::is_harmless(parts) && !is_over => {}
-            Reason::AllLost => return Err(ExecError::Rejected(error_reply::TXN_LOST.to_owned()).into()),
-        }
-        *order = Order::Ordered;
-        tries += 1;
+            Reason::Late => return Err(ExecError::Late),
+            Reason::Refused(refusal) if refusal.kind == Refused::Moving => Setback::Moving,
+            Reason::Refused(refusal) => return Err(ExecError::Refused([b"-", &refusal.text[..], b"\r\n"].concat().into())),
+            Reason::Locked(_) => told.stuck.map_or(Setback::Locked, Setback::Stuck),
+            Reason::Resolved => Setback::Fenced,
+            Reason::ClockApart => Setback::ClockApart,
+            Reason::AllLost => Setback::AllLost,
+        };
+        Ok(Attempted::Aborted(setback))
     }
 }
 
@@ -132,114 +157,6 @@ async fn first_unmet(waits: &Waits, parts: &Parts, unchecked: &[bool], found: Un
     });
     join_all(reads).await.into_iter().flatten().fold(found, Ord::min)
 }
-
-/// Why [`exec`] has no result.
-pub(super) enum Setback {
-    Failed(ExecError),
-    /// A shard has fallen ill. Nothing was applied, and nothing is held.
-    Ill,
-    /// A [stuck](Stuck) transaction has a lock on a key of this batch. Nothing was applied, and nothing is held.
-    Stuck(Box<(Batch, TxnId)>),
-}
-
-impl From<ExecError> for Setback {
-    fn from(error: ExecError) -> Self {
-        Self::Failed(error)
-    }
-}
-
-impl Setback {
-    /// The error for the members of a group. After [`ExecError::Unreachable`], each goes on alone, so that only those wait who have to.
-    pub(super) fn for_group(self) -> ExecError {
-        if let Self::Failed(error) = self { error } else { ExecError::Unreachable }
-    }
-}
-
-/// Makes one attempt at `parts` by `members`, while `turn` admits them. `None`: another transaction has one of the keys, or a slot is moving,
-/// and nothing was applied.
-///
-/// `members` are in the order of `parts`.
-pub(super) async fn exec_once(
-    waits: &Rc<Waits>,
-    terms: Terms,
-    parts: &Parts,
-    members: Vec<ParticipantDriver>,
-    turn: &mut Option<Admission>,
-) -> Result<Option<Executed>, ExecError> {
-    waits.shards.refuse_unconfirmable(parts.keys()).await?;
-    // A watch is consumed or renewed by its prepare, so that must be sent whatever the others answer.
-    let first = waits.shards.doubted(parts.keys()).filter(|_| !members.iter().any(ParticipantDriver::rests_on_reads));
-    let driver = Driver::new(waits, terms, members, Order::Parallel, None, first);
-    let ClientOutcome { outcome, confirmed, unchecked, .. } = within_lease(waits, turn, driver.start()).await;
-    match result_of(parts, outcome, confirmed) {
-        ControlFlow::Break(result) => result.map(Some),
-        ControlFlow::Continue(Reason::WatchBroken) => Ok(Some(Executed::WatchBroken)),
-        ControlFlow::Continue(Reason::Unmet(unmet)) => Err(ExecError::Unmet(Box::pin(first_unmet(waits, parts, &unchecked, unmet)).await)),
-        ControlFlow::Continue(Reason::Late) => Err(ExecError::Late),
-        // The caller holds the keys again when they have arrived.
-        ControlFlow::Continue(Reason::Refused(_)) => {
-            waits.shards.pause(0).await;
-            Ok(None)
-        }
-        ControlFlow::Continue(_) => Ok(None),
-    }
-}
-
-/// Carries out one transaction without a group. It waits for locks until `deadline`.
-pub(super) async fn exec_alone(
-    waits: &Rc<Waits>,
-    parts: &Parts,
-    proto: Proto,
-    mut turn: Admission,
-    mut deadline: Instant,
-) -> Result<Executed, ExecError> {
-    loop {
-        match exec(waits, parts, proto, Some(turn), &mut Order::Parallel, deadline).await {
-            Ok(executed) => return Ok(executed),
-            Err(Setback::Failed(error)) => {
-                waits.shards.counts.add(Counter::LockTimeouts, u64::from(error == ExecError::LockWait));
-                return Err(error);
-            }
-            Err(Setback::Stuck(stuck)) => Box::pin(waits.outwait(&stuck.0, stuck.1, deadline)).await?,
-            Err(Setback::Ill) => {}
-        }
-        turn = Box::pin(waits.turn(parts.keys(), Need::Votes, &waits.latches.wanted(parts), &mut deadline)).await?.into();
-    }
-}
-
-/// The client's result after an attempt, or why it was aborted. The only refusal among these reasons is [`Refused::Moving`].
-fn result_of(parts: &Parts, outcome: Outcome, confirmed: bool) -> ControlFlow<Result<Executed, ExecError>, Reason> {
-    ControlFlow::Break(match outcome {
-        Outcome::Committed(_) if !confirmed => Err(ExecError::Unconfirmed),
-        Outcome::Committed(replies) => replies_of(parts, replies),
-        Outcome::Pending => Err(ExecError::TxnPending),
-        Outcome::Unknown => Err(ExecError::TxnUnknown),
-        Outcome::Torn { is_certain } => Err(ExecError::TxnTorn { is_certain }),
-        Outcome::Aborted(Reason::Refused(refusal)) if refusal.kind != Refused::Moving => {
-            Err(ExecError::Refused([b"-", &refusal.text[..], b"\r\n"].concat().into()))
-        }
-        Outcome::Aborted(reason) => return ControlFlow::Continue(reason),
-    })
-}
-
-/// Returns the outcome of `attempt`. If the attempt outlasts its lease, this drops `turn`: the next transaction may resolve the locks that
-/// it meets.
-async fn within_lease(waits: &Waits, turn: &mut Option<Admission>, (mut attempt, lease): Started) -> ClientOutcome {
-    let told = match tokio::time::timeout(lease, &mut attempt).await {
-        Ok(told) => told,
-        Err(_) => {
-            *turn = None;
-            attempt.await
-        }
-    };
-    // The task ends without an answer only when the worker stops, or its shards are left.
-    let told = told.unwrap_or(ClientOutcome { outcome: Outcome::Unknown, confirmed: false, stuck: None, unchecked: Vec::new() });
-    waits.shards.counts.count(counter(&told.outcome));
-    told
-}
-
-/// Where an attempt tells its outcome, and for how long it may keep its latches.
-type Started = (oneshot::Receiver<ClientOutcome>, Duration);
 
 /// The replies in `outcome`, if all are integers.
 fn integers_of(outcome: &Outcome) -> Option<SmallVec<[i64; 8]>> {
@@ -268,7 +185,7 @@ struct ClientOutcome {
     outcome: Outcome,
     /// Whether replicas have confirmed it.
     confirmed: bool,
-    stuck: Option<Box<(Batch, TxnId)>>,
+    stuck: Option<Box<Stuck>>,
     /// After an unmet condition: for each participant, whether the attempt has ended without a check of its conditions.
     unchecked: Vec<bool>,
 }
@@ -283,8 +200,8 @@ struct Driver {
     deadline: Option<Instant>,
     /// `None`: every participant's record names all.
     anchors: Option<Anchors>,
-    /// How long the participants that have met a lock may still wait, by their numbers.
-    budgets: RefCell<BTreeMap<usize, LockWaitBudget>>,
+    /// The waits at the participants that have met a lock, by their numbers.
+    blocked: RefCell<BTreeMap<usize, Box<Wait>>>,
     begun: std::time::Instant,
     /// The participants that have lost their parts for good.
     torn: RefCell<Vec<usize>>,
@@ -292,8 +209,8 @@ struct Driver {
     first: Option<Vec<bool>>,
     /// The [last voter](Coordinator::last_voter) of an attempt with a deadline.
     last: Cell<Option<usize>>,
-    /// The lock for which the attempt has given up, if its owner is [`Stuck`].
-    stuck: Cell<Option<Box<(Batch, TxnId)>>>,
+    /// The lock for which the attempt has given up, if its owner is stuck.
+    stuck: Cell<Option<Box<Stuck>>>,
 }
 
 impl Driver {
@@ -314,19 +231,32 @@ impl Driver {
         let anchors = Anchors::of(&members, order, &waits.shards.upstreams.map());
         waits.shards.counts.add(Counter::WayAnchors, u64::from(anchors.is_some()));
         waits.shards.counts.add(Counter::DoubtedFirst, u64::from(first.is_some()));
-        let (waits, begun, (budgets, torn, stuck)) = (Rc::clone(waits), std::time::Instant::now(), Default::default());
-        Self { waits, terms, members, order, deadline, anchors, budgets, begun, torn, first, last: Cell::new(None), stuck }
+        Self {
+            waits: Rc::clone(waits),
+            terms,
+            members,
+            order,
+            deadline,
+            anchors,
+            blocked: RefCell::default(),
+            begun: std::time::Instant::now(),
+            torn: RefCell::default(),
+            first,
+            last: Cell::new(None),
+            stuck: Cell::new(None),
+        }
     }
 
     /// Starts the attempt in a task of its own.
     fn start(self) -> Started {
-        let (shards, (tell, told)) = (Rc::clone(&self.waits.shards), oneshot::channel());
+        let shards = Rc::clone(&self.waits.shards);
+        let (tell, told) = oneshot::channel();
         // While it waits for a shard in doubt, the keys at the others are free.
         let lease = if self.first.is_some() { shards.config.lease / 8 } else { shards.config.lease };
         let span = tracing::debug_span!("txn", tid = %self.terms.tid);
         // Boxed, because spawning moves a future several times. With the allocation first, it is built in place.
         shards.spawn(part_of_command(Box::into_pin(Box::write(Box::new_uninit(), self.run(tell)))).instrument(span));
-        (told, lease)
+        Started { told, lease }
     }
 
     /// Takes the prepares that have to wait for those [in doubt](Self::first) out of the first `actions`.
@@ -352,7 +282,9 @@ impl Driver {
             None => Coordinator::new(self.terms.tid, self.members.len(), self.order),
         };
         let mut deferred = self.defer(&mut actions);
-        let (mut queue, mut steps, mut under_way) = (VecDeque::new(), FuturesUnordered::new(), 0);
+        let mut queue = VecDeque::new();
+        let mut steps = FuturesUnordered::new();
+        let mut under_way = 0;
         let mut patience = pin!(tokio::time::sleep(self.waits.shards.config.patience).map(|()| Event::Impatient).fuse());
         loop {
             let waiting = queue.len();
@@ -423,7 +355,8 @@ impl Driver {
 
     /// Carries out the state machine's `actions`, or adds them to `queue`; false when the attempt is over.
     fn act(&self, actions: Actions, tell: &mut Option<oneshot::Sender<ClientOutcome>>, queue: &mut VecDeque<PendingStep>) -> bool {
-        let (waits, terms, mut integers) = (&self.waits, &self.terms, SmallVec::new());
+        let Self { waits, terms, .. } = self;
+        let mut integers = SmallVec::new();
         for action in actions {
             match action {
                 Action::Send(at, step) => queue.push_back(PendingStep::Send(at, step, None)),
@@ -505,55 +438,27 @@ impl Driver {
         terms
     }
 
-    /// Waits while the attempt holds locks. It waits for less than its own lease, so that no other proxy resolves it as dead.
-    ///
-    /// A proxy that holds the lock may pass the keys on to its next client as soon as they are free. Only the round trip in between gives
-    /// this attempt a chance. So it does not check whether the lock is free; it sends its step again, at first without a pause.
+    /// Waits for the lock that the participant number `at` has met.
     async fn wait(&self, at: usize, locked: Locked) -> Event {
-        let left = self.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()).max(BRIEFLY));
-        let budget = self.budgets.borrow_mut().remove(&at);
-        let mut budget = budget.unwrap_or_else(|| LockWaitBudget::new(left.min(self.waits.shards.config.lease / 2)));
-        if !self.is_worth_asking(at, locked, &mut budget).await {
-            // A step that must be sent anyway, because the transaction is decided, starts a new budget.
-            return Event::GaveUp(at);
+        let batch = &self.members[at].batch;
+        let earlier = self.blocked.borrow_mut().remove(&at);
+        let mut wait = earlier.unwrap_or_else(|| Box::new(self.begin_wait(batch)));
+        let Err(reason) = self.waits.until_retry(&mut wait, batch, Some(locked)).await else {
+            self.blocked.borrow_mut().insert(at, wait);
+            return Event::Free(at);
+        };
+        if let GiveUp::Stuck(owner) = reason {
+            self.stuck.set(Some(Box::new(Stuck { batch: batch.clone(), owner })));
         }
-        self.budgets.borrow_mut().insert(at, budget);
-        Event::Free(at)
+        // A step that must be sent anyway, because the transaction is decided, begins a new wait.
+        Event::GaveUp(at)
     }
 
-    /// Waits as [`wait`](Self::wait) does; false when the budget is used up.
-    async fn is_worth_asking(&self, at: usize, locked: Locked, patience: &mut LockWaitBudget) -> bool {
-        let waits = &self.waits;
-        let member = &self.members[at];
-        if Instant::now() >= patience.deadline {
-            return false;
-        }
-        patience.meet(waits, &member.batch, locked);
-        let is_short = member.batch.commands.iter().map(|command| command.request.bytes().len()).sum::<usize>() < ASK_BYTES_MAX;
-        let pauses = patience.pauses();
-        if is_short && locked.lease_left_ms > 0 && pauses.is_none() {
-            waits.shards.counts.count(Counter::LockWaits);
-            return true;
-        }
-        let mut locked = Some(locked);
-        let mut tries = pauses.unwrap_or(0);
-        while Instant::now() < patience.deadline {
-            if let Ok(Err(Stuck(owner))) =
-                tokio::time::timeout_at(patience.deadline, waits.wait_holding(&member.batch, locked, tries, &mut patience.turnstile)).await
-            {
-                self.stuck.set(Some(Box::new((member.batch.clone(), owner))));
-                return false;
-            }
-            tries += 1;
-            if is_short {
-                return true;
-            }
-            locked = waits.owner(&member.batch).await;
-            if locked.is_none() {
-                return true;
-            }
-        }
-        false
+    /// Each participant gets a wait of its own, however long the earlier ones took. Otherwise a large attempt would fail at any lock.
+    fn begin_wait(&self, batch: &Batch) -> Wait {
+        let now = Instant::now();
+        let deadline = self.deadline.unwrap_or(now + self.waits.shards.config.lease);
+        self.waits.begin(Stake::LocksInOrder { age: Duration::ZERO }, Poll::suiting(batch), deadline.max(now + BRIEFLY))
     }
 }
 
@@ -566,12 +471,6 @@ fn replies_of(parts: &Parts, replies: Vec<Option<Vec<Bytes>>>) -> Result<Execute
     let positions = parts.values().flat_map(|part| part.commands.iter().map(|(position, _)| *position));
     Ok(Executed::Replies(in_order(expected().sum(), positions.zip(replies.into_iter().flatten().flatten()))))
 }
-
-/// Many round trips in a data centre: a lock that lasts longer probably has an owner in trouble.
-pub(super) const BRIEFLY: Duration = Duration::from_millis(20);
-
-/// Commands shorter than this are sent again to learn whether a lock is free; longer ones would waste bandwidth.
-const ASK_BYTES_MAX: usize = 16 * 1024;
 
 /// A transaction of more commands lets the worker serve its other clients before each of its longer loops.
 pub(super) const COMMANDS_AT_ONCE: usize = 512;

@@ -29,8 +29,6 @@
 //! client that closes its connection stays in the queue: its EXEC was received, and is carried out as Redis would. Only an
 //! [overload] sheds it.
 
-mod attempts;
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -45,8 +43,7 @@ use tokio::time::{Instant, timeout};
 use crate::metrics::Counter;
 use crate::resp::Proto;
 use crate::route::Place;
-use crate::txn::coordinator;
-use crate::txn::coordinator::{BRIEFLY, COMMANDS_AT_ONCE};
+use crate::txn::coordinator::{Attempts, COMMANDS_AT_ONCE};
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::plan::NAMED_MAX;
 use crate::txn::policy::{Databases, Policy};
@@ -54,10 +51,11 @@ use crate::txn::protocol::part::{Parts, conditions, reply_survives_lua};
 use crate::txn::protocol::{Condition, eviction};
 use crate::txn::shards::Shards;
 use crate::txn::shards::health::Need;
+use crate::txn::state::Order;
 use crate::txn::wait::latch::{LatchGuard, LatchRequest, Want};
 use crate::txn::wait::lock_time::add_lock_time;
 use crate::txn::wait::permits::{Permit, Permits};
-use crate::txn::wait::{Admission, Waits};
+use crate::txn::wait::{Admission, BRIEFLY, GiveUp, Waits};
 use crate::upstream::{overflow, overload};
 use crate::ways::Optimization;
 
@@ -104,7 +102,7 @@ impl Groups {
             let permit = if joins { self.permits.try_enter(&key.places) } else { None };
             needs_permit = joins && permit.is_none();
             if !needs_permit {
-                return coordinator::exec_alone(&self.waits, &parts, proto, Admission::new(latched, permit), deadline).await;
+                return Attempts::new(&self.waits, &parts, proto, Admission::new(latched, permit), deadline).run().await;
             }
         }
         if needs_permit {
@@ -125,8 +123,7 @@ impl Groups {
                 Box::pin(self.waits.turn(parts.keys(), Need::Votes, &wanted, &mut deadline)).await?
             }
         };
-        // Rare: boxed, so that not every transaction reserves room for two of these.
-        Box::pin(coordinator::exec_alone(&self.waits, &parts, proto, latched.into(), deadline)).await
+        Attempts::new(&self.waits, &parts, proto, latched.into(), deadline).run().await
     }
 }
 
@@ -215,7 +212,8 @@ impl Groups {
     /// Carries out `parts` in a group; `None` if it has to go on without that group, with nothing done.
     async fn exec_together(self: &Rc<Self>, key: GroupKey, parts: &Rc<Parts>, wanted: LatchRequest, deadline: Instant) -> ClientOutcome {
         let (tell, mut told) = oneshot::channel();
-        let (joined, queue) = (Instant::now(), self.waits.latches.number_of(&key));
+        let joined = Instant::now();
+        let queue = self.waits.latches.number_of(&key);
         let group = self.join(key, GroupMember { parts: Rc::clone(parts), wanted, deadline, tell });
         let result = match overload::queue(queue, deadline, &mut told).await {
             Err(unserved) if group.started.get().is_none() => {
@@ -230,6 +228,7 @@ impl Groups {
         match result.unwrap_or(Some(Err(ExecError::TxnUnknown))) {
             // Nothing was applied, and a member with time left tries again alone.
             Some(Err(ExecError::LockWait | ExecError::Unreachable)) if Instant::now() < deadline => None,
+            Some(Err(ExecError::LockWait)) => Some(Err(self.waits.unserved(GiveUp::TimedOut))),
             result => result,
         }
     }
@@ -287,14 +286,11 @@ impl Groups {
             }
         }
         let Some(deadline) = members.iter().map(|member| member.deadline).min() else { return };
-        let (parts, turn) = (merged(&members), Some(Admission::new(latched, permit)));
+        let parts = merged(&members);
         if self.shards.is_ill(parts.keys(), Need::Votes) {
             return members.into_iter().for_each(|member| member.told(None));
         }
-        let result = match key.awaited {
-            Awaited::Latch(latch) => self.exec_contended(latch, &parts, key.proto, turn, deadline).await,
-            Awaited::Permit => self.exec_briefly(key.places, &parts, key.proto, turn).await,
-        };
+        let result = self.exec_admitted(key, &parts, Admission::new(latched, permit), deadline).await;
         let Ok(Executed::Replies(replies)) = result else {
             // A shard may have refused another member: for its conditions, or for commands that need memory.
             let is_own = members.len() == 1 || !matches!(result, Err(ExecError::Refused(_) | ExecError::Unmet(_) | ExecError::Late));
@@ -310,6 +306,28 @@ impl Groups {
             let share: Vec<Bytes> = replies.by_ref().take(count).collect();
             member.told(Some(Ok(Executed::Replies(share))));
         }
+    }
+
+    /// Carries out the `parts` of a group, and tells the policy whether a parallel attempt was in vain.
+    async fn exec_admitted(&self, key: GroupKey, parts: &Parts, admission: Admission, deadline: Instant) -> Result<Executed, ExecError> {
+        let is_ordered = match key.awaited {
+            Awaited::Latch(latch) => self.policy.borrow().orders_latch(latch.number),
+            Awaited::Permit => self.policy.borrow().orders_places(&key.places),
+        };
+        self.shards.counts.add(Counter::WayOrderedFirst, u64::from(is_ordered));
+        let order = if is_ordered { Order::Ordered } else { Order::Parallel };
+        let deadline = if key.awaited == Awaited::Permit { Instant::now() + BRIEFLY } else { deadline };
+        let mut attempts = Attempts::new(&self.waits, parts, key.proto, admission, deadline).of_group(order);
+        let result = attempts.run().await;
+        if !is_ordered {
+            let mut policy = self.policy.borrow_mut();
+            match key.awaited {
+                Awaited::Latch(latch) if attempts.was_contended() => policy.note_contention(latch.number),
+                Awaited::Latch(_) => {}
+                Awaited::Permit => policy.note_attempt(key.places, attempts.was_contended()),
+            }
+        }
+        result
     }
 }
 

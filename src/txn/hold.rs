@@ -38,7 +38,7 @@ use futures::StreamExt as _;
 use futures::future::{join_all, try_join_all};
 use futures::stream;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use self::bundles::Bundle;
 use crate::metrics::Counter;
@@ -57,8 +57,7 @@ use crate::txn::shards::health::Need;
 use crate::txn::shards::target::Redirect;
 use crate::txn::step::{ParticipantDriver, Role, STEPS_AT_ONCE};
 use crate::txn::wait::latch::LatchGuard;
-use crate::txn::wait::turnstile::Turnstile;
-use crate::txn::wait::{Stuck, Waits};
+use crate::txn::wait::{GiveUp, Poll, Stake, Wait, Waits};
 use crate::txn::watch::Watch;
 use crate::upstream::{UpstreamError, give_way, give_way_after, read_node};
 
@@ -89,6 +88,23 @@ enum Obstacle {
     Failed(ExecError),
 }
 
+/// How far a hold has come with its keys.
+enum Taken {
+    All,
+    /// The participant with this number has the lock of a [stuck](GiveUp::Stuck) owner.
+    Stuck {
+        at: usize,
+        owner: TxnId,
+    },
+}
+
+/// The wait of a hold in the step [`Taking::Wait`] with the same numbers.
+struct Blocked {
+    at: usize,
+    from: usize,
+    wait: Wait,
+}
+
 impl Hold {
     /// Holds `keys` at their places, and waits for other transactions that have them until `deadline`.
     ///
@@ -99,7 +115,8 @@ impl Hold {
         let count = batches.iter().map(|(_, batch)| batch.keys.len()).sum();
         give_way_after(count).await;
         let wanted = waits.latches.wanted_by(batches.iter().map(|(place, batch)| (place, &batch.keys[..])));
-        let (places, mut refusal) = (batches.iter().map(|(place, _)| place), None);
+        let places = batches.iter().map(|(place, _)| place);
+        let mut refusal = None;
         if batches.iter().flat_map(|(_, batch)| &batch.keys).any(KeyLock::is_exclusive) {
             waits.shards.admit(places.clone(), Need::Replies, &mut deadline).await?;
             // It waits for replicas now, not under its locks. It is refused only if it turns out to write.
@@ -134,14 +151,14 @@ impl Hold {
                 }
             };
             hold.latched = latched;
-            if matches!(taken, Ok(None)) {
+            if matches!(taken, Ok(Taken::All)) {
                 hold.renewed.set(Instant::now());
                 hold.keep();
                 return Ok(hold);
             }
             hold.release().await;
-            if let Some((at, Stuck(owner))) = taken? {
-                Box::pin(waits.outwait(&batches[at].1, owner, deadline)).await?;
+            if let Taken::Stuck { at, owner } = taken? {
+                waits.await_resolution(&batches[at].1, owner, deadline).await?;
             }
         }
     }
@@ -194,7 +211,8 @@ impl Hold {
         }
         self.batches = wanted;
         self.keep();
-        let (start, mut polls) = (Instant::now(), 0);
+        let stake = Stake::LocksOutOfOrder { tid: self.terms.tid, setbacks: self.setbacks };
+        let mut wait = self.waits.begin(stake, Poll::Retry, Instant::now() + self.waits.shards.config.lock_wait_timeout);
         loop {
             let taken = tokio::select! {
                 biased;
@@ -207,59 +225,57 @@ impl Hold {
                 Err(Obstacle::Locked(_, None)) => return Ok(false),
                 Err(Obstacle::Failed(error)) => return Err(error),
             };
-            // Of two that wait for each other, the younger one gives way.
-            let is_older = (self.terms.tid.start_ms, self.terms.tid) < (locked.owner.start_ms, locked.owner);
-            if polls >= GROWTH_POLLS << (self.setbacks.min(8) + u32::from(is_older))
-                || start.elapsed() >= self.waits.shards.config.lease
-                || self.waits.wait_holding(&self.batches[at].1, Some(locked), polls, &mut Turnstile::default()).await.is_err()
-            {
+            if self.waits.until_retry(&mut wait, &self.batches[at].1, Some(locked)).await.is_err() {
                 return Ok(false);
             }
-            polls += 1;
         }
     }
 
-    /// Makes attempts until all keys are held, until `deadline`, or until the participant whose number it returns has a lock of a stuck
-    /// transaction. In these cases some keys may be held.
-    async fn take_all(&mut self, deadline: Instant) -> Result<Option<(usize, Stuck)>, ExecError> {
-        let (mut step, mut patience, mut met, mut tries) = (Taking::All, deadline, None, 0);
-        // It is closed only at the participant that is next in the order.
-        let mut turnstile = Turnstile::default();
+    /// Takes the keys in the steps of [`Taking`], until `deadline`. If it does not get all of them, it may still have some.
+    async fn take_all(&mut self, deadline: Instant) -> Result<Taken, ExecError> {
+        let mut step = Taking::All;
+        let mut begun = Instant::now();
+        let mut met = None;
+        let mut blocked: Option<Blocked> = None;
         loop {
             let taken = match step {
-                Taking::Held => return Ok(None),
+                Taking::Held => return Ok(Taken::All),
                 Taking::All => self.take_at_once().await.map(|()| self.batches.len()),
                 // Where the attempt has waited, only the participant's own answer tells whether it is free.
-                Taking::From(at) => self.take_from(at, tries > 0).await,
-                Taking::Release(_) if Instant::now() >= deadline => {
-                    self.waits.shards.counts.count(Counter::LockTimeouts);
-                    return Err(ExecError::LockWait);
-                }
+                Taking::From(at) => self.take_from(at, blocked.as_ref().is_some_and(|blocked| blocked.at == at)).await,
                 Taking::Release(_) => {
                     give_back(&self.waits, self.terms.tid, Rc::clone(&self.batches)).await;
-                    (step, turnstile) = (step.next(), Turnstile::default());
+                    step = step.next();
                     continue;
                 }
                 Taking::Wait { at, from } => {
-                    let until = if from == 0 { deadline } else { patience };
-                    if let Ok(Err(stuck)) =
-                        timeout_at(until, self.waits.wait_holding(&self.batches[at].1, met, tries, &mut turnstile)).await
-                    {
-                        return Ok(Some((at, stuck)));
-                    }
+                    let stake = if from == 0 { Stake::Latches } else { Stake::LocksInOrder { age: begun.elapsed() } };
+                    blocked.take_if(|blocked| blocked.at != at || blocked.from != from);
+                    let Blocked { wait, .. } =
+                        blocked.get_or_insert_with(|| Blocked { at, from, wait: self.waits.begin(stake, Poll::Retry, deadline) });
+                    step = match self.waits.until_retry(wait, &self.batches[at].1, met).await {
+                        Ok(()) => step.next(),
+                        Err(GiveUp::Release) => Taking::Release(at),
+                        Err(GiveUp::Stuck(owner)) => return Ok(Taken::Stuck { at, owner }),
+                        Err(reason) => return Err(self.waits.unserved(reason)),
+                    };
                     // With nothing held, a new attempt begins.
                     if from == 0 {
                         self.terms = self.waits.shards.terms(Proto::Resp2);
-                        patience = deadline.min(Instant::now() + self.waits.shards.config.lease / 2);
+                        begun = Instant::now();
                     }
-                    (step, tries) = (step.next(), tries + 1);
                     continue;
                 }
             };
             match taken {
-                Ok(held) => (step, tries, turnstile) = (Taking::after(held, self.batches.len()), 0, Turnstile::default()),
+                Ok(held) => {
+                    blocked.take_if(|blocked| blocked.at < held);
+                    step = Taking::after(held, self.batches.len());
+                }
                 Err(Obstacle::Locked(at, locked)) => {
-                    (step, met) = (step.refused(at, locked.is_some() && Instant::now() < patience), locked)
+                    met = locked;
+                    // A refusal without an owner may come from a flush, which waits for this hold's locks.
+                    step = step.refused(at, locked.is_some());
                 }
                 Err(Obstacle::Failed(error)) => return Err(error),
             }
@@ -566,9 +582,6 @@ fn batches(shards: &Shards, keys: Vec<(Place, Vec<KeyLock>)>) -> Result<Rc<[(Pla
     batches.sort_by_key(|(place, _)| *place);
     Ok(batches.into())
 }
-
-/// How often a hold that grows asks again for a key, at first. Most locks are gone by then.
-const GROWTH_POLLS: u32 = 3;
 
 /// Whether `held` has every exclusive lock of `needed`.
 fn covers(held: &[KeyLock], needed: &[KeyLock]) -> bool {

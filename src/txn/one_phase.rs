@@ -67,7 +67,7 @@ async fn read_watching(target: &Target, proto: Proto, batch: &Batch, wait: Durat
     match (Found::of(&replies.split_off(first)), snapshot.values(replies)) {
         (_, Err(error)) | (Found::Moved(error), _) => refused(error),
         (Found::Unchanged, Ok(values)) => Attempt::Done(values),
-        (Found::Changed | Found::Locked(_), _) => Attempt::Locked(None),
+        (Found::Changed | Found::Locked, _) => Attempt::Locked(None),
     }
 }
 

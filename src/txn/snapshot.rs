@@ -1,7 +1,7 @@
 //! Reads over several participants as one snapshot, without a write on any shard (protocol §8).
 //!
 //! Leased connections, at least one for each shard, make the [two round trips](crate::txn::protocol::snapshot) in parallel. After two failures
-//! the third try reads under locks.
+//! the third try reads under locks. Only that one waits for the locks of other proxies.
 //!
 //! A watch does not notice what consumers do to a stream: XREADGROUP, XACK, XCLAIM, XAUTOCLAIM, XGROUP and XSETID. Commands that show this
 //! state read under locks at once. So does a DUMP, as soon as its value turns out to be a stream.
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use crate::resp::{Proto, Request, Value};
 use crate::route::{Place, Routed, Site};
-use crate::txn::coordinator;
+use crate::txn::coordinator::Attempts;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::Batch;
 use crate::txn::protocol::part::{Part, divide, in_order};
@@ -32,7 +32,7 @@ use crate::txn::protocol::snapshot::{Found, Snapshot};
 use crate::txn::shards::Shards;
 use crate::txn::shards::health::Need;
 use crate::txn::shards::target::Redirect;
-use crate::txn::wait::{Queued, Waits};
+use crate::txn::wait::Waits;
 use crate::upstream::{Leased, Pool, Wanted, give_way, give_way_after, lease_several, reply_room};
 
 /// A worker's snapshots.
@@ -86,7 +86,7 @@ impl Snapshots {
         let count = commands.len();
         let (is_blind, dumps) = (commands.iter().any(tells_of_consumers), positions(&commands, "dump"));
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
-        let mut queued = Queued::default();
+        let mut latched = None;
         give_way_after(count).await;
         let parts = divide(commands);
         give_way_after(count).await;
@@ -115,9 +115,9 @@ impl Snapshots {
             if tries > 0 {
                 reply_room::start_over();
             }
-            if tries > 0 && queued.latched.is_none() {
+            if tries > 0 && latched.is_none() {
                 // A transaction was in the way. With the latches, no other one of this process will be.
-                queued.latched = Some(latch(Need::Replies, &mut deadline).await?);
+                latched = Some(latch(Need::Replies, &mut deadline).await?);
             }
             let turn = if most > 1 { Box::pin(self.large_turn(most)).await? } else { None };
             let Some(conns) = self.lease(&shares, proto).await? else { continue };
@@ -130,14 +130,10 @@ impl Snapshots {
             let replies = in_order(count, positions.zip(open.into_iter().flat_map(|read| read.values)));
             drop(turn);
             give_way_after(count).await;
-            match found.into_iter().zip(&shares).find(|(found, _)| *found != Found::Unchanged) {
+            match found.into_iter().find(|found| *found != Found::Unchanged) {
                 None if dumps.iter().all(|dump| is_watchable_reply(&replies[*dump])) => return Ok(Some(replies)),
                 None => break,
-                Some((Found::Locked(at), share)) if queued.latched.is_some() => {
-                    let batch = self.batch_to_read(&share[at], proto)?;
-                    Box::pin(self.waits.wait_in_queue(&batch, None, tries, &mut queued, deadline)).await?;
-                }
-                Some((Found::Moved(redirect), _)) => self.follow_or_fail(redirect).await?,
+                Some(Found::Moved(redirect)) => self.follow_or_fail(redirect).await?,
                 Some(_) => {}
             }
         }
@@ -145,11 +141,11 @@ impl Snapshots {
             return Ok(None);
         }
         self.shards.refuse_unfit(parts.keys(), || false)?;
-        let latched = match queued.latched.filter(|_| self.shards.admits(parts.keys(), Need::Votes)) {
+        let latched = match latched.filter(|_| self.shards.admits(parts.keys(), Need::Votes)) {
             Some(latched) => latched,
             None => latch(Need::Votes, &mut deadline).await?,
         };
-        match coordinator::exec_alone(&self.waits, &parts, proto, latched.into(), deadline).await? {
+        match Attempts::new(&self.waits, &parts, proto, latched.into(), deadline).run().await? {
             Executed::Replies(replies) => Ok(Some(replies)),
             Executed::WatchBroken => Err(ExecError::LockWait),
         }

@@ -51,7 +51,7 @@ use crate::txn::protocol::watch::{Fate, WatchStep};
 use crate::txn::protocol::{Batch, TxnId, part};
 use crate::txn::shards::Shards;
 use crate::txn::shards::target::Redirect;
-use crate::txn::wait::Waits;
+use crate::txn::wait::{Poll, Stake, Waits};
 use crate::txn::watch::queue::{ContentionHint, QueueTicket};
 use crate::txn::watching::{Keys, Watching};
 use crate::upstream::{Pool, Upstreams, Wanted, lease_several};
@@ -384,7 +384,8 @@ impl Watches {
         proto: Proto,
         wait: Duration,
     ) -> (Option<Watching>, Result<(), Unwatched>) {
-        let start = Instant::now();
+        let deadline = Instant::now() + self.shards.config.lock_wait_timeout;
+        let mut lock_wait = None;
         for tries in 0.. {
             let mut current = match watching.take() {
                 Some(current) => current,
@@ -396,18 +397,16 @@ impl Watches {
             let result = current.add(&self.shards, keys, proto).await;
             let error = match result {
                 Ok(()) => return (Some(current), Ok(())),
-                Err(Obstacle::Locked(batch)) if start.elapsed() < self.shards.config.lock_wait_timeout => {
-                    // Check again without a pause. Another proxy's lock is usually gone after a few round trips, and that proxy's next
-                    // client learns of it first. After a pause, this client would find the key changed again before it can write it.
-                    if tries >= EAGER_LOOKS {
-                        Box::pin(self.waits.wait_for_lock(&batch, None, tries - EAGER_LOOKS)).await;
-                    }
-                    watching = Some(current);
-                    continue;
+                Err(Obstacle::Locked(batch)) => {
+                    let lock_wait = lock_wait.get_or_insert_with(|| Box::new(self.waits.begin(Stake::Nothing, Poll::Retry, deadline)));
+                    let Err(reason) = self.waits.until_retry(lock_wait, &batch, None).await else {
+                        watching = Some(current);
+                        continue;
+                    };
+                    Unwatched::Failed(self.waits.unserved(reason))
                 }
                 // The server may have closed the connection while it watched nothing.
                 Err(Obstacle::Lost) if current.keys.is_empty() && (tries == 0 || current.leased.node().is_closed()) => continue,
-                Err(Obstacle::Locked(_)) => Unwatched::Failed(ExecError::LockWait),
                 Err(Obstacle::Moved(redirect)) => Unwatched::Moved(redirect),
                 Err(Obstacle::Lost) => Unwatched::Failed(ExecError::Unreachable),
                 Err(Obstacle::Refused(error)) => Unwatched::Failed(ExecError::Refused(error)),
@@ -445,6 +444,3 @@ impl Watches {
         }
     }
 }
-
-/// How many checks of a lock go without a pause.
-const EAGER_LOOKS: u32 = 8;

@@ -7,6 +7,7 @@ mod watching;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -94,6 +95,47 @@ fn nobody_of_32_clients_on_two_proxies_starves() {
         for key in [&a, &b] {
             wefts[0].client().must_bulk(&format!("GET {key}"), &total.to_string());
         }
+        must_have_no_locks(&shards);
+    }
+}
+
+/// The scripts queue in their proxy, and each has to win the keys from the transactions of two others.
+#[test]
+fn a_burst_of_scripts_gets_its_share_beside_the_transactions_of_other_proxies() {
+    const SCRIPTS: i64 = 60;
+    const SCRIPT: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let setup = Weft::setup(&shards).set("workers", 1).set("transactions.lock_wait_timeout_ms", 60_000);
+        let [near, rivals @ ..] = [(); 3].map(|()| setup.clone().start());
+        let [a, b] = [0, 1].map(|shard| shards.key_on(shard, "hot"));
+        let mut callers = Vec::from_iter((0..SCRIPTS).map(|_| near.client()));
+        let is_over = AtomicBool::new(false);
+        let replies = thread::scope(|scope| {
+            for rival in rivals.iter().cycle().take(8) {
+                scope.spawn(|| {
+                    let mut client = rival.client();
+                    while !is_over.load(Ordering::Relaxed) {
+                        assert_eq!(exec(&mut client, &increments(&[&a, &b])).items().map(<[_]>::len), Some(2));
+                    }
+                });
+            }
+            let burst = scope.spawn(|| {
+                eventually(PATIENCE, "the rivals compete", || rivals.iter().all(|rival| waits(&mut rival.client()) > 0));
+                for caller in &mut callers {
+                    caller.send(&["EVAL", SCRIPT, "2", &a, &b]);
+                }
+                BTreeSet::from_iter(callers.iter_mut().map(|caller| number(&caller.receive())))
+            });
+            let replies = burst.join();
+            is_over.store(true, Ordering::Relaxed);
+            replies.unwrap()
+        });
+        assert_eq!(replies.len() as i64, SCRIPTS, "each script counts once");
+        let overtakers = replies.last().unwrap() - replies.first().unwrap() + 1 - SCRIPTS;
+        println!("{mode:?}: {overtakers}");
+        // If the proxies take turns, each of the eight rivals comes at most once between two scripts.
+        assert!(overtakers <= 8 * SCRIPTS, "{mode:?}: {overtakers} transactions came between {SCRIPTS} scripts");
         must_have_no_locks(&shards);
     }
 }

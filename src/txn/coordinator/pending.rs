@@ -73,7 +73,7 @@ impl Driver {
         };
         let shard = joins(&at);
         // Where the attempt has waited for a lock, only the participant's own answer tells whether it is free.
-        let has_waited = self.budgets.borrow().contains_key(&at);
+        let has_waited = self.blocked.borrow().contains_key(&at);
         let follow = (at..self.members.len()).take_while(|next| shard.is_some() && joins(next) == shard).take(STEPS_MAX);
         let members: Vec<usize> = if has_waited { Vec::new() } else { follow.collect() };
         if members.len() < 2 { PendingStep::Send(at, Step::Prepare, None) } else { PendingStep::Bundle(Step::Prepare, members) }

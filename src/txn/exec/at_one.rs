@@ -6,9 +6,8 @@
 //! likewise, and the next call carries the text.
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
-use crate::metrics::Counter;
 use crate::resp::{Proto, Request};
 use crate::route::Place;
 use crate::txn::one_phase::refused;
@@ -19,8 +18,7 @@ use crate::txn::protocol::renewal::Renewal;
 use crate::txn::protocol::watch::{Conditional, Fate, Safeguard};
 use crate::txn::protocol::{Batch, Command, Refusal, Refused};
 use crate::txn::shards::target::Attempt;
-use crate::txn::wait::Waits;
-use crate::txn::wait::turnstile::Turnstile;
+use crate::txn::wait::{Poll, Stake, Waits};
 use crate::txn::watch::outset::Outset;
 use crate::txn::watching::Watching;
 use crate::txn::watching::protection::Protection;
@@ -45,7 +43,9 @@ impl Watching {
         }
         // A server that forbids digests has no transactions over shards, but this one can run.
         let mut by_text = waits.shards.refuse_unfit(self.keys.iter().map(|(place, _)| place), || false).is_err();
-        let mut turnstile = Turnstile::default();
+        // Each refusal leaves shared locks for some round trips. If clients sent their commands again whatever the state of the locks,
+        // they would refuse each other long after the first lock was gone.
+        let mut wait = waits.begin(Stake::Nothing, Poll::Probe, deadline);
         loop {
             let terms = waits.shards.terms(proto);
             let safeguard = Safeguard::new(&terms, &batch.participant, After::Guarded, waits.shards.upstreams.map().affinity(), &self.keys);
@@ -75,14 +75,8 @@ impl Watching {
                 by_text = true;
                 continue;
             };
-            // Each refusal leaves shared locks for some round trips. If clients sent their commands again whatever the state of the locks,
-            // they would refuse each other long after the first lock was gone.
-            if timeout_at(deadline, Box::pin(waits.wait_until_free(batch, locked, &mut turnstile))).await.is_err() {
-                break;
-            }
+            waits.until_retry(&mut wait, batch, Some(locked)).await.map_err(|reason| waits.unserved(reason))?;
         }
-        waits.shards.counts.count(Counter::LockTimeouts);
-        Err(ExecError::LockWait)
     }
 }
 

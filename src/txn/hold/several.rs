@@ -9,10 +9,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Hold;
 use crate::route::Place;
-use crate::txn::coordinator::BRIEFLY;
 use crate::txn::protocol::{KeyLock, TxnId};
 use crate::txn::shards::health::Need;
-use crate::txn::wait::Waits;
+use crate::txn::wait::{BRIEFLY, Waits};
 
 impl Hold {
     /// The transaction that owns the locks.

@@ -27,8 +27,8 @@ pub enum Found {
     Unchanged,
     /// A key was written since the first one.
     Changed,
-    /// The batch of this number has a lock in the way.
-    Locked(usize),
+    /// A lock is in the way.
+    Locked,
     /// The server has answered this redirect.
     Moved(Bytes),
 }
@@ -75,7 +75,7 @@ impl Found {
         let [checks @ .., _, executed] = replies else { return Self::Changed };
         match checks.iter().position(|check| check != ":0\r\n") {
             Some(at) if is_redirect(&checks[at]) => Self::Moved(checks[at].clone()),
-            Some(at) => Self::Locked(at),
+            Some(_) => Self::Locked,
             None if executed == "*0\r\n" => Self::Unchanged,
             None => Self::Changed,
         }

@@ -29,6 +29,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::lock_time::LockWait;
+use super::turnstile::Turnstile;
 use crate::command::Access;
 use crate::route::Place;
 use crate::txn::protocol::part::Part;
@@ -53,10 +54,10 @@ struct Latch {
 
 /// Those that wait for a latch.
 #[derive(Default)]
-struct Queue(VecDeque<Waiter>);
+struct Queue(VecDeque<QueueEntry>);
 
 /// A waiter in the queue. The other end is in [`Waiting`].
-struct Waiter {
+struct QueueEntry {
     exclusive: bool,
     may_follow: bool,
     /// Signalled when the waiter is admitted.
@@ -64,18 +65,16 @@ struct Waiter {
 }
 
 /// Why a waiter was admitted.
-pub(in crate::txn) enum Grant {
+pub(super) enum Grant {
     /// Its turn has come.
     Turn,
     /// It follows in a [convoy](LatchGuard::lead), so others have the same latch, and it may lack its further ones.
-    Convoy(Escort),
+    /// The leader's turnstile opens when the last follower drops it.
+    Convoy(Option<Arc<Turnstile>>),
 }
 
-/// What the leader of a convoy leaves to its followers. It ends when the last of them drops it.
-pub(in crate::txn) type Escort = Arc<dyn Send + Sync>;
-
 /// At which end of a queue a waiter is added.
-type Push = fn(&mut VecDeque<Waiter>, Waiter);
+type Push = fn(&mut VecDeque<QueueEntry>, QueueEntry);
 
 /// The latches that a transaction needs, in the global order in which all transactions take them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -148,7 +147,7 @@ impl Latches {
     }
 
     /// Like [`take_by`](Self::take_by). If the request `may_follow`, a convoy can end its wait.
-    pub(in crate::txn) async fn take_or_follow(
+    pub(super) async fn take_or_follow(
         self: &Arc<Self>,
         wanted: &LatchRequest,
         deadline: Instant,
@@ -200,7 +199,7 @@ impl Latches {
     }
 
     /// The latch for those that wait until the transaction `owner` is resolved.
-    pub(in crate::txn) fn behind(&self, owner: TxnId) -> LatchRequest {
+    pub(super) fn behind(&self, owner: TxnId) -> LatchRequest {
         Want { number: self.numbers.hash_one(owner), exclusive: true }.into()
     }
 
@@ -231,7 +230,7 @@ impl Latches {
             return None;
         }
         let (grant, grants) = oneshot::channel();
-        push(&mut latch.queue.get_or_insert_default().0, Waiter { exclusive: want.exclusive, may_follow, grant });
+        push(&mut latch.queue.get_or_insert_default().0, QueueEntry { exclusive: want.exclusive, may_follow, grant });
         Some(Waiting { latches: self, want, grants })
     }
 
@@ -263,7 +262,7 @@ impl Latch {
         self.is_free(true) && self.first().is_none()
     }
 
-    fn first(&self) -> Option<&Waiter> {
+    fn first(&self) -> Option<&QueueEntry> {
         self.queue.as_ref()?.0.front()
     }
 
@@ -293,15 +292,15 @@ impl Latch {
     }
 
     /// Admits all waiters that may follow, beside the holder.
-    fn admit_convoy(&mut self, escort: &Escort) {
+    fn admit_convoy(&mut self, turnstile: Option<&Arc<Turnstile>>) {
         let Some(mut queue) = self.queue.take() else { return };
         for waiter in std::mem::take(&mut queue.0) {
-            if waiter.may_follow { self.grant(waiter, Grant::Convoy(Arc::clone(escort))) } else { queue.0.push_back(waiter) }
+            if waiter.may_follow { self.grant(waiter, Grant::Convoy(turnstile.cloned())) } else { queue.0.push_back(waiter) }
         }
         self.queue = Some(queue);
     }
 
-    fn grant(&mut self, waiter: Waiter, grant: Grant) {
+    fn grant(&mut self, waiter: QueueEntry, grant: Grant) {
         // A waiter that was dropped is skipped.
         if waiter.grant.send(grant).is_ok() {
             self.hold(waiter.exclusive);
@@ -374,11 +373,10 @@ impl LatchGuard {
     }
 
     /// Hands the exclusive latches to a *convoy*: all waiters that may follow, at once. For a write that has just found its keys unlocked.
-    pub(in crate::txn) fn lead(self, escort: &Escort) {
-        self.held
-            .iter()
-            .filter(|want| want.exclusive)
-            .for_each(|want| self.latches.settle(want.number, |latch| latch.admit_convoy(escort)));
+    pub(super) fn lead(self, turnstile: Option<&Arc<Turnstile>>) {
+        for want in self.held.iter().filter(|want| want.exclusive) {
+            self.latches.settle(want.number, |latch| latch.admit_convoy(turnstile));
+        }
     }
 }
 

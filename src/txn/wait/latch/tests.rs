@@ -178,7 +178,7 @@ async fn a_convoy_takes_all_followers_along_and_keeps_the_latch_until_the_last_h
     let mut followers = Vec::from_iter([&write, &read, &both, &write, &write].map(|wanted| follow(wanted, true)));
     [&mut transaction].into_iter().chain(&mut followers).for_each(must_wait);
     drop(followers.pop());
-    leader.lead(&(Arc::new(()) as Escort));
+    leader.lead(None);
     drop(followers.pop());
     let mut late = follow(&write, false);
     for held in Vec::from_iter(followers.iter_mut().map(must_hold)) {
