@@ -97,7 +97,7 @@
 //! | what happens when a proxy dies? | `txn/recovery/resolve.rs`, `txn/recovery/sweeper.rs`, `txn/state/resolver.rs` |
 //! | what do operators see? | `txn/recovery/overview.rs`, `session/operator.rs`, `server/admin/console.rs` |
 //! | why does FLUSHDB never delete only part of a transaction? | `txn/keyspace/flush.rs` |
-//! | in which way does a participant prepare and commit? | `txn/plan.rs`; what load decides, `txn/policy.rs` |
+//! | in which way does a participant prepare and commit? | `txn/step.rs`, and after WATCH `txn/plan.rs`; what load decides, `txn/policy.rs` |
 //! | what if idle watches use up the connections? | `txn/watch/parking.rs` |
 //! | when does a read in a cluster need no lock check? | `upstream/pipeline/free_slots.rs`, `upstream/pipeline/shared/tracked.rs` |
 //! | which requests of a connection may pass which? | `session/order.rs`, `session/schedule/plan.rs` |

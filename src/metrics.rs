@@ -421,7 +421,7 @@ counters! {
     WayParkedWatch = "weft_ways_total" r#"way="parked_watch""#;
     /// A participant was prepared by the script.
     PrepareScript = "weft_ways_total" r#"way="prepare_script""#;
-    /// It was prepared by plain commands.
+    /// Always 0. Dashboards for weft 0.3.0 may ask for it.
     PreparePlain = "weft_ways_total" r#"way="prepare_plain""#;
     /// It was prepared in a bundle.
     PrepareBundled = "weft_ways_total" r#"way="prepare_bundled""#;
@@ -435,7 +435,7 @@ counters! {
     PrepareLastAgent = "weft_ways_total" r#"way="prepare_last_agent""#;
     /// A participant was committed by the script.
     CommitScript = "weft_ways_total" r#"way="commit_script""#;
-    /// It was committed by plain commands.
+    /// Always 0. Dashboards for weft 0.3.0 may ask for it.
     CommitPlain = "weft_ways_total" r#"way="commit_plain""#;
     /// Always 0. Dashboards for weft 0.2.0 may ask for it.
     CommitAdopted = "weft_ways_total" r#"way="commit_adopted""#;

@@ -6,8 +6,7 @@
 //!   busy node of a cluster gets one more, for reads of [`FreeSlots`]. A bypass lets small reads overtake large replies.
 //! - **Leased**: a pool for each node. One transaction or script holds a connection at a time, because it carries state (WATCH, MULTI) that
 //!   must not mix with other clients' requests. A very large request also gets one, so that no other request waits behind it.
-//! - **Batchers**: [`WriteBatcher`] sends the writes of all sessions in batches under a WATCH, and [`StepBatcher`] does the same for steps
-//!   of transactions.
+//! - **Batchers**: [`WriteBatcher`] sends the writes of all sessions in batches under a WATCH.
 //! - **Listeners**, where they are needed: [`Subscriber`] receives messages of a node's channels. [`InvalidationConn`] hears which keys
 //!   change, [`KeyTrackingConn`] does so for certain keys only. Each client of MONITOR has a [`MonitorConn`].
 //! - [`ReplicaWaitConn`] waits for a node's replicas.
@@ -59,7 +58,6 @@ pub use pipeline::call::{SentCall, call, call_armed, call_by, call_noting, call_
 pub use pipeline::free_slots::FreeSlots;
 pub use pipeline::replica_wait_conn::{Confirmation, ReplicaWaitConn};
 pub use pipeline::shared::{Coding, Gate, LARGE_FRAME_BYTES, ReplySink, RunScript, SharedConn};
-pub use pipeline::step_batcher::{Names, StepBatcher, WatchedRecord};
 pub use pipeline::write_batcher::{WriteBatcher, arming};
 pub use replicas::{Pin, Replicas};
 pub use set::Upstreams;

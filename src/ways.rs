@@ -44,8 +44,6 @@ optimizations! {
     Groups = "groups";
     /// After a conflict with another proxy, groups begin with an ordered attempt.
     OrderedFirst = "ordered_first";
-    /// A transaction of SETs prepares and commits without scripts.
-    Scriptless = "scriptless";
     /// One script carries out a step for many slots.
     Bundles = "bundles";
     /// Only a few records of a large transaction name all participants.
@@ -112,7 +110,7 @@ fn parse(text: &str) -> Result<(u32, u32), &str> {
 }
 
 /// Optimizations of earlier versions. Their switches are accepted, and do nothing.
-const RETIRED: &[&str] = &["last_agent", "adoption", "early_replies"];
+const RETIRED: &[&str] = &["last_agent", "adoption", "early_replies", "scriptless"];
 
 static ON: AtomicU32 = AtomicU32::new(0);
 static OFF: AtomicU32 = AtomicU32::new(0);

@@ -33,7 +33,6 @@ mod native;
 mod overtaking;
 pub(crate) mod partition;
 mod pause;
-mod plain;
 mod refusal;
 mod renewal;
 mod repeated;

@@ -5,8 +5,8 @@
 //! the sender sends the step again meanwhile, the first one becomes a duplicate. A crash needs no action of its own. It is a schedule in
 //! which no message of a process is delivered any more, and every prefix of a schedule is checked.
 //!
-//! A step without a script (`txn::protocol::scriptless`) does what the script would do, or nothing. In the second case the
-//! script runs afterwards. The difference is that such a prepare reads no clock: it relies on a watch on the tombstone marker.
+//! Versions up to 0.3.0, which may serve the same shards, also prepare without a script. Such a prepare reads no clock: it relies on a
+//! watch on the tombstone marker. The model has it to show that sweepers must touch that marker.
 //!
 //! A transaction may [hold](weft::txn::hold) its keys before anything is prepared. Its locks then exist without a record, any resolver may take
 //! them away, and prepare requires them. The model leaves out the order in which locks are requested. It also leaves out a hold that is
@@ -79,7 +79,7 @@ struct Spec {
     older: bool,
     /// Whether batches run natively. A lost part is then prepared again before it is applied again.
     native: bool,
-    /// Whether prepares first go without a script, as on static shards.
+    /// Whether prepares first go without a script, as those of version 0.3.0 may.
     plain: bool,
     /// How many transactions, counted from the first, hold their keys before anything is prepared.
     held: usize,
@@ -284,13 +284,6 @@ fn records_grow_old() {
     }
 }
 
-#[test]
-fn who_is_refused_without_a_script_asks_one() {
-    must_hold(Spec { plain: true, transactions: 2, ..SMALL });
-    must_hold(Spec { plain: true, resolvers: 2, losses: 2, ..SMALL });
-    must_hold(Spec { plain: true, participants: 3, transactions: 2, losses: 0, ..SMALL });
-}
-
 /// The coordinator dies while it holds keys, or a resolver takes it for dead. The resolver takes its locks away, and its prepares come too
 /// late.
 #[test]
@@ -353,7 +346,6 @@ fn a_partition_tears_nothing() {
 fn a_cache_evicts_any_key_at_any_moment() {
     let cache = Spec { evicts: true, ..SMALL };
     must_hold(cache.clone());
-    must_hold(Spec { plain: true, resolvers: 0, losses: 2, ..cache.clone() });
     must_hold(Spec { transactions: 2, resolvers: 0, losses: 0, ..cache });
 }
 

@@ -70,7 +70,7 @@ impl Shard {
         }
     }
 
-    /// prepare without a script (`txn/protocol/scriptless.rs`). Returns whether it took effect.
+    /// prepare without a script (version 0.3.0). Returns whether it took effect.
     pub(super) fn prepare_plainly(&mut self, transaction: usize) -> bool {
         let free = self.records[transaction] == Cell::Absent && self.lock.is_none();
         if free {

@@ -13,7 +13,6 @@
 //! | commands that a server would refuse | `denial` |
 //! | how commands reach a participant | [`path`]; `snapshot` for reads of several, `watch`, [`protect`] and `renewal` for WATCH |
 //! | a step for many slots in one request | `bundle` |
-//! | steps without scripts | `scriptless`, on a connection that watches records ([`StepBatcher`](crate::upstream::StepBatcher)) |
 //! | answers | [`State`], [`Locked`], [`Refusal`] |
 //! | the scripts | [`Script`] lists the files in `lua/`; `linker` adds their libraries, and `fields` packs their arguments |
 
@@ -50,7 +49,6 @@ pub mod protect;
 pub mod reapply;
 pub mod renewal;
 pub mod runs;
-pub(super) mod scriptless;
 pub mod snapshot;
 pub mod tear;
 pub mod unlock;

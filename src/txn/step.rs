@@ -1,6 +1,10 @@
 //! Sends what the state machines ask for. The driver decides nothing: it turns actions into requests, and replies into events.
 //!
-//! A participant's [`Plan`] names its ways to prepare and to commit. A way that declines has changed nothing, and the script follows.
+//! Each step is a script, with these variations:
+//!
+//! - Where the client watches keys, prepare runs inside `MULTI … EXEC` on the watching connection; see [`Role`].
+//! - Small steps at many slots travel in a [`bundle`]. A bundle that leaves a slot out has changed nothing there, and the script follows.
+//! - Commands that no script can run are committed by a MULTI (`native`).
 //!
 //! One [`Step`] is one future, so that the steps of a state machine run concurrently, and each ends in exactly one event. A reply that says
 //! nothing about the transaction (a script to be loaded, a redirect) is handled here before the step is sent again.
@@ -11,17 +15,16 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::metrics::{Counter, Timed, is_sampled};
+use crate::metrics::{Counter, Joined, Timed, is_sampled};
 use crate::resp::{Frame, Pieces, Proto};
 use crate::topology::{Abilities, SlotMap};
 use crate::txn::failpoint::{self, Deed, Moment};
-use crate::txn::plan::{Commit, Facts, Footing, Plan, Prepare};
 use crate::txn::policy::Policy;
 use crate::txn::protocol::commit::Left;
 use crate::txn::protocol::watch::Conditional;
 use crate::txn::protocol::{
     Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare,
-    reapply, record, scriptless, unlock,
+    reapply, record, unlock,
 };
 use crate::txn::shards::Shards;
 use crate::txn::shards::target::Redirect;
@@ -29,21 +32,20 @@ use crate::txn::state::Event;
 use crate::txn::watching::Watching;
 use crate::txn::watching::renewable::Renewable;
 use crate::upstream::{Confirmation, Node, ServerRun, UpstreamError, needs_own_conn, overflow};
-use crate::ways::Optimization;
 
 pub(super) mod bundle;
 mod native;
-mod plain;
 
 /// A participant, as the driver of a state machine sees it. A transaction may have thousands, so what few of them need is boxed.
 pub(super) struct ParticipantDriver {
     pub(super) batch: Batch,
     role: Role,
-    plan: Cell<Plan>,
+    /// Its steps are small, and go to one of many slots.
+    fits_bundle: bool,
+    /// No script can run its commands.
+    is_native: bool,
     /// Send prepare by the script that runs although memory is full.
     full: Cell<bool>,
-    /// The record that was prepared without a script, until a step closes it.
-    staged: Cell<Option<Box<scriptless::StagedScriptless>>>,
     /// The node that ASK named, for the next step only.
     ask: Cell<Option<Rc<Node>>>,
     /// How many steps were sent again.
@@ -64,10 +66,8 @@ pub(super) struct ParticipantDriver {
 
 /// What a transaction brings to a participant.
 pub(super) enum Role {
-    /// Nothing, and the keys are probably free.
+    /// Neither locks nor a watch.
     Free,
-    /// Nothing, and another transaction may well have the keys.
-    Contended,
     /// The client's watch, which prepare consumes although keys may be locked.
     Watched(Box<Renewable>),
     /// The locks of a [hold](crate::txn::hold).
@@ -79,16 +79,6 @@ pub(super) enum Role {
 }
 
 impl Role {
-    fn footing(&self) -> Footing {
-        match self {
-            Self::Free => Footing::Free,
-            Self::Contended | Self::Foreign => Footing::Contended,
-            Self::Watched(_) => Footing::Watched,
-            Self::Held => Footing::Held,
-            Self::HeldWatched(_) => Footing::HeldWatched,
-        }
-    }
-
     fn is_held(&self) -> bool {
         matches!(self, Self::Held | Self::HeldWatched(_))
     }
@@ -97,27 +87,25 @@ impl Role {
 impl ParticipantDriver {
     /// One of so many `participants`, which carries out `batch` in a way that the `servers` allow.
     pub(super) fn new(batch: Batch, role: Role, participants: usize, servers: Abilities) -> Self {
-        let facts = Facts {
-            fits_plain: !servers.evicts_fresh_keys && Optimization::Scriptless.is_allowed() && scriptless::fits(&batch),
-            fits_bundle: servers.allow_bundles() && Policy::bundles(participants) && crate::txn::protocol::bundle::fits(&batch),
-            is_native: batch.is_native() || overflow::commits_alone(batch.commands.iter().map(|command| &command.request)),
-        };
-        Self::planned(batch, role, facts)
+        let fits_bundle = servers.allow_bundles() && Policy::bundles(participants) && crate::txn::protocol::bundle::fits(&batch);
+        let is_native = batch.is_native() || overflow::commits_alone(batch.commands.iter().map(|command| &command.request));
+        Self { fits_bundle, is_native, ..Self::scripted(batch, role) }
     }
 
     /// A participant of another proxy's transaction.
     pub(super) fn unknown(participant: Participant, keys: Vec<KeyLock>) -> Self {
-        Self::planned(Batch::new(participant, keys, Vec::new()), Role::Foreign, Facts::default())
+        Self::scripted(Batch::new(participant, keys, Vec::new()), Role::Foreign)
     }
 
-    fn planned(batch: Batch, role: Role, facts: Facts) -> Self {
+    /// A participant that gets each step as a script of its own.
+    fn scripted(batch: Batch, role: Role) -> Self {
         Self {
             batch,
-            plan: Cell::new(Plan::choose(role.footing(), facts)),
+            fits_bundle: false,
+            is_native: false,
             checked: Cell::new(false),
             role,
             full: Cell::new(false),
-            staged: Cell::default(),
             ask: Cell::default(),
             tries: Cell::new(0),
             reached: RefCell::default(),
@@ -287,31 +275,21 @@ impl ParticipantDriver {
 
     async fn prepare(&self, shards: &Shards, terms: &Terms, at: usize) -> Result<Event, Event> {
         shards.look_beside(&self.batch.participant);
-        let plan = self.plan.get();
         // Rare ways are boxed, so that not every step reserves room for them.
-        match (plan.prepare, &self.role) {
-            (Prepare::Watched, Role::Watched(renewable)) => {
+        match &self.role {
+            Role::Watched(renewable) => {
                 shards.counts.count(Counter::PrepareWatched);
-                return Box::pin(self.prepare_watched(shards, terms, at, renewable)).await;
+                Box::pin(self.prepare_watched(shards, terms, at, renewable)).await
             }
-            (Prepare::HeldWatched, Role::HeldWatched(watching)) => {
+            Role::HeldWatched(watching) => {
                 shards.counts.count(Counter::PrepareHeldWatched);
-                return Box::pin(self.prepare_by_script(shards, terms, at, watching.take())).await;
+                Box::pin(self.prepare_by_script(shards, terms, at, watching.take())).await
             }
-            (Prepare::Plain, Role::Free) => {
-                // Only the script tells what has stood in the way.
-                self.plan.set(Plan { prepare: Prepare::Script, ..plan });
-                if let Some(answer) = self.prepare_plainly(shards, terms, at).await {
-                    shards.counts.count(Counter::PreparePlain);
-                    return answer;
-                }
+            Role::Free | Role::Held | Role::Foreign => {
+                shards.counts.count(if self.role.is_held() { Counter::PrepareHeld } else { Counter::PrepareScript });
+                self.prepare_by_script(shards, terms, at, None).await
             }
-            // A bundle has left this participant out.
-            (Prepare::Script | Prepare::Bundled, Role::Free | Role::Contended) | (Prepare::Held | Prepare::Bundled, Role::Held) => {}
-            (way, role) => unreachable!("{way:?} is no way to prepare from {:?}", role.footing()),
         }
-        shards.counts.count(if self.role.is_held() { Counter::PrepareHeld } else { Counter::PrepareScript });
-        self.prepare_by_script(shards, terms, at, None).await
     }
 
     /// Prepare by the script, under the watch of `watching` if there is one.
@@ -393,12 +371,6 @@ impl ParticipantDriver {
     }
 
     async fn abort(&self, shards: &Shards, terms: &Terms, at: usize) -> Result<Event, Event> {
-        if let Some(staged) = self.staged.take() {
-            let write = |out: &mut Vec<u8>| scriptless::abort(out, terms, &self.batch);
-            if let Some(answer) = self.close(staged.kept, (scriptless::ABORT_REQUESTS, 0), write, at, Step::Abort).await {
-                return answer.map(|_| Event::Abort(at, State::Gone));
-            }
-        }
         if let Role::Watched(renewable) = &self.role {
             Box::pin(renewable.renew(shards, terms.tid, &self.batch)).await;
         }
@@ -414,41 +386,28 @@ impl ParticipantDriver {
             // Commit must not depend on this: a node refuses it while the slot moves key by key.
             let _ = Box::pin(target.eval(Proto::Resp2, Script::Resolving, &commit::resolving(terms.tid, &self.batch.participant))).await;
         }
-        let plain = match self.plan.get().commit {
-            Commit::Plain => self.staged.take(),
-            // Only the record tells whether prepare has staged revivals.
-            Commit::Native if self.batch.conditions.iter().any(|condition| condition.revival.is_some()) => {
-                // A very large script call takes a leased connection, and must not wait for it beside the one of the native commit.
-                if !needs_own_conn([&self.commit_request(terms, false)]) {
-                    return Box::pin(self.commit_natively(shards, terms, at, None)).await;
-                }
-                None
-            }
-            Commit::Native => {
-                // The commit script would only return the commands and the record's text, which are known here. Rare: boxed, so that not
-                // every step reserves room for it.
+        // Native commits are rare: boxed, so that not every step reserves room for one.
+        if self.is_native {
+            let may_have_revivals = self.batch.conditions.iter().any(|condition| condition.revival.is_some());
+            if !may_have_revivals {
+                // The commit script would only return the commands and the record's text, which are known here.
                 let commands = self.batch.commands.iter().map(|command| command.request.clone()).collect();
                 let left = Left { commands, about: record::about(terms, &self.batch, &self.run_id(shards)).into() };
                 return Box::pin(self.commit_natively(shards, terms, at, Some(left))).await;
             }
-            // A bundle has left this participant out, or a reply was lost. The script answers what the record says.
-            Commit::Script | Commit::Bundled => None,
-        };
-        if let Some(staged) = plain.map(|staged| *staged) {
-            assert!(self.batch.has_only_sets(), "one MSET commits nothing but SETs");
-            let commands = &self.batch.commands;
-            let write = |out: &mut Vec<u8>| scriptless::commit(out, terms, &self.batch, &staged.about);
-            if let Some(answer) = self.close(staged.kept, (scriptless::COMMIT_REQUESTS, 1), write, at, Step::Commit).await {
-                let replies = answer?;
-                shards.counts.count(Counter::CommitPlain);
-                shards.counts.count_joined(Command::joined_as_one(commands));
-                return Ok(Event::Commit(at, State::Committed(Some(replies)).restored(commands)));
+            // Only the script tells what prepare has staged. A very large call of it takes a leased connection, and must not wait for that
+            // beside the one of the native commit.
+            if !needs_own_conn([&self.commit_request(terms, false)]) {
+                return Box::pin(self.commit_natively(shards, terms, at, None)).await;
             }
         }
         match self.commit_by_script(shards, terms, at, false).await? {
             commit::Answer::Found(state) => {
                 shards.counts.count(Counter::CommitScript);
                 shards.counts.count_joined(Command::joined(&self.batch.commands));
+                if !self.batch.commands.is_empty() && self.batch.has_only_sets() {
+                    shards.counts.count_joined(RECORD_WRITES);
+                }
                 Ok(Event::Commit(at, state))
             }
             commit::Answer::Native(left) => Box::pin(self.commit_natively(shards, terms, at, Some(left))).await,
@@ -484,6 +443,9 @@ pub(super) fn unreachable(at: usize, step: Step) -> Event {
 fn error_in(reply: &Bytes) -> Option<Refusal> {
     crate::txn::protocol::answer::error_or_lock(reply).err()
 }
+
+/// Prepare and commit each write the record by an MSET. INFO must not add these to the client's SETs and MSETs that they carry.
+const RECORD_WRITES: Joined = Joined { sets: 0, msets: 0, given: 2 };
 
 /// How many steps of one transaction are under way at once: other requests at a shard wait for no more than these.
 pub(super) const STEPS_AT_ONCE: usize = 256;

@@ -31,7 +31,6 @@ use super::node::leased::{Leased, LeasedConn, Seat};
 use super::overload::{self, Unserved};
 use super::pipeline::replica_wait_conn::ReplicaWaitConn;
 use super::pipeline::shared::{FlushPolicy, SharedConn};
-use super::pipeline::step_batcher::{Names, StepBatcher};
 use super::pipeline::write_batcher::WriteBatcher;
 use super::reply_room;
 use crate::config::UpstreamConfig;
@@ -268,16 +267,6 @@ impl Node {
         let batcher = WriteBatcher::open(self.link(db, proto), tail.clone());
         self.shared.add(db, proto, Role::Writes(index, Rc::clone(&batcher)), batcher.conn());
         batcher
-    }
-
-    /// The step batcher for database `db`.
-    pub fn step_batcher(&self, db: u32, names: &Names) -> Rc<StepBatcher> {
-        let known = self.shared.find(db, Proto::Resp2, |entry| if let Role::Steps(batcher) = &entry.role { Some(batcher) } else { None });
-        known.unwrap_or_else(|| {
-            let batcher = StepBatcher::open(self.link(db, Proto::Resp2), names.clone());
-            self.shared.add(db, Proto::Resp2, Role::Steps(Rc::clone(&batcher)), batcher.conn().conn());
-            batcher
-        })
     }
 
     /// The connection that subscribes to the node's channels. It passes messages to the `sink` of the first call.

@@ -6,5 +6,4 @@ pub(super) mod flush_delay;
 pub(super) mod free_slots;
 pub(super) mod replica_wait_conn;
 pub(super) mod shared;
-pub(super) mod step_batcher;
 pub(super) mod write_batcher;

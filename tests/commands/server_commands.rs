@@ -225,19 +225,12 @@ fn sets_that_went_as_one_mset_are_told_as_sets() {
 
 #[test]
 fn an_mset_over_shards_is_told_once_for_each_of_them() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::Redis, 2);
     let weft = Weft::setup(&shards).set("workers", 1).start();
     let mut client = weft.client();
-    let mut shard = shards.server(0).client();
     let [a, b] = [0, 1].map(|index| shards.key_on(index, "k"));
-    // MSETs use scripts until the connection for steps without scripts is ready.
-    eventually(PATIENCE, "an MSET without a script", || {
-        client.must_ok("CONFIG RESETSTAT");
-        (0..5).for_each(|value| client.must_ok(&format!("MSET {a} {value} {b} {value}")));
-        client.must_int("DBSIZE", 2);
-        // Such a prepare has two.
-        calls(&mut shard, "msetnx") == 10
-    });
+    client.must_ok("CONFIG RESETSTAT");
+    (0..5).for_each(|value| client.must_ok(&format!("MSET {a} {value} {b} {value}")));
     assert_eq!([calls(&mut client, "mset"), calls(&mut client, "set")], [10, 0]);
 }
 

@@ -42,7 +42,7 @@ fn no_old_value_is_left_after_the_reply_whatever_is_evicted_before_commit() {
     let shards = caches(Mode::Static, Flavor::Redis, "allkeys-lru");
     let wires = Vec::from_iter(shards.servers().iter().map(|server| FaultProxy::start(server.address())));
     let wired = shards.servers().iter().zip(&wires).fold(setup(&shards), |setup, (server, wire)| setup.through(wire, server));
-    let (weft, keys) = (wired.env("WEFT_WAYS", "scriptless=off").start(), keys(&shards, 2, "k"));
+    let (weft, keys) = (wired.start(), keys(&shards, 2, "k"));
     let mut client = weft.client();
     for evicted in [["", ""], ["t", ""], ["x", "g"], ["txg", ""], ["t", "x"], ["t", "t"], ["txg", "txg"]] {
         let value = evicted.join("/");

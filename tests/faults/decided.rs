@@ -6,14 +6,9 @@ use super::wire::{Wire, call_of};
 use super::*;
 use crate::support::{Fault, PATIENCE, Way, eventually};
 
-/// What weft sends to commit on a participant, with a script and without.
-fn commits() -> [String; 2] {
-    [call_of(Script::Commit), "$3\r\nDEL\r\n$".into()]
-}
-
 /// Holds the next commit at the second shard.
 fn hold(wire: &Wire) {
-    wire.proxy.set_any(Way::Requests, &commits().each_ref().map(String::as_str), Fault::Hold);
+    wire.proxy.set(Way::Requests, call_of(Script::Commit), Fault::Hold);
 }
 
 /// SETs both keys to 1. The first shard has applied that, and the commit at the second is held back.

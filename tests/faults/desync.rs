@@ -38,10 +38,9 @@ fn garbage_before_the_answer_to_a_step_is_an_answer_that_is_lost() {
     for mode in Mode::ALL {
         let wire = Wire::start(mode);
         let mut client = wire.weft.client();
-        // When its connection is ready, weft prepares without a script.
-        let steps = [(Step::Prepare, ["prepared\r\n", ":1\r\n$"]), (Step::Commit, ["committed\r\n"; 2])];
-        for ((garbage, (step, answers)), round) in GARBAGE.into_iter().flat_map(|garbage| steps.map(|step| (garbage, step))).zip(1..) {
-            wire.proxy.set_any(Way::Replies, &answers, Fault::Insert(garbage));
+        let steps = [(Step::Prepare, "prepared\r\n"), (Step::Commit, "committed\r\n")];
+        for ((garbage, (step, answer)), round) in GARBAGE.into_iter().flat_map(|garbage| steps.map(|step| (garbage, step))).zip(1..) {
+            wire.proxy.set(Way::Replies, answer, Fault::Insert(garbage));
             send_transaction(&mut client, increments(&wire.keys));
             assert_eq!(client.receive(), integers([round, round]), "{step:?} {garbage:?}");
             assert!(wire.proxy.has_sprung());

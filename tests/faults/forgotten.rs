@@ -78,7 +78,7 @@ fn an_abort_and_a_fence_are_loaded_again() {
         assert_eq!(client.receive(), integers([1, 1]), "{mode:?}");
 
         // weft sends a fence after a prepare whose connection breaks.
-        wire.proxy.set_any(Way::Requests, &[&call_of(Script::Prepare), "MSETNX"], Fault::Cut);
+        wire.proxy.set(Way::Requests, call_of(Script::Prepare), Fault::Cut);
         forget_before(&wire, Script::Fence, || send_transaction(&mut client, increments(&wire.keys)));
         assert_eq!(client.receive(), integers([2, 2]), "{mode:?}");
         must_have_no_locks(&wire.shards);

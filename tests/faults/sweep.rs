@@ -197,3 +197,13 @@ fn reads_go_on_while_a_turn_waits_for_a_node_that_pauses_writes() {
     weft.client().must_nil(&["GET", &shards.key_on(0, "k")]);
     node.must_ok("CLIENT UNPAUSE");
 }
+
+/// A refused prepare of version 0.3.0 can leave such a name.
+#[test]
+fn who_was_left_in_the_gate_is_swept() {
+    let shards = static_shards(2);
+    let mut shard = shards.servers()[0].client();
+    shard.must_int("SADD __weft:g 1-1-1-1", 1);
+    let _sweeper = setup(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
+    eventually(PATIENCE, "the gate is open", || shards.internal_keys().is_empty());
+}

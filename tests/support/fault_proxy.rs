@@ -122,12 +122,7 @@ impl FaultProxy {
         self.shared.lock().traps.push(Trap { way, patterns: vec![pattern.as_ref().to_vec()], passes, fault });
     }
 
-    /// Like [`Self::set`], for the next bytes that contain any of `patterns`.
-    pub(crate) fn set_any(&self, way: Way, patterns: &[&str], fault: Fault) {
-        self.set_any_after(0, way, patterns, fault);
-    }
-
-    /// Like [`Self::set_any`], but after `passes` matches have passed unchanged.
+    /// Like [`Self::set_after`], for bytes that contain any of `patterns`.
     pub(crate) fn set_any_after(&self, passes: usize, way: Way, patterns: &[&str], fault: Fault) {
         let patterns = patterns.iter().map(|pattern| pattern.as_bytes().to_vec()).collect();
         self.shared.lock().traps.push(Trap { way, patterns, passes, fault });

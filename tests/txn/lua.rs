@@ -249,16 +249,16 @@ fn who_deletes_tombstones_breaks_the_watch_on_the_broom() {
 fn whoever_takes_a_lock_breaks_the_watch_on_the_gate() {
     on_each(|mut shard| {
         let mut watching = shard.server.client();
-        // A prepare without a script that was refused has left its name in the gate.
-        for was_refused in [false, true] {
+        // A hold that grows has its name in the gate already.
+        for was_named in [false, true] {
             let (tid, batch) = (shard.begin(0), batch("x:k", &[]));
-            if was_refused {
+            if was_named {
                 shard.must(&format!("SADD __weft:g {tid}"), ":1\r\n");
             }
             watching.must_ok("WATCH __weft:g");
             shard.must_prepare(tid, &batch);
             watching.must_ok("MULTI");
-            assert_eq!(watching.call("EXEC"), Reply::NilArray, "refused before: {was_refused}");
+            assert_eq!(watching.call("EXEC"), Reply::NilArray, "named before: {was_named}");
             shard.must_abort(tid, &batch, State::Gone);
         }
     });

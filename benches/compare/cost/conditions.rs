@@ -26,7 +26,7 @@ enum Base {
     Commands,
     /// The same commands, and a shared lock on one more key. The difference is the check.
     SharedLock,
-    /// The same commands, which need fewer locks or no script. The difference has no limit.
+    /// The same commands, which need fewer locks. The difference has no limit.
     Cheaper,
 }
 
@@ -41,7 +41,7 @@ type Case = (&'static str, &'static str, &'static str, Base);
 const ADD: &str = "INCRBY :number 0";
 const FOUR: &str = "INCRBY :number 0; INCRBY :second 0; INCRBY :third 0; INCRBY :fourth 0";
 
-const CASES: [Case; 13] = [
+const CASES: [Case; 12] = [
     ("IFEQ", ADD, "IFEQ :number 5", Base::Commands),
     ("IFNE", ADD, "IFNE :number 6", Base::Commands),
     ("XX", ADD, "XX :number", Base::Commands),
@@ -54,7 +54,6 @@ const CASES: [Case; 13] = [
     ("IFEQ, and NX of a marker", "INCRBY :number 0; SET :done# 1 EX 3600", "IFEQ :number 5 NX :done#", Base::Commands),
     ("IFEQ of four keys", FOUR, "IFEQ :number 5 IFEQ :second 5 IFEQ :third 5 IFEQ :fourth 5", Base::Commands),
     ("IFEQ of a further key, and its lock", ADD, "IFEQ :expiring 5", Base::Cheaper),
-    ("IFEQ beside SET alone, and its script", "SET :text 5", "IFEQ :text 5", Base::Cheaper),
 ];
 
 const TIMES: u64 = 300;

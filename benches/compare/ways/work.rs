@@ -47,7 +47,6 @@ impl Kind {
 pub(super) fn suiting(name: &str) -> Vec<Work> {
     let gets = || work("GET, pipelines of 16", &[&[Get(A)]], Draw::TwoShards).pipelined();
     let sets = || work("SET, pipelines of 16", &[&[Set(A)]], Draw::TwoShards).pipelined();
-    let two_sets = || work("MULTI of two SETs", TWO_SETS, Draw::TwoShards);
     let hot_pair = || work("transfer between the same two keys", TRANSFER, Draw::HotPair);
     let many = |title, count| {
         let steps: Vec<Step> = [Multi].into_iter().chain((0..count).map(Set)).chain([Exec]).collect();
@@ -67,7 +66,6 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         "ordered_first" => {
             [hot_pair(), work("transfer from the same key", TRANSFER, Draw::HotKey)].map(|work| work.first(2, CLIENTS)).into()
         }
-        "scriptless" => vec![two_sets()],
         "bundles" => vec![many("MULTI of 100 SETs", 100)],
         "anchors" => vec![Work { kind: Kind::Long, ..many("MULTI of 1,000 SETs", 1000) }],
         "watch_turns" => vec![work("WATCH loop on the same two keys", WATCH_LOOP, Draw::HotPair)],
@@ -95,7 +93,6 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "shared_snapshots" => &["shared_snapshot"],
         "groups" => &["group"],
         "ordered_first" => &["ordered_first"],
-        "scriptless" => &["prepare_plain", "commit_plain"],
         "bundles" => &["prepare_bundled", "commit_bundled"],
         "anchors" => &["anchors"],
         "watch_turns" => &["watch_turn"],
@@ -123,8 +120,6 @@ impl Work {
         Self { sizes: [(wefts, clients), self.sizes[1]], ..self }
     }
 }
-
-const TWO_SETS: &[&[Step]] = &[&[Multi, Set(A), Set(B), Exec]];
 
 /// A fleet of sidecars, with three clients each.
 const FLEET: usize = 16;

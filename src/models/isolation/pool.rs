@@ -65,11 +65,11 @@ struct Writes {
 
 /// weft's guard, with what mutants do to it.
 impl Guard for Scenario {
-    fn write(&self, tickets: &mut dyn Iterator<Item = u64>, out: &mut Vec<u8>) {
+    fn write(&self, out: &mut Vec<u8>) {
         match () {
             () if self.has(Mutant::CheckBeforeWatch) => out.extend([gate::exists(), gate::watch()].map(Request::into_bytes).concat()),
             () if self.has(Mutant::GateUnwatched) => out.extend(gate::exists().bytes().repeat(2)),
-            () => guard().write(tickets, out),
+            () => guard().write(out),
         }
     }
 
@@ -239,7 +239,6 @@ impl World {
         let commands = self.commands(scenario, server, &members);
         Arming::write(&mut out, scenario, |out| {
             commands.iter().for_each(|command| out.extend_from_slice(command.bytes()));
-            std::iter::empty()
         });
         let writes = &mut self.pools[server].writes;
         if !writes.arming.is_flying() {

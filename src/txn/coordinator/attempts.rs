@@ -86,10 +86,7 @@ impl<'a> Attempts<'a> {
                 yield_now().await;
             }
             let batch = shards.batch_of_part(*place, part, self.proto)?;
-            // Ordered attempts that want the same keys wait for each other at their first participant.
-            let is_probably_free = self.order == Order::Parallel || self.aborted == 0 && !members.is_empty();
-            let role = if is_probably_free { Role::Free } else { Role::Contended };
-            members.push(ParticipantDriver::new(batch, role, self.parts.len(), shards.abilities()));
+            members.push(ParticipantDriver::new(batch, Role::Free, self.parts.len(), shards.abilities()));
         }
         Ok(members)
     }

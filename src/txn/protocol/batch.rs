@@ -140,13 +140,6 @@ impl Command {
         self.request.argc() - 1
     }
 
-    /// Writes `sets` as one MSET that also sets `more` keys. The caller writes the names and values of these next.
-    pub(super) fn write_mset(sets: &[Self], more: usize, out: &mut FrameWriter) {
-        out.begin(1 + sets.iter().map(Self::words).sum::<usize>() + 2 * more);
-        out.arg(MSET);
-        sets.iter().for_each(|set| out.copy(set.request.behind_name()));
-    }
-
     /// The number of staged commands that `commands` become.
     pub(in crate::txn) fn staged_len(commands: &[Self]) -> usize {
         Self::staged(commands).count()

@@ -130,8 +130,9 @@ pub(in crate::txn) fn prefixes(participants: impl Iterator<Item = Participant>) 
     prefixes
 }
 
-/// The tombstone marker: written and deleted whenever tombstones are deleted, so it normally does not exist; see
-/// [`StepBatcher`](crate::upstream::StepBatcher).
+/// The tombstone marker: written and deleted whenever tombstones are deleted, so it normally does not exist.
+///
+/// Versions up to 0.3.0 may prepare by an MSETNX, which reads no clock. They watch this key, so that no such prepare outlasts its tombstone.
 pub fn tombstone_marker(participant: &Participant) -> Bytes {
     internal(participant, b"b", b"")
 }

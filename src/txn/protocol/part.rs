@@ -177,7 +177,7 @@ fn strongest(mut locks: Vec<KeyLock>) -> Vec<KeyLock> {
 }
 
 /// Whether a script can carry out `routed` with the reply that the server would give to a client of `proto`. Lua would cut off a
-/// line at a line break in it, and the step batcher, which takes the same commands, sets no delimiters.
+/// line at a line break in it.
 #[inline(always)]
 pub fn reply_survives_lua(routed: &Routed, proto: Proto) -> bool {
     let Routed { spec, request, .. } = routed;

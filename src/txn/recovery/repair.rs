@@ -110,7 +110,7 @@ impl Recovery {
     }
 
     async fn apply_again(&self, terms: &Terms, batch: &Batch) -> Checked {
-        let member = ParticipantDriver::new(batch.clone(), Role::Contended, 1, self.shards.abilities());
+        let member = ParticipantDriver::new(batch.clone(), Role::Free, 1, self.shards.abilities());
         for tries in 0..TRIES_MAX {
             match member.send(&self.shards, terms, 0, Step::Reapply).await {
                 Event::Reapply(_, reapply::Answer::Found(State::Committed(_))) => return Checked::Whole,

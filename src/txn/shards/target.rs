@@ -12,8 +12,8 @@ use crate::resp::{Frame, Proto};
 use crate::route::Place;
 use crate::txn::outcome::ExecError;
 pub use crate::txn::protocol::path::Redirect;
-use crate::txn::protocol::{Locked, Participant, Script, gate, memory, part, scriptless};
-use crate::upstream::{ConnIndex, Leased, Node, ServerRun, StepBatcher, UpstreamError, WriteBatcher, by_text, call_node, write_node};
+use crate::txn::protocol::{Locked, Participant, Script, gate, memory, part};
+use crate::upstream::{ConnIndex, Leased, Node, ServerRun, UpstreamError, WriteBatcher, by_text, call_node, write_node};
 
 /// The result of one attempt at a step that was not carried out yet.
 pub enum Attempt<T> {
@@ -118,11 +118,6 @@ impl Target {
     /// The connection that batches writes under a WATCH of the gate; none in a cluster.
     pub(in crate::txn) fn write_batcher(&self, proto: Proto) -> Option<Rc<WriteBatcher>> {
         self.place.slot.is_none().then(|| self.node.write_batcher(self.place.db, proto, ConnIndex::default(), gate::watch_and_look()))
-    }
-
-    /// The connection for records that are prepared without a script; none in a cluster, where every participant would need its own.
-    pub(in crate::txn) fn step_batcher(&self) -> Option<Rc<StepBatcher>> {
-        self.place.slot.is_none().then(|| self.node.step_batcher(self.place.db, &scriptless::NAMES))
     }
 
     /// Leases a connection of its own to the node.

@@ -13,13 +13,12 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::{ParticipantDriver, unreachable};
+use super::{ParticipantDriver, Role, unreachable};
 use crate::metrics::Counter;
 use crate::resp::elements;
 use crate::route::{Place, Site};
 use crate::topology::SlotMap;
 use crate::txn::failpoint::{self, Deed, Moment};
-use crate::txn::plan::{Commit, Prepare};
 use crate::txn::protocol::bundle::{self, DONE, Requires};
 use crate::txn::protocol::{Batch, Command, Refused, Script, State, Step, Terms, memory, part, prepare};
 use crate::txn::shards::Shards;
@@ -41,13 +40,17 @@ impl ParticipantDriver {
         self.is_bundled(step).then(|| part::place(map, &self.batch.participant))?.map(Place::site)
     }
 
-    /// Whether its plan puts `step` into a bundle.
+    /// Whether `step` may join a bundle.
     fn is_bundled(&self, step: Step) -> bool {
-        let plan = self.plan.get();
+        if !self.fits_bundle {
+            return false;
+        }
         match step {
-            Step::Prepare => plan.prepare == Prepare::Bundled,
-            Step::Commit => plan.commit == Commit::Bundled,
-            Step::Abort => plan.bundles_abort,
+            // A watch guards only a prepare on its own connection.
+            Step::Prepare => matches!(self.role, Role::Free | Role::Held),
+            Step::Commit => !self.is_native,
+            // That abort has to renew the watch first.
+            Step::Abort => !matches!(self.role, Role::Watched(_)),
             Step::Reapply | Step::Fence | Step::Inspect | Step::Unlock => false,
         }
     }

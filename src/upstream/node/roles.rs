@@ -7,7 +7,6 @@ use super::ConnIndex;
 use crate::resp::Proto;
 use crate::upstream::pipeline::replica_wait_conn::ReplicaWaitConn;
 use crate::upstream::pipeline::shared::SharedConn;
-use crate::upstream::pipeline::step_batcher::StepBatcher;
 use crate::upstream::pipeline::write_batcher::WriteBatcher;
 
 /// The connections in the order in which they were opened. They are so few that a search is the fastest lookup.
@@ -36,8 +35,6 @@ pub(super) enum Role {
     Chains,
     /// Batches of writes.
     Writes(ConnIndex, Rc<WriteBatcher>),
-    /// Steps of transactions without scripts.
-    Steps(Rc<StepBatcher>),
     /// Calls that wait for replicas.
     Rounds(Rc<ReplicaWaitConn>),
 }
@@ -61,7 +58,7 @@ impl SharedConns {
             match role {
                 Role::Common | Role::Reads => {}
                 Role::Tracked => tracked = Some(Rc::clone(conn)),
-                Role::Bypass | Role::Chains | Role::Writes(..) | Role::Steps(_) | Role::Rounds(_) => continue,
+                Role::Bypass | Role::Chains | Role::Writes(..) | Role::Rounds(_) => continue,
             }
             in_flight += conn.in_flight();
         }
@@ -79,7 +76,6 @@ impl SharedConns {
             match role {
                 Role::Common | Role::Reads | Role::Bypass | Role::Chains | Role::Tracked | Role::Rounds(_) => conn.close(),
                 Role::Writes(_, batcher) => batcher.close(),
-                Role::Steps(batcher) => batcher.conn().close(),
             }
             conn
         };

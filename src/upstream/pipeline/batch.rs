@@ -70,11 +70,6 @@ impl Batch {
         self.bytes.len() + self.large_len
     }
 
-    /// The tickets of its commands.
-    pub(in crate::upstream) fn tickets(&self) -> impl Iterator<Item = u64> {
-        self.members.iter().map(|member| member.ticket)
-    }
-
     /// The senders of its first commands, with their tickets.
     pub(in crate::upstream) fn first_senders(&self) -> Vec<(Rc<dyn ReplySink>, u64)> {
         self.members.iter().take(FIRST).map(|member| (Rc::clone(&member.sink), member.ticket)).collect()

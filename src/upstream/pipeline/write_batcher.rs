@@ -39,7 +39,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use self::arming::{Arming, GateGuard, Guard, Heard};
+use self::arming::{Arming, GateGuard, Heard};
 use super::batch::Batch;
 use super::flush_delay::FlushDelay;
 use super::shared::{FlushPolicy, ReplySink, SharedConn};
@@ -55,9 +55,7 @@ use crate::ways::Optimization;
 /// A connection for the writes of a worker to one participant; cheap to share inside its worker.
 pub struct WriteBatcher {
     conn: Rc<SharedConn>,
-    guard: Rc<dyn Guard>,
-    /// It takes any command of clients. Steps of transactions have only commands that need no [delimiter](crate::upstream::delimiter).
-    takes_any: bool,
+    guard: GateGuard,
     counts: Arc<WorkerMetrics>,
     state: RefCell<State>,
 }
@@ -81,20 +79,10 @@ struct State {
 impl WriteBatcher {
     /// A connection along `link`. `tail` watches and checks the participant's gate. Its tasks end after [`close`](Self::close).
     pub fn open(link: Link, tail: Bytes) -> Rc<Self> {
-        Self::new(link, Rc::new(GateGuard(tail)), true)
-    }
-
-    /// The same with another `guard`, for steps of transactions.
-    pub(in crate::upstream) fn guarded(link: Link, guard: Rc<dyn Guard>) -> Rc<Self> {
-        Self::new(link, guard, false)
-    }
-
-    fn new(link: Link, guard: Rc<dyn Guard>, takes_any: bool) -> Rc<Self> {
         let this = Rc::new(Self {
             counts: Arc::clone(&link.counts),
             conn: SharedConn::open(link, FlushPolicy::Immediate),
-            guard,
-            takes_any,
+            guard: GateGuard(tail),
             state: RefCell::new(State {
                 arming: Arming::Unarmed,
                 flying: Batch::default(),
@@ -133,8 +121,7 @@ impl WriteBatcher {
     fn prepare_watch(&self, state: &mut State) {
         let pays = state.avoid.0 == 0;
         state.avoid.0 = state.avoid.0.saturating_sub(1);
-        let is_taken = if self.takes_any { Optimization::Gate.is_taken(pays) } else { pays };
-        if is_taken && state.gathered.is_empty() {
+        if Optimization::Gate.is_taken(pays) && state.gathered.is_empty() {
             state.gathered.push_back(Batch::default());
             state.wake();
         }
@@ -159,7 +146,7 @@ impl WriteBatcher {
         }
         self.gather(|batch| {
             batch.push(sink, ticket, commands, write);
-            batch.may_need_delimiter = self.takes_any;
+            batch.may_need_delimiter = true;
         });
     }
 
@@ -242,9 +229,9 @@ impl WriteBatcher {
         }
         assert_eq!(state.flying.commands(), 0, "the senders of the last batch have their answers before the next one leaves");
         assert!(commands == 0 || state.arming == Arming::Armed(self.conn.losses()), "writes leave only under a watch on this socket");
-        self.counts.add(Counter::WayBatchedWrite, u64::from(self.takes_any && commands > 0));
+        self.counts.add(Counter::WayBatchedWrite, u64::from(commands > 0));
         let Some(batch) = state.gathered.pop_front() else { return Poll::Pending };
-        let (size, frames) = (batch.size(), state.arming.send(batch.replies(), &*self.guard));
+        let (size, frames) = (batch.size(), state.arming.send(batch.replies(), &self.guard));
         let may_need_delimiter = batch.may_need_delimiter;
         state.flying = batch;
         drop(state);
@@ -252,10 +239,7 @@ impl WriteBatcher {
         self.conn.forget_behind(size);
         let is_open = self.conn.send(sink, 0, frames as u32, |out| {
             let State { flying, spare, .. } = &mut *self.state.borrow_mut();
-            Arming::write(out, &*self.guard, |out| {
-                *spare = flying.write(out);
-                flying.tickets()
-            });
+            Arming::write(out, &self.guard, |out| *spare = flying.write(out));
         });
         if is_open && may_need_delimiter {
             self.conn.delimit_last();
@@ -322,7 +306,7 @@ impl WriteBatcher {
         let mut state = self.state.borrow_mut();
         // The senders may send again at once, so the state must not be borrowed then.
         let landed = |mut state: RefMut<'_, State>| std::mem::take(&mut state.flying);
-        match state.arming.read(frame, &*self.guard, self.conn.losses()) {
+        match state.arming.read(frame, &self.guard, self.conn.losses()) {
             Heard::Nothing => {}
             Heard::Ran(replies) => {
                 self.counts.count_joined(state.flying.joined());

@@ -143,7 +143,6 @@ impl<'a> Proxies<'a> {
         if world.has(Forced) {
             let mut rng = world.dice("ways", door);
             setup = setup.env("WEFT_WAYS", &forced(world, &mut rng));
-            // A weft that keeps no replies commits more without scripts.
             settings.extend(rng.choice([Some(("transactions.kept_reply_bytes_max", 0)), None, None]).flatten());
             settings.extend(rng.choice([0, 1, 64]).map(|requests| ("upstream.track_locks_from", requests)));
         }
@@ -218,7 +217,10 @@ impl Proxy {
         self.metrics()
             .lines()
             .filter_map(way)
-            .filter(|(name, _)| !["prepare_last_agent", "commit_with_prepare", "commit_adopted", "early_reply"].contains(&name.as_str()))
+            .filter(|(name, _)| {
+                !["prepare_last_agent", "commit_with_prepare", "commit_adopted", "early_reply", "prepare_plain", "commit_plain"]
+                    .contains(&name.as_str())
+            })
             .collect()
     }
 }

@@ -130,40 +130,16 @@ fn the_servers_differ_in_the_number_of_arguments_of_two_commands_with_keys() {
     }
 }
 
-/// Two static shards, a client whose next MSET prepares without a script, and a connection to the second shard.
-fn without_scripts() -> (Shards, Weft, Client, Client) {
-    let shards = Shards::fixed(Flavor::Redis, 2);
-    let (weft, mut shard) = (Weft::setup(&shards).set("workers", 1).start(), shards.servers()[1].client());
-    let (mut client, keys) = (weft.client(), [0, 1].map(|index| shards.key_on(index, "first")));
-    eventually(PATIENCE, "a prepare has gone without a script", || {
-        client.must_ok(&["MSET", &keys[0], "1", &keys[1], "1"]);
-        // This waits for the commit.
-        client.must_int("DBSIZE", 2);
-        shard.call("INFO commandstats").text().unwrap().contains("cmdstat_msetnx")
-    });
-    (shards, weft, client, shard)
-}
-
 #[test]
-fn a_key_that_a_shard_forbids_aborts_sets_that_need_no_script() {
-    let (shards, _weft, mut client, mut shard) = without_scripts();
+fn a_key_that_a_shard_forbids_aborts_sets() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let mut shard = shards.servers()[1].client();
     shard.must_ok("ACL SETUSER default resetkeys ~__weft:*");
     let keys = [0, 1].map(|index| shards.key_on(index, "k"));
     must_abort(&mut client, &keys.each_ref().map(|key| format!("SET {key} 1")), "NOPERM");
     client.must_nil(&["GET", &keys[0]]);
-}
-
-/// weft itself needs MSET, so no prepare without a script asks for it.
-#[test]
-fn sets_that_were_prepared_without_a_script_wait_for_the_right_to_mset() {
-    let (shards, _weft, mut client, mut shard) = without_scripts();
-    shard.must_ok("ACL SETUSER default -mset");
-    let [a, b, c] = [(0, "a"), (1, "b"), (1, "c")].map(|(index, name)| shards.key_on(index, name));
-    client.must_ok(&["MSET", &a, "2", &b, "2", &c, "2"]);
-    let is_of_script = |entry: &Reply| entry.items().is_some_and(|fields| fields.contains(&"lua".into()));
-    eventually(PATIENCE, "the shard has refused the commit's script", || shard.call("ACL LOG").items().unwrap().iter().any(is_of_script));
-    shard.must_ok("ACL SETUSER default +mset");
-    client.must_reply(&["MGET", &a, &b, &c], Reply::array(["2"; 3]));
 }
 
 #[test]

@@ -13,7 +13,7 @@ for i = 1, #records - 1 do
 end
 if #due > 0 then redis.call('DEL', unpack(due)) end
 if #tids > 0 then redis.pcall('SREM', prefix .. 'r', unpack(tids)) end
--- A prepare without a script watches the marker, because it reads no clock.
+-- Versions up to 0.3.0 may prepare by an MSETNX. That reads no clock, so they watch the marker.
 if #due > 0 and wanted == 'aborted' then
   redis.call('SET', marker, '')
   redis.call('DEL', marker)

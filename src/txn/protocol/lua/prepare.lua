@@ -19,6 +19,4 @@ end
 
 -- A record says more than any other refusal.
 local state = record.state_at(KEYS[1])
--- A prepare without a script may have been refused before, and have left tid in the gate.
-if not is_held and state ~= 'prepared' then redis.call('SREM', KEYS[#KEYS], tid) end
 return state and state ~= 'gone' and { state } or refusal

@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use crate::upstream::pipeline::batch::array_of;
 
-/// What an armed connection watches, and how it knows that no lock is in the way.
+/// What an armed connection watches, and how it knows that no lock is in the way. The isolation model tries faulty guards.
 pub trait Guard {
-    /// Appends the tail of a batch whose commands were sent with `tickets`: requests that set the watch and then check.
-    fn write(&self, tickets: &mut dyn Iterator<Item = u64>, out: &mut Vec<u8>);
+    /// Appends the tail of a batch: requests that set the watch and then check.
+    fn write(&self, out: &mut Vec<u8>);
 
     /// The number of requests in a tail.
     fn requests(&self) -> usize;
@@ -16,11 +16,11 @@ pub trait Guard {
     fn is_free(&self, index: usize, frame: &[u8]) -> bool;
 }
 
-/// The usual guard: `WATCH gate, EXISTS gate`.
+/// The batcher's guard: `WATCH gate, EXISTS gate`.
 pub struct GateGuard(pub Bytes);
 
 impl Guard for GateGuard {
-    fn write(&self, _tickets: &mut dyn Iterator<Item = u64>, out: &mut Vec<u8>) {
+    fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0);
     }
 
@@ -95,12 +95,12 @@ impl Arming {
         2 + replies + guard.requests()
     }
 
-    /// Appends a batch. `commands` appends its commands, and returns their tickets.
-    pub fn write<T: Iterator<Item = u64>>(out: &mut Vec<u8>, guard: &dyn Guard, commands: impl FnOnce(&mut Vec<u8>) -> T) {
+    /// Appends a batch. `commands` appends its commands.
+    pub fn write(out: &mut Vec<u8>, guard: &dyn Guard, commands: impl FnOnce(&mut Vec<u8>)) {
         out.extend_from_slice(b"*1\r\n$5\r\nMULTI\r\n");
-        let mut tickets = commands(out);
+        commands(out);
         out.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
-        guard.write(&mut tickets, out);
+        guard.write(out);
     }
 
     /// Takes the next frame, from a connection with so many `losses`.
