@@ -407,7 +407,7 @@ counters! {
     WayConvoy = "weft_ways_total" r#"way="convoy""#;
     /// A writer has stopped new shared locks on its keys.
     WayTurnstile = "weft_ways_total" r#"way="turnstile""#;
-    /// A participant has put off its prepare, because the key of a condition expires soon.
+    /// Always 0. Dashboards for weft 0.3.0 may ask for it.
     WayShortLife = "weft_ways_total" r#"way="short_life""#;
     /// A group began with an ordered attempt.
     WayOrderedFirst = "weft_ways_total" r#"way="ordered_first""#;

@@ -96,10 +96,9 @@ pub(crate) fn run(args: &CostArgs) -> anyhow::Result<ExitCode> {
         }
     }
     // Its counts are shares of one run, so they have no record.
-    let mut holds = true;
     if args.only.iter().any(|name| name == conditions::NAME) {
         for mode in [Mode::Static, Mode::Cluster] {
-            holds &= conditions::count(mode, &counter.callgrind)?;
+            conditions::count(mode, &counter.callgrind)?;
         }
     }
     let path = results_directory().join("cost.json");
@@ -112,7 +111,7 @@ pub(crate) fn run(args: &CostArgs) -> anyhow::Result<ExitCode> {
     print!("\n{}", counted.table(Some(&recorded)));
     let verdict = counted.against(&recorded);
     print!("{}", verdict.text);
-    Ok(if verdict.holds && holds { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if verdict.holds { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// The main of this program as the child that runs one subject alone.

@@ -26,7 +26,7 @@
 //! The model leaves out:
 //!
 //! - clusters, where slots move; `model::tracked` has the reads that rely on a gate there
-//! - blocking commands and flushes; conditions together with WATCH or a hold; watched keys that expire
+//! - blocking commands and flushes; conditions together with WATCH; conditions that an expiry meets; watched keys that expire
 //! - further attempts of an EXEC that watches nothing and met a lock, or of one that computes and lost its locks
 //! - the third try of a snapshot, which is an EXEC that reads
 //! - several workers: they meet only at the servers, like clients on connections of their own
@@ -216,8 +216,10 @@ enum Mutant {
     ConditionBeforeLocks,
     /// prepare has no deadline although the transaction depends on a key that expires.
     NoDeadline,
-    /// A participant with a key that expires soon prepares whether the others have or not.
-    ShortLifeNotLast,
+    /// prepare accepts a key that may expire before the deadline.
+    ShortLifeAccepted,
+    /// A late transaction that has taken its locks does not check its conditions again.
+    HolderChecksNothing,
     /// Keys that a transaction only reads, watches or checks are not locked.
     NothingShared,
     /// After a read that met a lock, only that read is sent again, not the later ones.

@@ -26,7 +26,7 @@ use crate::txn::one_phase;
 use crate::txn::outcome::{ExecError, Executed};
 use crate::txn::protocol::condition::Deadline;
 use crate::txn::protocol::part::{Part, Parts, in_order};
-use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, Unmet, condition, participants_text, prepare};
+use crate::txn::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, Unmet, condition, participants_text};
 use crate::txn::shards::target::Attempt;
 use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
 use crate::txn::step::bundle::{self, StepResult};
@@ -207,8 +207,6 @@ struct Driver {
     torn: RefCell<Vec<usize>>,
     /// For each participant, whether its shard is in doubt. These prepare first, so that no other has locks while they fail to answer.
     first: Option<Vec<bool>>,
-    /// The [last voter](Coordinator::last_voter) of an attempt with a deadline.
-    last: Cell<Option<usize>>,
     /// The lock for which the attempt has given up, if its owner is stuck.
     stuck: Cell<Option<Box<Stuck>>>,
 }
@@ -242,7 +240,6 @@ impl Driver {
             begun: std::time::Instant::now(),
             torn: RefCell::default(),
             first,
-            last: Cell::new(None),
             stuck: Cell::new(None),
         }
     }
@@ -299,7 +296,6 @@ impl Driver {
             if under_way == 0 && queue.is_empty() {
                 queue.extend(deferred.drain(..).map(|at| PendingStep::Send(at, Step::Prepare, None)));
             }
-            self.last.set(self.terms.deadline.and_then(|_| machine.last_voter()));
             self.bundle(&mut queue, waiting);
             while under_way < STEPS_AT_ONCE
                 && let Some(pending) = queue.pop_front()
@@ -338,7 +334,6 @@ impl Driver {
                 }
                 if let Event::Prepare(at, answer) = &event {
                     self.members[*at].checked.set(answer.has_checked());
-                    self.waits.shards.counts.add(Counter::WayShortLife, u64::from(matches!(answer, prepare::Answer::Short)));
                 }
                 let mut follows;
                 if let Event::Commit(at, State::Gone | State::Aborted) = event
@@ -432,8 +427,7 @@ impl Driver {
         let mut terms = own.map_or(Cow::Borrowed(&self.terms), Cow::Owned);
         if let Some(deadline) = self.terms.deadline {
             let ahead_ms = self.waits.shards.fact_at(participant, |facts| facts.probed.clock_ahead_ms).unwrap_or(0);
-            let life_ms = if self.last.get() == Some(at) { 0 } else { deadline.life_ms };
-            terms.to_mut().deadline = Some(Deadline { due_ms: deadline.due_ms.saturating_add_signed(ahead_ms), life_ms });
+            terms.to_mut().deadline = Some(Deadline { due_ms: deadline.due_ms.saturating_add_signed(ahead_ms), ..deadline });
         }
         terms
     }

@@ -322,8 +322,6 @@ impl ParticipantDriver {
     async fn prepare_watched(&self, shards: &Shards, terms: &Terms, at: usize, renewable: &Renewable) -> Result<Event, Event> {
         self.reached.replace(renewable.node());
         let answer = renewable.prepare(shards, terms, &self.batch, &self.run_id(shards)).await;
-        // The watch is consumed, so this prepare cannot be sent again.
-        let answer = answer.map(|answer| if answer == prepare::Answer::Short { prepare::Answer::Late } else { answer });
         answer.map(|answer| Event::Prepare(at, answer)).map_err(|result| self.without_vote(shards, at, result))
     }
 

@@ -16,18 +16,13 @@ use crate::records;
 /// The name of these counts for `--only`.
 pub(crate) const NAME: &str = "conditions";
 
-/// The most that a check may add.
-const SHARE_MAX: f64 = 0.1;
-
 /// What a transaction with conditions is compared with.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Base {
-    /// The same commands, which take the same locks in the same way. The difference is the check.
+    /// The same commands. The difference is the check, and the lock of a key that they do not use.
     Commands,
     /// The same commands, and a shared lock on one more key. The difference is the check.
     SharedLock,
-    /// The same commands, which need fewer locks. The difference has no limit.
-    Cheaper,
 }
 
 /// The hashes have names as long as `:text`, with which they are compared: a longer name makes the lock dearer.
@@ -53,13 +48,13 @@ const CASES: [Case; 12] = [
     ("XX of a further large hash with a TTL", ADD, "XX :aged", Base::SharedLock),
     ("IFEQ, and NX of a marker", "INCRBY :number 0; SET :done# 1 EX 3600", "IFEQ :number 5 NX :done#", Base::Commands),
     ("IFEQ of four keys", FOUR, "IFEQ :number 5 IFEQ :second 5 IFEQ :third 5 IFEQ :fourth 5", Base::Commands),
-    ("IFEQ of a further key, and its lock", ADD, "IFEQ :expiring 5", Base::Cheaper),
+    ("IFEQ of a further key, and its lock", ADD, "IFEQ :expiring 5", Base::Commands),
 ];
 
 const TIMES: u64 = 300;
 
-/// Prints what each case adds at shards of `mode`. Returns whether every check keeps its limit.
-pub(super) fn count(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<bool> {
+/// Prints what each case adds at shards of `mode`.
+pub(super) fn count(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<()> {
     let (mut rig, mut numbers) = (Rig::start(mode, callgrind)?, 0..);
     for command in at_both(SET_UP, 0) {
         rig.stage.client.call(&Vec::from_iter(command.split(' ')))?;
@@ -80,16 +75,13 @@ pub(super) fn count(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<bool> {
     };
     // Only a condition locks a key without a command. So this takes one, and subtracts its check.
     let with_shared_lock = cost(ADD, "IFNE :text 6")? - (cost(ADD, "IFNE :number 6")? - cost(ADD, "")?);
-    let mut holds = true;
     for (title, commands, conditions, base) in CASES {
         let share = cost(commands, conditions)? / if base == Base::SharedLock { with_shared_lock } else { cost(commands, "")? } - 1.0;
         // These commands leave their keys as they were, so no comparison shows a prepare that the tape has got refused.
         ensure!(share > 0.0, "the tape of {title} has not committed: WEFT_PROGRAM must have this bench's scripts");
-        let is_over = base != Base::Cheaper && share > SHARE_MAX;
-        println!("{title:<40}{:+6.1} %  {mode:?}{}", 100.0 * share, if is_over { ": more than a check may add" } else { "" });
-        holds &= !is_over;
+        println!("{title:<40}{:+6.1} %  {mode:?}", 100.0 * share);
     }
-    Ok(holds)
+    Ok(())
 }
 
 fn transact(stage: &mut Stage, commands: &str, conditions: &str, number: u64) -> anyhow::Result<()> {

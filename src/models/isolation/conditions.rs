@@ -33,6 +33,15 @@ impl Server {
 }
 
 impl World {
+    /// Whether a prepare of `batch` that has a deadline is refused as late.
+    pub(super) fn misses_deadline(&self, scenario: &Scenario, batch: &Batch) -> bool {
+        if scenario.short_lives {
+            !batch.conditions.is_empty() && !scenario.has(Mutant::ShortLifeAccepted)
+        } else {
+            self.servers.iter().any(|server| server.has_expired) && !scenario.has(Mutant::NoDeadline)
+        }
+    }
+
     /// Notes that `entry` has written nothing, and returns what it has read.
     pub(super) fn unmet(&mut self, entry: usize, op: Op, unmet: Unmet) -> Vec<(Key, u8)> {
         self.history.decide(entry, Vec::new(), Vec::new());
@@ -75,10 +84,11 @@ fn a_key_that_expires_needs_the_deadline() {
 }
 
 #[test]
-fn a_key_that_expires_before_the_deadline_needs_the_last_prepare() {
+fn a_key_that_expires_before_the_deadline_needs_a_hold() {
     for clients in [EXPIRING, REPEATED, CROSSWISE] {
         must_hold(Scenario { short_lives: true, early: true, ..of(clients) });
     }
     must_hold(Scenario { short_lives: true, resolvers: 1, ..of(EXPIRING) });
-    must_break(Scenario { short_lives: true, mutants: &[Mutant::ShortLifeNotLast], ..of(EXPIRING) });
+    must_break(Scenario { short_lives: true, mutants: &[Mutant::ShortLifeAccepted], ..of(EXPIRING) });
+    must_break(Scenario { short_lives: true, mutants: &[Mutant::HolderChecksNothing], ..of(EXPIRING) });
 }

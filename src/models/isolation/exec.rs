@@ -2,7 +2,7 @@
 //!
 //! This follows `txn/engine.rs` and `txn/hold.rs`. It concerns transactions over several participants that compute, or whose client watches
 //! keys. If the client watches keys, the first attempt prepares at once (`at_once`), unless one connection watches several slots.
-//! Otherwise, and after such an attempt, a transaction takes these steps:
+//! Otherwise, after such an attempt, and after one with conditions that was late, a transaction takes these steps:
 //!
 //! 1. It holds all of its keys.
 //! 2. It reads them, or checks the watches where nothing will be prepared.
@@ -24,7 +24,7 @@ use super::{Key, Mutant, Op, Scenario};
 use weft::resp::{Frame, Proto, Request};
 use weft::txn::protocol::hold::Taking;
 use weft::txn::protocol::watch::Fate;
-use weft::txn::protocol::{Batch, Terms, guarded, hold, unlock};
+use weft::txn::protocol::{Batch, Terms, Unmet, guarded, hold, unlock};
 
 /// What a transaction waits for that holds or shares keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -56,6 +56,8 @@ pub(super) enum End {
     Changed,
     /// Locks were taken away from it.
     Lost,
+    /// A condition did not hold under its locks.
+    Unmet(Unmet),
 }
 
 impl End {
@@ -284,6 +286,10 @@ impl World {
         let entry = self.entry(scenario, client);
         match ended {
             Ok(reads) => self.complete(entry, reads),
+            Err(End::Unmet(unmet)) => {
+                let read = self.unmet(entry, self.op(scenario, client).unwrap(), unmet);
+                self.complete(entry, read);
+            }
             Err(end) => {
                 // A transaction that computes starts over. Only a client that watches gets nil.
                 let may_lose = scenario.leases || scenario.resolvers > 0 || self.clients[client].watched.is_empty();
@@ -323,7 +329,7 @@ impl Op {
     /// Whether it has something to prepare at `server`.
     fn stages_at(&self, server: usize) -> bool {
         let reads = if let Self::Compute { .. } = self { &[] } else { self.reads() };
-        reads.iter().chain(self.writes().iter().map(|(key, _)| key)).any(|key| home(key) == server)
+        reads.iter().chain(self.unchanged()).chain(self.writes().iter().map(|(key, _)| key)).any(|key| home(key) == server)
     }
 }
 

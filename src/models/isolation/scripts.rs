@@ -38,9 +38,9 @@ impl Server {
         if let Some(receipt) = fields.get(3).filter(|receipt| *receipt != "0") {
             self.keys.insert(receipt.clone(), Bytes::new());
         }
-        let checks = fields.get(4).map(|checks| fields::unpack(checks)).unwrap_or_default();
-        if let Some(check) = checks.chunks_exact(6).find(|check| self.has_changed(&check[1])) {
-            return Ok([b":", &check[0][..], b"\r\n"].concat().into());
+        // Each condition begins with its number and its key, each behind its name.
+        if let Some(unmet) = fields.windows(4).find(|words| words[0] == "number" && self.has_changed(&words[3])) {
+            return Ok(number(2 * parse(&unmet[1])));
         }
         let mut args = &args[1..];
         let mut replies = Vec::new();

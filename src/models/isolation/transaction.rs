@@ -10,6 +10,7 @@ use super::exec::End;
 use super::world::{Act, World, home, participant, share, tid};
 use super::{Key, Mutant, Op, Scenario};
 use weft::resp::{Request, Value, elements};
+use weft::txn::protocol::hold::Taking;
 use weft::txn::protocol::{Batch, Command, Kind, Participant, State, Step, prepare};
 use weft::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason, Resolver};
 
@@ -41,7 +42,7 @@ impl World {
     /// `txn/coordinator.rs`: begins a transaction of the commands that a client has queued and the keys that it watches, at `servers`.
     pub(super) fn begin_transaction(&mut self, scenario: &Scenario, client: usize, op: Op, servers: Vec<usize>, held: Option<u8>) {
         let watched = self.clients[client].watched.clone();
-        let at_once = held.is_none() && !watched.is_empty();
+        let at_once = held.is_none() && !(watched.is_empty() && op.unchanged().is_empty());
         let transaction = self.entry(scenario, client) + if at_once { AT_ONCE } else { 0 };
         let (coordinator, actions) = Coordinator::new(tid(transaction), servers.len(), Order::Parallel);
         self.transactions.insert(transaction, Transaction { client, op, servers, watched, held, coordinator });
@@ -109,7 +110,7 @@ impl World {
         if step == Step::Prepare && self.is_watched(transaction, server) {
             return self.prepare_watched(scenario, sent);
         }
-        let Transaction { client, op, servers, watched, held, coordinator } = &self.transactions[&transaction];
+        let Transaction { client, op, servers, watched, held, .. } = &self.transactions[&transaction];
         let (client, all) = (*client, Vec::from_iter(servers.iter().copied().map(participant)));
         let mut batch: Batch = share(op, watched, server, scenario.has(Mutant::NothingShared));
         let (held, computed) = (held.is_some(), held.unwrap_or_default());
@@ -118,14 +119,13 @@ impl World {
             let writes = writes.iter().filter(|(key, _)| home(key) == server).map(set);
             batch.commands = writes.map(|request| Command { request, kind: Kind::Plain }).collect();
         }
-        let has_deadline = !op.unchanged().is_empty() && !scenario.has(Mutant::NoDeadline);
-        let is_late = has_deadline && !scenario.short_lives && self.servers.iter().any(|shard| shard.has_expired);
-        let is_last = coordinator.last_voter() == Some(at) || scenario.has(Mutant::ShortLifeNotLast);
-        let is_short = scenario.short_lives && !batch.conditions.is_empty() && !is_last;
+        if held && scenario.has(Mutant::HolderChecksNothing) {
+            batch.conditions.clear();
+        }
+        let is_late = !held && !op.unchanged().is_empty() && self.misses_deadline(scenario, &batch);
         let shard = &mut self.servers[server];
         match step {
             Step::Prepare if is_late => Event::Prepare(at, prepare::Answer::Late),
-            Step::Prepare if is_short => Event::Prepare(at, prepare::Answer::Short),
             Step::Prepare => {
                 // On the watching connection prepare goes as `MULTI, prepare, EXEC`.
                 if held && shard.connections[3 * client + LEASED].unwatch() && !scenario.has(Mutant::PrepareOutsideOfTheWatch) {
@@ -162,14 +162,19 @@ impl World {
 
     /// Tells the client the outcome of its transaction.
     fn tell(&mut self, scenario: &Scenario, transaction: usize, outcome: Outcome) {
-        let Transaction { client, op, servers, held, .. } = self.transactions[&transaction].clone();
+        let Transaction { client, op, servers, watched, held, .. } = self.transactions[&transaction].clone();
         match outcome {
             // The locks that were not prepared are still held.
             Outcome::Aborted(reason) if held.is_some() => {
-                let end = if reason == Reason::WatchBroken { End::Changed } else { End::Lost };
+                let end = match reason {
+                    Reason::WatchBroken => End::Changed,
+                    Reason::Unmet(unmet) => End::Unmet(unmet),
+                    _ => End::Lost,
+                };
                 return self.give_all_back(scenario, client, end);
             }
-            Outcome::Aborted(reason) if transaction >= AT_ONCE => return self.aborted_at_once(scenario, transaction, &reason),
+            Outcome::Aborted(Reason::Late) => return self.take_locks(scenario, client, Taking::All),
+            Outcome::Aborted(reason) if !watched.is_empty() => return self.aborted_at_once(scenario, transaction, &reason),
             Outcome::Committed(replies) => {
                 let mut reads = BTreeMap::new();
                 for (server, replies) in servers.iter().zip(replies) {
@@ -181,10 +186,10 @@ impl World {
             }
             Outcome::Pending => self.complete(entry(transaction), BTreeMap::new()),
             Outcome::Aborted(Reason::Unmet(unmet)) => {
-                let read = self.unmet(transaction, op, unmet);
-                self.complete(transaction, read);
+                let read = self.unmet(entry(transaction), op, unmet);
+                self.complete(entry(transaction), read);
             }
-            Outcome::Aborted(_) => self.history.void(transaction),
+            Outcome::Aborted(_) => self.history.void(entry(transaction)),
             Outcome::Torn { .. } | Outcome::Unknown => panic!("nothing was in doubt"),
         }
         self.clients[client].unwatch();
@@ -192,7 +197,7 @@ impl World {
     }
 }
 
-/// The number of a transaction that prepares at once although its client watches keys is that of its entry in the history plus this. Its
+/// The number of a transaction that prepares at once despite watches or conditions is that of its entry in the history plus this. Its
 /// client may try again while the old transaction still ends.
 pub(super) const AT_ONCE: usize = 32;
 

@@ -33,12 +33,12 @@ pub(in crate::txn) fn fits(batch: &Batch) -> bool {
 pub fn prepares(script: Script, batches: &[&Batch], terms: &[&Terms], run_id: &str, requires: Requires) -> Pieces {
     let mut fields = terms.first().map(|terms| to_lock(terms)).unwrap_or_default();
     fields.flag(requires == Requires::Order).flag(requires == Requires::Held).flag(batches.iter().all(|batch| batch.has_only_sets()));
-    let deadline = terms.first().and_then(|terms| terms.deadline);
-    if deadline.is_some() || batches.iter().any(|batch| !batch.conditions.is_empty()) {
-        batches.iter().fold(fields.list(batches.len()), |fields, batch| fields.conditions(&batch.conditions, deadline)).due(deadline);
-    }
-    if batches.iter().flat_map(|batch| &batch.conditions).any(|condition| condition.needs_witness(deadline)) {
-        batches.iter().fold(fields.list(batches.len()), |fields, batch| fields.packed(Fields::default().witnessed(batch, deadline)));
+    fields.deadline(terms.first().and_then(|terms| terms.deadline));
+    if batches.iter().any(|batch| !batch.conditions.is_empty()) {
+        fields.list(batches.len());
+        for batch in batches {
+            fields.conditions(&batch.conditions);
+        }
     }
     let size = batches.iter().zip(terms).map(|(batch, terms)| 2 * SLOT_BYTES + terms.participants.len() + batch.packed_len()).sum();
     let mut call = script.begin(0, 1 + 2 * batches.len(), size);
@@ -115,7 +115,7 @@ pub(in crate::txn) const DONE: &[u8] = b":1\r\n";
 /// Reads its `answer` for a participant that it has not prepared. `None`: only a prepare of its own tells why.
 pub(in crate::txn) fn refusal(answer: &[u8]) -> Option<prepare::Answer> {
     match condition::integer(answer)?.checked_sub(2)? {
-        0 => Some(prepare::Answer::Short),
+        0 => Some(prepare::Answer::Late),
         code => Some(prepare::Answer::Unmet(Unmet::of_code(code - 1))),
     }
 }

@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::fields::Fields;
-use super::{Batch, KeyLock};
 use crate::command::{self, Access, KeyRef, Keys, Test};
 use crate::resp::{Request, Value};
 use crate::route::{Place, Routed};
@@ -48,7 +47,7 @@ pub struct RevivalLimits {
 pub struct Deadline {
     /// When the participant must have prepared, in milliseconds since 1970 on its own clock.
     pub due_ms: u64,
-    /// How long a key that XX or IFEQ finds must still live: well beyond the deadline, or 0 if all other participants have prepared.
+    /// How long a key that XX or IFEQ finds must still live: well beyond the deadline.
     pub life_ms: u64,
 }
 
@@ -86,18 +85,6 @@ impl Condition {
     /// Whether it needs its key to exist. An expiry can break such a condition, and can meet any other.
     pub fn needs_key(&self) -> bool {
         matches!(self.test, Test::Present | Test::Equal(_))
-    }
-
-    /// Whether its key may be a hash that clients see run empty before the `deadline`. A field that lives longer is the witness against that.
-    ///
-    /// A key with a revival has an exclusive lock, under which no client can tell when its server has deleted a field.
-    pub(super) fn needs_witness(&self, deadline: Option<Deadline>) -> bool {
-        self.test == Test::Present && self.revival.is_none() && deadline.is_some_and(|deadline| deadline.life_ms > 0)
-    }
-
-    /// What a script answers if it is unmet.
-    fn code(&self) -> u64 {
-        2 * u64::from(self.number)
     }
 
     /// The string that it compares with.
@@ -162,45 +149,35 @@ pub fn may_be_apart(conditions: &[Condition], replies: &[Bytes], time: Duration,
 }
 
 impl Fields {
-    /// Adds the time at which a prepare is due, if there is one. Only fields that need a deadline may follow.
-    pub(super) fn due(&mut self, deadline: Option<Deadline>) -> &mut Self {
-        deadline.into_iter().fold(self, |fields, deadline| fields.number(deadline.due_ms))
+    /// Adds the `deadline` as `steps.prepare` reads it in `lua/lib/steps.lua`, or false.
+    pub(super) fn deadline(&mut self, deadline: Option<Deadline>) -> &mut Self {
+        let Some(deadline) = deadline else { return self.flag(false) };
+        self.table(2);
+        self.text(b"due").number(deadline.due_ms);
+        self.text(b"life").number(deadline.life_ms)
     }
 
-    /// Adds the conditions of `batch` that need a witness, if there are any, as `steps.lock` takes them in `lua/lib/steps.lua`.
-    pub(super) fn witnessed(&mut self, batch: &Batch, deadline: Option<Deadline>) -> &mut Self {
-        let (mut all, mut others) = (batch.conditions.iter().filter(|condition| condition.needs_witness(deadline)), Self::default());
-        let Some((first, deadline)) = all.next().zip(deadline) else { return self };
-        let Some(at) = KeyLock::exclusive_first(&batch.keys).position(|lock| lock.key == first.key) else {
-            unreachable!("a condition locks its key")
-        };
-        // The record and both locks of each key come first, and Lua counts from 1.
-        self.number(deadline.life_ms).number(first.code()).number((2 + 2 * batch.keys.len() + at) as u64);
-        all.for_each(|condition| _ = others.number(condition.code()).text(&condition.key));
-        if others.bytes().is_empty() { self } else { self.text(others.bytes()) }
-    }
-
-    /// Adds the `conditions` that need no witness as the text that `lua/lib/conditions.lua` reads, or false if there are none.
-    pub(super) fn conditions(&mut self, conditions: &[Condition], deadline: Option<Deadline>) -> &mut Self {
-        let (mut checks, life_ms) = (Self::default(), deadline.map_or(0, |deadline| deadline.life_ms));
-        for condition in conditions.iter().filter(|condition| !condition.needs_witness(deadline)) {
-            checks.number(condition.code()).text(&condition.key);
-            match condition.value() {
-                Some(value) => checks.text(value),
-                None => checks.flag(false),
-            };
-            if condition.needs_key() {
-                checks.number(life_ms)
-            } else {
-                checks.flag(false)
-            };
-            match condition.revival {
-                Some(limits) => {
-                    checks.number(limits.soon_ms).text(Self::default().number(limits.very_soon_ms).number(limits.bytes_max).bytes())
-                }
-                None => checks.flag(false).flag(false),
-            };
+    /// Adds the `conditions` as `lua/lib/conditions.lua` reads them, or false if there are none.
+    pub(super) fn conditions(&mut self, conditions: &[Condition]) -> &mut Self {
+        if conditions.is_empty() {
+            return self.flag(false);
         }
-        self.packed(&checks)
+        self.list(conditions.len());
+        for condition in conditions {
+            self.table(3 + u8::from(condition.value().is_some()) + u8::from(condition.revival.is_some()));
+            self.text(b"number").number(condition.number.into());
+            self.text(b"key").text(&condition.key);
+            self.text(b"needs_key").flag(condition.needs_key());
+            if let Some(value) = condition.value() {
+                self.text(b"value").text(value);
+            }
+            if let Some(limits) = condition.revival {
+                self.text(b"revival").table(3);
+                self.text(b"soon").number(limits.soon_ms);
+                self.text(b"very_soon").number(limits.very_soon_ms);
+                self.text(b"bytes_max").number(limits.bytes_max);
+            }
+        }
+        self
     }
 }

@@ -27,9 +27,9 @@ impl Fields {
         self.put(&[0xc2 | u8::from(flag)])
     }
 
-    /// Adds `fields` as one text, or false if there are none.
-    pub(super) fn packed(&mut self, fields: &Self) -> &mut Self {
-        if fields.0.is_empty() { self.flag(false) } else { self.text(fields.bytes()) }
+    /// Begins a table of the next `len` pairs of a name and a value; at most 15.
+    pub(super) fn table(&mut self, len: u8) -> &mut Self {
+        self.put(&[0x80 | len])
     }
 
     /// Begins a list of the next `len` fields.

@@ -36,7 +36,7 @@ pub fn request_though_full(batch: &Batch, proto: Proto) -> Request {
 pub(in crate::txn) fn request_by(script: Script, locks: Vec<Bytes>, batch: &Batch, proto: Proto) -> Request {
     let (Batch { keys, commands, conditions, .. }, mut declared) = (batch, locks);
     let (mut head, counts) = (fields(declared.len(), commands.len(), proto), argcs(commands));
-    head.flag(false).conditions(conditions, None);
+    head.flag(false).conditions(conditions);
     declared.extend(keys.iter().map(|lock| lock.key.clone()));
     let mut args: Vec<&[u8]> = vec![head.bytes()];
     push_commands(&mut args, commands, &counts);
@@ -99,7 +99,7 @@ pub fn watching(batch: &Batch, proto: Proto, by_text: bool) -> Pieces {
     keys.iter().for_each(|lock| write(&mut call, at, EXCLUSIVE, &lock.key));
     keys.iter().filter(|lock| lock.is_exclusive()).for_each(|lock| write(&mut call, at, SHARED, &lock.key));
     keys.iter().for_each(|lock| call.arg(&lock.key));
-    call.arg(fields(locks, mset.map_or(commands.len(), |_| 1), proto).name(at, PROBE, b"").conditions(conditions, None).bytes());
+    call.arg(fields(locks, mset.map_or(commands.len(), |_| 1), proto).name(at, PROBE, b"").conditions(conditions).bytes());
     if let Some(argc) = mset {
         call.number(argc as u64);
         call.arg(Kind::Set.letter());

@@ -56,10 +56,11 @@ static FUNCTIONS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
     definitions.filter_map(named).collect()
 });
 
-const LIBRARIES: [&str; 10] = [
+const LIBRARIES: [&str; 11] = [
     include_str!("lua/lib/clock.lua"),
     include_str!("lua/lib/commands.lua"),
     include_str!("lua/lib/conditions.lua"),
+    include_str!("lua/lib/expiry.lua"),
     include_str!("lua/lib/locks.lua"),
     include_str!("lua/lib/participants.lua"),
     include_str!("lua/lib/record.lua"),

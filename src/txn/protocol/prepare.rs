@@ -17,10 +17,8 @@ pub enum Answer {
     Locked(Locked),
     /// No: a condition does not hold.
     Unmet(Unmet),
-    /// No: the [`Deadline`](super::condition::Deadline) has passed.
+    /// No: the [`Deadline`](super::condition::Deadline) has passed, or the key of a condition may not outlive it.
     Late,
-    /// Not now: the conditions hold, but a key may expire before the deadline.
-    Short,
     /// No: the shard's clock and the transaction's start are more than five minutes apart.
     ClockApart,
 }
@@ -28,7 +26,7 @@ pub enum Answer {
 impl Answer {
     /// Whether the participant has got as far as its conditions.
     pub fn has_checked(&self) -> bool {
-        matches!(self, Self::Found(State::Prepared) | Self::Unmet(_) | Self::Late | Self::Short)
+        matches!(self, Self::Found(State::Prepared) | Self::Unmet(_) | Self::Late)
     }
 }
 
@@ -47,7 +45,7 @@ fn request_by(script: Script, terms: &Terms, batch: &Batch, run_id: &str, is_hel
     let is_lone = Command::staged_len(&batch.commands) == 1;
     script.step(Names::of(terms.tid, batch, Locks::All), Some(batch), |fields| {
         terms.to_lock(fields).text(&record::about(terms, batch, run_id)).flag(is_held).flag(is_lone);
-        fields.conditions(&batch.conditions, terms.deadline).due(terms.deadline).witnessed(batch, terms.deadline)
+        fields.deadline(terms.deadline).conditions(&batch.conditions)
     })
 }
 
@@ -73,7 +71,6 @@ pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
         Said::Word(word, rest) => match word.as_ref() {
             b"clock" => Ok(Answer::ClockApart),
             b"late" => Ok(Answer::Late),
-            b"short" => Ok(Answer::Short),
             word => State::of(word, &rest).map(Answer::Found),
         },
     }

@@ -69,7 +69,7 @@ impl Coordinator {
 
     /// Begins an attempt with one participant for each element of `anchors`. The anchors among them prepare last.
     pub fn anchored(tid: TxnId, anchors: &[bool], order: Order) -> (Self, Actions) {
-        let member = |&comes_last| ParticipantState { stand: Stand::Idle, comes_last, unanswered: false, refusal: None };
+        let member = |&is_anchor| ParticipantState { stand: Stand::Idle, is_anchor, unanswered: false, refusal: None };
         let (start_ms, members) = (tid.start_ms, anchors.iter().map(member).collect());
         let mut attempt = Self { start_ms, order, phase: Phase::Voting, members, under_way: 0, preparing: 0, told: false, repaired: false };
         let mut actions = smallvec![];
@@ -120,16 +120,6 @@ impl Coordinator {
         matches!(self.phase, Phase::Committing)
     }
 
-    /// The only participant whose vote is missing. At its prepare the transaction has all of its locks, so its keys may end then.
-    pub fn last_voter(&self) -> Option<usize> {
-        // While several steps are under way, a search after each answer would have quadratic cost.
-        if self.under_way > 1 || !self.is_voting() {
-            return None;
-        }
-        let mut missing = (0..self.members.len()).filter(|at| !matches!(self.members[*at].stand, Stand::Prepared | Stand::Committed(_)));
-        missing.next().filter(|_| missing.next().is_none())
-    }
-
     /// The same attempt with its participants renumbered: the first one is the former `order[0]`.
     pub fn renumbered(mut self, order: &[usize]) -> Self {
         self.members = order.iter().map(|at| self.members[*at].clone()).collect();
@@ -142,14 +132,7 @@ impl Coordinator {
             prepare::Answer::Found(State::Committed(replies)) => self.stands(at, Stand::Committed(replies)),
             prepare::Answer::Found(State::Aborted | State::Gone) => self.no(at, Reason::Resolved),
             prepare::Answer::Unmet(unmet) => self.no(at, Reason::Unmet(unmet)),
-            // Only one participant can see all the others prepared.
-            prepare::Answer::Short
-                if self.order == Order::Parallel && self.is_voting() && !self.members.iter().any(|one| one.comes_last) =>
-            {
-                self.members[at].comes_last = true;
-                self.stands(at, Stand::Idle);
-            }
-            prepare::Answer::Late | prepare::Answer::Short => self.no(at, Reason::Late),
+            prepare::Answer::Late => self.no(at, Reason::Late),
             prepare::Answer::ClockApart => self.no(at, Reason::ClockApart),
             prepare::Answer::Locked(locked) if self.order == Order::Ordered && self.phase == Phase::Voting => {
                 self.wait(at, locked, Step::Prepare, actions);
@@ -296,10 +279,10 @@ impl Coordinator {
         match self.order {
             Order::Parallel => {
                 let is_open =
-                    |member: &ParticipantState| !member.comes_last && !matches!(member.stand, Stand::Prepared | Stand::Committed(_));
-                let last_too = !self.members.iter().any(is_open);
+                    |member: &ParticipantState| !member.is_anchor && !matches!(member.stand, Stand::Prepared | Stand::Committed(_));
+                let anchors_too = !self.members.iter().any(is_open);
                 for at in 0..self.members.len() {
-                    if self.members[at].stand == Stand::Idle && (last_too || !self.members[at].comes_last) {
+                    if self.members[at].stand == Stand::Idle && (anchors_too || !self.members[at].is_anchor) {
                         self.send(at, Step::Prepare, actions);
                     }
                 }

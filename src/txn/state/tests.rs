@@ -62,24 +62,6 @@ fn anchors_prepare_when_all_others_have() {
 }
 
 #[test]
-fn one_participant_with_a_key_that_expires_soon_prepares_last() {
-    let short = |at| Event::Prepare(at, prepare::Answer::Short);
-    let (waiting, actions) = after(Order::Parallel, [short(0)]);
-    assert_eq!((waiting.last_voter(), actions), (None, vec![]));
-    for events in [[short(0), yes(1)], [yes(1), short(0)]] {
-        let (machine, actions) = after(Order::Parallel, events);
-        assert_eq!((machine.last_voter(), actions), (Some(0), vec![Action::Send(0, Step::Prepare)]));
-    }
-    let late = || Action::Tell(Outcome::Aborted(Reason::Late));
-    assert_eq!(parallel([short(0), short(1)]), [late(), Action::Done]);
-    assert_eq!(parallel([short(0), yes(1), short(0)]), [late(), Action::Send(1, Step::Abort)]);
-    assert_eq!(after(Order::Ordered, [short(0)]).1, [late(), Action::Done]);
-    assert_eq!(after(Order::Ordered, [yes(0)]).0.last_voter(), Some(1));
-    let (anchored, _) = Coordinator::anchored(TID, &[false, true], Order::Parallel);
-    assert_eq!(anchored.on(NOW, short(0)).1.to_vec(), [late(), Action::Done]);
-}
-
-#[test]
 fn a_late_attempt_ends_after_all_votes_so_that_the_next_does_not_pass_an_abort() {
     let (late, told) = (|| Event::Prepare(0, prepare::Answer::Late), || Action::Tell(Outcome::Aborted(Reason::Late)));
     assert_eq!(parallel([late()]), []);

@@ -15,7 +15,7 @@
 //!
 //! A revival is a staged command like any other, so a resolver of any version runs it, however late. PERSIST at prepare would instead
 //! break other clients' watches, and need an abort that undoes it. For the key of a condition, prepare stages the revival itself
-//! (`txn/protocol/lua/lib/conditions.lua`).
+//! (`txn/protocol/lua/lib/expiry.lua`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

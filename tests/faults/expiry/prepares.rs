@@ -133,44 +133,23 @@ fn a_key_with_time_left_costs_no_round_trip_although_the_clocks_differ() {
 }
 
 #[test]
-fn a_key_that_expires_soon_costs_one_more_prepare_at_its_shard_alone() {
-    // Four more slots make the steps in a cluster travel in bundles.
-    for (mode, more) in [(Mode::Static, 0), (Mode::Cluster, 0), (Mode::Cluster, 4)] {
-        let (wire, _clock, _) = start(mode, 0);
-        let mut client = wire.weft.client();
-        let others = String::from_iter((0..more).map(|number| format!("SADD {} x; ", wire.shards.key_on(1, &format!("more{number}")))));
-        let scripts = || [0, 1].map(|shard| wire.shards.servers()[shard].calls("evalsha"));
-        // Chores of weft's own may fall into any try.
-        eventually(PATIENCE, "nothing is aborted or held", || {
-            assert_eq!(call(&mut client, &wire, "SET A mine EX 4"), Reply::ok());
-            let before = scripts();
-            let replies = call(&mut client, &wire, &format!("MULTI; {others}SADD B x; SCARD B; EXEC IFEQ A mine"));
-            assert_eq!(replies.items().unwrap().last(), Some(&1.into()));
-            scripts() == [before[0] + 3, before[1] + 2]
-        });
-    }
-}
-
-#[test]
-fn the_last_prepare_finds_its_own_key_and_the_others_alive() {
+fn a_transaction_on_a_key_that_expires_soon_checks_it_under_all_locks() {
     for mode in Mode::ALL {
         let (wire, clock, _) = start(mode, 0);
         let mut client = wire.weft.client();
-        let other = wire.shards.key_on(0, "other");
-        // B is too short for the deadline. While its second prepare is under way, first B expires, and then A.
-        for (a_lives, b_lives, seconds) in [(60, 1, 2), (6, 4, 7)] {
-            clock.set(0);
-            assert_eq!(call(&mut client, &wire, &format!("SET A 1 EX {a_lives}; SET B ~held~ EX {b_lives}")), Reply::ok());
+        let written = wire.shards.key_on(0, "written");
+        for (seconds, expected) in [(0, integers([1])), (5, Reply::NilArray)] {
+            // Four seconds are too short for the deadline. So the first prepare is refused, and the second follows the hold.
+            assert_eq!(call(&mut client, &wire, "SET B ~held~ EX 4"), Reply::ok());
             wire.proxy.set_after(1, Way::Requests, "~held~", Fault::Hold);
-            let count = send(&mut client, &wire, &format!("MULTI; INCR {other}; EXEC xx A IFEQ B ~held~"));
+            let count = send(&mut client, &wire, &format!("MULTI; INCR {written}; EXEC IFEQ B ~held~"));
             wire.proxy.must_spring();
-            if a_lives < seconds {
-                wire.shards.servers()[1].client().must_int(&["PERSIST", &wire.keys[1]], 1);
-            }
+            let locks = Vec::from_iter(wire.shards.internal_keys().iter().map(|(shard, name)| (*shard, kind(name))));
+            assert!(locks.contains(&(0, 'x')) && locks.contains(&(1, 's')), "{mode:?}: {locks:?}");
             clock.set(seconds);
             wire.proxy.release();
-            assert_eq!(last(&mut client, count), Reply::NilArray, "{mode:?}, after {seconds} s");
-            client.must_nil(&["GET", &other]);
+            assert_eq!(last(&mut client, count), expected, "{mode:?}, after {seconds} s");
+            client.must_bulk(&["GET", &written], "1");
         }
     }
 }
@@ -217,13 +196,13 @@ fn a_computation_does_not_take_a_hash_that_runs_empty_between_two_reads_for_its_
 }
 
 #[test]
-fn a_hash_with_a_field_that_lives_on_costs_no_round_trip() {
+fn a_hash_without_fields_that_expire_costs_no_round_trip() {
     for flavor in [Flavor::Redis8, Flavor::Valkey] {
         let wire = with_fields(flavor);
         let mut client = wire.weft.client();
         let scripts = || wire.shards.servers().iter().map(|server| server.calls("evalsha")).sum::<usize>();
         let long = "v".repeat(100);
-        for made in ["HSET A f 1", &format!("HSET A f {long}"), "HSET A f 1; HEXPIRE A 600 FIELDS 1 f", &format!("SADD A {long}")] {
+        for made in ["HSET A f 1", &format!("HSET A f {long}"), &format!("SADD A {long}")] {
             call(&mut client, &wire, &format!("DEL A; {made}"));
             eventually(PATIENCE, "prepare and commit are the only steps", || {
                 let before = scripts();
@@ -235,7 +214,7 @@ fn a_hash_with_a_field_that_lives_on_costs_no_round_trip() {
 }
 
 #[test]
-fn every_key_of_xx_is_checked_in_the_order_of_the_conditions_and_each_hash_has_its_witness() {
+fn every_key_of_xx_is_checked_in_the_order_of_the_conditions_and_fields_that_expire_need_a_hold() {
     // Four more slots make the steps in a cluster travel in bundles.
     for (mode, more) in [(Mode::Static, 0), (Mode::Cluster, 0), (Mode::Cluster, 4)] {
         let shards = Shards::start(mode, Flavor::Redis8, 2);
@@ -247,7 +226,7 @@ fn every_key_of_xx_is_checked_in_the_order_of_the_conditions_and_each_hash_has_i
             client.call(&near(made));
         }
         let mut commits = 0;
-        for (conditions, expected, shorts) in [
+        for (conditions, expected, holds) in [
             ("xx @hash xx @set xx @text IFEQ @text 1", "replies", 0),
             ("xx @brief xx @hash", "replies", 1),
             ("xx @text xx @hash xx @brief", "replies", 1),
@@ -257,8 +236,8 @@ fn every_key_of_xx_is_checked_in_the_order_of_the_conditions_and_each_hash_has_i
             ("xx @hash xx @absent IFEQ @set 1", "nil", 0),
             ("xx @hash IFEQ @set 1 xx @absent", "WRONGTYPE", 0),
         ] {
-            let short = || admin.metric("weft_ways_total{way=\"short_life\"}");
-            let (before, context) = (short(), format!("{mode:?}, {more}: {conditions}"));
+            let held = || admin.metric("weft_ways_total{way=\"watch_holding\"}");
+            let (before, context) = (held(), format!("{mode:?}, {more}: {conditions}"));
             client.must_int(&near("HSETEX @brief EX 14 FIELDS 1 f 1"), 1);
             client.must_ok("MULTI");
             keys.iter().chain([&written, &near("@count")]).for_each(|key| client.must_queue(&format!("INCR {key}")));
@@ -268,13 +247,11 @@ fn every_key_of_xx_is_checked_in_the_order_of_the_conditions_and_each_hash_has_i
                 (reply, "nil") => assert_eq!(reply, Reply::NilArray, "{context}"),
                 (reply, error) => assert!(matches!(&reply, Reply::Error(text) if text.contains(error)), "{context}: {reply:?}"),
             }
-            assert_eq!(short() - before, f64::from(shorts), "{context}");
+            assert_eq!(held() - before, f64::from(holds), "{context}");
             client.must_bulk(&["GET", &written], &commits.to_string());
             // The next transaction would otherwise meet locks that are about to go.
             eventually(PATIENCE, "no lock is left", || shards.internal_keys().iter().all(|(_, name)| kind(name) == 't'));
         }
-        let statistics = shards.servers()[0].client().call("INFO commandstats").text().unwrap();
-        let asked = statistics.lines().find(|line| line.starts_with("cmdstat_hrandfield:")).unwrap();
-        assert!(asked.contains("failed_calls=0"), "only hashes are asked for a field: {asked}");
+        assert_eq!(admin.metric("weft_ways_total{way=\"short_life\"}"), 0.0);
     }
 }

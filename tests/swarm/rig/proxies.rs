@@ -218,8 +218,16 @@ impl Proxy {
             .lines()
             .filter_map(way)
             .filter(|(name, _)| {
-                !["prepare_last_agent", "commit_with_prepare", "commit_adopted", "early_reply", "prepare_plain", "commit_plain"]
-                    .contains(&name.as_str())
+                ![
+                    "prepare_last_agent",
+                    "commit_with_prepare",
+                    "commit_adopted",
+                    "early_reply",
+                    "prepare_plain",
+                    "commit_plain",
+                    "short_life",
+                ]
+                .contains(&name.as_str())
             })
             .collect()
     }

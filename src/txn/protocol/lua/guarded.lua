@@ -7,7 +7,7 @@ local lock_count, command_count, proto, receipt, checks = cmsgpack.unpack(ARGV[1
 local replies, conflict = {}, locks.conflict(KEYS, 1, lock_count)
 if conflict then return conflict end
 if checks then
-  local unmet = conditions.check(checks)
+  local unmet = conditions.first_unmet(checks)
   if unmet and receipt then redis.pcall('SET', receipt, '') end
   if unmet then return unmet end
 end

@@ -3,9 +3,9 @@
 local clock, locks, steps = require('clock'), require('locks'), require('steps')
 local tid, prefix, exclusive, start, lease, is_frequent, is_held = cmsgpack.unpack(ARGV[1])
 
-local now, deadline = clock.lease(start, lease)
+local now, lease_end = clock.lease(start, lease)
 if not now then return { 'clock' } end
-local refusal = steps.lock(KEYS, prefix, exclusive, tid, deadline, is_held)
+local refusal = steps.hold({ tid = tid, lease_end = lease_end, is_held = is_held }, KEYS, prefix, exclusive)
 if is_frequent and not refusal then
   locks.make_all_frequent(KEYS, exclusive)
 end

@@ -3,11 +3,12 @@
 local clock, rights, steps = require('clock'), require('rights'), require('steps')
 local tid, start, lease = cmsgpack.unpack(ARGV[1])
 
-local now, deadline = clock.lease(start, lease)
+local now, lease_end = clock.lease(start, lease)
+local attempt = { tid = tid, lease_end = lease_end }
 local answers = {}
 for at = 2, now and #ARGV or 0 do
   local prefix, exclusive, _, names = steps.slot(cmsgpack.unpack(ARGV[at]))
-  if not rights.may_write(names) or steps.lock(names, prefix, exclusive, tid, deadline) then break end
+  if not rights.may_write(names) or steps.hold(attempt, names, prefix, exclusive) then break end
   answers[at - 1] = 1
 end
 return answers

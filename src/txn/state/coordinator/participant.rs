@@ -8,8 +8,8 @@ use crate::txn::protocol::{Locked, Refusal, Step};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ParticipantState {
     pub(super) stand: Stand,
-    /// It is prepared after all others: an [anchor](crate::txn::coordinator::anchor), or the participant of a key that expires soon.
-    pub(super) comes_last: bool,
+    /// An [anchor](crate::txn::coordinator::anchor) is prepared after all others.
+    pub(super) is_anchor: bool,
     /// A commit or reapply went unanswered, so a missing record does not prove a missing effect.
     pub(super) unanswered: bool,
     /// Why its prepare is in doubt, if a server gave an error.

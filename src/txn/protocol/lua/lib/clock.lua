@@ -8,11 +8,10 @@ function clock.now()
   return millis - millis % 1
 end
 
--- The time and the end of a lease that begins now, as texts, and whether it is later than `due`. Returns nothing if the transaction's start
--- is more than five minutes off.
-function clock.lease(start, lease, due)
+-- The time and the end of a lease that begins now, as texts. Returns nothing if the transaction's start is more than five minutes off.
+function clock.lease(start, lease)
   local now, format = clock.now(), string.format
-  if now - start <= 300000 and start - now <= 300000 then return format('%d', now), format('%d', now + lease), due and now > due end
+  if now - start <= 300000 and start - now <= 300000 then return format('%d', now), format('%d', now + lease) end
 end
 
 return clock

@@ -1,6 +1,7 @@
 -- The steps that have two scripts: one for a participant that declares its keys, and one for a bundle of slots.
 -- `locks.lua` explains `names`, `own`, `prefix` and `exclusive`. The script for one participant says what the step does.
-local commands, conditions, locks, record, rights = require('commands'), require('conditions'), require('locks'), require('record'), require('rights')
+local commands, conditions, expiry = require('commands'), require('conditions'), require('expiry')
+local locks, record, rights = require('locks'), require('record'), require('rights')
 local steps = {}
 
 -- Reads the fields of one slot in a bundle. The last result is what KEYS would be for that slot alone.
@@ -8,43 +9,38 @@ function steps.slot(prefix, exclusive, about, ...)
   return prefix, exclusive, about, { ... }
 end
 
--- Takes the locks, and writes the record of `batch` if its `checks` pass. Without a batch it is a hold. Returns the answer if it refuses.
--- The last four parameters are the conditions that need a witness (`condition.rs`): the milliseconds that their keys must have left, the
--- first one's answer if it is unmet, its key's index in `names`, and the packed answers and keys of the others.
-function steps.lock(names, prefix, exclusive, tid, deadline, is_held, now, about, batch, checks, is_late, life, unmet, index, others)
-  local refusal = locks.obstacle(names, prefix, exclusive, tid, is_held)
+-- Takes the locks without a record, or renews them. Returns the answer if it refuses.
+-- `attempt` has `tid`, `lease_end`, and `is_held` if tid must have the locks already.
+function steps.hold(attempt, names, prefix, exclusive)
+  local refusal = locks.obstacle(names, prefix, exclusive, attempt.tid, attempt.is_held)
   if refusal then return refusal end
-  -- Only now: while another transaction holds a key, the key may still change.
-  if checks then
-    refusal, batch = conditions.check(checks, batch, now)
-  end
-  -- A hash takes four commands, which are nearly all that a check may cost. A function, or unpacking the first key, would exceed that.
-  local key, at = index and names[index], 0
-  while key do
-    local server, call = redis, redis.call
-    local left = call('PTTL', key)
-    if left == -2 then
-      return conditions.first(unmet, refusal)
-    end
-    local do_fields_expire = server.REDIS_VERSION_NUM >= 0x70400 or (server.VALKEY_VERSION_NUM or 0) >= 0x90000
-    -- HRANDFIELD alone would tell the type, but its errors would count in the shard's statistics as a client's.
-    if do_fields_expire and (left == -1 or left >= life) and call('TYPE', key).ok == 'hash' then
-      local field = call('HRANDFIELD', key)
-      left = field and server.pcall('HPTTL', key, 'FIELDS', '1', field)[1] or 0
-    end
-    if left ~= -1 and left < life then refusal = refusal or { 'short' } end
-    if not others or at < 0 then break end
-    at, unmet, key = cmsgpack.unpack_limit(others, 2, at)
-  end
-  if refusal or is_late then return refusal or { 'late' } end
-  local text = batch and '2p' .. now .. about .. batch
-  locks.take(names, exclusive, tid, deadline, text, is_held)
+  locks.take(names, exclusive, attempt.tid, attempt.lease_end, nil, attempt.is_held)
   -- The list of holds names the locks that no record names, so that they can be counted.
-  if not text then
-    redis.pcall('HSET', prefix .. 'h', tid, cmsgpack.pack(locks.taken(names, exclusive)))
-  elseif is_held then
-    redis.pcall('HDEL', prefix .. 'h', tid)
+  redis.pcall('HSET', prefix .. 'h', attempt.tid, cmsgpack.pack(locks.taken(names, exclusive)))
+end
+
+-- Takes the locks and writes the record. Returns the answer if it refuses.
+-- `attempt` is as for a hold. It also has `now`, and may have a `deadline` with `due` and `life` (`condition.rs`).
+-- `part` has the record's `about` and `batch`, and may have `conditions`.
+function steps.prepare(attempt, names, prefix, exclusive, part)
+  local refusal = locks.obstacle(names, prefix, exclusive, attempt.tid, attempt.is_held)
+  if refusal then return refusal end
+
+  local batch = part.batch
+  local deadline = attempt.deadline
+  -- Conditions come after the locks: while another transaction holds a key, the key may still change.
+  if part.conditions then
+    refusal = conditions.first_unmet(part.conditions)
+    if refusal then return refusal end
+    if deadline and not expiry.all_outlive(part.conditions, attempt.now + deadline.life) then return { 'late' } end
+    batch = expiry.with_revivals(batch, part.conditions, attempt.now)
+    -- The transaction starts again until the key has expired.
+    if not batch then return { 'gone' } end
   end
+  if deadline and tonumber(attempt.now) > deadline.due then return { 'late' } end
+
+  locks.take(names, exclusive, attempt.tid, attempt.lease_end, '2p' .. attempt.now .. part.about .. batch, attempt.is_held)
+  if attempt.is_held then redis.pcall('HDEL', prefix .. 'h', attempt.tid) end
 end
 
 -- Commits the record whose `text` the caller has read. Returns the replies and their packed length, or nil and the answer.
