@@ -113,6 +113,7 @@ pub mod watch;
 
 pub use engine::Engine;
 pub use keyspace::Keyspace;
+pub use keyspace::listing::Listing;
 pub use one_phase::{Look, guarded_answer, native_replies, native_transaction};
 pub use outcome::{ExecError, Executed};
 pub use protocol::{

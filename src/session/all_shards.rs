@@ -6,7 +6,7 @@
 //! A command about keys sees every transaction that any weft acknowledged before ([`Keyspace::settle`](crate::txn::Keyspace::settle)). FLUSHALL
 //! and FLUSHDB run between transactions ([`Keyspace::flush`](crate::txn::Keyspace::flush)).
 //!
-//! **No guarantee:** the shards do not act at the same instant, and the command respects no locks. A client that meanwhile reads from two
+//! **No guarantee:** the shards do not act at the same instant, and the command takes no locks. A client that meanwhile reads from two
 //! shards may see FLUSHALL done on one and not yet on the other. KEYS and DBSIZE may count one shard's part of a transaction that commits
 //! meanwhile, without the other's. Making these commands atomic would stop every client of every shard for as long as the slowest shard
 //! takes.

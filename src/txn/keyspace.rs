@@ -1,6 +1,8 @@
-//! Commands about all keys of a database. They respect no locks, so each has to find its place between transactions in another way.
+//! Commands about all keys of a database. They name no keys whose locks they could check, so each finds its place between transactions
+//! in another way.
 
 pub(super) mod flush;
+pub(super) mod listing;
 mod owners;
 pub(super) mod settle;
 pub(super) mod swap;
@@ -24,7 +26,7 @@ pub struct Keyspace {
     next_flush: Cell<Instant>,
     /// The waits for prepared transactions, and the counts of keys.
     settlings: ByDatabase<()>,
-    counts: ByDatabase<Rc<[String]>>,
+    counts: ByDatabase<Rc<[settle::Count]>>,
     /// Which slots the nodes have.
     claims: Questions<(), Result<Vec<Bytes>, ExecError>>,
 }

@@ -246,16 +246,21 @@ impl Shards {
     /// # Errors
     /// [`ExecError::Unreachable`] when it does not answer; it may have carried it out.
     pub async fn one_shard(&self, shard: ShardId, request: &Request, db: u32, proto: Proto) -> Result<Bytes, ExecError> {
+        self.pipeline(shard, std::slice::from_ref(request), db, proto).await?.pop().ok_or(ExecError::Unreachable)
+    }
+
+    /// Like [`one_shard`](Self::one_shard), for several `requests` in one write.
+    pub(super) async fn pipeline(&self, shard: ShardId, requests: &[Request], db: u32, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
         let (deadline, mut tries) = (Instant::now() + self.config.lock_wait_timeout, 0);
         loop {
             let node = self.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
-            match crate::upstream::call_node(&node, db, proto, std::slice::from_ref(request), &mut None).await {
+            match crate::upstream::call_node(&node, db, proto, requests, &mut None).await {
                 // A node that has become a replica redirects no command without keys.
                 Ok(replies) if replies.iter().any(|reply| reply.starts_with(b"-READONLY ")) && Instant::now() < deadline => {
                     self.follow(target::Redirect::Refresh, tries).await;
                     tries += 1;
                 }
-                Ok(mut replies) => return replies.pop().ok_or(ExecError::Unreachable),
+                Ok(replies) => return Ok(replies),
                 // The shard has another server.
                 Err(UpstreamError::NotSent) if node.is_closed() => {}
                 Err(_) => return Err(ExecError::Unreachable),

@@ -111,13 +111,14 @@ fn a_crowd_asks_the_shards_about_all_keys_once() {
     weft.client().must_ok("SET k v");
     let server = &shards.servers()[0];
     let scripts = || server.calls("evalsha") + server.calls("eval");
-    for (command, sign) in [("INFO", "db0:keys=1,"), ("DBSIZE", "1"), ("SCAN 0 COUNT 1000", "k")] {
+    // Each page of a SCAN carries a small script of its own, which names no slots.
+    for (command, sign, pages) in [("INFO", "db0:keys=1,", 0), ("DBSIZE", "1", 0), ("SCAN 0 COUNT 1000", "k", 200)] {
         let before = scripts();
         for mut client in crowd(&mut weft, 200, command) {
             let frame = String::from_utf8(client.receive_frame()).unwrap();
             assert!(!frame.starts_with('-') && frame.contains(sign), "{command}: {frame}");
         }
-        let ran = scripts() - before;
+        let ran = scripts() - before - pages;
         assert!(ran < 100, "{command}: {ran} scripts");
     }
 }

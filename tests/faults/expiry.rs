@@ -1,5 +1,6 @@
 //! A key expires between prepare and commit. The commands find it as a watch or a check has vouched for it.
 
+mod listings;
 mod prepares;
 
 use super::wire::Wire;

@@ -13,11 +13,13 @@
 //! - while a weft version without ledgers serves the same shards.
 //!
 //! **All of these commands** see every transaction that any weft has acknowledged. They wait for the transactions that are prepared when
-//! they begin ([`Keyspace::settle`](crate::txn::Keyspace::settle)).
+//! they begin ([`Keyspace::settle`](crate::txn::Keyspace::settle)). They also find a key that has expired under the lock of a
+//! transaction which brings it back ([`Keyspace::list`](crate::txn::Keyspace::list)).
 //!
 //! **RANDOMKEY** picks a shard by its size, then a key there. It repeats that while the key is one of weft's own.
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 
 use super::cursor::Cursor;
 use super::error;
@@ -27,7 +29,7 @@ use crate::route;
 use crate::session::Session;
 use crate::topology::{ShardId, SlotMap};
 use crate::txn::compute::room;
-use crate::txn::{ExecError, sizes};
+use crate::txn::{ExecError, Listing};
 
 impl Session {
     /// The reply to a command about all keys.
@@ -51,20 +53,28 @@ impl Session {
 
     /// How many keys each shard has.
     async fn sizes(&self) -> Result<Vec<i64>, ExecError> {
-        let db = self.client.profile.db;
-        let keyspaces = self.context.engine.keyspace.keyspaces(Some(db)).await?;
-        Ok(keyspaces.iter().map(|keyspace| size(keyspace, db)).collect())
+        self.context.engine.keyspace.sizes(self.client.profile.db).await
     }
 
     async fn names(&self, request: &Request) -> Result<Bytes, ExecError> {
         let map = self.context.upstreams.map();
-        let replies = self.context.engine.shards.every_shard(request, self.client.profile.db, self.client.proto()).await?;
+        let listings = try_join_all(map.ids().map(|shard| self.listing_at(shard, request))).await?;
+        let replies = Vec::from_iter(listings.iter().map(|listing| listing.reply.clone()));
         if let Some(error) = replies.iter().find(|reply| route::is_error(reply)) {
             return Ok(error.clone());
         }
         room::afford(room::of_elements(&replies)).await?;
-        let names: Vec<Bytes> = map.ids().zip(&replies).flat_map(|(shard, reply)| users_own(&map, shard, reply)).collect();
+        let mut names: Vec<Bytes> = map.ids().zip(&replies).flat_map(|(shard, reply)| users_own(&map, shard, reply)).collect();
+        names.extend(listings.iter().flat_map(|listing| self.missed_frames(listing)));
         Ok(self.write_names(Vec::new(), &names))
+    }
+
+    async fn listing_at(&self, shard: ShardId, request: &Request) -> Result<Listing, ExecError> {
+        self.context.engine.keyspace.list(shard, request, self.client.profile.db, self.client.proto()).await
+    }
+
+    fn missed_frames(&self, listing: &Listing) -> impl Iterator<Item = Bytes> {
+        listing.missed.iter().map(|key| self.write(|writer| writer.bulk(key)))
     }
 
     async fn random_key(&self) -> Result<Bytes, ExecError> {
@@ -115,9 +125,10 @@ impl Session {
                 Err(ExecError::Refused(reply)) => return Ok(reply),
                 Err(error) => return Err(error),
             };
-            pages.push(page.clone());
+            pages.push(page.reply.clone());
             room::afford(room::of_elements(&pages)).await?;
-            names.extend(users_own(&map, shard, &page));
+            names.extend(users_own(&map, shard, &page.reply));
+            names.extend(self.missed_frames(&page));
             next = next.advance(position, shards.len());
             if position != 0 || next == Cursor::default() || names.len() >= count(request) {
                 break;
@@ -128,18 +139,18 @@ impl Session {
     }
 
     /// The next position and the array of names that `shard` answers to the SCAN `request` at `position`.
-    async fn scan_at(&self, shard: ShardId, position: u64, request: &Request) -> Result<(u64, Bytes), ExecError> {
+    async fn scan_at(&self, shard: ShardId, position: u64, request: &Request) -> Result<(u64, Listing), ExecError> {
         let position = position.to_string();
         let mut words: Vec<&[u8]> = vec![b"SCAN", position.as_bytes()];
         words.extend(request.args_from(2));
-        let reply = self.context.engine.shards.one_shard(shard, &Request::new(&words), self.client.profile.db, self.client.proto()).await?;
+        let Listing { reply, missed } = self.listing_at(shard, &Request::new(&words)).await?;
         if route::is_error(&reply) {
             return Err(ExecError::Refused(reply));
         }
         let parts = elements(&reply).ok().flatten().unwrap_or_default();
         let [next, names] = &parts[..] else { return Err(ExecError::Unreachable) };
         let next = Value::parse(next).ok().and_then(|next| std::str::from_utf8(next.text()?).ok()?.parse().ok());
-        Ok((next.ok_or(ExecError::Unreachable)?, names.clone()))
+        Ok((next.ok_or(ExecError::Unreachable)?, Listing { reply: names.clone(), missed }))
     }
 
     /// SCAN's reply.
@@ -169,11 +180,6 @@ impl Session {
 fn count(request: &Request) -> usize {
     let at = (3..request.argc()).step_by(2).rfind(|at| request.arg(at - 1).eq_ignore_ascii_case(b"COUNT"));
     at.and_then(|at| std::str::from_utf8(request.arg(at)).ok()?.parse().ok()).unwrap_or(10)
-}
-
-/// How many keys database `db` has, according to INFO's keyspace section.
-fn size(keyspace: &str, db: u32) -> i64 {
-    sizes(keyspace).find(|(other, _)| *other == db).map_or(0, |(_, count)| count)
 }
 
 const RANDOM: &str = "#!lua flags=no-writes\n\

@@ -6,7 +6,7 @@
 //! transactions are finished. It does not wait for a gate to be empty: under load it never is. A later transaction was not answered when
 //! the command began, so it may stand after the command.
 //!
-//! A transaction that only [holds](crate::txn::hold) its keys has no record and has written nothing, so no read waits for it. A transaction
+//! A transaction that only [holds](crate::txn::hold) its keys has no record and has written nothing, so this does not wait for it. A transaction
 //! whose lease is over is resolved.
 //!
 //! A static shard has a gate for each database. A node of a cluster has one for each of its slots in each database, which are some
@@ -21,6 +21,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
+use super::listing::names_in;
 use super::{ByDatabase, Keyspace};
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value, elements};
@@ -31,6 +32,15 @@ use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Batch, Participant, Script, State, TxnId, gate, internal_keys};
 use crate::txn::shards::ground::{Ground, Standing, sizes};
 use crate::txn::shards::target::Attempt;
+
+/// What a shard has counted in one step.
+#[derive(Default)]
+pub(super) struct Count {
+    /// INFO's keyspace section, without internal keys.
+    text: String,
+    /// The keys that were [locked and absent](super::listing).
+    absent: Vec<Bytes>,
+}
 
 impl Keyspace {
     /// Waits until every transaction is finished that is prepared now in database `db`, or anywhere if `db` is `None`.
@@ -61,6 +71,24 @@ impl Keyspace {
     /// # Errors
     /// As [`settle`](Self::settle).
     pub async fn keyspaces(&self, db: Option<u32>) -> Result<Rc<[String]>, ExecError> {
+        Ok(self.count(db).await?.iter().map(|count| count.text.clone()).collect())
+    }
+
+    /// How many keys each shard has in database `db`. It may [wait at locks](super::listing), so its caller must hold none.
+    ///
+    /// # Errors
+    /// As [`settle`](Self::settle).
+    pub async fn sizes(&self, db: u32) -> Result<Vec<i64>, ExecError> {
+        let counts = self.count(Some(db)).await?;
+        let all = counts.iter().map(async |count| {
+            let present = sizes(&count.text).find(|(other, _)| *other == db).map_or(0, |(_, size)| size);
+            let returned = self.existing(db, &count.absent, None).await?;
+            Ok(present.saturating_add(returned.len() as i64))
+        });
+        try_join_all(all).await
+    }
+
+    async fn count(&self, db: Option<u32>) -> Result<Rc<[Count]>, ExecError> {
         self.together(&self.counts, db, |deadline| self.keyspaces_by(db, deadline)).await
     }
 
@@ -81,7 +109,7 @@ impl Keyspace {
         }
     }
 
-    async fn keyspaces_by(&self, db: Option<u32>, deadline: Instant) -> Result<Rc<[String]>, ExecError> {
+    async fn keyspaces_by(&self, db: Option<u32>, deadline: Instant) -> Result<Rc<[Count]>, ExecError> {
         let ask =
             || self.between_handovers(async || try_join_all(self.shards.upstreams.map().ids().map(|shard| self.keyspace(shard, db))).await);
         let (mut keyspaces, standing): (Vec<_>, Vec<_>) = ask().await?.into_iter().unzip();
@@ -89,27 +117,27 @@ impl Keyspace {
         if !standing.is_empty() {
             self.outlast(standing, deadline).await?;
             // Later transactions were not answered when this began.
-            keyspaces = ask().await?.into_iter().map(|(text, _)| text).collect();
+            keyspaces = ask().await?.into_iter().map(|(count, _)| count).collect();
         }
         Ok(keyspaces.into())
     }
 
     /// INFO's keyspace section of `shard`, and the transactions that are prepared there. The count of a large database includes locks
     /// that neither a record nor the list of holds names. While there may be any, this counts again for a short time.
-    async fn keyspace(&self, shard: ShardId, db: Option<u32>) -> Result<(String, Vec<Standing>), ExecError> {
-        let Some(ground) = self.shards.ground(shard, db) else { return Ok((String::new(), Vec::new())) };
+    async fn keyspace(&self, shard: ShardId, db: Option<u32>) -> Result<(Count, Vec<Standing>), ExecError> {
+        let Some(ground) = self.shards.ground(shard, db) else { return Ok((Count::default(), Vec::new())) };
         let (end, mut tries) = (Instant::now() + self.shards.config.lease / COUNTINGS_PER_LEASE, 0);
         loop {
             let reply = self.shards.call_ground(&ground, Script::Keyspace, &[]).await?;
             let parts = elements(&reply).ok().flatten().unwrap_or_default();
-            let [text, found, exact] = &parts[..] else { return Err(ExecError::Unreachable) };
+            let [text, found, exact, absent] = &parts[..] else { return Err(ExecError::Unreachable) };
             if exact == ":1\r\n" || Instant::now() >= end {
                 let text = Value::parse(text).ok().and_then(|text| text.text().cloned()).ok_or(ExecError::Unreachable)?;
                 let mut text = String::from_utf8_lossy(&text).into_owned();
                 if self.shards.upstreams.map().moves().has_copies {
                     text = Box::pin(self.without_copies(shard, &text)).await?;
                 }
-                return Ok((text, self.standing(&ground, found).await?));
+                return Ok((Count { text, absent: names_in(absent) }, self.standing(&ground, found).await?));
             }
             self.shards.pause(tries).await;
             tries += 1;

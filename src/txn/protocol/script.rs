@@ -118,6 +118,8 @@ scripts! {
     Page = "page", "no-writes";
     /// Shared locks in place of a consumed watch.
     Protect = "protect", "allow-oom";
+    /// Names the locked keys that a listing cannot see.
+    Absent = "absent", "no-writes,allow-cross-slot-keys";
 }
 
 impl Script {

@@ -1,12 +1,18 @@
 -- Answers INFO's keyspace section without weft's internal keys, then what `standing` answers, and then 1 if the counts are exact.
+-- Last come the keys that prepared transactions will write and that do not exist, if the call is for one database.
 -- Only a list of all names finds locks whose record is lost. That would block the server for too long if the database is large.
 -- ARGV: as in `lib/participants.lua`.
 local participants = require('participants')
 
 local LISTED_MAX = 20000
 local counts, listed, found, exact = {}, {}, {}, 1
+local only = tonumber(ARGV[1])
+local absent = {}
 participants.each(function(prefix, db)
   local count, is_held, is_unknown = participants.count_own(found, prefix, db)
+  if only and count > 0 then
+    participants.add_absent(absent, prefix)
+  end
   if is_held and not listed[db] then
     -- KEYS may be renamed.
     local names = redis.call('DBSIZE') <= LISTED_MAX and redis.pcall('KEYS', '__weft:*')
@@ -26,7 +32,6 @@ local function expiring(size, at_most)
   end
   return count
 end
-local only = tonumber(ARGV[1])
 local keyspace = string.gsub(redis.call('INFO', 'keyspace'), 'db(%d+):keys=(%d+),expires=(%d+)', function(db, keys, expires)
   db, keys, expires = tonumber(db), tonumber(keys), tonumber(expires)
   if only and db ~= only then return nil end
@@ -35,4 +40,4 @@ local keyspace = string.gsub(redis.call('INFO', 'keyspace'), 'db(%d+):keys=(%d+)
   if size < keys and expires > 0 then expires = expiring(size, expires) end
   return string.format('db%d:keys=%d,expires=%d', db, math.max(0, size - (counts[db] or 0)), expires)
 end)
-return { keyspace, found, exact }
+return { keyspace, found, exact, absent }

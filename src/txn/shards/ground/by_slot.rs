@@ -90,7 +90,7 @@ impl Shards {
         let rest = info.lines().find_map(|line| line.strip_prefix("db0:")?.split_once(',')).map_or("expires=0,avg_ttl=0", |(_, rest)| rest);
         let mut text = Vec::new();
         ReplyWriter::new(&mut text, Proto::Resp2).bulk(format!("db0:keys={count},{rest}\r\n").as_bytes());
-        Ok(array(&[text.into(), array(&found), ":1\r\n".into()]))
+        Ok(array(&[text.into(), array(&found), ":1\r\n".into(), array(&[])]))
     }
 
     /// The answer of `flush.lua` to `args`. No script reaches all servers, so the command goes as it is, and spares no record.

@@ -83,6 +83,35 @@ function participants.count_own(found, prefix, db)
   return count, is_held, is_unknown
 end
 
+-- The keys at a participant that tid has locked exclusively. Its record names them, or else, if `holds` count, the list of holds.
+function participants.written_by(tid, prefix, holds)
+  local written = {}
+  local key = prefix .. 't:' .. tid
+  if record.state_at(key) == 'prepared' then
+    local modes, keys = unpack(record.description_at(key), 4)
+    for i = 1, #keys do
+      -- This leaves out the mode n, of a key that prepare has found absent.
+      if string.sub(modes, i, i) == 'x' then written[#written + 1] = keys[i] end
+    end
+    return written
+  end
+  local held = holds and redis.pcall('HGET', prefix .. 'h', tid)
+  for _, lock in ipairs(type(held) == 'string' and cmsgpack.unpack(held) or {}) do
+    written[#written + 1] = string.match(lock, '^x:(.*)', #prefix + 1)
+  end
+  return written
+end
+
+-- Adds to `absent` the keys at a participant that are locked exclusively and do not exist (`txn/keyspace/listing.rs`).
+function participants.add_absent(absent, prefix, holds)
+  -- The error for a slot that is elsewhere has no elements.
+  for _, tid in ipairs(redis.pcall('SMEMBERS', prefix .. 'g')) do
+    for _, key in ipairs(participants.written_by(tid, prefix, holds)) do
+      if redis.pcall('EXISTS', key) == 0 then absent[#absent + 1] = key end
+    end
+  end
+end
+
 -- Whether tid has closed the doors, and its lease lasts. One participant stands for all of its server.
 function participants.are_closed(tid)
   local is_closed = false
