@@ -28,7 +28,7 @@ use crate::txn::watch::Watch;
 use crate::txn::watch::outset::Outset;
 use crate::txn::watching::Watching;
 use crate::txn::watching::protection::Protection;
-use crate::txn::watching::renewable::{Consumed, Renewable, Renewed};
+use crate::txn::watching::renewable::{Renewable, ReturnedWatch, SharedLocks};
 
 /// Carries out `parts` if no key of `watch` has changed. `None`: it must hold its keys first, and `watch` is as it was before.
 ///
@@ -87,15 +87,16 @@ async fn renew_all(
     waits: &Waits,
     watch: &mut Watch,
     terms: &Terms,
-    renewals: Vec<oneshot::Receiver<Renewed>>,
+    renewals: Vec<oneshot::Receiver<ReturnedWatch>>,
     outset: &Outset,
 ) -> Result<Option<Executed>, ExecError> {
     // The wait for latches must not shorten this one, or a busy key would lose its watches.
     let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
     let renewed = renewals.into_iter().map(async |renewal| match timeout_at(deadline, renewal).await {
-        Ok(Ok(Ok(renewal))) => Ok(renewed(waits, terms, renewal).await),
-        Ok(Ok(Err(Conditional::Changed))) => Ok(Err(Fate::Changed)),
-        Ok(Ok(Err(Conditional::Refused(error)))) if Redirect::parse(&error).is_none() => Err(ExecError::Refused(error)),
+        Ok(Ok(ReturnedWatch::Watching(watching))) => Ok(Ok(watching)),
+        Ok(Ok(ReturnedWatch::Locked(watching, locks))) => Ok(watch_again(waits, terms.tid, watching, *locks).await),
+        Ok(Ok(ReturnedWatch::Ended(Conditional::Changed))) => Ok(Err(Fate::Changed)),
+        Ok(Ok(ReturnedWatch::Ended(Conditional::Refused(error)))) if Redirect::parse(&error).is_none() => Err(ExecError::Refused(error)),
         _ => Ok(Err(Fate::Lost)),
     });
     let mut failed = Vec::new();
@@ -113,13 +114,13 @@ async fn renew_all(
 }
 
 /// Gives back what refusing participants share, although the watch is over: a key had changed at another participant, for example.
-fn release_shared(waits: &Rc<Waits>, tid: TxnId, renewals: Vec<oneshot::Receiver<Renewed>>) {
+fn release_shared(waits: &Rc<Waits>, tid: TxnId, renewals: Vec<oneshot::Receiver<ReturnedWatch>>) {
     let shards = Rc::clone(&waits.shards);
     waits.shards.spawn(async move {
         // Each ends at the latest with the transaction's driver. No participant waits for another that does not answer.
         let released = renewals.into_iter().map(async |renewal| {
-            if let Ok(Ok(Consumed { shared: Some((batch, _, since)), .. })) = renewal.await {
-                Protection { shards: &shards, tid, batch: &batch, since }.release().await;
+            if let Ok(ReturnedWatch::Locked(_, locks)) = renewal.await {
+                Protection { shards: &shards, tid, batch: &locks.batch, since: locks.since }.release().await;
             }
         });
         join_all(released).await;
@@ -127,10 +128,8 @@ fn release_shared(waits: &Rc<Waits>, tid: TxnId, renewals: Vec<oneshot::Receiver
 }
 
 /// Returns the connection when it watches the keys again, or else why it does not.
-async fn renewed(waits: &Waits, terms: &Terms, renewal: Consumed) -> Result<Watching, Fate> {
-    let Consumed { mut watching, shared } = renewal;
-    let Some((batch, owners, since)) = shared else { return Ok(watching) };
-    let fate =
-        Protection { shards: &waits.shards, tid: terms.tid, batch: &batch, since }.renew(Renewal::Shared(owners), &mut watching).await;
+async fn watch_again(waits: &Waits, tid: TxnId, mut watching: Watching, locks: SharedLocks) -> Result<Watching, Fate> {
+    let protection = Protection { shards: &waits.shards, tid, batch: &locks.batch, since: locks.since };
+    let fate = protection.renew(Renewal::Shared(locks.owners), &mut watching).await;
     if fate == Fate::Unchanged { Ok(watching) } else { Err(fate) }
 }

@@ -1,4 +1,7 @@
 //! The watch at one participant during a prepare that may meet a lock.
+//!
+//! Prepare runs in the coordinator's task, and consumes the watch. If the attempt fails, the client's task needs the connection back for the
+//! next one. It gets a [`ReturnedWatch`].
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -18,25 +21,34 @@ use crate::upstream::Node;
 /// The watch at one participant, which prepare consumes and abort renews.
 pub(in crate::txn) struct Renewable {
     watching: RefCell<Option<Watching>>,
-    tell: RefCell<Option<oneshot::Sender<Renewed>>>,
+    /// The client's task has the other end.
+    client: RefCell<Option<oneshot::Sender<ReturnedWatch>>>,
 }
 
-/// The result of a consumed watch. If nothing can renew the watch, the error is what has ended it.
-pub(in crate::txn) type Renewed = Result<Consumed, Conditional>;
+/// A watch after an attempt that has failed.
+pub(in crate::txn) enum ReturnedWatch {
+    /// The participant had prepared, and the connection watches the keys again.
+    Watching(Watching),
+    /// The participant has refused. The receiver must watch the keys again, or release the locks.
+    Locked(Watching, Box<SharedLocks>),
+    /// The watch is over, for this reason.
+    Ended(Conditional),
+}
 
-/// A watch after prepare has consumed it.
-pub(in crate::txn) struct Consumed {
-    pub(in crate::txn) watching: Watching,
-    /// The shared locks that the transaction has at the participant until the watch is renewed; `None` if the watch is renewed already.
-    pub(in crate::txn) shared: Option<(Batch, Vec<TxnId>, Instant)>,
+/// The locks that stand in for a watch after a refused prepare.
+pub(in crate::txn) struct SharedLocks {
+    pub(in crate::txn) batch: Batch,
+    /// The transactions that had an exclusive lock on a watched key already.
+    pub(in crate::txn) owners: Vec<TxnId>,
+    pub(in crate::txn) since: Instant,
 }
 
 impl Renewable {
     /// Also returns where the watch arrives after a failed attempt.
-    pub(in crate::txn) fn new(watching: Watching) -> (Self, oneshot::Receiver<Renewed>) {
+    pub(in crate::txn) fn new(watching: Watching) -> (Self, oneshot::Receiver<ReturnedWatch>) {
         assert!(watching.is_apart(), "a prepare renews the watch of its own participant only");
-        let (tell, renewal) = oneshot::channel();
-        (Self { watching: RefCell::new(Some(watching)), tell: RefCell::new(Some(tell)) }, renewal)
+        let (client, returned) = oneshot::channel();
+        (Self { watching: RefCell::new(Some(watching)), client: RefCell::new(Some(client)) }, returned)
     }
 
     /// The node of the watching connection.
@@ -63,7 +75,8 @@ impl Renewable {
                 reply
             }
             Conditional::Protected(reply, owners) => {
-                self.tell(Ok(Consumed { watching, shared: Some((batch.clone(), owners, Instant::now())) }));
+                let locks = SharedLocks { batch: batch.clone(), owners, since: Instant::now() };
+                self.give_back(ReturnedWatch::Locked(watching, Box::new(locks)));
                 return prepare::answer(&reply).or_else(|refusal| match refusal.kind {
                     // The next attempt holds the keys, and can load the script under these locks.
                     Refused::NoScript => Ok(prepare::Answer::Found(State::Gone)),
@@ -93,20 +106,20 @@ impl Renewable {
         let Some(mut watching) = self.watching.take() else { return };
         let protection = Protection { shards, tid, batch, since: Instant::now() };
         if protection.renew(Renewal::Prepared, &mut watching).await == Fate::Unchanged {
-            self.tell(Ok(Consumed { watching, shared: None }));
+            self.give_back(ReturnedWatch::Watching(watching));
         }
     }
 
     /// Tells the client's task what has `ended` the watch. The attempt may have been aborted for a lock elsewhere, before this answer came.
     fn end(&self, ended: Conditional) -> Conditional {
-        self.tell(Err(ended.clone()));
+        self.give_back(ReturnedWatch::Ended(ended.clone()));
         ended
     }
 
-    fn tell(&self, renewed: Renewed) {
-        if let Some(tell) = self.tell.take() {
+    fn give_back(&self, watch: ReturnedWatch) {
+        if let Some(client) = self.client.take() {
             // The client does not wait for this if the transaction is committed or in doubt.
-            let _ = tell.send(renewed);
+            let _ = client.send(watch);
         }
     }
 }
