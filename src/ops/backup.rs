@@ -78,7 +78,7 @@ async fn connect(config: &Config, topology: &Topology, name: &str) -> Result<Ser
                 !register.layout().is_shared(),
                 Lasting("several pools share these servers, and weft cannot tell their keys apart".into())
             );
-            register.ensure_witness()?;
+            register.ensure_layout_source()?;
             register.map_of(&register.layout().serving()).await?
         }
         None => {

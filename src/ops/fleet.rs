@@ -108,7 +108,7 @@ impl Fleet {
     pub(crate) async fn ask(&self) -> Result<Arc<Layout>> {
         let decider = self.layout().decider().to_owned();
         self.at(&decider, async |server| self.register.compare(&decider, "", server).await).await?;
-        if self.register.ensure_witness().is_err() {
+        if self.register.ensure_layout_source().is_err() {
             // The server may have been too slow for the first look, which would have told its run.
             let with_run = async |server: &mut MultiplexedConnection| {
                 let info: String = redis::cmd("INFO").query_async(server).await?;

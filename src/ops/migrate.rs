@@ -76,7 +76,7 @@ pub fn run(config: &'static Config, orders: &[Order], terms: &Terms) -> Result<(
         };
         let layout = fleet.ask().await?;
         if !(matches!(orders, [Order::Cancel | Order::Finish]) && terms.accepts("deletions")) {
-            fleet.register.ensure_witness()?;
+            fleet.register.ensure_layout_source()?;
         }
         match orders {
             [Order::Status] => return status(&fleet).await,

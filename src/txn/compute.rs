@@ -69,7 +69,7 @@ use crate::txn::shards::Shards;
 use crate::txn::snapshot::Snapshots;
 use crate::txn::wait::Waits;
 use crate::txn::watch::Watch;
-use crate::txn::watch::outset::Outset;
+use crate::txn::watch::exec_start::ExecStart;
 use crate::upstream::{give_way_after, reply_room};
 
 /// A command whose keys may be on several participants.
@@ -275,7 +275,7 @@ impl Computations {
         if steps.search.is_bound && steps.search.hold.is_none() {
             return Err(ExecError::LockWait.into());
         }
-        let outset = watch.as_ref().map(Outset::of);
+        let exec_start = watch.as_ref().map(ExecStart::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
         let keys = keys(job.commands).map(|(place, key, write, _)| (place, key, write));
         let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
@@ -298,7 +298,7 @@ impl Computations {
             executed => executed?,
         };
         match executed {
-            None if let Some(outset) = outset.filter(|_| watched.iter().all(Watch::is_empty)) => Ok(outset.lost(&self.shards)?),
+            None if let Some(exec_start) = exec_start.filter(|_| watched.iter().all(Watch::is_empty)) => Ok(exec_start.lost(&self.shards)?),
             None => {
                 *watch = watched;
                 Err(Setback::Again)

@@ -20,7 +20,7 @@ use crate::txn::shards::health::Need;
 use crate::txn::single;
 use crate::txn::wait::Waits;
 use crate::txn::watch::Watch;
-use crate::txn::watch::outset::Outset;
+use crate::txn::watch::exec_start::ExecStart;
 
 /// Carries out `commands` on all their participants or on none, if no key of `watch` has changed and the `conditions` hold.
 pub(super) async fn if_unchanged(
@@ -69,7 +69,7 @@ pub(super) async fn if_unchanged(
 async fn exec_at_one(waits: &Waits, parts: &Parts, mut watch: Watch, proto: Proto) -> Result<Executed, ExecError> {
     let shards = &waits.shards;
     shards.counts.count(Counter::ExecAtOne);
-    let outset = Outset::of(&watch);
+    let exec_start = ExecStart::of(&watch);
     let only = parts.first_key_value().and_then(|(place, part)| Some((place, part, watch.take_apart(*place)?)));
     let Some((place, part, watching)) = only else { unreachable!("the only participant has the watched keys") };
     let batch = shards.batch_of_part(*place, part, proto)?;
@@ -77,7 +77,7 @@ async fn exec_at_one(waits: &Waits, parts: &Parts, mut watch: Watch, proto: Prot
     if node.is_some() {
         shards.refuse_unconfirmable(std::iter::once(place)).await?;
     }
-    let executed = watching.exec(waits, &batch, proto, &outset, &watch.expiring).await;
+    let executed = watching.exec(waits, &batch, proto, &exec_start, &watch.expiring).await;
     single::counted(waits, single::confirmed(waits, executed, node, &batch.participant).await)
 }
 
@@ -93,7 +93,7 @@ pub(super) async fn exec_holding(
     let keys = parts.iter().map(|(place, part)| Ok((*place, waits.shards.batch_of_part(*place, part, proto)?.keys)));
     let keys = keys.collect::<Result<Vec<_>, ExecError>>()?;
     parts.retain(|_, part| !part.commands.is_empty() || !part.conditions.is_empty());
-    let (outset, is_watching) = (Outset::of(&watch), !watch.is_empty());
+    let (exec_start, is_watching) = (ExecStart::of(&watch), !watch.is_empty());
     // A condition that an expiry can meet must hold before any key is found alive for the last time.
     let conditions = Vec::from_iter(part::conditions(&parts).cloned());
     let may_expire = watch.time_left().is_some() || watch.may_lose_fields || conditions.iter().any(Condition::needs_key);
@@ -116,7 +116,7 @@ pub(super) async fn exec_holding(
         };
         match executed {
             Some(executed) => return Ok(executed),
-            None if is_watching && watch.is_empty() => return outset.lost(&waits.shards),
+            None if is_watching && watch.is_empty() => return exec_start.lost(&waits.shards),
             None if Instant::now() >= deadline => return Err(ExecError::Unreachable),
             None => {}
         }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`resolve`](mod@resolve) | a transaction meets a lock whose lease is over: the owner is committed everywhere or aborted everywhere |
 //! | [`journal`], [`forget`] | a few seconds after this worker has committed a transaction |
-//! | [`repair`], [`witness`] | a shard has another history |
+//! | [`repair`], [`effects`] | a shard has another history |
 //! | [`torn`] | a lost part cannot be applied again |
 //! | [`unvouched`] | a shard may have lost transactions that are forgotten already |
 //! | [`sweeper`] | periodically, for the records that no lock leads to |
@@ -15,6 +15,7 @@
 //! | [`scan`] | the sweeper and the overview look through the keys of a shard |
 
 mod doubt;
+mod effects;
 mod forget;
 mod journal;
 mod loss;
@@ -27,7 +28,6 @@ mod tally;
 mod torn;
 mod turn;
 mod unvouched;
-mod witness;
 
 use std::cell::RefCell;
 use std::collections::HashSet;

@@ -30,7 +30,7 @@ use crate::txn::shards::Shards;
 use crate::txn::shards::target::Redirect;
 use crate::txn::state::Event;
 use crate::txn::watching::Watching;
-use crate::txn::watching::renewable::Renewable;
+use crate::txn::watching::lent::LentWatch;
 use crate::upstream::{Confirmation, Node, ServerRun, UpstreamError, needs_own_conn, overflow};
 
 pub(super) mod bundle;
@@ -69,7 +69,7 @@ pub(super) enum Role {
     /// Neither locks nor a watch.
     Free,
     /// The client's watch, which prepare consumes although keys may be locked.
-    Watched(Box<Renewable>),
+    Watched(Box<LentWatch>),
     /// The locks of a [hold](crate::txn::hold).
     Held,
     /// The same, and the connection that watches keys here, until prepare is sent on it.
@@ -277,9 +277,9 @@ impl ParticipantDriver {
         shards.look_beside(&self.batch.participant);
         // Rare ways are boxed, so that not every step reserves room for them.
         match &self.role {
-            Role::Watched(renewable) => {
+            Role::Watched(lent) => {
                 shards.counts.count(Counter::PrepareWatched);
-                Box::pin(self.prepare_watched(shards, terms, at, renewable)).await
+                Box::pin(self.prepare_watched(shards, terms, at, lent)).await
             }
             Role::HeldWatched(watching) => {
                 shards.counts.count(Counter::PrepareHeldWatched);
@@ -319,9 +319,9 @@ impl ParticipantDriver {
     }
 
     /// Prepare where it consumes a watch.
-    async fn prepare_watched(&self, shards: &Shards, terms: &Terms, at: usize, renewable: &Renewable) -> Result<Event, Event> {
-        self.reached.replace(renewable.node());
-        let answer = renewable.prepare(shards, terms, &self.batch, &self.run_id(shards)).await;
+    async fn prepare_watched(&self, shards: &Shards, terms: &Terms, at: usize, lent: &LentWatch) -> Result<Event, Event> {
+        self.reached.replace(lent.node());
+        let answer = lent.prepare(shards, terms, &self.batch, &self.run_id(shards)).await;
         answer.map(|answer| Event::Prepare(at, answer)).map_err(|result| self.without_vote(shards, at, result))
     }
 
@@ -369,8 +369,8 @@ impl ParticipantDriver {
     }
 
     async fn abort(&self, shards: &Shards, terms: &Terms, at: usize) -> Result<Event, Event> {
-        if let Role::Watched(renewable) = &self.role {
-            Box::pin(renewable.renew(shards, terms.tid, &self.batch)).await;
+        if let Role::Watched(lent) = &self.role {
+            Box::pin(lent.renew(shards, terms.tid, &self.batch)).await;
         }
         let request = abort::request(terms.tid, &self.batch.participant, &self.batch.keys);
         let read = |reply: &Bytes| abort::answer(reply).map(|state| Event::Abort(at, state));

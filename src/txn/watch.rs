@@ -22,9 +22,9 @@
 //! WATCH itself waits for transactions that hold one of the keys. A client may know of a transaction before all of its shards have applied it.
 //! Its writes must not break the watch of a client that was told of them before.
 
+pub(super) mod exec_start;
 pub(crate) mod expiry;
 pub(super) mod lot;
-pub(super) mod outset;
 pub(super) mod parking;
 pub(super) mod queue;
 mod scarcity;

@@ -2,8 +2,8 @@
 //!
 //! A server forgets all watches of a connection at EXEC, whatever its result. So each step here consumes the watch, and `protection` renews it.
 
+pub(super) mod lent;
 pub(super) mod protection;
-pub(super) mod renewable;
 
 use std::time::Duration;
 

@@ -27,7 +27,7 @@ impl World {
         awaits && self.entry(scenario, client) + AT_ONCE == transaction
     }
 
-    /// As `Renewable::prepare`.
+    /// As `LentWatch::prepare`.
     pub(super) fn prepare_watched(&mut self, scenario: &Scenario, Sent { transaction, server, at, .. }: Sent) -> Event {
         let is_awaited = self.is_awaited(scenario, transaction);
         let (client, tid) = (self.transactions[&transaction].client, tid(transaction));

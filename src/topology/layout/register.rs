@@ -5,9 +5,9 @@
 
 mod copies;
 mod inquest;
+mod layout_source;
 pub(in crate::topology) mod sides;
 mod strays;
-mod witness;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,8 +19,8 @@ use redis::{Cmd, FromRedisValue, RedisResult};
 use tokio::sync::watch;
 
 use self::copies::Provenance;
+use self::layout_source::Testimony;
 use self::strays::Verdict;
-use self::witness::Testimony;
 use super::register::sides::Look;
 use crate::config::{StaticConfig, StaticShard, UpstreamConfig};
 use crate::slot::Slot;
@@ -120,9 +120,9 @@ impl Register {
     ///
     /// # Errors
     /// It has a migration, which may have switched without the knowledge of any server that has answered.
-    pub fn ensure_witness(&self) -> anyhow::Result<()> {
+    pub fn ensure_layout_source(&self) -> anyhow::Result<()> {
         let layout = self.layout();
-        let Some(migration) = layout.migration.as_ref().filter(|_| !self.testimony().has_witness()) else {
+        let Some(migration) = layout.migration.as_ref().filter(|_| !self.testimony().has_layout_source()) else {
             return Ok(());
         };
         anyhow::bail!(

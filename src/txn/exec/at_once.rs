@@ -25,10 +25,10 @@ use crate::txn::shards::health::Need;
 use crate::txn::step::{ParticipantDriver, Role};
 use crate::txn::wait::Waits;
 use crate::txn::watch::Watch;
-use crate::txn::watch::outset::Outset;
+use crate::txn::watch::exec_start::ExecStart;
 use crate::txn::watching::Watching;
+use crate::txn::watching::lent::{LentWatch, ReturnedWatch, SharedLocks};
 use crate::txn::watching::protection::Protection;
-use crate::txn::watching::renewable::{Renewable, ReturnedWatch, SharedLocks};
 
 /// Carries out `parts` if no key of `watch` has changed. `None`: it must hold its keys first, and `watch` is as it was before.
 ///
@@ -42,7 +42,7 @@ pub(super) async fn exec(waits: &Rc<Waits>, parts: &Parts, watch: &mut Watch, pr
     if waits.shards.doubted(parts.keys()).is_some() {
         return Ok(None);
     }
-    let (mut terms, outset) = (waits.shards.terms_of(parts, proto), Outset::of(watch));
+    let (mut terms, exec_start) = (waits.shards.terms_of(parts, proto), ExecStart::of(watch));
     // A watch vouches for its keys at one prepare, and they must outlive all the others.
     if watch.may_lose_fields && parts.len() > 1 {
         return Ok(None);
@@ -59,9 +59,9 @@ pub(super) async fn exec(waits: &Rc<Waits>, parts: &Parts, watch: &mut Watch, pr
         let batch = waits.shards.batch_of_part(*place, part, proto)?;
         let role = match watch.take_apart(*place) {
             Some(watching) => {
-                let (renewable, renewal) = Renewable::new(watching);
+                let (lent, renewal) = LentWatch::new(watching);
                 renewals.push(renewal);
-                Role::Watched(Box::new(renewable))
+                Role::Watched(Box::new(lent))
             }
             None => Role::Free,
         };
@@ -79,7 +79,7 @@ pub(super) async fn exec(waits: &Rc<Waits>, parts: &Parts, watch: &mut Watch, pr
         }
     }
     // Rare: boxed, so that not every EXEC reserves room for it.
-    Box::pin(renew_all(waits, watch, &terms, renewals, &outset)).await
+    Box::pin(renew_all(waits, watch, &terms, renewals, &exec_start)).await
 }
 
 /// Returns the connections to `watch` when they watch their keys again; otherwise the result of EXEC.
@@ -88,7 +88,7 @@ async fn renew_all(
     watch: &mut Watch,
     terms: &Terms,
     renewals: Vec<oneshot::Receiver<ReturnedWatch>>,
-    outset: &Outset,
+    exec_start: &ExecStart,
 ) -> Result<Option<Executed>, ExecError> {
     // The wait for latches must not shorten this one, or a busy key would lose its watches.
     let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
@@ -109,7 +109,7 @@ async fn renew_all(
     Ok(match () {
         () if failed.is_empty() => watch.has_expired().await.then_some(Executed::WatchBroken),
         () if failed.contains(&Fate::Changed) => Some(Executed::WatchBroken),
-        () => Some(outset.lost(&waits.shards)?),
+        () => Some(exec_start.lost(&waits.shards)?),
     })
 }
 

@@ -19,7 +19,7 @@ use crate::txn::protocol::watch::{Conditional, Fate, Safeguard};
 use crate::txn::protocol::{Batch, Command, Refusal, Refused};
 use crate::txn::shards::target::Attempt;
 use crate::txn::wait::{Poll, Stake, Waits};
-use crate::txn::watch::outset::Outset;
+use crate::txn::watch::exec_start::ExecStart;
 use crate::txn::watching::Watching;
 use crate::txn::watching::protection::Protection;
 
@@ -30,7 +30,7 @@ impl Watching {
         waits: &Waits,
         batch: &Batch,
         proto: Proto,
-        outset: &Outset,
+        exec_start: &ExecStart,
         expiring: &[(Place, Bytes)],
     ) -> Result<Executed, ExecError> {
         assert!(self.is_apart() && !batch.is_native(), "one script at one participant vouches for all watched keys");
@@ -69,7 +69,7 @@ impl Watching {
             match Box::pin(protection.renew(Renewal::Shared(owners), &mut self)).await {
                 Fate::Unchanged if !Box::pin(self.has_expired(expiring)).await => {}
                 Fate::Unchanged | Fate::Changed => return Ok(Executed::WatchBroken),
-                Fate::Lost => return outset.lost(&waits.shards),
+                Fate::Lost => return exec_start.lost(&waits.shards),
             }
             let Some(locked) = locked else {
                 by_text = true;

@@ -42,7 +42,7 @@ impl Recovery {
         }
         if !lost.is_empty() {
             for at in participants.iter().filter(|at| !self.shards.is_removed(at)) {
-                if self.is_witness(tid, at).await? {
+                if self.has_effects(tid, at).await? {
                     return Some(lost);
                 }
             }

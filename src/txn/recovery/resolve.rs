@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 
 use super::journal::Course;
-use super::{Recovery, witness};
+use super::{Recovery, effects};
 use crate::metrics::Counter;
 use crate::txn::protocol::{KeyLock, Participant, Step, TxnId};
 use crate::txn::shards::Shards;
@@ -143,7 +143,7 @@ async fn run(
                         member.prepare_again(shards, refused).await;
                     }
                     if step == Step::Commit {
-                        witness::seal(shards, tid, &member.batch.participant).await;
+                        effects::seal(shards, tid, &member.batch.participant).await;
                     }
                     member.send(shards, &terms, at, step).await
                 }

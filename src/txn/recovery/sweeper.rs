@@ -28,11 +28,11 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::Recovery;
+use super::effects::{SEAL, seal_of};
 use super::journal::FORGET_AFTER;
 use super::scan::{self, FoundKey, Position, Walk};
 use super::torn::{Suspect, is_anchor_of};
 use super::turn::{Chore, Turn};
-use super::witness::{SEAL, seal_of};
 use crate::config::SweepConfig;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request, Value};

@@ -19,7 +19,7 @@ use crate::txn::shards::Shards;
 use crate::upstream::Node;
 
 /// The watch at one participant, which prepare consumes and abort renews.
-pub(in crate::txn) struct Renewable {
+pub(in crate::txn) struct LentWatch {
     watching: RefCell<Option<Watching>>,
     /// The client's task has the other end.
     client: RefCell<Option<oneshot::Sender<ReturnedWatch>>>,
@@ -43,7 +43,7 @@ pub(in crate::txn) struct SharedLocks {
     pub(in crate::txn) since: Instant,
 }
 
-impl Renewable {
+impl LentWatch {
     /// Also returns where the watch arrives after a failed attempt.
     pub(in crate::txn) fn new(watching: Watching) -> (Self, oneshot::Receiver<ReturnedWatch>) {
         assert!(watching.is_apart(), "a prepare renews the watch of its own participant only");

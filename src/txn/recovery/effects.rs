@@ -24,7 +24,7 @@ pub(super) async fn seal(shards: &Shards, tid: TxnId, at: &Participant) -> Optio
 
 impl Recovery {
     /// Whether `at` has the effects of `tid`; `None` if it does not tell.
-    pub(super) async fn is_witness(&self, tid: TxnId, at: &Participant) -> Option<bool> {
+    pub(super) async fn has_effects(&self, tid: TxnId, at: &Participant) -> Option<bool> {
         if !matches!(self.inspect(tid, at).await?.state, State::Committed(_)) {
             return Some(false);
         }

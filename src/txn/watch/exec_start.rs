@@ -16,14 +16,14 @@ use crate::txn::shards::Shards;
 use crate::upstream::Node;
 
 /// When an EXEC began, and what its watch rested on then.
-pub(in crate::txn) struct Outset {
+pub(in crate::txn) struct ExecStart {
     at: Instant,
     /// The watching nodes, each with its count of [failed calls](Node::failed_calls).
     nodes: SmallVec<[(Rc<Node>, u64); 2]>,
     places: SmallVec<[Place; 2]>,
 }
 
-impl Outset {
+impl ExecStart {
     pub(in crate::txn) fn of(watch: &Watch) -> Self {
         let nodes = watch.connections.iter().map(|watching| watching.leased.node()).map(|node| (Rc::clone(node), node.failed_calls()));
         Self { at: Instant::now(), nodes: nodes.collect(), places: watch.places().map(|(place, _)| *place).collect() }
