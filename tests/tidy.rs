@@ -41,6 +41,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "txn",
         &[
             "command",
+            "glob",
             "route",
             "topology",
             "slot",
