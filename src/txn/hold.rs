@@ -57,7 +57,7 @@ use crate::txn::shards::health::Need;
 use crate::txn::shards::target::Redirect;
 use crate::txn::step::{ParticipantDriver, Role, STEPS_AT_ONCE};
 use crate::txn::wait::latch::LatchGuard;
-use crate::txn::wait::{GiveUp, Poll, Stake, Wait, Waits};
+use crate::txn::wait::{Admission, GiveUp, Poll, Stake, Wait, Waits};
 use crate::txn::watch::Watch;
 use crate::upstream::{UpstreamError, give_way, give_way_after, read_node};
 
@@ -90,12 +90,10 @@ enum Obstacle {
 
 /// How far a hold has come with its keys.
 enum Taken {
-    All,
+    /// It has all of them. It is `contested` if it has met a lock of another proxy.
+    All { contested: bool },
     /// The participant with this number has the lock of a [stuck](GiveUp::Stuck) owner.
-    Stuck {
-        at: usize,
-        owner: TxnId,
-    },
+    Stuck { at: usize, owner: TxnId },
 }
 
 /// The wait of a hold in the step [`Taking::Wait`] with the same numbers.
@@ -151,7 +149,10 @@ impl Hold {
                 }
             };
             hold.latched = latched;
-            if matches!(taken, Ok(Taken::All)) {
+            if let Ok(Taken::All { contested }) = taken {
+                if contested && let Some(latched) = &hold.latched {
+                    latched.earn_handovers();
+                }
                 hold.renewed.set(Instant::now());
                 hold.keep();
                 return Ok(hold);
@@ -236,10 +237,11 @@ impl Hold {
         let mut step = Taking::All;
         let mut begun = Instant::now();
         let mut met = None;
+        let mut contested = false;
         let mut blocked: Option<Blocked> = None;
         loop {
             let taken = match step {
-                Taking::Held => return Ok(Taken::All),
+                Taking::Held => return Ok(Taken::All { contested }),
                 Taking::All => self.take_at_once().await.map(|()| self.batches.len()),
                 // Where the attempt has waited, only the participant's own answer tells whether it is free.
                 Taking::From(at) => self.take_from(at, blocked.as_ref().is_some_and(|blocked| blocked.at == at)).await,
@@ -274,6 +276,7 @@ impl Hold {
                 }
                 Err(Obstacle::Locked(at, locked)) => {
                     met = locked;
+                    contested |= locked.is_some_and(|locked| locked.owner.proxy != self.terms.tid.proxy);
                     // A refusal without an owner may come from a flush, which waits for this hold's locks.
                     step = step.refused(at, locked.is_some());
                 }
@@ -525,11 +528,11 @@ impl Hold {
         if members.is_empty() {
             return Ok(Some(Executed::Replies(Vec::new())));
         }
-        let turn = self.latched.take().map(Into::into);
+        let mut admission = self.latched.take().map(Admission::of_hold);
         // It has all locks, so a key that is found has outlived them. But its expiry may come before another's, which meets a condition.
         let is_timed = !self.has_probed && parts.len() > 1 && condition::are_opposed(part::conditions(parts));
         let terms = Terms { proto, deadline: is_timed.then(|| self.waits.shards.deadline()), ..self.terms.clone() };
-        let executed = coordinator::exec_once(&self.waits, terms, parts, members, &mut { turn }).await;
+        let executed = coordinator::exec_once(&self.waits, terms, parts, members, &mut admission).await;
         match executed {
             // The records own the locks now, or have released them.
             Ok(Some(Executed::Replies(_)))

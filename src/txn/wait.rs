@@ -12,10 +12,12 @@
 //! | [`driver`], [`shard_keys`] | carry that out |
 //! | [`latch`] | queues the requests of this process that use the same keys |
 //! | [`permits`] | queues the transactions over the same shards |
+//! | [`admission`] | passes latches on, so that a long queue gets a longer turn at the shards |
 //! | [`convoy`] | lets queued commands of one participant pass together |
 //! | [`turnstile`] | lets a writer pass the readers of other processes |
 //! | [`lock_time`] | adds up how long a command has waited |
 
+mod admission;
 mod convoy;
 mod driver;
 pub(super) mod latch;
@@ -31,10 +33,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+pub(super) use self::admission::{Admission, Handover};
 use self::convoy::Position;
 pub(super) use self::driver::Wait;
 use self::latch::{LatchGuard, LatchRequest, Latches};
-use self::permits::Permit;
 use self::shard_keys::{Conflicts, ShardKeys};
 pub(super) use self::waiter::{GiveUp, Poll, Stake};
 use crate::metrics::Counter;
@@ -153,29 +155,6 @@ impl Waits {
                 return Err(ExecError::Unreachable);
             }
         }
-    }
-}
-
-/// What an admitted transaction holds. It is dropped when the transaction is over or has lasted for too long.
-pub(super) struct Admission {
-    _latched: LatchGuard,
-    permit: Option<Permit>,
-}
-
-impl Admission {
-    pub(super) fn new(latched: LatchGuard, permit: Option<Permit>) -> Self {
-        Self { _latched: latched, permit }
-    }
-
-    /// Gives up the permit only.
-    pub(super) fn give_back_permit(&mut self) {
-        self.permit = None;
-    }
-}
-
-impl From<LatchGuard> for Admission {
-    fn from(latched: LatchGuard) -> Self {
-        Self { _latched: latched, permit: None }
     }
 }
 

@@ -102,7 +102,7 @@ fn nobody_of_32_clients_on_two_proxies_starves() {
 /// The scripts queue in their proxy, and each has to win the keys from the transactions of two others.
 #[test]
 fn a_burst_of_scripts_gets_its_share_beside_the_transactions_of_other_proxies() {
-    const SCRIPTS: i64 = 60;
+    const SCRIPTS: i64 = 160;
     const SCRIPT: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 2);
@@ -133,9 +133,8 @@ fn a_burst_of_scripts_gets_its_share_beside_the_transactions_of_other_proxies() 
         });
         assert_eq!(replies.len() as i64, SCRIPTS, "each script counts once");
         let overtakers = replies.last().unwrap() - replies.first().unwrap() + 1 - SCRIPTS;
-        println!("{mode:?}: {overtakers}");
-        // If the proxies take turns, each of the eight rivals comes at most once between two scripts.
-        assert!(overtakers <= 8 * SCRIPTS, "{mode:?}: {overtakers} transactions came between {SCRIPTS} scripts");
+        // The scripts need some 25 turns. If the proxies alternate, each of the eight rivals comes at most once between two of them.
+        assert!(overtakers <= 2 * SCRIPTS, "{mode:?}: {overtakers} transactions came between {SCRIPTS} scripts");
         must_have_no_locks(&shards);
     }
 }

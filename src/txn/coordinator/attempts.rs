@@ -61,7 +61,7 @@ impl<'a> Attempts<'a> {
             }
             let members = self.members().await?;
             let terms = waits.shards.terms_of(self.parts, self.proto);
-            let started = Driver::new(waits, terms, members, self.order, Some(self.deadline), doubted).start();
+            let started = Driver::new(waits, terms, members, self.order, Some(self.deadline), doubted).start(None);
             let setback = match started.finish(waits, self.parts, &mut self.admission).await? {
                 Attempted::Executed(executed) => return Ok(executed),
                 Attempted::Aborted(setback) => setback,

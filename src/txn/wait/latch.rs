@@ -54,7 +54,11 @@ struct Latch {
 
 /// Those that wait for a latch.
 #[derive(Default)]
-struct Queue(VecDeque<QueueEntry>);
+struct Queue {
+    entries: VecDeque<QueueEntry>,
+    /// How many [handovers](super::admission) are left before other proxies get their turn.
+    handovers: usize,
+}
 
 /// A waiter in the queue. The other end is in [`Waiting`].
 struct QueueEntry {
@@ -230,7 +234,7 @@ impl Latches {
             return None;
         }
         let (grant, grants) = oneshot::channel();
-        push(&mut latch.queue.get_or_insert_default().0, QueueEntry { exclusive: want.exclusive, may_follow, grant });
+        push(&mut latch.queue.get_or_insert_default().entries, QueueEntry { exclusive: want.exclusive, may_follow, grant });
         Some(Waiting { latches: self, want, grants })
     }
 
@@ -263,7 +267,7 @@ impl Latch {
     }
 
     fn first(&self) -> Option<&QueueEntry> {
-        self.queue.as_ref()?.0.front()
+        self.queue.as_ref()?.entries.front()
     }
 
     fn enter(&mut self, exclusive: bool) -> bool {
@@ -285,7 +289,7 @@ impl Latch {
     fn admit(&mut self) {
         while let Some(first) = self.first()
             && self.is_free(first.exclusive)
-            && let Some(first) = self.queue.as_mut().and_then(|queue| queue.0.pop_front())
+            && let Some(first) = self.queue.as_mut().and_then(|queue| queue.entries.pop_front())
         {
             self.grant(first, Grant::Turn);
         }
@@ -294,8 +298,8 @@ impl Latch {
     /// Admits all waiters that may follow, beside the holder.
     fn admit_convoy(&mut self, turnstile: Option<&Arc<Turnstile>>) {
         let Some(mut queue) = self.queue.take() else { return };
-        for waiter in std::mem::take(&mut queue.0) {
-            if waiter.may_follow { self.grant(waiter, Grant::Convoy(turnstile.cloned())) } else { queue.0.push_back(waiter) }
+        for waiter in std::mem::take(&mut queue.entries) {
+            if waiter.may_follow { self.grant(waiter, Grant::Convoy(turnstile.cloned())) } else { queue.entries.push_back(waiter) }
         }
         self.queue = Some(queue);
     }
@@ -372,6 +376,31 @@ impl LatchGuard {
         Ok(())
     }
 
+    /// Notes that the keys were won from another proxy. The turn of this one now lasts for a part of each queue.
+    pub(in crate::txn) fn earn_handovers(&self) {
+        self.for_each_queue(|queue| queue.handovers = HANDOVERS_MAX.min(queue.entries.len() / QUEUED_PER_HANDOVER));
+    }
+
+    /// Uses up a handover. False if no queue has one left.
+    pub(super) fn spend_handover(&self) -> bool {
+        let mut had_one = false;
+        self.for_each_queue(|queue| {
+            had_one |= queue.handovers > 0;
+            queue.handovers = queue.handovers.saturating_sub(1);
+        });
+        had_one
+    }
+
+    /// Calls `change` for the queues of its exclusive latches.
+    fn for_each_queue(&self, mut change: impl FnMut(&mut Queue)) {
+        for want in self.held.iter().filter(|want| want.exclusive) {
+            let mut stripe = self.latches.stripe(want.number);
+            if let Some(queue) = stripe.get_mut(&want.number).and_then(|latch| latch.queue.as_deref_mut()) {
+                change(queue);
+            }
+        }
+    }
+
     /// Hands the exclusive latches to a *convoy*: all waiters that may follow, at once. For a write that has just found its keys unlocked.
     pub(super) fn lead(self, turnstile: Option<&Arc<Turnstile>>) {
         for want in self.held.iter().filter(|want| want.exclusive) {
@@ -413,11 +442,17 @@ impl Drop for Waiting<'_> {
             // It was admitted at the same moment.
             Ok(_) => self.latches.leave(self.want),
             Err(_) => self.latches.settle(self.want.number, |latch| {
-                latch.queue.iter_mut().for_each(|queue| queue.0.retain(|waiter| !waiter.grant.is_closed()))
+                latch.queue.iter_mut().for_each(|queue| queue.entries.retain(|waiter| !waiter.grant.is_closed()))
             }),
         }
     }
 }
+
+/// Luck decides which proxy gets the next turn. If a queue needs several turns, that luck evens out.
+const QUEUED_PER_HANDOVER: usize = 8;
+
+/// An overloaded proxy must not keep the others waiting.
+const HANDOVERS_MAX: usize = 32;
 
 /// Separates the number of a key's WATCH queue from that of its latch.
 const LINE: &str = "line";
