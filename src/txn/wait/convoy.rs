@@ -40,11 +40,7 @@ impl Position {
         locked: Option<Locked>,
         deadline: Instant,
     ) -> Result<(), ExecError> {
-        let wait = match self {
-            Self::Outside => return self.queue(waits, batch, 0, deadline).await,
-            &mut Self::Follower { convoys, .. } => return self.queue(waits, batch, convoys, deadline).await,
-            Self::Leader { wait, .. } => wait,
-        };
+        let Self::Leader { wait, .. } = self else { return self.queue(waits, batch, locked, deadline).await };
         match waits.until_retry(wait, batch, locked).await {
             Ok(()) => Ok(()),
             Err(GiveUp::Stuck(owner)) => {
@@ -63,8 +59,9 @@ impl Position {
         }
     }
 
-    /// Goes to the end of the queue, after so many `convoys` that have not taken the command through.
-    async fn queue(&mut self, waits: &Waits, batch: &Batch, convoys: u32, deadline: Instant) -> Result<(), ExecError> {
+    /// Goes to the end of the queue, and waits for the latches or for a convoy.
+    async fn queue(&mut self, waits: &Waits, batch: &Batch, locked: Option<Locked>, deadline: Instant) -> Result<(), ExecError> {
+        let convoys = if let Self::Follower { convoys, .. } = self { *convoys } else { 0 };
         *self = Self::Outside;
         if Instant::now() >= deadline {
             return Err(waits.unserved(GiveUp::TimedOut));
@@ -83,8 +80,9 @@ impl Position {
             }
             Grant::Turn => {
                 let mut wait = Box::new(waits.begin(Stake::Latches, Poll::suiting(batch), deadline));
-                // A lock has come between the last leader and its convoy. The turnstile keeps readers from splitting this one too.
-                if convoys > 0 && batch.keys.iter().any(KeyLock::is_exclusive) {
+                // A reader may have come between the last leader and its convoy. The turnstile keeps this convoy whole.
+                let may_be_reader = locked.is_none_or(|locked| locked.is_shared);
+                if convoys > 0 && may_be_reader && batch.keys.iter().any(KeyLock::is_exclusive) {
                     wait.turnstile = Turnstile::close(waits, batch, Instant::now());
                 }
                 Self::Leader { latched, wait }
