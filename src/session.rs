@@ -435,7 +435,7 @@ impl Session {
         }
         match self.room() {
             Room::Free => true,
-            Room::Shared => self.claim.poll_grow(self.held(), cx).is_ready(),
+            Room::Shared => self.claim.poll_grow(self.buffered(), cx).is_ready(),
             Room::None => false,
         }
     }
@@ -466,7 +466,7 @@ impl Session {
 
     /// Disconnects the client, and logs `why`.
     fn give_up(&self, why: &str) {
-        tracing::warn!(client = self.client.id(), address = %self.client.peer().addr, bytes = self.window.held(), "{why}");
+        tracing::warn!(client = self.client.id(), address = %self.client.peer().addr, bytes = self.window.buffered(), "{why}");
         self.client.shared().kill();
     }
 
@@ -513,12 +513,12 @@ impl Session {
 
     /// How many bytes the session holds, beside input that is not decoded yet.
     #[inline(always)]
-    fn held(&self) -> usize {
+    fn buffered(&self) -> usize {
         let stalled = self.stalled.as_ref().map_or(0, |pending| pending.request.bytes().len());
         let queued = match &self.mode {
             Mode::Plain => 0,
             Mode::Multi(queue) => queue.bytes(),
         };
-        stalled + queued + self.schedule.as_ref().map_or(0, |schedule| schedule.weight()) + self.window.sent() + self.window.held()
+        stalled + queued + self.schedule.as_ref().map_or(0, |schedule| schedule.weight()) + self.window.sent() + self.window.buffered()
     }
 }

@@ -71,7 +71,7 @@ struct Holder {
 
 impl State {
     /// What the client that may exceed the budget holds.
-    fn held_beyond(&self) -> usize {
+    fn used_beyond(&self) -> usize {
         self.beyond.and_then(|id| self.holders.get(&id)).map_or(0, |holder| holder.bytes)
     }
 
@@ -128,7 +128,7 @@ impl Budget {
             return;
         }
         // What the client beyond the budget holds is allowed.
-        let mut excess = state.used.saturating_sub(self.bytes_max + state.held_beyond());
+        let mut excess = state.used.saturating_sub(self.bytes_max + state.used_beyond());
         let mut holders: Vec<&Holder> = state.holders.values().collect();
         holders.sort_unstable_by_key(|holder| Reverse(holder.bytes + holder.pinned));
         // A message is freed with the last client that pins it. So those who are about as far behind as one that goes have to go too.

@@ -24,7 +24,7 @@ pub struct Pause {
 
 /// Which commands wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Held {
+pub enum PauseMode {
     /// Those that may change something, or publish.
     Writes,
     /// All.
@@ -33,13 +33,13 @@ pub enum Held {
 
 #[derive(Clone, Copy, Debug)]
 struct InForce {
-    held: Held,
+    mode: PauseMode,
     end: Instant,
 }
 
 impl InForce {
     fn holds(self, writes: bool) -> bool {
-        writes || self.held == Held::All
+        writes || self.mode == PauseMode::All
     }
 }
 
@@ -51,10 +51,10 @@ impl Default for Pause {
 
 impl Pause {
     /// Pauses clients until `end`. As in Redis, a pause in force is only made longer or stricter.
-    pub fn begin(&self, held: Held, end: Instant) {
+    pub fn begin(&self, mode: PauseMode, end: Instant) {
         self.now.send_modify(|now| {
             let longer = now.filter(|now| now.end > Instant::now());
-            *now = Some(longer.map_or(InForce { held, end }, |now| InForce { held: now.held.max(held), end: now.end.max(end) }));
+            *now = Some(longer.map_or(InForce { mode, end }, |now| InForce { mode: now.mode.max(mode), end: now.end.max(end) }));
             self.number.fetch_add(1, Ordering::Relaxed);
             self.is_on.store(true, Ordering::Relaxed);
         });
@@ -161,7 +161,7 @@ mod tests {
         let pause = Pause::default();
         assert!(!pause.is_on());
         let end = Instant::now() + Duration::from_millis(5);
-        pause.begin(Held::Writes, end);
+        pause.begin(PauseMode::Writes, end);
         assert!(pause.is_on());
         assert_eq!(pause.over(false).now_or_never(), Some(()));
         pause.over(true).await;
@@ -173,16 +173,16 @@ mod tests {
     async fn it_is_only_made_longer_and_stricter() {
         let pause = Pause::default();
         let end = Instant::now() + LONG;
-        pause.begin(Held::Writes, end);
-        pause.begin(Held::All, end - LONG / 2);
-        pause.begin(Held::Writes, end - LONG / 2);
-        assert_eq!(pause.now.borrow().map(|now| (now.held, now.end)), Some((Held::All, end)));
+        pause.begin(PauseMode::Writes, end);
+        pause.begin(PauseMode::All, end - LONG / 2);
+        pause.begin(PauseMode::Writes, end - LONG / 2);
+        assert_eq!(pause.now.borrow().map(|now| (now.mode, now.end)), Some((PauseMode::All, end)));
     }
 
     #[tokio::test]
     async fn whoever_waits_goes_on_when_it_is_taken_back() {
         let pause = Pause::default();
-        pause.begin(Held::All, Instant::now() + LONG);
+        pause.begin(PauseMode::All, Instant::now() + LONG);
         let mut waits = std::pin::pin!(pause.over(true));
         assert!(waits.as_mut().now_or_never().is_none());
         assert_eq!(pause.waiting(), 1);

@@ -94,7 +94,7 @@ pub enum Part {
     /// The deliveries that it ends.
     Ack,
     /// A group or one of its consumers.
-    Group,
+    ConsumerGroup,
     /// One sample of a time series.
     Sample,
 }
@@ -190,8 +190,8 @@ const ROWS: &[(ValueType, Part, Writes, &str)] = {
         (Stream, Read, Untold, "xreadgroup"),
         (Stream, Claim, Untold, "xautoclaim xclaim"),
         (Stream, Ack, SomeIfAny, "xack"),
-        (Stream, Group, Never, "xpending"),
-        (Stream, Group, Untold, "xgroup|create xgroup|createconsumer xgroup|delconsumer xgroup|destroy xgroup|setid"),
+        (Stream, ConsumerGroup, Never, "xpending"),
+        (Stream, ConsumerGroup, Untold, "xgroup|create xgroup|createconsumer xgroup|delconsumer xgroup|destroy xgroup|setid"),
         (Stream, Whole, Untold, "xackdel xcfgset xdelex xidmprecord xnack"),
         (Other, Store(1), Always, "restore"),
         (Other, Sample, IfOpened, "ts.add ts.decrby ts.incrby"),

@@ -16,7 +16,7 @@ pub(super) struct Stream {
     /// In ascending order.
     pub(super) entries: Vec<Entry>,
     pub(super) counters: Counters,
-    pub(super) groups: BTreeMap<Bytes, Group>,
+    pub(super) groups: BTreeMap<Bytes, ConsumerGroup>,
     /// Whether it remembers a message of an idempotent producer.
     pub(super) has_producers: bool,
 }
@@ -37,7 +37,7 @@ pub(super) struct Counters {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Group {
+pub(super) struct ConsumerGroup {
     pub(super) last_delivered: Id,
     /// It is -1 if the server does not know.
     pub(super) entries_read: i64,
@@ -74,7 +74,7 @@ impl Stream {
             entries.extend(node(base, Listpack::new(&reader.string()?)?)?.into_iter().flatten());
         }
         let counters = Counters::read(reader)?;
-        let groups = reader.counted(|reader| Some((reader.string()?, Group::read(revision, reader)?)))?;
+        let groups = reader.counted(|reader| Some((reader.string()?, ConsumerGroup::read(revision, reader)?)))?;
         let has_producers = revision >= Revision::Producers && has_producers(reader)?;
         let is_sound = counters.length == entries.len() as u64 && entries.is_sorted_by(|one, next| one.id < next.id);
         is_sound.then_some(Self { entries, counters, groups, has_producers })
@@ -104,7 +104,7 @@ impl Counters {
     }
 }
 
-impl Group {
+impl ConsumerGroup {
     fn read(revision: Revision, reader: &mut Reader) -> Option<Self> {
         let (last_delivered, entries_read) = (Id::read(reader)?, reader.length()?.cast_signed());
         let mut pending: BTreeMap<_, _> = reader.counted(|reader| {

@@ -175,7 +175,7 @@ async fn switch(fleet: &Fleet, is_switched: bool, terms: &Terms) -> Result<()> {
             now = fleet.ask().await?;
         }
         match &migration(&now)?.standing.outcome {
-            Some(Ok(held_ms)) => say(&format!("clients were held for {held_ms} ms")),
+            Some(Ok(paused_ms)) => say(&format!("clients were held for {paused_ms} ms")),
             Some(Err(why)) => bail!(Lasting(format!("clients stay where they are: {}", why.replace(char::is_control, " ")))),
             None => {}
         }

@@ -106,7 +106,7 @@ impl RequestDecoder {
 
     /// The memory that the frame in progress takes beside the bytes that were read: those [`needed`](Self::needed), and the positions of
     /// its arguments.
-    pub fn held(&self) -> usize {
+    pub fn buffered(&self) -> usize {
         self.needed + self.args_bytes
     }
 

@@ -426,13 +426,13 @@ async fn follow_topology(index: usize, context: &Context) {
             context.scripts.follow(&map);
             context.settings.databases.set(databases(&context.config.topology, &map));
         }
-        let is_held = map.moves().hold.is_some();
+        let is_switching = map.moves().hold.is_some();
         context.upstreams.apply(map);
         context.replicas.follow_topology();
         context.hub.follow_topology();
         context.tracker.follow_topology();
         // This makes all blocked clients look again, which a drain would have to wait for.
-        if !is_held {
+        if !is_switching {
             context.alarm.follow_topology();
         }
     }

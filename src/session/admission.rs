@@ -75,9 +75,9 @@ impl Session {
             }
             Mode::Multi(queue) => queue.weight.and(self.weight).total() - queue.weight.total(),
         };
-        let wanted = input + self.held() + pending.request.bytes().len() + more;
+        let wanted = input + self.buffered() + pending.request.bytes().len() + more;
         // What is in flight makes room by itself. A client that has no room left to read its next request into would be disconnected.
-        if !self.claim.may_ever_hold(wanted - self.window.held() - self.window.sent() + NEXT_REQUEST_BYTES) {
+        if !self.claim.may_ever_hold(wanted - self.window.buffered() - self.window.sent() + NEXT_REQUEST_BYTES) {
             if let Mode::Multi(queue) = &mut self.mode {
                 queue.forget();
             }

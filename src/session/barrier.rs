@@ -20,7 +20,7 @@ pub struct Barrier {
     running: Running,
     /// A window outlives its session until its last reply has come.
     windows: RefCell<Vec<Weak<Window>>>,
-    held: RefCell<Vec<Waker>>,
+    wakers: RefCell<Vec<Waker>>,
 }
 
 /// Keys keep their shards as long as this exists.
@@ -30,7 +30,7 @@ impl Barrier {
     /// Opens or closes as the worker's new map says.
     pub fn follow(&self, moves: Moves) {
         self.moves.set(moves);
-        self.held.take().into_iter().for_each(Waker::wake);
+        self.wakers.take().into_iter().for_each(Waker::wake);
     }
 
     /// See [`Moves::placement`].
@@ -79,7 +79,7 @@ impl Barrier {
     fn holds(&self, is_new: bool, cx: &Context<'_>) -> bool {
         let holds = self.moves.get().hold.is_some_and(|hold| is_new || hold == Hold::All);
         if holds {
-            self.held.borrow_mut().push(cx.waker().clone());
+            self.wakers.borrow_mut().push(cx.waker().clone());
         }
         holds
     }

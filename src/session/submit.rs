@@ -62,7 +62,7 @@ impl Session {
             // What a script publishes to its own client must follow its reply.
             !(job.is_publishing_script() && self.client.profile.subscriptions.any())
                 && self.schedule.as_ref().is_none_or(|schedule| schedule.weight() < WEIGHT_MAX)
-                && self.claim.grow(self.held() + job.weight)
+                && self.claim.grow(self.buffered() + job.weight)
         };
         let Some(job) = self.job(&pending).filter(fits) else { return Step::Alone(pending) };
         let sent = self.leave_multi().map_or(Sent::Command(pending.request), Sent::Transaction);

@@ -72,7 +72,7 @@ enum FastPathExit {
     /// Requests have to be sent again.
     Again,
     /// Requests wait behind the large replies of other clients.
-    HeldUp,
+    Delayed,
     /// The next request has to wait for the end of a CLIENT PAUSE, or for SUBSCRIBEs.
     Paused,
     /// The client migrates to this worker.
@@ -87,7 +87,7 @@ impl FastPathExit {
         match self {
             Self::Alone(pending) if session.is_heavy(pending) => pending.request.bytes().len() + session.weight.total(),
             Self::Alone(pending) => pending.request.bytes().len(),
-            Self::Again | Self::HeldUp | Self::Paused | Self::Move(_) | Self::Over => 0,
+            Self::Again | Self::Delayed | Self::Paused | Self::Move(_) | Self::Over => 0,
         }
     }
 }
@@ -155,7 +155,7 @@ pub(super) async fn run(
                     count = Box::pin(run_again(&mut session, count)).await;
                 }
             }
-            FastPathExit::HeldUp => Box::pin(session.overtake()).await,
+            FastPathExit::Delayed => Box::pin(session.overtake()).await,
             FastPathExit::Move(target) => return session.depart(target, downstream.stream, downstream.input, downstream.decoder),
             FastPathExit::Over => break,
         }
@@ -206,7 +206,7 @@ impl Downstream {
         if session.schedule.is_some() && polled.is_pending() {
             session.poll_schedule(cx);
         }
-        let present = self.input.len() + session.held();
+        let present = self.input.len() + session.buffered();
         match &polled {
             Poll::Pending => {
                 if let Mode::Multi(queue) = &mut session.mode {
@@ -217,7 +217,7 @@ impl Downstream {
                     session.subscribing = None;
                 }
                 // Input that was not granted is not read, and so not held.
-                let wanted = present + self.decoder.held();
+                let wanted = present + self.decoder.buffered();
                 session.claim.set(wanted.min(session.claim.bytes()).max(present));
                 let acted = self.reads.wrapping_add(session.window.taken());
                 session.claim.rests(session.context.engine.now(), acted, session.window.out_len() > 0);
@@ -234,8 +234,8 @@ impl Downstream {
     }
 
     /// How much memory the client takes: unread input, what the request in progress still needs, and everything else.
-    fn held(&self, session: &Session) -> usize {
-        self.input.len() + self.decoder.held() + session.held()
+    fn buffered(&self, session: &Session) -> usize {
+        self.input.len() + self.decoder.buffered() + session.buffered()
     }
 
     fn poll_fast(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<FastPathExit> {
@@ -251,8 +251,8 @@ impl Downstream {
                 if session.window.wants_again() {
                     return Poll::Ready(FastPathExit::Again);
                 }
-                if session.window.take_held_up() {
-                    return Poll::Ready(FastPathExit::HeldUp);
+                if session.window.take_delayed() {
+                    return Poll::Ready(FastPathExit::Delayed);
                 }
                 if let Some(target) = session.departs() {
                     return Poll::Ready(FastPathExit::Move(target));
@@ -294,7 +294,7 @@ impl Downstream {
             }
             session.client.publish();
             // While the process stops, the session checks after each reply whether it can end. Its client may never pause for longer.
-            let free = self.held(session) <= FREE_BYTES && !session.context.registry.is_draining();
+            let free = self.buffered(session) <= FREE_BYTES && !session.context.registry.is_draining();
             session.window.rest(&session.context.resting, free);
             return Poll::Pending;
         }
@@ -305,7 +305,7 @@ impl Downstream {
     /// A try is never dropped halfway, because the element that it fetches could get lost.
     async fn wait_while_blocked(&mut self, session: &mut Session, mut blocked: Box<Blocked>) {
         // `blocked` keeps what the command needs from now on. Other clients must not wait for its weight until a key is written.
-        session.claim.set(self.input.len() + session.held());
+        session.claim.set(self.input.len() + session.buffered());
         session.client.profile.blocked = true;
         session.client.publish();
         let gives_up = |downstream: &Self, session: &Session| downstream.ended || session.is_leaving();
@@ -389,10 +389,10 @@ impl Downstream {
         if self.is_stuck(session) {
             return Poll::Ready(false);
         }
-        let (held, expected) = (self.held(session), session.window.expected());
+        let (buffered, expected) = (self.buffered(session), session.window.expected());
         // The client has read earlier replies, which must not count against the next one.
-        session.claim.set(held.min(session.claim.bytes()));
-        if session.window.room_again() != Room::None && (expected == 0 || session.claim.poll_expect(held, expected, cx).is_ready()) {
+        session.claim.set(buffered.min(session.claim.bytes()));
+        if session.window.room_again() != Room::None && (expected == 0 || session.claim.poll_expect(buffered, expected, cx).is_ready()) {
             return Poll::Ready(true);
         }
         let acted = self.reads.wrapping_add(session.window.taken());

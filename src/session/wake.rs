@@ -52,20 +52,20 @@ impl Context {
     ///
     /// Before, clients that came earlier read the streams that it may delete. Afterwards, all clients try that it may serve.
     pub(in crate::session) async fn writing<W: Writer, T>(&self, writer: &mut W, write: impl AsyncFnOnce(&mut W) -> T) -> T {
-        if self.waiting.has_arrivals() && !self.are_held_up(writer.affected(Effect::Takes)) {
+        if self.waiting.has_arrivals() && !self.are_delayed(writer.affected(Effect::Takes)) {
             wait_for(self.waiting.arrivals(writer.affected(Effect::Takes))).await;
         }
         let underway = (!self.waiting.is_empty()).then(|| self.waiting.set_out(writer.affected(Effect::Brings)));
         let result = write(writer).await;
         if !self.waiting.is_empty() {
             let done = self.serve(underway, writer.affected(Effect::Brings).collect());
-            wait_for((!self.are_held_up(writer.affected(Effect::Brings))).then_some(done)).await;
+            wait_for((!self.are_delayed(writer.affected(Effect::Brings))).then_some(done)).await;
         }
         result
     }
 
     /// Whether a client that waits for one of `keys` needs an ill shard. Its try may hang, and each write would wait for it in vain.
-    fn are_held_up(&self, mut keys: impl Iterator<Item = (u32, Bytes)>) -> bool {
+    fn are_delayed(&self, mut keys: impl Iterator<Item = (u32, Bytes)>) -> bool {
         let (map, ill) = (self.upstreams.map(), self.metrics.ill_shards());
         let is_ill = |key: &Bytes| map.locate(key).and_then(|(_, shard)| map.shard(shard)).is_some_and(|shard| ill.contains(&shard.name));
         !ill.is_empty() && keys.any(|(db, key)| self.waiting.is_waited_for_with(db, &key, is_ill))

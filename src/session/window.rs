@@ -10,12 +10,12 @@
 //! A request is *muted* if CLIENT REPLY has turned its reply off. Its entry is like any other, until its reply would move to the output.
 
 mod cork;
+mod delayed;
 mod delivery;
 mod early;
 mod fan_out;
 mod flow;
 mod frames;
-mod held_up;
 mod idle_buffers;
 mod messages;
 mod output;
@@ -75,7 +75,7 @@ struct Inner {
     /// Bodies of messages may wait for the client; see `fan_out`.
     pins: bool,
     /// A request waits behind large replies, and the session has not heard of it.
-    held_up: bool,
+    delayed: bool,
     /// The window is in its worker's [`IdleBuffers`].
     listed: bool,
     /// The request that the session works on is muted.
@@ -92,7 +92,7 @@ struct Inner {
     /// Bytes of the requests that are kept until they are answered, in case they have to be sent again.
     sent: usize,
     /// Bytes of complete replies that wait for an earlier one.
-    held: usize,
+    buffered: usize,
     /// Writes that are not answered yet.
     writes: usize,
     counts: Arc<WorkerMetrics>,
@@ -107,7 +107,7 @@ struct Inner {
     /// The entries after the request that is being run again. Its reply goes out before them.
     behind: VecDeque<Entry>,
     /// The size of the largest reply that a request was last reported to wait behind.
-    held_up_by: usize,
+    delayed_by: usize,
     traffic: Traffic,
     timing: Timing,
     /// Messages that arrive in the middle of a reply. They go behind it.
@@ -216,7 +216,7 @@ impl Window {
                 client: None,
                 tls: None,
                 resting: false,
-                held: 0,
+                buffered: 0,
                 // At any block, so that short sessions are sampled as often as long ones.
                 base: fastrand::u64(..1 << 16) * ONE_IN,
                 entries: VecDeque::new(),
@@ -231,8 +231,8 @@ impl Window {
                 upstreams,
                 overrun: false,
                 pins: false,
-                held_up: false,
-                held_up_by: 0,
+                delayed: false,
+                delayed_by: 0,
                 turns: 0,
                 turns_seen: 0,
                 listed: false,
@@ -313,7 +313,7 @@ impl Window {
         write(&mut reply);
         rescue::count(&inner.counts, &reply);
         if !inner.mutes {
-            inner.held += reply.len();
+            inner.buffered += reply.len();
             inner.entries.push_back(Entry::done(Bytes::from(reply)));
         }
     }
@@ -332,7 +332,7 @@ impl Window {
     /// Like [`reply`](Self::reply), for whole frames that exist already. Large ones are not copied.
     pub(super) fn reply_with(&self, pieces: impl IntoIterator<Item = Bytes>) {
         let mut inner = self.inner.borrow_mut();
-        let Inner { out, held, entries, counts, flow, mutes, .. } = &mut *inner;
+        let Inner { out, buffered, entries, counts, flow, mutes, .. } = &mut *inner;
         for piece in pieces {
             flow.note_exclusive(piece.len());
             rescue::count(counts, &piece);
@@ -342,7 +342,7 @@ impl Window {
             if entries.is_empty() {
                 out.append(piece);
             } else {
-                *held += piece.len();
+                *buffered += piece.len();
                 entries.push_back(Entry::done(piece));
             }
         }
@@ -381,7 +381,7 @@ impl Window {
         if inner.again || inner.entries.len() >= entries_max || inner.sent >= IN_FLIGHT_BYTES_HIGH {
             return Room::None;
         }
-        inner.flow.room(inner.out.len() + inner.held, inner.open)
+        inner.flow.room(inner.out.len() + inner.buffered, inner.open)
     }
 
     /// Whether the client reads enough for the next request to be sent again. The complete replies after it do not count, because they wait
@@ -420,7 +420,7 @@ impl Window {
     #[inline]
     pub(super) fn is_interrupted(&self) -> bool {
         let inner = self.inner.borrow();
-        inner.overrun || inner.again || inner.held_up
+        inner.overrun || inner.again || inner.delayed
     }
 
     /// Whether the client has more to read than it may.
@@ -439,9 +439,9 @@ impl Window {
     }
 
     /// How many bytes of replies weft holds for the client alone, ready to be written or not.
-    pub(super) fn held(&self) -> usize {
+    pub(super) fn buffered(&self) -> usize {
         let inner = self.inner.borrow();
-        inner.out.size() + inner.held
+        inner.out.size() + inner.buffered
     }
 
     /// How many bytes of requests are in flight.

@@ -283,30 +283,30 @@ impl Watches {
         contention_hint: &ContentionHint,
         proto: Proto,
     ) -> Result<(), ExecError> {
-        let held = watch.get_or_insert_default();
-        held.recall().await;
-        held.follow(&self.shards.upstreams);
+        let watch = watch.get_or_insert_default();
+        watch.recall().await;
+        watch.follow(&self.shards.upstreams);
         let count = |watch: &Watch| watch.places().map(|(_, keys)| keys.len()).sum::<usize>();
-        let before = count(held);
-        let is_queued = held.ticket.is_some();
-        match &mut held.ticket {
+        let before = count(watch);
+        let is_queued = watch.ticket.is_some();
+        match &mut watch.ticket {
             Some(ticket) => self.queue_for_more(ticket, &keys, contention_hint),
-            None => held.ticket = self.queue_to_watch(&keys, contention_hint).await,
+            None => watch.ticket = self.queue_to_watch(&keys, contention_hint).await,
         }
-        let (asked, has_slot_left) = (Instant::now(), held.has_slot_left(&self.shards.upstreams));
-        let outcome = self.watch_all(&mut held.connections, keys, proto).await;
+        let (asked, has_slot_left) = (Instant::now(), watch.has_slot_left(&self.shards.upstreams));
+        let outcome = self.watch_all(&mut watch.connections, keys, proto).await;
         // The new keys may have followed their slots just now.
         if !has_slot_left {
-            held.version = self.shards.upstreams.version();
+            watch.version = self.shards.upstreams.version();
         }
-        let left = held.connections.iter_mut().filter_map(|watching| watching.time_left.take()).min();
-        held.note_expiry(asked, left);
-        held.may_lose_fields |= held.connections.iter().any(|watching| watching.may_lose_fields);
-        held.connections.iter_mut().for_each(|watching| held.expiring.append(&mut watching.expiring));
+        let left = watch.connections.iter_mut().filter_map(|watching| watching.time_left.take()).min();
+        watch.note_expiry(asked, left);
+        watch.may_lose_fields |= watch.connections.iter().any(|watching| watching.may_lose_fields);
+        watch.connections.iter_mut().for_each(|watching| watch.expiring.append(&mut watching.expiring));
         // Only at the first WATCH: repeated ones must not prolong the turn for ever.
-        held.ticket.iter().filter(|_| !is_queued).for_each(|ticket| ticket.prolong(self.shards.config.watch_turn));
-        held.len += count(held) - before;
-        self.send_away(held);
+        watch.ticket.iter().filter(|_| !is_queued).for_each(|ticket| ticket.prolong(self.shards.config.watch_turn));
+        watch.len += count(watch) - before;
+        self.send_away(watch);
         outcome
     }
 

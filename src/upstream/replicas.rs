@@ -32,14 +32,14 @@ pub struct Replicas {
     upstreams: Rc<Upstreams>,
     replication: Arc<Replication>,
     config: ReplicaConfig,
-    groups: RefCell<HashMap<Key, Rc<Group>>>,
+    replica_sets: RefCell<HashMap<Key, Rc<ReplicaSet>>>,
 }
 
 /// Connections differ by database and protocol version.
 type Key = (ShardId, u32, Proto);
 
 /// The replicas of one shard.
-struct Group {
+struct ReplicaSet {
     upstreams: Rc<Upstreams>,
     replication: Arc<Replication>,
     /// The version of the map that it belongs to.
@@ -78,7 +78,7 @@ struct Replica {
 
 /// A client's choice of a replica. As long as the client stays with it, its reads cannot go back in time.
 pub struct Pin {
-    group: Rc<Group>,
+    replica_set: Rc<ReplicaSet>,
     replica: Rc<Replica>,
     losses: u64,
 }
@@ -86,29 +86,29 @@ pub struct Pin {
 impl Replicas {
     /// None are known yet.
     pub fn new(upstreams: Rc<Upstreams>, replication: Arc<Replication>, config: ReplicaConfig) -> Self {
-        Self { upstreams, replication, config, groups: RefCell::default() }
+        Self { upstreams, replication, config, replica_sets: RefCell::default() }
     }
 
     /// A replica that is recent enough, if one should be read. `has_past`: it must have everything from before this call.
     pub async fn pin(&self, key: Key, has_past: bool) -> Option<Pin> {
-        let (now, group) = (Instant::now(), self.group(key));
+        let (now, replica_set) = (Instant::now(), self.replica_set(key));
         let choose = || {
-            let replicas = group.replicas.borrow();
-            let fit = replicas.iter().filter(|replica| replica.as_of(group.lag_max).is_some_and(|at| !has_past || at >= now));
+            let replicas = replica_set.replicas.borrow();
+            let fit = replicas.iter().filter(|replica| replica.as_of(replica_set.lag_max).is_some_and(|at| !has_past || at >= now));
             let replica = match self.config.read_from {
-                ReadFrom::Nearest => fit.min_by_key(|one| one.round_trip.get()).filter(|one| one.round_trip < group.round_trip),
+                ReadFrom::Nearest => fit.min_by_key(|one| one.round_trip.get()).filter(|one| one.round_trip < replica_set.round_trip),
                 ReadFrom::Replicas | ReadFrom::Primary => fastrand::choice(fit.collect::<Vec<_>>()),
             };
-            replica.map(|replica| Pin { group: Rc::clone(&group), replica: Rc::clone(replica), losses: replica.conn.losses() })
+            replica.map(|replica| Pin { replica_set: Rc::clone(&replica_set), replica: Rc::clone(replica), losses: replica.conn.losses() })
         };
-        if choose().is_none() && (group.due.get() <= now || has_past && !group.replicas.borrow().is_empty()) {
-            let _ = timeout(PATIENCE.duration(), spawn_local(Rc::clone(&group).sample(now))).await;
+        if choose().is_none() && (replica_set.due.get() <= now || has_past && !replica_set.replicas.borrow().is_empty()) {
+            let _ = timeout(PATIENCE.duration(), spawn_local(Rc::clone(&replica_set).sample(now))).await;
         }
         choose()
     }
 
-    fn group(&self, key: Key) -> Rc<Group> {
-        let new = || Group {
+    fn replica_set(&self, key: Key) -> Rc<ReplicaSet> {
+        let new = || ReplicaSet {
             upstreams: Rc::clone(&self.upstreams),
             replication: Arc::clone(&self.replication),
             version: self.upstreams.version(),
@@ -121,19 +121,19 @@ impl Replicas {
             listed: RefCell::default(),
             replicas: RefCell::default(),
         };
-        Rc::clone(self.groups.borrow_mut().entry(key).or_insert_with(|| Rc::new(new())))
+        Rc::clone(self.replica_sets.borrow_mut().entry(key).or_insert_with(|| Rc::new(new())))
     }
 
     /// Forgets everything, because shards may have other primaries or other keys.
     pub fn follow_topology(&self) {
-        self.groups.take().values().flat_map(|group| group.replicas.take()).for_each(|replica| replica.node.close());
+        self.replica_sets.take().values().flat_map(|replica_set| replica_set.replicas.take()).for_each(|replica| replica.node.close());
     }
 
     /// Gives up replicas that do not answer, so that their reads go to the primary. Call it periodically.
     pub fn check_timeouts(&self, now: Instant) {
-        for group in self.groups.borrow().values() {
+        for replica_set in self.replica_sets.borrow().values() {
             let is_lost = |since| now.duration_since(since) >= SILENCE_MAX;
-            for replica in group.replicas.borrow().iter() {
+            for replica in replica_set.replicas.borrow().iter() {
                 replica.conn.check_timeouts(now, is_lost);
                 replica.node.close_idle(now, false);
             }
@@ -144,17 +144,18 @@ impl Replicas {
 impl Pin {
     /// The connection for a read at `key`, while the replica is recent enough.
     pub fn conn(&self, key: Key) -> Option<&Rc<SharedConn>> {
-        let Self { group, replica, losses } = self;
+        let Self { replica_set, replica, losses } = self;
         let now = Instant::now();
-        if group.due.get() <= now {
-            group.due.set(now + group.lag_max / SAMPLES_PER_LAG);
-            spawn_local(Rc::clone(group).sample(now));
+        if replica_set.due.get() <= now {
+            replica_set.due.set(now + replica_set.lag_max / SAMPLES_PER_LAG);
+            spawn_local(Rc::clone(replica_set).sample(now));
         }
-        (group.key == key && *losses == replica.conn.losses() && replica.as_of(group.lag_max).is_some()).then_some(&replica.conn)
+        (replica_set.key == key && *losses == replica.conn.losses() && replica.as_of(replica_set.lag_max).is_some())
+            .then_some(&replica.conn)
     }
 }
 
-impl Group {
+impl ReplicaSet {
     /// Asks the primary and its replicas, unless that has begun `since`.
     async fn sample(self: Rc<Self>, since: Instant) -> Option<()> {
         let mut asked = self.asked.lock().await;

@@ -18,7 +18,7 @@ impl SharedBytes {
     /// A copy of `bytes`. `None` if the process has no memory for it.
     pub(crate) fn new(budget: &Arc<Budget>, bytes: &[u8]) -> Option<Self> {
         let mut state = budget.lock();
-        if state.used - state.held_beyond() + bytes.len() > budget.modest_messages_max() {
+        if state.used - state.used_beyond() + bytes.len() > budget.modest_messages_max() {
             return None;
         }
         state.used += bytes.len();
@@ -66,7 +66,7 @@ impl Claim {
         }
         let mut state = self.budget.lock();
         let all = state.used - before + bytes;
-        let used = if state.beyond == Some(self.client.id) { all } else { all - state.held_beyond() };
+        let used = if state.beyond == Some(self.client.id) { all } else { all - state.used_beyond() };
         let has_read_all = bytes == 0 && self.pinned.get() == 0;
         let is_modest = has_read_all || (bytes + pinned).saturating_mul(2 * state.holders.len()) < used.max(state.pinned);
         if used > if is_modest { self.budget.modest_messages_max() } else { self.budget.messages_max() } {

@@ -83,7 +83,7 @@ impl<'a> Backup<'a> {
         for (texts, record) in [(libraries, Record::Library as fn(Bytes, Bytes) -> Record), (loaded, Record::Loaded), (run, Record::Run)] {
             texts.into_iter().try_for_each(|(name, text)| file.write(record(name, text)))?;
         }
-        let (keys, (pending, held)) = match read {
+        let (keys, (pending, paused_for)) = match read {
             Ok(read) => read,
             Err(error) if error.is::<Lasting>() => return Err(error),
             Err(error) => return file.keep(unix_ms()).and(Err(error)),
@@ -97,7 +97,7 @@ impl<'a> Backup<'a> {
         }
         let bytes = file.finish(self.copier.source.all[0].number("server_time_usec") / 1000)?;
         say(&busiest());
-        Ok(format!("about {keys} keys in {bytes} bytes; writes were held for {} ms", held.as_millis()))
+        Ok(format!("about {keys} keys in {bytes} bytes; writes were held for {} ms", paused_for.as_millis()))
     }
 
     /// Tries cuts until one counts. Returns its pending transactions, and the longest pause.
@@ -113,8 +113,8 @@ impl<'a> Backup<'a> {
             let (owners, start) = (self.copier.source.ask_owners().await?, Instant::now());
             let cut = self.cut(hold, &owners).await;
             let resumed = self.copier.source.each(async |_, server| server.call(&["CLIENT", "UNPAUSE"]).await).await;
-            let held = start.elapsed().min(hold);
-            (longest, tries) = (longest.max(held), tries + 1);
+            let paused_for = start.elapsed().min(hold);
+            (longest, tries) = (longest.max(paused_for), tries + 1);
             match cut {
                 Ok(pending) => return Ok((pending, if resumed.is_ok() { longest } else { hold })),
                 Err(error) if !error.is::<Dropped>() => return Err(error),
@@ -124,7 +124,7 @@ impl<'a> Backup<'a> {
                 Err(why) => say(&format!("a cut is dropped, because {why}")),
             }
             // Clients have most of the time, and two backups do not stay in step.
-            sleep((4 * held).max(BREATH * tries).mul_f64(0.5 + fastrand::f64())).await;
+            sleep((4 * paused_for).max(BREATH * tries).mul_f64(0.5 + fastrand::f64())).await;
         }
     }
 

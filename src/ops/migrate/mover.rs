@@ -170,12 +170,12 @@ impl Attempt<'_> {
         // A report would disturb the switch, so what may take long comes before it.
         self.reporting(None, mirror.copy_changes()).await?;
         let outcome = match change_over(self.fleet, self.mover, mirror).await {
-            Ok((switched, held)) => {
+            Ok((switched, paused_for)) => {
                 self.fleet.spread(&switched).await?;
                 self.reporting(None, mirror.reverse()).await?;
                 say(&format!("switched to {}; changes flow the other way now", switched.serving().text()));
                 say(&busiest());
-                Ok(held.as_millis() as u64)
+                Ok(paused_for.as_millis() as u64)
             }
             Err(error) if error.is::<Lasting>() && !error.is::<Spoilt>() => Err(format!("{error:#}")),
             Err(error) => Err(format!("{}; order it again when that has caught up", error.downcast::<Lagging>()?)),

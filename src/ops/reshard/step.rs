@@ -31,8 +31,8 @@ pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool) -
         if !std::mem::replace(&mut has_inventory, true) {
             inventory::renew(fleet, &layout, Some(&step)).await?;
         }
-        let (switched, held) = change_over(fleet, mover, &mut copier.copy_all(fleet).await?).await?;
-        say(&format!("clients were held for {} ms; {}", held.as_millis(), progress(&switched)));
+        let (switched, paused_for) = change_over(fleet, mover, &mut copier.copy_all(fleet).await?).await?;
+        say(&format!("clients were held for {} ms; {}", paused_for.as_millis(), progress(&switched)));
         layout = switched;
         fleet.spread(&layout).await?;
         attentive(fleet, &layout).await?;

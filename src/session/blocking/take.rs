@@ -37,7 +37,7 @@ enum Taken {
 }
 
 /// What a client's keys hold at one moment.
-enum Held {
+enum Contents {
     /// The keys of these numbers do not exist. After them, the key of that number has something to take.
     Something(Vec<usize>, usize),
     /// A key that decides holds a value of another type.
@@ -90,16 +90,16 @@ impl Context {
         }
         loop {
             let look = self.look(blocked, count, db);
-            let held = match (guess.take().filter(|at| blocked.place.is_next_at(*at)), last) {
+            let contents = match (guess.take().filter(|at| blocked.place.is_next_at(*at)), last) {
                 // The pop checks this itself.
-                (Some(at), _) => Ok(Held::Something((0..at).collect(), at)),
+                (Some(at), _) => Ok(Contents::Something((0..at).collect(), at)),
                 (None, Some(last)) => timeout_at(last, look).await.unwrap_or(Err(ExecError::LockWait)),
                 (None, None) => look.await,
             };
-            let (absent, at) = match held? {
-                Held::Something(absent, at) => (absent, at),
-                Held::OtherType => return Err(ExecError::Rejected(error_reply::WRONGTYPE.to_owned())),
-                Held::Nothing => return Ok(Taken::Nothing),
+            let (absent, at) = match contents? {
+                Contents::Something(absent, at) => (absent, at),
+                Contents::OtherType => return Err(ExecError::Rejected(error_reply::WRONGTYPE.to_owned())),
+                Contents::Nothing => return Ok(Taken::Nothing),
             };
             if !blocked.place.is_next_at(at) {
                 return Ok(Taken::Others(at));
@@ -167,7 +167,7 @@ impl Context {
     }
 
     /// What the client's first `count` keys hold at one moment.
-    async fn look(&self, blocked: &Blocked, count: usize, db: u32) -> Result<Held, ExecError> {
+    async fn look(&self, blocked: &Blocked, count: usize, db: u32) -> Result<Contents, ExecError> {
         let looks = blocked.form.keys[..count].iter().map(|key| self.at_one(&Request::new(&[b"TYPE", &key[..]]), db));
         let looks: Vec<Routed> = looks.collect::<Result<_, _>>()?;
         let kinds = match () {
@@ -185,11 +185,11 @@ impl Context {
         let something = kinds.iter().position(|kind| kind == wanted);
         let existing = kinds.iter().position(|kind| kind != ABSENT);
         Ok(match something {
-            None if has_waited || existing.is_none() => Held::Nothing,
+            None if has_waited || existing.is_none() => Contents::Nothing,
             Some(at) if something == existing || (has_waited && !self.begins_anew()) => {
-                Held::Something((0..at).filter(|before| kinds[*before] == ABSENT).collect(), at)
+                Contents::Something((0..at).filter(|before| kinds[*before] == ABSENT).collect(), at)
             }
-            _ => Held::OtherType,
+            _ => Contents::OtherType,
         })
     }
 

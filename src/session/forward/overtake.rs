@@ -29,7 +29,7 @@ use crate::upstream::{SharedConn, call_written, reply_room};
 impl Session {
     /// Answers the reads in flight on other connections, if it can. Otherwise they go on waiting.
     pub(in crate::session) async fn overtake(&self) {
-        match self.window.held_up_by() {
+        match self.window.delayed_by() {
             0 => {
                 let (proto, has_begun) = (self.client.proto(), Cell::new(false));
                 let detour = async |reads: &[Routed]| {

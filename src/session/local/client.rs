@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Call, LocalOutcome, integer};
 use crate::clients::lines::Release;
-use crate::clients::pause::Held;
+use crate::clients::pause::PauseMode;
 use crate::clients::state::{Label, ReplyMode};
 use crate::clients::tracking_options::{self, TrackingRequest};
 use crate::resp::{ReplyWriter, error_reply};
@@ -104,10 +104,10 @@ pub(super) fn unblock(mut call: Call<'_>) -> LocalOutcome {
 /// `CLIENT PAUSE milliseconds [WRITE|ALL]`: pauses the clients of this process.
 pub(super) fn pause(mut call: Call<'_>) -> LocalOutcome {
     let request = call.request;
-    let held = match request.args_from(3).next() {
-        None => Held::All,
-        Some(word) if word.eq_ignore_ascii_case(b"all") => Held::All,
-        Some(word) if word.eq_ignore_ascii_case(b"write") => Held::Writes,
+    let mode = match request.args_from(3).next() {
+        None => PauseMode::All,
+        Some(word) if word.eq_ignore_ascii_case(b"all") => PauseMode::All,
+        Some(word) if word.eq_ignore_ascii_case(b"write") => PauseMode::Writes,
         Some(_) => return call.error(error_reply::PAUSE_MODE),
     };
     let Some(milliseconds) = integer(call.arg(2)) else { return call.error(error_reply::TIMEOUT_NOT_AN_INTEGER) };
@@ -115,7 +115,7 @@ pub(super) fn pause(mut call: Call<'_>) -> LocalOutcome {
     let Some(end) = tokio::time::Instant::now().checked_add(Duration::from_millis(milliseconds)) else {
         return call.error(error_reply::TIMEOUT_NOT_AN_INTEGER);
     };
-    call.context.clients.pause().begin(held, end);
+    call.context.clients.pause().begin(mode, end);
     call.ok()
 }
 

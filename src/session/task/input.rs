@@ -39,9 +39,9 @@ impl Downstream {
             if announced > session.context.config.limits.client_query_bytes_max {
                 return Poll::Ready(Err(io::ErrorKind::FileTooLarge.into()));
             }
-            let held = self.held(session);
-            if session.claim.poll_grow(held, cx).is_pending() {
-                if session.claim.may_ever_hold(held - session.window.held()) {
+            let buffered = self.buffered(session);
+            if session.claim.poll_grow(buffered, cx).is_pending() {
+                if session.claim.may_ever_hold(buffered - session.window.buffered()) {
                     return Poll::Pending;
                 }
                 session.give_up("disconnected: its requests need more memory than this process has for one client");

@@ -57,7 +57,7 @@ impl Inner {
     /// Whether the replies that have come wait for those that have not. The session's task has nothing to do then.
     #[inline]
     pub(super) fn is_corked(&mut self) -> bool {
-        if self.open == 0 || !self.resting || self.again || self.out.len() + self.held > BYTES_MAX {
+        if self.open == 0 || !self.resting || self.again || self.out.len() + self.buffered > BYTES_MAX {
             return false;
         }
         if self.out.is_empty() {

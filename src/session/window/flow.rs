@@ -56,12 +56,12 @@ impl Flow {
         Self { room: OUT_BYTES_HIGH.min(bytes_max), bytes_max, claim: Some(claim), ..Self::default() }
     }
 
-    /// Whether weft may take one more request while `held` bytes wait for the client and `open` replies are to come.
+    /// Whether weft may take one more request while `buffered` bytes wait for the client and `open` replies are to come.
     #[inline]
-    pub(super) fn room(&self, held: usize, open: u32) -> Room {
-        if held >= self.room || open as usize * self.expected >= EXPECTED_BYTES_HIGH {
+    pub(super) fn room(&self, buffered: usize, open: u32) -> Room {
+        if buffered >= self.room || open as usize * self.expected >= EXPECTED_BYTES_HIGH {
             Room::None
-        } else if held < OUT_BYTES_HIGH {
+        } else if buffered < OUT_BYTES_HIGH {
             Room::Free
         } else {
             Room::Shared
@@ -127,17 +127,17 @@ impl Flow {
         self.claim.clone().map(|claim| claim as _)
     }
 
-    /// Whether `len` more bytes than `held` may be kept for the client.
-    fn admits(&mut self, held: usize, len: usize) -> bool {
+    /// Whether `len` more bytes than `buffered` may be kept for the client.
+    fn admits(&mut self, buffered: usize, len: usize) -> bool {
         self.expect(len);
-        let alone = held == 0 || held + len <= self.bytes_max;
-        alone && self.claim.as_ref().is_none_or(|claim| claim.grow(held + len))
+        let alone = buffered == 0 || buffered + len <= self.bytes_max;
+        alone && self.claim.as_ref().is_none_or(|claim| claim.grow(buffered + len))
     }
 
-    /// Checks whether the client reads, while `held` bytes of replies wait for it. Call it periodically. Returns whether its session has to
+    /// Checks whether the client reads, while `buffered` bytes of replies wait for it. Call it periodically. Returns whether its session has to
     /// react.
-    pub(super) fn look(&mut self, held: usize) -> bool {
-        if std::mem::replace(&mut self.taken_seen, self.taken) != self.taken || held < self.room {
+    pub(super) fn look(&mut self, buffered: usize) -> bool {
+        if std::mem::replace(&mut self.taken_seen, self.taken) != self.taken || buffered < self.room {
             self.idle_looks = 0;
             return false;
         }
@@ -166,8 +166,8 @@ impl Window {
 impl Inner {
     /// Whether to drop the reply to the read at `index`, of `len` bytes, and to repeat the read later.
     pub(super) fn is_too_much(&mut self, index: usize, len: usize) -> bool {
-        let held = self.out.len() + self.held;
-        if self.flow.admits(held, len) {
+        let buffered = self.out.len() + self.buffered;
+        if self.flow.admits(buffered, len) {
             return false;
         }
         self.may_read_again(index)

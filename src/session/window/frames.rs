@@ -150,7 +150,7 @@ impl Inner {
 
     #[inline(always)]
     fn keep(&mut self, index: usize, reply: EarlyReply) {
-        self.held += reply.len();
+        self.buffered += reply.len();
         self.entries[index].state = State::Done(reply);
     }
 
@@ -167,7 +167,7 @@ impl Inner {
             if let State::Done(reply) = &entry.state
                 && entry.pipelined().came_too_early(std::iter::once(repeated))
             {
-                self.held = self.held.saturating_sub(reply.len());
+                self.buffered = self.buffered.saturating_sub(reply.len());
                 self.early.discard(reply);
                 entry.state = State::Again;
             }
@@ -197,7 +197,7 @@ impl Inner {
 
     fn move_complete(&mut self) {
         while let Some(Entry { state: State::Done(reply), is_muted, .. }) = self.entries.front_mut() {
-            self.held = self.held.saturating_sub(reply.len());
+            self.buffered = self.buffered.saturating_sub(reply.len());
             if *is_muted {
                 self.early.discard(reply);
             } else {
@@ -271,19 +271,19 @@ impl ReplySink for Window {
         }
     }
 
-    fn is_held_up(&self, ticket: u64, largest: usize) {
+    fn is_delayed(&self, ticket: u64, largest: usize) {
         let mut inner = self.inner.borrow_mut();
         if inner.index(ticket).is_some() {
-            (inner.held_up, inner.resting) = (true, false);
-            inner.held_up_by = largest;
+            (inner.delayed, inner.resting) = (true, false);
+            inner.delayed_by = largest;
             inner.wake();
         }
     }
 
     fn is_stuck(&self, ticket: u64) {
         // Large replies are reported only once, so that report must not be overwritten.
-        if !self.inner.borrow().held_up {
-            self.is_held_up(ticket, 0);
+        if !self.inner.borrow().delayed {
+            self.is_delayed(ticket, 0);
         }
     }
 

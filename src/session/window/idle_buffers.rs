@@ -47,8 +47,8 @@ impl Window {
     /// Whether to keep the window in the list, because it was used since the last check. Otherwise its buffers are freed.
     fn stays_listed(&self) -> bool {
         let mut inner = self.inner.borrow_mut();
-        let held = inner.out.len() + inner.held;
-        if !inner.out.is_empty() && inner.flow.look(held) {
+        let buffered = inner.out.len() + inner.buffered;
+        if !inner.out.is_empty() && inner.flow.look(buffered) {
             inner.wake();
         }
         if inner.turns != inner.turns_seen || !inner.is_idle() {

@@ -15,12 +15,12 @@ impl Window {
         self.claim.get_or_init(|| Rc::downgrade(claim));
     }
 
-    /// Whether the client gets `message`, while `held` bytes wait for it outside its output. If not, it gets none again, and is
+    /// Whether the client gets `message`, while `buffered` bytes wait for it outside its output. If not, it gets none again, and is
     /// disconnected.
-    fn admits(&self, inner: &mut Inner, message: &Message, held: usize, bytes_max: usize) -> bool {
+    fn admits(&self, inner: &mut Inner, message: &Message, buffered: usize, bytes_max: usize) -> bool {
         let withheld = inner.withheld.as_ref();
-        let waiting = inner.out.len() + withheld.map_or(0, Output::len) + inner.early.shared_len() + held + message.len();
-        let own = inner.out.size() + withheld.map_or(0, Output::size) + held + message.own_size();
+        let waiting = inner.out.len() + withheld.map_or(0, Output::len) + inner.early.shared_len() + buffered + message.len();
+        let own = inner.out.size() + withheld.map_or(0, Output::size) + buffered + message.own_size();
         let pinned = inner.pinned() + message.body.len();
         let has_memory = || self.claim().is_none_or(|claim| claim.take_unasked(own, pinned));
         inner.overrun = inner.overrun || waiting > bytes_max || !has_memory();
@@ -56,18 +56,18 @@ impl Window {
     /// bytes to read is disconnected.
     pub(in crate::session) fn message_behind(&self, message: Message, bytes_max: usize) {
         let mut inner = self.inner.borrow_mut();
-        let held = inner.held;
-        if !self.admits(&mut inner, &message, held, bytes_max) {
+        let buffered = inner.buffered;
+        if !self.admits(&mut inner, &message, buffered, bytes_max) {
             return;
         }
-        let Inner { out, held, early, entries, behind, withheld, .. } = &mut *inner;
+        let Inner { out, buffered, early, entries, behind, withheld, .. } = &mut *inner;
         let queue = if behind.is_empty() { entries } else { behind };
         match withheld {
             Some(withheld) => withheld.append_message(&message, false),
             None if queue.is_empty() => out.append_message(&message, false),
             None => {
                 let frame = early.keep_message(message);
-                *held += frame.len();
+                *buffered += frame.len();
                 queue.push_back(Entry::done(frame));
             }
         }
@@ -154,7 +154,7 @@ mod tests {
         window.frame(first, b":0\r\n");
         window.frame(first, b"+first\r\n");
         must_have_written(&window, "+first\r\n1+second\r\n");
-        assert_eq!((window.len(), window.held()), (0, 0));
+        assert_eq!((window.len(), window.buffered()), (0, 0));
     }
 
     #[test]

@@ -39,7 +39,7 @@ impl Window {
             inner.flow.expect(reply.len());
         }
         inner.ends(ticket, reply.len());
-        inner.held += reply.len();
+        inner.buffered += reply.len();
         inner.entries[index].state = State::Done(reply.into());
         inner.advance();
         inner.leaves();

@@ -124,7 +124,7 @@ impl Census {
             let Some(address) = self.locate(id, &named, round) else { continue };
             let (answer, before) = (round.answers.get(address), self.members.get(id).filter(|member| member.address == *address));
             let own = answer.filter(|answer| self.is_from(id, answer));
-            if (own.is_none() || !named.contains(&address)) && self.report.shards.iter().any(|group| group.primary == *id) {
+            if (own.is_none() || !named.contains(&address)) && self.report.shards.iter().any(|reported| reported.primary == *id) {
                 leads.extend(named.iter().copied().cloned());
             }
             let run = own.map(|answer| answer.facts.run_id.clone()).or_else(|| before?.run.clone());
@@ -152,9 +152,12 @@ impl Census {
 
     /// Each primary, and the replicas that the cluster knows for it.
     pub(in crate::topology) fn rolls(&self) -> impl Iterator<Item = (&NodeAddr, Roll)> {
-        self.report.shards.iter().filter_map(|group| {
-            let addresses = group.followers().filter_map(|id| Some(self.members.get(id)?.address.clone())).collect();
-            Some((&self.members.get(&group.primary)?.address, Roll { replicas: group.followers().count(), addresses, ..Roll::default() }))
+        self.report.shards.iter().filter_map(|reported| {
+            let addresses = reported.followers().filter_map(|id| Some(self.members.get(id)?.address.clone())).collect();
+            Some((
+                &self.members.get(&reported.primary)?.address,
+                Roll { replicas: reported.followers().count(), addresses, ..Roll::default() },
+            ))
         })
     }
 

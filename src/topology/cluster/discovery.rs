@@ -35,12 +35,12 @@ pub(in crate::topology) struct Report {
     /// Every node by its ID, whatever its health, and where it is said to be.
     pub(in crate::topology) nodes: BTreeMap<String, Option<NodeAddr>>,
     /// In the order of their first slots. Nodes report them in any order, so this makes two reports comparable.
-    pub(in crate::topology) shards: Vec<Group>,
+    pub(in crate::topology) shards: Vec<ReportedShard>,
 }
 
 /// A shard, by the IDs of its nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::topology) struct Group {
+pub(in crate::topology) struct ReportedShard {
     pub(in crate::topology) primary: String,
     replicas: Vec<String>,
     /// The replicas that are not online. A node that is cut off may think so of the one that is about to replace it.
@@ -48,7 +48,7 @@ pub(in crate::topology) struct Group {
     ranges: Vec<RangeInclusive<u16>>,
 }
 
-impl Group {
+impl ReportedShard {
     /// Its replicas, whatever their health.
     pub(in crate::topology) fn followers(&self) -> impl Iterator<Item = &String> {
         self.replicas.iter().chain(&self.offline)
@@ -58,17 +58,17 @@ impl Group {
 impl Report {
     /// The map with each node where `address_of` says. A node without an address is left out.
     pub(in crate::topology) fn map(&self, address_of: impl Fn(&str) -> Option<NodeAddr>) -> SlotMap {
-        let shard = |group: &Group| {
-            let mut replicas: Vec<NodeAddr> = group.replicas.iter().filter_map(|id| address_of(id)).collect();
+        let shard = |reported: &ReportedShard| {
+            let mut replicas: Vec<NodeAddr> = reported.replicas.iter().filter_map(|id| address_of(id)).collect();
             replicas.sort_unstable();
-            Some((Shard { name: group.primary.clone(), address: address_of(&group.primary)?, replicas }, group.ranges.clone()))
+            Some((Shard { name: reported.primary.clone(), address: address_of(&reported.primary)?, replicas }, reported.ranges.clone()))
         };
         SlotMap::new(Mode::Cluster, self.shards.iter().filter_map(shard).collect())
     }
 
     /// How many slots have an owner.
     pub(in crate::topology) fn covered(&self) -> usize {
-        self.shards.iter().flat_map(|group| &group.ranges).map(ExactSizeIterator::len).sum()
+        self.shards.iter().flat_map(|reported| &reported.ranges).map(ExactSizeIterator::len).sum()
     }
 
     /// How many nodes `other` names too.
@@ -78,14 +78,14 @@ impl Report {
 
     /// Whether this names more than half of the nodes of `known`, or of its owners of slots.
     pub(in crate::topology) fn continues(&self, known: &Self) -> bool {
-        let owners = known.shards.iter().filter(|group| !group.ranges.is_empty());
-        let named = owners.clone().filter(|group| self.nodes.contains_key(&group.primary));
+        let owners = known.shards.iter().filter(|reported| !reported.ranges.is_empty());
+        let named = owners.clone().filter(|reported| self.nodes.contains_key(&reported.primary));
         2 * self.shared_with(known) > known.nodes.len() || 2 * named.count() > owners.count()
     }
 
     fn sorted(mut self) -> Self {
-        self.shards.iter_mut().flat_map(|group| [&mut group.replicas, &mut group.offline]).for_each(|ids| ids.sort_unstable());
-        let first = |group: &Group| group.ranges.iter().map(|range| *range.start()).min().unwrap_or(u16::MAX);
+        self.shards.iter_mut().flat_map(|reported| [&mut reported.replicas, &mut reported.offline]).for_each(|ids| ids.sort_unstable());
+        let first = |reported: &ReportedShard| reported.ranges.iter().map(|range| *range.start()).min().unwrap_or(u16::MAX);
         self.shards.sort_by(|a, b| (first(a), &a.primary).cmp(&(first(b), &b.primary)));
         self
     }
@@ -102,7 +102,7 @@ pub(in crate::topology) fn from_shards(reply: &Value, asked: &NodeAddr, is_tls: 
         let nodes = items(field(entry, "nodes").ok_or(fail("no nodes"))?).ok_or(fail("nodes are not an array"))?;
         let nodes = nodes.iter().map(|node| Node::of_shards(node, asked, is_tls)).collect::<Option<Vec<_>>>().ok_or(fail("not a node"))?;
         // A shard that lost its last node is reported without a primary. Its slots then have no owner.
-        report.shards.extend(group(&nodes, ranges));
+        report.shards.extend(reported_shard(&nodes, ranges));
         report.nodes.extend(nodes.into_iter().map(|node| (node.id, node.address)));
     }
     Ok(report.sorted())
@@ -116,13 +116,13 @@ pub(in crate::topology) fn from_slots(reply: &Value, asked: &NodeAddr) -> Result
         let Some([first, last, primary, replicas @ ..]) = items(entry) else { return Err(fail("an entry without a primary")) };
         let range = range(first, last).ok_or(fail("not a slot range"))?;
         let (primary, address) = node_of_slots(primary, asked).ok_or(fail("not a node"))?;
-        if let Some(group) = report.shards.iter_mut().find(|group| group.primary == primary) {
-            group.ranges.push(range);
+        if let Some(reported) = report.shards.iter_mut().find(|reported| reported.primary == primary) {
+            reported.ranges.push(range);
             continue;
         }
         let replicas: Vec<_> = replicas.iter().map(|node| node_of_slots(node, asked)).collect::<Option<_>>().ok_or(fail("not a node"))?;
         report.nodes.insert(primary.clone(), address);
-        report.shards.push(Group {
+        report.shards.push(ReportedShard {
             primary,
             replicas: replicas.iter().map(|(id, _)| id.clone()).collect(),
             offline: Vec::new(),
@@ -173,14 +173,14 @@ impl Node {
 
 /// The healthiest primary with its online replicas. A failed primary may be reported next to the one that took over, or in a shard of its
 /// own without slots.
-fn group(nodes: &[Node], ranges: Vec<RangeInclusive<u16>>) -> Option<Group> {
+fn reported_shard(nodes: &[Node], ranges: Vec<RangeInclusive<u16>>) -> Option<ReportedShard> {
     let is_gone = |node: &Node| ranges.is_empty() && (node.health == Health::Failed || node.address.is_none());
     let primary = nodes.iter().filter(|node| node.primary && !is_gone(node)).min_by_key(|node| node.health)?;
     let ids = |online: bool| {
         let replicas = nodes.iter().filter(|node| !node.primary && online == (node.health == Health::Online && node.address.is_some()));
         replicas.map(|node| node.id.clone()).collect()
     };
-    Some(Group { primary: primary.id.clone(), replicas: ids(true), offline: ids(false), ranges })
+    Some(ReportedShard { primary: primary.id.clone(), replicas: ids(true), offline: ids(false), ranges })
 }
 
 /// One node of `CLUSTER SLOTS`: endpoint, port, id, metadata.

@@ -67,7 +67,7 @@ impl Effects {
                 self.commands.push(call.request.clone());
             }
             (_, Part::Named(..) | Part::Scored(_) | Part::Push | Part::Index | Part::Range | Part::Insert | Part::Equal)
-            | (_, Part::Ack | Part::Group) => self.commands.push(call.request.clone()),
+            | (_, Part::Ack | Part::ConsumerGroup) => self.commands.push(call.request.clone()),
             (kind, Part::Pop) => {
                 let names = if kind == ValueType::List { ["LPOP", "RPOP"] } else { ["ZPOPMIN", "ZPOPMAX"] };
                 if let (is_last, count @ 1..) = call.pop(key)? {

@@ -94,7 +94,7 @@ pub(in crate::txn) struct Want {
 /// Latches that are held until this is dropped.
 pub(in crate::txn) struct LatchGuard {
     latches: Arc<Latches>,
-    held: SmallVec<[Want; 4]>,
+    owned: SmallVec<[Want; 4]>,
 }
 
 impl Default for Latches {
@@ -163,7 +163,7 @@ impl Latches {
                 let _wait = LockWait::begin();
                 grant = overload::queue(want.number, deadline, waiting.granted()).await?;
             }
-            latched.held.push(*want);
+            latched.owned.push(*want);
             if matches!(grant, Grant::Convoy(_)) {
                 break;
             }
@@ -183,14 +183,14 @@ impl Latches {
                 let _wait = LockWait::begin();
                 waiting.granted().await;
             }
-            latched.held.push(*want);
+            latched.owned.push(*want);
         }
         latched
     }
 
     /// A guard that holds no latch yet.
     pub(in crate::txn) fn nothing(self: &Arc<Self>) -> LatchGuard {
-        LatchGuard { latches: Arc::clone(self), held: SmallVec::new() }
+        LatchGuard { latches: Arc::clone(self), owned: SmallVec::new() }
     }
 
     fn number(&self, place: &Place, key: &[u8]) -> u64 {
@@ -213,7 +213,7 @@ impl Latches {
     }
 
     /// Whether any of `wanted` is held.
-    pub(in crate::txn) fn is_any_held(&self, wanted: &LatchRequest) -> bool {
+    pub(in crate::txn) fn is_any_taken(&self, wanted: &LatchRequest) -> bool {
         wanted.0.iter().any(|want| self.stripe(want.number).contains_key(&want.number))
     }
 
@@ -360,18 +360,18 @@ impl LatchGuard {
     /// # Errors
     /// The first latch that is not free; none was added.
     pub(in crate::txn) fn try_add(&mut self, wanted: &LatchRequest) -> Result<(), Want> {
-        let before = self.held.len();
+        let before = self.owned.len();
         for want in &wanted.0 {
-            let enters = match self.held[..before].iter().find(|held| held.number == want.number) {
-                Some(held) if held.exclusive || !want.exclusive => continue,
+            let enters = match self.owned[..before].iter().find(|owned| owned.number == want.number) {
+                Some(owned) if owned.exclusive || !want.exclusive => continue,
                 Some(_) => false,
                 None => self.latches.enter(*want),
             };
             if !enters {
-                self.held.drain(before..).for_each(|added| self.latches.leave(added));
+                self.owned.drain(before..).for_each(|added| self.latches.leave(added));
                 return Err(*want);
             }
-            self.held.push(*want);
+            self.owned.push(*want);
         }
         Ok(())
     }
@@ -393,7 +393,7 @@ impl LatchGuard {
 
     /// Calls `change` for the queues of its exclusive latches.
     fn for_each_queue(&self, mut change: impl FnMut(&mut Queue)) {
-        for want in self.held.iter().filter(|want| want.exclusive) {
+        for want in self.owned.iter().filter(|want| want.exclusive) {
             let mut stripe = self.latches.stripe(want.number);
             if let Some(queue) = stripe.get_mut(&want.number).and_then(|latch| latch.queue.as_deref_mut()) {
                 change(queue);
@@ -403,7 +403,7 @@ impl LatchGuard {
 
     /// Hands the exclusive latches to a *convoy*: all waiters that may follow, at once. For a write that has just found its keys unlocked.
     pub(super) fn lead(self, turnstile: Option<&Arc<Turnstile>>) {
-        for want in self.held.iter().filter(|want| want.exclusive) {
+        for want in self.owned.iter().filter(|want| want.exclusive) {
             self.latches.settle(want.number, |latch| latch.admit_convoy(turnstile));
         }
     }
@@ -412,7 +412,7 @@ impl LatchGuard {
 impl Drop for LatchGuard {
     fn drop(&mut self) {
         // Release in reverse order, so that a waiter on the first latch finds the rest free.
-        for want in self.held.iter().rev() {
+        for want in self.owned.iter().rev() {
             self.latches.leave(*want);
         }
     }

@@ -133,7 +133,7 @@ impl Watches {
         }
         let wanted = contention_hint.wanted(&self.waits.latches, keys);
         let begins = Policy::starts_queue(contention_hint.broken) && wanted.is_exclusive();
-        if !begins && !self.waits.latches.is_any_held(&wanted) {
+        if !begins && !self.waits.latches.is_any_taken(&wanted) {
             return None;
         }
         let latched = match self.waits.latches.try_take(&wanted) {

@@ -87,7 +87,7 @@ pub struct Fence(u64);
 struct Wish {
     wanted: u32,
     /// What the server has confirmed.
-    held: u32,
+    granted: u32,
     /// What the request in flight leads to.
     asked: Option<u32>,
 }
@@ -143,7 +143,7 @@ impl Subscriber {
         let wish = state.topics.entry(topic.clone()).or_default();
         let before = std::mem::replace(&mut wish.wanted, wanted);
         // A new client gets a new answer. While refused clients leave one by one, the refusal stays for the rest of them.
-        let is_refusal_kept = wish.held < wanted && wanted <= before;
+        let is_refusal_kept = wish.granted < wanted && wanted <= before;
         state.shared = state.shared + usize::from(wanted > 1) - usize::from(before > 1);
         if !is_refusal_kept {
             state.refusals.remove(topic);
@@ -160,7 +160,7 @@ impl Subscriber {
     pub fn poll_confirmed(&self, topic: &Topic, clients: u32) -> Poll<Result<(), String>> {
         let state = self.state.borrow();
         let Some(wish) = state.topics.get(topic).filter(|wish| wish.wanted > 0) else { return Poll::Pending };
-        if wish.held.min(wish.asked.unwrap_or(u32::MAX)) >= clients.min(wish.wanted) {
+        if wish.granted.min(wish.asked.unwrap_or(u32::MAX)) >= clients.min(wish.wanted) {
             return Poll::Ready(Ok(()));
         }
         match state.refusals.get(topic) {
@@ -175,12 +175,12 @@ impl Subscriber {
         let state = self.state.borrow();
         let Some(wish) = state.topics.get(topic) else { return true };
         // New clients take the places of those that leave, except in a subscription that ends: they do not get its messages.
-        wish.asked.is_none_or(|asked| asked > 0 && asked.max(wish.held) <= clients.max(wish.wanted))
+        wish.asked.is_none_or(|asked| asked > 0 && asked.max(wish.granted) <= clients.max(wish.wanted))
     }
 
     /// Whether the server has confirmed `topic`, and sends its messages.
     pub fn holds(&self, topic: &Topic) -> bool {
-        self.state.borrow().topics.get(topic).is_some_and(|wish| wish.held > 0)
+        self.state.borrow().topics.get(topic).is_some_and(|wish| wish.granted > 0)
     }
 
     /// Whether the server is about to end the subscription for `topic`. Messages until then are for the clients that had it.
@@ -263,15 +263,15 @@ impl Subscriber {
     /// Sends the next request about `topic`, if one is needed and may be sent now. Forgets a topic without subscriptions.
     fn advance(&self, state: &mut State, topic: &Topic) {
         let Some(wish) = state.topics.get_mut(topic).filter(|wish| wish.asked.is_none()) else { return };
-        if (wish.wanted, wish.held) == (0, 0) {
+        if (wish.wanted, wish.granted) == (0, 0) {
             state.topics.remove(topic);
             return;
         }
-        if wish.wanted == wish.held || !self.wire.is_connected() || state.refusals.contains_key(topic) {
+        if wish.wanted == wish.granted || !self.wire.is_connected() || state.refusals.contains_key(topic) {
             return;
         }
         // The channel goes without its markers, so that their refusal does not silence it.
-        let from = wish.held;
+        let from = wish.granted;
         let to = if from == 0 { 1 } else { wish.wanted.clamp(from.saturating_sub(NAMES_MAX), from.saturating_add(NAMES_MAX)) };
         wish.asked = Some(to);
         let mut words = topic.change(from, to);
@@ -291,8 +291,8 @@ impl Subscriber {
             }
             return is_lost || name.is_marker();
         };
-        let Some(wish) = state.topics.get_mut(&topic).filter(|wish| !joins || wish.held == from) else { return false };
-        (wish.held, wish.asked) = (if joins { to } else { to.min(wish.held) }, None);
+        let Some(wish) = state.topics.get_mut(&topic).filter(|wish| !joins || wish.granted == from) else { return false };
+        (wish.granted, wish.asked) = (if joins { to } else { to.min(wish.granted) }, None);
         if Topic::announcements().contains(&topic) {
             state.announced = joins.then(Instant::now);
         }
@@ -310,7 +310,7 @@ impl Subscriber {
         let mut state = self.state.borrow_mut();
         state.refusals.remove(topic);
         if let Some(wish) = state.topics.get_mut(topic) {
-            wish.held = 0;
+            wish.granted = 0;
         }
         self.advance(&mut state, topic);
         drop(state);
@@ -331,11 +331,11 @@ impl Subscriber {
             return code == "MOVED" || self.take_pong();
         };
         let Some(wish) = state.topics.get_mut(&topic) else { return false };
-        let interrupted = (code == "MOVED" && wish.held > 0).then(|| topic.clone());
-        (wish.held, wish.asked) = (if code == "MOVED" { 0 } else { wish.held }, None);
+        let interrupted = (code == "MOVED" && wish.granted > 0).then(|| topic.clone());
+        (wish.granted, wish.asked) = (if code == "MOVED" { 0 } else { wish.granted }, None);
         let refusal = match code {
             "MOVED" | "ASK" | "TRYAGAIN" | "CLUSTERDOWN" => Refusal::Moved,
-            "NOPERM" if to > from && (wish.held > 0 || topic.is_marker()) => Refusal::Uncounted,
+            "NOPERM" if to > from && (wish.granted > 0 || topic.is_marker()) => Refusal::Uncounted,
             _ => Refusal::Error(text.to_owned()),
         };
         if matches!(refusal, Refusal::Moved) {
@@ -343,7 +343,7 @@ impl Subscriber {
         } else if let Some(times) = self.complaints.due(Instant::now()) {
             tracing::warn!(reply = text, for_counting = from.min(to) > 0, times, "a shard refuses a subscription");
         }
-        if wish.wanted.cmp(&wish.held) == to.cmp(&from) {
+        if wish.wanted.cmp(&wish.granted) == to.cmp(&from) {
             let is_stuck = wish.wanted == 0;
             state.stuck += usize::from(is_stuck);
             state.refusals.insert(topic, refusal);
@@ -467,11 +467,11 @@ impl Listens for Subscriber {
 
     fn end(&self) {
         let State { mut topics, shared, last_shared, pings, .. } = self.state.take();
-        let held: Vec<Topic> = topics.iter().filter(|(_, wish)| wish.held > 0).map(|(topic, _)| topic.clone()).collect();
+        let lost: Vec<Topic> = topics.iter().filter(|(_, wish)| wish.granted > 0).map(|(topic, _)| topic.clone()).collect();
         topics.retain(|_, wish| wish.wanted > 0);
-        topics.values_mut().for_each(|wish| (wish.held, wish.asked) = (0, None));
+        topics.values_mut().for_each(|wish| (wish.granted, wish.asked) = (0, None));
         self.state.replace(State { topics, shared, last_shared, pings, pongs: pings, ..State::default() });
-        self.sink.interrupted(self, &held);
+        self.sink.interrupted(self, &lost);
         self.sink.answered();
     }
 }

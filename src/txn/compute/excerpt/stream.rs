@@ -7,7 +7,7 @@ use crate::resp::Value;
 use crate::txn::compute::copy::image::Words;
 
 pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
-    trace.wanted.has_groups |= matches!(call.touch.part, Part::Ack | Part::Claim | Part::Group) || call.name == "xreadgroup";
+    trace.wanted.has_groups |= matches!(call.touch.part, Part::Ack | Part::Claim | Part::ConsumerGroup) || call.name == "xreadgroup";
     match (call.touch.part, call.name) {
         _ if trace.may_ask(call) => return None,
         (Part::Trim, _) => return add_and_trim(trace, call),

@@ -181,9 +181,9 @@ async fn a_convoy_takes_all_followers_along_and_keeps_the_latch_until_the_last_h
     leader.lead(None);
     drop(followers.pop());
     let mut late = follow(&write, false);
-    for held in Vec::from_iter(followers.iter_mut().map(must_hold)) {
+    for owned in Vec::from_iter(followers.iter_mut().map(must_hold)) {
         [&mut transaction, &mut late].into_iter().for_each(must_wait);
-        drop(held);
+        drop(owned);
     }
     drop(must_hold(&mut transaction));
     drop((must_hold(&mut late), other));

@@ -26,7 +26,7 @@ fn who_writes_what_it_watches_goes_alone_and_who_only_reads_it_goes_with_others(
     let writing = latches.try_take(&of(&writer));
     assert!(writing.is_ok() && latches.try_take(&of(&reader)).is_err() && latches.try_take(&of(&writer)).is_err());
     drop(writing);
-    assert!(!latches.is_any_held(&of(&reader)), "a line that nobody stands in does not exist");
+    assert!(!latches.is_any_taken(&of(&reader)), "a line that nobody stands in does not exist");
 }
 
 #[test]

@@ -61,9 +61,9 @@ impl Topic {
         &TOPIC
     }
 
-    /// The command that changes a connection's subscriptions for this topic from `held` to `asked`.
-    pub(super) fn change(&self, held: u32, asked: u32) -> Vec<Bytes> {
-        let command = match (self.kind, asked > held) {
+    /// The command that changes a connection's subscriptions for this topic from `granted` to `asked`.
+    pub(super) fn change(&self, granted: u32, asked: u32) -> Vec<Bytes> {
+        let command = match (self.kind, asked > granted) {
             (TopicKind::Channel, true) => "SUBSCRIBE",
             (TopicKind::Channel, false) => "UNSUBSCRIBE",
             (TopicKind::Pattern, true) => "PSUBSCRIBE",
@@ -71,7 +71,7 @@ impl Topic {
             (TopicKind::Shard, true) => "SSUBSCRIBE",
             (TopicKind::Shard, false) => "SUNSUBSCRIBE",
         };
-        let (low, high) = (held.min(asked), held.max(asked));
+        let (low, high) = (granted.min(asked), granted.max(asked));
         let stem = if high > 1 { self.marker_stem() } else { String::new() };
         let name = |number| if number == 1 { self.name.clone() } else { format!("{stem}{number}").into() };
         std::iter::once(Bytes::from_static(command.as_bytes())).chain((low + 1..=high).rev().map(name)).collect()

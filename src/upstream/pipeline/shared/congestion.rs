@@ -40,14 +40,14 @@ impl SharedConn {
             }
             let state = self.state.borrow();
             let index = |offset| state.pending.partition_point(|entry| entry.start < offset);
-            let held_up = state.pending.range(index(congestion.told)..index(congestion.waiting)).filter_map(|entry| match &entry.due {
+            let delayed = state.pending.range(index(congestion.told)..index(congestion.waiting)).filter_map(|entry| match &entry.due {
                 Due::Frame { sink, ticket, .. } => Some((Rc::clone(sink), *ticket)),
                 _ => None,
             });
-            let held_up: Vec<_> = held_up.collect();
+            let delayed: Vec<_> = delayed.collect();
             (congestion.told, congestion.waiting) = (congestion.waiting, state.end());
             drop(state);
-            held_up.iter().for_each(|(sink, ticket)| sink.is_held_up(*ticket, congestion.largest));
+            delayed.iter().for_each(|(sink, ticket)| sink.is_delayed(*ticket, congestion.largest));
             congestion.next_look.as_mut().reset(Instant::now() + LOOK);
         }
         true

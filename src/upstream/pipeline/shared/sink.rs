@@ -35,7 +35,7 @@ pub trait ReplySink {
     /// The reply to the request sent with `ticket` has been due since `since`, which is longer than usual. Called for a few requests only.
     fn is_late(&self, _ticket: u64, _since: Instant) {}
     /// The request sent with `ticket` waits behind replies of up to `largest` bytes. Called once at most.
-    fn is_held_up(&self, _ticket: u64, _largest: usize) {}
+    fn is_delayed(&self, _ticket: u64, _largest: usize) {}
     /// The connection of the request sent with `ticket` has heard nothing since the last time-out check. Called at each such check.
     fn is_stuck(&self, _ticket: u64) {}
     /// The gate was not free, or the connection was closed. The request sent with `ticket` did not run, or its reply is void. No frame will

@@ -9,13 +9,13 @@ use crate::txn::path::Reader;
 
 impl Window {
     /// Whether a request was reported to wait behind large replies since the last call.
-    pub(in crate::session) fn take_held_up(&self) -> bool {
-        std::mem::take(&mut self.inner.borrow_mut().held_up)
+    pub(in crate::session) fn take_delayed(&self) -> bool {
+        std::mem::take(&mut self.inner.borrow_mut().delayed)
     }
 
     /// The size of the largest of these replies. 0 if the connection is silent instead.
-    pub(in crate::session) fn held_up_by(&self) -> usize {
-        self.inner.borrow().held_up_by
+    pub(in crate::session) fn delayed_by(&self) -> usize {
+        self.inner.borrow().delayed_by
     }
 
     /// The requests that are not answered, if all of them are reads at primaries and none is to be sent again.
