@@ -1,6 +1,9 @@
 //! The PROXY protocol, versions 1 and 2: a load balancer says first which client a connection is from.
 //!
 //! Nothing behind the header is read, so that a session or a TLS handshake begins there.
+//!
+//! The crate `proxy-header` does not serve. It needs the whole header in memory, up to 64 KiB before a client is known. It waits for more
+//! after a bare `PING`. And it rejects a health check that names a protocol but no addresses, where the specification ignores both.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};

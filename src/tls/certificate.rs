@@ -1,4 +1,7 @@
 //! The fields of a certificate that `rustls` does not tell, or not for version 1.
+//!
+//! The crate `x509-cert` would judge the whole certificate, and rejects some with which weft works: those that are valid since before
+//! 1970, and those with a serial number of more than 21 bytes.
 
 use tokio_rustls::rustls::pki_types::SubjectPublicKeyInfoDer;
 
