@@ -112,7 +112,7 @@ bench-replicas: ## Measure what the wait for replicas costs 1 and 32 clients, at
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench --profile cost --bench compare -- replicas $(ARGS)
 
-bench-ways: ## Measure each optimization on and off, through 1 and 16 wefts; ARGS='--only groups' narrows it
+bench-ways: ## Measure each optimization on and off, and record its gain; ARGS='--only groups' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench --profile cost --bench compare -- ways $(ARGS)
 

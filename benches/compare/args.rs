@@ -135,21 +135,15 @@ pub(crate) struct ReshardArgs {
 
 /// Options of `ways`.
 #[derive(clap::Args, Debug)]
-#[command(mut_arg("seconds", |seconds| seconds.default_value("0.4")))]
+#[command(mut_arg("seconds", |seconds| seconds.default_value("2")), mut_arg("rounds", |rounds| rounds.default_value("5")))]
 pub(crate) struct WaysArgs {
     #[command(flatten)]
     pub(crate) window: Window,
-    /// How often a cell is measured if its gain is near a tenth.
-    #[arg(long, default_value_t = 7)]
-    pub(crate) rounds_max: usize,
     /// Optimizations to measure [default: all].
     #[arg(long, value_delimiter = ',', value_parser = crate::ways::all_names().collect::<Vec<_>>())]
     pub(crate) only: Vec<String>,
-    /// Measure only the work that suits each of them.
-    #[arg(long, requires = "only")]
-    pub(crate) no_transfers: bool,
     /// Where the figures go.
-    #[arg(long, default_value_os_t = samples_directory())]
+    #[arg(long, default_value_os_t = results_directory())]
     pub(crate) out: PathBuf,
 }
 

@@ -68,6 +68,11 @@ pub(crate) enum Draw {
 }
 
 impl Operation {
+    /// An operation of which one is in flight.
+    pub(crate) fn new(hops: &[&[Step]], draw: Draw) -> Self {
+        Self { hops: hops.iter().map(|hop| hop.to_vec()).collect(), pipeline: 1, draw }
+    }
+
     /// How many keys each operation draws; at least two.
     pub(crate) fn key_count(&self) -> usize {
         let keys = self.hops.iter().flatten().map(|step| match step {

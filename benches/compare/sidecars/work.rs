@@ -29,7 +29,7 @@ impl Work {
 
 /// All works.
 pub(super) fn all() -> Vec<Work> {
-    let any = |hops: &[&[Step]]| Operation { hops: hops.iter().map(|hop| hop.to_vec()).collect(), pipeline: 1, draw: Draw::TwoShards };
+    let any = |hops: &[&[Step]]| Operation::new(hops, Draw::TwoShards);
     let ten = |step: fn(usize) -> Step| Operation { draw: Draw::Apart(3), ..any(&[&[step(10)]]) };
     let (get, set) = (|| any(&[&[Get(A)]]), || any(&[&[Set(A)]]));
     let work = |name, title, operation| Work { name, title, operation, mixed: Vec::new(), multi_key: "atomic" };

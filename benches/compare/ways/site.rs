@@ -20,12 +20,13 @@ use crate::cluster;
 use crate::cpus::Side;
 use crate::fleet;
 use crate::keyspace::{self, Placement};
+use crate::load::script::LIMITER;
 use crate::load::{self, Order, Sample};
 use crate::operation::Step;
 use crate::process::{Server, free_address, run_by};
 use crate::target::{self, Site};
 
-/// Two static shards, or a cluster of three nodes.
+/// Three static shards, or a cluster of three nodes.
 pub(super) struct Shards {
     servers: Vec<Server>,
     /// The addresses of a [`relay`] to each.
@@ -36,7 +37,6 @@ pub(super) struct Shards {
 }
 
 /// The result of one window.
-#[derive(Clone)]
 pub(super) struct Reading {
     /// In the unit of the work's [`Kind`].
     pub(super) figure: f64,
@@ -53,7 +53,7 @@ impl Shards {
     /// Starts the servers, and learns where weft puts the keys.
     pub(super) fn start(is_cluster: bool) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("weft-bench").tempdir()?;
-        let addresses: Vec<SocketAddr> = (0..2 + usize::from(is_cluster)).map(|_| free_address()).collect();
+        let addresses: Vec<SocketAddr> = (0..3).map(|_| free_address()).collect();
         let servers = fleet::start_servers(&addresses, is_cluster, directory.path())?;
         if is_cluster {
             cluster::form(&addresses, &addresses)?;
@@ -66,35 +66,42 @@ impl Shards {
     }
 
     /// Runs `work` through new wefts, in which the optimization `off` is switched off.
-    pub(super) fn measure(&self, work: &Work, (wefts, clients): (usize, usize), off: Option<&str>, window: &Window) -> Result<Reading> {
+    pub(super) fn measure(&self, work: &Work, off: Option<&str>, window: &Window) -> Result<Reading> {
         let mut servers = self.connect()?;
         for server in &mut servers {
             server.call(&["FLUSHALL"])?;
         }
         let shards = if work.kind == Kind::Distant { self.distant.clone() } else { self.servers.iter().map(Server::address).collect() };
-        let wefts = (0..wefts).map(|_| self.start_weft(&shards, off)).collect::<Result<Vec<_>>>()?;
+        let wefts = (0..work.wefts).map(|_| self.start_weft(&shards, off)).collect::<Result<Vec<_>>>()?;
         let addresses: Vec<SocketAddr> = wefts.iter().map(|weft| weft.server.address()).collect();
-        if work.operation.hops.iter().flatten().any(|step| matches!(step, Step::Get(_) | Step::MGet(_))) {
-            keyspace::fill(&mut Client::connect(addresses[0])?, KEYS, VALUE_BYTES)?;
+        let steps = || work.operation.hops.iter().flatten();
+        let has_scripts = steps().any(|step| matches!(step, Step::Eval | Step::EvalSha(_)));
+        let value_bytes = if has_scripts { keyspace::NUMBER_BYTES } else { VALUE_BYTES };
+        let mut client = Client::connect(addresses[0])?;
+        if has_scripts {
+            client.call(&["SCRIPT", "LOAD", LIMITER])?;
+        }
+        if has_scripts || steps().any(|step| matches!(step, Step::Get(_) | Step::MGet(_))) {
+            keyspace::fill(&mut client, KEYS, value_bytes)?;
         }
         let order = Order {
             addresses,
             operation: work.operation.clone(),
-            clients,
-            value_bytes: VALUE_BYTES,
+            clients: work.clients,
+            value_bytes,
             anywhere: false,
             warmup_seconds: window.warmup_seconds,
-            seconds: work.kind.stretch(window.seconds),
+            seconds: window.seconds,
             placement: self.placement.clone(),
             proxy_processes: Vec::new(),
             shard_processes: Vec::new(),
             counted_shards: Vec::new(),
-            mixed: Vec::new(),
+            mixed: work.mixed.clone(),
             seed: 0,
         };
         let before = ways(&wefts)?;
         let figure = match work.kind {
-            Kind::Plain | Kind::Long | Kind::Distant => generate(&order).map(|sample| sample.operations as f64 / sample.seconds)?,
+            Kind::Plain | Kind::Distant => generate(&order).map(|sample| sample.operations as f64 / sample.seconds)?,
             Kind::BesideLargeReplies => beside_large_replies(&order)?.p99_us,
             Kind::IdleWatches => idle_watches(&order, &mut servers)? as f64,
         };

@@ -1,6 +1,6 @@
 //! The work that suits each optimization best, chosen by its trigger: data only.
 
-use crate::operation::Step::{Exec, Get, MGet, Multi, Set};
+use crate::operation::Step::{Eval, EvalSha, Exec, Get, MGet, Multi, Set};
 use crate::operation::{A, B, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
 
 /// What the clients do, and where.
@@ -8,8 +8,11 @@ pub(super) struct Work {
     pub(super) title: &'static str,
     pub(super) is_cluster: bool,
     pub(super) operation: Operation,
-    /// The numbers of wefts, each with the number of clients in all.
-    pub(super) sizes: [(usize, usize); 2],
+    /// Operations that take its place at random, each with its part in percent.
+    pub(super) mixed: Vec<(usize, Operation)>,
+    pub(super) wefts: usize,
+    /// Of all wefts together.
+    pub(super) clients: usize,
     pub(super) kind: Kind,
 }
 
@@ -17,8 +20,6 @@ pub(super) struct Work {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Plain,
-    /// The operations are long, and so is the window.
-    Long,
     /// A round trip to a shard takes a millisecond more.
     Distant,
     /// Other clients read a large value all the time.
@@ -28,15 +29,10 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// The length of its window, if a usual one has `seconds`.
-    pub(super) fn stretch(self, seconds: f64) -> f64 {
-        if matches!(self, Self::Long | Self::BesideLargeReplies) { seconds * 4.0 } else { seconds }
-    }
-
     /// The unit of the figure.
     pub(super) fn unit(self) -> &'static str {
         match self {
-            Self::Plain | Self::Long | Self::Distant => "operations in a second",
+            Self::Plain | Self::Distant => "operations in a second",
             Self::BesideLargeReplies => "p99 in µs",
             Self::IdleWatches => "watches that held",
         }
@@ -45,41 +41,49 @@ impl Kind {
 
 /// The works for the optimization called `name`.
 pub(super) fn suiting(name: &str) -> Vec<Work> {
-    let gets = || work("GET, pipelines of 16", &[&[Get(A)]], Draw::TwoShards).pipelined();
-    let sets = || work("SET, pipelines of 16", &[&[Set(A)]], Draw::TwoShards).pipelined();
+    let gets = || work("GET, pipelines of 16", &[&[Get(A)]], Draw::TwoShards).pipelined(16);
+    let sets = || work("SET, pipelines of 16", &[&[Set(A)]], Draw::TwoShards).pipelined(16);
     let hot_pair = || work("transfer between the same two keys", TRANSFER, Draw::HotPair);
     let many = |title, count| {
         let steps: Vec<Step> = [Multi].into_iter().chain((0..count).map(Set)).chain([Exec]).collect();
-        Work { sizes: [(1, 1), (FLEET, FLEET)], ..work(title, &[&steps], Draw::Apart(3)).in_cluster() }
+        work(title, &[&steps], Draw::Apart(3)).in_cluster().through(1, 1)
     };
+    let one_connection = |title, step, draw| work(title, &[&[step]], draw).pipelined(64).through(1, 1).distant();
     match name {
         "gate" => vec![gets(), sets()],
         "runs" => vec![sets().in_cluster()],
         "tracked_reads" => vec![gets().in_cluster()],
         "overtaking" => vec![Work { kind: Kind::BesideLargeReplies, ..work("GET beside large replies", &[&[Get(A)]], Draw::TwoShards) }],
         "corking" => vec![gets(), gets().in_cluster()],
-        "shared_snapshots" => {
-            let reads = |shards| work("MGET of ten keys", &[&[MGet(10)]], Draw::Apart(shards));
-            vec![reads(2), reads(3).in_cluster()]
-        }
+        "shared_snapshots" => vec![work("MGET of ten keys", &[&[MGet(10)]], Draw::Apart(3))],
         "groups" => vec![hot_pair()],
         "ordered_first" => {
-            [hot_pair(), work("transfer from the same key", TRANSFER, Draw::HotKey)].map(|work| work.first(2, CLIENTS)).into()
+            [hot_pair(), work("transfer from the same key", TRANSFER, Draw::HotKey)].map(|work| work.through(2, CLIENTS)).into()
         }
         "bundles" => vec![many("MULTI of 100 SETs", 100)],
-        "anchors" => vec![Work { kind: Kind::Long, ..many("MULTI of 1,000 SETs", 1000) }],
+        "anchors" => vec![many("MULTI of 1,000 SETs", 1000)],
         "watch_turns" => vec![work("WATCH loop on the same two keys", WATCH_LOOP, Draw::HotPair)],
         "parking" => {
-            let sizes = [(1, WATCHERS), (FLEET, WATCHERS)];
-            vec![Work { kind: Kind::IdleWatches, sizes, ..work("idle watches, maxclients 600", &[], Draw::TwoShards) }]
+            let watches = work("idle watches, maxclients 600", &[], Draw::TwoShards).through(1, WATCHERS);
+            vec![Work { kind: Kind::IdleWatches, ..watches }]
+        }
+        "chains" => vec![one_connection("64 scripts of one key in flight, 1 ms away", EvalSha(A), Draw::HotKey)],
+        "held_pipelines" => vec![one_connection("64 scripts of a key each in flight, 1 ms away", EvalSha(A), Draw::Apart(3))],
+        "computed_pipelines" => vec![one_connection("64 scripts across shards in flight, 1 ms away", Eval, Draw::TwoShards)],
+        "repeats_together" => {
+            let sets = work("pipelines of 64 SETs on 200 keys, beside transactions, 1 ms away", &[&[Set(A)]], Draw::FewKeys);
+            vec![sets.pipelined(64).beside(80, TWO_SETS).through(2, 8).distant()]
+        }
+        "convoys" => {
+            let sets = work("SET of one key, 5 % transactions on it, 1 ms away", &[&[Set(A)]], Draw::HotKey);
+            vec![sets.beside(5, TWO_SETS).through(2, CLIENTS).distant()]
+        }
+        "turnstiles" => {
+            let readers = work("transactions that read one key, 5 % SETs of it, 1 ms away", &[&[Multi, Get(A), Set(B), Exec]], Draw::HotKey);
+            vec![readers.beside(5, &[&[Set(A)]]).through(4, CLIENTS).distant()]
         }
         _ => Vec::new(),
     }
-}
-
-/// The work that every optimization is measured on.
-pub(super) fn transfer(is_cluster: bool) -> Work {
-    Work { is_cluster, ..work("transfer", TRANSFER, Draw::TwoShards) }
 }
 
 /// The labels of `weft_ways_total` that count the optimization called `name`.
@@ -97,13 +101,18 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "anchors" => &["anchors"],
         "watch_turns" => &["watch_turn"],
         "parking" => &["parked_watch"],
+        "chains" => &["chain"],
+        "held_pipelines" => &["held_pipeline"],
+        "computed_pipelines" => &["computed_pipeline"],
+        "repeats_together" => &["repeated_together"],
+        "convoys" => &["convoy"],
+        "turnstiles" => &["turnstile"],
         _ => &[],
     }
 }
 
 fn work(title: &'static str, hops: &[&[Step]], draw: Draw) -> Work {
-    let operation = Operation { hops: hops.iter().map(|hop| hop.to_vec()).collect(), pipeline: 1, draw };
-    Work { title, is_cluster: false, operation, sizes: [(1, CLIENTS), (FLEET, CLIENTS)], kind: Kind::Plain }
+    Work { title, is_cluster: false, operation: Operation::new(hops, draw), mixed: Vec::new(), wefts: 1, clients: CLIENTS, kind: Kind::Plain }
 }
 
 impl Work {
@@ -111,17 +120,25 @@ impl Work {
         Self { is_cluster: true, ..self }
     }
 
-    fn pipelined(self) -> Self {
-        Self { operation: Operation { pipeline: 16, ..self.operation }, ..self }
+    fn distant(self) -> Self {
+        Self { kind: Kind::Distant, ..self }
     }
 
-    /// The same with another first size.
-    fn first(self, wefts: usize, clients: usize) -> Self {
-        Self { sizes: [(wefts, clients), self.sizes[1]], ..self }
+    fn pipelined(self, pipeline: usize) -> Self {
+        Self { operation: Operation { pipeline, ..self.operation }, ..self }
+    }
+
+    /// The same, but `percent` of the operations are `hops`, on the same keys.
+    fn beside(self, percent: usize, hops: &[&[Step]]) -> Self {
+        Self { mixed: vec![(percent, Operation::new(hops, self.operation.draw))], ..self }
+    }
+
+    fn through(self, wefts: usize, clients: usize) -> Self {
+        Self { wefts, clients, ..self }
     }
 }
 
-/// A fleet of sidecars, with three clients each.
-const FLEET: usize = 16;
+const TWO_SETS: &[&[Step]] = &[&[Multi, Set(A), Set(B), Exec]];
+
 const CLIENTS: usize = 48;
 const WATCHERS: usize = 900;
