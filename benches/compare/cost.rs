@@ -24,6 +24,7 @@ mod tape;
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::thread;
 
 use anyhow::Context;
 use tempfile::TempDir;
@@ -83,18 +84,20 @@ pub(crate) fn run(args: &CostArgs) -> anyhow::Result<ExitCode> {
     let profiles = args.profiles.as_deref();
     profiles.map_or(Ok(()), std::fs::create_dir_all)?;
     let counter = Counter::new(profiles)?;
-    let mut costs = Vec::new();
-    for subject in SUBJECTS.iter().filter(|subject| args.only.is_empty() || args.only.iter().any(|name| name == subject.name)) {
-        let cost = counter.count(subject).with_context(|| format!("counting {}", subject.name))?;
-        eprintln!("{:<10}{cost:>10} instructions", subject.name);
-        costs.push((subject, cost));
-    }
-    let mut counted = Record::new(Tools::look(&counter.callgrind), &costs);
-    if args.only.is_empty() || args.only.iter().any(|name| name == shards::NAME) {
-        for mode in [Mode::Static, Mode::Cluster] {
-            counted.shards.extend(shards::count(mode, &counter.callgrind)?);
+    let is_wanted = |name: &str| args.only.is_empty() || args.only.iter().any(|only| only == name);
+    // Both halves mostly wait until records are deleted, and no count depends on the machine's load.
+    let counted = thread::scope(|scope| {
+        let at_shards = scope.spawn(|| if is_wanted(shards::NAME) { shards::count_all(&counter.callgrind) } else { Ok(Vec::new()) });
+        let mut costs = Vec::new();
+        for subject in SUBJECTS.iter().filter(|subject| is_wanted(subject.name)) {
+            let cost = counter.count(subject).with_context(|| format!("counting {}", subject.name))?;
+            eprintln!("{:<10}{cost:>10} instructions", subject.name);
+            costs.push((subject, cost));
         }
-    }
+        let mut counted = Record::new(Tools::look(&counter.callgrind), &costs);
+        counted.shards = at_shards.join().ok().context("counting at the shards has panicked")??;
+        anyhow::Ok(counted)
+    })?;
     // Its counts are shares of one run, so they have no record.
     if args.only.iter().any(|name| name == conditions::NAME) {
         for mode in [Mode::Static, Mode::Cluster] {

@@ -56,22 +56,25 @@ const OPERATIONS: [(&str, &[&[Step]], Draw, u64); 11] = [
 /// So many of each operation run before any is counted. They open the connections, and load the scripts.
 pub(super) const WARM_UP: u64 = 20;
 
-/// Counts each operation at shards of `mode`.
-pub(super) fn count(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<Vec<ShardCost>> {
+/// Counts each operation at static shards, and in a cluster.
+pub(super) fn count_all(callgrind: &Callgrind) -> anyhow::Result<Vec<ShardCost>> {
+    Ok([count(Mode::Static, callgrind)?, count(Mode::Cluster, callgrind)?].concat())
+}
+
+fn count(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<Vec<ShardCost>> {
     let mut rig = Rig::start(mode, callgrind)?;
     rig.stage.fill("1000")?;
     let placement = Placement::learn(&mut rig.stage.direct, KEYS)?;
-    let operation = |hops: &[&[Step]], draw| Operation { hops: hops.iter().map(|hop| hop.to_vec()).collect(), pipeline: 1, draw };
     for (_, hops, draw, _) in OPERATIONS {
         rig.stage.fill("1000")?;
-        rig.stage.load(&operation(hops, draw), &placement, WARM_UP)?;
+        rig.stage.load(&Operation::new(hops, draw), &placement, WARM_UP)?;
     }
     records::wait_until_deleted(&mut rig.stage.direct)?;
 
     let mut costs = Vec::new();
     for (name, hops, draw, times) in OPERATIONS {
         rig.stage.fill("1000")?;
-        costs.push(rig.count(name, times, |stage| stage.load(&operation(hops, draw), &placement, times))?);
+        costs.push(rig.count(name, times, |stage| stage.load(&Operation::new(hops, draw), &placement, times))?);
     }
     Ok(costs)
 }
