@@ -76,8 +76,50 @@ fn count(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<Vec<ShardCost>> {
         rig.stage.fill("1000")?;
         costs.push(rig.count(name, times, |stage| stage.load(&Operation::new(hops, draw), &placement, times))?);
     }
+    for script in &SCRIPTS {
+        let digest: String = rig.stage.client.call_as(&["SCRIPT", "LOAD", script.text])?;
+        script.repeat(&mut rig.stage.client, &digest, WARM_UP)?;
+        costs.push(rig.count(script.name, SCRIPT_CALLS, |stage| script.repeat(&mut stage.client, &digest, SCRIPT_CALLS))?);
+    }
     Ok(costs)
 }
+
+/// A script that stays on its shard.
+struct LocalScript {
+    name: &'static str,
+    text: &'static str,
+    /// What follows the digest in EVALSHA. `#` stands for one of ten numbers.
+    arguments: &'static str,
+}
+
+impl LocalScript {
+    fn repeat(&self, client: &mut Client, digest: &str, times: u64) -> anyhow::Result<()> {
+        for call in 0..times {
+            let request = format!("EVALSHA {digest} {}", self.arguments.replace('#', &(call % 10).to_string()));
+            client.call_as::<i64>(&Vec::from_iter(request.split(' ')))?;
+        }
+        Ok(())
+    }
+}
+
+/// A rate limiter, and a queue that makes the name of a job's key.
+const SCRIPTS: [LocalScript; 2] = [
+    LocalScript {
+        name: "limit",
+        text: "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('PEXPIRE', KEYS[1], 3600000) end return n",
+        arguments: "1 key:hits:#",
+    },
+    LocalScript {
+        name: "job",
+        text: "local call = redis.call local id = call('INCR', KEYS[1]) % 50 local job = ARGV[1] .. id \
+            if call('EXISTS', job) == 1 then call('LREM', KEYS[2], 1, id) end call('HSET', job, 'name', ARGV[2], 'state', 'new') \
+            call('LPUSH', KEYS[2], id) call('ZADD', KEYS[3], id, id) return id",
+        arguments: "3 key:{#}:id key:{#}:wait key:{#}:due key:{#}: mail",
+    },
+];
+
+/// Enough that half of the jobs replace an earlier one.
+const SCRIPT_CALLS: u64 = 1_000;
 
 /// A weft in front of two servers, and their twins under callgrind.
 pub(super) struct Rig {
