@@ -9,7 +9,8 @@ of weft.
 
 Each application has a *driver*, which gets two ports as its last arguments, checks results and states, and exits with 0 if they are right.
 It finds the servers' ports in the file `shards`, and may leave a file `figures` to be printed. Each run has servers and wefts of its own,
-and a folder under FOLDER/log with the logs of all. Any failure makes this exit with 1.
+and a folder under FOLDER/log with the logs of all. Any failure makes this exit with 1. Beside the driver's time stands the CPU time of
+the servers, as a multiple of the direct run's.
 
 Then `aged.py` compares the cost of a job in fresh and aged queues. `--only aged` selects all of those, `--only aged-bullmq` one.
 
@@ -27,7 +28,7 @@ from collections import Counter, namedtuple
 from pathlib import Path
 
 import aged
-from targets import TARGETS, drive, emptied, output_of, start
+from targets import TARGETS, cpu_seconds, drive, emptied, output_of, start
 
 HERE = Path(__file__).resolve().parent
 
@@ -88,11 +89,13 @@ def main():
             print(line(name, "", [f"skipped: not installed; set {application.found_by}"]), flush=True)
             continue
         cells = []
+        cpu = {}
         for target in options.targets:
             folder = options.packages / "log" / name / target
-            problem, seconds = run(options, application, target, folder)
+            problem, seconds, cpu[target] = run(options, application, target, folder)
             outcomes["failed" if problem else "passed"] += 1
-            cells.append(f"{'FAILED' if problem else 'passed'} {seconds:5.1f} s")
+            cost = f"{1000 * cpu[target]:.0f} ms" if target == "direct" else f"{cpu[target] / cpu['direct']:.1f} x"
+            cells.append(f"{'FAILED' if problem else 'passed'} {seconds:5.1f} s, CPU {cost}")
             if problem:
                 failures.append(described(problem, folder))
         print(line(name, version or "?", cells), flush=True)
@@ -144,16 +147,19 @@ def program(name):
 
 
 def line(name, version, cells):
-    return (f"{name:17}{version:24}" + "".join(f"{cell:17}" for cell in cells)).rstrip()
+    return (f"{name:17}{version:24}" + "".join(f"{cell:30}" for cell in cells)).rstrip()
 
 
 def run(options, application, target, folder):
-    """Runs the driver in `folder`. Answers what went wrong, if anything, and how many seconds the driver took."""
+    """Runs the driver in `folder`. Answers what went wrong, if anything, how many seconds the driver took, and the servers' CPU time."""
     with contextlib.ExitStack() as running:
         ports, shards, _ = start(options, target, emptied(folder), running)
         (folder / "shards").write_text(" ".join(map(str, shards)))
+        cpu_before = cpu_seconds(shards)
         began = time.monotonic()
-        return drive(options, [*application.driver, *map(str, ports)], folder), time.monotonic() - began
+        problem = drive(options, [*application.driver, *map(str, ports)], folder)
+        seconds = time.monotonic() - began
+        return problem, seconds, cpu_seconds(shards) - cpu_before
 
 
 def described(problem: str, folder: Path) -> str:

@@ -29,6 +29,17 @@ def output_of(command: list[str | Path]) -> str:
         return ""
 
 
+def cpu_seconds(ports: list[int]) -> float:
+    """The CPU time that the servers at `ports` have used so far."""
+    total = 0.0
+    for port in ports:
+        for field in output_of(["redis-cli", "-p", str(port), "info", "cpu"]).splitlines():
+            name, _, value = field.partition(":")
+            if name in ("used_cpu_sys", "used_cpu_user"):
+                total += float(value)
+    return total
+
+
 def emptied(folder: Path) -> Path:
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
