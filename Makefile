@@ -55,15 +55,17 @@ applications: ## Run queues, caches and locks of five languages through two weft
 	cargo build
 	@tests/applications/run.py --weft $(TARGET_DIR)/debug/weft --packages $(TARGET_DIR)/applications $(ARGS)
 
+# Runs the tests of versions beside the release of commit $(1), but for those with one of the words $(2) in their names.
+beside = WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier $(1)) && export WEFT_EARLIER && \
+	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 $(addprefix --skip=,$(2)) $(ARGS)
+
 versions: ## Run this weft beside each release, and let each finish what the other left
 	@deploy/need.sh cargo cc redis-server redis-cli git
 	@tests/setup.sh $(OPTIMIZED) --test main versions -- --ignored
-	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851) && export WEFT_EARLIER && \
-	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 --skip first_release --skip second_release --skip early_releases $(ARGS)
-	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier b484f93) && export WEFT_EARLIER && \
-	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 --skip first_release --skip third_release $(ARGS)
-	WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier f361f85) && export WEFT_EARLIER && \
-	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 --skip second_release --skip third_release --skip later_releases $(ARGS)
+	$(call beside,c371515c,first_release second_release third_release early_releases)
+	$(call beside,4ca4851,first_release second_release early_releases)
+	$(call beside,b484f93,first_release third_release recent_releases)
+	$(call beside,f361f85,second_release third_release recent_releases later_releases)
 
 model: ## Explore the larger worlds of the models of the commit protocol and the switch; prints how many states each has
 	@deploy/need.sh cargo cc
@@ -73,7 +75,7 @@ model: ## Explore the larger worlds of the models of the commit protocol and the
 soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is the first, GO_ON=1 lists all findings
 	@deploy/need.sh cargo cc redis-server redis-cli git
 	@tests/setup.sh --servers
-	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier 4ca4851)} && export WEFT_EARLIER && \
+	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier c371515c)} && export WEFT_EARLIER && \
 	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
 	cargo test $(OPTIMIZED) --test main -- --exact swarm::soak --ignored --nocapture
 

@@ -1,7 +1,8 @@
 //! A release and this program before the same shards: each reads what the other has left there.
 //!
 //! `make versions` builds each release from the project's history, and passes its path in `WEFT_EARLIER`. A test that is about one release
-//! has `first_release`, `second_release` or `third_release` in its name. `early_releases` are the first two, `later_releases` all but the first.
+//! has `first_release`, `second_release` or `third_release` in its name. `early_releases` are the first two, `later_releases` all but the first,
+//! and `recent_releases` those from the third on.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -307,7 +308,7 @@ fn send_ones(client: &mut Client, keys: &[String], way: &str) {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn beside_the_third_release_a_coordinator_may_die_at_each_step_of_each_way() {
+fn beside_the_recent_releases_a_coordinator_may_die_at_each_step_of_each_way() {
     let steps = [
         ("before-prepare", Some(false)),
         ("after-prepare", None),
@@ -352,7 +353,7 @@ fn what_a_last_agent_of_the_third_release_has_decided_is_finished() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn beside_the_third_release_a_resolver_may_die_at_each_step() {
+fn beside_the_recent_releases_a_resolver_may_die_at_each_step() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);
         for (index, [one, other]) in either_first(&shards).into_iter().enumerate() {
@@ -374,7 +375,7 @@ fn beside_the_third_release_a_resolver_may_die_at_each_step() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn a_backup_of_the_third_release_is_restored_whole() {
+fn a_backup_of_the_recent_releases_is_restored_whole() {
     let writes = ["SET text v EXAT 9000000000", "RPUSH list a b", "HSET hash f v", "SADD set 1 2", "ZADD ranks 1.5 m", "XADD log 1-1 f v"];
     let reads = [
         "GET text",
@@ -410,7 +411,7 @@ fn a_backup_of_the_third_release_is_restored_whole() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn the_third_release_follows_a_migration() {
+fn the_recent_releases_follow_a_migration() {
     let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 2));
     let theirs = setup(&source).of(earlier()).start();
     let mut client = theirs.client();

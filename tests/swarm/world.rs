@@ -146,11 +146,10 @@ pub(crate) enum Event {
     Migration,
 }
 
-/// The order that a weft promises for a pipeline: a value of `pipeline_order`, or what version 0.2.0 keeps without that setting.
+/// The order that a weft promises for a pipeline: a value of `pipeline_order`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
     None,
-    Release,
     Transactions,
     All,
 }
@@ -236,9 +235,8 @@ impl World {
         if self.has(SeveralWefts) { [2, 2, 3, 4][self.dice("wefts", 0).usize(..4)] } else { 1 }
     }
 
-    pub(crate) fn order(&self, door: usize) -> Order {
+    pub(crate) fn order(&self) -> Order {
         match () {
-            () if self.has(Earlier) && door == 0 => Order::Release,
             () if self.has(OrderAll) => Order::All,
             () if self.has(OrderNone) => Order::None,
             () => Order::Transactions,
@@ -409,8 +407,8 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     ]),
     (With(Partition), NOT_WITH_NETWORK),
     (With(Outage), NOT_WITH_NETWORK),
-    // Their checker knows neither refusals nor flushes, and the release gives up their searches.
-    (Seekers, &[Histories, Earlier, Eviction, MissingRight, TinyLimits, TinyTimeouts, With(Flush), With(FullMemory)]),
+    // Their checker knows neither refusals nor flushes.
+    (Seekers, &[Histories, Eviction, MissingRight, TinyLimits, TinyTimeouts, With(Flush), With(FullMemory)]),
     (Seekers, &[EarlyClose]),
     (Histories, &[EarlyClose]),
     // Nothing tells these clients of a failure. So their world has no fault that is meant to cause one, and no release that drops writes.
@@ -423,12 +421,8 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     (Valkey, &[Redis8]),
     (Sentinel, &[Name]),
     (OrderAll, &[OrderNone]),
-    (Earlier, &[Conditions]),
     // The release has faults of its own with these, which this program has mended.
-    (Earlier, &[
-        Mixed, MissingRight, Sentinel, Crowd, Watches, ShortLives, OddBytes, Keyless, NewCommands, Keyspace, With(MoveByKeys),
-        With(MoveAtOnce), With(Reshard), With(Flush), With(FullMemory), With(ScriptFlush),
-    ]),
+    (Earlier, &[MissingRight, Sentinel, ShortLives]),
     // Histories have commands of their own, and their checkers know no refusals.
     (Histories, &[
         Mixed, Eviction, MissingRight, TinyLimits, TinyTimeouts, Teams, Crowd, Resp3, SecondDatabase, Pipelines, Transactions, Watches,
@@ -465,8 +459,7 @@ const NEEDS: &[(Feature, &[Feature])] = &[
 
 /// Like [`EXCLUDES`], for the features that are left after [`NEEDS`].
 const EXCLUDES_LAST: &[(Feature, &[Feature])] = &[
-    // `weft migrate` refuses the release and servers that evict, and its target has no replica.
-    (Earlier, &[With(Migration)]),
+    // `weft migrate` refuses servers that evict, and its target has no replica.
     (Eviction, &[With(Migration)]),
     (WaitReplicas, &[With(Migration)]),
     // A primary that is cut off loses plain writes and serves stale reads. With a number, weft commits what no replica has confirmed.

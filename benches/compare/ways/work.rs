@@ -79,7 +79,8 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
             vec![sets.beside(5, TWO_SETS).through(2, CLIENTS).distant()]
         }
         "turnstiles" => {
-            let readers = work("transactions that read one key, 5 % SETs of it, 1 ms away", &[&[Multi, Get(A), Set(B), Exec]], Draw::HotKey);
+            let readers =
+                work("transactions that read one key, 5 % SETs of it, 1 ms away", &[&[Multi, Get(A), Set(B), Exec]], Draw::HotKey);
             vec![readers.beside(5, &[&[Set(A)]]).through(4, CLIENTS).distant()]
         }
         _ => Vec::new(),
@@ -112,7 +113,15 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
 }
 
 fn work(title: &'static str, hops: &[&[Step]], draw: Draw) -> Work {
-    Work { title, is_cluster: false, operation: Operation::new(hops, draw), mixed: Vec::new(), wefts: 1, clients: CLIENTS, kind: Kind::Plain }
+    Work {
+        title,
+        is_cluster: false,
+        operation: Operation::new(hops, draw),
+        mixed: Vec::new(),
+        wefts: 1,
+        clients: CLIENTS,
+        kind: Kind::Plain,
+    }
 }
 
 impl Work {

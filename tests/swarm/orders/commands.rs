@@ -196,7 +196,7 @@ impl Menu {
         let is_offered = |template: &&str| {
             let has = |wanted: &str| template.split(' ').any(|word| word == wanted);
             (world.has(NewCommands) || !template.starts_with('+'))
-                && !(world.has_any(&[Mixed, Earlier]) && template.starts_with('!'))
+                && !(world.has(Mixed) && template.starts_with('!'))
                 && (world.has(ShortLives) || !has("S"))
                 && (world.has(Blocking) || !has("W") && !has("M"))
                 // The plain server needs the id that the shard has chosen, so the reply must not get lost.

@@ -44,7 +44,6 @@ impl Traits {
             }
             _ if participants.len() > 1 && known.keeps_participants_apart() => Class::Compound,
             What::One(command) if !command.is_script() => Class::Plain { wakes: wakes(command) },
-            What::Exec(..) if known.world.order(request.door) == Order::Release => Class::Plain { wakes: None },
             _ => Class::Compound,
         };
         let is_write = commands.iter().any(|command| command.writes() != 0 && command.all().all(|one| one.name() != "PFCOUNT"));

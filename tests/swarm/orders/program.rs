@@ -235,7 +235,7 @@ impl<'a> Author<'a> {
         if may_be_script && self.sometimes(Scripts, 20) {
             let inner = (0..self.filler.rng.usize(1..4)).map(|_| self.command(Place::InScript, favoured)).collect();
             // In a transaction, such a script may fail alone (`docs/reference/scripts.md`). Only its reply tells, which must arrive.
-            let may_hide = (place == Place::Alone || world.is_calm()) && !world.has(Earlier);
+            let may_hide = place == Place::Alone || world.is_calm();
             let declared = if may_hide && self.filler.rng.u8(..3) == 0 { self.filler.rng.u128(..) } else { Keys::MAX };
             return Command::script(inner, declared, &mut self.filler.rng);
         }

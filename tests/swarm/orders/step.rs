@@ -122,7 +122,7 @@ impl<'a> Case<'a> {
             if pipeline.replace((request.client, request.invoked)) != Some((request.client, request.invoked)) {
                 earlier.clear();
             }
-            let order = self.known.world.order(request.door);
+            let order = self.known.world.order();
             for (place, traits) in &earlier {
                 let other = &before[*place];
                 if !other.is_optional && traits.precedes(&own, order, self.known) {

@@ -130,7 +130,7 @@ impl<'a> Proxies<'a> {
             ("sweep.prepared_age_ms", if needs_sweeper { 3 * lease / 2 } else { 8_000 }),
             ("workers", if world.has(OneWorker) { 1 } else { 2 }),
         ];
-        // Otherwise each weft has its default: `auto`, and 0 for the release.
+        // Otherwise each weft has its default, `auto`.
         if world.has_any(&[WaitReplicas, NoWait]) {
             settings.push(("transactions.wait_replicas", u64::from(world.has(WaitReplicas))));
         } else if world.has(With(LossyFailover)) {
@@ -155,9 +155,9 @@ impl<'a> Proxies<'a> {
         if world.has(Relaxed) {
             setup = setup.set("isolation", "relaxed");
         }
-        if world.has(Disorder) || world.order(door) == Order::None {
+        if world.has(Disorder) || world.order() == Order::None {
             setup = setup.set("pipeline_order", "none");
-        } else if world.order(door) == Order::All {
+        } else if world.order() == Order::All {
             setup = setup.set("pipeline_order", "all");
         }
         if world.has(Excerpts) {
@@ -168,8 +168,8 @@ impl<'a> Proxies<'a> {
         }
         if let Some(program) = std::env::var_os("WEFT_EARLIER").filter(|_| world.has(Earlier) && door == 0) {
             setup = setup.of(program.into());
-        } else if world.has_any(&[TinyTimeouts, TinyLimits]) && std::env::var_os("WEFT_PROGRAM").is_none() {
-            // A release would refuse this key.
+        }
+        if world.has_any(&[TinyTimeouts, TinyLimits]) {
             settings.push(("upstream.idle_timeout_ms", 100));
         }
         settings.into_iter().fold(setup, |setup, (key, value)| setup.set(key, value))
@@ -241,13 +241,17 @@ pub(crate) fn time_outs(world: &World) -> [u64; 3] {
 
 /// A value of `WEFT_WAYS`. Unless `world` is eager, half of the optimizations are on, a quarter is off, and load decides the rest.
 fn forced(world: &World, rng: &mut Rng) -> String {
+    let known = Optimization::ALL.iter().filter(|way| !world.has(Earlier) || !UNKNOWN_TO_RELEASE.contains(&way.name()));
     if world.has(Eager) {
-        let ways = Optimization::ALL.iter().filter(|way| **way != Optimization::OrderedFirst);
+        let ways = known.filter(|way| **way != Optimization::OrderedFirst);
         return ways.map(|way| format!("{}=on", way.name())).collect::<Vec<_>>().join(",");
     }
     let force = |way: &Optimization| Some(format!("{}={}", way.name(), rng.choice([Some("on"), Some("on"), Some("off"), None])??));
-    Optimization::ALL.iter().filter_map(force).collect::<Vec<_>>().join(",")
+    known.filter_map(force).collect::<Vec<_>>().join(",")
 }
+
+/// The release does not start with these switches.
+const UNKNOWN_TO_RELEASE: &[&str] = &["chains", "held_pipelines", "computed_pipelines", "repeats_together", "convoys", "turnstiles"];
 
 const TINY_LIMITS: [(&str, u64); 9] = [
     ("transactions.queue_commands_max", 3),

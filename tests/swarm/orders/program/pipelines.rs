@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use super::{Author, Place, Program, Turn, names};
 use crate::swarm::orders::commands::{Command, Filler, GENERIC, Keys, Menu, Word, each};
-use crate::swarm::world::Feature::{Earlier, OrderNone, Watches};
+use crate::swarm::world::Feature::{OrderNone, Watches};
 use crate::swarm::world::World;
 
 /// One request of a pipeline.
@@ -85,7 +85,6 @@ impl Piper<'_> {
     }
 
     fn request(&mut self, form: Form) -> Piped {
-        let may_hide = !self.author.filler.world.has(Earlier);
         let mut command = match form {
             Form::Command(reach) => self.commands(Place::Alone, reach, 1).remove(0),
             Form::Transaction(reach) => {
@@ -93,13 +92,13 @@ impl Piper<'_> {
                 return Piped::Transaction(self.author.with_conditions(commands));
             }
             Form::Script(reach) => {
-                let hides = may_hide && reach == Reach::Tag && self.rng.bool();
+                let hides = reach == Reach::Tag && self.rng.bool();
                 self.script(reach, hides)
             }
-            Form::Straying if may_hide && self.is_ledger && self.rng.bool() => self.with_second("EVAL _ 1 K K I", STRAYING.into()),
+            Form::Straying if self.is_ledger && self.rng.bool() => self.with_second("EVAL _ 1 K K I", STRAYING.into()),
             Form::Straying => {
                 let reach = if self.rng.u8(..4) == 0 { Reach::Any } else { Reach::Key };
-                self.script(reach, may_hide)
+                self.script(reach, true)
             }
             Form::Missing => self.with_second("EVALSHA _ 1 K", "0".repeat(40).as_str().into()),
             Form::Message => self.with_second("PUBLISH _ I", Word::Name(0)),
