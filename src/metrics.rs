@@ -389,7 +389,7 @@ counters! {
     WayTrackedRead = "weft_ways_total" r#"way="tracked_read""#;
     /// Reads overtook large replies.
     WayOvertaking = "weft_ways_total" r#"way="overtaking""#;
-    /// The first replies to a pipeline waited for the others.
+    /// Always 0. Dashboards for weft 0.3.0 may ask for it.
     WayCorking = "weft_ways_total" r#"way="corking""#;
     /// The reads of several clients were one snapshot.
     WaySharedSnapshot = "weft_ways_total" r#"way="shared_snapshot""#;

@@ -36,8 +36,6 @@ optimizations! {
     TrackedReads = "tracked_reads";
     /// Small reads overtake large replies on another connection.
     Overtaking = "overtaking";
-    /// The replies to one pipeline are written together.
-    Corking = "corking";
     /// Reads over shards that begin together are one snapshot.
     SharedSnapshots = "shared_snapshots";
     /// Transactions that wait for the same keys or shards commit as one.
@@ -110,7 +108,7 @@ fn parse(text: &str) -> Result<(u32, u32), &str> {
 }
 
 /// Optimizations of earlier versions. Their switches are accepted, and do nothing.
-const RETIRED: &[&str] = &["last_agent", "adoption", "early_replies", "scriptless"];
+const RETIRED: &[&str] = &["last_agent", "adoption", "early_replies", "scriptless", "corking"];
 
 static ON: AtomicU32 = AtomicU32::new(0);
 static OFF: AtomicU32 = AtomicU32::new(0);

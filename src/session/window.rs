@@ -9,7 +9,6 @@
 //!
 //! A request is *muted* if CLIENT REPLY has turned its reply off. Its entry is like any other, until its reply would move to the output.
 
-mod cork;
 mod delayed;
 mod delivery;
 mod early;
@@ -32,7 +31,6 @@ use std::task::{Context, Waker};
 use bytes::Bytes;
 use tokio::net::tcp::OwnedWriteHalf;
 
-use self::cork::Cork;
 use self::early::{EarlyReplies, EarlyReply};
 pub(super) use self::fan_out::{BODY_BYTES_MIN, Bodies, Message};
 use self::flow::Flow;
@@ -102,7 +100,6 @@ struct Inner {
     tls: Option<Box<TlsSession>>,
     out: Output,
     flow: Flow,
-    cork: Cork,
     early: EarlyReplies,
     /// The entries after the request that is being run again. Its reply goes out before them.
     behind: VecDeque<Entry>,
@@ -207,11 +204,10 @@ pub(super) enum Shape {
 
 impl Window {
     pub(super) fn new(counts: Arc<WorkerMetrics>, upstreams: Weak<Upstreams>) -> Rc<Self> {
-        Rc::new_cyclic(|this| Self {
+        Rc::new(Self {
             inner: RefCell::new(Inner {
                 out: Output::default(),
                 flow: Flow::default(),
-                cork: Cork::new(this.clone()),
                 early: EarlyReplies::default(),
                 client: None,
                 tls: None,

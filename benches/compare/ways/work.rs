@@ -54,7 +54,6 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         "runs" => vec![sets().in_cluster()],
         "tracked_reads" => vec![gets().in_cluster()],
         "overtaking" => vec![Work { kind: Kind::BesideLargeReplies, ..work("GET beside large replies", &[&[Get(A)]], Draw::TwoShards) }],
-        "corking" => vec![gets(), gets().in_cluster()],
         "shared_snapshots" => vec![work("MGET of ten keys", &[&[MGet(10)]], Draw::Apart(3))],
         "groups" => vec![hot_pair()],
         "ordered_first" => {
@@ -94,7 +93,6 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "runs" => &["run"],
         "tracked_reads" => &["tracked_read"],
         "overtaking" => &["overtaking"],
-        "corking" => &["corking"],
         "shared_snapshots" => &["shared_snapshot"],
         "groups" => &["group"],
         "ordered_first" => &["ordered_first"],

@@ -100,13 +100,20 @@ impl Requester for Window {
     }
 }
 
+/// With more bytes of replies, the session's task has to count them in the clients' budget.
+const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
+
 impl Inner {
-    /// Writes the output to the client if the session rests and everything is answered. Wakes the session's task if anything is left to do.
+    /// Writes the output to the client if the session rests. Wakes the session's task if anything is left for it to do.
     pub(super) fn deliver(&mut self) {
-        let all_answered = self.entries.is_empty() && self.behind.is_empty() && !self.again;
+        let all_answered = self.entries.is_empty() && self.behind.is_empty();
+        let awaits_shards = self.open > 0 && self.out.len() + self.buffered <= UNCOUNTED_BYTES_MAX;
+        if !self.resting || self.again || !(all_answered || awaits_shards) {
+            return self.wake();
+        }
         // The runtime need not know of this write: if the socket is full, the task writes again.
         let write = |client: &mut OwnedWriteHalf, bytes: &[u8]| Ok(send(client.as_ref(), bytes, SendFlags::empty())?);
-        if !(self.resting && all_answered && self.write(write).is_ok() && self.out.is_empty()) {
+        if self.write(write).is_err() || !self.out.is_empty() {
             self.wake();
         }
     }
@@ -274,39 +281,14 @@ mod tests {
     }
 
     #[test]
-    fn the_replies_to_a_pipeline_leave_in_one_write() {
+    fn a_reply_waits_only_for_the_replies_before_it() {
         Scene::run(3, Some(true), async |scene| {
             scene.reply(2, b"+three\r\n");
-            scene.reply(0, b"+one\r\n");
             assert_eq!(scene.seen(), (String::new(), 0));
-            scene.reply(1, b"+two\r\n");
-            assert_eq!(scene.seen(), ("+one\r\n+two\r\n+three\r\n".to_owned(), 0));
-        });
-    }
-
-    #[test]
-    fn early_replies_do_not_wait_for_a_slow_shard() {
-        Scene::run(3, Some(true), async |scene| {
             scene.reply(0, b"+one\r\n");
-            let start = std::time::Instant::now();
-            while scene.seen().1 == 0 {
-                assert!(start.elapsed().as_secs() < 20, "the task is never woken");
-                tokio::task::yield_now().await;
-            }
-            scene.window.rest(&IdleBuffers::default(), true);
+            assert_eq!(scene.seen(), ("+one\r\n".to_owned(), 0));
             scene.reply(1, b"+two\r\n");
-            assert_eq!(scene.seen().1, 2, "a pipeline waits once");
-        });
-    }
-
-    #[test]
-    fn replies_do_not_wait_for_requests_that_came_later() {
-        Scene::run(1, Some(true), async |scene| {
-            let place = Place { slot: None, shard: ShardId::new(1), db: 0 };
-            scene.window.push(Shape::Command(crate::txn::path::Path::Plain), place, RequestClass::Read, Request::new(&["GET", "k"]));
-            scene.window.rest(&IdleBuffers::default(), true);
-            scene.reply(0, b"+one\r\n");
-            assert_eq!((scene.seen().1, scene.window.out_len()), (1, 6));
+            assert_eq!(scene.seen(), ("+two\r\n+three\r\n".to_owned(), 0));
         });
     }
 

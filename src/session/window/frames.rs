@@ -258,10 +258,7 @@ impl ReplySink for Window {
     }
 
     fn settled(&self) {
-        let mut inner = self.inner.borrow_mut();
-        if !inner.is_corked() {
-            inner.deliver();
-        }
+        self.inner.borrow_mut().deliver();
     }
 
     fn is_late(&self, ticket: u64, since: Instant) {

@@ -27,7 +27,6 @@ impl Window {
     pub(in crate::session) fn rest(self: &Rc<Self>, resting: &IdleBuffers, free: bool) {
         let mut inner = self.inner.borrow_mut();
         inner.resting = free;
-        inner.end_burst();
         inner.turns = inner.turns.wrapping_add(1);
         if !inner.listed && inner.has_buffers() {
             inner.listed = true;
