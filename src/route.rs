@@ -109,6 +109,8 @@ pub enum Reach {
     Keys,
     /// All keys in the groups of its keys: it is a script that may compute names.
     Groups,
+    /// Any key: it is such a script in front of a single server, and may write.
+    All,
 }
 
 impl From<&CommandSpec> for Reach {

@@ -3,11 +3,10 @@
 //! Each server caches scripts in its own memory only. A shard answers NOSCRIPT to EVALSHA if it was restarted, joined later, or never saw
 //! the EVAL. A client does not expect that from a single Redis. Nothing has run then, so weft loads the script and calls it again.
 //!
-//! Inside a transaction, NOSCRIPT would be one of EXEC's replies, after the other commands have run. So EXEC asks the shards first.
-//!
 //! weft remembers the scripts that clients load or run through this process. SCRIPT FLUSH makes it forget them. It finds scripts that
 //! clients have loaded through other proxies in a store that all proxies share (`session::all_shards::texts`).
 
+mod resent;
 pub(crate) mod running;
 pub(crate) mod usage;
 
@@ -16,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
 
+use self::resent::Resent;
 use self::running::Running;
 use self::usage::Usages;
 use crate::affinity::Affinity;
@@ -39,6 +39,7 @@ pub struct Scripts {
     /// The scripts that are running now.
     pub(crate) running: Running,
     pub(crate) usages: Usages,
+    pub(crate) resent: Resent,
 }
 
 #[derive(Debug, Default)]
@@ -90,6 +91,7 @@ impl Scripts {
             alone: Sandbox::alone(),
             running: Running::default(),
             usages: Usages::default(),
+            resent: Resent::default(),
         };
         this.follow(map);
         this

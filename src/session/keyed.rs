@@ -1,7 +1,6 @@
 //! Runs one command with keys, or the commands of one EXEC, in the way that the places of their keys need.
 
 use std::pin::pin;
-use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -14,9 +13,8 @@ use crate::command::{self, Handling, KeyError, Sort, SplitKind};
 use crate::config::MultiKey;
 use crate::resp::error_reply;
 use crate::route::{self, Located, Place, Route, RouteError, Routed};
-use crate::txn::compute::Search;
 use crate::txn::watch::Watch;
-use crate::txn::{Condition, ExecError, Executed};
+use crate::txn::{Condition, ExecError, Executed, internal_keys};
 use crate::upstream::give_way_after;
 
 /// The reply to a command.
@@ -106,51 +104,21 @@ impl Executor {
     }
 
     /// Runs the commands of `queue` that need shards.
-    pub(super) async fn exec_queued(
-        &self,
-        queue: &Queue,
-        conditions: Vec<Condition>,
-        mut watch: Option<Watch>,
-    ) -> Result<Executed, ExecError> {
+    pub(super) async fn exec_queued(&self, queue: &Queue, conditions: Vec<Condition>, watch: Option<Watch>) -> Result<Executed, ExecError> {
         let context = &self.context;
-        let queued = || queue.elements.iter().flat_map(Element::commands);
-        let mut commands: Vec<Routed> = queued().cloned().collect();
+        let commands: Vec<Routed> = queue.elements.iter().flat_map(Element::commands).cloned().collect();
         // Scripts are rare in transactions: boxed, so that not every EXEC reserves room for what they need.
-        let brought = match commands.iter().any(Routed::is_script) {
-            true => Some(Box::pin(self.prepare_scripts(&mut commands)).await?),
-            false => None,
-        };
-        if brought.as_ref().is_some_and(|brought| brought.may_roam) {
-            let commands = queue.elements.iter().flat_map(Element::spread).collect();
-            let is_watching = watch.is_some();
-            match Box::pin(context.compute_from(Search::on(conditions.clone()), commands, &mut watch, self.proto, self.caller.clone()))
-                .await
-            {
-                // Nothing was applied: the values are too large, or the shards refuse locks. Running the commands where the keys are may
-                // work, unless the computation has used the watch up, or has committed.
-                Err(ExecError::Rejected(text)) if watch.is_some() == is_watching && text != error_reply::COMPUTED_NOT_TAKEN => {}
-                executed => return executed,
-            }
+        if commands.iter().any(Routed::is_script) {
+            return Box::pin(self.exec_with_scripts(queue, conditions, watch)).await;
         }
         let (engine, proto) = (&context.engine, self.proto);
         let exec = async |_: &mut _| match watch {
             Some(watch) => engine.exec_watching(commands, conditions, watch, proto).await,
             None if !conditions.is_empty() => Box::pin(engine.exec_if(commands, conditions, proto)).await,
-            None if brought.is_none() && !commands.iter().any(Routed::writes) => Box::pin(context.exec_reads(commands, proto)).await,
+            None if !commands.iter().any(Routed::writes) => Box::pin(context.exec_reads(commands, proto)).await,
             None => engine.exec(commands, proto).await,
         };
-        let begun = brought.is_some().then(Instant::now);
-        let mut executed = context.writing(&mut &*queue, exec).await;
-        if let (Ok(Executed::Replies(replies)), Some(brought)) = (&mut executed, &brought) {
-            Box::pin(context.pass_on(brought.read(replies), self.caller.as_deref())).await;
-        }
-        if matches!(executed, Ok(Executed::Replies(_)) | Err(ExecError::Unconfirmed)) {
-            for command in queued().filter(|command| command.is_script()) {
-                context.scripts.usages.note(&command.request, 1, 1, begun.map(|begun| begun.elapsed()).unwrap_or_default());
-                Box::pin(context.note_script(command.spec.name, &command.request)).await;
-            }
-        }
-        executed
+        context.writing(&mut &*queue, exec).await
     }
 }
 
@@ -173,7 +141,12 @@ impl Context {
             let key = Some(exec.arg_bytes(key)).filter(|key| !route::is_internal(key)).ok_or(error_reply::INTERNAL_KEY)?;
             Ok(Condition { place: Place::of(&map, db, &key).ok_or(error_reply::CLUSTERDOWN_SLOT)?, key, test, number, revival: None })
         };
-        tests.into_iter().zip(0..).map(placed).collect()
+        let mut conditions = tests.into_iter().zip(0..).map(placed).collect::<Result<Vec<_>, String>>()?;
+        if let Some(first) = conditions.first().filter(|_| map.is_one_server()) {
+            // This one always holds. Its lock keeps scripts from writing the others' keys undeclared.
+            conditions.push(Condition::absent(first.place, Bytes::from_static(internal_keys::WILDCARD)));
+        }
+        Ok(conditions)
     }
 
     /// The element for `pending`, which has keys in database `db`.

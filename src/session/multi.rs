@@ -313,6 +313,11 @@ impl Session {
         };
         let contention_hint =
             watch.as_ref().map(|watch| context.engine.watches.contention_hint(watch, queue.elements.iter().flat_map(Element::written)));
+        if let Some(watch) = &mut watch
+            && context.upstreams.map().is_one_server()
+        {
+            watch.add_wildcard();
+        }
         let own_scripts = context.learn_own_scripts(&queue).await;
         let executed = if let Some(broken) = broken {
             broken

@@ -60,7 +60,7 @@ impl Context {
     }
 
     /// Whether `request` calls a script or function that a server would not let write.
-    async fn is_read_only_script(&self, spec: &CommandSpec, request: &Request) -> bool {
+    pub(super) async fn is_read_only_script(&self, spec: &CommandSpec, request: &Request) -> bool {
         let text = match spec.name {
             "eval" => Some(request.arg_bytes(1)),
             "evalsha" => self.script_text(request.arg(1)).await.ok().flatten(),
@@ -77,15 +77,6 @@ impl Context {
     pub(super) async fn single_command(&self, command: &Routed, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
         let usual = pin!(self.engine.single(command.clone(), proto, strict));
         or_detour(usual, async || self.detour(std::slice::from_ref(command), proto).await?.pop().map(Ok)).await
-    }
-
-    /// The same for a script, whose flags may say that it only reads.
-    pub(super) async fn single_script(&self, script: &Routed, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
-        let detour = async || {
-            self.is_read_only_script(script.spec, &script.request).await.then_some(())?;
-            self.detour(&[as_read_only(script)?], proto).await?.pop().map(Ok)
-        };
-        or_detour(pin!(self.engine.single(script.clone(), proto, strict)), detour).await
     }
 
     /// The same for a transaction that neither writes nor watches.

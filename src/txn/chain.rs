@@ -5,26 +5,28 @@
 //! writes passes a *baton* on when it has ended, and the later ones run only with that. The baton is a key that exists only inside the
 //! chain's MULTI.
 //!
-//! **Guarantee:** the links that have run are the first ones. The others have changed nothing.
+//! **Guarantee:** the links that have run are the first ones. The others have changed nothing. Of a
+//! [transaction](ChainKind::Transaction), all links run or none does.
 
 mod flight;
 mod guarded;
+mod step;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use self::flight::{Course, Flight};
+use self::flight::Flight;
 pub use self::guarded::Guarded;
+use self::guarded::Stop;
 use crate::metrics::Counter;
 use crate::resp::{EXEC, MULTI, Proto};
-use crate::route::Routed;
+use crate::route::{Place, Routed};
 use crate::topology::{OutputLimit, Tenure};
 use crate::txn::one_phase::{lost, native_replies, refused};
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::path::is_redirect;
-use crate::txn::protocol::{TxnId, part};
+use crate::txn::protocol::TxnId;
 use crate::txn::shards::target::{Attempt, Redirect, Target};
 use crate::txn::wait::Waits;
 use crate::upstream::{call, call_dedicated, call_written, needs_own_conn, overflow};
@@ -43,7 +45,7 @@ impl Link {
         Self { writes: commands.iter().any(Routed::writes), commands, script: None }
     }
 
-    /// The `call` of a client's script with keys, and the command that fetches its `notes`.
+    /// The `call` of a client's script, and the command that fetches its `notes`.
     pub fn of_script(script: Arc<Guarded>, call: Routed, notes: Option<Routed>, writes: bool) -> Self {
         Self { commands: [call].into_iter().chain(notes).collect(), script: Some(script), writes }
     }
@@ -64,17 +66,39 @@ impl Link {
 pub enum Form {
     /// In a MULTI, with its scripts by their digests.
     Digest,
-    /// The same, with the text of the first one.
+    /// The same, with the texts that are needed for any progress.
     Text,
-    /// One link without MULTI, in which a server with a full memory or disk refuses more than outside.
+    /// As `Text`, after the server has lacked a script. The other shards probably lack it too, so they get it at the same time.
+    Reload,
+    /// One link by its text, without MULTI, in which a server with a full memory or disk refuses more than outside.
     Bare,
+}
+
+/// What the links of a chain are to each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChainKind {
+    /// Requests that only keep their order.
+    Pipeline,
+    /// The same, while this transaction holds all of their keys.
+    Held(TxnId),
+    /// The commands of one EXEC. If there are several and one writes, no script may have the flag `no-writes`: each has to pass the baton.
+    Transaction,
+}
+
+impl ChainKind {
+    fn holder(self) -> Option<TxnId> {
+        match self {
+            Self::Held(tid) => Some(tid),
+            Self::Pipeline | Self::Transaction => None,
+        }
+    }
 }
 
 /// The terms of one chain.
 #[derive(Clone, Copy)]
 pub struct ChainTerms {
-    /// The transaction that holds all of its keys.
-    pub holder: Option<TxnId>,
+    /// What its links are to each other.
+    pub kind: ChainKind,
     /// The client's protocol version.
     pub proto: Proto,
     /// How it is sent.
@@ -96,18 +120,13 @@ pub fn reach<'a>(links: impl Iterator<Item = &'a Link>) -> usize {
 
 /// Sends `links` until the first has run. Returns the replies of those that have, or none if the server lacks the first one's script.
 pub(super) async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -> Result<Vec<Vec<Bytes>>, ExecError> {
-    assert!(!links.is_empty() && reach(links.iter().copied()) == links.len(), "the links fit in one chain");
-    assert!(terms.form != Form::Bare || links.len() == 1 && terms.holder.is_some(), "without MULTI, only locks keep a link atomic");
-    let (map, place, ChainTerms { holder, proto, form, .. }) = (waits.shards.upstreams.map(), links[0].commands[0].place, terms);
-    let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
-    let db = map.is_one_server().then_some(place.db);
-    let flight = Flight::of(links, &Course { participant, affinity: map.affinity(), holder, db, proto, form });
-    // What one shard lacks, the others probably lack too. They get it now, so that no later call pays for finding that out.
-    if let Some(load) = flight.first_script().filter(|_| form == Form::Text).and_then(Guarded::load_if_due) {
-        let others = map.ids().filter(|shard| *shard != place.shard && waits.shards.is_well(*shard));
-        for node in others.filter_map(|shard| waits.shards.upstreams.primary(shard)) {
-            drop(call_written(&node.chains(place.db, proto), 3, |out| out.extend([&MULTI[..], load.bytes(), &EXEC].concat())));
-        }
+    assert!(terms.kind == ChainKind::Transaction || reach(links.iter().copied()) == links.len(), "the links fit in one chain");
+    let holder = terms.kind.holder();
+    let is_atomic_alone = links.len() == 1 && (holder.is_some() || links[0].script.is_some());
+    assert!(terms.form != Form::Bare || is_atomic_alone, "without MULTI, only locks or a script keep a link atomic");
+    let flight = Flight::of(links, terms, &waits.shards.upstreams.map()).ok_or(ExecError::Unreachable)?;
+    if terms.form == Form::Reload {
+        load_elsewhere(waits, &flight.texts, links[0].commands[0].place, terms.proto);
     }
     let writes = links.iter().any(|link| link.writes);
     let attempt = async |target: Target| match send(&target, &flight, terms, writes).await {
@@ -125,29 +144,46 @@ pub(super) async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + waits.shards.config.lock_wait_timeout);
         Box::pin(waits.wait_for_watchers(flight.first(), deadline)).await?;
     };
-    waits.shards.counts.add(Counter::WayChain, u64::from(ran.len() > 1));
+    waits.shards.counts.add(Counter::WayChain, u64::from(ran.len() > 1 && terms.kind != ChainKind::Transaction));
     Ok(ran)
 }
 
+/// Sends `scripts` to all shards but that of `place`, and waits for none.
+fn load_elsewhere(waits: &Waits, scripts: &[&Guarded], place: Place, proto: Proto) {
+    let map = waits.shards.upstreams.map();
+    for load in scripts.iter().filter_map(|script| script.load_if_due()) {
+        let others = map.ids().filter(|shard| *shard != place.shard && waits.shards.is_well(*shard));
+        for node in others.filter_map(|shard| waits.shards.upstreams.primary(shard)) {
+            drop(call_written(&node.chains(place.db, proto), 3, |out| out.extend([&MULTI[..], load.bytes(), &EXEC].concat())));
+        }
+    }
+}
+
 async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: bool) -> Attempt<Vec<Vec<Bytes>>> {
-    let (node, db, is_bare) = (target.node(), target.place.db, terms.form == Form::Bare);
-    // A replica refuses the check of its role, and with that the whole MULTI.
-    let queued = node.role_check().filter(|_| !is_bare).into_iter().chain(&flight.requests).map(|request| request.bytes().clone());
-    let [multi, exec] = [&MULTI, &EXEC].map(|word| (!is_bare).then(|| word.clone()));
-    let requests = Vec::from_iter(multi.into_iter().chain(queued).chain(exec));
-    let replies = match terms.needs_own_conn || is_bare || needs_own_conn(&requests) || overflow::limit() == OutputLimit::Tight {
-        true => Box::pin(call_dedicated(node, db, terms.proto, &requests, &mut None)).await,
-        false => call(&node.chains(db, terms.proto), &requests).await,
+    let node = target.node();
+    let is_bare = terms.form == Form::Bare;
+    let mut requests = Vec::with_capacity(flight.requests.len() + 3);
+    if !is_bare {
+        requests.push(MULTI.clone());
+        // A replica refuses the check of its role, and with that the whole MULTI.
+        requests.extend(node.role_check().map(|check| check.bytes().clone()));
+    }
+    requests.extend(flight.requests.iter().map(|request| request.bytes().clone()));
+    if !is_bare {
+        requests.push(EXEC.clone());
+    }
+    let replies = if terms.needs_own_conn || is_bare || needs_own_conn(&requests) || overflow::limit() == OutputLimit::Tight {
+        Box::pin(call_dedicated(node, target.place.db, terms.proto, &requests, &mut None)).await
+    } else {
+        call(&node.chains(target.place.db, terms.proto), &requests).await
     };
-    let replies = match replies {
-        Ok(replies) => replies,
+    let executed = match replies {
+        Ok(replies) if is_bare => Attempt::Done(replies),
+        Ok(replies) => native_replies(&replies, flight.requests.len()),
         Err(error) => return lost(error, writes),
     };
-    if is_bare {
-        return replies.iter().find(|reply| !writes && is_redirect(reply)).map_or_else(|| flight.read(&replies), |to| refused(to.clone()));
-    }
-    match native_replies(&replies, flight.requests.len()) {
-        Attempt::Done(replies) => flight.read(&replies),
+    match executed {
+        Attempt::Done(replies) => flight.read(&replies).map_or_else(stopped, Attempt::Done),
         Attempt::Redirected(redirect) => {
             node.tenure().into_iter().for_each(Tenure::doubt);
             Attempt::Redirected(redirect)
@@ -156,7 +192,20 @@ async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: b
     }
 }
 
-/// The end of each call of a client's script in a chain. By that MONITOR tells it from weft's own, which name internal keys too.
+/// The result of a chain whose first link has not run.
+fn stopped(stop: Stop) -> Attempt<Vec<Vec<Bytes>>> {
+    match stop {
+        Stop::NoScript => Attempt::Done(Vec::new()),
+        Stop::Blocked => Attempt::Locked(None),
+        // It cannot wait for new locks: later requests of its client may have run elsewhere.
+        Stop::HoldLost => Attempt::Failed(ExecError::LockWait),
+        Stop::Redirected(redirect) => Attempt::Redirected(redirect),
+        Stop::Refused(error) => refused(error),
+        Stop::Unknown => Attempt::Failed(ExecError::OutcomeUnknown),
+    }
+}
+
+/// A part of each call of a client's script in a chain. By that MONITOR tells it from weft's own, which name internal keys too.
 pub const CLIENT_MARK: &str = ":__weft:client";
 
 /// Other clients of the shard wait until a chain has ended.

@@ -3,7 +3,6 @@
 //! These functions carry out the [paths](crate::txn::protocol::path) that need more than a session's window: a wait, or a leased connection.
 
 pub(super) mod full;
-mod guard;
 pub(super) mod migrating;
 
 use std::time::Duration;
@@ -130,7 +129,11 @@ pub(super) async fn native(target: &Target, proto: Proto, batch: &Batch, wait: D
             let skipped = usize::from(target.is_asking());
             let replies = &replies[skipped..];
             match replies.iter().find(|reply| memory::is_refusal(reply)) {
-                Some(refusal) => full::unqueued(target, leased, proto, batch, refusal).await,
+                Some(_) if memory::needs_no_memory(batch) => {
+                    drop(leased);
+                    full::scripted(target, proto, batch).await
+                }
+                Some(refusal) => refused(refusal.clone()),
                 None => native_replies(replies, reminded.len()).map(|all| migration_guard::of_commands(&reminded, all).collect()),
             }
         }

@@ -48,7 +48,7 @@ use crate::txn::plan::Watchers;
 use crate::txn::protocol::hold::has_all;
 use crate::txn::protocol::lock::named;
 use crate::txn::protocol::watch::{Fate, WatchStep};
-use crate::txn::protocol::{Batch, TxnId, part};
+use crate::txn::protocol::{Batch, TxnId, internal_keys, part};
 use crate::txn::shards::Shards;
 use crate::txn::shards::target::Redirect;
 use crate::txn::wait::{Poll, Stake, Waits};
@@ -90,6 +90,13 @@ impl Watch {
     /// Whether it has no keys left to ask for.
     pub fn is_empty(&self) -> bool {
         self.connections.is_empty()
+    }
+
+    /// Counts the [wildcard](internal_keys::WILDCARD) among the watched keys, so that EXEC locks it with them. It never changes.
+    pub fn add_wildcard(&mut self) {
+        for (_, names) in self.connections.iter_mut().filter_map(|watching| watching.keys.first_mut()) {
+            names.push(Bytes::from_static(internal_keys::WILDCARD));
+        }
     }
 
     /// The watched keys.

@@ -1,6 +1,6 @@
 //! Clients' scripts: EVAL and EVALSHA with their keys on one participant.
 
-use crate::support::{Reply, Weft, on_each};
+use crate::support::{Flavor, Mode, Reply, Shards, Weft, encode, on_each};
 
 /// EVAL of `script` with one key.
 fn eval(script: &str, key: &str, args: &[&str]) -> Vec<Vec<u8>> {
@@ -181,4 +181,55 @@ fn an_error_that_a_script_makes_up_is_no_redirect() {
             client.must_bulk(&format!("GET {key}"), "2");
         }
     });
+}
+
+#[test]
+fn a_script_that_raises_what_a_server_says_of_a_call_that_has_not_run_runs_once() {
+    for flavor in Flavor::ALL {
+        let shards = Shards::fixed(flavor, 2);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        let mut runs = 0;
+        for ending in ["error({err = ARGV[1]})", "return {err = ARGV[1]}", "redis.call(ARGV[2]) error({err = ARGV[1]})"] {
+            let script = format!("redis.call('INCR', KEYS[1]) {ending}");
+            for error in ["MOVED 1 127.0.0.1:1", "NOSCRIPT No matching script.", "TRYAGAIN later"] {
+                client.must_err(&["EVAL", &script, "1", "runs", error, "PING"], error);
+                runs += 1;
+                client.must_bulk("GET runs", &runs.to_string());
+            }
+        }
+    }
+}
+
+#[test]
+fn a_text_that_compiles_only_inside_the_guard_does_not_run() {
+    on_each(|stage| {
+        let call = eval("return 1 end, function() return 2", "X", &[]);
+        stage.must_agree_on(&[call.clone(), vec![b"MULTI".to_vec()], call.clone(), vec![b"EXEC".to_vec()], call]);
+    });
+}
+
+#[test]
+fn evalsha_finds_the_script_of_an_eval_before_it_after_a_flush_through_another_weft() {
+    const COUNT: &str = "return(redis.call('INCR',KEYS[1]))";
+    let digest = sha1_smol::Sha1::from(COUNT).digest();
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let wefts = [Weft::start(&shards), Weft::start(&shards)];
+        let [mut client, mut other] = wefts.each_ref().map(Weft::client);
+        let [x, y] = [0, 1].map(|shard| shards.key_on(shard, "first"));
+        let alone = format!("EVAL {COUNT} 1 {x}");
+        client.must_int(&alone, 1);
+        for (first, count) in [format!("EVAL {COUNT} 2 {x} {y}"), format!("MULTI; {alone}; INCR {y}; EXEC"), alone].iter().zip(1..) {
+            other.must_ok("SCRIPT FLUSH");
+            let calls = (0..9).map(|number| format!("EVALSHA {digest} 1 {}", shards.key_on(number % 3, &format!("k{number}:"))));
+            let requests = Vec::from_iter(first.split("; ").map(str::to_owned).chain(calls));
+            client.send_raw(Vec::from_iter(requests.iter().flat_map(encode)));
+            let replies = Vec::from_iter(requests.iter().map(|_| client.receive()));
+            assert_eq!(replies[replies.len() - 9..], vec![Reply::Integer(count); 9], "{mode:?} {first}");
+        }
+        client.must_int(&format!("EVAL {COUNT} 1 {x}"), 5);
+        other.must_ok("SCRIPT FLUSH");
+        client.must_err(&format!("EVALSHA {digest} 1 {x}"), "NOSCRIPT ");
+    }
 }

@@ -48,9 +48,10 @@ fn a_script_that_is_forgotten_while_it_is_loaded_again_is_loaded_once_more() {
     assert_eq!(client.receive(), Reply::Integer(2));
 }
 
+const LIBRARY: &str = "#!lua name=lib\nredis.register_function('run', function(keys, words) return redis.call(unpack(words)) end)";
+
 #[test]
 fn a_function_in_a_transaction_runs_although_its_shard_forgets_its_scripts() {
-    const LIBRARY: &str = "#!lua name=lib\nredis.register_function('run', function(keys, words) return redis.call(unpack(words)) end)";
     for mode in Mode::ALL {
         let wire = Wire::start(mode);
         let (mut client, key) = (wire.weft.client(), format!("{{{}}}counter", wire.keys[1]));
@@ -64,6 +65,52 @@ fn a_function_in_a_transaction_runs_although_its_shard_forgets_its_scripts() {
             assert_eq!(client.receive(), integers([(count - 1) * 7_654_322 + 1, count * 7_654_322]), "{mode:?}");
         }
     }
+}
+
+#[test]
+fn a_function_in_a_transaction_goes_by_its_digest_and_all_commands_run_or_none() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        let mut server = shards.servers()[shards.shard_of("{k}")].client();
+        let add = "FCALL run 1 {k} INCR {k}";
+        client.must_bulk(&["FUNCTION", "LOAD", LIBRARY], "lib");
+        client.must_int(add, 1);
+        let mut exec = |commands: &[&str]| {
+            send_transaction(&mut client, commands.iter().map(ToString::to_string));
+            client.receive()
+        };
+        let mixed = ["SET {k} 0", add, "STRLEN {k}", "FCALL run 1 {k} LPOP {k}", add];
+        exec(&mixed);
+        server.must_ok("CONFIG RESETSTAT");
+        for _ in 0..10 {
+            let Reply::Array(mut replies) = exec(&mixed) else { panic!("no array") };
+            assert!(matches!(replies.remove(3), Reply::Error(text) if text.starts_with("WRONGTYPE ")));
+            assert_eq!(replies, [Reply::ok(), 1.into(), 1.into(), 2.into()]);
+            assert_eq!(exec(&[add]), integers([3]));
+        }
+        let stats = server.call("INFO stats").text().unwrap();
+        let bytes: usize = stats.lines().find_map(|line| line.strip_prefix("total_net_input_bytes:")).unwrap().parse().unwrap();
+        assert!(bytes < 40 * 2000, "{mode:?}: {bytes} bytes for 40 calls");
+
+        server.must_ok("ACL SETUSER default -append");
+        assert!(matches!(exec(&[add, "APPEND {k} 0"]), Reply::Error(text) if text.starts_with("EXECABORT ")));
+        server.must_bulk("GET {k}", "3");
+    }
+}
+
+#[test]
+fn a_script_that_was_queued_by_its_digest_runs_although_it_is_flushed_before_commit() {
+    let shards = static_shards(2);
+    let keys = keys(&shards, 2, "k");
+    let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+    let mut client = doomed.client();
+    let digest = client.call(&["SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])"]).text().unwrap();
+    send_transaction(&mut client, [0, 0, 1].map(|shard| format!("EVALSHA {digest} 1 {}", keys[shard])));
+    doomed.process().must_exit();
+    shards.servers()[0].client().must_ok("SCRIPT FLUSH");
+    setup(&shards).start().client().must_reply(&["MGET", &keys[0], &keys[1]], Reply::array(["2", "1"]));
 }
 
 #[test]

@@ -31,8 +31,11 @@ impl Party {
 
     /// Returns when its write of `key`, at the second shard, has either happened or met a lock.
     fn must_try(&self, shards: &Shards, key: &str) {
-        let waits = || !self.weft.client().call("INFO weft").text().unwrap().contains("\nlock_waits:0\r");
-        eventually(PATIENCE, "the write has reached its shard", || exists(shards, key) || waits());
+        eventually(PATIENCE, "the write has reached its shard", || exists(shards, key) || self.has_waited());
+    }
+
+    fn has_waited(&self) -> bool {
+        !self.weft.client().call("INFO weft").text().unwrap().contains("\nlock_waits:0\r")
     }
 }
 
@@ -145,5 +148,30 @@ fn a_transaction_that_has_locked_the_key_breaks_the_watch_only_if_it_writes_it()
             let expected = if writes { Reply::NilArray } else { Reply::Array(vec![Reply::ok(); own.len()]) };
             assert_eq!(watcher.client.receive(), expected, "{command}; {exec}, beside SETs of {own:?}");
         }
+    }
+}
+
+#[test]
+fn before_a_single_server_a_script_that_does_not_declare_a_watched_key_waits_for_the_exec() {
+    const ANY: &str = "EVAL return(redis.call('INCR',ARGV[1]))";
+    const LIBRARY: &str = "#!lua name=lib\nredis.register_function('add', function(_, args) return redis.call('INCR', args[1]) end)";
+    let shards = static_shards(1);
+    let mut server = shards.servers()[0].client();
+    server.must_bulk(&["FUNCTION", "LOAD", LIBRARY], "lib");
+    let mut watcher = Party::start(&shards, 0, PATIENCE);
+    for call in [format!("{ANY} 0"), format!("{ANY} 1 declared"), "FCALL add 0".to_owned()] {
+        let mut writer = Party::start(&shards, 0, PATIENCE);
+        writer.client.call(&format!("{call} k"));
+        watcher.client.must_ok("SET k 0");
+        watcher.client.must_ok("WATCH k");
+        // The commit has the command in this form, and the prepare has it packed.
+        watcher.proxy.set(Way::Requests, "$3\r\n100\r\n", Fault::Hold);
+        send_transaction(&mut watcher.client, ["SET k 100", "EVAL return(1) 1 other"].map(str::to_owned));
+        watcher.proxy.must_spring();
+        writer.client.send(&format!("{call} k"));
+        eventually(PATIENCE, "the script has reached the server", || server.call("GET k") != "0".into() || writer.has_waited());
+        watcher.proxy.release();
+        assert_eq!(watcher.client.receive(), Reply::Array(vec![Reply::ok(), 1.into()]));
+        assert_eq!(writer.client.receive(), 101.into(), "{call}");
     }
 }

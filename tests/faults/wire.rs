@@ -88,18 +88,16 @@ fn a_lost_prepare_is_settled_by_a_fence_and_the_client_is_told_what_is_on_the_sh
 }
 
 #[test]
-fn a_transaction_runs_its_script_although_the_load_of_that_is_lost() {
+fn a_transaction_runs_its_script_although_the_question_for_that_is_lost() {
     let text = "return redis.call('INCR', KEYS[1])";
-    for lost in ["EXISTS\r\n$40\r\n", text] {
-        let wire = Wire::with(Mode::Static, |setup| setup.set("workers", 1));
-        let (mut client, key) = (wire.weft.client(), &wire.keys[1]);
-        let digest = client.call(&["SCRIPT", "LOAD", text]).text().unwrap();
-        wire.shards.servers()[1].client().must_ok("SCRIPT FLUSH");
-        wire.proxy.set(Way::Requests, if lost == text { lost.to_owned() } else { format!("{lost}{digest}") }, Fault::Cut);
-        send_transaction(&mut client, [format!("INCR {key}"), format!("EVALSHA {digest} 1 {key}")]);
-        assert_eq!(client.receive(), integers([1, 2]), "{lost}");
-        assert!(wire.proxy.has_sprung());
-    }
+    let wire = Wire::with(Mode::Static, |setup| setup.set("workers", 1));
+    let (mut client, key) = (wire.weft.client(), &wire.keys[1]);
+    let digest = client.call(&["SCRIPT", "LOAD", text]).text().unwrap();
+    wire.shards.servers()[1].client().must_ok("SCRIPT FLUSH");
+    wire.proxy.set(Way::Requests, format!("EXISTS\r\n$40\r\n{digest}"), Fault::Cut);
+    send_transaction(&mut client, [format!("INCR {key}"), format!("EVALSHA {digest} 1 {key}")]);
+    assert_eq!(client.receive(), integers([1, 2]));
+    assert!(wire.proxy.has_sprung());
 }
 
 #[test]

@@ -32,11 +32,16 @@ impl Context {
             // A script that was only run before is to stay from now on.
             _ if name == "script|load" => (sha1_smol::Sha1::from(request.arg(2)).digest().to_string().into(), request.arg(2), true),
             Some(digest) if self.scripts.are_held() && request.arg(1).len() <= RUN_BYTES_MAX => (digest, request.arg(1), false),
+            None if matches!(name, "eval" | "eval_ro") => {
+                return self.scripts.resent.note(sha1_smol::Sha1::from(request.arg(1)).digest().to_string().into());
+            }
             _ => return,
         };
-        if let Err(error) = self.store_text(&digest, text, is_loaded).await {
-            tracing::warn!(%error, "other proxies do not know a script of a client yet");
-            self.scripts.owe(digest, is_loaded);
+        // Until the store has the text, no other call may conclude that the script was flushed.
+        self.scripts.owe(digest.clone(), is_loaded);
+        match self.store_text(&digest, text, is_loaded).await {
+            Ok(_) => self.scripts.settle(&digest, is_loaded),
+            Err(error) => tracing::warn!(%error, "other proxies do not know a script of a client yet"),
         }
     }
 

@@ -28,10 +28,11 @@ use crate::clients::budget::Claim;
 use crate::metrics::Counter;
 use crate::route::{Place, Routed};
 use crate::session::executor::Executor;
-use crate::session::script::call::{Chained, FirstRun};
+use crate::session::script::call::{Outcome, Strayed};
+use crate::session::script::chain::Chained;
 use crate::threshold::Threshold;
 use crate::topology::ShardId;
-use crate::txn::chain::{self, Form, Link};
+use crate::txn::chain::{self, ChainKind, Form, Link};
 use crate::txn::compute::{CrossShardCommand, Search};
 use crate::txn::hold::Hold;
 use crate::txn::part::Parts;
@@ -93,7 +94,7 @@ struct Gathered {
     missing: usize,
     error: Option<ExecError>,
     messages: Vec<[Bytes; 3]>,
-    strayed: Option<(Routed, FirstRun)>,
+    strayed: Option<Box<Strayed>>,
 }
 
 impl Gathered {
@@ -269,8 +270,11 @@ impl<'a> Group<'a> {
             let count = job.call.as_ref().map_or(gathered.missing, |call| call.link.commands().len());
             (gathered.replies, gathered.missing) = (replies.by_ref().take(count).collect(), 0);
             match job.call.as_ref().map(|call| call.read(executor, &gathered.replies, begun)) {
-                Some(Ok((reply, messages))) => (gathered.replies, gathered.messages) = (vec![reply], messages),
-                Some(Err(strayed)) => gathered.strayed = Some(*strayed),
+                Some(Outcome::Answered(answer)) => {
+                    gathered.replies = vec![answer.reply];
+                    gathered.messages = answer.messages;
+                }
+                Some(Outcome::Strayed(strayed)) => gathered.strayed = Some(strayed),
                 None => {}
             }
             self.conclude(job, &mut gathered, Some(number) != counted);
@@ -282,7 +286,7 @@ impl<'a> Group<'a> {
         let (mut next, mut form) = (0, Form::Digest);
         while next < chain.links.len() {
             let count = if form == Form::Bare { 1 } else { chain::reach(chain.links[next..].iter().map(Chained::link)) };
-            let result = self.unit.executor.advance(&chain.links[next..next + count], Some(holder), form).await;
+            let result = self.unit.executor.advance(&chain.links[next..next + count], ChainKind::Held(holder), form).await;
             let mut gather = |change: &mut dyn FnMut(&mut Gathered, &[usize])| {
                 let (number, positions) = &chain.owners[next];
                 let mut gathered = self.gathered[*number].borrow_mut();
@@ -335,7 +339,7 @@ impl<'a> Group<'a> {
         {
             match strayed {
                 // Its text has misled the plan, so later jobs with other keys have passed it. That happens once to a script.
-                Some((script, run)) => self.unit.deliver(job, Box::pin(executor.script_after(script, Some(run))).await),
+                Some(strayed) => self.unit.deliver(job, Box::pin(executor.run_again(strayed)).await),
                 None if missing == 0 => job.answer(&mut replies.into_iter()),
                 None if job.writes && missing < replies.len() => job.fail(&ExecError::OutcomeUnknown, &executor.context.upstreams),
                 None => {}

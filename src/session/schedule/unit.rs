@@ -15,8 +15,8 @@ use crate::resp::error_reply;
 use crate::session::executor::Executor;
 use crate::session::paused::or_detour;
 use crate::session::rescue;
-use crate::session::script::call::{Chained, Ran};
-use crate::txn::chain::{self, Form, Link};
+use crate::session::script::chain::{Chained, Ran};
+use crate::txn::chain::{self, ChainKind, Form, Link};
 use crate::txn::{ExecError, Executed};
 use crate::upstream::reply_room::{self, ReplyRoom as _};
 
@@ -121,7 +121,7 @@ impl<'a> Unit<'a> {
         chained.truncate(chain::reach(chained.iter().map(Chained::link)));
         let mut sent = &self.jobs[..chained.len()];
         let Ran { replies, messages, strayed } =
-            match context.writing(&mut sent, async |_| self.executor.advance(&chained, None, Form::Digest).await).await {
+            match context.writing(&mut sent, async |_| self.executor.advance(&chained, ChainKind::Pipeline, Form::Digest).await).await {
                 Ok(ran) => ran,
                 // No chain runs on a full server, but the script alone may.
                 Err(ExecError::Refused(_)) => return set_apart(sent),
@@ -133,8 +133,8 @@ impl<'a> Unit<'a> {
             counter(job).into_iter().for_each(|counter| context.counts.count(counter));
             job.answer(&mut replies.into_iter());
         }
-        if let Some((job, (script, run))) = next.zip(strayed) {
-            self.deliver(job, Box::pin(self.executor.script_after(script, Some(run))).await);
+        if let Some((job, strayed)) = next.zip(strayed) {
+            self.deliver(job, Box::pin(self.executor.run_again(strayed)).await);
         }
     }
 

@@ -1,34 +1,44 @@
-//! A client's script as a link of a [chain](crate::txn::chain), which takes one round trip on a shared connection.
+//! The call of a client's script as its shard gets it, and what the replies mean.
 
-use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{as_held, conduct, rerouted};
+use super::{is_function, rerouted};
 use crate::clients::pause;
 use crate::clients::scripts::Called;
-use crate::command::{CommandSpec, Origin};
+use crate::clients::scripts::running::{Guard, Running};
+use crate::command::{self, CommandSpec, Origin};
 use crate::resp::Request;
 use crate::route::{Reach, Routed};
 use crate::session::Context;
 use crate::session::executor::Executor;
-use crate::session::paused::or_detour;
-use crate::txn::chain::{ChainTerms, Form, Link};
+use crate::txn::chain::Link;
 use crate::txn::compute::sandbox::notes::Notes;
-use crate::txn::compute::sandbox::{SandboxedScript, Setting, Token};
-use crate::txn::{ExecError, TxnId};
-use crate::upstream::by_text;
+use crate::txn::compute::sandbox::source::Source;
+use crate::txn::compute::sandbox::{Conduct, Remedy, SandboxedScript, Setting, Token, keys_of};
+use crate::txn::{ExecError, part};
 
-/// The call of a script whose keys are at one participant.
+/// The script or function that a request calls.
+#[derive(Clone)]
+pub(super) struct Script {
+    pub(super) source: Source,
+    /// The digest of that text.
+    pub(super) digest: Bytes,
+    pub(super) sandbox: Option<Arc<SandboxedScript>>,
+    reach: Reach,
+    /// No server has compiled the text for this process yet.
+    pub(super) is_new: bool,
+}
+
+/// One run of a script whose keys are at one participant.
 pub(in crate::session) struct ScriptCall {
-    /// As the client has sent it.
-    routed: Routed,
-    digest: Bytes,
-    /// The script as a server runs it, without the guard.
-    text: Bytes,
-    sandbox: Option<(Arc<SandboxedScript>, Token)>,
+    pub(super) script: Script,
+    /// As the client has sent it, with the hidden keys.
+    pub(super) routed: Routed,
+    hidden: usize,
+    token: Token,
     pub(in crate::session) link: Link,
     /// It will keep to its keys and their groups.
     pub(in crate::session) is_confined: bool,
@@ -37,164 +47,214 @@ pub(in crate::session) struct ScriptCall {
     pub(in crate::session) may_copy: bool,
 }
 
-/// The reply of a run that the sandbox has stopped and undone, and the token of that run.
-pub(in crate::session) type FirstRun = (Bytes, Token);
-
-/// A link of a chain, with what it takes to read its replies.
-pub(in crate::session) enum Chained<'a> {
-    Commands(Link),
-    Script(&'a ScriptCall),
+/// What the sandbox has to know of a run; see [`Setting`].
+pub(super) struct Run {
+    pub(super) hidden: usize,
+    pub(super) draws: Bytes,
+    may_start_again: bool,
 }
 
-/// The links of a chain that have run.
-#[derive(Default)]
-pub(in crate::session) struct Ran {
-    /// The client's replies, for each link.
-    pub(in crate::session) replies: Vec<Vec<Bytes>>,
-    /// What each link has published.
-    pub(in crate::session) messages: Vec<Messages>,
-    /// The script behind them, if it needs other keys.
-    pub(in crate::session) strayed: Option<(Routed, FirstRun)>,
+/// How a run has ended.
+pub(in crate::session) enum Outcome {
+    Answered(Answer),
+    Strayed(Box<Strayed>),
 }
 
-type Messages = Vec<[Bytes; 3]>;
+/// The client's reply, and what the script has published.
+pub(in crate::session) struct Answer {
+    pub(in crate::session) reply: Bytes,
+    pub(in crate::session) messages: Vec<[Bytes; 3]>,
+}
 
-impl Chained<'_> {
-    pub(in crate::session) fn link(&self) -> &Link {
-        match self {
-            Self::Commands(link) => link,
-            Self::Script(call) => &call.link,
+/// A run that the sandbox has stopped and undone, because the script needs more than its keys and their groups.
+pub(in crate::session) struct Strayed {
+    pub(super) script: Script,
+    pub(super) routed: Routed,
+    pub(super) run: Run,
+    pub(super) remedy: Remedy,
+    refusal: Answer,
+}
+
+impl Script {
+    /// The script of `routed`, if this process has run or loaded it before.
+    pub(super) fn known(executor: &Executor, routed: &Routed) -> Option<Self> {
+        let (digest, text) = executor.context.known_text(routed.spec, &routed.request)?;
+        if is_by_text(routed.spec) {
+            executor.context.scripts.resent.note(digest.clone());
         }
+        Self::of(executor, routed, Source::script(text), digest)
+    }
+
+    /// The script of `routed`, for which weft may have to ask a shard. `None` if it has no text, or needs none.
+    pub(super) async fn find(executor: &Executor, routed: &Routed) -> Result<Option<Self>, ExecError> {
+        let context = &executor.context;
+        if is_function(routed.spec) {
+            let needs_text = context.scripts.holds(&routed.request, executor.caller.is_some());
+            return if needs_text { Self::function(executor, routed).await } else { Ok(None) };
+        }
+        if !is_by_text(routed.spec) {
+            context.script_text(routed.request.arg(1)).await?;
+            return Ok(Self::known(executor, routed));
+        }
+        let text = routed.request.arg_bytes(1);
+        if context.scripts.are_held() {
+            context.learn_all(command::questions(&text)).await;
+        }
+        let digest = digest_of(&text);
+        let is_new = context.scripts.body(&digest).is_none();
+        Ok(Self::of(executor, routed, Source::script(text), digest).map(|script| Self { is_new, ..script }))
+    }
+
+    /// The function that `routed` calls, as its shard has it now.
+    pub(super) async fn function(executor: &Executor, routed: &Routed) -> Result<Option<Self>, ExecError> {
+        if !is_function(routed.spec) {
+            return Ok(None);
+        }
+        let Some(source) = executor.context.function(routed.place.shard, routed.request.arg(1)).await? else { return Ok(None) };
+        let digest = digest_of(source.text());
+        Ok(Self::of(executor, routed, source, digest))
+    }
+
+    fn of(executor: &Executor, routed: &Routed, source: Source, digest: Bytes) -> Option<Self> {
+        // A server refuses a request whose keys are declared wrongly.
+        keys_of(&routed.request).filter(|count| *count == routed.keys.len())?;
+        let scripts = &executor.context.scripts;
+        let is_checked = executor.caller.is_some();
+        let called = match source.is_function() {
+            true => scripts.called_as(&source, is_checked),
+            false => scripts.called(routed.spec.name, &routed.request, is_checked),
+        };
+        let mut script = Self { source, digest, sandbox: None, reach: Reach::Groups, is_new: false };
+        match called {
+            Called::Unknown => return None,
+            Called::AsItIs => {}
+            Called::Literally => script.reach = Reach::Keys,
+            Called::SandboxedScript(sandbox) => script.sandbox = Some(sandbox),
+        }
+        Some(script)
+    }
+
+    /// The text that a server runs, without the guard.
+    pub(super) fn shard_text(&self) -> &Bytes {
+        self.sandbox.as_ref().map_or(self.source.text(), |sandbox| sandbox.text())
+    }
+
+    /// The digest of that text.
+    pub(super) fn shard_digest(&self) -> &[u8] {
+        self.sandbox.as_ref().map_or(&self.digest[..], |sandbox| sandbox.digest().as_bytes())
+    }
+
+    /// Whether the call `routed` should begin on copies. Keys with a group may give it all that it needs, whatever other calls did.
+    pub(super) fn expects_copies(&self, context: &Context, routed: &Routed) -> bool {
+        let has_no_group = |key| context.upstreams.map().affinity().group(key).is_none();
+        let has_just_roamed = self.sandbox.as_ref().is_some_and(|sandbox| sandbox.has_just_roamed());
+        has_just_roamed && !routed.keys.is_empty() && routed.key_names().all(has_no_group)
+    }
+}
+
+impl Run {
+    pub(super) fn first() -> Self {
+        Self { hidden: 0, draws: Bytes::new(), may_start_again: true }
+    }
+
+    pub(super) fn in_transaction() -> Self {
+        Self { may_start_again: false, ..Self::first() }
     }
 }
 
 impl ScriptCall {
-    /// `None` for a function, for a script that this process has not seen before or that needs copies, and for one with no keys or very many.
+    /// A call that can run beside other requests. `None` if it has no keys, needs copies, or has a text that this process does not know.
     pub(in crate::session) fn new(executor: &Executor, routed: &Routed) -> Option<Self> {
-        let (context, Routed { spec, request, place, keys, .. }) = (&executor.context, routed);
-        (1..=KEYS_MAX).contains(&keys.len()).then_some(())?;
-        let (digest, source) = context.known_text(spec, request)?;
-        let called = context.scripts.called(spec.name, request, executor.caller.is_some());
-        let is_literal = matches!(called, Called::Literally);
-        let (call, notes, sandbox) = match called {
-            Called::Unknown => return None,
-            Called::AsItIs => (routed.clone(), None, None),
-            Called::Literally => (Routed { reach: Reach::Keys, ..routed.clone() }, None, None),
-            Called::SandboxedScript(held) if context.expects_copies(routed, &held) => return None,
-            Called::SandboxedScript(held) => {
-                let token = Token::random();
-                let setting = Setting { may_start_again: true, ..context.setting(routed, token, 0).ok()?.of(executor.caller.clone()) };
-                let notes = if held.leaves_notes(request) { Some(rerouted(*place, Notes::request(&setting))?) } else { None };
-                (as_held(routed, &held, false, &setting).ok()?, notes, Some((held, token)))
-            }
-        };
-        let (name, text) = sandbox.as_ref().map_or((&digest[..], &source), |(held, _)| (held.digest().as_bytes(), held.text()));
-        let (chained, text) = (context.scripts.chained(name, text, &source), text.clone());
-        let is_covered = || chained.origins.as_ref().is_some_and(|all| all.iter().all(|one| context.covers(routed, *one)));
-        // In front of a single server, a script needs no sandbox to use any key.
-        let is_confined = is_literal || sandbox.as_ref().is_none_or(|(held, _)| !held.has_strayed()) && is_covered();
-        let publishes = notes.is_some() && may_publish(&source, request);
-        let may_copy = chained.is_simple && !publishes && sandbox.as_ref().is_none_or(|(held, _)| !held.is_costly_on_copies());
-        let link = Link::of_script(Arc::clone(&chained.guarded), call, notes, routed.writes() && !pause::says_no_writes(&source));
-        Some(Self { routed: routed.clone(), digest, text, sandbox, link, is_confined, publishes, may_copy })
+        let script = Script::known(executor, routed)?;
+        if routed.keys.is_empty() || script.expects_copies(&executor.context, routed) {
+            return None;
+        }
+        Self::of(executor, script, routed.clone(), Run::first()).ok()
     }
 
-    /// The commands of its link for a record, from which any proxy can run them on any server.
+    pub(super) fn of(executor: &Executor, script: Script, routed: Routed, run: Run) -> Result<Self, ExecError> {
+        let context = &executor.context;
+        let Run { hidden, draws, may_start_again } = run;
+        let token = Token::random();
+        let mut command = Routed { reach: script.reach, ..routed.clone() };
+        let mut notes = None;
+        if let Some(sandbox) = &script.sandbox {
+            let participant = part::participant(&context.upstreams.map(), routed.place).ok_or(ExecError::Unreachable)?;
+            let setting = Setting::new(token, hidden, routed.place.db, &participant).of(executor.caller.clone());
+            let setting = Setting { may_start_again, draws, ..setting };
+            command.request = sandbox.request(&routed.request, routed.keys.len(), false, &setting);
+            if sandbox.notes_denials() || sandbox.leaves_notes(&routed.request) && !routed.keys.is_empty() {
+                notes = rerouted(routed.place, Notes::request(&setting));
+            }
+        }
+        let text = script.source.text();
+        let chained = context.scripts.chained(script.shard_digest(), script.shard_text(), text);
+        let is_covered = || chained.origins.as_ref().is_some_and(|all| all.iter().all(|one| context.covers(&routed, *one)));
+        let has_strayed = script.sandbox.as_ref().is_some_and(|sandbox| sandbox.has_strayed());
+        let is_confined = script.reach == Reach::Keys || !has_strayed && is_covered();
+        let writes = routed.writes() && !pause::says_no_writes(text);
+        // In front of a single server, no sandbox keeps a script from other keys.
+        if writes && !is_confined && !context.scripts.are_held() {
+            command.reach = Reach::All;
+        }
+        let publishes = notes.is_some() && may_publish(text, &routed.request);
+        let may_copy = chained.is_simple && !publishes && script.sandbox.as_ref().is_none_or(|sandbox| !sandbox.is_costly_on_copies());
+        let link = Link::of_script(Arc::clone(&chained.guarded), command, notes, writes);
+        Ok(Self { script, routed, hidden, token, link, is_confined, publishes, may_copy })
+    }
+
+    /// The commands of its link without the guard, in a form that any proxy can run on any server.
     pub(in crate::session) fn by_text(&self) -> Vec<Routed> {
         let mut commands = self.link.commands().to_vec();
-        if commands[0].spec.name.starts_with("evalsha") {
-            commands[0].request = by_text(&commands[0].request, &self.text);
-        }
+        commands[0] = renamed(&commands[0], "EVAL", self.script.shard_text());
         commands
     }
 
-    /// The client's reply and the script's messages, from the `replies` to the commands of its link.
-    ///
-    /// # Errors
-    /// The script has changed nothing, and needs other keys.
-    pub(in crate::session) fn read(
-        &self,
-        executor: &Executor,
-        replies: &[Bytes],
-        begun: Instant,
-    ) -> Result<(Bytes, Messages), Box<(Routed, FirstRun)>> {
-        let mut reply = replies[0].clone();
-        if let Some((held, token)) = &self.sandbox {
-            let (read, None) = held.read(&reply, *token) else { return Err(Box::new((self.routed.clone(), (reply, *token)))) };
-            held.note(conduct(None));
-            reply = read;
+    /// The same for a server that has just got the text.
+    pub(super) fn by_digest(&self) -> Vec<Routed> {
+        let mut commands = self.link.commands().to_vec();
+        commands[0] = renamed(&commands[0], "EVALSHA", self.script.shard_digest());
+        commands
+    }
+
+    /// Counts it among the `running` scripts until the result is dropped.
+    pub(super) fn begin_running<'a>(&self, running: &'a Running) -> Guard<'a> {
+        let function = self.script.source.is_function().then_some(&self.routed.request);
+        running.begin(self.routed.place.shard, !self.routed.keys.is_empty(), function)
+    }
+
+    /// Reads the `replies` to the commands of its link, and counts the run.
+    pub(in crate::session) fn read(&self, executor: &Executor, replies: &[Bytes], begun: Instant) -> Outcome {
+        let (reply, remedy) = match &self.script.sandbox {
+            Some(sandbox) => sandbox.read(&replies[0], self.token),
+            None => (self.script.source.as_called(&replies[0]), None),
+        };
+        if let Some(sandbox) = &self.script.sandbox {
+            sandbox.note(if remedy.is_some() { Conduct::Strayed } else { Conduct::Kept });
         }
-        executor.context.scripts.usages.note(&self.routed.request, 1, 1, begun.elapsed());
-        Ok((reply, replies.get(1).and_then(|notes| Notes::read(notes).ok()).map(|notes| notes.messages).unwrap_or_default()))
+        executor.context.scripts.usages.note(&self.routed.request, u64::from(remedy.is_none()), 1, begun.elapsed());
+        let notes = replies.get(1).and_then(|notes| Notes::read(notes).ok());
+        let answer = Answer { reply, messages: notes.map(|notes| notes.messages).unwrap_or_default() };
+        let Some(remedy) = remedy else { return Outcome::Answered(answer) };
+        let run = Run { hidden: self.hidden, draws: self.token.draws(&replies[0]), ..Run::first() };
+        let script = Script { is_new: false, ..self.script.clone() };
+        Outcome::Strayed(Box::new(Strayed { script, routed: self.routed.clone(), run, remedy, refusal: answer }))
     }
 }
 
-impl Executor {
-    /// Runs a script whose keys are at one participant.
-    pub(in crate::session) async fn script(&self, mut routed: Routed) -> Result<Bytes, ExecError> {
-        let context = &self.context;
-        let Some(call) = ScriptCall::new(self, &routed) else { return Box::pin(self.script_after(routed, None)).await };
-        let chain = async |_: &mut Routed| {
-            let is_paused =
-                async || (!call.link.writes() && context.is_paused(call.routed.place, self.proto).await).then(|| Ok(Ran::default()));
-            or_detour(pin!(self.advance(&[Chained::Script(&call)], None, Form::Digest)), is_paused).await
-        };
-        let mut ran = match context.writing(&mut routed, chain).await {
-            // No chain runs on a full server, but the script alone may.
-            Err(ExecError::Refused(_)) => Ran::default(),
-            ran => ran?,
-        };
-        context.pass_on(ran.messages.concat(), self.caller.as_deref()).await;
-        match ran.replies.pop().and_then(|mut replies| replies.pop()) {
-            Some(reply) => Ok(reply),
-            None => Box::pin(self.script_after(routed, ran.strayed.map(|(_, run)| run))).await,
-        }
+impl Answer {
+    /// Publishes the messages, and returns the reply.
+    pub(super) async fn deliver(self, executor: &Executor) -> Bytes {
+        executor.context.pass_on(self.messages, executor.caller.as_deref()).await;
+        self.reply
     }
+}
 
-    /// Sends the links of `chain` until the first has run.
-    pub(in crate::session) async fn advance(&self, chain: &[Chained<'_>], holder: Option<TxnId>, form: Form) -> Result<Ran, ExecError> {
-        let (context, links, begun) = (&self.context, Vec::from_iter(chain.iter().map(Chained::link)), Instant::now());
-        let (running, shard) = (&context.scripts.running, links[0].commands()[0].place.shard);
-        let terms = ChainTerms { holder, proto: self.proto, form, needs_own_conn: running.is_long_at(shard, self.begun) };
-        let _running = chain.iter().any(|link| matches!(link, Chained::Script(_))).then(|| running.begin(shard, true, None));
-        let mut all = context.engine.advance(&links, terms).await?;
-        if all.is_empty() {
-            if let Chained::Script(call) = &chain[0]
-                && let Some(reply) = Box::pin(self.recall(call)).await
-            {
-                return Ok(Ran { replies: vec![vec![reply]], messages: vec![Vec::new()], strayed: None });
-            }
-            all = Box::pin(context.engine.advance(&links, ChainTerms { form: Form::Text, ..terms })).await?;
-        }
-        if all.is_empty() {
-            return Err(ExecError::OutcomeUnknown);
-        }
-        running.note_progress(shard);
-        let mut ran = Ran::default();
-        for (link, replies) in chain.iter().zip(all) {
-            let (replies, messages) = match link {
-                Chained::Commands(_) => (replies, Vec::new()),
-                Chained::Script(call) => match call.read(self, &replies, begun) {
-                    Ok((reply, messages)) => (vec![reply], messages),
-                    // It has passed no baton, so only reads have run behind it.
-                    Err(strayed) => return Ok(Ran { strayed: Some(*strayed), ..ran }),
-                },
-            };
-            ran.replies.push(replies);
-            ran.messages.push(messages);
-        }
-        Ok(ran)
-    }
-
-    /// A shard lacks the script of `call`, so a client may have sent SCRIPT FLUSH through another proxy. Returns the reply if that ends the call.
-    async fn recall(&self, call: &ScriptCall) -> Option<Bytes> {
-        let (context, is_by_digest) = (&self.context, call.routed.spec.name.starts_with("evalsha"));
-        if is_by_digest && context.knows_script(&call.digest).await {
-            return None;
-        }
-        context.scripts.forget(&call.digest);
-        context.note_script_unless_paused(&call.routed).await;
-        is_by_digest.then(|| format!("-{}\r\n", crate::resp::error_reply::NOSCRIPT).into())
+impl Strayed {
+    /// Ends the call with the sandbox's refusal.
+    pub(super) fn give_up(self, context: &Context) -> Answer {
+        context.scripts.usages.note(&self.routed.request, 1, 0, Duration::ZERO);
+        self.refusal
     }
 }
 
@@ -202,7 +262,7 @@ impl Context {
     /// The digest and the text of the script that `request` calls, if a server has compiled it for this process before.
     pub(in crate::session) fn known_text(&self, spec: &CommandSpec, request: &Request) -> Option<(Bytes, Bytes)> {
         let digest: Bytes = match spec.name {
-            "eval" | "eval_ro" => sha1_smol::Sha1::from(request.arg(1)).digest().to_string().into(),
+            "eval" | "eval_ro" => digest_of(request.arg(1)),
             "evalsha" | "evalsha_ro" => request.arg(1).to_ascii_lowercase().into(),
             _ => return None,
         };
@@ -227,5 +287,18 @@ pub(in crate::session) fn may_publish(text: &[u8], call: &Request) -> bool {
     names(text) || call.args_from(3).any(|word| word.len() <= "spublish".len() && names(word))
 }
 
-/// A chain checks all locks of a link in one call.
-const KEYS_MAX: usize = 128;
+/// Whether requests of `spec` bring the text of their script.
+pub(super) fn is_by_text(spec: &CommandSpec) -> bool {
+    matches!(spec.name, "eval" | "eval_ro")
+}
+
+pub(super) fn digest_of(text: &[u8]) -> Bytes {
+    sha1_smol::Sha1::from(text).digest().to_string().into()
+}
+
+/// `call` with another `verb` and another `name` of its script. It stays read-only if it is.
+pub(super) fn renamed(call: &Routed, verb: &str, name: &[u8]) -> Routed {
+    let verb = if call.writes() { verb.to_owned() } else { format!("{verb}_RO") };
+    let request = Request::new(&Vec::from_iter([verb.as_bytes(), name].into_iter().chain(call.request.args_from(2))));
+    Routed { spec: command::lookup(&request).unwrap_or(call.spec), request, ..call.clone() }
+}

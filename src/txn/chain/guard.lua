@@ -1,31 +1,46 @@
 -- Runs a script as a link of a chain, unless a lock is in its way or an earlier link has not run. The script's text follows as the argument.
--- The script sees neither the last of KEYS, nor the last of ARGV, which has these fields:
--- - `count`: the number of those KEYS. They are the gate if the transaction `tid` holds the keys, then the locks, and then the baton.
--- - `awaited`, `passed`: the baton's value before and after this link. Empty if no link is there.
+-- It does not see the last of ARGV, which has the packed fields below, nor the last of KEYS: the lock set, and then the baton.
+-- - `token` marks the guard's own answers. The next field is for MONITOR. A link without keys has no further field.
+-- - `locks`: the packed list of the locks that must be free. A lone link has no further field, and no baton.
+-- - `holder`: the transaction that holds the keys.
+-- - `awaited`, `passed`: the baton's value before and after this link.
 -- - `db`: the baton's database, if the script may select another one.
--- - `token`: the answer if the script does not run. A minus follows it if `tid` has lost its keys.
+-- - `is_probe`: the call only shows that the script could run.
 -- MONITOR hides calls that are spelt like these.
--- luacheck: globals KEYS
+-- luacheck: globals KEYS ARGV
 return (function(script)
-  local call, last = redis.pcall, #KEYS
-  -- A call without keys only brings the text.
-  if last == 0 then return end
-  local count, tid, awaited, passed, db, token = string.match(table.remove(ARGV), '^(%d+) (%S*) (%S*) (%S*) (%d*) (%S+)$')
-  local first, baton = last - count + 1, KEYS[last]
-  if awaited ~= '' and call('gET', baton) ~= awaited then return { ok = token } end
-  if tid ~= '' and call('sISMEMBER', KEYS[first], tid) ~= 1 then return { ok = token .. '-' } end
-  local locks = tid == '' and first or first + 1
-  if locks < last and call('eXISTS', unpack(KEYS, locks, last - 1)) ~= 0 then return { ok = token } end
-  for index = last, first, -1 do KEYS[index] = nil end
+  local call, keys, args, baton = redis.pcall, KEYS, ARGV, nil
+  -- A call without arguments only brings the text.
+  if #args == 0 then return end
+  local token, _, locks, holder, awaited, passed, db, is_probe = cmsgpack.unpack(args[#args])
+  args[#args] = nil
+  if holder ~= nil then
+    baton, keys[#keys] = keys[#keys], nil
+    if awaited and call('gET', baton) ~= awaited then return { ok = token } end
+    if holder and call('sISMEMBER', keys[#keys], holder) ~= 1 then return { ok = token .. ' lost' } end
+  end
+  if locks then
+    if holder or call('eXISTS', keys[#keys]) ~= 0 then
+      locks = cmsgpack.unpack(locks)
+      for first = 1, #locks, 4000 do
+        if call('eXISTS', unpack(locks, first, math.min(first + 3999, #locks))) ~= 0 then return { ok = token } end
+      end
+    end
+    keys[#keys] = nil
+  end
+  if is_probe then return call('sET', baton, passed) end
+
   local reply = script()
   local failure = type(reply) == 'table' and rawget(reply, 'err')
-  -- The server's own NOSCRIPT says that nothing has run, so the script's gets a mark.
-  if type(failure) == 'string' and string.find(failure, '^%-?NOSCRIPT') then
-    return { err = (string.gsub(failure, 'NOSCRIPT', '%0 ' .. token, 1)) }
-  end
-  -- The baton is written last: after its first write, a script cannot be killed, and a full server lets it write more.
-  if passed ~= '' and not failure then
-    if db ~= '' then call('sELECT', db) end
+  if type(failure) == 'string' then
+    -- From the server these errors say that nothing has run, so the script's get a mark.
+    for _, code in ipairs({ 'NOSCRIPT', 'MOVED', 'ASK', 'TRYAGAIN', 'CLUSTERDOWN', 'READONLY' }) do
+      local marked, count = string.gsub(failure, '^%-?' .. code, '%0 ' .. token)
+      if count > 0 then return { err = marked } end
+    end
+  elseif passed then
+    -- The baton is written last: after its first write, a script cannot be killed, and a full server lets it write more.
+    if db then call('sELECT', db) end
     call('sET', baton, passed)
   end
   return reply

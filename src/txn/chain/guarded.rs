@@ -1,13 +1,14 @@
-//! A script inside the guard of a chain (`guard.lua`).
+//! A script inside the guard of a chain (`guard.lua`), and what the reply to its call means.
 
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use memchr::memmem;
 
-use super::CLIENT_MARK;
 use crate::resp::Request;
 use crate::txn::protocol::lua_text::{code, digest, replace, wrapped};
+use crate::txn::protocol::path::Redirect;
 use crate::txn::protocol::{Batch, Script, memory};
 
 /// A script that checks its locks itself. Its lines keep their numbers.
@@ -21,12 +22,27 @@ pub struct Guarded {
     spread: Mutex<Option<Instant>>,
 }
 
+/// Why a step has not run.
+pub(super) enum Stop {
+    /// The server lacks its script.
+    NoScript,
+    /// A lock is in its way, or the step before it has not run.
+    Blocked,
+    /// The chain's holder has lost its locks.
+    HoldLost,
+    Redirected(Redirect),
+    /// The server has refused it with this error.
+    Refused(Bytes),
+    /// Its reply cannot be read, so it may have run after all.
+    Unknown,
+}
+
 impl Guarded {
-    /// Guards `script`, which a server has compiled before. Otherwise its syntax errors would name the guard's code.
+    /// Guards `script`, which must compile by itself. Otherwise its text could close the guard's function.
     pub fn new(script: &[u8]) -> Self {
         static HEAD: LazyLock<String> = LazyLock::new(|| code(include_str!("guard.lua")));
         // A function with `...` has one more local, and the script may need all that Lua allows.
-        let open = if memchr::memmem::find(script, b"...").is_some() { "(function(...) " } else { "(function() " };
+        let open = if memmem::find(script, b"...").is_some() { "(function(...) " } else { "(function() " };
         let text = Bytes::from([&wrapped(script, [HEAD.as_str(), open].concat().as_bytes())[..], b"\nend)"].concat());
         Self { digest: digest(&text), text, inner: digest(script), spread: Mutex::default() }
     }
@@ -38,20 +54,40 @@ impl Guarded {
         &SCRIPTS[usize::from(memory::needs_no_memory(batch))]
     }
 
+    /// The script that fails if the server would refuse one of some commands. Here it must be able to write the baton.
+    pub(super) fn of_vet() -> &'static Self {
+        static VET: LazyLock<Guarded> = LazyLock::new(|| Guarded::new(Script::Vet.text().replacen("no-writes", "allow-oom", 1).as_bytes()));
+        &VET
+    }
+
     /// The request that lets a server cache it, unless that has just gone to all. A server never evicts what comes by SCRIPT LOAD.
     pub(super) fn load_if_due(&self) -> Option<Request> {
         let mut spread = self.spread.lock().unwrap_or_else(PoisonError::into_inner);
-        spread.is_none_or(|then| then.elapsed() > Duration::from_secs(1)).then(|| {
-            *spread = Some(Instant::now());
-            Request::new(&[&b"EVAL"[..], &self.text, b"0"])
-        })
+        if spread.is_some_and(|then| then.elapsed() < Duration::from_secs(1)) {
+            return None;
+        }
+        *spread = Some(Instant::now());
+        Some(Request::new(&[&b"EVAL"[..], &self.text, b"0"]))
     }
 
-    /// `reply` as the script would have given it without the guard, which had this `token`.
-    pub(super) fn unguarded(&self, reply: &Bytes, token: &str) -> Bytes {
-        if !reply.starts_with(b"-") {
-            return reply.clone();
+    /// What the script would have answered without the guard, from the `reply` to a call with `token`.
+    pub(super) fn read(&self, reply: &Bytes, token: &str) -> Result<Bytes, Stop> {
+        if let Some(rest) = reply.strip_prefix(b"+").and_then(|status| status.strip_prefix(token.as_bytes())) {
+            return Err(if rest.starts_with(b" lost") { Stop::HoldLost } else { Stop::Blocked });
         }
-        replace(&replace(reply, format!(" {token}{CLIENT_MARK}").as_bytes(), b""), self.digest.as_bytes(), self.inner.as_bytes())
+        if !reply.starts_with(b"-") {
+            return Ok(reply.clone());
+        }
+        // A script may make up any error. The guard marks one that it returns, and the server says where it has raised one.
+        let mark = format!(" {token}");
+        let has_run = memmem::find(reply, mark.as_bytes()).is_some() || memmem::find(reply, b" script: ").is_some();
+        if !has_run && reply.starts_with(b"-NOSCRIPT") {
+            return Err(Stop::NoScript);
+        }
+        if !has_run && let Some(redirect) = Redirect::parse(reply) {
+            return Err(Stop::Redirected(redirect));
+        }
+        let unmarked = replace(reply, mark.as_bytes(), b"");
+        Ok(replace(&unmarked, self.digest.as_bytes(), self.inner.as_bytes()))
     }
 }

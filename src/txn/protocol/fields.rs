@@ -9,10 +9,10 @@ use super::{KeyLock, Participant, internal_keys};
 
 /// Values that a script gets from one `cmsgpack.unpack`, in their order.
 #[derive(Default)]
-pub(super) struct Fields(SmallVec<[u8; 256]>);
+pub(in crate::txn) struct Fields(SmallVec<[u8; 256]>);
 
 impl Fields {
-    pub(super) fn text(&mut self, text: &[u8]) -> &mut Self {
+    pub(in crate::txn) fn text(&mut self, text: &[u8]) -> &mut Self {
         self.joined(&[text])
     }
 
@@ -23,7 +23,7 @@ impl Fields {
         }
     }
 
-    pub(super) fn flag(&mut self, flag: bool) -> &mut Self {
+    pub(in crate::txn) fn flag(&mut self, flag: bool) -> &mut Self {
         self.put(&[0xc2 | u8::from(flag)])
     }
 
@@ -32,8 +32,13 @@ impl Fields {
         self.put(&[0x80 | len])
     }
 
+    /// Adds `fields` as one text, or false if there are none.
+    pub(in crate::txn) fn packed(&mut self, fields: &Self) -> &mut Self {
+        if fields.0.is_empty() { self.flag(false) } else { self.text(fields.bytes()) }
+    }
+
     /// Begins a list of the next `len` fields.
-    pub(super) fn list(&mut self, len: usize) -> &mut Self {
+    pub(in crate::txn) fn list(&mut self, len: usize) -> &mut Self {
         self.put(&array(len))
     }
 
@@ -48,7 +53,7 @@ impl Fields {
         self.name(at, b"", b"").number(keys.iter().filter(|lock| lock.is_exclusive()).count() as u64)
     }
 
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(in crate::txn) fn bytes(&self) -> &[u8] {
         &self.0
     }
 

@@ -12,6 +12,10 @@ use crate::slot::Slot;
 /// The prefix of every internal key.
 pub const PREFIX: &[u8] = b"__weft:";
 
+/// The wildcard: a name that is only locked, and stands for every key of a database in front of a single server. No sandbox keeps a script
+/// to its keys there. So a script that may write others needs the wildcard exclusively, and an EXEC with a watch or a condition shares it.
+pub const WILDCARD: &[u8] = b"__weft:a";
+
 /// The prefix of each kind, after the tag.
 pub(super) const EXCLUSIVE: &[u8] = b"x:";
 pub(in crate::txn) const SHARED: &[u8] = b"s:";

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::condition::RevivalLimits;
-use super::{Batch, Command, Condition, KeyLock, Kind, LockMode, Participant, ReRead, fits_script};
+use super::{Batch, Command, Condition, KeyLock, Kind, LockMode, Participant, ReRead, fits_script, internal_keys};
 use crate::affinity::Affinity;
 use crate::command::{self, Access, Flags, Handling, ScriptReply, Test};
 use crate::resp::Proto;
@@ -140,9 +140,12 @@ pub fn batch<'a>(
     let commands = commands
         .map(|routed| {
             let as_group = match routed.reach {
-                Reach::Groups => LockMode::Exclusive,
+                Reach::Groups | Reach::All => LockMode::Exclusive,
                 Reach::Keys => LockMode::Shared,
             };
+            if routed.reach == Reach::All {
+                hold(Bytes::from_static(internal_keys::WILDCARD), LockMode::Exclusive, as_group);
+            }
             for key in &routed.keys {
                 let mode = if key.access == Access::Write { LockMode::Exclusive } else { LockMode::Shared };
                 hold(routed.request.arg_bytes(key.index as usize), mode, as_group);

@@ -86,7 +86,10 @@ fn a_script_that_uses_nothing_but_its_keys_runs_as_it_is() {
     let mut client = weft.client();
     let key = shards.key_on(0, "k");
     for (script, as_it_is) in [("return redis.call('INCR', KEYS[1])", 1), ("return redis.call('INCR', KEYS[1] .. '')", 0)] {
-        must_be_integer(&eval(&mut client, script, &[&key], &[]));
+        // Outside MULTI, its guard would change the digest too.
+        client.must_ok("MULTI");
+        client.must_queue(&["EVAL", script, "1", &key]);
+        must_be_integer(&client.call("EXEC").items().unwrap()[0]);
         let digest = sha1_smol::Sha1::from(script).digest();
         shards.servers()[0].client().must_reply(&format!("SCRIPT EXISTS {digest}"), Reply::array([as_it_is]));
     }
