@@ -389,6 +389,7 @@ impl Session {
             db: self.client.profile.db,
             proto: self.client.proto(),
             caller: self.caller(),
+            noloop_client: self.client.profile.tracking.filter(|terms| terms.noloop).map(|_| self.client.id()),
             begun: Instant::now(),
         }
     }

@@ -15,6 +15,8 @@ pub(super) struct Executor {
     pub(super) proto: Proto,
     /// The rights to which scripts are held. `None` if the client may do everything.
     pub(super) caller: Option<Arc<Caller>>,
+    /// The client's id, if it uses CLIENT TRACKING with NOLOOP.
+    pub(super) noloop_client: Option<u64>,
     /// When its requests began to run.
     pub(super) begun: Instant,
 }

@@ -40,6 +40,9 @@ impl Executor {
         };
         let reply = match route {
             (Ok(Route::One(routed)), Handling::Script) => Box::pin(self.script(routed)).await,
+            (Ok(Route::One(mut routed)), _) if self.noloop_client.is_some() && sets_expiry(spec.name) => {
+                Box::pin(context.writing(&mut routed, async |routed| self.single_without_echo(routed).await)).await
+            }
             (Ok(Route::One(mut routed)), _) => {
                 context.writing(&mut routed, async |routed| context.single_command(routed, proto, context.is_strict()).await).await
             }
@@ -116,7 +119,14 @@ impl Executor {
             Some(watch) => engine.exec_watching(commands, conditions, watch, proto).await,
             None if !conditions.is_empty() => Box::pin(engine.exec_if(commands, conditions, proto)).await,
             None if !commands.iter().any(Routed::writes) => Box::pin(context.exec_reads(commands, proto)).await,
-            None => engine.exec(commands, proto).await,
+            None => {
+                if let Some(echo) = self.echo(&commands).filter(|_| !commands.iter().all(Routed::writes))
+                    && let Some(replies) = Box::pin(self.without_echo(echo, &commands, true)).await?
+                {
+                    return Ok(Executed::Replies(replies));
+                }
+                engine.exec(commands, proto).await
+            }
         };
         context.writing(&mut &*queue, exec).await
     }
@@ -177,4 +187,8 @@ impl Context {
             Err(error) => Err(rescue::route(&error, spec)),
         }
     }
+}
+
+fn sets_expiry(command: &str) -> bool {
+    matches!(command, "expire" | "pexpire" | "expireat" | "pexpireat" | "getex")
 }

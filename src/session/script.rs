@@ -21,7 +21,6 @@ mod transaction;
 pub(super) mod views;
 
 use std::pin::pin;
-use std::slice;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -76,6 +75,7 @@ impl Executor {
             };
             let Strayed { script, routed, mut run, .. } = *strayed;
             run.hidden += more.len();
+            context.tracker.remember_given(&more);
             let request = sandbox::with_hidden(&routed.request, routed.keys.len(), &more);
             let map = context.upstreams.map();
             let keys = match route::route(&map, self.db, routed.spec, &request) {
@@ -116,6 +116,12 @@ impl Executor {
 
     /// The replies to the commands of the link of `call`.
     async fn send(&self, call: &ScriptCall) -> Result<Vec<Bytes>, ExecError> {
+        if let Some(echo) = self.echo(call.link.commands()).filter(|_| call.link.writes()) {
+            let _running = call.begin_running(&self.context.scripts.running);
+            if let Some(replies) = Box::pin(self.without_echo(echo, &call.by_text(), false)).await? {
+                return Ok(replies);
+            }
+        }
         if call.script.is_new
             && let Some(replies) = Box::pin(self.introduce(call)).await?
         {
@@ -197,10 +203,9 @@ impl Executor {
         let _running = context.scripts.running.begin(call.place.shard, !call.keys.is_empty(), None);
         let detour = async || {
             context.is_read_only_script(call.spec, &call.request).await.then_some(())?;
-            context.detour(&[as_read_only(call)?], self.proto).await.map(Ok)
+            context.detour(&[as_read_only(call)?], self.proto).await?.pop().map(Ok)
         };
-        let mut replies = or_detour(pin!(context.engine.batch(slice::from_ref(call), self.proto)), detour).await?;
-        replies.pop().ok_or(ExecError::OutcomeUnknown)
+        or_detour(pin!(self.single_without_echo(call)), detour).await
     }
 }
 

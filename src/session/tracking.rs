@@ -26,10 +26,11 @@
 //!   never finds in its cache what it has overwritten itself. With BCAST the invalidation comes from the shard alone, perhaps a moment
 //!   later.
 //! - With NOLOOP, a client gets no invalidation for its own SET, MSET, SETEX and PSETEX, nor for a script that only calls one of them.
-//!   Their outcome does not depend on the old value. For other writes it gets one all the same. The shard does not tell whether another
+//!   Their outcome does not depend on the old value. For most other writes it gets one. The shard does not tell whether another
 //!   client wrote at the same moment. With BCAST, weft therefore looks whether the client's value is still there (`tracker/own.rs`).
+//! - Nor does it get one for its own scripts, new expiries, and transactions that also read. That takes round trips (`tracker/echo.rs`).
 //! - weft does not see which keys a script has read. All that it declares count as read, unless the text shows that it calls no command
-//!   that reads. For functions weft does not look at the text.
+//!   that reads. For functions weft does not look at the text. `tracker/undeclared.rs` covers the keys that it does not declare.
 //!
 //! With REDIRECT, the application reads two connections, and must not rely on their order, as in Redis.
 
@@ -95,6 +96,10 @@ pub(super) struct Touched {
     written: Vec<Bytes>,
     /// The keys that have these new values if the reply is OK, whatever the old ones were.
     replaced: Vec<(Bytes, Bytes)>,
+    /// The declared keys of scripts that may write.
+    scripted: Vec<Bytes>,
+    /// A script may read keys that it does not declare.
+    reads_undeclared: bool,
 }
 
 /// A request that runs exclusively, from a client that uses CLIENT TRACKING.
@@ -120,6 +125,12 @@ impl Tracking<'_> {
     pub(super) fn before_sending(&self, pending: &Pending, terms: TrackingOptions) -> Option<Touched> {
         let (touched, CacheTracking { tracker, id, .. }) = (self.touched(pending), self.tracked);
         if !touched.read.is_empty() && !tracker.is_armed() || terms.noloop && !touched.written.is_empty() {
+            return None;
+        }
+        let is_told = terms.remembers() || terms.kind == Kind::Broadcast;
+        let reads_own_write = terms.remembers() && !touched.scripted.is_empty() && !touched.read.is_empty();
+        let has_echo = terms.noloop && (reads_own_write || tracker.tells_of_any(*id, &touched.scripted));
+        if has_echo || touched.reads_undeclared && is_told {
             return None;
         }
         if terms.remembers() {
@@ -157,10 +168,15 @@ impl Tracking<'_> {
         let holds = tracker.hold(id);
         if terms.remembers() || self.queue_says_caching() {
             tracker.remember(id, &touched.read);
+            if touched.reads_undeclared {
+                tracker.remember_around(id, &touched.read);
+            }
+        } else if touched.reads_undeclared {
+            tracker.reads_any(id);
         } else {
             tracker.reads(id, &touched.read);
         }
-        let unarmed = !touched.read.is_empty() && !tracker.is_armed();
+        let unarmed = (touched.reads_undeclared || !touched.read.is_empty()) && !tracker.is_armed();
         Some(TrackedCall { touched, unarmed, holds })
     }
 
@@ -176,7 +192,9 @@ impl Tracking<'_> {
                 true if terms.kind == Kind::Broadcast => tracker.has_left(id, self.client.profile.db, &touched.replaced),
                 true => tracker.skip_own_write(id, &touched.written),
             }
-            if unarmed {
+            if unarmed && touched.reads_undeclared {
+                tracker.invalidate_all(id);
+            } else if unarmed {
                 tracker.invalidate_now(id, &touched.read);
             }
         }
@@ -243,6 +261,13 @@ impl Tracking<'_> {
             "evalsha" | "evalsha_ro" => self.context.scripts.body(request.arg(1)),
             _ => None,
         };
+        if spec.handling == Handling::Script {
+            touched.reads_undeclared |=
+                source.as_ref().is_none_or(|source| command::may_read(source) && !command::uses_keys_literally(source));
+            if !spec.flags.contains(Flags::READONLY) {
+                touched.scripted.extend((0..keys_of(request).unwrap_or(0)).map(|number| request.arg_bytes(3 + number)));
+            }
+        }
         match source {
             Some(source) if !command::may_read(&source) => {
                 let words: Vec<&[u8]> = request.args_from(3).collect();

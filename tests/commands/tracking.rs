@@ -1,6 +1,6 @@
 //! Client-side caching: a client's cached values are invalidated, whichever client changes them, and with whatever command.
 
-use crate::support::{Client, Clock, Flavor, Mode, PATIENCE, Reply, Shards, Weft, eventually};
+use crate::support::{Client, Clock, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
 /// Runs `test` with two proxies before three shards, in every mode.
 fn everywhere(test: impl Fn(&mut Shards, &[Weft; 2])) {
@@ -223,6 +223,76 @@ fn a_script_that_reads_nothing_leaves_nothing_to_be_kept() {
         writer.must_ok(&["SET", &y, "2"]);
         assert_eq!(keeper.receive(), invalidation(&[&y]));
     });
+}
+
+#[test]
+fn with_noloop_a_client_that_prolongs_its_key_hears_only_of_the_changes_of_others() {
+    const PROLONG: &str = "redis.call('PEXPIRE', KEYS[1], 600000) return redis.call('GET', KEYS[1])";
+    everywhere(|shards, proxies| {
+        let mut writer = proxies[1].client();
+        for (options, prefix) in [("NOLOOP", "read"), ("BCAST NOLOOP PREFIX all", "all")] {
+            let [lock, later] = ["lock", "later"].map(|name| shards.key_on(1, &format!("{prefix}:{name}")));
+            let mut keeper = keeper(&proxies[0], options);
+            keeper.must_nil(&["GET", &later]);
+            keeper.must_bulk(&["EVAL", "redis.call('INCR', KEYS[1]) return redis.call('GET', KEYS[1])", "1", &lock], "1");
+            keeper.must_bulk(&["EVAL", PROLONG, "1", &lock], "1");
+            keeper.must_int(&["PEXPIRE", &lock, "700000"], 1);
+            keeper.must_ok("MULTI");
+            keeper.must_queue(&["INCR", &lock]);
+            keeper.must_queue(&["GET", &lock]);
+            keeper.must_reply("EXEC", Reply::Array(vec![2.into(), "2".into()]));
+            // A shard reports in order, so an echo would come first.
+            for key in [&later, &lock] {
+                writer.must_ok(&["SET", key, "theirs"]);
+                assert_eq!(keeper.receive(), invalidation(&[key]), "{options}");
+            }
+        }
+    });
+}
+
+#[test]
+fn with_noloop_a_change_right_before_or_behind_the_clients_own_script_is_told() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let server = &shards.servers()[0];
+    let wire = FaultProxy::start(server.address());
+    let weft = Weft::setup(&shards).through(&wire, server).start();
+    let mut keeper = keeper(&weft, "NOLOOP");
+    for (way, key) in [(Way::Requests, "before"), (Way::Replies, "behind")] {
+        keeper.must_nil(&["GET", key]);
+        wire.set(way, "~held~", Fault::Hold);
+        keeper.send(&["EVAL", "redis.call('INCR', KEYS[1]) return ARGV[1]", "1", key, "~held~"]);
+        wire.must_spring();
+        server.client().must_ok(&["SET", key, "7"]);
+        wire.release();
+        assert_eq!([keeper.receive(), keeper.receive()], ["~held~".into(), invalidation(&[key])]);
+    }
+}
+
+#[test]
+fn a_key_that_a_script_reads_without_declaring_it_is_tracked() {
+    const FOLLOW: &str = "return redis.call('GET', redis.call('GET', KEYS[1]))";
+    let test = |_: &mut Shards, proxies: &[Weft; 2]| {
+        let mut writer = proxies[1].client();
+        let library = format!("#!lua name=lib\nredis.register_function('follow', function(KEYS) {FOLLOW} end)");
+        writer.must_bulk(&["FUNCTION", "LOAD", &library], "lib");
+        let mut calls = Vec::new();
+        for (verb, name) in [("EVAL_RO", FOLLOW), ("FCALL", "follow")] {
+            for names in [["{page}:latest", "{page}:7"], ["{page}:next", "{other}:7"], ["latest", "page:7"]] {
+                let [pointer, target] = names.map(|name| format!("{name}:{verb}"));
+                writer.must_ok(&["SET", &pointer, &target]);
+                writer.must_ok(&["SET", &target, "old"]);
+                calls.push((verb, name, pointer, target));
+            }
+        }
+        for (verb, name, pointer, target) in calls {
+            let mut keeper = keeper(&proxies[0], "");
+            keeper.must_bulk(&[verb, name, "1", &pointer], "old");
+            writer.must_ok(&["SET", &target, "new"]);
+            assert_eq!(keeper.receive(), invalidation(&[&target]));
+        }
+    };
+    everywhere(test);
+    before(Shards::fixed(Flavor::Redis, 1), test);
 }
 
 /// A client's cache of one value. It holds the latest value, unless an invalidation came later.

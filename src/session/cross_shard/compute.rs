@@ -197,6 +197,7 @@ impl Context {
         for (key, name) in new.iter().zip(&notes.keys) {
             command.keys.push((*key, Place::of(&map, command.db, name).ok_or(ExecError::Unreachable)?));
         }
+        self.tracker.remember_given(&notes.keys);
         command.request = request;
         command.hidden += notes.keys.len();
         for name in notes.views {

@@ -114,7 +114,16 @@ impl Executor {
     /// Runs `members` where their keys are. The replies are those of the shards.
     async fn exec_members(&self, members: &mut [Member], conditions: Vec<Condition>, watch: Option<Watch>) -> Result<Executed, ExecError> {
         let context = &self.context;
-        if watch.is_none() && conditions.is_empty() && self.suits_chain(members) {
+        let is_unconditional = watch.is_none() && conditions.is_empty();
+        if is_unconditional && self.noloop_client.is_some() {
+            let commands = with_texts(members);
+            if let Some(echo) = self.echo(&commands)
+                && let Some(replies) = Box::pin(self.without_echo(echo, &commands, true)).await?
+            {
+                return Ok(Executed::Replies(replies));
+            }
+        }
+        if is_unconditional && self.suits_chain(members) {
             let chain = Vec::from_iter(members.iter().map(Member::chained));
             match self.send_chain(&chain, ChainKind::Transaction, Form::Digest).await {
                 Ok(replies) if !replies.is_empty() => {

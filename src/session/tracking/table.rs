@@ -36,6 +36,10 @@ impl Table {
         self.items
     }
 
+    pub(super) fn has(&self, key: &[u8], client: u64) -> bool {
+        self.entries.get(key).is_some_and(|entry| entry.readers.contains(&client))
+    }
+
     /// Notes that `client` has read `key`.
     pub(super) fn insert(&mut self, key: &[u8], client: u64) {
         let entry = match self.entries.get_mut(key) {

@@ -5,7 +5,9 @@
 //! after the last one has turned it off. Whenever a connection breaks, or the primaries change, every client is told that any key may have
 //! changed.
 
+mod echo;
 mod own;
+mod undeclared;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -18,6 +20,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use self::own::Own;
+use self::undeclared::Undeclared;
 use super::table::Table;
 use super::totals::TrackingTotals;
 use crate::clients::invalidation_queue::{Invalidation, InvalidationQueue};
@@ -58,6 +61,9 @@ struct State {
     /// The clients that use CLIENT TRACKING.
     clients: HashMap<u64, Client>,
     table: Table,
+    /// The clients whose scripts may have read keys that the table lacks, and those that are running such a script now.
+    undeclared: HashMap<u64, Undeclared>,
+    scripting: HashSet<u64>,
     /// Which clients are told about keys with which prefix.
     prefixes: BTreeMap<Bytes, HashSet<u64>>,
     /// This worker's part of the process's totals.
@@ -78,6 +84,8 @@ struct Client {
 struct Held {
     keys: BTreeSet<Bytes>,
     all: bool,
+    /// With NOLOOP: the keys that the command reads, and that the client had not cached before.
+    first_read: HashSet<Bytes>,
 }
 
 impl Held {
@@ -155,6 +163,8 @@ impl Tracker {
     /// Turns tracking off for client `id`.
     pub(super) fn end(&self, id: u64) {
         let mut state = self.state.borrow_mut();
+        state.undeclared.remove(&id);
+        state.scripting.remove(&id);
         if state.clients.remove(&id).is_some_and(|client| client.terms.kind == Kind::Broadcast) {
             state.prefixes.retain(|_, clients| {
                 clients.remove(&id);
@@ -193,6 +203,9 @@ impl Tracker {
         let State { clients, table, .. } = &mut *state;
         let Some(client) = clients.get_mut(&id).filter(|_| !keys.is_empty()) else { return };
         client.owed = true;
+        if let Some(held) = client.held.as_mut().filter(|_| client.terms.noloop) {
+            held.first_read.extend(keys.iter().filter(|key| !table.has(key, id)).cloned());
+        }
         keys.iter().for_each(|key| table.insert(key, id));
         self.count(&mut state);
     }
@@ -270,6 +283,7 @@ impl Tracker {
     /// Sends client `id` the invalidations that were held back.
     pub(super) fn release(&self, id: u64) {
         let mut state = self.state.borrow_mut();
+        state.scripting.remove(&id);
         let Some(client) = state.clients.get_mut(&id) else { return };
         let (Some(held), kind) = (client.held.take(), client.terms.kind) else { return };
         let keys: Vec<Bytes> = held.keys.into_iter().collect();
@@ -364,6 +378,7 @@ impl Tracker {
     fn forget_all(&self) {
         let mut state = self.state.borrow_mut();
         state.table = Table::default();
+        state.undeclared.clear();
         let owed: Vec<u64> = state
             .clients
             .iter_mut()
@@ -453,6 +468,7 @@ impl InvalidationSink for Tracker {
     fn changed(&self, mut keys: Vec<Bytes>) {
         keys.retain(|key| !route::is_internal(key));
         let mut state = self.state.borrow_mut();
+        self.tell_of_undeclared(&mut state, &keys);
         // The shard does not tell in which order the keys have changed. The one that was read last is the most likely to be in use.
         let read = state.table.read_among(&keys);
         read.iter().for_each(|key| self.tell_readers(&mut state, key));

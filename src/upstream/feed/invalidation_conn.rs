@@ -4,15 +4,17 @@
 //! changes. Between the server's `OK` and the loss of the connection no change is missed. In that state the connection is *armed*. When it
 //! is no longer armed it tells its sink, because the server never reports changes made from then on.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use super::listener_conn::{self, ListenerConn, Listens};
-use crate::resp::Value;
+use crate::resp::{Request, Value};
 use crate::upstream::conn::link::Link;
 
 /// The receiver of invalidations. The connection's task calls it.
@@ -31,12 +33,22 @@ pub struct InvalidationConn {
     wire: ListenerConn,
     armed: Cell<bool>,
     flushes: Cell<u64>,
+    /// Who waits for each [mark](Self::mark), by its number.
+    marks: RefCell<BTreeMap<u64, oneshot::Sender<()>>>,
+    last_mark: Cell<u64>,
 }
 
 impl InvalidationConn {
     /// A connection along `link`, which speaks RESP3. Its task ends after [`close`](Self::close).
     pub fn open(link: Link, sink: Rc<dyn InvalidationSink>) -> Rc<Self> {
-        let this = Rc::new(Self { sink, wire: ListenerConn::default(), armed: Cell::new(false), flushes: Cell::new(0) });
+        let this = Rc::new(Self {
+            sink,
+            wire: ListenerConn::default(),
+            armed: Cell::new(false),
+            flushes: Cell::new(0),
+            marks: RefCell::default(),
+            last_mark: Cell::new(0),
+        });
         tokio::task::spawn_local(listener_conn::run(Rc::clone(&this), link));
         this
     }
@@ -49,6 +61,19 @@ impl InvalidationConn {
     /// How many flushes the server has reported.
     pub fn flushes(&self) -> u64 {
         self.flushes.get()
+    }
+
+    /// Sends a mark through the server. The result is ready when the sink has heard all that was reported before it.
+    pub fn mark(&self) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        if self.is_armed() {
+            self.last_mark.update(|number| number + 1);
+            let mut marks = self.marks.borrow_mut();
+            marks.retain(|_, waiter| !waiter.is_closed());
+            marks.insert(self.last_mark.get(), sender);
+            self.wire.send(Request::new(&["PING", &self.last_mark.get().to_string()]).bytes());
+        }
+        receiver
     }
 
     /// Ends the connection for good. The sink hears nothing more.
@@ -71,6 +96,12 @@ impl InvalidationConn {
                 self.sink.armed();
             }
             (true, _) if listener_conn::answers_ping(frame) => {}
+            (true, Ok(Value::Bulk(number))) => {
+                let number = str::from_utf8(&number).ok().and_then(|number| number.parse::<u64>().ok());
+                if let Some(waiter) = number.and_then(|number| self.marks.borrow_mut().remove(&number)) {
+                    let _ = waiter.send(());
+                }
+            }
             (true, Ok(Value::Push(parts))) => match &parts[..] {
                 [word, Value::Array(keys)] if is_invalidation(word) => {
                     self.sink.changed(keys.iter().filter_map(Value::text).cloned().collect());
@@ -109,6 +140,7 @@ impl Listens for InvalidationConn {
     }
 
     fn end(&self) {
+        self.marks.borrow_mut().clear();
         if self.armed.replace(false) {
             self.sink.flushed();
         }
