@@ -71,6 +71,20 @@ impl Affinity {
         self.by_rule(key).or_else(|| tagged(key).filter(|_| self.has_tags()))
     }
 
+    /// The beginning of `key` that decides its group: every key that begins so has the same one. `None` if it has no such beginning.
+    pub fn stem<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+        let group = self.group(key)?;
+        let position = self.rules.iter().position(|rule| rule.group(key).is_some()).unwrap_or(self.rules.len());
+        let len = match self.rules.get(position) {
+            Some(Rule { open: false, .. }) => return None,
+            Some(Rule { behind: Some(behind), .. }) => group.len() + behind.len(),
+            Some(Rule { before, .. }) => before.len(),
+            None => memchr::memchr(b'{', key)? + group.len(),
+        };
+        let stem = &key[..len];
+        self.rules[..position].iter().all(|earlier| !earlier.may_fit_from(stem)).then_some(stem)
+    }
+
     /// The slot of `key`: that of its group, if it has one. There is no search for a hash tag, because the slot of the key is that of the
     /// tag anyway.
     #[inline]
@@ -111,6 +125,16 @@ impl Rule {
             }
         };
         (self.open || rest.is_empty()).then_some(&key[..end])
+    }
+
+    /// Whether it fits some key that begins with `start`.
+    fn may_fit_from(&self, start: &[u8]) -> bool {
+        let Some(rest) = start.strip_prefix(self.before.as_bytes()) else { return self.before.as_bytes().starts_with(start) };
+        let is_undecided = self.behind.as_deref().map(str::as_bytes).is_some_and(|behind| {
+            let capture_end = behind.first().and_then(|stop| memchr::memchr(*stop, rest));
+            capture_end.is_none_or(|end| end > 0 && behind.starts_with(&rest[end..]))
+        });
+        is_undecided || self.group(start).is_some()
     }
 
     /// The group of a rule without capture.
@@ -230,6 +254,28 @@ mod tests {
             ("", None),
         ] {
             assert_eq!(group(&affinity, key), expected, "{key}");
+        }
+    }
+
+    #[test]
+    fn every_key_that_begins_with_a_stem_is_of_its_group() {
+        let spelt = |len: u32| (0..4_usize.pow(len)).map(move |number| Vec::from_iter((0..len).map(|at| b"a:{}"[number >> (2 * at) & 3])));
+        let keys = Vec::from_iter((0..=7).flat_map(spelt));
+        for rules in [&[][..], &["a", "a:*"], &["a{id}:*", "a{id}"], &["a{id}::a", "a:a*", "a*"], &["{id}:a*", "{id}:*"]] {
+            let affinity = affinity(rules);
+            let stems =
+                std::collections::HashMap::<_, _>::from_iter(keys.iter().filter_map(|key| affinity.stem(key).zip(affinity.group(key))));
+            for key in &keys {
+                for group in (0..=key.len()).filter_map(|len| stems.get(&key[..len])) {
+                    assert_eq!(affinity.group(key), Some(*group), "{rules:?} {}", key.escape_ascii());
+                }
+            }
+        }
+        let affinity = affinity(&["bull:{queue}:*", "dramatiq", "dramatiq:*"]);
+        for (key, stem) in
+            [("bull:mail:1", Some("bull:mail:")), ("dramatiq:x", Some("dramatiq:")), ("a{b}c", Some("a{b}")), ("bull:{b}", None)]
+        {
+            assert_eq!(affinity.stem(key.as_bytes()), stem.map(str::as_bytes), "{key}");
         }
     }
 

@@ -10,13 +10,11 @@ mod conditions;
 mod effect;
 mod keys;
 mod learnt;
-mod literal;
 mod lookup;
 mod lua;
 mod needs;
-mod only_call;
-mod origins;
 mod row;
+pub mod script;
 mod sort;
 mod spec;
 mod special;
@@ -28,12 +26,9 @@ pub use conditions::{Test, conditions};
 pub use effect::{Effect, effect};
 pub use keys::{Access, KeyError, KeyRef, Keys, keys, without_keys};
 pub use learnt::{UNKNOWN, learn, question};
-pub use literal::{may_look_around, may_read, questions, uses_keys_literally};
 pub use lookup::{LookupError, all, index_of, lookup, named};
-pub use lua::{lua_corrections, lua_needs, lua_rules};
+pub use lua::{DRAWING, lua_corrections, lua_description, lua_needs, lua_rules};
 pub use needs::{Needed, Needs, needs};
-pub use only_call::only_call;
-pub use origins::{Origin, origins};
 pub use sort::{Arranged, Known, Lookup, Pattern, Sort, Source};
 pub use spec::{
     BeginSearch, Categories, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, MultiKeyClass, Output, RequestPolicy, ResponsePolicy, Tips,

@@ -6,6 +6,7 @@
 //! weft remembers the scripts that clients load or run through this process. SCRIPT FLUSH makes it forget them. It finds scripts that
 //! clients have loaded through other proxies in a store that all proxies share (`session::all_shards::texts`).
 
+mod cache;
 mod resent;
 pub(crate) mod running;
 pub(crate) mod usage;
@@ -15,23 +16,30 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
 
+use self::cache::Cache;
 use self::resent::Resent;
 use self::running::Running;
 use self::usage::Usages;
 use crate::affinity::Affinity;
-use crate::command::{self, Origin};
+use crate::command::script::Analysis;
 use crate::resp::Request;
+use crate::route::Reach;
 use crate::topology::SlotMap;
 use crate::txn::chain::Guarded;
 use crate::txn::compute::CrossShardCommand;
 use crate::txn::compute::sandbox::source::Source;
-use crate::txn::compute::sandbox::{Conduct, Sandbox, SandboxedScript, keys_of};
+use crate::txn::compute::sandbox::{Conduct, Sandbox, SandboxedScript, keys_of, proven_reach};
 use crate::txn::internal_keys;
 
 /// The scripts that the clients of this process have used.
 #[derive(Debug)]
 pub struct Scripts {
     inner: Mutex<Inner>,
+    analyses: Cache<Analysis>,
+    /// The sandboxed forms of scripts. The second ones check their callers' rights.
+    sandboxed: [Cache<SandboxedScript>; 2],
+    /// By the digest of the script as a server would run it outside a chain.
+    chained: Cache<ChainedScript>,
     /// Restricts scripts to their keys. `None` where no script needs that.
     holder: RwLock<Option<Sandbox>>,
     /// Before a single server: hides weft's own keys from scripts that may find them.
@@ -51,12 +59,6 @@ struct Inner {
     bytes: usize,
     /// Those of `bodies` that the store of all proxies lacks, each with whether a client has loaded it.
     owed: HashMap<Bytes, bool>,
-    /// The sandboxed form of scripts, by digest. `None` if a script needs no sandbox.
-    held: HashMap<String, Option<Arc<SandboxedScript>>>,
-    held_bytes: usize,
-    /// By the digest of the script as a server would run it outside a chain.
-    chained: HashMap<Bytes, Arc<ChainedScript>>,
-    chained_bytes: usize,
     /// The library in which each function was last found.
     libraries: HashMap<Bytes, Bytes>,
 }
@@ -65,16 +67,16 @@ struct Inner {
 #[derive(Debug)]
 pub(crate) struct ChainedScript {
     pub(crate) guarded: Arc<Guarded>,
-    pub(crate) origins: Option<Vec<Origin>>,
+    pub(crate) analysis: Arc<Analysis>,
     /// It uses only KEYS, and not the clock, which could go backwards between the scripts of a computation that runs again.
     pub(crate) is_simple: bool,
 }
 
 /// How weft calls a script.
 pub(crate) enum Called {
-    /// As the client calls it.
+    /// As the client calls it. The call keeps to the groups of its keys, or a single server has all keys.
     AsItIs,
-    /// As the client calls it. The script uses nothing but its keys.
+    /// As the client calls it. The call uses nothing but its keys.
     Literally,
     /// In a sandbox that restricts it to its keys.
     SandboxedScript(Arc<SandboxedScript>),
@@ -87,6 +89,9 @@ impl Scripts {
     pub fn new(map: &SlotMap) -> Self {
         let this = Self {
             inner: Mutex::default(),
+            analyses: Cache::default(),
+            sandboxed: Default::default(),
+            chained: Cache::default(),
             holder: RwLock::default(),
             alone: Sandbox::alone(),
             running: Running::default(),
@@ -102,8 +107,8 @@ impl Scripts {
         let wanted = (!map.is_one_server()).then(|| Sandbox::new(map.affinity(), map.mode()));
         let mut holder = self.holder.write().unwrap_or_else(PoisonError::into_inner);
         if *holder != wanted {
-            let mut inner = self.lock();
-            (*holder, inner.held, inner.held_bytes) = (wanted, HashMap::new(), 0);
+            *holder = wanted;
+            self.forget_sandboxed();
         }
     }
 
@@ -122,29 +127,51 @@ impl Scripts {
         if !name.starts_with("eval") || keys_of(request).is_none() {
             return Called::AsItIs;
         }
-        let Some(holder) = &self.holder() else { return self.called_alone(name, request, is_checked) };
-        let source = match name {
-            "eval" | "eval_ro" => request.arg_bytes(1),
+        let holder = self.holder();
+        let (digest, text) = match name {
+            "eval" | "eval_ro" => (digest_of(request.arg(1)), request.arg_bytes(1)),
             _ => match self.body(request.arg(1)) {
-                Some(body) => body,
+                Some(text) => (request.arg(1).to_ascii_lowercase(), text),
+                None if holder.is_none() && !is_checked => return Called::AsItIs,
                 None => return Called::Unknown,
             },
         };
-        let by_digest = name.starts_with("evalsha").then(|| request.arg(1));
-        self.held(holder, &Source::script(source), by_digest, uses_other_keys, is_checked)
-            .map_or(Called::Literally, Called::SandboxedScript)
+        let analysis = self.analysis_by(&digest, &text);
+        let bare = match &holder {
+            _ if is_checked && analysis.may_call() => None,
+            // The sandbox notes the messages, for weft to publish.
+            Some(_) if analysis.may_publish() => None,
+            Some(holder) => proven_reach(&analysis, request, holder.affinity()),
+            // On a single server, the sandbox only hides weft's own keys.
+            None if analysis.may_look_around() || memchr::memmem::find(request.bytes(), internal_keys::PREFIX).is_some() => None,
+            None => Some(Reach::Groups),
+        };
+        match bare {
+            Some(Reach::Keys) => Called::Literally,
+            Some(Reach::Groups | Reach::All) => Called::AsItIs,
+            None => self.sandboxed(holder.as_ref().unwrap_or(&self.alone), &Source::script(text), &digest, is_checked),
+        }
     }
 
-    /// The same before a single server: as the client calls it, unless the script may find one of weft's own keys.
-    fn called_alone(&self, name: &str, request: &Request, is_checked: bool) -> Called {
-        let by_digest = name.starts_with("evalsha").then(|| request.arg(1));
-        let text = by_digest.map_or_else(|| Some(request.arg_bytes(1)), |digest| self.body(digest));
-        let Some(source) = text.map(Source::script) else { return if is_checked { Called::Unknown } else { Called::AsItIs } };
-        let held = match memchr::memmem::find(request.bytes(), internal_keys::PREFIX) {
-            Some(_) => Some(Arc::new(self.alone.hold(&source, is_checked))),
-            None => self.held(&self.alone, &source, by_digest, command::may_look_around, is_checked),
-        };
-        held.map_or(Called::AsItIs, Called::SandboxedScript)
+    /// What the script `text` may do.
+    pub(crate) fn analysis(&self, text: &[u8]) -> Arc<Analysis> {
+        self.analysis_by(&digest_of(text), text)
+    }
+
+    /// The same for the script that `request`, whose command is `name`, calls. `None` for a function, or if weft lacks the text.
+    pub(crate) fn analysis_of_call(&self, name: &str, request: &Request) -> Option<Arc<Analysis>> {
+        match name {
+            "eval" | "eval_ro" => Some(self.analysis(request.arg(1))),
+            "evalsha" | "evalsha_ro" => Some(self.analysis_by(&request.arg(1).to_ascii_lowercase(), &self.body(request.arg(1))?)),
+            _ => None,
+        }
+    }
+
+    fn analysis_by(&self, digest: &[u8], text: &[u8]) -> Arc<Analysis> {
+        match self.analyses.get(digest) {
+            Some(analysis) if !analysis.is_outdated() => analysis,
+            _ => self.analyses.insert(digest, text.len(), Analysis::of(text)),
+        }
     }
 
     /// Whether the function that `request` calls needs a sandbox. A server refuses a request whose keys are declared wrongly.
@@ -152,12 +179,16 @@ impl Scripts {
         (self.holder().is_some() || is_checked) && keys_of(request).is_some()
     }
 
-    /// How to call `source`.
+    /// How to call `source`, whatever the arguments.
     pub(crate) fn called_as(&self, source: &Source, is_checked: bool) -> Called {
-        let needs = if source.is_function() { |_: &[u8]| true } else { uses_other_keys };
         let holder = self.holder();
-        let holder = holder.as_ref().or(is_checked.then_some(&self.alone));
-        holder.and_then(|holder| self.held(holder, source, None, needs, is_checked)).map_or(Called::AsItIs, Called::SandboxedScript)
+        let Some(holder) = holder.as_ref().or(is_checked.then_some(&self.alone)) else { return Called::AsItIs };
+        let digest = digest_of(source.text());
+        let analysis = self.analysis_by(&digest, source.text());
+        if source.is_function() || !analysis.uses_only_keys() || analysis.may_publish() || is_checked && analysis.may_call() {
+            return self.sandboxed(holder, source, &digest, is_checked);
+        }
+        Called::AsItIs
     }
 
     /// Notes what the cross-shard script `command` has needed beside its keys and their groups, on copies of `copied_bytes`.
@@ -177,19 +208,11 @@ impl Scripts {
 
     /// The form for chains of the client's script `source`, which otherwise runs as `text` with this `digest`.
     pub(crate) fn chained(&self, digest: &[u8], text: &[u8], source: &[u8]) -> Arc<ChainedScript> {
-        if let Some(chained) = self.lock().chained.get(digest) {
-            return Arc::clone(chained);
-        }
-        let (origins, is_time) = (command::origins(source), |word: &[u8]| word.eq_ignore_ascii_case(b"time"));
-        let is_simple = origins.as_ref().is_some_and(Vec::is_empty) && !source.split(|byte| b"'\"".contains(byte)).any(is_time);
-        let chained = Arc::new(ChainedScript { guarded: Arc::new(Guarded::new(text)), origins, is_simple });
-        let mut inner = self.lock();
-        if inner.chained.len() >= SCRIPTS_MAX || inner.chained_bytes + text.len() > SCRIPTS_BYTES_MAX {
-            (inner.chained, inner.chained_bytes) = Default::default();
-        }
-        inner.chained_bytes += text.len();
-        inner.chained.insert(Bytes::copy_from_slice(digest), Arc::clone(&chained));
-        chained
+        self.chained.get(digest).unwrap_or_else(|| {
+            let analysis = self.analysis(source);
+            let is_simple = analysis.uses_only_keys() && !analysis.may_read_clock();
+            self.chained.insert(digest, text.len(), ChainedScript { guarded: Arc::new(Guarded::new(text)), analysis, is_simple })
+        })
     }
 
     /// The library that last contained the function `name`.
@@ -208,37 +231,19 @@ impl Scripts {
         }
     }
 
-    /// The form of `source` in the sandbox `holder`. `None` if its text needs no sandbox. `digest` is the script's digest, if known. A script
-    /// whose caller's rights are checked needs one if it may call commands.
-    fn held(
-        &self,
-        holder: &Sandbox,
-        source: &Source,
-        digest: Option<&[u8]>,
-        needs: fn(&[u8]) -> bool,
-        is_checked: bool,
-    ) -> Option<Arc<SandboxedScript>> {
-        let known = digest.map(|digest| String::from_utf8_lossy(digest).to_ascii_lowercase());
-        let digest = known.unwrap_or_else(|| sha1_smol::Sha1::from(source.text()).digest().to_string());
-        // The two forms of a script are kept apart.
-        let digest = if is_checked { format!("{digest} checked") } else { digest };
-        if let Some(held) = self.lock().held.get(&digest) {
-            return held.clone();
+    /// A call of `source`, which has this `digest`, in the sandbox `holder`.
+    fn sandboxed(&self, holder: &Sandbox, source: &Source, digest: &[u8], is_checked: bool) -> Called {
+        let cache = &self.sandboxed[usize::from(is_checked)];
+        Called::SandboxedScript(cache.get(digest).unwrap_or_else(|| {
+            let script = holder.hold(source, self.analysis_by(digest, source.text()), is_checked);
+            cache.insert(digest, script.text().len() + source.text().len(), script)
+        }))
+    }
+
+    fn forget_sandboxed(&self) {
+        for cache in &self.sandboxed {
+            cache.clear();
         }
-        let held = (if is_checked { source.is_function() || may_call(source.text()) } else { needs(source.text()) })
-            .then(|| Arc::new(holder.hold(source, is_checked)));
-        let bytes = held.as_ref().map_or(0, |held| held.text().len() + source.text().len());
-        if bytes <= 2 * SCRIPT_BYTES_MAX {
-            let mut inner = self.lock();
-            if inner.held.len() >= SCRIPTS_MAX || inner.held_bytes + bytes > SCRIPTS_BYTES_MAX {
-                // weft makes them again when clients call them again.
-                inner.held.clear();
-                inner.held_bytes = 0;
-            }
-            inner.held_bytes += bytes;
-            inner.held.insert(digest, held.clone());
-        }
-        held
     }
 
     /// Notes that a request with the command `name` has run. Returns the digest of the script that it contains, if that is new.
@@ -246,7 +251,12 @@ impl Scripts {
         match name {
             "script|load" => return self.remember(request.arg(2)),
             "eval" | "eval_ro" => return self.remember(request.arg(1)),
-            "script|flush" => *self.lock() = Inner::default(),
+            "script|flush" => {
+                *self.lock() = Inner::default();
+                self.analyses.clear();
+                self.chained.clear();
+                self.forget_sandboxed();
+            }
             _ => {}
         }
         None
@@ -302,7 +312,7 @@ impl Scripts {
         if body.len() > SCRIPT_BYTES_MAX {
             return None;
         }
-        let digest = Bytes::from(sha1_smol::Sha1::from(body).digest().to_string());
+        let digest = Bytes::from(digest_of(body));
         let mut inner = self.lock();
         if inner.bodies.contains_key(&digest) {
             return None;
@@ -323,14 +333,8 @@ impl Scripts {
     }
 }
 
-/// Whether the script `source` may use other keys than those of KEYS.
-fn uses_other_keys(source: &[u8]) -> bool {
-    !command::uses_keys_literally(source)
-}
-
-/// Whether the script `source` may call any command.
-fn may_call(source: &[u8]) -> bool {
-    uses_other_keys(source) || memchr::memmem::find(source, b"call").is_some()
+fn digest_of(text: &[u8]) -> Vec<u8> {
+    sha1_smol::Sha1::from(text).digest().to_string().into_bytes()
 }
 
 /// Copies of more bytes take a shard about a millisecond, and longer as the keys grow.

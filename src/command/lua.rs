@@ -24,12 +24,29 @@ use super::learnt::CORRECTED;
 use super::lookup::all;
 use super::needs::{Needs, reads_by_option};
 use super::spec::{BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec};
+use super::touch::Touch;
 
 /// The rules of all commands.
 pub fn lua_rules() -> String {
     let rules: Vec<String> = all().map(|spec| format!("{}={}", capitalised(spec.name), rule(spec))).collect();
     format!(" {} ", rules.join(" "))
 }
+
+/// A command whose first arguments are its keys, as a list of Lua values: the index of its last key in Lua, or 0 if all arguments are keys.
+/// For a write, its name and its [row](Touch::lua_values) follow. `None` for any other command, and for one that draws by chance.
+pub fn lua_description(spec: &CommandSpec) -> Option<String> {
+    let last = match rule(spec).trim_start_matches('~') {
+        _ if DRAWING.contains(&spec.name) => return None,
+        "r1,0,1" => 2,
+        "r1,0,1r2,0,1" => 3,
+        "r1,-1,1" => 0,
+        _ => return None,
+    };
+    Some(if spec.is_write() { format!("{last}, '{}', {}", spec.name, Touch::lua_values(spec)) } else { last.to_string() })
+}
+
+/// The commands whose replies the sandbox must repeat if a script runs again.
+pub const DRAWING: &[&str] = &["time", "spop", "srandmember", "hrandfield", "zrandmember", "vrandmember"];
 
 /// The rules of the modules' commands that a shard describes with too few keys, as the fields of a Lua table.
 pub fn lua_corrections() -> String {

@@ -14,6 +14,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use super::lookup::{index_of, named};
+use super::spec::CommandSpec;
 
 /// A command's row.
 #[derive(Clone, Copy, Debug)]
@@ -224,6 +225,15 @@ impl Touch {
     /// The position of the key that it overwrites without reading it.
     pub fn destination(self) -> Option<usize> {
         if let Part::Store(at) = self.part { Some(at) } else { (self.part == Part::Rename).then_some(2) }
+    }
+
+    /// The row of `spec` as a list of Lua values: `'Hash', 'Named', 4, 2, 2`. The third is the number of words, if that is fixed.
+    pub fn lua_values(spec: &CommandSpec) -> String {
+        let Self { kind, part, .. } = Self::of(spec.name.as_bytes());
+        let part = format!("{part:?}");
+        let (part, positions) = part.trim_end_matches(')').split_once('(').unwrap_or((&part, "nil"));
+        let words = if spec.arity > 0 { spec.arity.to_string() } else { "nil".to_owned() };
+        format!("'{kind:?}', '{part}', {words}, {positions}")
     }
 
     /// The rows that `are_wanted`, for Lua: ` hsetnx=Hash,Named(2,2)/4`. Behind the slash stands the number of words, if that is fixed.

@@ -256,23 +256,18 @@ impl Tracking<'_> {
 
     /// Adds what `request` does to keys. For a script weft looks at the text, if it has that.
     fn touch(&self, touched: &mut Touched, spec: &CommandSpec, request: &Request) {
-        let source = match spec.name {
-            "eval" | "eval_ro" => Some(request.arg_bytes(1)),
-            "evalsha" | "evalsha_ro" => self.context.scripts.body(request.arg(1)),
-            _ => None,
-        };
+        let analysis = self.context.scripts.analysis_of_call(spec.name, request);
         if spec.handling == Handling::Script {
-            touched.reads_undeclared |=
-                source.as_ref().is_none_or(|source| command::may_read(source) && !command::uses_keys_literally(source));
+            touched.reads_undeclared |= analysis.as_ref().is_none_or(|analysis| analysis.may_read() && !analysis.uses_only_keys());
             if !spec.flags.contains(Flags::READONLY) {
                 touched.scripted.extend((0..keys_of(request).unwrap_or(0)).map(|number| request.arg_bytes(3 + number)));
             }
         }
-        match source {
-            Some(source) if !command::may_read(&source) => {
+        match analysis {
+            Some(analysis) if !analysis.may_read() => {
                 let words: Vec<&[u8]> = request.args_from(3).collect();
                 if let Some((keys, args)) = keys_of(request).and_then(|keys| words.split_at_checked(keys))
-                    && let Some((spec, request)) = command::only_call(&source, keys, args)
+                    && let Some((spec, request)) = analysis.only_call(keys, args)
                 {
                     touched.add(spec, &request, false);
                 }

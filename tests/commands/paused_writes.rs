@@ -148,7 +148,7 @@ fn must_run_scripts(client: &mut Client, digest: &str, key: &str) {
     client.must_bulk(&format!("FCALL reads 1 {key}"), "old");
     client.must_bulk(&format!("FCALL_RO reads 1 {key}"), "old");
     client.must_bulk(&["EVAL_RO", "return redis.call('GET', KEYS[1])", "1", key], "old");
-    client.must_bulk(&["EVAL", "#!lua flags=allow-stale,no-writes\nreturn redis.call('GET', KEYS[1] .. '')", "1", key], "old");
+    client.must_bulk(&["EVAL", "#!lua flags=allow-stale,no-writes\nreturn redis.call('GET', tostring(KEYS[1]))", "1", key], "old");
     client.must_int(&["EVAL", "#!lua flags=no-writes\nreturn 7", "0"], 7);
 }
 

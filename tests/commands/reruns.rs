@@ -216,8 +216,8 @@ fn legal_lua_stays_legal() {
     let (_shards, weft, [a, b, _]) = start(Mode::Static, Flavor::Valkey);
     let locals = String::from_iter((0..200).map(|number| format!("local name{number} = 1 ")));
     for script in [
-        "(function() redis.call('GET', KEYS[1] .. '') end)() return 1 -- the end",
-        &format!("{locals} redis.call('GET', KEYS[1] .. '') return name1"),
+        "(function() redis.call('GET', tostring(KEYS[1])) end)() return 1 -- the end",
+        &format!("{locals} redis.call('GET', tostring(KEYS[1])) return name1"),
         &format!("{locals} return name1"),
         "local own = {} for name, item in pairs(server) do own[name] = item end own.call('PING') return own.pcall('PING') and 1",
         "return rawget(redis, 'call')('INFO', 'server') and redis.call('LASTSAVE') and select('#', ...) + 1;",

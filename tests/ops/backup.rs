@@ -72,7 +72,7 @@ fn a_prepared_transaction_is_finished_from_the_backup_where_its_keys_lie_apart()
     let (shards, target) = (Shards::fixed(Flavor::Redis8, 2), Shards::cluster(Flavor::Valkey, 3));
     let ([from, to, brief, tag], far) = (["from", "to", "brief", "tag"].map(|name| shards.key_on(0, name)), shards.key_on(1, "far"));
     // It computes the name of its key, so it is staged by the digest of its sandbox.
-    let script = "return(redis.call('INCRBY',KEYS[1]..':n',ARGV[1]))";
+    let script = "return(redis.call('INCRBY',tostring(KEYS[1])..':n',ARGV[1]))";
     let call = format!("EVALSHA {} 1 {{{tag}}} 5", sha1_smol::Sha1::from(script).digest());
     let before = [format!("SCRIPT LOAD {script}"), call.clone(), format!("SET {from} v"), format!("SET {brief} 1 PX 600000")];
     let commands = [format!("RENAME {from} {to}"), call, format!("INCR {brief}"), format!("INCR {far}"), format!("BLPOP {{{far}}}list 0")];

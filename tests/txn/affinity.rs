@@ -4,6 +4,7 @@
 mod cluster;
 mod functions;
 mod isolation;
+mod proofs;
 mod refusal;
 mod search;
 mod undo;
@@ -240,7 +241,7 @@ fn the_groups_that_a_script_is_held_to_are_those_that_keys_are_placed_by() {
         for used in keys {
             let group = |key: &'static str| affinity.group(key.as_bytes());
             let allowed = declared == used || (group(declared).is_some() && group(declared) == group(used));
-            let reply = eval(&mut client, "return redis.pcall('EXISTS', ARGV[1])", &[declared], &[used]);
+            let reply = eval(&mut client, "return redis.pcall('EXISTS', tostring(ARGV[1]))", &[declared], &[used]);
             assert_eq!(reply == Reply::Integer(0), allowed, "{used} by a script that declares {declared}: {reply:?}");
         }
     }
@@ -305,7 +306,7 @@ fn must_know_by_digest(mode: Mode) {
     let shards = Shards::start(mode, Flavor::Redis, 3);
     let wefts = [Weft::start(&shards), Weft::start(&shards)];
     let [mut one, mut other] = wefts.each_ref().map(Weft::client);
-    let script = "local key = KEYS[1]; return redis.call('INCR', key)";
+    let script = "local key = tostring(KEYS[1]); return redis.call('INCR', key)";
     let sha = sha1_smol::Sha1::from(script).digest().to_string();
     one.must_err(&format!("EVALSHA {sha} 1 k"), "NOSCRIPT No matching script.");
     assert_eq!(one.call(&["SCRIPT", "LOAD", script]), Reply::from(sha.as_str()));
@@ -331,7 +332,7 @@ fn must_know_by_digest(mode: Mode) {
     other.must_int(&format!("EVALSHA {sha} 1 a"), 6);
     assert_eq!(eval(&mut other, script, &["a"], &[]), Reply::Integer(7));
     // A script that fails is still known; text that does not compile is not.
-    let (fails, none) = ("local k = KEYS[1]; return redis.call('LPUSH', k, 1)", "return )");
+    let (fails, none) = ("local k = tostring(KEYS[1]); return redis.call('LPUSH', k, 1)", "return )");
     must_refuse(&eval(&mut one, fails, &["a"], &[]), "WRONGTYPE");
     one.must_err(&format!("EVALSHA {} 1 a", sha1_smol::Sha1::from(fails).digest()), "WRONGTYPE");
     must_refuse(&eval(&mut one, none, &["a"], &[]), "ERR Error compiling script");

@@ -87,7 +87,7 @@ fn a_script_is_for_the_server_to_decide_about() {
         add(&["EVAL", "#!lua flags=allow-oom\nreturn redis.call('RPUSH', KEYS[1], ARGV[1])", "1", "X", "h"]);
         add(&["EVAL", "#!lua flags=no-writes\nreturn redis.call('LRANGE', KEYS[1], 0, -1)", "1", "X"]);
         add(&["EVAL", "redis.call('LPOP', KEYS[1]) return redis.call('RPUSH', KEYS[1], ARGV[1])", "1", "X", "i"]);
-        add(&["EVAL", "local key = KEYS[1] return {redis.call('LPOP', key), #KEYS, #ARGV, ARGV[1]}", "1", "X", "j"]);
+        add(&["EVAL", "local key = tostring(KEYS[1]) return {redis.call('LPOP', key), #KEYS, #ARGV, ARGV[1]}", "1", "X", "j"]);
         add(&["EVAL", "return {redis.call('LPOP', KEYS[1]), redis.call('LPOP', KEYS[2])}", "2", "X", "Y"]);
         add(&["EVAL", "return redis.call('LPOP', ARGV[1])", "0", "Y"]);
         add(&["EVAL_RO", "return {redis.call('LLEN', KEYS[1]), redis.call('MGET', 'none1', 'none2', 'none3')}", "1", "X"]);

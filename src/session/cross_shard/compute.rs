@@ -78,7 +78,7 @@ impl Context {
                 command.used = self.scripts.usages.used(&command.request);
                 if command.used.is_none() {
                     // A read of a module's value goes to its shard only if weft knows the command.
-                    self.learn_all(command::questions(source.text())).await;
+                    self.learn_all(self.scripts.analysis(source.text()).questions()).await;
                 }
             }
             command.is_monitored = self.monitors.is_any();

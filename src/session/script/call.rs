@@ -9,7 +9,7 @@ use super::{is_function, rerouted};
 use crate::clients::pause;
 use crate::clients::scripts::Called;
 use crate::clients::scripts::running::{Guard, Running};
-use crate::command::{self, CommandSpec, Origin};
+use crate::command::{self, CommandSpec};
 use crate::resp::Request;
 use crate::route::{Reach, Routed};
 use crate::session::Context;
@@ -17,7 +17,7 @@ use crate::session::executor::Executor;
 use crate::txn::chain::Link;
 use crate::txn::compute::sandbox::notes::Notes;
 use crate::txn::compute::sandbox::source::Source;
-use crate::txn::compute::sandbox::{Conduct, Remedy, SandboxedScript, Setting, Token, keys_of};
+use crate::txn::compute::sandbox::{Conduct, Remedy, SandboxedScript, Setting, Token, keys_of, proven_reach};
 use crate::txn::{ExecError, part};
 
 /// The script or function that a request calls.
@@ -98,7 +98,7 @@ impl Script {
         }
         let text = routed.request.arg_bytes(1);
         if context.scripts.are_held() {
-            context.learn_all(command::questions(&text)).await;
+            context.learn_all(context.scripts.analysis(&text).questions()).await;
         }
         let digest = digest_of(&text);
         let is_new = context.scripts.body(&digest).is_none();
@@ -189,9 +189,7 @@ impl ScriptCall {
         }
         let text = script.source.text();
         let chained = context.scripts.chained(script.shard_digest(), script.shard_text(), text);
-        let is_covered = || chained.origins.as_ref().is_some_and(|all| all.iter().all(|one| context.covers(&routed, *one)));
-        let has_strayed = script.sandbox.as_ref().is_some_and(|sandbox| sandbox.has_strayed());
-        let is_confined = script.reach == Reach::Keys || !has_strayed && is_covered();
+        let is_confined = hidden == 0 && proven_reach(&chained.analysis, &routed.request, context.upstreams.map().affinity()).is_some();
         let writes = routed.writes() && !pause::says_no_writes(text);
         // In front of a single server, no sandbox keeps a script from other keys.
         if writes && !is_confined && !context.scripts.are_held() {
@@ -267,15 +265,6 @@ impl Context {
             _ => return None,
         };
         self.scripts.body(&digest).map(|text| (digest, text))
-    }
-
-    /// Whether the keys of `script` and their groups have all names of this `origin`.
-    fn covers(&self, script: &Routed, Origin { is_key, number, is_prefix }: Origin) -> bool {
-        let (map, skipped) = (self.upstreams.map(), if is_key { 0 } else { script.keys.len() });
-        // Without that argument, the script fails before it names a key.
-        let Some(name) = number.checked_sub(1).and_then(|index| script.request.args_from(3).nth(skipped + index)) else { return true };
-        let group = map.affinity().group(name);
-        script.key_names().any(|key| key == name && !is_prefix || group.is_some() && map.affinity().group(key) == group)
     }
 }
 

@@ -15,6 +15,9 @@
 //! - **A single server.** The shim only keeps the script from weft's internal keys, and only if the script may reach them
 //!   (`sandbox/lua/alone.lua`).
 //!
+//! A call that [provably](proven_reach) keeps to its keys and their groups needs no sandbox. If it gets one for its messages or its
+//! caller's rights, the shim keeps no undo log.
+//!
 //! If a script ends with a refusal, nothing of it is applied. Any other error has Redis's semantics: earlier writes stay. A refusal ends
 //! the script, and no Lua function can catch it. A script that continued would answer as if the refused command had run.
 //!
@@ -33,6 +36,7 @@
 
 pub(super) mod meter;
 pub mod notes;
+mod proof;
 pub(super) mod sent;
 pub mod source;
 pub(super) mod text;
@@ -44,12 +48,14 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use memchr::memmem;
 
+pub use self::proof::proven_reach;
 use self::sent::{SentScripts, Variant};
 use self::source::Source;
-use self::text::{joined, parted, split};
+use self::text::{joined, parted};
 pub use self::token::{Refusal, Remedy, Token};
 use super::CrossShardCommand;
 use crate::affinity::Affinity;
+use crate::command::script::{Analysis, split};
 use crate::command::{self, Flags, Touch, Writes};
 use crate::resp::{Request, error_reply};
 use crate::topology::{Mode, ShardId};
@@ -58,9 +64,13 @@ use crate::txn::protocol::lua_text::{ARGUMENTS, code, digest, replace};
 pub use crate::txn::protocol::lua_text::{NOBODY, keys_of};
 use crate::txn::protocol::{Participant, internal_keys};
 
-/// The shim that confines scripts to their declared keys and groups, ready to go before them. The second one also checks their callers' rights.
+/// The shim that confines scripts to their declared keys and groups, ready to go before them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sandbox([Bytes; 2]);
+pub struct Sandbox {
+    /// The second one also checks the rights of the script's caller.
+    shims: [Bytes; 2],
+    affinity: Affinity,
+}
 
 /// A client that may not do everything, as the caller of scripts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,26 +92,37 @@ impl Sandbox {
             Mode::Static => include_str!("sandbox/lua/refuse_by_rule.lua"),
             Mode::Cluster => include_str!("sandbox/lua/refuse_by_tag.lua"),
         };
-        let head = include_str!("sandbox/lua/declared.lua").replace("@refusal@", refusal).replace("@patterns@", &patterns.join(", "));
-        let head = head.replace("@tags@", &affinity.has_tags().to_string());
-        Self([false, true].map(|is_checked| line(&head, error_reply::SCRIPT_COMMAND_HERE, is_checked).into()))
+        let rare = include_str!("sandbox/lua/declared_rare.lua").replace("@refusal@", refusal).replace("@patterns@", &patterns.join(", "));
+        let kind = Kind {
+            head: include_str!("sandbox/lua/declared.lua"),
+            rare: &rare.replace("@tags@", &affinity.has_tags().to_string()),
+            direct: include_str!("sandbox/lua/direct.lua"),
+            refused_command: error_reply::SCRIPT_COMMAND_HERE,
+        };
+        Self { shims: kind.shims(), affinity: affinity.clone() }
     }
 
     /// For a single server, which has all keys: it only keeps scripts from weft's internal keys.
     pub fn alone() -> Self {
-        Self(
-            [false, true]
-                .map(|is_checked| line(include_str!("sandbox/lua/alone.lua"), error_reply::SCRIPT_COMMAND_HERE, is_checked).into()),
-        )
+        let kind =
+            Kind { head: include_str!("sandbox/lua/alone.lua"), refused_command: error_reply::SCRIPT_COMMAND_HERE, ..Kind::default() };
+        Self { shims: kind.shims(), affinity: Affinity::none() }
     }
 
-    /// Puts `source` into the sandbox. If `is_checked`, for callers that may not do everything.
-    pub fn hold(&self, source: &Source, is_checked: bool) -> SandboxedScript {
-        let text = joined(source.text(), &self.0[usize::from(is_checked)], false);
+    /// What defines its groups.
+    pub fn affinity(&self) -> &Affinity {
+        &self.affinity
+    }
+
+    /// Puts `source`, which has this `analysis`, into the sandbox. If `is_checked`, for callers that may not do everything.
+    pub fn hold(&self, source: &Source, analysis: Arc<Analysis>, is_checked: bool) -> SandboxedScript {
+        let text = joined(source.text(), &self.shims[usize::from(is_checked)], false);
         let publishes = source.text().windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH));
         SandboxedScript {
             digest: digest(&text),
             source: source.clone(),
+            analysis,
+            affinity: self.affinity.clone(),
             text,
             is_checked,
             publishes,
@@ -113,7 +134,7 @@ impl Sandbox {
     /// The client's script for `call`, an EVAL or EVALSHA as a server got it, as an EVAL without a sandbox. `known` has texts to find a
     /// digest among. `None` if it is not there, or if the sandbox is another one or checks rights.
     pub fn release<'a>(&self, call: &Request, mut known: impl Iterator<Item = &'a Bytes>) -> Option<Request> {
-        let (name, shim) = (call.arg(1), &self.0[0]);
+        let (name, shim) = (call.arg(1), &self.shims[0]);
         let text = match call.arg(0).eq_ignore_ascii_case(b"EVAL") {
             true => call.arg_bytes(1),
             false if name == NOBODY.as_bytes() => Bytes::new(),
@@ -133,6 +154,8 @@ impl Sandbox {
 pub struct SandboxedScript {
     /// The script as the client knows it.
     source: Source,
+    analysis: Arc<Analysis>,
+    affinity: Affinity,
     /// The script as the server runs it, and its digest there.
     text: Bytes,
     digest: String,
@@ -225,7 +248,12 @@ impl SandboxedScript {
             true => "a",
             false => "",
         };
-        let for_shim = setting.argument(&["w", publishes, roams, if self.is_checked { "l" } else { "" }].concat(), 0);
+        let first_key = call.args_from(ARGUMENTS).take(keys).next();
+        let stem = first_key.and_then(|key| proof::stem(key, &self.affinity)).unwrap_or_default();
+        // To the proof, hidden keys would be among KEYS. Without keys, the shim refuses to publish.
+        let is_proven = setting.hidden == 0 && keys > 0 && proven_reach(&self.analysis, call, &self.affinity).is_some();
+        let letters = ["w", publishes, roams, if self.is_checked { "l" } else { "" }, if is_proven { "k" } else { "" }];
+        let for_shim = setting.argument(&letters.concat(), stem.len());
         let mut words: Vec<&[u8]> = vec![verb, name, call.arg(2)];
         words.extend((ARGUMENTS..ARGUMENTS + keys).map(|index| call.arg(index)));
         // A caller that may do everything by now has no rights to check, and a script that asks for them denies everything.
@@ -278,12 +306,12 @@ impl Setting {
         Self { caller, ..self }
     }
 
-    /// The argument that the script does not see, with its `rights` and how many undeclared keys it may find.
-    fn argument(&self, rights: &str, keys_max: usize) -> Vec<u8> {
+    /// The argument that the script does not see, with its `rights` and the `limit` on its undeclared keys.
+    fn argument(&self, rights: &str, limit: usize) -> Vec<u8> {
         let Self { token, hidden, db, own, draws, .. } = self;
         // weft hides script calls that name an internal key from MONITOR, so the argument leaves out the common prefix.
         let own = own.strip_prefix(internal_keys::PREFIX).unwrap_or_default();
-        [format!("{hidden} {:016x} {db} {rights} {keys_max} ", token.0).as_bytes(), draws, b" ", own].concat()
+        [format!("{hidden} {:016x} {db} {rights} {limit} ", token.0).as_bytes(), draws, b" ", own].concat()
     }
 
     /// The key of its notes, if it runs where its keys are.
@@ -364,7 +392,7 @@ pub(super) fn request(
 fn on_copies(source: &[u8], is_checked: bool) -> Bytes {
     let (flags, code) = split(source);
     let flags = replace(&Bytes::copy_from_slice(flags), NO_WRITES, b"allow-oom");
-    joined(&[&flags[..], code].concat(), COPIES[usize::from(is_checked)].as_bytes(), true)
+    joined(&[&flags[..], code].concat(), &COPIES[usize::from(is_checked)], true)
 }
 
 /// The flag of a read-only script.
@@ -403,11 +431,30 @@ pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], tok
 }
 
 /// The shims for a script that runs on copies, without and with a check of its caller's rights.
-static COPIES: LazyLock<[String; 2]> =
-    LazyLock::new(|| [false, true].map(|is_checked| line(include_str!("sandbox/lua/copies.lua"), error_reply::SCRIPT_COMMAND, is_checked)));
+static COPIES: LazyLock<[Bytes; 2]> = LazyLock::new(|| {
+    Kind { head: include_str!("sandbox/lua/copies.lua"), refused_command: error_reply::SCRIPT_COMMAND, ..Kind::default() }.shims()
+});
 
-/// The shim as one line, with `head` for the part that differs. If `is_checked`, it checks the rights of the script's caller.
-fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
+/// The parts in which the kinds of the shim differ.
+#[derive(Default)]
+struct Kind<'a> {
+    /// Defines which keys the script may use.
+    head: &'a str,
+    /// Further definitions, which only `sandbox/lua/general.lua` needs.
+    rare: &'a str,
+    /// Carries out the commands that need no such general check.
+    direct: &'a str,
+    refused_command: &'a str,
+}
+
+impl Kind<'_> {
+    fn shims(&self) -> [Bytes; 2] {
+        [false, true].map(|is_checked| line(self, is_checked).into())
+    }
+}
+
+/// The shim of this `kind` as one line. If `is_checked`, it checks the rights of the script's caller.
+fn line(kind: &Kind<'_>, is_checked: bool) -> String {
     let parts = [
         ("@granted@", "local granted = table.remove(ARGV, 1)"),
         ("@permits@", include_str!("sandbox/lua/rights.lua")),
@@ -415,13 +462,22 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
         ("@denies@", "local denied = permits(name, args, n) if denied then return { err = denied }, n end"),
     ];
     let common = [
-        ("@head@", head),
+        ("@head@", kind.head),
+        ("@direct@", if is_checked { "" } else { kind.direct }),
+        ("@general@", include_str!("sandbox/lua/general.lua")),
+        ("@rare@", kind.rare),
         ("@chance@", include_str!("sandbox/lua/chance.lua")),
         ("@cursors@", include_str!("sandbox/lua/cursors.lua")),
         ("@excerpts@", include_str!("sandbox/lua/excerpts.lua")),
         ("@meter@", include_str!("sandbox/lua/meter.lua")),
         ("@undo@", include_str!("sandbox/lua/undo.lua")),
+        ("-- @ways@", include_str!("sandbox/lua/undo_ways.lua")),
         ("-- @streams@", include_str!("sandbox/lua/undo_streams.lua")),
+        ("-- @consumers@", include_str!("sandbox/lua/undo_consumers.lua")),
+        ("-- @elements@", include_str!("sandbox/lua/undo_elements.lua")),
+        ("-- @lists@", include_str!("sandbox/lua/undo_lists.lua")),
+        ("-- @keys@", include_str!("sandbox/lua/undo_keys.lua")),
+        ("-- @restore@", include_str!("sandbox/lua/undo_restore.lua")),
         ("@globals@", include_str!("sandbox/lua/globals.lua")),
         ("@learn@", include_str!("sandbox/lua/learn.lua")),
         ("@options@", include_str!("sandbox/lua/options.lua")),
@@ -444,7 +500,8 @@ fn line(head: &str, refused_command: &str, is_checked: bool) -> String {
         ("@key_tag@", error_reply::SCRIPT_KEY_TAG),
         ("@key_hash_tag@", error_reply::SCRIPT_KEY_HASH_TAG),
         ("@key_no_tag@", error_reply::SCRIPT_KEY_NO_TAG),
-        ("@command@", refused_command),
+        ("@command@", kind.refused_command),
+        ("@drawing@", &Vec::from_iter(command::DRAWING.iter().map(|name| format!("name == '{name}'"))).join(" or ")),
         ("@mark@", error_reply::SCRIPT_REFUSED),
         ("@read_only@", error_reply::READ_ONLY_SCRIPT),
         ("@longest@", LONGEST_KEY),
@@ -483,11 +540,7 @@ mod tests {
     fn the_text_is_one_line_before_the_first_line_of_code() {
         let by_rule = Sandbox::new(&Affinity::new(vec!["bull:{queue}:*".parse().unwrap()]), Mode::Static);
         let by_tag = Sandbox::new(&Affinity::default(), Mode::Cluster);
-        for shim in COPIES
-            .iter()
-            .map(|shim| shim.as_bytes())
-            .chain([by_rule, by_tag, Sandbox::alone()].iter().flat_map(|sandbox| &sandbox.0).map(|shim| &shim[..]))
-        {
+        for shim in COPIES.iter().chain([by_rule, by_tag, Sandbox::alone()].iter().flat_map(|sandbox| &sandbox.shims)) {
             let text = std::str::from_utf8(shim).unwrap();
             assert!(!text.contains('\n') && !text.contains('@') && !text.contains("--"), "{text}");
             assert!(shim.starts_with(BEGINNING));
@@ -496,7 +549,11 @@ mod tests {
 
     #[test]
     fn a_held_call_names_hidden_keys_last_and_says_how_many() {
-        let held = Sandbox::new(&Affinity::default(), Mode::Cluster).hold(&Source::script("return 1".into()), false);
+        let held = Sandbox::new(&Affinity::default(), Mode::Cluster).hold(
+            &Source::script("return 1".into()),
+            Analysis::of(b"return 1").into(),
+            false,
+        );
         let call = Request::new(&["evalsha", "digest", "1", "k", "a", "b"]);
         assert_eq!(keys_of(&call), Some(1));
         let call = with_hidden(&call, 1, &[Bytes::from_static(b"h")]);

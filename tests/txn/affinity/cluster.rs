@@ -21,7 +21,7 @@ fn a_script_is_held_to_the_hash_tags_of_its_keys() {
         for used in ["{t}", "x{t}y", "{t}z", "{t", "{}t", "{u}1", "t", "}{", &one, &other, &same_node] {
             let group = by_tags.group(declared.as_bytes());
             let allowed = declared == used || (group.is_some() && group == by_tags.group(used.as_bytes()));
-            let reply = eval(&mut client, "return redis.pcall('EXISTS', ARGV[1])", &[declared], &[used]);
+            let reply = eval(&mut client, "return redis.pcall('EXISTS', tostring(ARGV[1]))", &[declared], &[used]);
             assert_eq!(reply == Reply::Integer(0), allowed, "{used} by a script that declares {declared}: {reply:?}");
             if !allowed {
                 must_refuse(&reply, &format!("CROSSSLOT a script cannot use '{used}', which it does not declare"));
@@ -78,14 +78,14 @@ fn a_script_uses_keys_of_its_hash_tag_where_they_are_and_finds_others() {
     assert_eq!(one.call("DBSIZE"), Reply::Integer(0));
 }
 
-/// If a script may get a key name from anything but KEYS, it runs with a shim before it, under another digest.
+/// If weft cannot follow where a script gets a key name, it runs with a shim before it, under another digest.
 #[test]
 fn a_script_that_uses_nothing_but_its_keys_runs_as_it_is() {
     let shards = Shards::start(Mode::Cluster, Flavor::Redis, 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let key = shards.key_on(0, "k");
-    for (script, as_it_is) in [("return redis.call('INCR', KEYS[1])", 1), ("return redis.call('INCR', KEYS[1] .. '')", 0)] {
+    for (script, as_it_is) in [("return redis.call('INCR', KEYS[1])", 1), ("return redis.call('INCR', tostring(KEYS[1]))", 0)] {
         // Outside MULTI, its guard would change the digest too.
         client.must_ok("MULTI");
         client.must_queue(&["EVAL", script, "1", &key]);

@@ -90,11 +90,12 @@ fn other_errors_are_caught_as_ever() {
         "select(2, coroutine.resume(coroutine.create(function() return redis.call('LPUSH', key, 1) end))).err",
         "select(2, pcall(error, {err = 'WRONGTYPE'}))",
     ] {
-        let script = format!("local key = KEYS[1] local text = {catch} return {{redis.call('GET', key), string.sub(text, 1, 9)}}");
+        let script =
+            format!("local key = tostring(KEYS[1]) local text = {catch} return {{redis.call('GET', key), string.sub(text, 1, 9)}}");
         assert_eq!(eval(&mut client, &script, &["text"], &[]), Reply::array(["text", "WRONGTYPE"].map(Reply::from)), "{catch}");
     }
     let all = "local c = coroutine.create(function(a) local b = coroutine.yield(a + 1) return b * 2 end)
-        local key = KEYS[1]
+        local key = tostring(KEYS[1])
         local _, one = coroutine.resume(c, 1) local _, two = coroutine.resume(c, 4)
         return {one, two, coroutine.status(c), select('#', pcall(function() return nil, nil end)), (pcall(error)) and 1 or 0}";
     assert_eq!(eval(&mut client, all, &["text"], &[]), Reply::Array(vec![2.into(), 8.into(), "dead".into(), 3.into(), 0.into()]));
@@ -114,7 +115,7 @@ fn must_run_once(mode: Mode) {
     for (number, text) in ["WEFTUNDECLARED 6b x", "WEFTREFUSED 6b x", "WEFTREFUSED 0000000000000000 6b x"].iter().enumerate() {
         for ending in ["return redis.error_reply", "error", "local _ = redis.pcall('GET', 'other') return redis.error_reply"] {
             for declared in [vec![one.as_str()], vec![&one, &other]] {
-                let script = format!("local key = KEYS[1] redis.call('APPEND', key, '{number}') {ending}('{text}')");
+                let script = format!("local key = tostring(KEYS[1]) redis.call('APPEND', key, '{number}') {ending}('{text}')");
                 let Reply::Error(error) = eval(&mut client, &script, &declared, &["other"]) else { panic!("no error") };
                 assert!(error.contains(text), "{error}");
                 client.must_bulk(&format!("GET {one}"), &number.to_string());

@@ -8,7 +8,7 @@ use crate::support::{Client, Flavor, STATE, Server, Shards, Weft};
 type Fill = (&'static str, usize, &'static str);
 
 /// Values, and writes to them. `|` separates the scripts, `;` the commands of one. `BIG` is the greatest integer.
-const ROWS: [(&[Fill], &str); 8] = [
+const ROWS: [(&[Fill], &str); 9] = [
     (
         &[
             ("SET K text", 1, "PEXPIREAT K 9999999999999"),
@@ -66,6 +66,15 @@ const ROWS: [(&[Fill], &str); 8] = [
          XTRIM O MAXLEN 5;XADD O 1-1 f v|XACK K g 3-1 4-1 3-1 1-1 200-1|XACK K g 3|XACK K g 03-01|XACK K g 3-1 wrong|XACK K no 3-1|XACK K|\
          XACK K g 3-1;XDEL K 3-1|XACK K g 3-1;XADD K 999-1 f v",
     ),
+    (
+        &[
+            ("RPUSH K e", 1, "PEXPIREAT K 9999999999999;RPUSH O a e;PEXPIREAT O 8888888888888"),
+            ("HSET K f 1", 1, "PEXPIREAT K 9999999999999;ZADD O 1 m;PEXPIREAT O 8888888888888"),
+        ],
+        "RPOPLPUSH K K|RPOPLPUSH K O;LREM O 0 e;LPOP O|LPUSH K a;LREM K 1 a;LREM K -1 e;LPUSHX K b|HSET K f 2;RPOPLPUSH K O;HDEL K f|\
+         ZADD O 2 m;RPOPLPUSH K O;PERSIST O|HINCRBY K f 1;ZADD O 2 n;RENAME K O|DEL {k}a {k}b K O|DEL K {k}a {k}b;RPOPLPUSH O K|\
+         DEL O;DEL K O O;XADD O 1-1 f v",
+    ),
     (&[("ARSET K # v", 5, "ARINSERT K w")], "ARSET K 1 w|ARDEL K 1|ARINSERT K x|ARSEEK K 9"),
 ];
 
@@ -80,6 +89,11 @@ fn calls(commands: &str) -> String {
     };
     let call = |command: &str| format!("redis.pcall({}) ", Vec::from_iter(command.split_whitespace().map(word)).join(","));
     commands.split(';').filter(|command| !command.is_empty()).map(call).collect()
+}
+
+/// `script` with a call that never runs, but for which it needs the sandbox.
+fn unproven(script: &str) -> String {
+    format!("if false then redis.call('FLUSHALL') end {script}")
 }
 
 /// Runs `test` with a client of a weft before two shards of `flavor`, one of the shard of [`KEYS`], and a key of the other shard.
@@ -151,9 +165,8 @@ fn an_idempotent_entry_is_added_once_and_its_duplicate_deletes_nothing() {
 fn a_long_stream_is_trimmed_roughly_without_a_dump() {
     before_two(Flavor::Redis, |client, shard, _| {
         eval(shard, &format!("for number = 1, 1150 do {} end", calls("XADD K #-1 f v")), &KEYS, &[]);
-        // The shim leaves a script alone that visibly uses only its KEYS.
         let add = "local key = KEYS[1] return redis.call('XADD', key, 'MAXLEN', '~', 1000, '*', 'f', 'v') and redis.call('XLEN', key)";
-        assert_eq!(eval(client, add, &KEYS, &[]), Reply::Integer(1051));
+        assert_eq!(eval(client, &unproven(add), &KEYS, &[]), Reply::Integer(1051));
         assert!(!shard.call("INFO commandstats").text().unwrap().contains("cmdstat_dump"));
     });
 }
@@ -173,6 +186,12 @@ fn small_writes_to_large_values_are_undone_without_reading_them_whole() {
                 "ZREMRANGEBYLEX K [m2 (m21;ZMPOP 1 K MIN;LMPOP 1 O LEFT;LINSERT O AFTER e w",
             ),
             ("XADD K #-1 f v;XADD K #-2 f v", &format!("{read};XDEL K 9-1"), "XADD K MAXLEN ~ 1150 * f v;XADD K MAXLEN ~ 1050 * f v"),
+            (
+                "XADD K #-1 f v;XADD K #-2 f v",
+                "XDEL K 9-1",
+                "XTRIM K MAXLEN 1199;XADD K * f v;XADD K MAXLEN 1201 * f v;XADD K MAXLEN 1201 * f v",
+            ),
+            ("RPUSH K #", "", "LPUSH K a b;RPOPLPUSH K O;LREM K -1 7"),
             ("SADD K m#;SADD O o#", "", "SMOVE K O m1;SPOP K;SPOP O 3"),
             ("SADD K m#;SADD K n#;SADD O o#;SADD O p#", "EXPIREAT K 9999999999", "SREM K m1;UNLINK K O;SADD K new"),
             ("SADD K m#;SADD K n#;SADD O o#;SADD O p#", "EXPIREAT O 9999999999", "RENAMENX K O;RENAME K O;SREM O m1;RENAMENX O K;DEL K"),
@@ -216,10 +235,10 @@ fn a_large_value_that_a_script_deletes_leaves_nothing_and_has_its_usual_event() 
     let (client, mut listener) = (&mut weft.client(), server.client());
     client.must_int(&["SETRANGE", KEYS[0], "99999", "x"], 100_000);
     client.must_int(&["COPY", KEYS[0], KEYS[1]], 1);
-    eval(client, &calls("UNLINK K"), &KEYS, &[]);
+    eval(client, &unproven(&calls("UNLINK K")), &KEYS, &[]);
     assert_eq!(shards.internal_keys(), []);
     listener.call(&format!("SUBSCRIBE __keyspace@0__:{}", KEYS[1]));
-    eval(client, &calls("UNLINK O"), &KEYS, &[]);
+    eval(client, &unproven(&calls("UNLINK O")), &KEYS, &[]);
     assert_eq!(listener.receive().items().unwrap()[2], "del".into());
     assert_eq!(shards.client_keys(), []);
 }
@@ -241,7 +260,7 @@ fn writes_are_undone_where_their_inverse_cannot_run() {
 #[test]
 fn a_script_that_fails_leaves_none_of_the_large_values_that_it_has_deleted() {
     let script = "for n = 1, 20 do redis.call('SETRANGE', KEYS[1] .. n, 99999, 'x') end";
-    let deletes = "for n = 1, 20 do redis.call('UNLINK', KEYS[1] .. n) end\nreturn redis.call('INCR', KEYS[1], 'wrong')";
+    let deletes = &unproven("for n = 1, 20 do redis.call('UNLINK', KEYS[1] .. n) end\nreturn redis.call('INCR', KEYS[1], 'wrong')");
     for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
         before_two(flavor, |client, shard, _| {
             let error = eval(shard, deletes, &KEYS, &[]);
@@ -249,7 +268,7 @@ fn a_script_that_fails_leaves_none_of_the_large_values_that_it_has_deleted() {
             assert_eq!(eval(client, deletes, &KEYS, &[]), error);
             eval(shard, script, &KEYS, &[]);
             client.must_ok("MULTI");
-            client.must_queue(&["EVAL", deletes, "1", KEYS[0]]);
+            client.must_queue(&["EVAL", deletes.as_str(), "1", KEYS[0]]);
             client.must_reply("EXEC", Reply::array([error]));
             ["KEYS __weft:c:*", "KEYS {k}*"].into_iter().for_each(|keys| shard.must_reply(keys, Reply::Array(Vec::new())));
         });

@@ -178,7 +178,7 @@ fn a_script_that_one_proxy_has_loaded_is_known_to_all() {
         let shards = Shards::start(mode, Flavor::Redis, 3);
         let mut one = Weft::start(&shards);
         let mut client = one.client();
-        let loaded = client.call(&["SCRIPT", "LOAD", "local key = KEYS[1] return redis.call('INCR', key)"]).text().unwrap();
+        let loaded = client.call(&["SCRIPT", "LOAD", "local key = tostring(KEYS[1]) return redis.call('INCR', key)"]).text().unwrap();
         (0..1_100).for_each(|number| assert_eq!(eval(&mut client, &format!("return {number}"), &[], &[]), Reply::Integer(number)));
         client.must_int(&format!("EVALSHA {loaded} 1 n"), 1);
         client.must_ok("FLUSHALL");

@@ -4,7 +4,7 @@
 //! or an earlier script of the transaction has had such replies. It may loop for ever on them, or fill the memory. A server cannot kill a
 //! script that has written, and gives scripts no hooks. So weft puts calls into the text, and `lua/meter.lua` keeps the budget.
 
-use super::text::{is_blank, tokens};
+use crate::command::script::tokens;
 
 /// The Lua `code` with a step after each `do`, `repeat` and list of parameters, and a check of the arguments of `string.rep`. Its lines
 /// keep their numbers.
@@ -13,8 +13,10 @@ pub(crate) fn metered(code: &[u8]) -> Vec<u8> {
     // What follows the end of each open parenthesis.
     let (mut ends, mut last) = (Vec::new(), &b""[..]);
     for token in tokens(code) {
+        let is_blank = token.is_blank();
+        let token = token.text;
         // Under another name, its calls could not be found.
-        if last == b"rep" && !is_blank(token) && !matches!(token, b"(" | b"=") {
+        if last == b"rep" && !is_blank && !matches!(token, b"(" | b"=" | b"==") {
             wrap_rep(&mut out);
         }
         out.extend_from_slice(token);
@@ -32,7 +34,7 @@ pub(crate) fn metered(code: &[u8]) -> Vec<u8> {
         }
         last = match (last, token) {
             (b"'rep'" | b"\"rep\"", b"]") => b"rep",
-            _ if is_blank(token) => last,
+            _ if is_blank => last,
             _ => token,
         };
     }

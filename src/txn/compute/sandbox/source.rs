@@ -71,7 +71,7 @@ pub fn function(list: &Value, name: &[u8]) -> Option<(Bytes, Source)> {
         }
         // The line with the flags replaces the line that names the library, so line numbers stay.
         let code = memchr::memchr(b'\n', code).map_or(&b""[..], |end| &code[end + 1..]);
-        let call = [b"\nend library() loaded() return answer(registered['", name, b"'](KEYS, ARGV))"].concat();
+        let call = [LIBRARY_END, name, b"'](KEYS, ARGV))"].concat();
         let flags = if flags.is_empty() { Vec::new() } else { [b" flags=", &flags.join(&b","[..])[..]].concat() };
         let source = [b"#!lua", &flags[..], b"\n", LIBRARY.as_bytes(), code, &call].concat();
         let function = Some(Bytes::copy_from_slice(name));
@@ -79,9 +79,10 @@ pub fn function(list: &Value, name: &[u8]) -> Option<(Bytes, Source)> {
     })
 }
 
-/// `code` without what weft has put before a library.
+/// `code` without what weft has put around a library.
 pub(in crate::txn::compute) fn own_code(code: &[u8]) -> &[u8] {
-    code.strip_prefix(LIBRARY.as_bytes()).unwrap_or(code)
+    let library = code.strip_prefix(LIBRARY.as_bytes());
+    library.and_then(|library| Some(&library[..memchr::memmem::rfind(library, LIBRARY_END)?])).unwrap_or(code)
 }
 
 /// The name and the text of each library in `list`.
@@ -106,6 +107,9 @@ fn text<'a>(entry: &'a Value, name: &[u8]) -> Option<&'a [u8]> {
 
 /// Words in errors about a script, and about a function.
 const WORDS: [(&[u8], &[u8]); 2] = [(b"user_script:", b"user_function:"), (b"with SCRIPT KILL", b"with FUNCTION KILL")];
+
+/// The text behind a library, up to the name of the function to call.
+const LIBRARY_END: &[u8] = b"\nend library() loaded() return answer(registered['";
 
 /// The text before a library.
 static LIBRARY: LazyLock<String> =

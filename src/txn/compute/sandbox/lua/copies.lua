@@ -2,7 +2,7 @@
 -- from the copies. KEYS holds the names of the copies. ARGV holds weft's argument; the `terms`, which are the meter's steps and KiB and the
 -- number of stand-ins; the lists; and the client's arguments. The lists come as their number, then for each its name, its length and its
 -- elements. A key that the script has not declared counts as absent, and a view that is not among the lists counts as empty. The script
--- notes both, and weft fetches them for the next round.
+-- notes both, and weft fetches them for the next round. It may find `limit` such keys.
 -- Further letters in weft's argument say that the data may be made up from the start (`d`), that another command may make this one run
 -- again (`o`), and that weft wants to hear which declared keys it uses (`u`).
 notes = base .. 'c:' .. token

@@ -1,5 +1,5 @@
 -- Gives the script a `math` whose random numbers are the same in each run of a call. A script that sets a seed gets the server's own.
--- luacheck: globals own_math, read globals with_chance bit
+-- luacheck: globals own_math, read globals general bit
 local is_seeded = false
 own_math = {}
 for name, item in pairs(math) do own_math[name] = item end
@@ -11,7 +11,7 @@ function own_math.random(...)
   -- The server's function checks the arguments.
   local number, low, high = math.random(...), ...
   if is_seeded then return number end
-  number = with_chance().random()
+  number = general().with_chance().random()
   if not low then return number end
   -- It cuts them to integers of 32 bits.
   low, high = high and bit.tobit((math.modf(low))) or 1, bit.tobit((math.modf(high or low)))

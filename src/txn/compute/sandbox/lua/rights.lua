@@ -1,6 +1,6 @@
 -- Checks what a script calls against the rights of its caller, as the server would check the caller. `granted` holds the rights; `acl::scripts`
 -- writes them. Patterns are Lua's own there. `needs` tells what each command needs on its keys; `command::lua` defines it.
-local permits = (function()
+permits = (function()
   local needs, from, selectors, is_confined = '@needs@', 1, {}, false
   local function field()
     local length, start = match(granted, '^(%d+):()', from)
