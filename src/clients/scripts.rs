@@ -117,7 +117,7 @@ impl Scripts {
     }
 
     /// Whether scripts may need a sandbox.
-    pub(crate) fn are_held(&self) -> bool {
+    pub(crate) fn may_need_sandbox(&self) -> bool {
         self.holder().is_some()
     }
 
@@ -193,16 +193,19 @@ impl Scripts {
 
     /// Notes what the cross-shard script `command` has needed beside its keys and their groups, on copies of `copied_bytes`.
     pub(crate) fn note_run(&self, command: &CrossShardCommand, affinity: &Affinity, copied_bytes: usize) {
-        if let Some(Called::SandboxedScript(held)) = command.source.as_ref().map(|source| self.called_as(source, command.caller.is_some()))
+        if let Some(Called::SandboxedScript(sandboxed)) =
+            command.source.as_ref().map(|source| self.called_as(source, command.caller.is_some()))
         {
             let groups = Vec::from_iter(command.keys.iter().map(|(key, _)| affinity.group(command.request.arg(key.index as usize))));
             let (declared, hidden) = groups.split_at(groups.len() - command.hidden);
             let declared: HashSet<_> = declared.iter().flatten().collect();
-            held.note(match hidden.iter().all(|group| group.is_some_and(|group| declared.contains(&group))) && command.views.is_empty() {
-                true if copied_bytes > CHEAP_COPIES_BYTES => Conduct::KeptToLargeKeys,
-                true => Conduct::Kept,
-                false => Conduct::Roamed,
-            });
+            sandboxed.note(
+                match hidden.iter().all(|group| group.is_some_and(|group| declared.contains(&group))) && command.views.is_empty() {
+                    true if copied_bytes > CHEAP_COPIES_BYTES => Conduct::KeptToLargeKeys,
+                    true => Conduct::Kept,
+                    false => Conduct::Roamed,
+                },
+            );
         }
     }
 

@@ -94,7 +94,7 @@ impl Session {
                 let on_all = |index: usize| lists.iter().all(|list| list.get(index).is_some_and(|found| found.as_ref() == b":1\r\n"));
                 let mut known = Vec::with_capacity(request.argc());
                 for (index, digest) in request.args_from(2).enumerate() {
-                    known.push(match context.scripts.are_held() {
+                    known.push(match context.scripts.may_need_sandbox() {
                         true => context.knows_script(digest).await,
                         false => on_all(index) || context.scripts.body(digest).is_some(),
                     });

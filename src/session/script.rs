@@ -149,7 +149,7 @@ impl Executor {
     async fn introduce(&self, call: &ScriptCall) -> Result<Option<Vec<Bytes>>, ExecError> {
         let engine = &self.context.engine;
         // Other proxies rely on a single server to have the client's own text, and EVAL leaves it there.
-        if !self.context.scripts.are_held() && call.script.sandbox.is_none() {
+        if !self.context.scripts.may_need_sandbox() && call.script.sandbox.is_none() {
             match self.pass_through(&call.link.commands()[0]).await {
                 Err(ExecError::Refused(_)) => {}
                 reply => return Ok(Some(vec![reply?])),
@@ -190,7 +190,7 @@ impl Executor {
     fn without_text(&self, routed: &Routed) -> Routed {
         if self.context.scripts.holds(&routed.request, self.caller.is_some()) {
             as_unknown(routed.clone())
-        } else if routed.writes() && !self.context.scripts.are_held() {
+        } else if routed.writes() && !self.context.scripts.may_need_sandbox() {
             Routed { reach: Reach::All, ..routed.clone() }
         } else {
             routed.clone()

@@ -31,7 +31,7 @@ impl Context {
         let (digest, text, is_loaded) = match new {
             // A script that was only run before is to stay from now on.
             _ if name == "script|load" => (sha1_smol::Sha1::from(request.arg(2)).digest().to_string().into(), request.arg(2), true),
-            Some(digest) if self.scripts.are_held() && request.arg(1).len() <= RUN_BYTES_MAX => (digest, request.arg(1), false),
+            Some(digest) if self.scripts.may_need_sandbox() && request.arg(1).len() <= RUN_BYTES_MAX => (digest, request.arg(1), false),
             None if matches!(name, "eval" | "eval_ro") => {
                 return self.scripts.resent.note(sha1_smol::Sha1::from(request.arg(1)).digest().to_string().into());
             }
@@ -99,7 +99,7 @@ impl Context {
 
     /// The text from the store.
     async fn kept_text(&self, digest: &[u8]) -> Result<Option<Bytes>, ExecError> {
-        if !self.scripts.are_held() || digest.len() != DIGEST_BYTES {
+        if !self.scripts.may_need_sandbox() || digest.len() != DIGEST_BYTES {
             return Ok(None);
         }
         let digest = digest.to_ascii_lowercase();
@@ -115,7 +115,7 @@ impl Context {
     /// store cannot tell. Before a single server there is no store to say otherwise.
     pub(in crate::session) async fn knows_script(&self, digest: &[u8]) -> bool {
         let own = self.scripts.body(digest);
-        if !self.scripts.are_held() || own.as_ref().is_some_and(|text| text.len() > RUN_BYTES_MAX) || self.scripts.owes(digest) {
+        if !self.scripts.may_need_sandbox() || own.as_ref().is_some_and(|text| text.len() > RUN_BYTES_MAX) || self.scripts.owes(digest) {
             return true;
         }
         self.unless_store_is_silent(self.kept_text(digest)).await.map_or(own.is_some(), |text| text.is_some())

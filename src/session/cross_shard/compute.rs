@@ -125,10 +125,10 @@ impl Context {
         for command in commands.iter().filter(|command| command.source.is_some()) {
             // What fails on copies may work where the keys are, so the next call begins there.
             if let (Err(_), Some(source)) = (&computed, &command.source)
-                && let Called::SandboxedScript(held) = self.scripts.called_as(source, command.caller.is_some())
-                && held.has_just_roamed()
+                && let Called::SandboxedScript(sandboxed) = self.scripts.called_as(source, command.caller.is_some())
+                && sandboxed.has_just_roamed()
             {
-                held.note(Conduct::Strayed);
+                sandboxed.note(Conduct::Strayed);
             }
             self.scripts.usages.note_computed(command, &search, begun.elapsed());
         }

@@ -62,11 +62,11 @@ pub(super) async fn sort_out(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<C
 /// Runs `jobs` under locks. Returns whether an unmet condition has kept all from running.
 async fn attempt(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<Claim>, reads_conditions: bool) -> bool {
     let (context, gathered) = (&executor.context, jobs.iter().map(|job| Gathered::of(job)).collect());
-    let group = Group { unit: Unit::new(executor, jobs, claim, false), gathered, reads_conditions };
+    let round = HeldRound { unit: Unit::new(executor, jobs, claim, false), gathered, reads_conditions };
     if context.engine.shards.may_lock(jobs.iter().flat_map(|job| job.places())) {
-        group.unit.supervise(Box::pin(context.writing(&mut { jobs }, async |_| group.run().await))).await;
+        round.unit.supervise(Box::pin(context.writing(&mut { jobs }, async |_| round.run().await))).await;
     }
-    group.unit.has_unmet.get()
+    round.unit.has_unmet.get()
 }
 
 /// Reads of one moment are in any order, and mostly need no locks.
@@ -80,7 +80,7 @@ async fn snapshot(unit: &Unit<'_>) {
     }
 }
 
-struct Group<'a> {
+struct HeldRound<'a> {
     unit: Unit<'a>,
     /// For each job.
     gathered: Vec<RefCell<Gathered>>,
@@ -114,7 +114,7 @@ struct Chain<'a> {
 /// The chains of one shard, by participant and by the component of their scripts.
 type Chains<'a> = BTreeMap<(Place, Option<usize>), Chain<'a>>;
 
-impl<'a> Group<'a> {
+impl<'a> HeldRound<'a> {
     async fn run(&self) {
         let (jobs, context) = (self.unit.jobs, &self.unit.executor.context);
         let (staged, shards) = self.divide();

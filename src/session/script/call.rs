@@ -97,7 +97,7 @@ impl Script {
             return Ok(Self::known(executor, routed));
         }
         let text = routed.request.arg_bytes(1);
-        if context.scripts.are_held() {
+        if context.scripts.may_need_sandbox() {
             context.learn_all(context.scripts.analysis(&text).questions()).await;
         }
         let digest = digest_of(&text);
@@ -192,7 +192,7 @@ impl ScriptCall {
         let is_confined = hidden == 0 && proven_reach(&chained.analysis, &routed.request, context.upstreams.map().affinity()).is_some();
         let writes = routed.writes() && !pause::says_no_writes(text);
         // In front of a single server, no sandbox keeps a script from other keys.
-        if writes && !is_confined && !context.scripts.are_held() {
+        if writes && !is_confined && !context.scripts.may_need_sandbox() {
             command.reach = Reach::All;
         }
         let publishes = notes.is_some() && may_publish(text, &routed.request);

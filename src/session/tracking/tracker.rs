@@ -75,34 +75,34 @@ struct Client {
     /// The client may have cached something since it was last told that any key may have changed.
     owed: bool,
     /// `Some` while a command runs exclusively: the invalidations that go behind its reply.
-    held: Option<Held>,
+    deferred: Option<Deferred>,
     /// What the client has written itself, with NOLOOP and BCAST.
     own: Own,
 }
 
 #[derive(Default)]
-struct Held {
+struct Deferred {
     keys: BTreeSet<Bytes>,
     all: bool,
     /// With NOLOOP: the keys that the command reads, and that the client had not cached before.
     first_read: HashSet<Bytes>,
 }
 
-impl Held {
+impl Deferred {
     fn add(&mut self, news: &Invalidation) {
         match news {
             Invalidation::Keys(keys) if !self.all => self.keys.extend(keys.iter().cloned()),
             Invalidation::Keys(_) => {}
             Invalidation::All => self.all = true,
         }
-        if self.all || self.keys.len() > HELD_KEYS_MAX {
+        if self.all || self.keys.len() > DEFERRED_KEYS_MAX {
             (self.all, self.keys) = (true, BTreeSet::new());
         }
     }
 }
 
 /// If more keys have changed behind one reply, the client is told that any key may have changed.
-const HELD_KEYS_MAX: usize = 65536;
+const DEFERRED_KEYS_MAX: usize = 65536;
 
 impl Tracker {
     /// A tracker without clients. `mailbox` belongs to the worker.
@@ -150,7 +150,7 @@ impl Tracker {
     /// Turns tracking on for client `id`, with these options.
     pub(super) fn begin(&self, id: u64, terms: TrackingOptions, prefixes: &[Bytes]) {
         let mut state = self.state.borrow_mut();
-        let client = state.clients.entry(id).or_insert(Client { terms, owed: false, held: None, own: Own::default() });
+        let client = state.clients.entry(id).or_insert(Client { terms, owed: false, deferred: None, own: Own::default() });
         client.terms = terms;
         for prefix in prefixes {
             state.prefixes.entry(prefix.clone()).or_default().insert(id);
@@ -203,8 +203,8 @@ impl Tracker {
         let State { clients, table, .. } = &mut *state;
         let Some(client) = clients.get_mut(&id).filter(|_| !keys.is_empty()) else { return };
         client.owed = true;
-        if let Some(held) = client.held.as_mut().filter(|_| client.terms.noloop) {
-            held.first_read.extend(keys.iter().filter(|key| !table.has(key, id)).cloned());
+        if let Some(deferred) = client.deferred.as_mut().filter(|_| client.terms.noloop) {
+            deferred.first_read.extend(keys.iter().filter(|key| !table.has(key, id)).cloned());
         }
         keys.iter().for_each(|key| table.insert(key, id));
         self.count(&mut state);
@@ -239,8 +239,8 @@ impl Tracker {
         let mut state = self.state.borrow_mut();
         for key in keys {
             state.table.take_one(key, id);
-            if let Some(held) = state.clients.get_mut(&id).and_then(|client| client.held.as_mut()) {
-                held.keys.remove(key);
+            if let Some(deferred) = state.clients.get_mut(&id).and_then(|client| client.deferred.as_mut()) {
+                deferred.keys.remove(key);
             }
         }
         self.count(&mut state);
@@ -275,8 +275,8 @@ impl Tracker {
     /// does not use tracking.
     pub(super) fn hold(&self, id: u64) -> bool {
         let mut state = self.state.borrow_mut();
-        let Some(client) = state.clients.get_mut(&id).filter(|client| client.held.is_none()) else { return false };
-        client.held = Some(Held::default());
+        let Some(client) = state.clients.get_mut(&id).filter(|client| client.deferred.is_none()) else { return false };
+        client.deferred = Some(Deferred::default());
         true
     }
 
@@ -285,10 +285,10 @@ impl Tracker {
         let mut state = self.state.borrow_mut();
         state.scripting.remove(&id);
         let Some(client) = state.clients.get_mut(&id) else { return };
-        let (Some(held), kind) = (client.held.take(), client.terms.kind) else { return };
-        let keys: Vec<Bytes> = held.keys.into_iter().collect();
+        let (Some(deferred), kind) = (client.deferred.take(), client.terms.kind) else { return };
+        let keys: Vec<Bytes> = deferred.keys.into_iter().collect();
         match kind {
-            _ if held.all => self.tell(&mut state, id, &Invalidation::All),
+            _ if deferred.all => self.tell(&mut state, id, &Invalidation::All),
             Kind::Broadcast => {
                 for (prefix, matching) in by_prefix(&state.prefixes, &keys) {
                     if state.prefixes[&prefix].contains(&id) {
@@ -400,8 +400,8 @@ impl Tracker {
     /// Sends `news` to client `id`, or to the client that it redirects to.
     fn tell(&self, state: &mut State, id: u64, news: &Invalidation) {
         let Some(client) = state.clients.get_mut(&id) else { return };
-        if let Some(held) = &mut client.held {
-            return held.add(news);
+        if let Some(deferred) = &mut client.deferred {
+            return deferred.add(news);
         }
         match client.own.without(news) {
             None => self.pass(state, id, news),

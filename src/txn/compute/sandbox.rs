@@ -548,8 +548,8 @@ mod tests {
     }
 
     #[test]
-    fn a_held_call_names_hidden_keys_last_and_says_how_many() {
-        let held = Sandbox::new(&Affinity::default(), Mode::Cluster).hold(
+    fn a_sandboxed_call_names_hidden_keys_last_and_says_how_many() {
+        let sandboxed = Sandbox::new(&Affinity::default(), Mode::Cluster).hold(
             &Source::script("return 1".into()),
             Analysis::of(b"return 1").into(),
             false,
@@ -558,10 +558,10 @@ mod tests {
         assert_eq!(keys_of(&call), Some(1));
         let call = with_hidden(&call, 1, &[Bytes::from_static(b"h")]);
         assert_eq!(call.bytes(), Request::new(&["evalsha", "digest", "2", "k", "h", "a", "b"]).bytes());
-        let expected = Request::new(&["EVALSHA", held.digest(), "2", "k", "h", "1 00000000000000ff 3 w 0  ", "a", "b"]);
+        let expected = Request::new(&["EVALSHA", sandboxed.digest(), "2", "k", "h", "1 00000000000000ff 3 w 0  ", "a", "b"]);
         let setting = Setting::new(Token(0xff), 1, 3, &Participant::Shard { name: "a".into(), db: 3 });
-        assert_eq!(held.request(&call, 2, false, &setting).bytes(), expected.bytes());
-        assert_eq!(held.request(&Request::new(&["EVAL_RO", "x", "0"]), 0, true, &setting).arg(0), b"EVAL_RO");
+        assert_eq!(sandboxed.request(&call, 2, false, &setting).bytes(), expected.bytes());
+        assert_eq!(sandboxed.request(&Request::new(&["EVAL_RO", "x", "0"]), 0, true, &setting).arg(0), b"EVAL_RO");
         assert_eq!(keys_of(&Request::new(&["EVAL", "x", "2", "k"])), None);
         assert_eq!(keys_of(&Request::new(&["EVAL", "x", "-1"])), None);
     }

@@ -218,8 +218,16 @@ impl Proxy {
 }
 
 /// These ways are gone. Their counters stay at zero, for dashboards.
-const RETIRED_WAYS: &[&str] =
-    &["prepare_last_agent", "commit_with_prepare", "commit_adopted", "early_reply", "prepare_plain", "commit_plain", "short_life", "corking"];
+const RETIRED_WAYS: &[&str] = &[
+    "prepare_last_agent",
+    "commit_with_prepare",
+    "commit_adopted",
+    "early_reply",
+    "prepare_plain",
+    "commit_plain",
+    "short_life",
+    "corking",
+];
 
 /// `lock_wait_timeout_ms`, `patience_ms` and `reply_timeout_ms` of all wefts in `world`.
 pub(crate) fn time_outs(world: &World) -> [u64; 3] {

@@ -40,10 +40,10 @@ impl Executor {
         let id = self.noloop_client?;
         let place = commands.first()?.place;
         let state = self.context.tracker.state.borrow();
-        let held = state.clients.get(&id)?.held.as_ref()?;
+        let deferred = state.clients.get(&id)?.deferred.as_ref()?;
         let written = BTreeSet::from_iter(commands.iter().flat_map(Routed::written).map(|(_, key)| key));
         let keys = Vec::from_iter(written.into_iter().filter(|key| state.tells(id, key)).map(Bytes::copy_from_slice));
-        let is_cached = state.undeclared.contains_key(&id) || keys.iter().any(|key| !held.first_read.contains(key));
+        let is_cached = state.undeclared.contains_key(&id) || keys.iter().any(|key| !deferred.first_read.contains(key));
         let fits = (1..=KEYS_MAX).contains(&keys.len()) && commands.iter().all(|command| command.place == place);
         fits.then_some(Echo { client: id, place, keys, is_cached })
     }
@@ -144,16 +144,16 @@ impl Tracker {
     /// The keys of `echo` for which no invalidation is held back.
     fn untold(&self, echo: &Echo) -> Vec<Bytes> {
         let state = self.state.borrow();
-        let held = state.clients.get(&echo.client).and_then(|client| client.held.as_ref());
-        echo.keys.iter().filter(|key| held.is_some_and(|held| !held.keys.contains(*key))).cloned().collect()
+        let deferred = state.clients.get(&echo.client).and_then(|client| client.deferred.as_ref());
+        echo.keys.iter().filter(|key| deferred.is_some_and(|deferred| !deferred.keys.contains(*key))).cloned().collect()
     }
 
     /// Drops the invalidations of `keys` that are held back for client `id`, and tracks these keys again.
     fn drop_reports(&self, id: u64, keys: &[Bytes]) {
         let mut state = self.state.borrow_mut();
         let Some(client) = state.clients.get_mut(&id) else { return };
-        if let Some(held) = &mut client.held {
-            held.keys.retain(|key| !keys.contains(key));
+        if let Some(deferred) = &mut client.deferred {
+            deferred.keys.retain(|key| !keys.contains(key));
         }
         if client.terms.kind != Kind::Broadcast {
             for key in keys {

@@ -98,12 +98,12 @@ impl Tracker {
             return;
         }
         // Reading a key that has expired makes the shard report it once more.
-        let gone = now.filter(|left| left.digest.is_none() && client.held.is_none() && client.own.0.contains_key(&key));
+        let gone = now.filter(|left| left.digest.is_none() && client.deferred.is_none() && client.own.0.contains_key(&key));
         client.own.0.remove(&key);
         client.own.0.extend(gone.map(|left| (key.clone(), left)));
         let news = Invalidation::Keys(Arc::new([key]));
-        match &mut client.held {
-            Some(held) => held.add(&news),
+        match &mut client.deferred {
+            Some(deferred) => deferred.add(&news),
             None => self.pass(&mut state, id, &news),
         }
     }
