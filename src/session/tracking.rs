@@ -30,7 +30,7 @@
 //!   client wrote at the same moment. With BCAST, weft therefore looks whether the client's value is still there (`tracker/own.rs`).
 //! - Nor does it get one for its own scripts, new expiries, and transactions that also read. That takes round trips (`tracker/echo.rs`).
 //! - weft does not see which keys a script has read. All that it declares count as read, unless the text shows that it calls no command
-//!   that reads. For functions weft does not look at the text. `tracker/undeclared.rs` covers the keys that it does not declare.
+//!   that reads. For functions weft does not look at the text. `tracker/undeclared.rs` covers keys whose names are unknown.
 //!
 //! With REDIRECT, the application reads two connections, and must not rely on their order, as in Redis.
 
@@ -98,7 +98,7 @@ pub(super) struct Touched {
     replaced: Vec<(Bytes, Bytes)>,
     /// The declared keys of scripts that may write.
     scripted: Vec<Bytes>,
-    /// A script may read keys that it does not declare.
+    /// A script may read keys whose names weft does not know.
     reads_undeclared: bool,
 }
 
@@ -256,24 +256,28 @@ impl Tracking<'_> {
 
     /// Adds what `request` does to keys. For a script weft looks at the text, if it has that.
     fn touch(&self, touched: &mut Touched, spec: &CommandSpec, request: &Request) {
+        if spec.handling != Handling::Script {
+            return touched.add(spec, request, spec.flags.contains(Flags::READONLY));
+        }
+        let words: Vec<&[u8]> = request.args_from(3).collect();
+        let Some((keys, args)) = keys_of(request).and_then(|keys| words.split_at_checked(keys)) else { return };
+        if !spec.flags.contains(Flags::READONLY) {
+            touched.scripted.extend(keys.iter().map(|key| Bytes::copy_from_slice(key)));
+        }
         let analysis = self.context.scripts.analysis_of_call(spec.name, request);
-        if spec.handling == Handling::Script {
-            touched.reads_undeclared |= analysis.as_ref().is_none_or(|analysis| analysis.may_read() && !analysis.uses_only_keys());
-            if !spec.flags.contains(Flags::READONLY) {
-                touched.scripted.extend((0..keys_of(request).unwrap_or(0)).map(|number| request.arg_bytes(3 + number)));
+        if let Some(analysis) = analysis.as_ref().filter(|analysis| !analysis.may_read()) {
+            if let Some((spec, request)) = analysis.only_call(keys, args) {
+                touched.add(spec, &request, false);
             }
+            return;
         }
-        match analysis {
-            Some(analysis) if !analysis.may_read() => {
-                let words: Vec<&[u8]> = request.args_from(3).collect();
-                if let Some((keys, args)) = keys_of(request).and_then(|keys| words.split_at_checked(keys))
-                    && let Some((spec, request)) = analysis.only_call(keys, args)
-                {
-                    touched.add(spec, &request, false);
-                }
+        match analysis.and_then(|analysis| analysis.names(keys, args)) {
+            Some(names) if names.iter().all(|name| !name.is_prefix) => {
+                touched.read.extend(names.into_iter().map(|name| Bytes::from(name.text)));
             }
-            _ => touched.add(spec, request, spec.flags.contains(Flags::READONLY) || spec.handling == Handling::Script),
+            _ => touched.reads_undeclared = true,
         }
+        touched.add(spec, request, true);
     }
 
     /// Whether CLIENT CACHING was queued after MULTI, so that it concerns a command after it.

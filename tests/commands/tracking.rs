@@ -295,6 +295,18 @@ fn a_key_that_a_script_reads_without_declaring_it_is_tracked() {
     before(Shards::fixed(Flavor::Redis, 1), test);
 }
 
+#[test]
+fn a_script_whose_text_and_arguments_name_its_keys_tracks_no_others() {
+    everywhere(|_, proxies| {
+        let mut keeper = keeper(&proxies[0], "");
+        let mut writer = proxies[1].client();
+        keeper.must_nil(&["EVAL", "return redis.call('GET', KEYS[1] .. ARGV[1])", "1", "{page}", ":7"]);
+        writer.must_ok("SET {page}:8 new");
+        writer.must_ok("SET {page}:7 new");
+        assert_eq!(keeper.receive(), invalidation(&["{page}:7"]));
+    });
+}
+
 /// A client's cache of one value. It holds the latest value, unless an invalidation came later.
 #[derive(Default)]
 struct Cache(Option<i64>);
