@@ -57,7 +57,7 @@ use crate::txn::shards::health::Need;
 use crate::txn::shards::target::Redirect;
 use crate::txn::step::{ParticipantDriver, Role, STEPS_AT_ONCE};
 use crate::txn::wait::latch::LatchGuard;
-use crate::txn::wait::{Admission, GiveUp, Poll, Stake, Wait, Waits};
+use crate::txn::wait::{Admission, BRIEFLY, GiveUp, Poll, Stake, Wait, Waits};
 use crate::txn::watch::Watch;
 use crate::upstream::{UpstreamError, give_way, give_way_after, read_node};
 
@@ -247,6 +247,10 @@ impl Hold {
                 Taking::From(at) => self.take_from(at, blocked.as_ref().is_some_and(|blocked| blocked.at == at)).await,
                 Taking::Release(_) => {
                     give_back(&self.waits, self.terms.tid, Rc::clone(&self.batches)).await;
+                    // Requests behind a hold that has waited pause between their polls, and would miss a gap of one round trip.
+                    if blocked.take_if(|blocked| blocked.from > 0).is_some() {
+                        tokio::time::sleep(BRIEFLY).await;
+                    }
                     step = step.next();
                     continue;
                 }

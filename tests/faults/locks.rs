@@ -1,7 +1,7 @@
 //! Plain commands that meet a lock. They wait for a live owner, and finish the transaction of a dead one. In both cases they keep their
 //! order.
 
-use weft::txn::Script;
+use weft::txn::{Script, TxnId};
 
 use super::*;
 use crate::support::{Fault, FaultProxy, PATIENCE, Server, Way, eventually};
@@ -261,4 +261,30 @@ fn readers_pass_a_shared_lock_and_writers_do_not() {
     client.must_ok(&format!("SET {} x", keys[0]));
     client.must_bulk(&format!("GET {}", keys[1]), "1");
     must_have_no_locks(&shards);
+}
+
+/// Requests of other proxies pause for up to 8 ms between their polls, and must find the first key free.
+#[test]
+fn a_hold_that_has_waited_in_vain_leaves_its_keys_free_before_it_begins_again() {
+    let shards = static_shards(2);
+    let keys = keys(&shards, 2, "k");
+    let weft = Weft::setup(&shards).set("transactions.lease_ms", 1_000).set("transactions.lock_wait_timeout_ms", 60_000).start();
+    let mut client = weft.client();
+    client.must_ok(&format!("SET {} 1", keys[0]));
+    shards.lock(&keys[1], "1-1-1-1", 9_999_999_999_999);
+    client.send(&format!("RENAME {} {}", keys[0], keys[1]));
+    let mut shard = shards.servers()[0].client();
+    let mut starts_ms: Vec<u64> = Vec::new();
+    eventually(PATIENCE, "four attempts have locked the first key", || {
+        let lock = shard.call(&format!("GET {}", shards.lock_of(&keys[0]))).text().unwrap_or_default();
+        if let Some((owner, _)) = lock.split_once(' ') {
+            starts_ms.push(owner.parse::<TxnId>().unwrap().start_ms);
+            starts_ms.dedup();
+        }
+        starts_ms.len() == 4
+    });
+    // The first attempt may be the parallel one. Each other one waits for half a lease.
+    assert!(starts_ms[1..].windows(2).all(|pair| pair[1] >= pair[0] + 500 + 16), "{starts_ms:?}");
+    shards.unlock(&keys[1], "1-1-1-1");
+    client.must_receive("+OK\r\n");
 }
