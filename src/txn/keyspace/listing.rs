@@ -49,10 +49,8 @@ impl Keyspace {
         if is_error(&reply) {
             return Ok(Listing { reply, missed: Vec::new() });
         }
-        if is_error(&absent) {
-            return Err(ExecError::Refused(absent));
-        }
         let pattern = if is_scan { option(request, b"MATCH") } else { Some(request.arg(1)) };
+        // A shard that refuses the script names no key, and its own list still counts.
         let mut absent = names_in(&absent);
         absent.retain(|key| pattern.is_none_or(|pattern| glob::matches(pattern, key)));
         let missed = self.existing(db, &absent, option(request, b"TYPE")).await?;

@@ -101,3 +101,16 @@ fn scan_finds_a_key_that_has_expired_since_a_script_has_read_it() {
         assert_eq!(lister.receive(), last_page(Reply::array([key])), "{mode:?}");
     }
 }
+
+#[test]
+fn a_shard_that_forbids_eval_still_lists_its_keys() {
+    let shards = static_shards(2);
+    let weft = Weft::setup(&shards).start();
+    let mut client = weft.client();
+    client.must_ok("SET key 1");
+    for server in shards.servers() {
+        server.client().must_ok("ACL SETUSER default -eval");
+    }
+    assert_eq!(client.call("KEYS *"), Reply::array(["key"]));
+    assert_eq!(client.call("SCAN 0 COUNT 1000"), last_page(Reply::array(["key"])));
+}
