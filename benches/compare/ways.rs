@@ -112,7 +112,7 @@ impl std::fmt::Display for Row {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let shards = if self.is_cluster { "cluster" } else { "static" };
         let Spread { median, min, max } = self.gain;
-        write!(out, "{:<20}{:<64}{shards:<8}{:>2} wefts {:>3} clients", self.optimization, self.work, self.wefts, self.clients)?;
+        write!(out, "{:<20}{:<66}{shards:<8}{:>2} wefts {:>3} clients", self.optimization, self.work, self.wefts, self.clients)?;
         write!(out, "  {median:.2} ({min:.2} to {max:.2})  {:.0} on, {:.0} off, {}", self.on, self.off, self.unit)
     }
 }

@@ -74,12 +74,14 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
             vec![sets.pipelined(64).beside(80, TWO_SETS).through(2, 8).distant()]
         }
         "convoys" => {
-            let sets = work("SET of one key, 5 % transactions on it, 1 ms away", &[&[Set(A)]], Draw::HotKey);
-            vec![sets.beside(5, TWO_SETS).through(2, CLIENTS).distant()]
+            let sets = |title| work(title, &[&[Set(A)]], Draw::HotKey).distant();
+            vec![
+                sets("SET of one key, 5 % transactions that write it, 1 ms away").beside(5, TWO_SETS).through(2, CLIENTS),
+                sets("SET of one key, 50 % transactions that read it, 1 ms away").beside(50, READ_AND_SET).through(2, 4 * CLIENTS),
+            ]
         }
         "turnstiles" => {
-            let readers =
-                work("transactions that read one key, 5 % SETs of it, 1 ms away", &[&[Multi, Get(A), Set(B), Exec]], Draw::HotKey);
+            let readers = work("transactions that read one key, 5 % SETs of it, 1 ms away", READ_AND_SET, Draw::HotKey);
             vec![readers.beside(5, &[&[Set(A)]]).through(4, CLIENTS).distant()]
         }
         _ => Vec::new(),
@@ -145,6 +147,7 @@ impl Work {
     }
 }
 
+const READ_AND_SET: &[&[Step]] = &[&[Multi, Get(A), Set(B), Exec]];
 const TWO_SETS: &[&[Step]] = &[&[Multi, Set(A), Set(B), Exec]];
 
 const CLIENTS: usize = 48;
