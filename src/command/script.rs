@@ -61,7 +61,8 @@ impl Analysis {
         analysis.unknown = unknown_commands(&tree);
         let Some(calls) = flow::calls(&tree) else { return analysis };
         analysis.computes_commands = false;
-        analysis.names = Some(Vec::new());
+        let checks: usize = calls.iter().map(|words| words.at(0).all().len() * words.size()).sum();
+        analysis.names = (checks <= CHECKS_MAX).then(Vec::new);
         analysis.only_call = only_call(&tree, &calls);
         for words in &calls {
             for command in words.at(0).all() {
@@ -253,6 +254,9 @@ fn add_unknown(unknown: &mut Vec<Vec<u8>>, name: &[u8]) {
 
 /// Scripts call few commands. One that calls many which no server knows fails anyway.
 const UNKNOWN_MAX: usize = 16;
+
+/// Bounds the search for keys, which compares each value of a word with all templates, for each command that the call may be.
+const CHECKS_MAX: usize = 32 * 1024;
 
 /// These bound what the check of one call costs.
 const TEMPLATES_MAX: usize = 64;

@@ -56,6 +56,11 @@ impl<'a> Tuple<'a> {
         self.leading.get(position).unwrap_or(&self.rest)
     }
 
+    /// How many values all positions have together.
+    pub(super) fn size(&self) -> usize {
+        self.tail(0).map(|values| values.all().len()).sum()
+    }
+
     /// The values at `position` and behind it.
     fn tail(&self, position: usize) -> impl Iterator<Item = &Values<'a>> {
         self.leading.iter().skip(position).chain([&self.rest])

@@ -145,3 +145,10 @@ fn a_script_that_takes_too_many_steps_is_unproven() {
     assert_eq!(functions(3).as_deref(), Some(""));
     assert_eq!(functions(5000), None);
 }
+
+#[test]
+fn a_script_with_too_many_keys_to_check_is_unproven() {
+    let call = format!("redis.call(ARGV[1] and 'del' or 'unlink'{}) ", ", 'k'".repeat(200));
+    assert_eq!(names(&call.repeat(10)).as_deref(), Some("k"));
+    assert_eq!(names(&call.repeat(100)), None);
+}
