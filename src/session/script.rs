@@ -156,9 +156,12 @@ impl Executor {
             }
         }
         let text = call.script.source.text();
-        let flags_end = if text.starts_with(b"#!") { memchr::memchr(b'\n', text).unwrap_or(text.len()) } else { 0 };
+        let (flags, code) = command::script::split(text);
         let mut words = engine.shards.eval_at(call.routed.place.shard, "");
-        words[1] = [&b"do return end; "[..], &text[flags_end..]].concat().into();
+        // A server may refuse a script for its flags, and still cache it. So the trial has only a first line that the server has to judge.
+        let is_lua = flags.starts_with(b"#!lua") && flags.ends_with(b"\n");
+        let first_line = if is_lua { &b"\n"[..] } else { flags };
+        words[1] = [first_line, &b"do return end; "[..], code].concat().into();
         let trial = rerouted(call.routed.place, Request::new(&words)).ok_or(ExecError::Unreachable)?;
         let reply = engine.single(trial, self.proto, true).await?;
         if reply.starts_with(b"-") { Err(ExecError::Refused(reply)) } else { Ok(None) }

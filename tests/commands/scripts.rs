@@ -202,6 +202,13 @@ fn a_script_that_raises_what_a_server_says_of_a_call_that_has_not_run_runs_once(
 }
 
 #[test]
+fn the_server_judges_a_wrong_first_line_before_the_code() {
+    on_each(|stage| {
+        stage.must_agree_on(&["#!lua", "#!js\nreturn (", "#!lua\nreturn ("].map(|script| eval(script, "X", &[])));
+    });
+}
+
+#[test]
 fn a_text_that_compiles_only_inside_the_guard_does_not_run() {
     on_each(|stage| {
         let call = eval("return 1 end, function() return 2", "X", &[]);
