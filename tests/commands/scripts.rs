@@ -209,6 +209,13 @@ fn the_server_judges_a_wrong_first_line_before_the_code() {
 }
 
 #[test]
+fn a_script_can_catch_the_error_of_a_publish_without_a_message() {
+    on_each(|stage| {
+        stage.must_agree_on(&[eval("return redis.pcall('publish', 'channel').err ~= nil", "X", &[])]);
+    });
+}
+
+#[test]
 fn a_text_that_compiles_only_inside_the_guard_does_not_run() {
     on_each(|stage| {
         let call = eval("return 1 end, function() return 2", "X", &[]);

@@ -123,7 +123,9 @@ local function prepare(name, args, n)
   local writes = find(rule, '^[%*rnsmMX]')
   if writes and not may_write then return { err = '@read_only@' } end
   if is_monitored then show(args, n) end
-  if rule == 'M' and n == 3 then
+  if rule == 'M' then
+    -- The server refuses any other number of words.
+    if n ~= 3 then return nil, n end
     if not find(rights, 'p', 1, true) then return refuse(format([[@command@]], name), nil, true) end
     return publish(name, args)
   end
