@@ -32,7 +32,7 @@ use crate::txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Rea
 use crate::txn::step::bundle::{self, StepResult};
 use crate::txn::step::{ParticipantDriver, STEPS_AT_ONCE, unreachable};
 use crate::txn::wait::lock_time::part_of_command;
-use crate::txn::wait::{Admission, BRIEFLY, GiveUp, Handover, Poll, Stake, Wait, Waits};
+use crate::txn::wait::{Admission, BRIEFLY, EarlyRelease, GiveUp, Poll, Stake, Wait, Waits};
 
 pub(super) mod anchor;
 mod attempts;
@@ -53,8 +53,8 @@ pub(super) async fn exec_once(
     waits.shards.refuse_unconfirmable(parts.keys()).await?;
     // A watch is consumed or renewed by its prepare, so that must be sent whatever the others answer.
     let first = waits.shards.doubted(parts.keys()).filter(|_| !members.iter().any(ParticipantDriver::rests_on_reads));
-    let handover = admission.as_ref().and_then(Admission::handover);
-    let started = Driver::new(waits, terms, members, Order::Parallel, None, first).start(handover);
+    let early_release = admission.as_ref().and_then(Admission::early_release);
+    let started = Driver::new(waits, terms, members, Order::Parallel, None, first).start(early_release);
     match started.finish(waits, parts, admission).await? {
         Attempted::Executed(executed) => Ok(Some(executed)),
         Attempted::Aborted(Setback::Moving) => {
@@ -246,14 +246,14 @@ impl Driver {
     }
 
     /// Starts the attempt in a task of its own.
-    fn start(self, handover: Option<Handover>) -> Started {
+    fn start(self, early_release: Option<EarlyRelease>) -> Started {
         let shards = Rc::clone(&self.waits.shards);
         let (tell, told) = oneshot::channel();
         // While it waits for a shard in doubt, the keys at the others are free.
         let lease = if self.first.is_some() { shards.config.lease / 8 } else { shards.config.lease };
         let span = tracing::debug_span!("txn", tid = %self.terms.tid);
         // Boxed, because spawning moves a future several times. With the allocation first, it is built in place.
-        shards.spawn(part_of_command(Box::into_pin(Box::write(Box::new_uninit(), self.run(tell, handover)))).instrument(span));
+        shards.spawn(part_of_command(Box::into_pin(Box::write(Box::new_uninit(), self.run(tell, early_release)))).instrument(span));
         Started { told, lease }
     }
 
@@ -273,7 +273,7 @@ impl Driver {
     }
 
     /// Runs the state machine to its end.
-    async fn run(self, tell: oneshot::Sender<ClientOutcome>, handover: Option<Handover>) {
+    async fn run(self, tell: oneshot::Sender<ClientOutcome>, early_release: Option<EarlyRelease>) {
         let mut tell = Some(tell);
         let (mut machine, mut actions) = match &self.anchors {
             Some(anchors) => Coordinator::anchored(self.terms.tid, anchors.are(), self.order),
@@ -295,10 +295,10 @@ impl Driver {
                 return;
             }
             // The next request wakes before the connections do, so on this worker it leaves in the same write as the commits.
-            if let Some(handover) = &handover
+            if let Some(early_release) = &early_release
                 && machine.is_decided()
             {
-                handover.release();
+                early_release.release();
             }
             if under_way == 0 && queue.is_empty() {
                 queue.extend(deferred.drain(..).map(|at| PendingStep::Send(at, Step::Prepare, None)));

@@ -151,7 +151,7 @@ impl Hold {
             hold.latched = latched;
             if let Ok(Taken::All { contested }) = taken {
                 if contested && let Some(latched) = &hold.latched {
-                    latched.earn_handovers();
+                    latched.earn_early_releases();
                 }
                 hold.renewed.set(Instant::now());
                 hold.keep();

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-pub(super) use self::admission::{Admission, Handover};
+pub(super) use self::admission::{Admission, EarlyRelease};
 use self::convoy::Position;
 pub(super) use self::driver::Wait;
 use self::latch::{LatchGuard, LatchRequest, Latches};

@@ -4,8 +4,8 @@
 //! serves a whole group of transactions, or a whole convoy, and only one hold. A long queue of holds would time out, while newer requests
 //! of other proxies pass.
 //!
-//! So a hold that has won its keys from another proxy [earns handovers](LatchGuard::earn_handovers) for a part of its queue. At a
-//! *handover*, the latches pass on as soon as the transaction is decided. The next request then travels right behind the commit, and leaves
+//! So a hold that has won its keys from another proxy [earns early releases](LatchGuard::earn_early_releases) for a part of its queue. At an
+//! *early release*, the latches pass on as soon as the transaction is decided. The next request then travels right behind the commit, and leaves
 //! no gap. It checks the locks like any other, so safety does not depend on that. This is known as lock cohorting.
 
 use std::cell::Cell;
@@ -24,31 +24,31 @@ enum Latched {
     UntilOver {
         _guard: LatchGuard,
     },
-    /// The task of the attempt has the [`Handover`].
+    /// The task of the attempt has the [`EarlyRelease`].
     UntilDecided(Rc<Cell<Option<LatchGuard>>>),
 }
 
 /// The right to release the latches of an [`Admission`].
-pub(in crate::txn) struct Handover(Weak<Cell<Option<LatchGuard>>>);
+pub(in crate::txn) struct EarlyRelease(Weak<Cell<Option<LatchGuard>>>);
 
 impl Admission {
     pub(in crate::txn) fn new(guard: LatchGuard, permit: Option<Permit>) -> Self {
         Self { latched: Latched::UntilOver { _guard: guard }, permit }
     }
 
-    /// For the commit of a hold. It ends in a handover if its queue has one left.
+    /// For the commit of a hold. It ends in an early release if its queue has one left.
     pub(in crate::txn) fn of_hold(guard: LatchGuard) -> Self {
-        if !guard.spend_handover() {
+        if !guard.spend_early_release() {
             return guard.into();
         }
         Self { latched: Latched::UntilDecided(Rc::new(Cell::new(Some(guard)))), permit: None }
     }
 
-    /// Its handover, if it ends in one.
-    pub(in crate::txn) fn handover(&self) -> Option<Handover> {
+    /// Its early release, if it ends in one.
+    pub(in crate::txn) fn early_release(&self) -> Option<EarlyRelease> {
         match &self.latched {
             Latched::UntilOver { .. } => None,
-            Latched::UntilDecided(guard) => Some(Handover(Rc::downgrade(guard))),
+            Latched::UntilDecided(guard) => Some(EarlyRelease(Rc::downgrade(guard))),
         }
     }
 
@@ -64,7 +64,7 @@ impl From<LatchGuard> for Admission {
     }
 }
 
-impl Handover {
+impl EarlyRelease {
     /// Releases the latches, unless that has happened.
     pub(in crate::txn) fn release(&self) {
         if let Some(guard) = self.0.upgrade() {

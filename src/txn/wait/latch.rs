@@ -56,8 +56,8 @@ struct Latch {
 #[derive(Default)]
 struct Queue {
     entries: VecDeque<QueueEntry>,
-    /// How many [handovers](super::admission) are left before other proxies get their turn.
-    handovers: usize,
+    /// How many [early releases](super::admission) are left before other proxies get their turn.
+    early_releases: usize,
 }
 
 /// A waiter in the queue. The other end is in [`Waiting`].
@@ -377,16 +377,16 @@ impl LatchGuard {
     }
 
     /// Notes that the keys were won from another proxy. The turn of this one now lasts for a part of each queue.
-    pub(in crate::txn) fn earn_handovers(&self) {
-        self.for_each_queue(|queue| queue.handovers = HANDOVERS_MAX.min(queue.entries.len() / QUEUED_PER_HANDOVER));
+    pub(in crate::txn) fn earn_early_releases(&self) {
+        self.for_each_queue(|queue| queue.early_releases = EARLY_RELEASES_MAX.min(queue.entries.len() / QUEUED_PER_EARLY_RELEASE));
     }
 
-    /// Uses up a handover. False if no queue has one left.
-    pub(super) fn spend_handover(&self) -> bool {
+    /// Uses up an early release. False if no queue has one left.
+    pub(super) fn spend_early_release(&self) -> bool {
         let mut had_one = false;
         self.for_each_queue(|queue| {
-            had_one |= queue.handovers > 0;
-            queue.handovers = queue.handovers.saturating_sub(1);
+            had_one |= queue.early_releases > 0;
+            queue.early_releases = queue.early_releases.saturating_sub(1);
         });
         had_one
     }
@@ -449,10 +449,10 @@ impl Drop for Waiting<'_> {
 }
 
 /// Luck decides which proxy gets the next turn. If a queue needs several turns, that luck evens out.
-const QUEUED_PER_HANDOVER: usize = 8;
+const QUEUED_PER_EARLY_RELEASE: usize = 8;
 
 /// An overloaded proxy must not keep the others waiting.
-const HANDOVERS_MAX: usize = 32;
+const EARLY_RELEASES_MAX: usize = 32;
 
 /// Separates the number of a key's WATCH queue from that of its latch.
 const LINE: &str = "line";
