@@ -62,6 +62,10 @@ optimizations! {
     Convoys = "convoys";
     /// A writer that waits stops new readers of other proxies.
     Turnstiles = "turnstiles";
+    /// A hold with a long queue behind it passes its latches on before commit.
+    EarlyRelease = "early_release";
+    /// A script whose undeclared keys are provably in the groups of its keys needs no sandbox.
+    Proofs = "proofs";
 }
 
 impl Optimization {

@@ -27,6 +27,8 @@ pub(crate) enum Step {
     Eval,
     /// A loaded script that counts a hit at its key, which must hold a number.
     EvalSha(usize),
+    /// A loaded script that adds a job to the one queue of all clients.
+    AddJob,
     /// WATCH of the first two keys.
     WatchBoth,
     Multi,
@@ -78,7 +80,7 @@ impl Operation {
         let keys = self.hops.iter().flatten().map(|step| match step {
             Step::Get(key) | Step::Set(key) | Step::DecrBy(key) | Step::IncrBy(key) | Step::EvalSha(key) => key + 1,
             Step::MGet(count) | Step::MSet(count) => *count,
-            Step::Eval | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0,
+            Step::Eval | Step::AddJob | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0,
         });
         keys.max().unwrap_or(0).max(2)
     }
@@ -88,7 +90,7 @@ impl Operation {
         self.hops.iter().flatten().flat_map(|step| match step {
             Step::Set(key) => *key..key + 1,
             Step::MSet(count) => 0..*count,
-            Step::MGet(_) | Step::Eval | Step::EvalSha(_) => 0..0,
+            Step::MGet(_) | Step::Eval | Step::AddJob | Step::EvalSha(_) => 0..0,
             Step::Get(_) | Step::DecrBy(_) | Step::IncrBy(_) | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0..0,
         })
     }

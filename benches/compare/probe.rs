@@ -66,7 +66,7 @@ fn command_name(step: Step) -> &'static str {
         Step::MGet(_) => "MGET",
         Step::MSet(_) => "MSET",
         Step::Eval => "EVAL",
-        Step::EvalSha(_) => "EVALSHA",
+        Step::EvalSha(_) | Step::AddJob => "EVALSHA",
         Step::WatchBoth => "WATCH",
         Step::Multi => "MULTI",
         Step::Exec => "EXEC",

@@ -54,6 +54,7 @@ pub(super) async fn exec_once(
     // A watch is consumed or renewed by its prepare, so that must be sent whatever the others answer.
     let first = waits.shards.doubted(parts.keys()).filter(|_| !members.iter().any(ParticipantDriver::rests_on_reads));
     let early_release = admission.as_ref().and_then(Admission::early_release);
+    waits.shards.counts.add(Counter::WayEarlyRelease, u64::from(early_release.is_some()));
     let started = Driver::new(waits, terms, members, Order::Parallel, None, first).start(early_release);
     match started.finish(waits, parts, admission).await? {
         Attempted::Executed(executed) => Ok(Some(executed)),

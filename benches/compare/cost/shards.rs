@@ -21,6 +21,7 @@ use crate::cost::relay::Process;
 use crate::cost::served::{KEYS, Stage};
 use crate::cost::tape::{Player, Recorder};
 use crate::keyspace::Placement;
+use crate::load::script::JOB;
 use crate::operation::Step::{Eval, Exec, Get, MGet, MSet, Multi, Set};
 use crate::operation::{A, B, CHECKED_TRANSFER, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
 use crate::process::{Server, free_address};
@@ -109,13 +110,7 @@ const SCRIPTS: [LocalScript; 2] = [
         text: "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('PEXPIRE', KEYS[1], 3600000) end return n",
         arguments: "1 key:hits:#",
     },
-    LocalScript {
-        name: "job",
-        text: "local call = redis.call local id = call('INCR', KEYS[1]) % 50 local job = ARGV[1] .. id \
-            if call('EXISTS', job) == 1 then call('LREM', KEYS[2], 1, id) end call('HSET', job, 'name', ARGV[2], 'state', 'new') \
-            call('LPUSH', KEYS[2], id) call('ZADD', KEYS[3], id, id) return id",
-        arguments: "3 key:{#}:id key:{#}:wait key:{#}:due key:{#}: mail",
-    },
+    LocalScript { name: "job", text: JOB, arguments: "3 key:{#}:id key:{#}:wait key:{#}:due key:{#}: mail" },
 ];
 
 /// Enough that half of the jobs replace an earlier one.

@@ -97,6 +97,10 @@ impl Hop {
                 &[Argument::Bytes(b"EVALSHA"), Argument::Bytes(LIMITER_DIGEST.as_bytes()), Argument::Bytes(b"1"), key(index)],
                 Expected::Number,
             ),
+            Step::AddJob => {
+                let words = ["EVALSHA", JOB_DIGEST.as_str(), "3", "{q}:id", "{q}:wait", "{q}:due", "{q}:", "mail"];
+                (&words.map(|word| Argument::Bytes(word.as_bytes())), Expected::Number)
+            }
             Step::WatchBoth => (&[Argument::Bytes(b"WATCH"), key(A), key(B)], Expected::Status),
             Step::Multi => (&[Argument::Bytes(b"MULTI")], Expected::Status),
             Step::Exec => (&[Argument::Bytes(b"EXEC")], Expected::Executed),
@@ -152,6 +156,12 @@ const TRANSFER: &[u8] = b"if tonumber(redis.call('GET', KEYS[1])) < 1 then retur
 pub(crate) const LIMITER: &str =
     "if redis.call('PTTL', KEYS[1]) < 0 then redis.call('PEXPIRE', KEYS[1], 3600000) end return redis.call('INCR', KEYS[1])";
 static LIMITER_DIGEST: LazyLock<String> = LazyLock::new(|| sha1_smol::Sha1::from(LIMITER).digest().to_string());
+
+/// The script of [`Step::AddJob`]. It makes the name of the job's key itself, as queues do.
+pub(crate) const JOB: &str = "local call = redis.call local id = call('INCR', KEYS[1]) % 50 local job = ARGV[1] .. id \
+    if call('EXISTS', job) == 1 then call('LREM', KEYS[2], 1, id) end call('HSET', job, 'name', ARGV[2], 'state', 'new') \
+    call('LPUSH', KEYS[2], id) call('ZADD', KEYS[3], id, id) return id";
+static JOB_DIGEST: LazyLock<String> = LazyLock::new(|| sha1_smol::Sha1::from(JOB).digest().to_string());
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

@@ -10,6 +10,7 @@ use crate::clients::pause;
 use crate::clients::scripts::Called;
 use crate::clients::scripts::running::{Guard, Running};
 use crate::command::{self, CommandSpec};
+use crate::metrics::Counter;
 use crate::resp::Request;
 use crate::route::{Reach, Routed};
 use crate::session::Context;
@@ -190,6 +191,7 @@ impl ScriptCall {
         let text = script.source.text();
         let chained = context.scripts.chained(script.shard_digest(), script.shard_text(), text);
         let is_confined = hidden == 0 && proven_reach(&chained.analysis, &routed.request, context.upstreams.map().affinity()).is_some();
+        context.counts.add(Counter::WayProvenCall, u64::from(is_confined && !chained.analysis.uses_only_keys()));
         let writes = routed.writes() && !pause::says_no_writes(text);
         // In front of a single server, no sandbox keeps a script from other keys.
         if writes && !is_confined && !context.scripts.may_need_sandbox() {

@@ -4,15 +4,16 @@
 //! serves a whole group of transactions, or a whole convoy, and only one hold. A long queue of holds would time out, while newer requests
 //! of other proxies pass.
 //!
-//! So a hold that has won its keys from another proxy [earns early releases](LatchGuard::earn_early_releases) for a part of its queue. At an
-//! *early release*, the latches pass on as soon as the transaction is decided. The next request then travels right behind the commit, and leaves
-//! no gap. It checks the locks like any other, so safety does not depend on that. This is known as lock cohorting.
+//! So a hold that has won its keys from another proxy [earns early releases](LatchGuard::earn_early_releases) for a part of its queue.
+//! At an *early release*, the latches pass on as soon as the transaction is decided. The next request then travels right behind the commit,
+//! and leaves no gap. It checks the locks like any other, so safety does not depend on that. This is known as lock cohorting.
 
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
 
 use super::latch::LatchGuard;
 use super::permits::Permit;
+use crate::ways::Optimization;
 
 /// The latches and the permit of a transaction. It drops them when it is over, or has lasted for too long.
 pub(in crate::txn) struct Admission {
@@ -38,7 +39,7 @@ impl Admission {
 
     /// For the commit of a hold. It ends in an early release if its queue has one left.
     pub(in crate::txn) fn of_hold(guard: LatchGuard) -> Self {
-        if !guard.spend_early_release() {
+        if !Optimization::EarlyRelease.is_taken(guard.spend_early_release()) {
             return guard.into();
         }
         Self { latched: Latched::UntilDecided(Rc::new(Cell::new(Some(guard)))), permit: None }

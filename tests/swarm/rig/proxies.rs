@@ -247,7 +247,8 @@ fn forced(world: &World, rng: &mut Rng) -> String {
 }
 
 /// The release does not start with these switches.
-const UNKNOWN_TO_RELEASE: &[&str] = &["chains", "held_pipelines", "computed_pipelines", "repeats_together", "convoys", "turnstiles"];
+const UNKNOWN_TO_RELEASE: &[&str] =
+    &["chains", "held_pipelines", "computed_pipelines", "repeats_together", "convoys", "turnstiles", "early_release", "proofs"];
 
 const TINY_LIMITS: [(&str, u64); 9] = [
     ("transactions.queue_commands_max", 3),

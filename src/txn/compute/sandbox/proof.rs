@@ -7,11 +7,15 @@ use crate::command::script::{Analysis, KeyName};
 use crate::resp::Request;
 use crate::route::{INTERNAL_PREFIX, Reach, is_internal};
 use crate::txn::protocol::lua_text::{ARGUMENTS, keys_of};
+use crate::ways::Optimization;
 
 /// How far `call` reaches at most, by the `analysis` of its script. `None` if it may use other keys than those of its groups.
 pub fn proven_reach(analysis: &Analysis, call: &Request, affinity: &Affinity) -> Option<Reach> {
     if analysis.uses_only_keys() {
         return Some(Reach::Keys);
+    }
+    if !Optimization::Proofs.is_allowed() {
+        return None;
     }
     let words = Vec::from_iter(call.args_from(ARGUMENTS));
     let (keys, args) = words.split_at_checked(keys_of(call)?)?;
