@@ -195,6 +195,41 @@ fn a_coordinator_whose_commit_comes_after_a_flush_repairs_nothing() {
 }
 
 #[test]
+fn a_script_that_outlasts_the_patience_of_a_flush_stays_whole() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let servers = shards.servers();
+    let [here, there] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let [wire_here, wire_there, flush_wire] = [0, 1, 1].map(|shard| FaultProxy::start(servers[shard].address()));
+    let setup = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 60_000).set("upstream.reply_timeout_ms", 60_000);
+    let slow =
+        setup.clone().set("transactions.lease_ms", 60_000).through(&wire_here, &servers[0]).through(&wire_there, &servers[1]).start();
+    let impatient = setup.set("transactions.lease_ms", 100).through(&flush_wire, &servers[1]).start();
+    let mut writer = slow.client();
+    let mut flusher = impatient.client();
+
+    wire_here.set(Way::Requests, weft::txn::Script::Prepare.sha1(), Fault::Hold);
+    wire_there.set(Way::Requests, weft::txn::Script::Prepare.sha1(), Fault::Hold);
+    writer.send(&["EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", "2", &here, &there]);
+    wire_here.must_spring();
+    wire_there.must_spring();
+    flush_wire.set(Way::Requests, weft::txn::Script::Closed.sha1(), Fault::Hold);
+    flusher.send("FLUSHDB");
+    flush_wire.must_spring();
+
+    // The prepares arrive after the flush's last look, and one commit after the flush.
+    wire_there.set(Way::Requests, weft::txn::Script::Commit.sha1(), Fault::Hold);
+    wire_here.release();
+    wire_there.release();
+    eventually(PATIENCE, "the first key is free", || servers[0].client().call(&format!("EXISTS __weft:x:{here}")) == 0.into());
+    flush_wire.release();
+    assert_eq!(flusher.receive(), Reply::ok());
+    wire_there.must_spring();
+    wire_there.release();
+    assert_eq!(writer.receive(), 1.into());
+    writer.must_reply(&["MGET", &here, &there], Reply::array(["1", "1"]));
+}
+
+#[test]
 fn a_flush_that_is_late_by_several_leases_keeps_transactions_out() {
     let shards = Shards::fixed(Flavor::Redis, 2);
     let (wire, [here, there]) = (FaultProxy::start(shards.servers()[1].address()), [0, 1].map(|shard| shards.key_on(shard, "k")));

@@ -7,8 +7,8 @@
 //!    the same step as their keys' locks. A transaction that meets a closed door releases its locks elsewhere and starts again, so it and
 //!    the flush never wait for each other.
 //! 2. **drain**: transactions that are already prepared are finished, as [`settle`](crate::txn::keyspace::settle) describes. The flush also
-//!    waits for transactions that [hold](crate::txn::hold) keys, for half a lease at most. A longer hold finds its locks gone, and starts
-//!    again.
+//!    waits for transactions that [hold](crate::txn::hold) keys, for half a lease at most. Then it closes again, and revokes the holds
+//!    that may write, which start again. A hold passes the door, so it could otherwise prepare after the flush's last look.
 //! 3. **flush**: if all shards still have their doors closed, each deletes all keys, the doors among them.
 //!
 //! A transaction that was answered before the flush began was prepared by then: it is applied, and then deleted. A transaction that

@@ -1,8 +1,8 @@
 -- Closes the door of each participant of this server, so that nothing prepares there any more. Answers as `standing` does, or nothing if
 -- another flush has closed a door. Sent again, it gives the doors a new lease. A door is the x-lock of a key whose name no client can use:
 -- the prefix of the internal keys. Only prepare and hold respect it. ARGV: as in `lib/participants.lua`, then tid, lease, and 1 if the answer
--- shall include transactions that hold keys.
-local clock, participants = require('clock'), require('participants')
+-- shall include transactions that hold keys. Otherwise the flush has stopped waiting for these, and the script revokes their holds.
+local clock, participants, steps = require('clock'), require('participants'), require('steps')
 
 local now, found, tid, is_refused = clock.now(), {}, ARGV[3], false
 local owner = tid .. ' ' .. string.format('%d', now + ARGV[4])
@@ -17,4 +17,8 @@ participants.each(function(prefix)
   end
   return is_refused
 end, true)
-return not is_refused and found
+if is_refused then return false end
+if ARGV[5] ~= '1' then
+  participants.each(steps.revoke_holds, true)
+end
+return found

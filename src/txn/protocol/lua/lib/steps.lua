@@ -125,4 +125,20 @@ function steps.unlock(names, prefix, tid)
   return count
 end
 
+-- Releases the holds of a participant that may still write there, as a resolver does after their lease.
+function steps.revoke_holds(prefix)
+  -- The error for a slot that is elsewhere has no elements.
+  local holds = redis.pcall('HGETALL', prefix .. 'h')
+  for i = 1, #holds, 2 do
+    local tid = holds[i]
+    local key, gate = prefix .. 't:' .. tid, prefix .. 'g'
+    local first_lock = cmsgpack.unpack(holds[i + 1])[1] or ''
+    local is_exclusive = string.find(first_lock, prefix .. 'x:', 1, true) == 1
+    -- The gate exists, and no record does. The server refuses this EXISTS while the slot moves key by key.
+    if is_exclusive and redis.pcall('EXISTS', key, gate) == 1 then
+      steps.unlock({ key, gate }, prefix, tid)
+    end
+  end
+end
+
 return steps
