@@ -160,15 +160,13 @@ impl Recovery {
         let owner = part::place(&map, &trail.at).map(|place| place.shard).filter(|owner| since(*owner).is_some())?;
         let newer = map.ids().filter(|shard| since(*shard) > Some(trail.extended));
         let origins = join_all(newer.map(async |shard| Some((shard, self.unless_silent(shard, self.origin(shard)).await?)))).await;
-        let is_heir = |(shard, origin): &&(ShardId, Origin)| {
-            origin.reach_in(&trail.history).is_some() || map.shard_named(&trail.shard) == Some(*shard)
+        let (shard, origin) = match successor(&origins, &trail.history, map.shard_named(&trail.shard), owner) {
+            Successor::Found(shard, origin) => (shard, origin),
+            Successor::Unknown => return None,
+            Successor::Nobody => return Some(()),
         };
-        let has_taken_over = |(shard, origin): &&(ShardId, Origin)| *shard == owner && origin.has_predecessor();
-        let Some((shard, origin)) = origins.iter().flatten().find(is_heir).or_else(|| origins.iter().flatten().find(has_taken_over)) else {
-            // A node that has given all of its slots away has no successor.
-            return origins.iter().all(Option::is_some).then_some(());
-        };
-        let (at, mut lacking) = (self.shards.first_participant(*shard)?, Vec::new());
+        let at = self.shards.first_participant(shard)?;
+        let mut lacking = Vec::new();
         for stretch in &trail.stretches {
             match origin.inherit(trail, *stretch) {
                 Some(inherited) => self.extend_trail(&at, inherited)?,
@@ -201,6 +199,32 @@ impl Recovery {
     }
 }
 
+/// Who has taken the place of a primary.
+enum Successor<'a> {
+    Found(ShardId, &'a Origin),
+    /// A new primary has not answered yet.
+    Unknown,
+    /// The node has given all of its slots away.
+    Nobody,
+}
+
+/// The successor of the server that had `history`, among the `origins` of all newer primaries. `namesake` has the name of its shard now,
+/// and `owner` has one of its participants.
+fn successor<'a>(origins: &'a [Option<(ShardId, Origin)>], history: &str, namesake: Option<ShardId>, owner: ShardId) -> Successor<'a> {
+    let answered = || origins.iter().flatten();
+    if let Some((shard, origin)) = answered().find(|(shard, origin)| origin.reach_in(history).is_some() || namesake == Some(*shard)) {
+        return Successor::Found(*shard, origin);
+    }
+    // The participant may have moved to a shard that has had a failover of its own. So its owner is only the last resort.
+    if origins.iter().any(Option::is_none) {
+        return Successor::Unknown;
+    }
+    match answered().find(|(shard, origin)| *shard == owner && origin.has_predecessor()) {
+        Some((shard, origin)) => Successor::Found(*shard, origin),
+        None => Successor::Nobody,
+    }
+}
+
 /// Inserts `new`. Beyond the limit, the two neighbours merge that are shortest for their age. So a span errs by a share of its length.
 fn add(stretches: &mut Vec<Stretch>, new: Stretch) {
     stretches.insert(stretches.partition_point(|stretch| stretch.span <= new.span), new);
@@ -221,3 +245,19 @@ const STRETCHES_MAX: usize = 64;
 /// The pauses between the tries to hand a trail on, or to leave a note.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_new_owner_of_a_slot_is_no_successor_while_another_primary_may_be() {
+        let promoted =
+            |shard, from: &str| Some((shard, Origin { info: format!("master_replid2:{from}"), ancestry: vec![(from.to_owned(), 100)] }));
+        let [heir, owner] = [0, 1].map(ShardId::new);
+        assert!(matches!(successor(&[None, promoted(owner, "b")], "a", None, owner), Successor::Unknown));
+        let both = [promoted(heir, "a"), promoted(owner, "b")];
+        assert!(matches!(successor(&both, "a", None, owner), Successor::Found(shard, _) if shard == heir));
+        assert!(matches!(successor(&both, "unseen", None, owner), Successor::Found(shard, _) if shard == owner));
+    }
+}
