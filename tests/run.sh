@@ -10,6 +10,8 @@ export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((8 * $(getconf _NPROCESSORS_ONLN
 read -ra optimized <<<"${OPTIMIZED:?}"
 # Unit tests are compiled with the whole library, and compute little. So they are never optimised.
 read -ra unoptimized <<<"${UNOPTIMIZED-}"
+# Some pause the clock, so cargo builds tokio and what uses it once more.
+unit_tests=("${unoptimized[@]}" --lib --features=weft-core/paused-time --config=profile.dev.package.{tokio,redis,combine}.opt-level=0)
 # Its time is that at which the last optimised build began.
 stamp=${CARGO_TARGET_DIR:-target}/optimized
 
@@ -39,12 +41,12 @@ run_all() {
     # build fails, the next step repeats it and shows why.
     cargo test "${optimized[@]}" --test main -- "${timed[@]/#/--skip=}" | {
         IFS= read -r first_line || true
-        beside cargo test "${unoptimized[@]}" --lib --no-run >/dev/null 2>&1
+        beside cargo test "${unit_tests[@]}" --no-run >/dev/null 2>&1
         printf '%s\n' "$first_line"
         cat
         wait
     } || status=$?
-    cargo test "${unoptimized[@]}" --lib || status=$?
+    cargo test "${unit_tests[@]}" || status=$?
     cargo test "${optimized[@]}" --doc || status=$?
     # The timed tests come last, when the load of the others is gone (tests/support/timed.rs).
     RUST_TEST_THREADS=1 cargo test "${optimized[@]}" --test main -- "${timed[@]}" || status=$?
@@ -85,7 +87,7 @@ run_named() {
         echo "make test: no test has '$1' in its name" >&2
         return 1
     fi
-    if [ "$has_unit_tests" ]; then cargo test "${unoptimized[@]}" --lib "$@"; fi
+    if [ "$has_unit_tests" ]; then cargo test "${unit_tests[@]}" "$@"; fi
     if [ "${targets[*]}" ]; then run_with "${flags[@]}" "${targets[@]}" "$@"; fi
 }
 
@@ -98,7 +100,7 @@ if [ $# = 0 ]; then
     run_all
 elif [ "$*" = --no-run ]; then
     build
-    cargo test "${unoptimized[@]}" --lib --no-run
+    cargo test "${unit_tests[@]}" --no-run
 elif is_one_name "$@"; then
     run_named "$@"
 else
