@@ -274,10 +274,11 @@ impl Sentinels {
         let roll = match count_of_replicas(&state) {
             None => None,
             Some(0) => Some(Roll::default()),
-            Some(_) => {
-                let listed = question("REPLICAS").query_async(&mut connection).await.unwrap_or_default();
-                Some(KnownReplicas::new(&state, listed).roll())
-            }
+            Some(_) => match question("REPLICAS").query_async(&mut connection).await {
+                // Without the list, each remembered reader would count as a new replica that is absent. So the last roll stands.
+                Err(error) if error.code().is_none() && self.roll.is_some() => None,
+                listed => Some(KnownReplicas::new(&state, listed.unwrap_or_default()).roll()),
+            },
         };
         Ok(Vote { sentinel, address, roll, epoch: state.get("config-epoch").and_then(|epoch| epoch.parse().ok()).unwrap_or(0) })
     }

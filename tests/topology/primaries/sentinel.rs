@@ -7,7 +7,7 @@ use super::*;
 use crate::faults::partition;
 use crate::faults::semi_sync::patient;
 use crate::faults::strangers::tool;
-use crate::support::{Flavor, Mode, Process, free_port};
+use crate::support::{Fault, FaultProxy, Flavor, Mode, Process, Way, free_port};
 
 /// A sentinel on `port` that watches `primary` under the name `shard`. Its file is in `folder`.
 pub(crate) fn start_sentinel(primary: &Server, port: u16, folder: &Path) -> Process {
@@ -59,12 +59,16 @@ fn a_remembered_reader_is_not_taken_for_a_hidden_replica_when_another_dies() {
         known.items().unwrap().iter().filter(|one| one.items().unwrap().contains(&"slave,disconnected".into())).count() == 2
     });
 
-    let named = format!("sentinel: {{master: m, sentinels: ['127.0.0.1:{port}']}}");
+    let wire = FaultProxy::start(([127, 0, 0, 1], port).into());
+    let named = format!("sentinel: {{master: m, sentinels: ['{}']}}", wire.address());
     let weft = patient(Weft::setup(&shards)).naming(primary, &named).start();
     let mut client = weft.client();
     let write = format!("MSET {} 1 {} 1", shards.key_on(0, "k"), shards.key_on(1, "k"));
     eventually(PATIENCE, "the sentinel vouches for the primary", || client.call(&write) == Reply::ok());
-    // That has written the dead replica off, so no evidence is needed when the sentinel's runs out.
+    // That has written the dead replica off, so no evidence is needed when the sentinel's runs out. That also holds if the
+    // sentinel fails between its count of the replicas and their list.
+    wire.set_after(1, Way::Requests, "REPLICAS", Fault::Cut);
+    wire.must_spring();
     sentinel.pause();
     let start = std::time::Instant::now();
     eventually(PATIENCE, "that time is over", || {
