@@ -74,7 +74,7 @@ impl Keyspace {
         Ok(self.count(db).await?.iter().map(|count| count.text.clone()).collect())
     }
 
-    /// How many keys each shard has in database `db`. It may [wait at locks](super::listing), so its caller must hold none.
+    /// How many keys each shard has in database `db`. It may wait at locks, so its caller must hold none.
     ///
     /// # Errors
     /// As [`settle`](Self::settle).
