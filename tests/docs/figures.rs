@@ -121,6 +121,32 @@ fn its_numbers_of_shards_follow_from_their_cpu_time() {
 }
 
 #[test]
+fn its_gains_are_those_on_record() {
+    let record = Record::read("ways");
+    let mut lines = Vec::new();
+    for name in weft::ways::Optimization::ALL.iter().map(|optimization| optimization.name()) {
+        let rows = Vec::from_iter(record.rows().filter(|row| row["optimization"] == name));
+        assert!(!rows.is_empty(), "{name} is not measured: make bench-ways ARGS='--only {name}'");
+        for row in rows {
+            let shards = if row["is_cluster"] == true { ", in a cluster" } else { "" };
+            let work = format!("{}{shards}", row["work"].as_str().unwrap());
+            let [median, min, max] = ["median", "min", "max"].map(|key| row["gain"][key].as_f64().unwrap());
+            let gain = format!("**{median:.2}** ({min:.2} to {max:.2})");
+            let unit = row["unit"].as_str().unwrap().to_owned();
+            lines.push(line(name, [work, row["wefts"].to_string(), row["clients"].to_string(), gain, unit]));
+        }
+    }
+    let first = record.rows().next().unwrap();
+    let intro = format!(
+        "{}, by `make bench-ways`.\nEach gain is the median of {} rounds of {} s on three shards, with the lowest and the highest.",
+        record.measured(),
+        first["rounds"],
+        first["seconds"]
+    );
+    must_show("gains", &table(&intro, &line("Switch", ["Work", "wefts", "Clients", "Gain", "Of"]), lines));
+}
+
+#[test]
 fn its_costs_are_those_on_record() {
     must_show("cost", &costs());
 }
