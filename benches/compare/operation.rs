@@ -16,6 +16,8 @@ pub(crate) struct Operation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Step {
     Get(usize),
+    /// A GET inside MULTI.
+    QueuedGet(usize),
     Set(usize),
     /// The two halves of a transfer, inside MULTI. Their keys must be absent or hold numbers.
     DecrBy(usize),
@@ -78,7 +80,7 @@ impl Operation {
     /// How many keys each operation draws; at least two.
     pub(crate) fn key_count(&self) -> usize {
         let keys = self.hops.iter().flatten().map(|step| match step {
-            Step::Get(key) | Step::Set(key) | Step::DecrBy(key) | Step::IncrBy(key) | Step::EvalSha(key) => key + 1,
+            Step::Get(key) | Step::QueuedGet(key) | Step::Set(key) | Step::DecrBy(key) | Step::IncrBy(key) | Step::EvalSha(key) => key + 1,
             Step::MGet(count) | Step::MSet(count) => *count,
             Step::Eval | Step::AddJob | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0,
         });
@@ -90,7 +92,7 @@ impl Operation {
         self.hops.iter().flatten().flat_map(|step| match step {
             Step::Set(key) => *key..key + 1,
             Step::MSet(count) => 0..*count,
-            Step::MGet(_) | Step::Eval | Step::AddJob | Step::EvalSha(_) => 0..0,
+            Step::QueuedGet(_) | Step::MGet(_) | Step::Eval | Step::AddJob | Step::EvalSha(_) => 0..0,
             Step::Get(_) | Step::DecrBy(_) | Step::IncrBy(_) | Step::WatchBoth | Step::Multi | Step::Exec | Step::ExecIfCovered => 0..0,
         })
     }

@@ -59,7 +59,7 @@ pub(crate) fn must_succeed(reply: &Value) -> anyhow::Result<()> {
 
 fn command_name(step: Step) -> &'static str {
     match step {
-        Step::Get(_) => "GET",
+        Step::Get(_) | Step::QueuedGet(_) => "GET",
         Step::Set(_) => "SET",
         Step::DecrBy(_) => "DECRBY",
         Step::IncrBy(_) => "INCRBY",

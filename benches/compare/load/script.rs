@@ -87,6 +87,7 @@ impl Hop {
         };
         let (arguments, expected): (&[Argument<'_>], _) = match step {
             Step::Get(index) => (&[Argument::Bytes(b"GET"), key(index)], Expected::Value),
+            Step::QueuedGet(index) => (&[Argument::Bytes(b"GET"), key(index)], Expected::Status),
             Step::Set(index) => (&[Argument::Bytes(b"SET"), key(index), Argument::Bytes(value)], Expected::Status),
             Step::DecrBy(index) => (&[Argument::Bytes(b"DECRBY"), key(index), Argument::Bytes(b"1")], Expected::Status),
             Step::IncrBy(index) => (&[Argument::Bytes(b"INCRBY"), key(index), Argument::Bytes(b"1")], Expected::Status),

@@ -1,6 +1,6 @@
 //! The work that suits each optimization best, chosen by its trigger: data only.
 
-use crate::operation::Step::{AddJob, Eval, EvalSha, Exec, Get, MGet, Multi, Set};
+use crate::operation::Step::{AddJob, Eval, EvalSha, Exec, Get, MGet, Multi, QueuedGet, Set};
 use crate::operation::{A, B, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
 
 /// What the clients do, and where.
@@ -151,7 +151,7 @@ impl Work {
     }
 }
 
-const READ_AND_SET: &[&[Step]] = &[&[Multi, Get(A), Set(B), Exec]];
+const READ_AND_SET: &[&[Step]] = &[&[Multi, QueuedGet(A), Set(B), Exec]];
 const TWO_SETS: &[&[Step]] = &[&[Multi, Set(A), Set(B), Exec]];
 
 const CLIENTS: usize = 48;
