@@ -9,6 +9,7 @@
 //! | that order keeps what `pipeline_order` promises | [`orders`] |
 //! | no partition, and no failover that loses writes, tears a transaction | [`marks`] |
 //! | a request on healthy, unlocked keys succeeds promptly, whatever else is ill | [`bystanders`] |
+//! | a request on keys of its own at a healthy shard gets one Redis's reply, whatever is pipelined beside it | [`fates`] |
 //! | more clients at once than a pool has room for are all served | [`herds`] |
 //! | a script that finds its keys in data that others change never gives up | [`seekers`] |
 //! | every request is answered within its time-outs | [`stage`] |
@@ -22,6 +23,7 @@
 
 mod bystanders;
 mod events;
+mod fates;
 mod finding;
 mod herds;
 mod histories;
@@ -89,6 +91,14 @@ fn transactions_stay_whole_when_a_primary_is_cut_off_and_replaced() {
 fn an_ill_shard_holds_up_no_bystander() {
     let tally = must_hold(&World::named(26, "SeveralWefts,Partition,Outage"), Length::Usual);
     assert!(tally.of(Count::Prompt) > 0, "no bystander is judged\n{tally}");
+}
+
+#[test]
+fn each_request_of_a_pipeline_has_its_own_fate() {
+    for (seed, features) in [(1, "Fates"), (2, "Fates,Cluster")] {
+        let tally = must_hold(&World::named(seed, features), Length::Usual);
+        assert!(tally.of(Count::OwnFates) >= 100, "hardly any request is judged\n{tally}");
+    }
 }
 
 #[test]

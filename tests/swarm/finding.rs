@@ -24,6 +24,7 @@ pub(crate) enum Kind {
     Late,
     Unprovoked,
     Unexplained,
+    SharedFate,
     HeldUp,
     LeftOver,
     /// The test itself has failed, for example because its servers did not form a cluster.
@@ -46,6 +47,7 @@ impl Finding {
             Kind::Unprovoked => "a client gets an error although nothing is broken",
             Kind::Late => "a request is not answered in time",
             Kind::Unexplained => "no order explains the replies",
+            Kind::SharedFate => "a pipelined request on a healthy shard does not get one Redis's reply",
             Kind::HeldUp => "a fault holds up a request that needs nothing broken",
             Kind::LeftOver => "something is left at the shards",
             Kind::Rig => "the test itself has failed",

@@ -10,7 +10,7 @@ use crate::swarm::rig::Rig;
 use crate::swarm::stage::Stage;
 use crate::swarm::tally::{Count, Tally};
 use crate::swarm::world::{Event, Feature, World};
-use crate::swarm::{herds, histories, marks, orders, seekers};
+use crate::swarm::{fates, herds, histories, marks, orders, seekers};
 
 /// How long a world plays.
 #[derive(Clone, Copy)]
@@ -35,12 +35,13 @@ pub(crate) fn run(world: &World, length: Length) -> (Tally, Vec<Finding>) {
 
 fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>, Finding> {
     let mut rig = Rig::start(world)?;
-    let has_own_clients = world.has_any(&[Feature::Histories, Feature::Seekers, Feature::EarlyClose]) || world.has_marks();
+    let has_own_clients = world.has_any(&[Feature::Histories, Feature::Seekers, Feature::EarlyClose, Feature::Fates]) || world.has_marks();
     let mut programs = if has_own_clients { None } else { Some(orders::Programs::start(world, &mut rig)?) };
+    let rounds = if world.has(Feature::Fates) { fates::ROUNDS } else { world.events().len() };
     let began = Instant::now();
     for turn in 0.. {
-        let has_worked = tally.of(Count::Operations) >= OPERATIONS || began.elapsed() > 6 * PLAY;
-        let has_played = began.elapsed() > PLAY && turn >= world.events().len() && has_worked;
+        let has_worked = tally.of(Count::Operations) + tally.of(Count::OwnFates) >= OPERATIONS || began.elapsed() > 6 * PLAY;
+        let has_played = began.elapsed() > PLAY && turn >= rounds && has_worked;
         let is_rich = tally.has_each_operation() || tally.of(Count::Elections) > 0;
         let number = match length {
             Length::Usual if has_played => break,
@@ -87,6 +88,10 @@ fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::
             let (record, timeline) = perform(rig, &stage, tally, || leavers::play(&stage));
             check(&stage, || leavers::judge(&record?, &stage, rig, tally).err());
             timeline
+        }
+        None if stage.world.has(Feature::Fates) => {
+            check(&stage, || fates::play(&stage, rig, tally).err());
+            Vec::new()
         }
         None => {
             let (record, timeline) = perform(rig, &stage, tally, || histories::play(&stage));

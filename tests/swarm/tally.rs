@@ -42,6 +42,8 @@ pub(crate) enum Count {
     Restored,
     /// Requests of bystanders that succeeded in time during a partition or an outage.
     Prompt,
+    /// Pipelined requests that got one Redis's reply beside an ill shard or large replies.
+    OwnFates,
     /// Primaries that sentinels or nodes replaced by themselves.
     Elections,
 }

@@ -76,6 +76,8 @@ pub(crate) enum Feature {
     Seekers,
     /// The clients write and close without waiting, in place of short programs.
     EarlyClose,
+    /// A lone client sends pipelines while a shard falls ill, in place of short programs and events.
+    Fates,
     /// Up to ten programs run at a time.
     Teams,
     /// Up to 38 clients of a program send the same commands.
@@ -161,7 +163,8 @@ impl World {
         let drawn = CHANCES.iter().filter(|(feature, percent)| plain.dice(&feature.to_string(), 0).u8(..100) < *percent);
         let (needed, harmful) = RECIPES.get((seed % RECIPES_PERIOD) as usize).copied().unwrap_or_default();
         let drawn = drawn.map(|(feature, _)| *feature).filter(|feature| !harmful.contains(feature));
-        let drawn = drawn.filter(|feature| needed.is_empty() || !DOMINANT.contains(feature) && ![Seekers, EarlyClose].contains(feature));
+        let drawn =
+            drawn.filter(|feature| needed.is_empty() || !DOMINANT.contains(feature) && ![Seekers, EarlyClose, Fates].contains(feature));
         Self::fitted(seed, drawn.chain(needed.iter().copied()).collect())
     }
 
@@ -186,6 +189,9 @@ impl World {
                 }
             }
         };
+        if features.contains(&Fates) {
+            features.retain(|feature| WITH_FATES.contains(feature));
+        }
         exclude(&mut features, EXCLUDES);
         for (feature, any_of) in NEEDS {
             if !any_of.iter().any(|needed| features.contains(needed)) {
@@ -294,7 +300,7 @@ impl World {
     /// Whether weft may lose a connection to a shard, or give up waiting for one.
     pub(crate) fn breaks_connections(&self) -> bool {
         self.has_network()
-            || self.has_any(&[TinyTimeouts, With(Cut), With(ShardRestarted), With(Failover), With(LossyFailover), With(Reshard)])
+            || self.has_any(&[TinyTimeouts, Fates, With(Cut), With(ShardRestarted), With(Failover), With(LossyFailover), With(Reshard)])
     }
 
     /// Whether a weft may end.
@@ -360,10 +366,11 @@ const CHANCES: &[(Feature, u8)] = &[
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
     (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
     (With(Backup), 75), (With(Migration), 30), (With(Partition), 5), (With(Outage), 4), (EarlyClose, 10),
+    (Fates, 8),
 ];
 
 /// Some ways need several features at once, which chance seldom gives. So the first seeds of each period get those on the left, and none
-/// of those on the right. Nor do they draw one of [`DOMINANT`], [`Seekers`] or [`EarlyClose`].
+/// of those on the right. Nor do they draw one of [`DOMINANT`], [`Seekers`], [`EarlyClose`] or [`Fates`].
 #[rustfmt::skip]
 const RECIPES: [(&[Feature], &[Feature]); 7] = [
     // Groups and tracked reads.
@@ -394,6 +401,10 @@ const NOT_WITH_NETWORK: &[Feature] = &[
     With(Delay), With(Cut), With(ShardRestarted), With(ShardPaused), With(Failover), With(MoveByKeys), With(MoveAtOnce), With(Reshard),
     With(Flush), With(FullMemory), With(Backup), With(Migration), Seekers, EarlyClose,
 ];
+
+/// All that a world with [`Fates`] can have. It brings its own requests and faults, and two of its shards stay healthy.
+const WITH_FATES: &[Feature] =
+    &[Fates, Cluster, Redis8, Valkey, Mixed, SeveralWefts, Forced, Eager, OneWorker, EagerMap, OrderAll, OrderNone];
 
 /// Each feature on the left rules out those on its right.
 #[rustfmt::skip]

@@ -43,7 +43,7 @@ pub(crate) struct Servers<'a> {
 impl<'a> Servers<'a> {
     pub(super) fn start(world: &'a World) -> Self {
         let (count, flavors) = (world.shards(), world.flavors());
-        let wired = if world.has_network() || world.events().is_empty() && !world.has(Congestion) {
+        let wired = if world.has_network() || world.events().is_empty() && !world.has_any(&[Congestion, Fates]) {
             0
         } else {
             count << usize::from(world.has(Cluster) && world.has_replicas())
@@ -283,6 +283,10 @@ fn options(world: &World, index: usize, wire: Option<&FaultProxy>) -> Vec<String
         // An election would lose writes, so a slow machine must not cause one. But `auto` waits only for a replica that may be elected.
         text += if world.has(With(LossyFailover)) { " --cluster-node-timeout 30000" } else { " --cluster-replica-no-failover yes" };
         text.extend(wire.map(|wire| format!(" --cluster-announce-port {}", wire.address().port())));
+    }
+    if world.has(Cluster) && world.has(Fates) {
+        // The healthy nodes must serve while one is frozen.
+        text += " --cluster-node-timeout 120000";
     }
     if world.has(Eviction) {
         // With `allkeys-*`, a full server would evict weft's records, and `docs/use/guarantees.md` then promises nothing.
