@@ -1,6 +1,8 @@
 //! The command line.
 
 mod backup;
+mod check;
+mod help;
 mod migrate;
 mod passwords;
 mod paths;
@@ -12,32 +14,24 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+pub use self::help::suggest_option;
 pub use self::passwords::{hide_passwords, without_passwords};
-use self::source::{Source, discover};
-use crate::config::{Config, ConfigError, LogConfig, LogFormat, LogLevel, Running, Sidecar, TopologyConfig, UPSTREAM_VARIABLE};
+use self::source::{Origin, Source, discover};
+use crate::config::{Config, ConfigError, LogConfig, LogFormat, LogLevel, Running, TopologyConfig, UPSTREAM_VARIABLE};
 use crate::dev::DevOptions;
-use crate::doctor::{self, Report};
-use crate::ops::reshard::{Order, Pace};
-use crate::topology::{Disagreement, Mode, UnfitShards};
+use crate::topology::Mode;
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("WEFT_BUILT_FROM"), ")");
 
 /// A Redis proxy whose MULTI/EXEC is atomic and isolated across shards.
 #[derive(Debug, Parser)]
-#[command(name = "weft", version = VERSION, args_conflicts_with_subcommands = true)]
+#[command(name = "weft", version = VERSION, args_conflicts_with_subcommands = true, after_help = help::WEFT)]
 #[command(arg_required_else_help = std::env::var_os(UPSTREAM_VARIABLE).is_none())]
 pub struct Cli {
     #[command(flatten)]
     source: Source,
-    /// Address for clients, if there is no --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]
-    #[arg(long, value_name = "ADDR", conflicts_with = "config")]
-    listen: Vec<String>,
-    /// Address or port of the console, metrics and probes, if there is no --config [env: WEFT_ADMIN]
-    #[arg(long, value_name = "ADDR", conflicts_with = "config")]
-    admin: Option<String>,
     /// Take over the listening sockets of the running weft, which drains and exits. Needs `hand_over` in the configuration
     #[arg(long)]
     take_over: bool,
@@ -50,47 +44,32 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Validate a configuration file, and print it with all defaults
-    Check {
-        /// The file to check
-        #[arg(long, value_name = "FILE", required_unless_present = "import", value_parser = paths::local())]
-        config: Option<PathBuf>,
-        /// Compare the file with the layout and keys of the static shards, and print the layout. For a cluster, run `doctor`
-        #[arg(long, conflicts_with = "import")]
-        shards: bool,
-        /// Only warn if many keys are on the wrong shard
-        #[arg(long, requires = "shards")]
-        accept_strays: bool,
-        /// Convert this twemproxy configuration, and print the result
-        #[arg(long, value_name = "FILE", conflicts_with = "config", value_parser = paths::local())]
-        import: Option<PathBuf>,
-        /// The pool to import, if the file has several
-        #[arg(long, value_name = "NAME", requires = "import")]
-        pool: Option<String>,
-    },
+    /// Validate a configuration, and print it with all defaults
+    #[command(after_help = help::CHECK)]
+    Check(check::CheckArgs),
     /// Check the shards for problems, and suggest fixes. Writes no key
-    Doctor {
-        #[command(flatten)]
-        source: Source,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(after_help = help::DOCTOR)]
+    Doctor(check::DoctorArgs),
     /// Start temporary shards with weft in front of them, for development
+    #[command(after_help = help::DEV)]
     Dev(DevArgs),
     /// Add, remove or rebalance static shards, online
+    #[command(after_help = help::RESHARD)]
     Reshard(reshard::ReshardArgs),
     /// Move all keys from static shards to a cluster or to other servers, online and reversibly
+    #[command(after_help = help::MIGRATE)]
     Migrate(migrate::MigrateArgs),
     /// Take a consistent backup of all shards, online
+    #[command(after_help = help::BACKUP)]
     Backup(backup::BackupArgs),
     /// Restore a backup or RDB files into any topology, or get some keys back
+    #[command(after_help = help::RESTORE)]
     Restore(backup::RestoreArgs),
     /// List the transactions of a permanently lost shard, and release their locks on the other shards
+    #[command(after_help = help::DECLARE_LOST)]
     DeclareLost {
-        /// The configuration file of the running wefts
-        #[arg(long, value_name = "FILE", default_value = "proxy.yaml", value_parser = paths::local())]
-        config: PathBuf,
+        #[command(flatten)]
+        source: Source,
         /// The name or the address of each lost shard
         #[arg(value_name = "SHARD", required = true)]
         shards: Vec<String>,
@@ -108,9 +87,12 @@ struct DevArgs {
     /// Independent servers, or a Redis Cluster
     #[arg(long, value_enum, default_value_t = ModeArg::Static)]
     mode: ModeArg,
-    /// Where to listen, on loopback
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6380")]
+    /// Address or port for clients, on loopback
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6380", value_parser = address)]
     listen: SocketAddr,
+    /// Address or port of the console, metrics and probes, on loopback
+    #[arg(long, value_name = "ADDR", value_parser = address)]
+    admin: Option<SocketAddr>,
     /// Number of worker threads; a single one handles all clients' commands in arrival order [default: one per core]
     #[arg(long, value_name = "COUNT")]
     workers: Option<NonZeroUsize>,
@@ -131,58 +113,39 @@ enum ModeArg {
 impl Cli {
     /// Runs the command. A [`ConfigError`] among the causes means that nothing was started.
     pub fn run(self) -> anyhow::Result<()> {
-        match (self.command, self.source.config) {
-            (Some(Command::Check { import: Some(file), pool, .. }), _) => print(&crate::config::import(&file, pool.as_deref())?),
-            (Some(Command::Check { config: Some(config), shards, accept_strays, .. }), _) => {
-                let running = Running::new(load(&config, accept_strays)?, Some(&config), |_| {});
-                running.current().check_addresses(&config)?;
-                if let Some(warning) = crate::server::check(&running)? {
-                    // Nobody reads a closed output.
-                    let _ = writeln!(std::io::stderr(), "warning: {warning}");
-                }
-                running.current().check_certificates(&config)?;
-                if shards && matches!(running.current().topology, TopologyConfig::Cluster(_)) {
-                    return report(&doctor::examine(running.current())?, false);
-                }
-                if shards {
-                    return crate::ops::reshard::run(running.current(), Order::Check, Pace::default())
-                        .map_err(located(running.current(), &config));
-                }
-                print(&running.current().to_string())
-            }
-            (Some(Command::Doctor { source, json }), _) => report(&examine(&source)?, json),
-            (Some(Command::Dev(args)), _) => crate::dev::run(&args.into()),
-            (Some(Command::Reshard(args)), _) => with_config(&args.config.clone(), |config| args.run(config)),
-            (Some(Command::Migrate(args)), _) => with_config(&args.config.clone(), |config| args.run(config)),
-            (Some(Command::Backup(args)), _) => args.run(),
-            (Some(Command::Restore(args)), _) => args.run(),
-            (Some(Command::DeclareLost { config, shards, apply }), _) => {
-                with_config(&config, |config| crate::ops::declare_lost(config, &shards, apply))
-            }
-            (Some(Command::Check { .. }), _) => anyhow::bail!("nothing to do; see weft --help"),
-            (None, Some(path)) => {
-                let config = load(&path, self.accept_strays).inspect_err(|_| begin_last_log(Some(&path)))?;
-                let set_log_level = begin(&config, &path.display().to_string(), self.take_over)?;
-                let running = Running::new(config, Some(&path), set_log_level);
-                let located = located(running.current(), &path);
-                crate::server::run(running, self.take_over).map_err(located)
-            }
-            (None, None) => {
-                let sidecar =
-                    Sidecar::read(&self.source.upstream, &self.listen, self.admin.as_deref()).inspect_err(|_| begin_last_log(None))?;
-                let set_log_level = begin(&sidecar.config(true).inspect_err(|_| begin_last_log(None))?, "without a file", self.take_over)?;
-                let Some(config) = discover(&sidecar, true)? else { return Ok(()) };
-                crate::server::run(Running::new(config, None, set_log_level), self.take_over).map_err(|error| {
-                    match error.downcast_ref().and_then(UnfitShards::disagreement) {
-                        Some(copy) if copy.is_about_copy() => sidecar.error(&copy.problem, &copy.remedy).into(),
-                        Some(_) => {
-                            sidecar.error("the server is a static shard of other wefts", "start with their file, by --config").into()
-                        }
-                        None => error,
-                    }
-                })
-            }
+        let Some(command) = self.command else { return self.serve() };
+        match command {
+            Command::Check(args) => args.run(),
+            Command::Doctor(args) => args.run(),
+            Command::Dev(args) => crate::dev::run(&args.into()),
+            Command::Reshard(args) => args.source.clone().run(|config| args.run(config)),
+            Command::Migrate(args) => args.source.clone().run(|config| args.run(config)),
+            Command::Backup(args) => args.run(),
+            Command::Restore(args) => args.run(),
+            Command::DeclareLost { source, shards, apply } => source.run(|config| crate::ops::declare_lost(config, &shards, apply)),
         }
+    }
+
+    fn serve(&self) -> anyhow::Result<()> {
+        let origin = self.source.origin().inspect_err(|_| begin_last_log(None))?;
+        let running = match &origin {
+            Origin::File(path) => {
+                let mut config = Config::load(path).inspect_err(|_| begin_last_log(origin.file()))?;
+                if self.accept_strays {
+                    accept_strays(&mut config);
+                }
+                let set_log_level = begin(&config, &path.display().to_string(), self.take_over)?;
+                Running::new(config, origin.file(), set_log_level)
+            }
+            Origin::Variables(sidecar) => {
+                let assumed = sidecar.config(true).inspect_err(|_| begin_last_log(None))?;
+                let set_log_level = begin(&assumed, "", self.take_over).map_err(|error| origin.locate(&assumed, error))?;
+                let Some(config) = discover(sidecar, true)? else { return Ok(()) };
+                Running::new(config, None, set_log_level)
+            }
+        };
+        let config = running.current();
+        crate::server::run(running, self.take_over).map_err(|error| origin.locate(config, error))
     }
 }
 
@@ -205,45 +168,19 @@ fn begin_last_log(file: Option<&Path>) {
     }
 }
 
-fn examine(source: &Source) -> anyhow::Result<Report> {
-    let config = match &source.config {
-        Some(path) => Config::load(path)?,
-        None => match discover(&Sidecar::read(&source.upstream, &[], None)?, false) {
-            Ok(config) => config.context("stopped")?,
-            Err(error) if error.is::<ConfigError>() => return Err(error),
-            Err(error) => return Ok(Report::unreachable(error.to_string())),
-        },
-    };
-    Ok(doctor::examine(&config)?)
-}
-
-fn report(report: &Report, is_json: bool) -> anyhow::Result<()> {
-    print(&if is_json { serde_json::to_string_pretty(report)? + "\n" } else { report.to_string() })?;
-    anyhow::ensure!(report.ok, "fix the fatal findings before clients rely on weft");
-    Ok(())
-}
-
-/// The configuration in the file at `path`, with what the command line adds.
-fn load(path: &Path, accepts_strays: bool) -> Result<Config, ConfigError> {
-    let mut config = Config::load(path)?;
+fn accept_strays(config: &mut Config) {
     if let TopologyConfig::Static(file) = &mut config.topology {
-        file.accepts_strays = accepts_strays;
+        file.accepts_strays = true;
     }
-    Ok(config)
 }
 
-/// Runs an operator's `command` with the configuration in the file at `path`.
-fn with_config(path: &Path, command: impl FnOnce(&'static Config) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let config = Running::new(Config::load(path)?, Some(path), |_| {}).current();
-    command(config).map_err(located(config, path))
+fn address(text: &str) -> Result<SocketAddr, &'static str> {
+    crate::config::socket_address(text).ok_or("write a port, or an address such as 127.0.0.1:6380")
 }
 
-/// Turns a disagreement with the shards into an error at its line of `config`, which was read from `path`.
-fn located(config: &Config, path: &Path) -> impl FnOnce(anyhow::Error) -> anyhow::Error {
-    |error| match error.downcast_ref().and_then(UnfitShards::disagreement).or(error.downcast_ref()).cloned() {
-        Some(Disagreement { shard, problem, remedy }) => config.error_at_shard(path, &shard, problem, remedy).into(),
-        None => error,
-    }
+fn warn(warning: &str) {
+    // Nobody reads a closed output.
+    let _ = writeln!(std::io::stderr(), "warning: {warning}");
 }
 
 fn print(text: &str) -> anyhow::Result<()> {
@@ -260,7 +197,15 @@ impl From<DevArgs> for DevOptions {
             ModeArg::Static => Mode::Static,
             ModeArg::Cluster => Mode::Cluster,
         };
-        Self { count: args.shards, mode, listen: args.listen, workers: args.workers, server: args.server, demo: args.demo }
+        Self {
+            count: args.shards,
+            mode,
+            listen: args.listen,
+            admin: args.admin,
+            workers: args.workers,
+            server: args.server,
+            demo: args.demo,
+        }
     }
 }
 
@@ -290,7 +235,7 @@ mod tests {
         assert!(Cli::try_parse_from(["weft", "--config", "proxy.yaml"]).unwrap().command.is_none());
         assert!(Cli::try_parse_from(["weft", "check", "--config", "proxy.yaml"]).is_ok());
         assert!(Cli::try_parse_from(["weft", "dev", "--shards", "2", "--mode", "cluster", "--workers", "1", "--demo"]).is_ok());
-        for wrong in [&["weft"][..], &["weft", "check"], &["weft", "dev", "--shards", "0"], &["weft", "--config", "a", "dev"]] {
+        for wrong in [&["weft"][..], &["weft", "dev", "--shards", "0"], &["weft", "--config", "a", "dev"]] {
             assert!(Cli::try_parse_from(wrong).is_err(), "{wrong:?}");
         }
     }

@@ -32,7 +32,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-pub use endpoint::Endpoint;
+pub use endpoint::{Endpoint, socket_address};
 pub use error::ConfigError;
 pub use import::import;
 pub use log::{LogConfig, LogFormat, LogLevel};

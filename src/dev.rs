@@ -28,6 +28,8 @@ pub struct DevOptions {
     pub mode: Mode,
     /// Where weft listens. It must be loopback, because there is no password.
     pub listen: SocketAddr,
+    /// Where it serves the console, metrics and probes; on loopback too.
+    pub admin: Option<SocketAddr>,
     /// Worker threads; `None` is one for each core.
     pub workers: Option<NonZeroUsize>,
     /// The server's executable; `None` searches PATH.
@@ -39,13 +41,18 @@ pub struct DevOptions {
 /// Starts the shards, and serves in front of them until weft is told to stop.
 pub fn run(options: &DevOptions) -> anyhow::Result<()> {
     let listen = options.listen;
-    anyhow::ensure!(listen.ip().is_loopback(), "{listen} is open to other machines; `weft dev` listens on loopback only");
+    for address in std::iter::once(listen).chain(options.admin) {
+        anyhow::ensure!(address.ip().is_loopback(), "{address} is open to other machines; `weft dev` listens on loopback only");
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("no runtime")?;
     let shard_options = ShardOptions { count: options.count, mode: options.mode, server: options.server.clone(), arguments: Vec::new() };
     let shards = runtime.block_on(Shards::start(&shard_options))?;
     println!("{} is serving on {}", shards.server().display(), list(&shards));
+    if let Some(admin) = options.admin {
+        println!("the console is at http://{admin}/");
+    }
     let endpoints = ListenConfig { endpoints: vec![Endpoint::Ip(listen)], workers: options.workers, ..ListenConfig::default() };
-    let config = Config { listen: endpoints, has_temporary_shards: true, ..Config::with_topology(shards.topology()) };
+    let config = Config { listen: endpoints, admin: options.admin, has_temporary_shards: true, ..Config::with_topology(shards.topology()) };
     let set_log_level = crate::telemetry::init(&config.log);
     let companion = {
         let accounts = options.demo.then(|| demo::accounts(&shards));

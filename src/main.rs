@@ -10,6 +10,7 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(mut error) => {
             cli::hide_passwords(&mut error);
+            cli::suggest_option(&mut error);
             // This includes --help and --version, which are no errors. If they cannot be printed, there is no reader.
             let _ = error.print();
             return if error.use_stderr() { ExitCode::from(cli::EXIT_USAGE) } else { ExitCode::SUCCESS };

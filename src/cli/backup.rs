@@ -7,15 +7,15 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Args, value_parser};
 
-use super::{paths, with_config};
+use super::paths;
+use super::source::Source;
 use crate::ops::Reading;
 use crate::ops::backup::{Order, Selection};
 
 #[derive(Debug, Args)]
 pub(super) struct BackupArgs {
-    /// The configuration file of the running wefts
-    #[arg(long, value_name = "FILE", default_value = "proxy.yaml", value_parser = paths::local())]
-    config: PathBuf,
+    #[command(flatten)]
+    source: Source,
     /// The folder for the backup; it is created if missing. `-` is the standard output
     #[arg(long, value_name = "DIR", required_unless_present = "verify", value_parser = paths::local())]
     to: Option<PathBuf>,
@@ -36,9 +36,9 @@ pub(super) struct BackupArgs {
 impl BackupArgs {
     pub(super) fn run(self) -> Result<()> {
         match &self.to {
-            Some(to) => with_config(&self.config, |config| {
-                crate::ops::backup::backup(config, to, self.rate, Duration::from_millis(self.hold_ms), self.read)
-            }),
+            Some(to) => {
+                self.source.run(|config| crate::ops::backup::backup(config, to, self.rate, Duration::from_millis(self.hold_ms), self.read))
+            }
             None => crate::ops::backup::verify(&self.verify.unwrap_or_default(), self.rate),
         }
     }
@@ -46,9 +46,8 @@ impl BackupArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
-    /// The configuration file that names the target: static shards, a cluster, or one server
-    #[arg(long, value_name = "FILE", default_value = "proxy.yaml", value_parser = paths::local())]
-    config: PathBuf,
+    #[command(flatten)]
+    source: Source,
     /// The folder or file of a backup, or one or more RDB files. `-` is the standard input
     #[arg(long, value_name = "PATH", required = true, num_args = 1.., value_parser = paths::local())]
     from: Vec<PathBuf>,
@@ -70,6 +69,6 @@ impl RestoreArgs {
     pub(super) fn run(self) -> Result<()> {
         let selection = Selection { patterns: self.patterns.into_iter().map(OsString::into_encoded_bytes).collect(), databases: self.db };
         let order = Order { from: self.from, selection, is_live: self.live, rate: self.rate };
-        with_config(&self.config, |config| crate::ops::backup::restore(config, &order))
+        self.source.run(|config| crate::ops::backup::restore(config, &order))
     }
 }

@@ -1,11 +1,9 @@
 //! The arguments of `weft migrate`.
 
-use std::path::PathBuf;
-
 use clap::{ArgGroup, Args, value_parser};
 
-use super::paths;
 use super::reshard::shard;
+use super::source::Source;
 use crate::config::{Config, StaticShard};
 use crate::node_addr::NodeAddr;
 use crate::ops::Reading;
@@ -14,9 +12,8 @@ use crate::ops::migrate::{ACCEPTABLE, Order, Target, Terms};
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("order").required(true).multiple(true)), group(ArgGroup::new("step")))]
 pub(super) struct MigrateArgs {
-    /// The configuration file of the running wefts
-    #[arg(long, value_name = "FILE", default_value = "proxy.yaml", value_parser = paths::local())]
-    pub(super) config: PathBuf,
+    #[command(flatten)]
+    pub(super) source: Source,
     /// Start copying, and replicate changes until --finish. Give one node of an empty cluster as redis://host:6379, or repeat for each
     /// empty server: URL, NAME=URL, or with Sentinel NAME=MASTER@SENTINEL,SENTINEL
     #[arg(long, value_name = "URL", value_parser = target, group = "order")]

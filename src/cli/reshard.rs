@@ -1,10 +1,8 @@
 //! The arguments of `weft reshard`.
 
-use std::path::PathBuf;
-
 use clap::{ArgGroup, Args, value_parser};
 
-use super::paths;
+use super::source::Source;
 use crate::config::{Config, SentinelConfig, StaticShard, TopologyConfig};
 use crate::node_addr::NodeAddr;
 use crate::ops::reshard::{Order, Pace};
@@ -14,9 +12,8 @@ use crate::topology::layout::Change;
 #[command(group(ArgGroup::new("change").multiple(true)), group(ArgGroup::new("control").conflicts_with("change")))]
 #[command(group(ArgGroup::new("order").required(true).multiple(true)))]
 pub(super) struct ReshardArgs {
-    /// The configuration file of the running wefts
-    #[arg(long, value_name = "FILE", default_value = "proxy.yaml", value_parser = paths::local())]
-    pub(super) config: PathBuf,
+    #[command(flatten)]
+    pub(super) source: Source,
     /// Add an empty server as a shard; with Sentinel, NAME=MASTER@SENTINEL,SENTINEL
     #[arg(long, value_name = "NAME=HOST:PORT", value_parser = shard, groups = ["change", "order"])]
     add: Vec<StaticShard>,

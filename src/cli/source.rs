@@ -1,27 +1,104 @@
 //! Where the configuration comes from: a file, or the address of a server.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use futures::future::select_ok;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::paths;
-use crate::config::{Config, Sidecar, UpstreamConfig};
+use super::{paths, warn};
+use crate::config::{Config, ConfigError, Running, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig};
 use crate::node_addr::NodeAddr;
-use crate::topology::introduce;
+use crate::topology::{Disagreement, UnfitShards, introduce};
 
-#[derive(Debug, Args)]
+// Every command that uses shards takes all of these, so that a job can have the arguments of the weft that serves.
+#[derive(Clone, Debug, Args)]
 pub(super) struct Source {
     /// The configuration file; the sample `proxy.yaml` documents every key
-    #[arg(long, value_name = "FILE", value_parser = paths::local())]
+    #[arg(long, value_name = "FILE", value_parser = paths::local(), help_heading = HEADING)]
     pub(super) config: Option<PathBuf>,
     /// Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings
     /// come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]
-    #[arg(long, value_name = "URL", conflicts_with = "config")]
+    #[arg(long, value_name = "URL", conflicts_with = "config", help_heading = HEADING)]
     pub(super) upstream: Vec<String>,
+    /// Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]
+    #[arg(long, value_name = "ADDR", conflicts_with = "config", help_heading = HEADING)]
+    listen: Vec<String>,
+    /// Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]
+    #[arg(long, value_name = "ADDR", conflicts_with = "config", help_heading = HEADING)]
+    admin: Option<String>,
+}
+
+/// What a [`Source`] has chosen.
+pub(super) enum Origin {
+    File(PathBuf),
+    Variables(Sidecar),
+}
+
+impl Source {
+    pub(super) fn origin(&self) -> Result<Origin, ConfigError> {
+        match &self.config {
+            Some(path) => Ok(Origin::File(path.clone())),
+            None => Sidecar::read(&self.upstream, &self.listen, self.admin.as_deref()).map(Origin::Variables),
+        }
+    }
+
+    /// Runs an operator's `command` with the configuration.
+    pub(super) fn run(&self, command: impl FnOnce(&'static Config) -> Result<()>) -> Result<()> {
+        let origin = self.origin_or_default_file()?;
+        let config = Running::new(origin.load()?, origin.file(), |_| {}).current();
+        command(config).map_err(|error| origin.locate(config, error))
+    }
+
+    /// The default file goes before the variables: a script that restores by that file must not reach the shards of its environment.
+    fn origin_or_default_file(&self) -> Result<Origin, ConfigError> {
+        if self.config.is_some() || !self.upstream.is_empty() || Path::new(DEFAULT_FILE).symlink_metadata().is_err() {
+            return self.origin();
+        }
+        if std::env::var_os(UPSTREAM_VARIABLE).is_some() {
+            warn(&format!("using ./{DEFAULT_FILE} and not {UPSTREAM_VARIABLE}; choose with --config or --upstream"));
+        }
+        Ok(Origin::File(DEFAULT_FILE.into()))
+    }
+}
+
+impl Origin {
+    pub(super) fn file(&self) -> Option<&Path> {
+        match self {
+            Self::File(path) => Some(path),
+            Self::Variables(_) => None,
+        }
+    }
+
+    /// The configuration. An error that is no [`ConfigError`] says that no server has told whether it is in a cluster.
+    pub(super) fn load(&self) -> Result<Config> {
+        match self {
+            Self::File(path) => Ok(Config::load(path)?),
+            Self::Variables(sidecar) => discover(sidecar, false)?.context("stopped"),
+        }
+    }
+
+    /// Makes an `error` that comes of using `config` name the line, the option or the variable to change.
+    pub(super) fn locate(&self, config: &Config, error: anyhow::Error) -> anyhow::Error {
+        let disagreement = error.downcast_ref().and_then(UnfitShards::disagreement).or(error.downcast_ref()).cloned();
+        match (self, disagreement) {
+            (Self::File(path), Some(Disagreement { shard, problem, remedy })) => {
+                config.error_at_shard(path, &shard, problem, remedy).into()
+            }
+            (Self::File(_), None) => error,
+            (Self::Variables(sidecar), Some(copy)) if copy.is_about_copy() => sidecar.error(&copy.problem, &copy.remedy).into(),
+            (Self::Variables(sidecar), Some(_)) => {
+                sidecar.error("the server is a static shard of other wefts", "use their file, by --config").into()
+            }
+            (Self::Variables(sidecar), None) => match error.downcast::<ConfigError>() {
+                Ok(error) => sidecar.trace(error).into(),
+                Err(error) if error.is::<UnfitShards>() => anyhow::Error::msg(Sidecar::reword(&format!("{error:#}"))),
+                Err(error) => error,
+            },
+        }
+    }
 }
 
 /// The configuration of `sidecar`, as soon as one of its servers has told whether it is in a cluster. `None` if a signal comes first.
@@ -49,11 +126,15 @@ async fn is_in_cluster(upstream: &UpstreamConfig, server: &NodeAddr, waits: bool
     loop {
         match introduce(upstream, server).await {
             Ok((_, facts)) => return Ok(facts.cluster_enabled),
-            Err(error) if error.is_lasting() || !waits => bail!("cannot use {server}: {error}"),
-            Err(error) => tracing::warn!(%server, %error, "waiting for the server"),
+            Err(error) if error.is_lasting() || !waits => bail!("cannot use {server}: {}", Sidecar::reword(&error.to_string())),
+            Err(error) => tracing::warn!(%server, error = %Sidecar::reword(&error.to_string()), "waiting for the server"),
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
+
+const DEFAULT_FILE: &str = "proxy.yaml";
+
+const HEADING: &str = "Configuration";
 
 const PAUSE: Duration = Duration::from_millis(250);

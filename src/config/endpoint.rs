@@ -2,7 +2,7 @@
 //! `listen`.
 
 use std::fmt::{self, Display, Formatter};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 
 use crate::node_addr::NodeAddr;
@@ -129,6 +129,14 @@ impl Display for Endpoint {
             Self::Proxied(place) => write!(f, "proxy:{place}"),
             Self::Cluster(place) => write!(f, "cluster:{place}"),
         }
+    }
+}
+
+/// Reads an IP address with a port. A port alone, or with `localhost`, is on loopback.
+pub fn socket_address(text: &str) -> Option<SocketAddr> {
+    match text.strip_prefix("localhost:").unwrap_or(text).parse::<u16>() {
+        Ok(port @ 1..) => Some((Ipv4Addr::LOCALHOST, port).into()),
+        _ => text.parse().ok(),
     }
 }
 

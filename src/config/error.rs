@@ -25,6 +25,14 @@ impl ConfigError {
         Self { file: file.into(), line, key, ..self }
     }
 
+    /// The same error in other words. `reword` gets the section of the key, and a text.
+    pub(super) fn reworded(self, reword: impl Fn(&str, &str) -> String) -> Self {
+        let section = self.key.split('.').next().unwrap_or_default();
+        let problem = reword(section, &self.problem);
+        let remedy = reword(section, &self.remedy);
+        Self { problem, remedy, ..self }
+    }
+
     pub(super) fn unreadable(file: &str, error: &io::Error) -> Self {
         let remedy = "name a readable file with --config, or copy the documented sample `proxy.yaml`".into();
         Self::new(file, None, "", format!("cannot be read: {error}"), remedy)

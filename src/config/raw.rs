@@ -271,6 +271,20 @@ pub(super) fn parse(text: &str, file: &str) -> Result<RawConfig, ConfigError> {
     Ok(config.unwrap_or_default())
 }
 
+/// The keys that have keys with single values below them.
+pub(super) const SECTIONS: [&str; 5] = ["upstream", "transactions", "sweep", "limits", "log"];
+
+/// Whether a file can have the key at `path`, such as `log.level`.
+pub(super) fn is_key(path: &str) -> bool {
+    let is_plain = path.len() < 100 && path.bytes().all(|byte| byte.is_ascii_lowercase() || b"_.".contains(&byte));
+    is_plain && serde_yaml::from_str::<Option<RawConfig>>(&nested(path, "null")).is_ok()
+}
+
+/// The line that sets the key at `path` to `value`: `log: {level: info}`.
+fn nested(path: &str, value: &str) -> String {
+    format!("{}: {value}{}", path.replace('.', ": {"), "}".repeat(path.matches('.').count()))
+}
+
 /// The line, counted from one, of the key at `path`, such as `topology.static.shards[1].name`. For a key that is not in `text`, the line of
 /// its nearest parent.
 pub(super) fn line_of(text: &str, path: &str) -> Option<usize> {

@@ -78,7 +78,7 @@ impl Running {
     /// Reads the other file. Returns the setting that names it, if anything in it has changed.
     fn read_other(&self, config: &Config) -> Result<Option<&'static str>, ConfigError> {
         let Some((name, read)) = self.other.get() else { return Ok(None) };
-        let file = self.file.as_deref().unwrap_or(Path::new("proxy.yaml")).display().to_string();
+        let file = self.file.as_deref().unwrap_or(Path::new("without a file")).display().to_string();
         let remedy = || "correct the file that it names".to_owned();
         let flaw = |problem: String| ConfigError::new(&file, None, name, problem.trim_end_matches('.').to_owned(), remedy());
         let has_changed = read(config).map_err(flaw)?;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use redis::{ConnectionAddr, IntoConnectionInfo as _};
 use serde_json::{Value, json};
 
+use super::raw::{SECTIONS, is_key};
 use super::{Config, ConfigError};
 use crate::node_addr::NodeAddr;
 
@@ -54,7 +55,17 @@ impl Sidecar {
             [server] => json!({"static": {"shards": [{"name": "main", "address": server}]}}),
             _ => return Err(self.error("several servers that are no cluster", "list them under `topology.static` in a file for --config")),
         };
-        Config::parse(&format!("{settings:#}"), "").map_err(|error| error.traced("without a file", |key| (None, self.origin(key))))
+        Config::parse(&format!("{settings:#}"), "").map_err(|error| self.trace(error))
+    }
+
+    /// An `error` about keys of a file, as one about options and variables.
+    pub fn trace(&self, error: ConfigError) -> ConfigError {
+        error.reworded(with_variables).traced("without a file", |key| (None, self.origin(key)))
+    }
+
+    /// A `text` about the servers, with variables in place of the keys that it quotes.
+    pub fn reword(text: &str) -> String {
+        with_variables("upstream", text)
     }
 
     /// An error about the servers.
@@ -65,7 +76,7 @@ impl Sidecar {
     /// The option or the variable of `key`.
     fn origin(&self, key: &str) -> String {
         let key = key.split('[').next().unwrap_or_default();
-        self.options.get(key).map_or_else(|| format!("WEFT_{}", key.replace('.', "_").to_uppercase()), |option| (*option).to_owned())
+        self.options.get(key).map_or_else(|| variable(key), |option| (*option).to_owned())
     }
 
     /// The values of `key`, from its `option` if they are `given`.
@@ -79,7 +90,7 @@ impl Sidecar {
     fn refer_to(&mut self, name: &str) {
         let Some(key) = name.strip_prefix("WEFT_").map(str::to_lowercase) else { return };
         let place = match key.split_once('_') {
-            Some((section @ ("upstream" | "transactions" | "sweep" | "limits" | "log"), key)) => &mut self.settings[section][key],
+            Some((section, key)) if SECTIONS.contains(&section) => &mut self.settings[section][key],
             _ if TOP_KEYS.split(' ').any(|known| known == key) => &mut self.settings[&key],
             _ => return,
         };
@@ -112,6 +123,29 @@ impl Sidecar {
         self.servers.push(NodeAddr::new(host, *port).filter(|_| !host.contains('$')).ok_or(wrong)?);
         Ok(())
     }
+}
+
+/// `text` with variables in place of the keys that it quotes. A key of `section` may be quoted without that.
+fn with_variables(section: &str, text: &str) -> String {
+    let mut parts = Vec::from_iter(text.split('`').map(str::to_owned));
+    for quoted in parts.iter_mut().skip(1).step_by(2) {
+        let name = quoted.split(": ").next().unwrap_or_default();
+        if let Some(key) = [format!("{section}.{name}"), name.to_owned()].into_iter().find(|key| has_variable(key)) {
+            *quoted = format!("{}{}", variable(&key), quoted[name.len()..].replace(": ", "="));
+        }
+    }
+    parts.join("`").replace("remove the line", "unset it")
+}
+
+fn has_variable(key: &str) -> bool {
+    match key.split_once('.') {
+        Some((section, name)) => SECTIONS.contains(&section) && name != "overrides" && is_key(key),
+        None => key == "listen" || TOP_KEYS.split(' ').any(|known| known == key),
+    }
+}
+
+fn variable(key: &str) -> String {
+    format!("WEFT_{}", key.replace('.', "_").to_uppercase())
 }
 
 /// The keys outside sections that have a single value.

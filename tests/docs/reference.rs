@@ -18,7 +18,9 @@ fn it_has_every_flag() {
 }
 
 fn section(title: &str, command: &Command) -> String {
-    let rows = command.get_arguments().filter(|flag| flag.get_id() != "help" && !flag.is_hide_set()).map(flag);
+    // The options that all commands share are listed once.
+    let is_own = |flag: &Arg| title == "weft" || flag.get_help_heading() != Some("Configuration");
+    let rows = command.get_arguments().filter(|flag| flag.get_id() != "help" && !flag.is_hide_set() && is_own(flag)).map(flag);
     format!("## {title}\n\n{}.\n\n| Option | Meaning |\n|---|---|\n{}\n", command.get_about().unwrap(), String::from_iter(rows))
 }
 

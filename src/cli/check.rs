@@ -1,0 +1,100 @@
+//! `weft check` and `weft doctor`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use clap::Args;
+
+use super::source::{Origin, Source};
+use super::{accept_strays, paths, print, warn};
+use crate::config::{ConfigError, Running, Sidecar, TopologyConfig};
+use crate::doctor::{self, Report};
+use crate::ops::reshard::{Order, Pace};
+
+#[derive(Debug, Args)]
+pub(super) struct CheckArgs {
+    #[command(flatten)]
+    source: Source,
+    /// Compare the configuration with the layout and keys of the static shards, and print the layout. For a cluster, run `doctor`
+    #[arg(long, conflicts_with = "import")]
+    shards: bool,
+    /// Only warn if many keys are on the wrong shard
+    #[arg(long, requires = "shards")]
+    accept_strays: bool,
+    /// Convert this twemproxy configuration, and print the result
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["config", "upstream", "listen", "admin"], value_parser = paths::local())]
+    import: Option<PathBuf>,
+    /// The pool to import, if the file has several
+    #[arg(long, value_name = "NAME", requires = "import")]
+    pool: Option<String>,
+}
+
+impl CheckArgs {
+    pub(super) fn run(&self) -> Result<()> {
+        if let Some(file) = &self.import {
+            return print(&crate::config::import(file, self.pool.as_deref())?);
+        }
+        let origin = self.source.origin()?;
+        let mut config = match (origin.load(), &origin) {
+            // Like a file, variables can be checked where no server is in reach.
+            (Err(error), Origin::Variables(sidecar)) if !self.shards && !error.is::<ConfigError>() => {
+                warn(&format!("{error}; `topology` below assumes a cluster"));
+                sidecar.config(true)?
+            }
+            (loaded, _) => loaded?,
+        };
+        if self.accept_strays {
+            accept_strays(&mut config);
+        }
+        let running = Running::new(config, origin.file(), |_| {});
+        self.check(&running, &origin).map_err(|error| origin.locate(running.current(), error))
+    }
+
+    fn check(&self, running: &Running, origin: &Origin) -> Result<()> {
+        let config = running.current();
+        let file = origin.file().unwrap_or(Path::new(""));
+        config.check_addresses(file)?;
+        if let Some(warning) = crate::server::check(running)? {
+            warn(&warning);
+        }
+        config.check_certificates(file)?;
+        if !self.shards {
+            return print(&config.to_string());
+        }
+        match &config.topology {
+            TopologyConfig::Cluster(_) => show(&doctor::examine(config)?, origin, false),
+            TopologyConfig::Static(_) => crate::ops::reshard::run(config, Order::Check, Pace::default()),
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DoctorArgs {
+    #[command(flatten)]
+    source: Source,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl DoctorArgs {
+    pub(super) fn run(&self) -> Result<()> {
+        let origin = self.source.origin()?;
+        let report = match origin.load() {
+            Ok(config) => doctor::examine(&config)?,
+            Err(error) if error.is::<ConfigError>() => return Err(error),
+            Err(error) => Report::unreachable(error.to_string()),
+        };
+        show(&report, &origin, self.json)
+    }
+}
+
+fn show(report: &Report, origin: &Origin, is_json: bool) -> Result<()> {
+    let text = if is_json { serde_json::to_string_pretty(report)? + "\n" } else { report.to_string() };
+    match origin {
+        Origin::File(_) => print(&text)?,
+        Origin::Variables(_) => print(&Sidecar::reword(&text))?,
+    }
+    ensure!(report.ok, "fix the fatal findings before clients rely on weft");
+    Ok(())
+}

@@ -1,0 +1,59 @@
+//! The examples of `--help`, and the tip for a value that lacks its option.
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+/// Adds the option to an `error` about a stray word that looks like its value.
+pub fn suggest_option(error: &mut clap::Error) {
+    let stray = match error.kind() {
+        ErrorKind::InvalidSubcommand => error.get(ContextKind::InvalidSubcommand),
+        ErrorKind::UnknownArgument => error.get(ContextKind::InvalidArg),
+        _ => None,
+    };
+    let Some(ContextValue::String(word)) = stray else { return };
+    let tip = if [".yaml", ".yml", ".conf"].iter().any(|ending| word.ends_with(*ending)) {
+        format!("to name a configuration file, use '--config {word}'")
+    } else if word.contains(':') {
+        format!("to name a server, use '--upstream {word}'")
+    } else {
+        return;
+    };
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+}
+
+pub(super) const WEFT: &str = "Examples:
+  weft dev --demo
+  weft --upstream redis://127.0.0.1:6379 --admin 9380
+  weft --config proxy.yaml";
+
+pub(super) const CHECK: &str = "Examples:
+  weft check --config proxy.yaml
+  weft check --import nutcracker.yml > proxy.yaml";
+
+pub(super) const DOCTOR: &str = "Examples:
+  weft doctor --upstream redis://127.0.0.1:6379
+  weft doctor --config proxy.yaml --json";
+
+pub(super) const DEV: &str = "Examples:
+  weft dev --admin 9380
+  weft dev --mode cluster --shards 6";
+
+pub(super) const RESHARD: &str = "Examples:
+  weft reshard --config proxy.yaml --add d=10.0.0.4:6379
+  weft reshard --config proxy.yaml --status";
+
+pub(super) const MIGRATE: &str = "Examples:
+  weft migrate --config proxy.yaml --to redis://10.0.1.1:6379
+  weft migrate --config proxy.yaml --verify --switch
+  weft migrate --config proxy.yaml --finish";
+
+pub(super) const BACKUP: &str = "Examples:
+  weft backup --upstream redis://127.0.0.1:6379 --to monday
+  weft backup --verify monday";
+
+pub(super) const RESTORE: &str = "Examples:
+  weft restore --upstream redis://127.0.0.1:6379 --from monday
+  weft restore --config proxy.yaml --from monday --match 'cart:*' --live";
+
+pub(super) const DECLARE_LOST: &str = "Examples:
+  weft declare-lost --config proxy.yaml b
+  weft declare-lost --config proxy.yaml b --apply";
