@@ -38,8 +38,6 @@ impl Session {
 
     fn answer(&mut self, pending: &Pending) -> LocalOutcome {
         let context = Rc::clone(&self.context);
-        // Writes that were dispatched before belong to the connection's old state: HELLO changes the format of replies.
-        self.flush_runs();
         // A listing shows its own client in its present state, including the command that it is running.
         self.client.profile.buffered_input = pending.request.bytes().len();
         if let Some(terms) = &mut self.client.profile.tracking {

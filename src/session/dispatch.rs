@@ -1,12 +1,12 @@
 //! Hot path: chooses the path of a command by its row.
 
-use super::local::cluster;
+use super::local::{self, cluster};
 use super::queue::acts_at_once;
 use super::{Mode, Pending, Session};
 use crate::clients::state::ReplyMode;
 use crate::clients::tracking_options::TrackingOptions;
 use crate::command::{Handling, Scope};
-use crate::resp::error_reply;
+use crate::resp::{Request, error_reply};
 
 /// What became of a request.
 pub(super) enum Step {
@@ -78,12 +78,9 @@ impl Session {
             Handling::Transaction => self.transaction(pending),
             Handling::PubSub => self.pubsub(pending),
             Handling::Local if pending.spec.name == "ping" && self.context.scripts.running.is_long() => Step::Alone(pending),
+            Handling::Local if self.is_independent(&pending) => self.local(pending),
             // It may change what jobs run with, or tell of what they have done.
-            Handling::Local
-                if self.schedule.is_some() && !matches!(pending.spec.name, "ping" | "echo" | "client|caching" | "client|reply") =>
-            {
-                Step::Stalled(pending)
-            }
+            Handling::Local if self.schedule.is_some() => Step::Stalled(pending),
             // Requests in flight may have to be sent again, in the same database and with the same protocol version.
             Handling::Local if changes_the_connection(pending.spec.name) && !self.window.is_settled() => Step::Stalled(pending),
             Handling::Local => self.local(pending),
@@ -92,6 +89,20 @@ impl Session {
             Handling::Disabled(text) => self.set_read_mode(pending.spec.name).unwrap_or_else(|| self.refuse(text)),
             Handling::Refused(reason) => self.refuse(&error_reply::refused(pending.spec.name, reason)),
         }
+    }
+
+    /// Whether the local command `pending` neither affects earlier requests nor depends on them.
+    fn is_independent(&self, pending: &Pending) -> bool {
+        match pending.spec.name {
+            "ping" | "echo" | "client|caching" | "client|reply" | "client|id" | "client|getname" => true,
+            "select" => self.keeps_database(&pending.request),
+            _ => false,
+        }
+    }
+
+    /// Whether `select` names the database in use. StackExchange.Redis sends such a SELECT after each EXEC.
+    pub(super) fn keeps_database(&self, select: &Request) -> bool {
+        local::selected(select, self.context.settings.databases.get()) == Some(self.client.profile.db)
     }
 
     /// Answers with an error.

@@ -242,7 +242,8 @@ impl Session {
             }
             Handling::Learnt(Scope::Index | Scope::Shard) => return Ok(Element::Local(pending)),
             Handling::Learnt(Scope::Keys) if spec.flags.contains(Flags::NOSCRIPT) => return Err(error_reply::learnt_in_multi(spec.name)),
-            Handling::Transaction => return Ok(Element::Unwatch),
+            // UNWATCH comes too late to change anything.
+            Handling::Transaction => return Ok(Element::ok()),
             Handling::Disabled(_) if local::cluster::answers(&self.client, spec.name) => return Ok(Element::Local(pending)),
             Handling::Disabled(text) => return Err(text.to_owned()),
             Handling::Refused(reason) => return Err(error_reply::refused(spec.name, reason)),
@@ -370,7 +371,7 @@ impl Session {
                     let _ = replies.next();
                     Box::pin(self.carry_out_now(pending)).await;
                 }
-                Element::Unwatch => self.reply(|reply| reply.simple("OK")),
+                Element::Answered(reply) => self.window.reply_with([reply]),
                 Element::Wrong(text) => self.reply(|reply| reply.error(&text)),
                 Element::Single(_) | Element::CrossShardCommand(_) => {
                     self.window.reply_with(replies.next());

@@ -55,8 +55,8 @@ pub(super) enum Element {
     CrossShardCommand(Box<CrossShardCommand>),
     /// A HELLO that changes the protocol version. It also changes the replies after it, so a server has to get it as well.
     Greeting(Pending),
-    /// UNWATCH, which comes too late to change anything.
-    Unwatch,
+    /// Changes nothing, and has this reply whatever the other commands do.
+    Answered(Bytes),
     /// Has wrong arguments, which shows only when EXEC comes. The error is its reply.
     Wrong(String),
 }
@@ -69,7 +69,7 @@ impl Queue {
             Element::Single(routed) => pause::may_replicate(routed.spec),
             Element::Split(plan) => plan.writes(),
             Element::CrossShardCommand(spread) => spread.writes(),
-            Element::Unwatch | Element::Wrong(_) => false,
+            Element::Answered(_) | Element::Wrong(_) => false,
         })
     }
 
@@ -188,6 +188,11 @@ impl Writer for &Queue {
 }
 
 impl Element {
+    /// A command that only answers OK.
+    pub(super) fn ok() -> Self {
+        Self::Answered(Bytes::from_static(b"+OK\r\n"))
+    }
+
     pub(super) fn spread_over(spread: CrossShardCommand) -> Self {
         Self::CrossShardCommand(Box::new(spread))
     }
@@ -208,7 +213,7 @@ impl Element {
         let other = match self {
             Self::Local(pending) | Self::Greeting(pending) => Some((pending.spec, &pending.request)),
             Self::CrossShardCommand(spread) => Some((spread.spec, &spread.request)),
-            Self::Single(_) | Self::Split(_) | Self::Unwatch | Self::Wrong(_) => None,
+            Self::Single(_) | Self::Split(_) | Self::Answered(_) | Self::Wrong(_) => None,
         };
         other.into_iter().chain(self.commands().iter().map(|command| (command.spec, &command.request)))
     }
@@ -220,7 +225,7 @@ impl Element {
             Self::Single(routed) => Some(&mut routed.request),
             Self::CrossShardCommand(spread) => Some(&mut spread.request),
             // The commands of a split are requests of their own.
-            Self::Split(_) | Self::Unwatch | Self::Wrong(_) => None,
+            Self::Split(_) | Self::Answered(_) | Self::Wrong(_) => None,
         }
     }
 
@@ -228,7 +233,7 @@ impl Element {
         match self {
             Self::Single(command) => std::slice::from_ref(command),
             Self::Split(plan) => &plan.commands,
-            Self::Local(_) | Self::Greeting(_) | Self::Unwatch | Self::Wrong(_) | Self::CrossShardCommand(_) => &[],
+            Self::Local(_) | Self::Greeting(_) | Self::Answered(_) | Self::Wrong(_) | Self::CrossShardCommand(_) => &[],
         }
     }
 

@@ -11,6 +11,7 @@ use super::window::{Room, Sent};
 use super::{Mode, Pending, Session};
 use crate::command::Handling;
 use crate::config::PipelineOrder;
+use crate::resp::ReplyWriter;
 
 impl Session {
     /// Hot: whether the fast path may send a request of `class` now. If so, this notes what will have to follow it.
@@ -81,12 +82,29 @@ impl Session {
                 conditions = self.context.conditions(queue, self.client.profile.db).ok()?;
                 let is_plain = self.watch.is_none() && self.client.profile.tracking.is_none() && !self.context.monitors.is_any();
                 let is_ready = !queue.is_aborted && queue.placement == self.context.barrier.placement();
-                (is_plain && is_ready && queue.bytes <= REQUEST_BYTES_MAX).then(|| queue.elements.clone())?
+                if !is_plain || !is_ready || queue.bytes > REQUEST_BYTES_MAX {
+                    return None;
+                }
+                Vec::from_iter(queue.elements.iter().map(|element| self.answer_ahead(element).unwrap_or_else(|| element.clone())))
             }
             Mode::Plain if pending.spec.handling == Handling::PubSub => vec![Element::Local(pending.clone())],
             Mode::Plain => vec![self.context.routed_element(pending.clone(), self.client.profile.db).ok()?],
         };
         Job::new(&self.executor(), &self.window, elements, conditions, matches!(self.mode, Mode::Multi(_)))
+    }
+
+    /// Answers a queued command that needs neither a shard nor the session at EXEC, so that its transaction can be a job.
+    fn answer_ahead(&self, element: &Element) -> Option<Element> {
+        let Element::Local(Pending { spec, request }) = element else { return None };
+        let mut out = Vec::new();
+        let mut reply = ReplyWriter::new(&mut out, self.client.proto());
+        match (spec.name, request.argc()) {
+            ("select", _) if self.keeps_database(request) => reply.simple("OK"),
+            ("ping", 1) => reply.simple("PONG"),
+            ("ping" | "echo", 2) => reply.bulk(request.arg(1)),
+            _ => return None,
+        }
+        Some(Element::Answered(out.into()))
     }
 
     /// Whether nothing is in flight or scheduled.

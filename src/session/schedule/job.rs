@@ -175,6 +175,7 @@ impl Job {
                 Element::Split(plan) => {
                     pieces.extend(split::merge(plan, &Vec::from_iter(replies.by_ref().take(plan.commands.len())), self.proto));
                 }
+                Element::Answered(reply) => pieces.push(reply.clone()),
                 _ => pieces.extend(replies.next()),
             }
         }
@@ -240,7 +241,8 @@ fn span(executor: &Executor, elements: &[Element], conditions: &[Condition], is_
     }
     // As at one server, blocked clients are served before the next command runs.
     let is_plain = |command: &Routed| !command.is_script() && !command.keys.is_empty() && !context.serves(command);
-    (elements.iter().all(|element| !element.commands().is_empty()) && commands().all(is_plain)).then_some(())?;
+    let fits = |element: &Element| matches!(element, Element::Single(_) | Element::Split(_) | Element::Answered(_));
+    (elements.iter().all(fits) && commands().all(is_plain)).then_some(())?;
     let (place, writes) = (commands().next()?.place, commands().any(Routed::writes));
     let needs_replicas = is_exec && context.config.transactions.wait.is_required();
     Some(match (places().all(|other| other == place), writes) {
