@@ -398,6 +398,12 @@ impl Session {
         Tracking { tracked: &self.tracked, client: &mut self.client, mode: &self.mode, window: &self.window, context: &self.context }
     }
 
+    /// Tells the tracker which replies have left. Returns whether it waits for further ones.
+    #[inline(always)]
+    fn tell_tracker(&self) -> bool {
+        self.client.profile.tracking.is_some() && self.tracked.note_answered(&self.window)
+    }
+
     /// The limits of the decoder. They are tighter before the client has authenticated.
     fn limits(&self) -> &Limits {
         if self.client.authenticated { &self.context.engine.limits } else { &Limits::UNAUTHENTICATED }

@@ -53,13 +53,23 @@ impl Session {
     /// Dispatches a request of a client that uses CLIENT TRACKING.
     #[inline(never)]
     fn dispatch_tracked(&mut self, pending: Pending, terms: TrackingOptions) -> Step {
-        // This client's EXEC runs exclusively, and its keys are noted then.
-        if matches!(self.mode, Mode::Multi(_)) && (pending.spec.name == "exec" || !acts_at_once(pending.spec.name)) {
+        // The keys of queued commands are noted at EXEC.
+        if matches!(self.mode, Mode::Multi(_)) && !acts_at_once(pending.spec.name) {
             return self.dispatch_by_row(pending);
         }
-        let Some(touched) = self.tracking().before_sending(&pending, terms) else { return Step::Alone(pending) };
-        let (spec, step) = (pending.spec, self.dispatch_by_row(pending));
-        self.tracking().after_sending(matches!(step, Step::Sent).then_some(spec), &touched, terms);
+        let touched = self.tracking().touched(&pending);
+        if terms.noloop && self.tracking().has_echo(&touched, terms) {
+            return Step::Alone(pending);
+        }
+        if terms.noloop && self.tracking().reads_own_write(&touched, terms) {
+            return Step::Stalled(pending);
+        }
+        let spec = pending.spec;
+        let step = self.dispatch_by_row(pending);
+        if matches!(step, Step::Sent) {
+            self.tracking().note_sent(&touched, terms);
+            self.tracking().forget_caching(spec);
+        }
         step
     }
 

@@ -189,6 +189,6 @@ impl Context {
     }
 }
 
-fn sets_expiry(command: &str) -> bool {
+pub(super) fn sets_expiry(command: &str) -> bool {
     matches!(command, "expire" | "pexpire" | "expireat" | "pexpireat" | "getex")
 }

@@ -111,6 +111,7 @@ impl Session {
     /// Runs a request from the window again.
     pub(super) async fn again(&mut self, sent: Sent) {
         self.leave_replicas();
+        self.tracked.hold();
         match sent {
             Sent::Command(request) => {
                 let begun = Instant::now();
@@ -123,6 +124,7 @@ impl Session {
             }
         }
         self.window.carried_out();
+        self.tracked.release();
         self.follow_reply_mode();
     }
 
@@ -131,12 +133,11 @@ impl Session {
             Ok(spec) => Pending { spec, request },
             Err(error) => return self.reply(|reply| rescue::lookup(reply, &error, &request)),
         };
-        let (turn, before, name) = (self.tracking().begin_turn(&pending), self.window.out_len(), pending.spec.name);
+        let name = pending.spec.name;
         match pending.spec.handling {
             Handling::PubSub => self.pubsub_alone(pending).await,
             _ => self.keyed_alone(pending).await,
         }
-        self.tracking().end_turn(turn, before);
         self.note_lock_time(name);
     }
 

@@ -80,7 +80,7 @@ impl Session {
             _ if pending.request.bytes().len() > REQUEST_BYTES_MAX => return None,
             Mode::Multi(queue) => {
                 conditions = self.context.conditions(queue, self.client.profile.db).ok()?;
-                let is_plain = self.watch.is_none() && self.client.profile.tracking.is_none() && !self.context.monitors.is_any();
+                let is_plain = self.watch.is_none() && !self.context.monitors.is_any();
                 let is_ready = !queue.is_aborted && queue.placement == self.context.barrier.placement();
                 if !is_plain || !is_ready || queue.bytes > REQUEST_BYTES_MAX {
                     return None;

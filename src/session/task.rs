@@ -180,8 +180,8 @@ pub(super) async fn run(
 async fn run_again(session: &mut Session, count: usize) -> usize {
     let _running = session.context.barrier.enter().await;
     let (client, more) = (Rc::clone(&session.window), (4 * count).min(AGAIN_MAX));
-    // A large reply needs all the room of its client, and a client that caches needs its invalidations between its replies.
-    if count > 1 && client.expected() == 0 && session.client.profile.tracking.is_none() {
+    // A large reply needs all the room of its client.
+    if count > 1 && client.expected() == 0 {
         let executor = session.executor();
         let together = Box::pin(again::together(&executor, &client, &session.claim, count));
         match on_behalf_of(Rc::<Window>::clone(&client), with_lock_time(together)).await {
@@ -267,6 +267,7 @@ impl Downstream {
             if !joined {
                 session.window.poll_write(cx);
             }
+            let is_awaited = session.tell_tracker();
             match advance {
                 // Requests that were in flight may be answered by now.
                 DispatchResult::Full if session.departs().is_some() => continue,
@@ -295,7 +296,7 @@ impl Downstream {
             session.client.publish();
             // While the process stops, the session checks after each reply whether it can end. Its client may never pause for longer.
             let free = self.buffered(session) <= FREE_BYTES && !session.context.registry.is_draining();
-            session.window.rest(&session.context.resting, free);
+            session.window.rest(&session.context.resting, free && !is_awaited);
             return Poll::Pending;
         }
     }
@@ -372,6 +373,7 @@ impl Downstream {
             return Poll::Ready(());
         }
         session.window.poll_write(cx);
+        session.tell_tracker();
         self.heed_stop(session, cx);
         self.read_ahead(session, WAITING_BYTES_MAX, cx);
         if gives_up(self, session) { Poll::Ready(()) } else { Poll::Pending }
@@ -385,6 +387,7 @@ impl Downstream {
             return Poll::Ready(false);
         }
         session.window.poll_write(cx);
+        session.tell_tracker();
         self.heed_stop(session, cx);
         if self.is_stuck(session) {
             return Poll::Ready(false);

@@ -7,8 +7,8 @@
 //! through any proxy, and also when the key expires, is evicted or flushed. Invalidations and replies come on different connections, so
 //! either may be ahead of the other. The guarantee holds all the same, because:
 //!
-//! 1. A key is put into the table before each read of it is sent. So a change after the read finds the key there, unless an earlier
-//!    invalidation has removed it.
+//! 1. A key is put into the table when a read of it is dispatched, before any report can come. So a change after the read finds the key
+//!    there, unless an earlier invalidation has removed it.
 //! 2. An invalidation goes behind everything that is in flight for the client at that moment. In the [window](super::window) it is an entry
 //!    of its own. While a command runs exclusively, it goes behind that command's reply. So the invalidation that has removed the key also
 //!    comes behind the value.
@@ -18,7 +18,7 @@
 //! | an invalidation connection is lost, or a primary changes | that any key may have changed, as after FLUSHALL |
 //! | an invalidation connection is not ready | each value comes with its invalidation, so that no client caches what weft does not track |
 //! | the table is full | that some key has changed |
-//! | a read is sent again because of a lock or a redirect | perhaps that the key has changed, once too often |
+//! | a key changes while a read of it waits for its turn, or for a lock | perhaps that the key has changed, once too often |
 //!
 //! An invalidation too many costs a client another read. weft never omits one to save that. This decides some details:
 //!
@@ -32,7 +32,8 @@
 //! - weft does not see which keys a script has read. All that it declares count as read, unless the text shows that it calls no command
 //!   that reads. For functions weft does not look at the text. `tracker/undeclared.rs` covers keys whose names are unknown.
 //!
-//! With REDIRECT, the application reads two connections, and must not rely on their order, as in Redis.
+//! With REDIRECT, an invalidation leaves behind the replies too (`tracker/in_flight.rs`). But the application reads two connections, and
+//! must not rely on their order, as in Redis.
 
 mod table;
 pub(super) mod totals;
@@ -45,6 +46,7 @@ use bytes::Bytes;
 
 use self::tracker::Tracker;
 use super::hub::Listener;
+use super::keyed::sets_expiry;
 use super::queue::acts_at_once;
 use super::window::Window;
 use super::{Context, Mode, Pending};
@@ -77,6 +79,21 @@ impl CacheTracking {
         self.kept.set(0);
     }
 
+    /// Holds the client's invalidations back, while a request has left the window to run again. Its keys were noted at its dispatch.
+    pub(super) fn hold(&self) {
+        self.tracker.hold(self.id);
+    }
+
+    /// Sends the invalidations that were held back.
+    pub(super) fn release(&self) {
+        self.tracker.release(self.id);
+    }
+
+    /// Notes that the replies to all entries before the head of `window` have left. Returns whether the tracker waits for further ones.
+    pub(super) fn note_answered(&self, window: &Window) -> bool {
+        self.tracker.note_answered(self.id, window.head())
+    }
+
     /// Whether the client that this one redirects to was gone when an invalidation was due.
     pub(super) fn is_broken(&self) -> bool {
         self.tracker.is_broken(self.id)
@@ -100,6 +117,8 @@ pub(super) struct Touched {
     scripted: Vec<Bytes>,
     /// A script may read keys whose names weft does not know.
     reads_undeclared: bool,
+    /// With NOLOOP, weft spares the client the invalidations of this kind of write.
+    is_spared: bool,
 }
 
 /// A request that runs exclusively, from a client that uses CLIENT TRACKING.
@@ -121,36 +140,61 @@ pub(super) struct Tracking<'a> {
 }
 
 impl Tracking<'_> {
-    /// Notes what `pending` reads, before it is sent beside other requests. `None` if it has to run exclusively.
-    pub(super) fn before_sending(&self, pending: &Pending, terms: TrackingOptions) -> Option<Touched> {
-        let (touched, CacheTracking { tracker, id, .. }) = (self.touched(pending), self.tracked);
-        if !touched.read.is_empty() && !tracker.is_armed() || terms.noloop && !touched.written.is_empty() {
-            return None;
+    /// Whether a request of a client with NOLOOP causes a report that weft has to drop. Then it must run exclusively: a report may stand
+    /// for several changes, and other requests in flight would need it.
+    pub(super) fn has_echo(&self, touched: &Touched, terms: TrackingOptions) -> bool {
+        let CacheTracking { tracker, id, .. } = self.tracked;
+        let tracks_own_keys = terms.remembers() && !touched.read.is_empty();
+        touched.is_spared && touched.changed().any(|key| tracks_own_keys || tracker.may_tell(*id, key))
+    }
+
+    /// Whether a client with NOLOOP begins to track a key that a request in flight writes. The report of that write would be an echo.
+    pub(super) fn reads_own_write(&self, touched: &Touched, terms: TrackingOptions) -> bool {
+        terms.remembers() && self.tracked.tracker.is_writing(self.tracked.id, &touched.read, self.window.head())
+    }
+
+    /// Notes what a request does to keys that has just got its entry in the window.
+    pub(super) fn note_sent(&self, touched: &Touched, terms: TrackingOptions) {
+        let CacheTracking { tracker, id, .. } = self.tracked;
+        self.note_reads(touched, terms.remembers());
+        if touched.reads() && !tracker.is_armed() {
+            self.invalidate_reads(touched);
         }
-        let is_told = terms.remembers() || terms.kind == Kind::Broadcast;
-        let reads_own_write = terms.remembers() && !touched.scripted.is_empty() && !touched.read.is_empty();
-        let has_echo = terms.noloop && (reads_own_write || tracker.tells_of_any(*id, &touched.scripted));
-        if has_echo || touched.reads_undeclared && is_told {
-            return None;
+        if terms.noloop {
+            tracker.note_writes(*id, touched.changed(), self.window.next());
+        } else if terms.redirect.is_none() {
+            // With REDIRECT, the other client does not wait for this reply. Its invalidation comes from the shard's report.
+            tracker.changed_by(*id, &touched.written);
         }
-        if terms.remembers() {
+        tracker.make_room();
+    }
+
+    /// Notes what the client's latest request reads. The table gets the keys if it `remembers` them.
+    fn note_reads(&self, touched: &Touched, remembers: bool) {
+        let CacheTracking { tracker, id, .. } = self.tracked;
+        if !touched.reads() {
+            return;
+        }
+        tracker.note_read(*id, self.window.next());
+        if remembers {
             tracker.remember(*id, &touched.read);
+            if touched.reads_undeclared {
+                tracker.begin_script(*id, &touched.read, self.window.next());
+            }
+        } else if touched.reads_undeclared {
+            tracker.reads_any(*id);
         } else {
             tracker.reads(*id, &touched.read);
         }
-        Some(touched)
     }
 
-    /// Notes what that request writes, if it was `sent`.
-    pub(super) fn after_sending(&mut self, sent: Option<&CommandSpec>, touched: &Touched, terms: TrackingOptions) {
-        if let Some(spec) = sent {
-            // With REDIRECT, the other client does not wait for this reply. Its invalidation comes from the shard's report.
-            if terms.redirect.is_none() {
-                self.tracked.tracker.changed_by(self.tracked.id, &touched.written);
-            }
-            self.forget_caching(spec);
+    /// Keeps the client from caching what a request reads, because weft would not learn of changes.
+    fn invalidate_reads(&self, touched: &Touched) {
+        if touched.reads_undeclared {
+            self.invalidate_all();
+        } else {
+            self.tracked.tracker.invalidate_now(self.tracked.id, &touched.read);
         }
-        self.tracked.tracker.make_room();
     }
 
     /// Begins to run `pending` exclusively. `None` if the client does not use CLIENT TRACKING.
@@ -166,17 +210,8 @@ impl Tracking<'_> {
         let terms = self.client.profile.tracking?;
         let (tracker, id) = (&self.tracked.tracker, self.client.id());
         let holds = tracker.hold(id);
-        if terms.remembers() || self.queue_says_caching() {
-            tracker.remember(id, &touched.read);
-            if touched.reads_undeclared {
-                tracker.remember_around(id, &touched.read);
-            }
-        } else if touched.reads_undeclared {
-            tracker.reads_any(id);
-        } else {
-            tracker.reads(id, &touched.read);
-        }
-        let unarmed = (touched.reads_undeclared || !touched.read.is_empty()) && !tracker.is_armed();
+        self.note_reads(&touched, terms.remembers() || self.queue_says_caching());
+        let unarmed = touched.reads() && !tracker.is_armed();
         Some(TrackedCall { touched, unarmed, holds })
     }
 
@@ -192,10 +227,8 @@ impl Tracking<'_> {
                 true if terms.kind == Kind::Broadcast => tracker.has_left(id, self.client.profile.db, &touched.replaced),
                 true => tracker.skip_own_write(id, &touched.written),
             }
-            if unarmed && touched.reads_undeclared {
-                tracker.invalidate_all(id);
-            } else if unarmed {
-                tracker.invalidate_now(id, &touched.read);
+            if unarmed {
+                self.invalidate_reads(&touched);
             }
         }
         tracker.make_room();
@@ -242,14 +275,18 @@ impl Tracking<'_> {
     }
 
     /// What `pending` does to keys if it runs now.
-    fn touched(&self, pending: &Pending) -> Touched {
+    pub(super) fn touched(&self, pending: &Pending) -> Touched {
         let mut touched = Touched::default();
         match self.mode {
             Mode::Multi(queue) if pending.spec.name == "exec" => {
                 queue.commands().for_each(|(spec, request)| self.touch(&mut touched, spec, request));
                 touched.replaced.clear();
+                touched.is_spared = touched.reads() || !touched.scripted.is_empty();
             }
-            _ => self.touch(&mut touched, pending.spec, &pending.request),
+            _ => {
+                self.touch(&mut touched, pending.spec, &pending.request);
+                touched.is_spared = !touched.replaced.is_empty() || !touched.scripted.is_empty() || sets_expiry(pending.spec.name);
+            }
         }
         touched
     }
@@ -295,6 +332,15 @@ impl TrackedCall {
 }
 
 impl Touched {
+    fn reads(&self) -> bool {
+        self.reads_undeclared || !self.read.is_empty()
+    }
+
+    /// The keys that may change.
+    fn changed(&self) -> impl Iterator<Item = &Bytes> {
+        self.written.iter().chain(&self.scripted)
+    }
+
     fn add(&mut self, spec: &CommandSpec, request: &Request, reads: bool) {
         if !reads && !spec.is_write() {
             return;

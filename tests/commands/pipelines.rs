@@ -22,13 +22,13 @@ fn setup(shards: &Shards, order: &str) -> Setup {
 }
 
 /// Sends the commands of all `requests`, which semicolons separate, in one write. Returns their number.
-fn send(client: &mut Client, requests: impl IntoIterator<Item = String>) -> usize {
+pub(super) fn send(client: &mut Client, requests: impl IntoIterator<Item = String>) -> usize {
     let commands = Vec::from_iter(requests.into_iter().flat_map(|request| Vec::from_iter(request.split("; ").map(encode))));
     client.send_raw(commands.concat());
     commands.len()
 }
 
-fn pipeline(client: &mut Client, requests: impl IntoIterator<Item = String>) -> Vec<Reply> {
+pub(super) fn pipeline(client: &mut Client, requests: impl IntoIterator<Item = String>) -> Vec<Reply> {
     (0..send(client, requests)).map(|_| client.receive()).collect()
 }
 
@@ -41,7 +41,7 @@ fn counts(keys: &[String]) -> impl Iterator<Item = String> {
     keys.iter().map(|key| format!("EVAL {COUNT} 1 {key}"))
 }
 
-fn statistic(client: &mut Client, name: &str) -> u64 {
+pub(super) fn statistic(client: &mut Client, name: &str) -> u64 {
     let info = client.call("INFO stats weft").text().unwrap();
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).unwrap()
 }

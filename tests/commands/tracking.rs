@@ -1,5 +1,6 @@
 //! Client-side caching: a client's cached values are invalidated, whichever client changes them, and with whatever command.
 
+use super::pipelines::{pipeline, send, statistic};
 use crate::support::{Client, Clock, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
 /// Runs `test` with two proxies before three shards, in every mode.
@@ -484,5 +485,99 @@ fn a_client_that_has_read_nothing_hears_once_of_each_flush() {
             assert_eq!(client.receive(), of_all());
             client.must_bulk("ECHO once", "once");
         }
+    });
+}
+
+#[test]
+fn requests_of_a_client_that_caches_share_their_round_trips() {
+    // The first three are the cache misses of rueidis.
+    let kinds = [
+        ("OPTIN", "CLIENT CACHING YES; MULTI; PTTL @; GET @; EXEC"),
+        ("OPTIN", "CLIENT CACHING YES; MULTI; PTTL @a; PTTL @b; MGET @a @b; EXEC"),
+        ("BCAST PREFIX k", "ECHO nothing; MULTI; PTTL @; GET @; EXEC"),
+        ("OPTIN", "MULTI; INCR w@; EXPIRE w@ 60; EXEC"),
+        ("NOLOOP", "SET w@ 1; EXPIRE w@ 60; GET @"),
+        ("", "EVAL_RO return(redis.call('GET',redis.call('GET',KEYS[1])or(KEYS[1]))) 1 {same}@"),
+    ];
+    everywhere(|shards, proxies| {
+        let mut direct = Vec::from_iter(shards.servers().iter().map(|server| server.client()));
+        let mut writes = || direct.iter_mut().map(|shard| statistic(shard, "total_writes_processed")).sum::<u64>();
+        for (options, kind) in kinds {
+            let mut keeper = keeper(&proxies[0], options);
+            // The first pipelines open connections, and chores of weft's own may fall into any.
+            eventually(PATIENCE, kind, || {
+                let before = writes();
+                let replies = pipeline(&mut keeper, (0..96).map(|number| kind.replace('@', &format!("k{number}"))));
+                assert_eq!(replies.iter().find(|reply| matches!(reply, Reply::Error(_) | Reply::Push(_))), None);
+                writes() - before < 80
+            });
+        }
+    });
+}
+
+#[test]
+fn each_transaction_of_a_pipeline_is_tracked_as_it_asks() {
+    everywhere(|shards, proxies| {
+        let [x, y, z] = keys(shards);
+        let own = shards.key_on(0, "own");
+        let mut keeper = keeper(&proxies[0], "OPTIN");
+        let requests = [
+            format!("CLIENT CACHING YES; MULTI; MGET {x} {y} {own}; EXEC"),
+            format!("MULTI; GET {z}; EXEC"),
+            format!("MULTI; INCR {own}; EXEC"),
+        ];
+        assert_eq!(pipeline(&mut keeper, requests).last(), Some(&Reply::array([1_i64])));
+        assert_eq!(keeper.receive(), invalidation(&[&own]));
+        let mut writer = proxies[1].client();
+        for name in [&z, &x, &y] {
+            writer.must_ok(&["SET", name, "1"]);
+        }
+        must_hear_of(&mut keeper, &[x, y]);
+        keeper.must_bulk("ECHO last", "last");
+    });
+}
+
+#[test]
+fn a_change_while_a_read_waits_is_told_behind_its_reply() {
+    const OWNER: &str = "1-1-1-1";
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let weft = Weft::setup(&shards).set("workers", 1).set("transactions.lock_wait_timeout_ms", 60_000).start();
+    let mut writer = weft.client();
+    let mut witness = keeper(&weft, "BCAST");
+    let mut target = weft.client_resp3();
+    let Reply::Integer(id) = target.call("CLIENT ID") else { panic!("a number") };
+    let [locked, name, _] = keys(&shards);
+    for options in [String::new(), "BCAST".to_owned(), format!("REDIRECT {id}")] {
+        for first in [format!("GET {locked}"), format!("MULTI; GET {locked}; EXEC")] {
+            let mut keeper = keeper(&weft, &options);
+            let waits = statistic(&mut writer, "lock_waits");
+            shards.lock(&locked, OWNER, u64::MAX / 2);
+            let sent = send(&mut keeper, [first, format!("MULTI; EXISTS {name}; EXEC")]);
+            eventually(PATIENCE, "the first read waits", || statistic(&mut writer, "lock_waits") > waits);
+            writer.must_ok(&["SET", &name, "1"]);
+            assert_eq!(witness.receive(), invalidation(&[&name]));
+            target.must_bulk("ECHO untold", "untold");
+            shards.unlock(&locked, OWNER);
+            let replies = Vec::from_iter((0..sent).map(|_| keeper.receive()));
+            assert_eq!(replies.last(), Some(&Reply::array([1_i64])), "{options}: {replies:?}");
+            let told = if options.starts_with("REDIRECT") { &mut target } else { &mut keeper };
+            assert_eq!(told.receive(), invalidation(&[&name]), "{options}");
+        }
+    }
+}
+
+#[test]
+fn a_pipelined_script_tracks_the_keys_that_it_finds() {
+    everywhere(|shards, proxies| {
+        let [pointer, target, _] = keys(shards);
+        let follow = format!("EVAL_RO return(redis.call('GET',redis.call('GET',KEYS[1]))) 1 {pointer}");
+        let mut writer = proxies[0].client();
+        writer.must_ok(&["MSET", &pointer, &pointer, &target, "old"]);
+        writer.must_bulk(&follow, &pointer);
+        writer.must_ok(&["SET", &pointer, &target]);
+        let mut keeper = keeper(&proxies[0], "");
+        assert_eq!(pipeline(&mut keeper, [follow, "ECHO old".to_owned()]), vec![Reply::from("old"); 2]);
+        writer.must_ok(&["SET", &target, "new"]);
+        assert_eq!(keeper.receive(), invalidation(&[&target]));
     });
 }

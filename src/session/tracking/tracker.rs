@@ -6,6 +6,7 @@
 //! changed.
 
 mod echo;
+mod in_flight;
 mod own;
 mod undeclared;
 
@@ -19,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use self::in_flight::InFlight;
 use self::own::Own;
 use self::undeclared::Undeclared;
 use super::table::Table;
@@ -61,9 +63,10 @@ struct State {
     /// The clients that use CLIENT TRACKING.
     clients: HashMap<u64, Client>,
     table: Table,
-    /// The clients whose scripts may have read keys that the table lacks, and those that are running such a script now.
+    /// The clients whose scripts may have read keys that the table lacks.
     undeclared: HashMap<u64, Undeclared>,
-    scripting: HashSet<u64>,
+    /// Those that have such a script in flight, each with the [end](in_flight) of its last one.
+    scripting: HashMap<u64, u64>,
     /// Which clients are told about keys with which prefix.
     prefixes: BTreeMap<Bytes, HashSet<u64>>,
     /// This worker's part of the process's totals.
@@ -78,6 +81,7 @@ struct Client {
     deferred: Option<Deferred>,
     /// What the client has written itself, with NOLOOP and BCAST.
     own: Own,
+    in_flight: InFlight,
 }
 
 #[derive(Default)]
@@ -150,7 +154,13 @@ impl Tracker {
     /// Turns tracking on for client `id`, with these options.
     pub(super) fn begin(&self, id: u64, terms: TrackingOptions, prefixes: &[Bytes]) {
         let mut state = self.state.borrow_mut();
-        let client = state.clients.entry(id).or_insert(Client { terms, owed: false, deferred: None, own: Own::default() });
+        let client = state.clients.entry(id).or_insert(Client {
+            terms,
+            owed: false,
+            deferred: None,
+            own: Own::default(),
+            in_flight: InFlight::default(),
+        });
         client.terms = terms;
         for prefix in prefixes {
             state.prefixes.entry(prefix.clone()).or_default().insert(id);
@@ -162,9 +172,9 @@ impl Tracker {
 
     /// Turns tracking off for client `id`.
     pub(super) fn end(&self, id: u64) {
+        self.note_answered(id, u64::MAX);
         let mut state = self.state.borrow_mut();
         state.undeclared.remove(&id);
-        state.scripting.remove(&id);
         if state.clients.remove(&id).is_some_and(|client| client.terms.kind == Kind::Broadcast) {
             state.prefixes.retain(|_, clients| {
                 clients.remove(&id);
@@ -211,8 +221,6 @@ impl Tracker {
     }
 
     /// Keeps the table within its limit. When a key has to go, the clients that have read it are told that it has changed.
-    ///
-    /// Do not call this between [`remember`](Self::remember) and the sending of the command that reads the keys.
     pub(super) fn make_room(&self) {
         let mut state = self.state.borrow_mut();
         while self.totals.is_over()
@@ -261,7 +269,11 @@ impl Tracker {
                     }
                 }
             }
-            _ => keys.iter().for_each(|key| self.tell(&mut state, id, &Invalidation::Keys([key.clone()].into()))),
+            _ => {
+                for key in BTreeSet::from_iter(keys) {
+                    self.tell(&mut state, id, &Invalidation::Keys([key.clone()].into()));
+                }
+            }
         }
         self.count(&mut state);
     }
@@ -283,7 +295,6 @@ impl Tracker {
     /// Sends client `id` the invalidations that were held back.
     pub(super) fn release(&self, id: u64) {
         let mut state = self.state.borrow_mut();
-        state.scripting.remove(&id);
         let Some(client) = state.clients.get_mut(&id) else { return };
         let (Some(deferred), kind) = (client.deferred.take(), client.terms.kind) else { return };
         let keys: Vec<Bytes> = deferred.keys.into_iter().collect();
@@ -420,7 +431,10 @@ impl Tracker {
         let Some(listener) = state.listeners.get(&id) else { return };
         let Some(other) = client.terms.redirect else { return self.send(listener, news, false) };
         if let Some(mailbox) = self.registry.mailbox(other) {
-            return mailbox.put(other, news.clone());
+            if !client.in_flight.keeps(other, news) {
+                mailbox.put(other, news.clone());
+            }
+            return;
         }
         client.terms.is_broken = true;
         if listener.proto.get() == Proto::Resp3 {

@@ -107,10 +107,10 @@ impl Executor {
 }
 
 impl Tracker {
-    /// Whether client `id` would be told of a change to one of `keys`.
-    pub(in crate::session::tracking) fn tells_of_any(&self, id: u64, keys: &[Bytes]) -> bool {
+    /// Whether client `id` may be told of a change to `key`.
+    pub(in crate::session::tracking) fn may_tell(&self, id: u64, key: &[u8]) -> bool {
         let state = self.state.borrow();
-        keys.iter().any(|key| state.tells(id, key))
+        state.tells(id, key) || state.undeclared.contains_key(&id)
     }
 
     /// The command that answers the fingerprints of the keys of `echo`.

@@ -20,13 +20,17 @@ pub(super) struct Undeclared {
 }
 
 impl Tracker {
-    /// Client `id` is about to run a script that may read other keys than the `declared` ones. Its invalidations are held back.
-    pub(in crate::session::tracking) fn remember_around(&self, id: u64, declared: &[Bytes]) {
+    /// Client `id` runs a script that may read other keys than the `declared` ones, until the head of its window is at `end`.
+    pub(in crate::session::tracking) fn begin_script(&self, id: u64, declared: &[Bytes], end: u64) {
+        self.state.borrow_mut().scripting.insert(id, end);
+        self.remember_around(id, declared);
+    }
+
+    fn remember_around(&self, id: u64, declared: &[Bytes]) {
         let map = self.upstreams.map();
         let mut state = self.state.borrow_mut();
         let Some(client) = state.clients.get_mut(&id) else { return };
         client.owed = true;
-        state.scripting.insert(id);
         let undeclared = state.undeclared.entry(id).or_default();
         undeclared.is_anywhere |= map.is_one_server();
         undeclared.groups.extend(declared.iter().filter_map(|key| map.affinity().group(key)).map(Bytes::copy_from_slice));
@@ -48,7 +52,7 @@ impl Tracker {
     /// A script is about to run again with the undeclared `keys`. They count as read by each client that is running such a script.
     pub(in crate::session) fn remember_given(&self, keys: &[Bytes]) {
         let scripting = self.state.borrow().scripting.clone();
-        for id in scripting {
+        for id in scripting.into_keys() {
             self.remember(id, keys);
             self.remember_around(id, keys);
         }
