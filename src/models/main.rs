@@ -41,6 +41,7 @@
 
 mod invariants;
 mod isolation;
+mod pipeline;
 mod shard;
 mod symmetry;
 mod tracked;
