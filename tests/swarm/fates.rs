@@ -65,16 +65,22 @@ pub(crate) fn play(stage: &Stage<'_>, rig: &mut Rig<'_>, tally: &mut Tally) -> R
         others.compare(&writes, None, &context)?;
         twins.send(&requests);
     }
-    let verdict = twins.compare(&requests, ill, &context).and_then(|equal| {
+    let judge = || -> Result<usize, Finding> {
+        let equal = twins.compare(&requests, ill, &context)?;
         // Another client finds each write applied once, and no lock.
         let mut reads = at_each_shard("GET {$1}a; GET {$1}b; LLEN {$1}list; DEL {$1}value", &own_tags);
         reads.retain(|read| read.shard != ill);
         others.send(&reads);
         Ok(equal + others.compare(&reads, ill, &context)?)
+    };
+    let verdict = std::thread::scope(|scope| {
+        let judge = scope.spawn(judge);
+        if let Some(ill) = ill {
+            wait_at_most(ILLNESS, || judge.is_finished());
+            heal(rig, hardship, ill);
+        }
+        judge.join().expect("the plain server answers")
     });
-    if let Some(ill) = ill {
-        heal(rig, hardship, ill);
-    }
     tally.count(Count::OwnFates, verdict?);
     rig.settle()
 }
@@ -112,16 +118,13 @@ fn at_each_shard(template: &str, tags: &[String]) -> Vec<Request> {
 
 /// Makes the shard `ill` when its wire holds a request of the pipeline. A pipeline of few round trips may be over before that.
 fn strike_midway(rig: &mut Rig<'_>, hardship: Hardship, ill: usize) {
-    let began = Instant::now();
-    while !rig.servers.wires[ill].has_sprung() && began.elapsed() < Duration::from_millis(500) {
-        sleep(Duration::from_millis(1));
-    }
+    wait_at_most(Duration::from_millis(500), || rig.servers.wires[ill].has_sprung());
     match hardship {
         Hardship::LargeReplies => {}
         Hardship::Frozen => rig.servers.shards.server(ill).process().pause(),
         Hardship::Full => insist(rig.servers.primary(ill), "CONFIG SET maxmemory 1"),
         Hardship::MissingRight => insist(rig.servers.primary(ill), "ACL SETUSER default -incr"),
-        Hardship::WritesPaused => insist(rig.servers.primary(ill), &format!("CLIENT PAUSE {PAUSE_MS} WRITE")),
+        Hardship::WritesPaused => insist(rig.servers.primary(ill), "CLIENT PAUSE 600000 WRITE"),
     }
     rig.servers.wires[ill].disarm();
     rig.servers.wires[ill].release();
@@ -136,6 +139,13 @@ fn heal(rig: &mut Rig<'_>, hardship: Hardship, ill: usize) {
         Hardship::WritesPaused => insist(rig.servers.primary(ill), "CLIENT UNPAUSE"),
     }
     rig.servers.heal();
+}
+
+fn wait_at_most(time: Duration, is_done: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !is_done() && began.elapsed() < time {
+        sleep(Duration::from_millis(2));
+    }
 }
 
 impl<'a> Twins<'a> {
@@ -223,4 +233,4 @@ const SHARDS: usize = 3;
 const REQUESTS: usize = 64;
 
 /// Longer than each of weft's time-outs.
-const PAUSE_MS: u64 = 12_000;
+const ILLNESS: Duration = Duration::from_secs(12);

@@ -237,7 +237,9 @@ pub(crate) fn time_outs(world: &World) -> [u64; 3] {
 
 /// A value of `WEFT_WAYS`. Unless `world` is eager, half of the optimizations are on, a quarter is off, and load decides the rest.
 fn forced(world: &World, rng: &mut Rng) -> String {
-    let known = Optimization::ALL.iter().filter(|way| !world.has(Earlier) || !UNKNOWN_TO_RELEASE.contains(&way.name()));
+    let is_release_tested = std::env::var_os("WEFT_PROGRAM").is_some_and(|program| Some(program) == std::env::var_os("WEFT_EARLIER"));
+    let has_release = world.has(Earlier) || is_release_tested;
+    let known = Optimization::ALL.iter().filter(|way| !has_release || !UNKNOWN_TO_RELEASE.contains(&way.name()));
     if world.has(Eager) {
         let ways = known.filter(|way| **way != Optimization::OrderedFirst);
         return ways.map(|way| format!("{}=on", way.name())).collect::<Vec<_>>().join(",");

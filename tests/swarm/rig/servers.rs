@@ -286,7 +286,7 @@ fn options(world: &World, index: usize, wire: Option<&FaultProxy>) -> Vec<String
     }
     if world.has(Cluster) && world.has(Fates) {
         // The healthy nodes must serve while one is frozen.
-        text += " --cluster-node-timeout 120000";
+        text += " --cluster-node-timeout 30000";
     }
     if world.has(Eviction) {
         // With `allkeys-*`, a full server would evict weft's records, and `docs/use/guarantees.md` then promises nothing.
