@@ -158,3 +158,21 @@ fn several_patterns_are_answered_together_and_each_parameter_once() {
     }
     assert_eq!(client.call("CONFIG GET *"), all);
 }
+
+#[test]
+fn a_setting_that_one_shard_has_lost_is_reported_as_lost() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let events = "notify-keyspace-events";
+    for server in shards.servers() {
+        client.must_ok("CONFIG SET notify-keyspace-events AKE maxmemory-samples 7");
+        assert_eq!(told(&mut client, events).as_deref(), Some("AKE"));
+        server.client().must_ok(&["CONFIG", "SET", events, "", "maxmemory-samples", "5"]);
+        assert_eq!(told(&mut client, events).as_deref(), Some(""));
+        assert_eq!(told(&mut client, "maxmemory-samples").as_deref(), Some("5"));
+    }
+    shards.servers()[0].client().must_ok("CONFIG SET notify-keyspace-events Egx");
+    shards.servers()[2].client().must_ok("CONFIG SET notify-keyspace-events KExl");
+    assert_eq!(told(&mut client, events).as_deref(), Some("xE"));
+}

@@ -1,8 +1,8 @@
 //! CONFIG GET and SET: the parameters of weft and its shards, as if of one server.
 //!
 //! weft itself has the parameters about connections. They are set in its configuration file. CONFIG SET changes some of them, for this weft
-//! and until it ends. Parameters about data belong to the shards. weft assumes that all shards are configured alike: it reads from one
-//! shard and sets on all primaries. Other parameters are hidden, because clients must not learn a shard's passwords, paths and addresses.
+//! and until it ends. Parameters about data belong to the shards. weft reads and sets them at all primaries, and [`merge`]s values
+//! that differ. Other parameters are hidden, because clients must not learn a shard's passwords, paths and addresses.
 //! [`parameter`] says which is which.
 //!
 //! CONFIG SET changes all parameters that it names, or none. weft checks its own parameters before it sends anything to a shard. Then it
@@ -20,6 +20,7 @@
 //! Two clients that set the same parameter at the same moment may leave different values on different shards. Replicas keep theirs, as
 //! behind any primary. An eviction policy that may evict keys without a TTL is refused, because it could evict the records of transactions.
 
+mod merge;
 mod parameter;
 
 use std::rc::Rc;
@@ -41,9 +42,12 @@ impl Session {
     pub(crate) async fn config_get(&mut self, request: &Request) {
         let context = Rc::clone(&self.context);
         let (own, changes) = (Own::all(&context, self.client.cluster.is_some()), context.slow_log.changes());
-        let reply = context.engine.shards.any_shard(request, Proto::Resp2).await.unwrap_or_default();
-        let told = parameters(&reply).unwrap_or_default();
-        context.slow_log.follow(changes, told.iter().map(|(name, value)| (&name[..], &value[..])));
+        let replies = context.engine.shards.answering_shards(request, Proto::Resp2).await.unwrap_or_default();
+        let of_each: Vec<Parameters> = replies.iter().filter_map(parameters).collect();
+        if let Some(first) = of_each.first() {
+            context.slow_log.follow(changes, first.iter().map(|(name, value)| (&name[..], &value[..])));
+        }
+        let told = merge::merged(&of_each);
         let is_own = |name: &str| own.iter().any(|own| own.name == name);
         let of_shards = told.iter().filter(|(name, _)| as_text(name).is_some_and(|name| is_of_shards(name) && !is_own(name)));
         let patterns: Vec<Vec<u8>> = request.args_from(2).map(<[u8]>::to_ascii_lowercase).collect();
