@@ -31,6 +31,8 @@ spread: packed
 # A unix socket through which `weft --config proxy.yaml --take-over` takes over from the weft that serves, for an upgrade that clients do not
 # notice. Only processes of the same user can. Without it, none can.
 # hand_over: /run/weft/hand-over.sock
+# After SIGTERM, /readyz fails at once, and weft serves on for so long: for an application that stops with it, or a load balancer.
+shutdown_delay_ms: 0
 # strict: every history is strictly serializable, plain commands included.
 # relaxed: transactions stay atomic and isolated from each other, plain commands may see a part of one.
 isolation: strict

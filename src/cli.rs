@@ -128,24 +128,31 @@ impl Cli {
 
     fn serve(&self) -> anyhow::Result<()> {
         let origin = self.source.origin().inspect_err(|_| begin_last_log(None))?;
-        let running = match &origin {
+        match &origin {
             Origin::File(path) => {
                 let mut config = Config::load(path).inspect_err(|_| begin_last_log(origin.file()))?;
                 if self.accept_strays {
                     accept_strays(&mut config);
                 }
                 let set_log_level = begin(&config, &path.display().to_string(), self.take_over)?;
-                Running::new(config, origin.file(), set_log_level)
+                let running = Running::new(config, origin.file(), set_log_level);
+                let config = running.current();
+                crate::server::run(running, self.take_over).map_err(|error| origin.locate(config, error))
             }
             Origin::Variables(sidecar) => {
                 let assumed = sidecar.config(true).inspect_err(|_| begin_last_log(None))?;
                 let set_log_level = begin(&assumed, "", self.take_over).map_err(|error| origin.locate(&assumed, error))?;
-                let Some(config) = discover(sidecar, true)? else { return Ok(()) };
-                Running::new(config, None, set_log_level)
+                let mut is_discovered = false;
+                let discovery = async {
+                    let config = discover(sidecar, true).await?;
+                    is_discovered = true;
+                    anyhow::Ok(Running::new(config, None, set_log_level))
+                };
+                let served = crate::server::run_after(discovery, &assumed, self.take_over);
+                // The errors of the discovery name their variables already.
+                served.map_err(|error| if is_discovered { origin.locate(&assumed, error) } else { error })
             }
-        };
-        let config = running.current();
-        crate::server::run(running, self.take_over).map_err(|error| origin.locate(config, error))
+        }
     }
 }
 

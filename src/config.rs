@@ -57,6 +57,8 @@ pub struct Config {
     pub admin: Option<SocketAddr>,
     /// The unix socket through which the next weft takes over the listening sockets, if any.
     pub hand_over: Option<String>,
+    /// How long weft serves on, unready, after the signal to stop.
+    pub shutdown_delay: Duration,
     /// How far plain commands respect transactions.
     pub isolation: Isolation,
     /// Which requests of one connection take effect in their order.
@@ -88,6 +90,7 @@ impl Config {
             listen: ListenConfig::default(),
             admin: None,
             hand_over: None,
+            shutdown_delay: Duration::ZERO,
             isolation: Isolation::Strict,
             pipeline_order: PipelineOrder::Transactions,
             subscriber_gap: SubscriberGap::Continue,

@@ -17,6 +17,7 @@ mod proxy_header;
 mod pulse;
 mod signals;
 mod sockets;
+mod startup;
 mod users;
 mod worker;
 
@@ -29,10 +30,12 @@ use anyhow::{Context as _, Result, anyhow};
 use futures::future::OptionFuture;
 use tokio::sync::{Notify, mpsc, watch};
 
+use self::admin::{AdminPort, Stage};
 use self::hand_over::Predecessor;
 use self::pulse::Pulse;
 use self::signals::Signals;
 use self::sockets::ListeningSockets;
+use self::startup::Startup;
 use crate::clients::{Budget, ClientRegistry, Scripts, SlowLog, Users, WaitingRoom};
 use crate::config::{Config, ConfigError, Running};
 use crate::metrics::{Metrics, WorkerMetrics};
@@ -93,18 +96,35 @@ impl Stop {
 /// Serves clients as `running` says until SIGTERM or SIGINT, or until another weft takes over. With `takes_over`, it replaces the weft that
 /// serves now.
 ///
-/// After the first signal it accepts no more clients and runs all requests that were read. It closes each connection as soon as no
-/// transaction is under way on it, and then returns. A second signal closes all connections at once.
+/// After the first signal and `shutdown_delay_ms`, it accepts no more clients and runs all requests that were read. It closes each
+/// connection as soon as no transaction is under way on it, and then returns. A further signal closes all connections at once.
 ///
 /// # Errors
 /// When the shards cannot be used or the port cannot be bound. Both happen before any client is served. Also when requests
 /// do not end at the stop.
 pub fn run(running: Arc<Running>, takes_over: bool) -> Result<()> {
     let sockets = ListeningSockets::passed()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
-    runtime.block_on(async {
-        let mut signals = Signals::handle(&running)?;
-        serve(running, takes_over, sockets, async || signals.stopped().await).await
+    runtime()?.block_on(async {
+        let mut signals = Signals::handle(Some(&running))?;
+        let startup = Startup::begin(running.current(), takes_over, sockets)?;
+        serve(running, startup, async || signals.stopped().await).await
+    })
+}
+
+/// Like [`run`], for a configuration without a file, which `discovery` completes by asking the servers. Until then `provisional` counts.
+///
+/// # Errors
+/// As [`run`], and those of `discovery`.
+pub fn run_after(discovery: impl Future<Output = Result<Arc<Running>>>, provisional: &Config, takes_over: bool) -> Result<()> {
+    let sockets = ListeningSockets::passed()?;
+    runtime()?.block_on(async {
+        let mut signals = Signals::handle(None)?;
+        let startup = Startup::begin(provisional, takes_over, sockets)?;
+        let running = tokio::select! {
+            running = discovery => running?,
+            () = signals.stopped() => return Ok(()),
+        };
+        serve(running, startup, async || signals.stopped().await).await
     })
 }
 
@@ -113,12 +133,16 @@ pub fn run(running: Arc<Running>, takes_over: bool) -> Result<()> {
 /// # Errors
 /// As [`run`].
 pub async fn serve_within(config: Config, stop: &Notify) -> Result<()> {
-    serve(Running::new(config, None, |_| {}), false, ListeningSockets::default(), async || stop.notified().await).await
+    let startup = Startup::begin(&config, false, ListeningSockets::default())?;
+    serve(Running::new(config, None, |_| {}), startup, async || stop.notified().await).await
 }
 
-async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSockets, mut stopped: impl AsyncFnMut()) -> Result<()> {
+fn runtime() -> Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start a runtime")
+}
+
+async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncFnMut()) -> Result<()> {
     let config = running.current();
-    let replaces = config.hand_over.as_deref().filter(|_| takes_over);
     let file = running.file().map_or_else(|| "none".into(), |file| file.display().to_string());
     tracing::info!(version = env!("CARGO_PKG_VERSION"), config = file, "starting");
     for (key, credentials) in [("password", &config.listen.credentials), ("upstream.password", &config.upstream.credentials)] {
@@ -135,7 +159,7 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
     // A wrong certificate may be what keeps the shards from answering. This too goes on until the runtime ends.
     drop(tokio::spawn(certificates::follow(config)));
     let topology = tokio::select! {
-        topology = find_shards(config, &users) => topology?,
+        topology = startup.find_shards(config, &users) => topology?,
         () = stopped() => return Ok(()),
     };
     users::follow(&running, &users, Some(topology.clone()))?;
@@ -145,12 +169,13 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
     registry.set_clients_max(allowance::clients_max(config.limits.clients_max, possible));
     registry.times().set_idle_timeout(config.limits.client_idle_timeout);
     registry.times().set_keepalive(config.limits.client_keepalive);
-    let predecessor = match replaces {
+    let Startup { mut sockets, mut admin, replaces } = startup;
+    let predecessor = match &replaces {
         Some(path) => Predecessor::ask(path, &mut sockets).await?,
         None => None,
     };
     let listeners = listener::bind(&config.listen, workers, &mut sockets)?;
-    let admin = config.admin.map(|address| admin::bind(address, &mut sockets)).transpose()?;
+    admin.open(config.admin, &mut sockets)?;
     let successors = config.hand_over.as_deref().map(|path| hand_over::bind(path, &mut sockets)).transpose()?;
     if let Some(address) = sockets.unwanted() {
         let file = running.file().unwrap_or(Path::new("proxy.yaml")).display().to_string();
@@ -189,16 +214,14 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
         let thread = std::thread::Builder::new().name(format!("weft-{index}"));
         threads.push(thread.spawn(move || worker::run(index, sockets, shared, asked)).context("cannot start a worker thread")?);
     }
-    // It answers until the runtime ends: also while clients are waited for.
-    let (replace, is_replaced) = watch::channel(false);
-    let admin = admin.map(|listener| tokio::spawn(admin::serve(listener, shared.clone(), is_replaced)));
+    admin.enter(Stage::Serving(Arc::new(shared.clone())));
     tracing::info!(address = %shared.config.listen.names(), workers, "serving");
     if let Some(predecessor) = predecessor {
         predecessor.replace().await?;
         sockets.own();
     }
     let first = tokio::select! {
-        () = stopped() => Stop::Gently,
+        () = await_stop(&mut stopped, &admin, &shared) => Stop::Gently,
         () = hand_over::give_way(successors, &sockets) => Stop::HandedOver,
         () = sample(&shared.metrics) => Stop::Gently,
         () = crate::doctor::log_findings(config, &shared.topology) => Stop::Gently,
@@ -208,9 +231,21 @@ async fn serve(running: Arc<Running>, takes_over: bool, mut sockets: ListeningSo
     // The next weft may listen there at once.
     drop(sockets);
     // The probes are about the new weft now.
-    let admin = admin.filter(|_| first == Stop::HandedOver).inspect(|_| _ = replace.send(true));
-    let probes = OptionFuture::from(admin.map(|task| tokio::time::timeout(NEWCOMERS, task)));
+    let last_probes = if first == Stop::HandedOver { admin.give_way() } else { None };
+    let probes = OptionFuture::from(last_probes.map(|task| tokio::time::timeout(NEWCOMERS, task)));
     end_workers(threads, &stop, first, stopped, probes).await
+}
+
+/// Returns `shutdown_delay_ms` after the first signal, or at the second one. Meanwhile only `/readyz` shows that weft will stop.
+async fn await_stop(stopped: &mut impl AsyncFnMut(), admin: &AdminPort, shared: &Shared) {
+    stopped().await;
+    let delay = shared.running.current().shutdown_delay;
+    if delay.is_zero() {
+        return;
+    }
+    admin.enter(Stage::Stopping(Arc::new(shared.clone())));
+    tracing::info!("not ready any more; serving on for {} ms", delay.as_millis());
+    let _ = tokio::time::timeout(delay, stopped()).await;
 }
 
 /// Stops the workers' `threads` as `first` says, and more firmly at each further signal. Unless that is at once, it waits for `probes` too.
@@ -239,13 +274,6 @@ async fn end_workers(
         let _ = stop.send(next);
     }
     ended.await?
-}
-
-/// Returns when the shards are known, and have told what the file of `users` needs.
-async fn find_shards(config: &'static Config, users: &Arc<Users>) -> Result<Topology> {
-    let topology = Topology::start(&config.topology, &config.upstream).await.context("cannot use the shards")?;
-    users::await_shards(users, config, &topology).await;
-    Ok(topology)
 }
 
 /// Checks the file of users that `running` names. Returns a warning if that needs shards which do not answer.

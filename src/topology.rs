@@ -28,7 +28,7 @@ pub use layout::placement::{place, share};
 pub use layout::register::Register;
 pub use layout::register::sides::cluster_map;
 pub use output_limit::OutputLimit;
-pub use published::Facts;
+pub use published::{Facts, is_cluster_down};
 pub use refresh::{Topology, UnfitShards};
 pub use replication::{Clearance, Identity, Need, Replication, Report, Roll, Server, Standing};
 pub use slot_map::numbering::Order;

@@ -1,6 +1,6 @@
 //! How weft finds its shards, and follows them when they change.
 
-mod primaries;
+pub(crate) mod primaries;
 mod replicas;
 mod services;
 mod sidecars;

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use clap::Args;
 use futures::future::select_ok;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::runtime::Builder;
 
 use super::{paths, warn};
 use crate::config::{Config, ConfigError, Running, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig};
@@ -76,7 +76,7 @@ impl Origin {
     pub(super) fn load(&self) -> Result<Config> {
         match self {
             Self::File(path) => Ok(Config::load(path)?),
-            Self::Variables(sidecar) => discover(sidecar, false)?.context("stopped"),
+            Self::Variables(sidecar) => Builder::new_current_thread().enable_all().build()?.block_on(discover(sidecar, false)),
         }
     }
 
@@ -101,25 +101,13 @@ impl Origin {
     }
 }
 
-/// The configuration of `sidecar`, as soon as one of its servers has told whether it is in a cluster. `None` if a signal comes first.
+/// The configuration of `sidecar`, as soon as one of its servers has told whether it is in a cluster.
 ///
 /// If it `waits`, servers may start later, as for a file.
-pub(super) fn discover(sidecar: &Sidecar, waits: bool) -> Result<Option<Config>> {
+pub(super) async fn discover(sidecar: &Sidecar, waits: bool) -> Result<Config> {
     let upstream = sidecar.config(true)?.upstream;
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        // The first process of a container ignores a signal that it does not handle.
-        let stopped = async |kind| match waits.then(|| signal(kind)) {
-            Some(Ok(mut signals)) => signals.recv().await,
-            _ => None,
-        };
-        tokio::select! {
-            answer = select_ok(sidecar.servers.iter().map(|server| Box::pin(is_in_cluster(&upstream, server, waits)))) => {
-                Ok(Some(sidecar.config(answer?.0)?))
-            }
-            Some(()) = stopped(SignalKind::terminate()) => Ok(None),
-            Some(()) = stopped(SignalKind::interrupt()) => Ok(None),
-        }
-    })
+    let (is_cluster, _) = select_ok(sidecar.servers.iter().map(|server| Box::pin(is_in_cluster(&upstream, server, waits)))).await?;
+    Ok(sidecar.config(is_cluster)?)
 }
 
 async fn is_in_cluster(upstream: &UpstreamConfig, server: &NodeAddr, waits: bool) -> Result<bool> {

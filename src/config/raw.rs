@@ -33,6 +33,7 @@ pub(super) struct RawConfig {
     pub(super) spread: Option<Loose<Spread>>,
     pub(super) admin: Option<Text>,
     pub(super) hand_over: Option<Text>,
+    pub(super) shutdown_delay_ms: Option<Loose<u64>>,
     pub(super) isolation: Option<Loose<Isolation>>,
     pub(super) pipeline_order: Option<Loose<PipelineOrder>>,
     pub(super) subscriber_gap: Option<Loose<SubscriberGap>>,

@@ -31,6 +31,7 @@ pub(super) fn config(text: &str, file: &str) -> Result<Config, ConfigError> {
         listen: read.listen(&raw)?,
         admin: read.admin(&raw)?,
         hand_over: read.hand_over(&raw)?,
+        shutdown_delay: read.millis("shutdown_delay_ms", raw.shutdown_delay_ms, 0..=3_600_000, Duration::ZERO)?,
         topology: read.topology(raw.topology.unwrap_or_default(), affinity, upstream.tls.is_some())?,
         transactions: read.transactions(raw.transactions.unwrap_or_default(), upstream.reply_timeout)?,
         upstream,

@@ -200,6 +200,7 @@ impl Config {
                 ..transactions.clone()
             },
             log: LogConfig { level: wanted.log.level, ..self.log.clone() },
+            shutdown_delay: wanted.shutdown_delay,
             ..self.clone()
         }
     }

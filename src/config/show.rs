@@ -33,6 +33,7 @@ impl Display for Config {
             Some(path) => writeln!(f, "hand_over: {path:?}")?,
             None => writeln!(f, "hand_over: # none")?,
         }
+        writeln!(f, "shutdown_delay_ms: {}", self.shutdown_delay.as_millis())?;
         writeln!(f, "isolation: {}", word(self.isolation))?;
         writeln!(f, "pipeline_order: {}", word(self.pipeline_order))?;
         writeln!(f, "subscriber_gap: {}", word(self.subscriber_gap))?;

@@ -150,5 +150,5 @@ fn variable(key: &str) -> String {
 
 /// The keys outside sections that have a single value.
 const TOP_KEYS: &str = "acl_file admin cluster_announce hand_over isolation password password_file pipeline_order read_from \
-                        replica_lag_ms_max spread subscriber_gap tls_auth_clients tls_ca_cert_file tls_cert_file tls_key_file \
-                        tls_protocols workers";
+                        replica_lag_ms_max shutdown_delay_ms spread subscriber_gap tls_auth_clients tls_ca_cert_file tls_cert_file \
+                        tls_key_file tls_protocols workers";

@@ -3,13 +3,12 @@
 //! | path | answer |
 //! |---|---|
 //! | `/metrics` | all counters, in Prometheus's text format |
-//! | `/livez`, `/healthz` | 200 while every worker runs; a process that fails this has to be restarted |
+//! | `/livez`, `/healthz` | 200 while weft starts, and while every worker runs; a process that fails this has to be restarted |
 //! | `/readyz` | 200 while weft can serve clients, 503 with the reason while it cannot |
-//!
 //! | `/` | the console, a page for operators; see [`console`] |
 //!
 //! It speaks HTTP. Only the console's data names keys and clients, and only the console can change something; [`guard`] says for whom. The
-//! port is served on the control plane's thread, so it answers while workers are busy and while weft drains.
+//! port is served on the control plane's thread, so it answers before there are workers, while they are busy, and while weft drains.
 
 mod console;
 mod exposition;
@@ -35,29 +34,65 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
 use self::console::Console;
 use self::guard::Caller;
 use super::sockets::ListeningSockets;
 use super::{Shared, Stop};
 use crate::metrics::Health;
-use crate::topology::Shard;
+use crate::topology::{Mode, Shard, is_cluster_down};
 
-/// Binds the admin port.
-///
-/// # Errors
-/// The address is in use, or not this machine's.
-pub(super) fn bind(address: SocketAddr, sockets: &mut ListeningSockets) -> Result<TcpListener> {
-    let mut listen = || {
-        let socket = sockets.ip(address, 1, false)?.swap_remove(0);
-        TcpListener::from_std(socket.into())
-    };
-    listen().with_context(|| format!("cannot listen on {address} (`admin`)"))
+/// The admin port. Once it is open, it answers until it is dropped.
+pub(super) struct AdminPort {
+    stage: watch::Sender<Stage>,
+    is_replaced: watch::Sender<bool>,
+    task: Option<JoinHandle<()>>,
+}
+
+/// Where the process is in its life.
+#[derive(Clone)]
+pub(super) enum Stage {
+    /// It has no workers yet. The text says what it waits for.
+    Starting(String),
+    Serving(Arc<Shared>),
+    /// It has got the signal to stop, and serves on for `shutdown_delay_ms`.
+    Stopping(Arc<Shared>),
+}
+
+impl AdminPort {
+    /// A port that is not open yet, of a process that waits for `awaited`.
+    pub(super) fn new(awaited: String) -> Self {
+        Self { stage: watch::Sender::new(Stage::Starting(awaited)), is_replaced: watch::Sender::new(false), task: None }
+    }
+
+    /// Listens on `address`, unless there is none or the port is open already.
+    ///
+    /// # Errors
+    /// The address is in use, or not this machine's.
+    pub(super) fn open(&mut self, address: Option<SocketAddr>, sockets: &mut ListeningSockets) -> Result<()> {
+        let (Some(address), None) = (address, &self.task) else { return Ok(()) };
+        let failed = || format!("cannot listen on {address} (`admin`)");
+        let socket = sockets.ip(address, 1, false).with_context(failed)?.swap_remove(0);
+        let listener = TcpListener::from_std(socket.into()).with_context(failed)?;
+        self.task = Some(tokio::spawn(serve(listener, self.stage.subscribe(), self.is_replaced.subscribe())));
+        Ok(())
+    }
+
+    /// Answers by `stage` from now on, also on open connections.
+    pub(super) fn enter(&self, stage: Stage) {
+        self.stage.send_replace(stage);
+    }
+
+    /// Leaves new connections to the weft that has taken over. The task ends when it has answered those that it has.
+    pub(super) fn give_way(&mut self) -> Option<JoinHandle<()>> {
+        self.is_replaced.send_replace(true);
+        self.task.take()
+    }
 }
 
 /// Answers requests until it is dropped, or another weft has taken over. Then it returns when the connections that it has are answered.
-pub(super) async fn serve(listener: TcpListener, shared: Shared, mut is_replaced: watch::Receiver<bool>) {
+async fn serve(listener: TcpListener, stage: watch::Receiver<Stage>, mut is_replaced: watch::Receiver<bool>) {
     let (mut connections, console) = (JoinSet::new(), Arc::new(Console::default()));
     loop {
         tokio::select! {
@@ -65,7 +100,7 @@ pub(super) async fn serve(listener: TcpListener, shared: Shared, mut is_replaced
             Some(_) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                 Ok((stream, peer)) => {
-                    connections.spawn(serve_connection(stream, peer, shared.clone(), Arc::clone(&console), is_replaced.clone()));
+                    connections.spawn(serve_connection(stream, peer, stage.clone(), Arc::clone(&console), is_replaced.clone()));
                 }
                 Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
             },
@@ -78,7 +113,7 @@ pub(super) async fn serve(listener: TcpListener, shared: Shared, mut is_replaced
 async fn serve_connection(
     stream: TcpStream,
     peer: SocketAddr,
-    shared: Shared,
+    stage: watch::Receiver<Stage>,
     console: Arc<Console>,
     mut is_replaced: watch::Receiver<bool>,
 ) {
@@ -86,7 +121,8 @@ async fn serve_connection(
     let service = service_fn(async |request: Request<Incoming>| {
         asked.notify_one();
         let caller = Caller { headers: request.headers(), peer: peer.into() };
-        Ok::<_, Infallible>(answer(&shared, &console, caller, request.method(), request.uri().path()).await)
+        let current = Stage::clone(&stage.borrow());
+        Ok::<_, Infallible>(answer(&current, &console, caller, request.method(), request.uri().path()).await)
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(REQUEST_BYTES_MAX);
@@ -100,21 +136,28 @@ async fn serve_connection(
     let _ = connection.await;
 }
 
-async fn answer(shared: &Shared, console: &Arc<Console>, caller: Caller<'_>, method: &Method, path: &str) -> Response<Full<Bytes>> {
+async fn answer(stage: &Stage, console: &Arc<Console>, caller: Caller<'_>, method: &Method, path: &str) -> Response<Full<Bytes>> {
     let changes = method == Method::POST && path.starts_with(CHANGEABLE);
-    let (status, kind, text) = match path {
+    let (status, kind, text) = match (path, stage) {
         _ if ![Method::GET, Method::HEAD].contains(method) && !changes => {
             (StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD\n".to_owned())
         }
-        "/metrics" => (StatusCode::OK, exposition::CONTENT_TYPE, exposition::text(shared)),
-        "/livez" | "/healthz" => probe(liveness(shared)),
-        "/readyz" => probe(readiness(shared)),
-        _ => match console::file(path) {
-            Some((kind, text)) => (StatusCode::OK, kind, text.to_owned()),
-            None => match console.answer(shared, caller, method, path).await {
-                Some(Ok(data)) => (StatusCode::OK, JSON, data.to_string()),
-                Some(Err((status, reason))) => (status, JSON, serde_json::json!({ "error": reason }).to_string()),
-                None => (StatusCode::NOT_FOUND, TEXT, "there are /, /metrics, /livez and /readyz\n".to_owned()),
+        ("/livez" | "/healthz", Stage::Starting(_)) => probe(Ok("alive".to_owned())),
+        (_, Stage::Starting(awaited)) => probe(Err(format!("starting: waiting for {awaited}"))),
+        ("/readyz", Stage::Stopping(shared)) if is_accepting(shared) => {
+            probe(Err("stopping: clients are served until `shutdown_delay_ms` has passed".to_owned()))
+        }
+        (_, Stage::Serving(shared) | Stage::Stopping(shared)) => match path {
+            "/metrics" => (StatusCode::OK, exposition::CONTENT_TYPE, exposition::text(shared)),
+            "/livez" | "/healthz" => probe(liveness(shared)),
+            "/readyz" => probe(readiness(shared)),
+            _ => match console::file(path) {
+                Some((kind, text)) => (StatusCode::OK, kind, text.to_owned()),
+                None => match console.answer(shared, caller, method, path).await {
+                    Some(Ok(data)) => (StatusCode::OK, JSON, data.to_string()),
+                    Some(Err((status, reason))) => (status, JSON, serde_json::json!({ "error": reason }).to_string()),
+                    None => (StatusCode::NOT_FOUND, TEXT, "there are /, /metrics, /livez and /readyz\n".to_owned()),
+                },
             },
         },
     };
@@ -139,6 +182,10 @@ fn probe(result: Result<String, String>) -> (StatusCode, &'static str, String) {
     }
 }
 
+fn is_accepting(shared: &Shared) -> bool {
+    *shared.stop.borrow() == Stop::No
+}
+
 /// Whether every worker has shown a sign of life of late.
 fn liveness(shared: &Shared) -> Result<String, String> {
     match shared.pulses.iter().position(|pulse| pulse.age() > PULSE_AGE_MAX) {
@@ -147,8 +194,8 @@ fn liveness(shared: &Shared) -> Result<String, String> {
     }
 }
 
-/// Whether weft can serve clients. It can while any shard answers: if one shard that many proxies share made all of them unready, the other
-/// shards' keys would be lost as well.
+/// Whether weft can serve clients. It can while any shard serves keys: if one shard that many proxies share made all of them unready, the
+/// other shards' keys would be lost as well.
 fn readiness(shared: &Shared) -> Result<String, String> {
     // After a hand-over, another weft accepts clients.
     if *shared.stop.borrow() > Stop::HandedOver {
@@ -173,8 +220,16 @@ fn readiness(shared: &Shared) -> Result<String, String> {
     };
     let lines: String = map.shards().iter().map(lines).collect();
     // The breakers would make weft unready during a long command at its only shard.
-    let are_all_gone = map.shards().iter().all(|shard| silent.contains(&shard.address));
-    if are_all_gone { Err(format!("no shard answers{lines}")) } else { Ok(format!("ready{lines}")) }
+    if map.shards().iter().all(|shard| silent.contains(&shard.address)) {
+        return Err(format!("no shard answers{lines}"));
+    }
+    if map.mode() == Mode::Cluster && map.covered() == 0 {
+        return Err(format!("no node of the cluster has slots{lines}"));
+    }
+    if map.mode() == Mode::Cluster && is_cluster_down(&shared.topology.facts(), &silent) {
+        return Err(format!("the cluster is down{lines}"));
+    }
+    Ok(format!("ready{lines}"))
 }
 
 const TEXT: &str = "text/plain; charset=utf-8";

@@ -19,6 +19,7 @@ use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -36,6 +37,12 @@ use super::sockets::{Listening, ListeningSockets};
 pub(super) struct Predecessor(UnixStream);
 
 impl Predecessor {
+    /// Whether a weft may listen at `path`. It does not notice the question: the kernel refuses a datagram socket there for its type.
+    pub(super) fn exists(path: &str) -> bool {
+        let connected = UnixDatagram::unbound().and_then(|socket| socket.connect(path));
+        !connected.is_err_and(|error| is_vacant(&error))
+    }
+
     /// Adds the sockets of the weft that listens at `path` to `sockets`. `None` if there is no such weft.
     ///
     /// # Errors
@@ -43,7 +50,7 @@ impl Predecessor {
     pub(super) async fn ask(path: &str, sockets: &mut ListeningSockets) -> Result<Option<Self>> {
         let mut stream = match UnixStream::connect(path).await {
             Ok(stream) => stream,
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => return Ok(None),
+            Err(error) if is_vacant(&error) => return Ok(None),
             Err(error) => return Err(error).with_context(|| format!("cannot connect to {path} (`hand_over`)")),
         };
         let received = timeout(PATIENCE, async {
@@ -73,6 +80,11 @@ impl Predecessor {
             Ok(Ok(_)) | Err(_) => bail!("the weft that served before has waited for too long, and goes on"),
         }
     }
+}
+
+/// Whether connecting has failed because there is no socket, or only the file that a killed process has left.
+fn is_vacant(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
 }
 
 /// Listens for the next weft.

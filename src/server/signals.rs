@@ -2,7 +2,7 @@
 //!
 //! | signal | what weft does |
 //! |---|---|
-//! | SIGTERM, SIGINT | stops when clients are answered; the second one stops it at once |
+//! | SIGTERM, SIGINT | serves on for `shutdown_delay_ms`, then stops when clients are answered; each further one ends such a wait |
 //! | SIGHUP | reloads the configuration; without a file, as in `weft dev`, it stops like SIGTERM |
 //! | SIGUSR1, SIGUSR2 | nothing; their default would end the process |
 
@@ -26,10 +26,11 @@ impl Signals {
     ///
     /// # Errors
     /// The kernel refuses a handler.
-    pub(super) fn handle(running: &Arc<Running>) -> Result<Self> {
+    pub(super) fn handle(running: Option<&Arc<Running>>) -> Result<Self> {
         let handle = |kind, name| signal(kind).with_context(|| format!("cannot handle {name}"));
         let mut hangup = Some(handle(SignalKind::hangup(), "SIGHUP")?);
-        if running.file().is_some()
+        if let Some(running) = running
+            && running.file().is_some()
             && let Some(hangup) = hangup.take()
         {
             tokio::spawn(reload(hangup, Arc::clone(running)));

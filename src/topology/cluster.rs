@@ -26,7 +26,7 @@ use super::cluster::census::{Census, Round};
 use super::facts::ServerFacts;
 use super::inquiry::{AskError, Inquiry, Question};
 use super::layout::Mark;
-use super::published::{Facts, Published};
+use super::published::{Facts, Published, is_cluster_down};
 use super::slot_map::{Mode, Moves, SlotMap};
 use super::standalone::primaries::IDLE_AFTER;
 use crate::config::{ClusterConfig, UpstreamConfig};
@@ -110,7 +110,7 @@ impl Control {
             // Random, so that proxies do not ask in step.
             let interval = self.config.refresh_interval.mul_f64(1.0 - fastrand::f64() / 10.0);
             let is_needless = async {
-                sleep(if self.lost.is_some() { interval.min(SEARCH_INTERVAL) } else { interval }).await;
+                sleep(if self.lost.is_some() || self.is_down() { interval.min(SEARCH_INTERVAL) } else { interval }).await;
                 !turn.is_multiple_of(IDLE_TURNS) && self.is_idle() && self.is_confirmed(turn - turn / IDLE_TURNS).await
             };
             tokio::select! {
@@ -121,6 +121,10 @@ impl Control {
             // While a node is down, every command for it asks for a round, through every proxy. The other nodes must not pay for that.
             pause = if self.has_silent_primary() { pause.mul_f64(1.2).min(OUTAGE_PAUSE) } else { REFRESH_PAUSE };
         }
+    }
+
+    fn is_down(&self) -> bool {
+        is_cluster_down(&self.published.facts.borrow(), &self.published.silent.borrow())
     }
 
     fn is_idle(&self) -> bool {
@@ -253,7 +257,7 @@ const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 /// An idle proxy makes a whole round once in so many intervals, for the nodes' facts.
 const IDLE_TURNS: usize = 6;
 
-/// The longest time between two rounds while the cluster is lost.
+/// The longest time between two rounds while the cluster is lost or down. No client of an unready weft asks for a round.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the known cluster may be lost before another replaces it, if it is certain that none of its nodes is at its address.

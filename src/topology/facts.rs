@@ -29,6 +29,8 @@ pub struct ServerFacts {
     pub probed: Probed,
     /// What its first slot says, if it is a cluster's primary.
     pub(super) mark: Mark,
+    /// Whether it is a cluster's primary that has a slot, and does not answer CLUSTERDOWN for it.
+    pub(super) serves_slots: bool,
     /// Its replication, if the control plane has asked a primary.
     pub(super) replication: Option<Report>,
     /// How many connections it has accepted, if it tells. Workers do not get this, because it changes all the time.
@@ -69,6 +71,7 @@ impl ServerFacts {
             primary: role != "slave",
             probed: Probed::default(),
             mark: Mark::None,
+            serves_slots: false,
             replication: None,
             connections: connections.parse().ok(),
         })

@@ -288,7 +288,9 @@ async fn ask_node(
     let view = OptionFuture::from((question == Question::View).then(|| ask_view(upstream, connection.clone(), node)));
     let mark = OptionFuture::from(primary.as_ref().and_then(|(_, slot)| Some(ask_mark(connection.clone(), (*slot)?))));
     let (facts, view, mark) = join3(ask_facts(&mut connection, Mode::Cluster), view, mark).await;
-    let (facts, view) = (ServerFacts { mark: mark.unwrap_or_default(), ..facts? }, view.transpose()?);
+    let mark = mark.flatten();
+    let facts = ServerFacts { serves_slots: mark.is_some(), mark: mark.unwrap_or_default(), ..facts? };
+    let view = view.transpose()?;
     let is_listed = |id: &String| view.as_ref().is_none_or(|view| view.report.nodes.contains_key(id));
     // `CLUSTER RESET HARD` gives a node another ID and keeps its connections.
     if is_new || id.as_ref().is_some_and(|id| !is_listed(id)) {
@@ -305,10 +307,13 @@ async fn ask_node(
     Ok(((connection, id.clone(), probe, renewal), Answer { facts, id, view }))
 }
 
-/// A node that does not tell has no mark. A restore seals all nodes, so another one tells.
-async fn ask_mark(mut connection: MultiplexedConnection, slot: Slot) -> Mark {
+/// A node that does not tell has no mark. A restore seals all nodes, so another one tells. `None` while the cluster is down.
+async fn ask_mark(mut connection: MultiplexedConnection, slot: Slot) -> Option<Mark> {
     let stored = redis::cmd("GETRANGE").arg(key_in(slot)).arg(0).arg(u16::MAX).query_async::<Vec<u8>>(&mut connection).await;
-    Mark::of(&stored.unwrap_or_default())
+    match stored {
+        Err(error) if error.code() == Some("CLUSTERDOWN") => None,
+        stored => Some(Mark::of(&stored.unwrap_or_default())),
+    }
 }
 
 /// Asks the server of `connection` about itself.

@@ -16,6 +16,11 @@ use crate::node_addr::NodeAddr;
 /// The primaries' reports about themselves. A server that never answered is missing. One that stopped answering keeps its last report.
 pub type Facts = BTreeMap<NodeAddr, ServerFacts>;
 
+/// Whether each primary of a cluster is `silent`, has no slot, or answers CLUSTERDOWN.
+pub fn is_cluster_down(facts: &Facts, silent: &HashSet<NodeAddr>) -> bool {
+    facts.iter().all(|(node, facts)| !facts.serves_slots || silent.contains(node))
+}
+
 /// The sending side of everything that a [`Topology`](super::Topology) receives.
 pub(super) struct Published {
     pub(super) map: watch::Sender<Arc<SlotMap>>,

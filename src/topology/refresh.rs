@@ -40,12 +40,18 @@ pub struct Topology {
     _tasks: Arc<JoinSet<()>>,
 }
 
-/// Servers that answer but that weft must not use. Waiting would not change that.
+/// Servers that answer but that weft must not use, and shards whose sentinels name no server.
 #[derive(Debug, thiserror::Error)]
 #[error("unfit shards: {}", list(.0))]
 pub struct UnfitShards(Vec<(NodeAddr, AskError)>);
 
 impl UnfitShards {
+    /// The sentinels that do not answer, with the reasons, if nothing else is wrong. Only then may waiting help.
+    pub fn late_sentinels(&self) -> Option<String> {
+        let are_all_late = self.0.iter().all(|(_, error)| matches!(error, AskError::Sentinels(_, cause) if !cause.is_lasting()));
+        are_all_late.then(|| list(&self.0))
+    }
+
     /// The first place where the file contradicts the layout at the shards.
     pub fn disagreement(&self) -> Option<&Disagreement> {
         self.0

@@ -10,6 +10,7 @@ use crate::support::{Authority, Flavor, Mode, PATIENCE, Reservation, Setup, Shar
 mod alerts;
 mod browser;
 mod console;
+mod probes;
 mod shards;
 
 /// A weft with an admin port.
@@ -199,6 +200,8 @@ fn it_is_ready_while_any_shard_answers() {
         let mut shards = Shards::start(mode, Flavor::Redis, 2);
         let administered = Administered::start(&shards);
         eventually(PATIENCE, "it is ready", || administered.answer("GET /readyz") == (200, "ready\n".to_owned()));
+        // Otherwise the last node of the cluster would soon stop serving.
+        shards.servers()[1].client().must_ok("CONFIG SET cluster-node-timeout 600000");
         let gone = shards.servers()[0].address();
         shards.server(0).process().kill();
         eventually(PATIENCE, "it names the shard", || {

@@ -109,7 +109,6 @@ fn clients_follow_the_sentinels() {
     sentinel.kill();
     weft.client().must_ok("SET after y");
     let mut another = setup.begin();
-    assert_eq!(another.process().must_exit().code(), Some(1));
-    let log = another.process().log();
-    assert!(log.contains("cannot use the shards") && log.contains("no sentinel names the primary of `shard`"), "{log}");
+    eventually(PATIENCE, "a new weft waits", || another.process().log().contains("no sentinel names the primary of `shard`"));
+    assert_eq!(another.terminate().code(), Some(0));
 }
