@@ -102,6 +102,9 @@ upstream:
   #   - {addresses: ["*.cache.example.com:6379"], username: weft, password_file: target.password, tls: true}
   # Until a connection is established. The greeting on it may take as long as a reply: a server in a long command greets late.
   connect_timeout_ms: 1000
+  # How long the addresses of a host name are used without a new lookup. A failed connection renews them at once, and a static shard
+  # that clients use is looked up every second.
+  dns_refresh_ms: 10000
   # Until a reply; then the connection is given up, unless the server is busy: a script is waited for as long as it runs, a server that
   # says nothing on any connection three times as long. Blocking commands never wait at a shard.
   reply_timeout_ms: 5000

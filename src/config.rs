@@ -295,6 +295,8 @@ pub struct UpstreamConfig {
     pub overrides: Overrides,
     /// How long a connection may take to be established, including its handshake.
     pub connect_timeout: Duration,
+    /// How long the addresses of a name are used without a new lookup, unless a connection fails or clients use a static shard there.
+    pub dns_refresh: Duration,
     /// How long a reply may take before the connection is given up. Blocking commands never wait at a shard, so none is exempt.
     pub reply_timeout: Duration,
     /// How long a connection may go unused before it is closed.
@@ -317,6 +319,8 @@ impl Default for UpstreamConfig {
             overrides: Overrides::default(),
             // A server in the same network answers within milliseconds. A lost SYN is sent again after a second.
             connect_timeout: Duration::from_secs(1),
+            // A third of the TTL that Kubernetes gives.
+            dns_refresh: Duration::from_secs(10),
             // Redis's own busy-reply-threshold. A server on which a script runs longer answers BUSY.
             reply_timeout: Duration::from_secs(5),
             // Long enough that clients which pause seldom pay for a handshake.

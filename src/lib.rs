@@ -23,7 +23,7 @@
 //! | commands | [`command`] (pure) | one table, a row for each command |
 //! | ground | [`resp`], [`slot`], [`affinity`], [`node_addr`], [`glob`] (pure) | bytes, hash slots, groups of keys, addresses, patterns |
 //! | | [`ring`], [`dump`] (pure) | where twemproxy puts keys; the values in DUMPs |
-//! | | [`transport`] | opens connections to the shards |
+//! | | [`transport`] | resolves names, and opens connections to the shards |
 //! | | [`config`], [`metrics`], [`ways`], [`tls`] | settings; counters; switches of optimizations; certificates |
 //! | | [`threshold`] | when a server counts as slow |
 //!

@@ -1,7 +1,7 @@
 //! The address of a server, as it is written in `proxy.yaml` and in the cluster's own replies: `host:port`, `[v6]:port`.
 //! A static shard may also be at a unix socket. No reply of a cluster or a sentinel can name one.
 //!
-//! A host stays the text that was given. It is resolved for each connection, so that a name may move to another address. Two addresses are
+//! A host stays the text that was given. A name may move to another address, and `transport::dns` follows it. Two addresses are
 //! the same node only if their spelling is the same.
 
 use std::fmt;

@@ -174,7 +174,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         Some(path) => Predecessor::ask(path, &mut sockets).await?,
         None => None,
     };
-    let listeners = listener::bind(&config.listen, workers, &mut sockets)?;
+    let listeners = listener::bind(&config.listen, workers, &mut sockets).await?;
     admin.open(config.admin, &mut sockets)?;
     let successors = config.hand_over.as_deref().map(|path| hand_over::bind(path, &mut sockets)).transpose()?;
     if let Some(address) = sockets.unwanted() {

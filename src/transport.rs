@@ -1,21 +1,26 @@
 //! Connections to the shards, with TLS or without. This is the one place that opens them; `tests/tidy.rs` checks that.
 
+pub mod dns;
+mod stagger;
+
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures::future::Either;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader, ReadBuf};
-use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::{self, InvalidMessage};
 
+pub use self::stagger::first_success;
 use crate::config::UpstreamConfig;
 use crate::node_addr::NodeAddr;
 
@@ -31,17 +36,10 @@ pub struct Dialled<'a> {
 /// # Errors
 /// The server cannot be reached within the configured time.
 pub async fn dial<'a>(address: &'a NodeAddr, config: &'a UpstreamConfig) -> io::Result<Dialled<'a>> {
-    dialled(TcpStream::connect((address.host(), address.port())), address, config).await
-}
-
-/// The servers that `address` leads to. A unix socket has one, without an IP address.
-///
-/// # Errors
-/// The name cannot be resolved.
-pub async fn resolve(address: &NodeAddr) -> io::Result<Vec<SocketAddr>> {
-    match address.path() {
-        Some(_) => Ok(vec![(Ipv4Addr::UNSPECIFIED, 0).into()]),
-        None => Ok(lookup_host((address.host(), address.port())).await?.collect()),
+    match dns::literal(address) {
+        Some(server) => dial_server(server, address, config).await,
+        // Boxed, so that the future of a request reserves no room for it.
+        None => dialled(Box::pin(connect_by_name(address, config)), address, config).await,
     }
 }
 
@@ -67,6 +65,43 @@ async fn dialled<'a>(
     stream.set_nodelay(true)?;
     keep_alive(&stream, KEEPALIVE)?;
     Ok(Dialled { stream, address, config })
+}
+
+/// Tries the known servers of a name, and then those that a new lookup adds.
+async fn connect_by_name(address: &NodeAddr, config: &UpstreamConfig) -> io::Result<TcpStream> {
+    let known = dns::resolve(address, config.dns_refresh).await?;
+    let mut attempts = Vec::new();
+    for server in &known {
+        attempts.push(Either::Left(connect_server(*server, address)));
+    }
+    attempts.push(Either::Right(connect_moved(address, &known, config)));
+    let error = match first_success(attempts, config.connect_timeout).await {
+        Ok(stream) => return Ok(stream),
+        Err(mut errors) => errors.swap_remove(known.len() - 1),
+    };
+    // Callers take a refusal as proof that no server runs at the name. A refusal at an outdated address proves nothing.
+    if error.kind() == io::ErrorKind::ConnectionRefused && !dns::confirms(address, &known) {
+        return Err(io::Error::other(format!("{error}, at the last known address of the name")));
+    }
+    Err(error)
+}
+
+/// Renews the name, and tries its servers that are not among the `tried` ones.
+async fn connect_moved(address: &NodeAddr, tried: &[SocketAddr], config: &UpstreamConfig) -> io::Result<TcpStream> {
+    dns::doubt(address);
+    let mut attempts = Vec::new();
+    for server in dns::resolve(address, config.dns_refresh).await? {
+        if !tried.contains(&server) {
+            attempts.push(connect_server(server, address));
+        }
+    }
+    first_success(attempts, config.connect_timeout).await.map_err(|_| io::Error::other("the name leads to no other server"))
+}
+
+async fn connect_server(server: SocketAddr, address: &NodeAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(server).await?;
+    dns::prefer(address, server);
+    Ok(stream)
 }
 
 impl Dialled<'_> {

@@ -1,5 +1,6 @@
 //! How weft finds its shards, and follows them when they change.
 
+mod names;
 pub(crate) mod primaries;
 mod replicas;
 mod services;

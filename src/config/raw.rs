@@ -139,6 +139,7 @@ pub(super) struct RawUpstream {
     pub(super) tls_server_name: Option<Text>,
     pub(super) overrides: Option<Vec<RawOverride>>,
     pub(super) connect_timeout_ms: Option<Loose<u64>>,
+    pub(super) dns_refresh_ms: Option<Loose<u64>>,
     pub(super) reply_timeout_ms: Option<Loose<u64>>,
     pub(super) idle_timeout_ms: Option<Loose<u64>>,
     pub(super) leased_connections_max: Option<Loose<u64>>,

@@ -126,6 +126,7 @@ impl Reader<'_> {
             tls: self.client_tls("upstream.", &raw)?,
             overrides: self.overrides(raw.overrides.unwrap_or_default())?,
             connect_timeout: self.millis("upstream.connect_timeout_ms", raw.connect_timeout_ms, 10..=60_000, default.connect_timeout)?,
+            dns_refresh: self.millis("upstream.dns_refresh_ms", raw.dns_refresh_ms, 0..=3_600_000, default.dns_refresh)?,
             reply_timeout: self.millis("upstream.reply_timeout_ms", raw.reply_timeout_ms, 10..=600_000, default.reply_timeout)?,
             idle_timeout: self.millis("upstream.idle_timeout_ms", raw.idle_timeout_ms, 100..=86_400_000, default.idle_timeout)?,
             track_locks_from: self.size("upstream.track_locks_from", raw.track_locks_from, 0..=1_000_000, default.track_locks_from)?,

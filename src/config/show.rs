@@ -105,6 +105,7 @@ impl Display for UpstreamConfig {
         writeln!(f, "upstream:")?;
         write!(f, "{}{}", access(&self.credentials, self.tls.as_ref()), self.overrides)?;
         writeln!(f, "  connect_timeout_ms: {}", self.connect_timeout.as_millis())?;
+        writeln!(f, "  dns_refresh_ms: {}", self.dns_refresh.as_millis())?;
         writeln!(f, "  reply_timeout_ms: {}", self.reply_timeout.as_millis())?;
         writeln!(f, "  idle_timeout_ms: {}", self.idle_timeout.as_millis())?;
         writeln!(f, "  leased_connections_max: {}", self.leased_connections_max)?;

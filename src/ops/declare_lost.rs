@@ -17,7 +17,7 @@ use crate::ops::job::{self, say};
 use crate::resp::{Proto, Request, Value};
 use crate::topology::layout::{Layout, key_text};
 use crate::topology::{Register, SlotMap, Topology, connect_shard, monitored};
-use crate::transport::dial;
+use crate::transport::{dial, dns};
 use crate::txn::{Engine, Participant, Stranded, part};
 
 /// Lists what becomes of the transactions of the shards that `named` gives by name or address. If it `applies` that, it finishes them.
@@ -80,6 +80,7 @@ async fn ensure_gone(config: &Config, topology: &Topology, lost: &[String]) -> R
                 servers.extend(monitored(&sentinels, &config.upstream).await);
             }
             for address in &servers {
+                dns::prefetch(std::slice::from_ref(address)).await;
                 ensure!(dial(address, &config.upstream).await.is_err(), "`{name}` is not lost: {address} accepts connections");
             }
         }

@@ -3,9 +3,10 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use socket2::Socket;
@@ -14,6 +15,7 @@ use tokio::net::TcpStream;
 use super::sockets::ListeningSockets;
 use crate::clients::PeerAddr;
 use crate::config::{Endpoint, ListenConfig};
+use crate::transport::dns;
 
 /// What one worker accepts clients from, before its runtime knows it.
 pub(super) type Sockets = Vec<Bound>;
@@ -37,7 +39,7 @@ pub(super) struct Accepted {
 ///
 /// # Errors
 /// A name is unknown, or the kernel refuses an address: above all because another process listens there.
-pub(super) fn bind(config: &'static ListenConfig, workers: usize, sockets: &mut ListeningSockets) -> Result<Vec<Sockets>> {
+pub(super) async fn bind(config: &'static ListenConfig, workers: usize, sockets: &mut ListeningSockets) -> Result<Vec<Sockets>> {
     let mut of_workers: Vec<Sockets> = (0..workers).map(|_| Vec::new()).collect();
     for endpoint in &config.endpoints {
         let failed = || format!("cannot listen on {endpoint}");
@@ -47,7 +49,7 @@ pub(super) fn bind(config: &'static ListenConfig, workers: usize, sockets: &mut 
             distribute(&[socket], endpoint, &mut of_workers).with_context(failed)?;
             continue;
         }
-        let addresses = resolve(place).with_context(failed)?;
+        let addresses = resolve(place).await.with_context(failed)?;
         let is_open = addresses.iter().any(|address| !address.ip().is_loopback());
         let is_guarded = !config.credentials.is_none() || config.is_guarded_by_users();
         ensure!(!is_open || is_guarded, "{}: it is open to other machines and there is no password", failed());
@@ -81,10 +83,10 @@ fn distribute(sockets: &[Socket], endpoint: &'static Endpoint, workers: &mut [So
     Ok(())
 }
 
-fn resolve(endpoint: &Endpoint) -> io::Result<Vec<SocketAddr>> {
+async fn resolve(endpoint: &Endpoint) -> io::Result<Vec<SocketAddr>> {
     let mut addresses: Vec<SocketAddr> = match endpoint {
         Endpoint::Ip(address) => vec![*address],
-        Endpoint::Name(name) => (name.host(), name.port()).to_socket_addrs()?.collect(),
+        Endpoint::Name(name) => dns::resolve(name, Duration::MAX).await?,
         Endpoint::Unix(_) | Endpoint::Tls(_) | Endpoint::Proxied(_) | Endpoint::Cluster(_) => Vec::new(),
     };
     addresses.sort_unstable();

@@ -32,6 +32,7 @@ use super::standalone::primaries::IDLE_AFTER;
 use crate::config::{ClusterConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::slot::SLOT_COUNT;
+use crate::transport::dns;
 
 /// Learns the slot map from a cluster.
 pub(super) struct Control {
@@ -73,7 +74,9 @@ impl Control {
     pub(super) async fn find_map(&mut self) -> Result<(), Failures> {
         loop {
             let (asked, mut unfit) = self.round().await;
-            if !self.published.map.borrow().shards().is_empty() {
+            let primaries: Vec<NodeAddr> = self.published.map.borrow().shards().iter().map(|shard| shard.address.clone()).collect();
+            if !primaries.is_empty() {
+                dns::prefetch(&primaries).await;
                 return Ok(());
             }
             unfit.retain(|(_, error)| error.is_lasting());

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use super::slot_map::{Mode, SlotMap};
 use crate::config::{Renewal, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::slot::Slot;
-use crate::transport::{Dialled, dial, dial_server};
+use crate::transport::{Dialled, dial, dial_server, dns};
 
 /// The answer of one node.
 pub(super) struct Answer {
@@ -248,6 +249,7 @@ pub(super) async fn ask_primary(upstream: &UpstreamConfig, address: &NodeAddr) -
 /// # Errors
 /// It gives no answer.
 pub async fn introduce(upstream: &UpstreamConfig, address: &NodeAddr) -> Result<(MultiplexedConnection, ServerFacts), AskError> {
+    dns::prefetch(slice::from_ref(address)).await;
     let asked = async {
         let mut connection = connect(upstream, address).await?;
         let info: String = redis::cmd("INFO").query_async(&mut connection).await?;
@@ -346,6 +348,7 @@ async fn ask_cluster<T: FromRedisValue>(connection: &MultiplexedConnection, subj
 
 /// A connection to `node`.
 pub(super) async fn connect(upstream: &UpstreamConfig, node: &NodeAddr) -> Result<MultiplexedConnection, AskError> {
+    dns::prefetch(slice::from_ref(node)).await;
     begin(upstream, dial(node, upstream).await).await
 }
 

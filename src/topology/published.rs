@@ -12,6 +12,7 @@ use super::inquiry::AskError;
 use super::replication::Replication;
 use super::slot_map::SlotMap;
 use crate::node_addr::NodeAddr;
+use crate::transport::dns;
 
 /// The primaries' reports about themselves. A server that never answered is missing. One that stopped answering keeps its last report.
 pub type Facts = BTreeMap<NodeAddr, ServerFacts>;
@@ -59,8 +60,9 @@ impl Published {
         }
     }
 
-    /// Notes that `node` has given none.
+    /// Notes that `node` has given none. Its name may have moved.
     pub(super) fn fails(&self, node: &NodeAddr, error: &AskError) {
+        dns::doubt(node);
         if self.silent.send_if_modified(|silent| silent.insert(node.clone())) {
             warn!(%node, %error, "the server gives no usable answer");
         }

@@ -13,7 +13,7 @@ use super::{Replication, Report, Roll, Server};
 use crate::config::{Credentials, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, connect};
-use crate::transport::resolve;
+use crate::transport::dns;
 
 /// Who is at a replica's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,9 +169,14 @@ impl<'a> Examiner<'a> {
 /// The deciders' name for `address`. A cluster may have hostnames, while a primary lists IP addresses.
 async fn named<'a>(roll: Option<&'a Roll>, address: &NodeAddr) -> Option<&'a NodeAddr> {
     for named in roll?.addresses.iter().filter(|named| named.port() == address.port()) {
-        if named == address || resolve(named).await.is_ok_and(|all| all.iter().any(|server| server.ip().to_string() == address.host())) {
+        if named == address
+            || dns::resolve(named, NAME_AGE_MAX).await.is_ok_and(|all| all.iter().any(|server| server.ip().to_string() == address.host()))
+        {
             return Some(named);
         }
     }
     None
 }
+
+/// A replica that has restarted may have a new address, so an old answer would not match it.
+const NAME_AGE_MAX: Duration = Duration::from_secs(1);

@@ -40,7 +40,7 @@ use crate::topology::inquiry::{AskError, ask_server, patience};
 use crate::topology::layout::register::Register;
 use crate::topology::published::Published;
 use crate::topology::slot_map::SlotMap;
-use crate::transport::resolve;
+use crate::transport::{dns, first_success};
 
 /// The search for the primary of one shard.
 pub(in crate::topology) struct Primary {
@@ -112,11 +112,19 @@ impl Primary {
         loop {
             sleep(pause).await;
             let is_settled = self.left.is_none() && self.tenure.server().is_some();
-            let is_hinted = !is_settled || timeout(INTERVAL, self.wake.notified()).await.is_ok();
+            let is_hinted = !is_settled || timeout(INTERVAL, self.hint()).await.is_ok();
             // A failure is logged already.
             let has_answered = self.look(is_hinted).await.is_ok();
             self.tenure.set_disputed(false);
             pause = if has_answered && self.tenure.server().is_some() { PAUSE.0 } else { (pause * 2).min(PAUSE.1) };
+        }
+    }
+
+    /// Returns at a sign of a change. A slow name server gives one after the search that has asked it.
+    async fn hint(&self) {
+        tokio::select! {
+            () = self.wake.notified() => {}
+            () = dns::moved(&self.address) => {}
         }
     }
 
@@ -258,9 +266,9 @@ impl Primary {
         self.published.change_map(|map| self.enter(map.clone()));
     }
 
-    /// Where the shard's name leads.
-    async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
-        let servers = timeout(self.upstream.connect_timeout, resolve(&self.address)).await??;
+    /// Where the shard's name leads, by an answer that is renewed after `age_max`.
+    async fn resolve(&self, age_max: Duration) -> io::Result<Vec<SocketAddr>> {
+        let servers = dns::resolve(&self.address, age_max).await?;
         Ok(servers.into_iter().take(SERVERS_MAX).collect())
     }
 
@@ -269,7 +277,7 @@ impl Primary {
         let limit = 2 * self.upstream.connect_timeout;
         sleep(limit).await;
         self.published.fails(&self.address, &AskError::TimedOut(limit));
-        while !self.resolve().await.is_ok_and(|now| now.iter().any(|server| !servers.contains(server))) {
+        while !self.resolve(Duration::ZERO).await.is_ok_and(|now| now.iter().any(|server| !servers.contains(server))) {
             sleep(INTERVAL).await;
         }
     }
@@ -277,7 +285,9 @@ impl Primary {
     /// Looks for a primary where the shard's address leads.
     async fn search(&self, contact: Option<Contact>) -> Search {
         let present = self.tenure.server();
-        let (mut servers, failure) = match self.resolve().await {
+        let is_quiet = contact.is_some() && self.used.elapsed() >= IDLE_AFTER;
+        let age_max = if is_quiet { self.upstream.dns_refresh } else { Duration::ZERO };
+        let (mut servers, failure) = match self.resolve(age_max).await {
             Ok(servers) => (servers, AskError::Nameless),
             Err(error) => (Vec::new(), AskError::Unresolved(error)),
         };
@@ -304,21 +314,29 @@ impl Primary {
         {
             return Ok(contact);
         }
-        for (at, server) in servers.iter().enumerate() {
-            let asked = async {
-                let renewal = Renewal::new(&self.upstream.at(&self.address).credentials);
-                let (mut connection, facts) = ask_server(&self.upstream, &self.address, *server).await?;
-                timeout(limit, self.register.compare(&self.name, &facts.run_id, &mut connection)).await.unwrap_or(Ok(()))?;
-                Ok(Contact::new(*server, connection, renewal, facts))
-            };
-            match asked.await {
+        // The present server is asked alone, so that its speed decides nothing.
+        let groups: Vec<&[SocketAddr]> = servers.chunk_by(|one, next| present != Some(*one) && present != Some(*next)).collect();
+        for group in groups {
+            let mut attempts = Vec::new();
+            for server in group {
+                attempts.push(self.ask(*server));
+            }
+            match first_success(attempts, self.upstream.connect_timeout).await {
                 Ok(contact) => return Ok(contact),
                 // What the present server says about itself counts most.
-                Err(error) if at == 0 || present == Some(*server) => failure = error,
+                Err(mut errors) if group.first() == servers.first() || group.first() == present.as_ref() => failure = errors.swap_remove(0),
                 Err(_) => {}
             }
         }
         Err(failure)
+    }
+
+    /// A new connection to `server`, if that is a primary with this shard's keys.
+    async fn ask(&self, server: SocketAddr) -> Result<Contact, AskError> {
+        let renewal = Renewal::new(&self.upstream.at(&self.address).credentials);
+        let (mut connection, facts) = ask_server(&self.upstream, &self.address, server).await?;
+        timeout(patience(&self.upstream), self.register.compare(&self.name, &facts.run_id, &mut connection)).await.unwrap_or(Ok(()))?;
+        Ok(Contact::new(server, connection, renewal, facts))
     }
 }
 

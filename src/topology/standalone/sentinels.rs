@@ -36,6 +36,7 @@ use crate::config::{SentinelConfig, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, ask_primary, connect, subscriber};
 use crate::topology::replication::Roll;
+use crate::transport::dns;
 
 /// The sentinels of one shard.
 pub(in crate::topology) struct Sentinels {
@@ -142,6 +143,9 @@ impl Sentinels {
     pub(in crate::topology) async fn primary(&mut self, is_hinted: bool) -> Result<NodeAddr, AskError> {
         if let Some(known) = self.known.clone().filter(|_| !is_hinted && Instant::now() < self.due) {
             return Ok(known);
+        }
+        if self.known.is_none() {
+            dns::prefetch(&self.config.sentinels).await;
         }
         let (votes, failure) = self.ask().await;
         self.due = Instant::now() + ANSWER_AGE_MAX;

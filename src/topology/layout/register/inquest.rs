@@ -25,7 +25,7 @@ use crate::topology::inquiry::{AskError, connect, patience};
 use crate::topology::layout::register::sides::connect_cluster;
 use crate::topology::layout::{CLUSTER, Head, Layout, STORE};
 use crate::topology::standalone::lookup::primary_of;
-use crate::transport::dial;
+use crate::transport::{dial, dns};
 
 /// The question whether the file's server of `shard`, which has `layout` under `head`, is a copy.
 pub(super) struct Inquest {
@@ -132,7 +132,8 @@ impl Keeper {
                 Self::Cluster(seeds) => meet(CLUSTER, connect_cluster(upstream, seeds).await?).await,
                 Self::Shard(shard) => {
                     let (address, limit) = (primary_of(upstream, shard).await?, 2 * patience(upstream));
-                    if !timeout(upstream.connect_timeout, dial(&address, upstream)).await.is_ok_and(|dialled| dialled.is_ok()) {
+                    dns::prefetch(std::slice::from_ref(&address)).await;
+                    if dial(&address, upstream).await.is_err() {
                         return Ok(Visit::Nobody);
                     }
                     let met = async { meet(&shard.name, connect(upstream, &address).await?).await };

@@ -14,6 +14,7 @@ use crate::topology::inquiry::{AskError, ask_view, connect, patience, renew_logi
 use crate::topology::layout::{CLUSTER, Side, key_in};
 use crate::topology::slot_map::SlotMap;
 use crate::topology::standalone::lookup::{connect_shard, primary_of};
+use crate::transport::dns;
 
 /// The map of a cluster, from the first of `seeds` that knows a node for each slot.
 ///
@@ -21,6 +22,7 @@ use crate::topology::standalone::lookup::{connect_shard, primary_of};
 /// None does.
 pub async fn cluster_map(upstream: &UpstreamConfig, seeds: &[NodeAddr]) -> Result<SlotMap, AskError> {
     let (mut failure, limit) = (AskError::NoPrimary, patience(upstream));
+    dns::prefetch(seeds).await;
     for seed in seeds {
         let view = async { ask_view(upstream, connect(upstream, seed).await?, seed).await };
         let report = timeout(limit, view).await.unwrap_or(Err(AskError::TimedOut(limit))).map(|view| view.report);
