@@ -18,15 +18,20 @@
 //! rule's text up to the asterisk, without the colons before that. The first rule that fits applies. A hash tag applies only if no rule
 //! fits.
 //!
-//! The group is a piece of the key, and its hash slot is the slot of the whole group. Nothing is stored anywhere. So weft processes in
-//! front of the same shards must have the same rules in the same order, and changing one means moving the data.
+//! The group is a piece of the key, and its hash slot is the slot of the whole group. So changing a rule means moving keys. The shards
+//! store the rules with their layout, and `weft reshard` changes them.
 //!
 //! A script has to determine groups too, while it runs at its shard: [`Affinity::lua_patterns`] are the same rules for Lua's matcher.
+
+mod edit;
 
 use std::fmt::{self, Display, Formatter, Write};
 use std::str::FromStr;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
+pub use self::edit::{Edit, Entry, yaml};
 use crate::slot::{Slot, tagged};
 
 /// Determines the group of a key. By default only hash tags do that, as in a cluster.
@@ -37,7 +42,8 @@ pub struct Affinity {
 }
 
 /// One rule; see the [module](self).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub struct Rule {
     /// The literal text before the capture, or before the asterisk.
     before: String,
@@ -190,6 +196,20 @@ impl FromStr for Rule {
     }
 }
 
+impl TryFrom<String> for Rule {
+    type Error = RuleError;
+
+    fn try_from(text: String) -> Result<Self, RuleError> {
+        text.parse()
+    }
+}
+
+impl From<Rule> for String {
+    fn from(rule: Rule) -> Self {
+        rule.text
+    }
+}
+
 impl Display for Rule {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
@@ -210,6 +230,9 @@ impl Display for RuleError {
 /// their keys. That needs rules of the user's own.
 pub const PRESETS: &[(&str, &[&str])] =
     &[("bullmq", &["bull:{queue}:*"]), ("dramatiq", &["dramatiq", "dramatiq:*"]), ("channels_redis", &["asgi*"])];
+
+/// Each key is compared with each rule.
+pub const RULES_MAX: usize = 64;
 
 /// A Lua pattern that matches exactly `text`. All bytes of it are ASCII.
 fn escaped(text: &str) -> String {

@@ -105,9 +105,9 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         &["job", "dump", "command", "transport", "node_addr", "txn", "upstream", "route", "topology", "slot", "resp", "config", "metrics"],
     ),
     ("fleet", &["copier", "job", "doctor", "txn", "upstream", "topology", "resp", "config", "metrics"]),
-    ("reshard", &["fleet", "copier", "job", "doctor", "txn", "transport", "route", "topology", "resp", "config"]),
+    ("reshard", &["affinity", "fleet", "copier", "job", "doctor", "txn", "transport", "route", "topology", "resp", "config"]),
     ("declare_lost", &["fleet", "job", "txn", "transport", "topology", "resp", "config"]),
-    ("migrate", &["fleet", "copier", "job", "doctor", "dump", "route", "topology", "slot", "resp", "config"]),
+    ("migrate", &["affinity", "fleet", "copier", "job", "doctor", "dump", "route", "topology", "slot", "resp", "config"]),
     (
         "backup",
         &[
@@ -133,6 +133,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         &[
             "backup",
             "declare_lost",
+            "affinity",
             "migrate",
             "dev",
             "doctor",
@@ -151,6 +152,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 const PURE: &[&str] = &[
     "src/slot.rs",
     "src/affinity.rs",
+    "src/affinity/edit.rs",
     "src/node_addr.rs",
     "src/glob.rs",
     "src/ring.rs",

@@ -4,6 +4,7 @@ use clap::{ArgGroup, Args, value_parser};
 
 use super::reshard::shard;
 use super::source::Source;
+use crate::affinity::{Edit, Entry};
 use crate::config::{Config, StaticShard};
 use crate::node_addr::NodeAddr;
 use crate::ops::Reading;
@@ -18,6 +19,12 @@ pub(super) struct MigrateArgs {
     /// empty server: URL, NAME=URL, or with Sentinel NAME=MASTER@SENTINEL,SENTINEL
     #[arg(long, value_name = "URL", value_parser = target, group = "order")]
     to: Vec<Target>,
+    /// Give the target this affinity rule or preset, after those of the source
+    #[arg(long, value_name = "RULE", requires = "to")]
+    affinity: Vec<Entry>,
+    /// Leave out this affinity rule or preset of the source at the target
+    #[arg(long, value_name = "RULE", requires = "to")]
+    remove_affinity: Vec<Entry>,
     /// Restart copying and replication after an interruption
     #[arg(long, groups = ["step", "order"])]
     resume: bool,
@@ -58,7 +65,8 @@ impl MigrateArgs {
         let flags = [self.verify, self.switch, self.back, self.finish, self.cancel, self.status];
         let all = [Order::Verify, Order::Switch, Order::Back, Order::Finish, Order::Cancel, Order::Status];
         let orders = Vec::from_iter(flags.into_iter().zip(all).filter_map(|(is_given, order)| is_given.then_some(order)));
-        let terms = Terms { to: self.to, rate: self.rate, hold_ms: self.hold_ms, accepted: self.accept, reading: self.read };
+        let affinity = Edit::new(self.affinity, self.remove_affinity);
+        let terms = Terms { to: self.to, affinity, rate: self.rate, hold_ms: self.hold_ms, accepted: self.accept, reading: self.read };
         crate::ops::migrate::run(config, if orders.is_empty() { &[Order::Follow] } else { &orders }, &terms)
     }
 }

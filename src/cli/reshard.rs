@@ -3,6 +3,7 @@
 use clap::{ArgGroup, Args, value_parser};
 
 use super::source::Source;
+use crate::affinity::{Edit, Entry};
 use crate::config::{Config, SentinelConfig, StaticShard, TopologyConfig};
 use crate::node_addr::NodeAddr;
 use crate::ops::reshard::{Order, Pace};
@@ -23,6 +24,12 @@ pub(super) struct ReshardArgs {
     /// Distribute the slots by these weights; shards that are not listed have weight 1
     #[arg(long, value_name = "NAME=WEIGHT,...", value_delimiter = ',', value_parser = weight, groups = ["change", "order"])]
     weights: Vec<(String, u16)>,
+    /// Add an affinity rule or a preset, and move the keys that it groups
+    #[arg(long, value_name = "RULE", groups = ["change", "order"])]
+    affinity: Vec<Entry>,
+    /// Remove an affinity rule or a preset, and spread its keys again
+    #[arg(long, value_name = "RULE", groups = ["change", "order"])]
+    remove_affinity: Vec<Entry>,
     /// Convert twemproxy's key distribution to slots; any other change does that too
     #[arg(long, groups = ["change", "order"])]
     to_slots: bool,
@@ -35,7 +42,7 @@ pub(super) struct ReshardArgs {
     /// Continue a paused or interrupted reshard
     #[arg(long, groups = ["control", "order"])]
     resume: bool,
-    /// Stop resharding, and leave the slots where they are now
+    /// Stop resharding, and leave the slots and the rules as they are now
     #[arg(long, groups = ["control", "order"])]
     cancel: bool,
     /// Delete the stored layout, so that the next weft uses that of its file. Moves no key
@@ -64,7 +71,7 @@ impl ReshardArgs {
             () if self.resume => Order::Resume,
             () if self.cancel => Order::Cancel,
             () if self.forget => Order::Forget,
-            () => Order::Begin(Change { add: self.add, remove: self.remove, weights: self.weights }),
+            () => Order::Begin(Change { add: self.add, remove: self.remove, weights: self.weights, affinity: Edit::new(self.affinity, self.remove_affinity) }),
         };
         crate::ops::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms, deletes_strays: self.delete_strays })
     }

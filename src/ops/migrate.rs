@@ -16,6 +16,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use tokio::time::sleep;
 
 pub use self::checks::{ACCEPTABLE, Target};
+use crate::affinity::{self, Edit};
 use crate::config::{Config, StaticConfig};
 use crate::doctor::find_shards;
 use crate::ops::copier::Reading;
@@ -47,6 +48,8 @@ pub enum Order {
 pub struct Terms {
     /// The servers of a migration to begin.
     pub to: Vec<Target>,
+    /// How their affinity rules differ from the source's.
+    pub affinity: Edit,
     /// The most keys to copy or compare in a second.
     pub rate: Option<u64>,
     /// How long a switch may hold clients up.
@@ -84,7 +87,8 @@ pub fn run(config: &'static Config, orders: &[Order], terms: &Terms) -> Result<(
             _ if terms.to.is_empty() => _ = migration(&layout)?,
             _ => checks::begin(&fleet, terms).await?,
         }
-        ensure!(migration(&fleet.layout())?.rules == fleet.register.rules, "the source has other `affinity` rules; use its file");
+        let has_rules = migration(&fleet.layout())?.rules == fleet.register.rules || fleet.layout().rules_epoch.is_some();
+        ensure!(has_rules, "the source has other `affinity` rules; use its file");
         if orders == [Order::Follow] {
             return mover::run(&fleet, terms).await;
         }
@@ -221,7 +225,8 @@ async fn status(fleet: &Fleet) -> Result<()> {
                 keys.extend((databases != StaticConfig::DATABASES).then(|| format!("databases: {databases}")));
                 keys.extend((default_database != 0).then(|| format!("default_database: {default_database}")));
             }
-            head.into_iter().chain(keys.iter().map(|line| format!("    {line}"))).collect()
+            let rules = layout.affinity.as_deref().filter(|_| layout.rules_epoch.is_some()).map(affinity::yaml);
+            head.into_iter().chain(keys.iter().map(|line| format!("    {line}"))).chain(rules).collect()
         }
     };
     lines.iter().for_each(|line| say(&line.replace(char::is_control, " ")));

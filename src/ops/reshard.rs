@@ -1,4 +1,4 @@
-//! `weft reshard`: adds static shards, removes them or changes their shares, while clients work (protocol §11).
+//! `weft reshard`: adds static shards, removes them, or changes their shares or affinity rules, while clients work (protocol §11).
 //!
 //! The command talks to the shards alone. All of its state is in the [layout](crate::topology::layout), so another run can take over at any
 //! moment. Slots move in steps (`step`). Their keys are copied in the background (`copy`), and then all proxies change over at once.
@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::sleep;
 
+use crate::affinity::{self, Rule};
 use crate::config::{Config, StaticConfig, StaticShard, TopologyConfig};
 use crate::doctor::Finding;
 use crate::ops::fleet::{Fleet, proxies};
@@ -63,14 +64,12 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
         if matches!(order, Order::Forget) {
             return forget(config, file).await;
         }
-        // Only a change can store a first layout.
-        let observed = StaticConfig { accepts_strays: !matches!(order, Order::Begin(_)), ..file.clone() };
-        let fleet = Fleet::new(config, Topology::observe(&observed, &config.upstream).await?)?;
+        let fleet = Fleet::new(config, observe(config, file, &order).await?)?;
         let (layout, mover) = (fleet.layout(), new_attempt());
         let under_way = |layout: &Layout| layout.reshard.as_ref().map(drop).context("no reshard is under way");
         match order {
-            Order::Begin(change) => begin(&fleet, &change, mover, pace).await?,
-            Order::Resume => _ = fleet.amend(|layout| under_way(layout).map(|()| pace.of(layout.for_mover(mover)))).await?,
+            Order::Begin(change) if !repeats_rules(&change, &layout) => begin(&fleet, &change, mover, pace).await?,
+            Order::Begin(_) | Order::Resume => _ = fleet.amend(|layout| under_way(layout).map(|()| pace.of(layout.for_mover(mover)))).await?,
             Order::Cancel => _ = fleet.amend(|layout| under_way(layout).map(|()| layout.for_mover(mover).cancelled())).await?,
             Order::Pause => {
                 fleet.amend(|layout| under_way(layout).map(|()| layout.for_mover(0))).await?;
@@ -92,12 +91,40 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
     })
 }
 
+/// The shards of `file`. It may have the rules already that a reshard is to bring, so only a check insists on them.
+async fn observe(config: &Config, file: &StaticConfig, order: &Order) -> Result<Topology> {
+    // Only a change can store a first layout.
+    let file = StaticConfig { accepts_strays: !matches!(order, Order::Begin(_)), ..file.clone() };
+    let observed = Topology::observe(&file, &config.upstream).await;
+    if observed.is_err() && !matches!(order, Order::Check) {
+        for shard in &file.shards {
+            if let Some(affinity) = stored_rules(config, shard).await.filter(|rules| *rules != file.affinity) {
+                return Ok(Topology::observe(&StaticConfig { affinity, ..file.clone() }, &config.upstream).await?);
+            }
+        }
+    }
+    Ok(observed?)
+}
+
+async fn stored_rules(config: &Config, shard: &StaticShard) -> Option<Vec<Rule>> {
+    let (mut server, _) = connect_shard(&config.upstream, shard).await.ok()?;
+    let stored: Option<Vec<u8>> = redis::cmd("GET").arg(KEY).query_async(&mut server).await.ok()?;
+    Layout::parse(&stored?)?.affinity
+}
+
+/// Whether `change` only asks for the rules that the reshard of `layout` is bringing.
+fn repeats_rules(change: &Change, layout: &Layout) -> bool {
+    let Change { add, remove, weights, affinity } = change;
+    let goal = layout.reshard.as_ref().filter(|reshard| !reshard.is_cancelled).and_then(|reshard| reshard.affinity.as_deref());
+    add.is_empty() && remove.is_empty() && weights.is_empty() && !affinity.is_empty() && goal.is_some_and(|goal| affinity.is_met_by(goal))
+}
+
 async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result<()> {
     let layout = fleet.layout();
     ensure!(!layout.is_shared(), "several pools share these servers, and a reshard cannot tell their keys apart");
     ensure!(layout.reshard.is_none(), "another reshard is under way; see --status, then use --resume or --cancel");
     layout.ensure_static().map_err(|why| Lasting(why.into()))?;
-    let planned = layout.planned(change).map_err(Lasting)?;
+    let planned = layout.or_rules(&fleet.register.file.affinity).planned(change).map_err(Lasting)?;
     proxies::all(fleet).await?;
     fleet.register.ensure_originals().await?;
     for finding in fleet.writers(false).await.unwrap_or_default() {
@@ -107,6 +134,7 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
     for shard in &change.add {
         admit(fleet, shard, &mut runs).await.with_context(|| format!("cannot add `{}` at {}", shard.name, shard.address))?;
     }
+    proxies::ensure_follow_rules(fleet, &planned).await?;
     fleet.decide(&layout, &Pace { hold_ms: pace.hold_ms.or(Some(HOLD_MS)), ..pace }.of(planned.for_mover(mover))).await?;
     // A proxy with clients reads the layout once a second, and only one that has connections can be waited for.
     sleep(Duration::from_millis(1200)).await;
@@ -198,12 +226,19 @@ fn status(layout: &Layout) -> String {
     });
     let mut lines = vec![format!("# epoch {}: {state}", layout.epoch)];
     lines.extend(layout.migration.iter().map(|_| "# a migration is under way; see `weft migrate --status`".to_owned()));
+    if let Some(rules) = layout.affinity.as_deref().filter(|rules| !rules.is_empty() || layout.rules_epoch.is_some()) {
+        lines.push(format!("# {}", affinity::yaml(rules)));
+    }
+    lines.extend(layout.next_rules().map(|rules| format!("# after the next switch, {}", affinity::yaml(rules))));
     lines.extend(layout.serving().yaml());
     lines.join("\n")
 }
 
 fn progress(layout: &Layout) -> String {
     let (all, keys) = layout.reshard.as_ref().map_or((0, 0), |reshard| (reshard.slots, reshard.keys));
+    if all == 0 {
+        return format!("{keys} keys have moved");
+    }
     format!("{} of {all} slots and {keys} keys have moved", all.saturating_sub(layout.slots_to_move().len()))
 }
 

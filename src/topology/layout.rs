@@ -25,7 +25,7 @@ pub use self::location::Location;
 pub use self::migration::{CLUSTER, Cluster, Migration, Side, Standing};
 pub use self::plan::Change;
 pub use self::sample::{Sample, key_text};
-pub use self::stored::{Head, KEY, Mark, SEAL, STORE, Stamp, key_in};
+pub use self::stored::{Head, KEY, Mark, SEAL, STORE, STORE_WITH_RULES, Stamp, key_in};
 use super::layout::placement::share;
 use super::slot_map::{Mode, Shard, SlotMap};
 use crate::affinity::{Affinity, Rule};
@@ -61,6 +61,12 @@ pub struct Layout {
     /// The migration that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<Migration>,
+    /// The affinity rules. Version 0.3 drops them, and then each weft goes by its file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affinity: Option<Vec<Rule>>,
+    /// The epoch at which an operator first ordered other rules. From then on the rules of files do not count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rules_epoch: Option<u64>,
 }
 
 /// One shard.
@@ -98,9 +104,12 @@ pub struct Reshard {
     pub hold_ms: u64,
     /// The slots that move now.
     pub step: Option<Step>,
+    /// The affinity rules when it is over, if it changes them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affinity: Option<Vec<Rule>>,
 }
 
-/// Slots whose keys change their shards at one moment.
+/// Slots whose keys change their shards at one moment. A step that changes the affinity rules has all slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
     /// The slots.
@@ -152,7 +161,7 @@ impl Layout {
             false => digest(&serde_json::json!([placement, config.pool]).to_string()),
         };
         let pool = config.pool.clone().map(|pool| (pool, 0));
-        Self {
+        let layout = Self {
             origin,
             epoch: 1,
             drained: 0,
@@ -163,7 +172,25 @@ impl Layout {
             reshard: None,
             cluster: None,
             migration: None,
-        }
+            affinity: Some(config.affinity.clone()),
+            rules_epoch: None,
+        };
+        layout.without_needless_rules()
+    }
+
+    /// Whether affinity rules decide which shard has a key. The file of a single server may change them freely.
+    fn needs_rules(&self) -> bool {
+        self.members.len() > 1 && self.pool.is_none()
+    }
+
+    fn without_needless_rules(self) -> Self {
+        if self.needs_rules() || self.rules_epoch.is_some() { self } else { Self { affinity: None, ..self } }
+    }
+
+    /// The same epoch, with `rules` if it has none.
+    #[must_use]
+    pub fn or_rules(&self, rules: &[Rule]) -> Self {
+        Self { affinity: Some(self.affinity.as_deref().unwrap_or(rules).to_vec()), ..self.clone() }
     }
 
     /// Whether several pools place keys on its members.
@@ -171,7 +198,7 @@ impl Layout {
         self.origin & SHARED != 0
     }
 
-    /// The map of its members, where `rules` group the keys.
+    /// The map of its members. `rules` group the keys if it has none of its own.
     pub fn map(&self, rules: &[Rule]) -> SlotMap {
         self.serving().map(rules)
     }
@@ -225,13 +252,13 @@ impl Layout {
 }
 
 impl Side {
-    /// The map of its members, where `rules` group the keys.
+    /// The map of its members. `rules` group the keys if it has none of its own.
     pub fn map(&self, rules: &[Rule]) -> SlotMap {
         let shard = |member: &Member| Shard { name: member.name.clone(), address: member.address.clone(), replicas: Vec::new() };
         let map = SlotMap::new(Mode::Static, self.members.iter().map(|member| (shard(member), member.slots.clone())).collect());
         match &self.pool {
             Some((pool, first)) => map.with_pool(pool, *first),
-            None => map.with_affinity(Affinity::new(rules.to_vec())),
+            None => map.with_affinity(Affinity::new(self.affinity.as_deref().unwrap_or(rules).to_vec())),
         }
     }
 }
@@ -255,6 +282,11 @@ pub fn ranges_text(ranges: &Ranges) -> String {
 
 /// Marks the origin of a shared layout. No digest has this bit.
 const SHARED: u64 = 1 << 48;
+
+/// The digest of `rules`, which is the same in every version.
+fn rules_digest(rules: &[Rule]) -> u64 {
+    digest(&Vec::from_iter(rules.iter().map(ToString::to_string)).join(" "))
+}
 
 /// 48 bits of SHA-1, which Lua's numbers hold.
 pub(super) fn digest(text: &str) -> u64 {

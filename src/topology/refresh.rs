@@ -91,6 +91,9 @@ impl Topology {
         if !unfit.is_empty() {
             return Err(UnfitShards(unfit));
         }
+        if published.silent.borrow().is_empty() {
+            register.adopt_rules(spreads).await.map_err(|refusal| UnfitShards(vec![refusal]))?;
+        }
         if spreads {
             follower.spread().await;
         }

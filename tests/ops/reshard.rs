@@ -3,6 +3,7 @@
 mod interrupted;
 mod layout;
 mod lost;
+mod rules;
 mod strays;
 
 use std::collections::BTreeSet;

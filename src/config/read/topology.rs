@@ -18,9 +18,9 @@ impl Reader<'_> {
             let problem = "a Redis Cluster says itself where keys live".into();
             return Err(self.fail("affinity", problem, "remove the rules, and use hash tags in the keys".into()));
         }
-        if texts.len() > AFFINITY_RULES_MAX {
+        if texts.len() > affinity::RULES_MAX {
             let problem = format!("{} rules are named", texts.len());
-            return Err(self.fail("affinity", problem, format!("keep {AFFINITY_RULES_MAX}")));
+            return Err(self.fail("affinity", problem, format!("keep {}", affinity::RULES_MAX)));
         }
         let rules = texts.iter().enumerate().map(|(index, text)| {
             let key = format!("affinity[{index}]");
@@ -238,9 +238,6 @@ impl Reader<'_> {
         Err(self.fail(&format!("{key}[{without}]"), problem, "name the slots of every shard, or of none".into()))
     }
 }
-
-/// Each key is compared with each rule.
-const AFFINITY_RULES_MAX: usize = 64;
 
 /// The specification of Redis Cluster recommends no more nodes.
 const SHARDS_MAX: usize = 1000;

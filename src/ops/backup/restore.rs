@@ -197,10 +197,10 @@ impl Restore<'_> {
             written => Ok(written.context("the restore is not complete, and no weft serves these shards; run it again")?),
         };
         // One server needs no layout, and may be meant for clients without weft.
-        if layout.is_some_and(|layout| layout.epoch == 1 && layout.members.len() == 1) {
+        if layout.as_ref().is_some_and(|layout| layout.epoch == 1 && layout.members.len() == 1) {
             target.servers.call(0, &["UNLINK", KEY, "__weft:l:loaded", "__weft:l:run", "__weft:u", "__weft:r"].map(str::as_bytes)).await?;
         } else {
-            seal::remove(&mut target.servers).await?;
+            seal::remove(&mut target.servers, layout.as_ref()).await?;
         }
         let counts = written?;
         target.servers.save().await.context("the restore is complete, but a crash would lose it").map(|()| counts)
@@ -293,7 +293,7 @@ async fn claim(config: &Config, servers: &mut Servers, layout: Option<&Layout>, 
     };
     let alone = alone.await;
     if alone.is_err() && !sealed.contains(&true) {
-        seal::remove(servers).await?;
+        seal::remove(servers, layout).await?;
     }
     alone
 }

@@ -74,7 +74,8 @@ async fn others(fleet: &Fleet, shard: &str) -> Result<Vec<(String, Connection)>>
         let Some(process) = connection.process.clone().filter(|process| process != own) else { continue };
         let unfit = |why| Lasting(format!("the weft at {} {why}", connection.address));
         ensure!(process != "weft", unfit("is of a version that knows no layout; upgrade it first"));
-        ensure!(process.rsplit('-').next() == own.rsplit('-').next(), unfit("has other `affinity` rules than this file"));
+        let has_same_file = process.rsplit('-').next() == own.rsplit('-').next();
+        ensure!(has_same_file || fleet.layout().rules_epoch.is_some(), unfit("has other `affinity` rules than this file"));
         others.push((process, connection));
     }
     Ok(others)
@@ -93,6 +94,20 @@ pub(crate) async fn all(fleet: &Fleet) -> Result<Proxies> {
 pub(crate) async fn ensure_recent(fleet: &Fleet) -> Result<()> {
     for shard in fleet.shards() {
         others(fleet, &shard).await?.iter().try_for_each(|(_, connection)| connection.ensure_recent())?;
+    }
+    Ok(())
+}
+
+/// Fails if `next` brings the first change of the affinity rules, and a proxy is of a version that would stop serving then.
+pub(crate) async fn ensure_follow_rules(fleet: &Fleet, next: &Layout) -> Result<()> {
+    if next.rules_epoch != Some(next.epoch) {
+        return Ok(());
+    }
+    for shard in fleet.shards() {
+        for (process, Connection { address, .. }) in others(fleet, &shard).await? {
+            let refusal = format!("the weft at {address} is of a version that cannot follow a change of `affinity`; upgrade it first");
+            ensure!(process.starts_with(Register::RULES_PREFIX), Lasting(refusal));
+        }
     }
     Ok(())
 }

@@ -34,13 +34,15 @@ pub struct Target {
 pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
     let layout = fleet.layout();
     if let Some(migration) = &layout.migration {
-        let Side { members, cluster, .. } = if migration.is_switched { layout.serving() } else { migration.standby.clone() };
+        let Side { members, cluster, affinity: rules, .. } = if migration.is_switched { layout.serving() } else { migration.standby.clone() };
         let is_known = |Target { shard, .. }: &Target| {
             let named = Member::new(0, shard, Vec::new());
             members.iter().any(|member| member.address == named.address && member.sentinel == named.sentinel)
                 || cluster.iter().any(|cluster| cluster.seeds.contains(&shard.address))
         };
         ensure!(terms.to.iter().all(is_known), "a migration to other servers is under way; see --status");
+        let rules = rules.unwrap_or_else(|| fleet.register.affinity());
+        ensure!(terms.affinity.is_met_by(&rules), "a migration with other `affinity` rules is under way; --cancel it first");
         return Ok(());
     }
     let checked = async {
@@ -51,7 +53,9 @@ pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
         fleet.register.ensure_originals().await?;
         let side = check(fleet, &layout, terms).await?;
         let runs = fleet.connect(&layout.serving(), NAME).await?.all.iter().map(run_of).collect();
-        proxies::ensure_recent(fleet).await.map(|()| layout.migrating(side, fleet.register.rules, runs))
+        let next = layout.or_rules(&fleet.register.file.affinity).migrating(side, fleet.register.rules, runs);
+        proxies::ensure_follow_rules(fleet, &next).await?;
+        proxies::ensure_recent(fleet).await.map(|()| next)
     };
     let next = checked.await.context("the migration has not begun")?;
     fleet.decide(&layout, &next).await?;
@@ -81,7 +85,7 @@ pub(super) async fn before_switch(fleet: &Fleet, terms: &Terms) -> Result<()> {
 
 /// The target of `terms`, if it can take the keys of `layout`.
 async fn check(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Side> {
-    let (mut side, topology) = find(fleet, layout, &terms.to).await?;
+    let (mut side, topology) = find(fleet, layout, terms).await?;
     let (mut source, mut target) = (fleet.connect(&layout.serving(), NAME).await?, fleet.connect(&side, NAME).await?);
     vacate(&source, &mut target).await?;
     let mut databases = 1;
@@ -123,11 +127,11 @@ async fn trial(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Trial> {
     }
 }
 
-/// The servers of `to`, as a layout and as a file would have them.
-async fn find(fleet: &Fleet, layout: &Layout, to: &[Target]) -> Result<(Side, TopologyConfig)> {
+/// The servers of `terms`, as a layout and as a file would have them.
+async fn find(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<(Side, TopologyConfig)> {
     let (upstream, file, mut nodes) = (&fleet.config.upstream, &fleet.register.file, 0);
     let mut shards: Vec<StaticShard> = Vec::new();
-    for Target { shard, is_tls } in to {
+    for Target { shard, is_tls } in &terms.to {
         ensure!(
             is_tls.is_none_or(|is_tls| is_tls == upstream.at(&shard.address).tls.is_some()),
             "the URL of {} does not fit `upstream.tls`; give it its own `tls` under `upstream.overrides`, in the file of each weft",
@@ -148,10 +152,12 @@ async fn find(fleet: &Fleet, layout: &Layout, to: &[Target]) -> Result<(Side, To
     }
     if nodes == 0 {
         ensure!(shards.len() <= 1000, "there would be more than 1000 shards");
-        let file = StaticConfig { shards, pool: None, ..file.clone() };
-        return Ok((Layout::of(&file).serving(), TopologyConfig::Static(file)));
+        let affinity = terms.affinity.apply(&fleet.register.affinity()).map_err(Lasting)?;
+        let file = StaticConfig { shards, affinity, pool: None, ..file.clone() };
+        return Ok((Layout::of(&file).or_rules(&file.affinity).serving(), TopologyConfig::Static(file)));
     }
-    ensure!(nodes == to.len(), "--to names nodes of a cluster and other servers");
+    ensure!(terms.affinity.is_empty(), "a cluster places keys only by hash tags, and takes no `affinity` rules");
+    ensure!(nodes == terms.to.len(), "--to names nodes of a cluster and other servers");
     let (mut seeds, mut maps) = (Vec::from_iter(shards.into_iter().map(|shard| shard.address)), Vec::new());
     for seed in &seeds {
         maps.push(cluster_map(upstream, std::slice::from_ref(seed)).await.with_context(|| format!("the cluster at {seed}"))?);
@@ -230,7 +236,7 @@ async fn notifications(source: &mut Servers, target: &mut Servers) -> Option<Fin
 fn affinity(fleet: &Fleet, target: &Side) -> Option<Finding> {
     let meaning = "scripts over the keys of a rule become transactions over shards, which are much slower";
     let remedy = "migrate to servers that are no cluster, give these keys hash tags, or pass --accept affinity";
-    (target.cluster.is_some() && !fleet.register.file.affinity.is_empty())
+    (target.cluster.is_some() && !fleet.register.affinity().is_empty())
         .then(|| Fatal.of("affinity", "the file has `affinity` rules, and a cluster places keys only by hash tags", meaning, remedy))
 }
 

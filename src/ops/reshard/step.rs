@@ -4,6 +4,7 @@ use anyhow::Result;
 
 use super::copy::StepCopy;
 use super::{inventory, progress};
+use crate::affinity;
 use crate::ops::copier::busiest;
 use crate::ops::fleet::Fleet;
 use crate::ops::fleet::proxies::attentive;
@@ -21,7 +22,10 @@ pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool) -
     attentive(fleet, &layout).await?;
     let mut has_inventory = inventory::exists(fleet, &layout, &step).await?;
     if step.phase != Phase::Cleaning {
-        say(&format!("moving {} from {} to {}", ranges_text(&step.slots), step.sources.join(", "), step.targets.join(", ")));
+        say(&match layout.next_rules() {
+            Some(rules) => format!("moving the keys that `{}` places otherwise", affinity::yaml(rules)),
+            None => format!("moving {} from {} to {}", ranges_text(&step.slots), step.sources.join(", "), step.targets.join(", ")),
+        });
         copier.purge(&layout).await?;
         if deletes_strays || !has_inventory {
             copier.sweep(&layout, &step.targets).await?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Layout, Member, Phase, ranges_text};
+use crate::affinity::Rule;
 use crate::node_addr::NodeAddr;
 use crate::ring::Pool;
 
@@ -32,6 +33,9 @@ pub struct Side {
     pub pool: Option<(Pool, u16)>,
     /// See [`Layout::cluster`].
     pub cluster: Option<Cluster>,
+    /// See [`Layout::affinity`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affinity: Option<Vec<Rule>>,
 }
 
 /// A migration that is under way.
@@ -41,7 +45,7 @@ pub struct Migration {
     pub standby: Side,
     /// Whether the target serves, and the source is the standby.
     pub is_switched: bool,
-    /// The digest of the affinity rules by which static shards have the keys.
+    /// The digest of the affinity rules by which static shards have the keys, unless the layout has a [`Layout::rules_epoch`].
     pub rules: u64,
     /// The one attempt of a `weft migrate` that may write to the standby, and switch.
     pub mover: u64,
@@ -126,7 +130,7 @@ impl Migration {
 impl Layout {
     /// The side that serves.
     pub fn serving(&self) -> Side {
-        Side { members: self.members.clone(), pool: self.pool.clone(), cluster: self.cluster.clone() }
+        Side { members: self.members.clone(), pool: self.pool.clone(), cluster: self.cluster.clone(), affinity: self.affinity.clone() }
     }
 
     /// Whether it has only static shards that serve.
@@ -175,6 +179,9 @@ impl Layout {
         let mut next = self.with(|_| {});
         (0..).zip(&mut target.members).for_each(|(number, member)| member.id = next.new_id(number));
         next.removed.retain(|name| target.keepers().all(|new| new != name));
+        if self.affinity.as_ref().zip(target.affinity.as_ref()).is_some_and(|(source, target)| source != target) {
+            next.rules_epoch.get_or_insert(next.epoch);
+        }
         Self { migration: Some(Migration { standby: target, rules, runs, ..Migration::default() }), ..next }
     }
 
@@ -183,7 +190,7 @@ impl Layout {
         let serving = self.serving();
         let Some(migration) = &mut self.migration else { return };
         (migration.is_switched, migration.switch) = (!migration.is_switched, None);
-        Side { members: self.members, pool: self.pool, cluster: self.cluster } = std::mem::replace(&mut migration.standby, serving);
+        Side { members: self.members, pool: self.pool, cluster: self.cluster, affinity: self.affinity } = std::mem::replace(&mut migration.standby, serving);
     }
 
     /// The next epoch, in which the migration is over and the keys stay where they are.
@@ -191,7 +198,7 @@ impl Layout {
     pub fn finished(&self) -> Self {
         let mut next = self.with(|_| {});
         next.removed.extend(next.migration.take().into_iter().flat_map(|migration| migration.standby.members).map(|member| member.name));
-        next
+        next.without_needless_rules()
     }
 
     /// Where the migration stands, in a line for each fact. `is_running` says whether its mover is.

@@ -1,6 +1,9 @@
 //! From one layout to the next: which slots a reshard moves, and in which steps.
+//!
+//! New affinity rules take one step of their own, because the keys of a new group come from all slots and must meet at one moment.
 
 use super::{Layout, Member, Phase, Ranges, Reshard, Step, ranges};
+use crate::affinity::{Edit, Rule};
 use crate::config::StaticShard;
 use crate::slot::SLOT_COUNT;
 
@@ -13,6 +16,8 @@ pub struct Change {
     pub remove: Vec<String>,
     /// The shares of shards by name; 1 for the others. Without any, the shards keep their proportions.
     pub weights: Vec<(String, u16)>,
+    /// The affinity rules to add and to remove.
+    pub affinity: Edit,
 }
 
 impl Layout {
@@ -75,7 +80,12 @@ impl Layout {
             slots.sort_unstable();
             member.goal = ranges(slots);
         }
-        next.reshard = Some(Reshard { slots: next.slots_to_move().len(), ..Reshard::default() });
+        let rules = self.affinity.as_deref().unwrap_or_default();
+        let affinity = Some(change.affinity.apply(rules)?).filter(|goal| goal.as_slice() != rules);
+        if affinity.is_some() {
+            next.rules_epoch.get_or_insert(next.epoch);
+        }
+        next.reshard = Some(Reshard { slots: next.slots_to_move().len(), affinity, ..Reshard::default() });
         Ok(next)
     }
 
@@ -119,11 +129,23 @@ impl Layout {
         (first..SLOT_COUNT).chain(given).collect()
     }
 
+    /// The rules that the next switch brings. They come before slots move, so that the keys of a single server move only once. But they
+    /// wait for the end of twemproxy's placement, which knows no rules.
+    pub fn next_rules(&self) -> Option<&[Rule]> {
+        let reshard = self.reshard.as_ref().filter(|reshard| !reshard.is_cancelled && reshard.affinity != self.affinity)?;
+        reshard.affinity.as_deref().filter(|_| self.pool.is_none())
+    }
+
     /// The next epoch after a step: another step, or the end of the reshard.
     #[must_use]
     pub fn stepped(&self) -> Self {
+        if self.next_rules().is_some() {
+            let owners = Vec::from_iter(self.members.iter().filter(|member| !member.slots.is_empty()).map(|member| member.name.clone()));
+            let step = Step { slots: ranges(0..SLOT_COUNT), sources: owners.clone(), targets: owners, phase: Phase::Copying };
+            return self.with(|reshard| reshard.step = Some(step));
+        }
         let slots = if self.reshard.as_ref().is_some_and(|reshard| reshard.is_cancelled) { Vec::new() } else { self.slots_to_move() };
-        let Some(&first) = slots.first() else { return Self { reshard: None, ..self.with(|_| {}).without_idle_members() } };
+        let Some(&first) = slots.first() else { return Self { reshard: None, ..self.with(|_| {}).without_idle_members().without_needless_rules() } };
         let (sources, within): (Vec<&Member>, _) = match &self.pool {
             Some((pool, _)) => (self.members.iter().take(pool.servers.len()).collect(), None),
             None => {
@@ -146,6 +168,9 @@ impl Layout {
         (next.drained, next.switches) = (self.fence(), self.switches + 1);
         next.swap_sides();
         let Some(step) = self.step() else { return next };
+        if let Some(rules) = self.next_rules() {
+            return Self { affinity: Some(rules.to_vec()), ..next };
+        }
         for Member { slots, goal, .. } in &mut next.members {
             *slots = ranges((0..SLOT_COUNT).filter(|slot| has(if has(&step.slots, *slot) { goal } else { slots }, *slot)));
         }
@@ -252,7 +277,7 @@ mod tests {
     #[test]
     fn the_stored_form_is_format_1() {
         let text = three().text(5461);
-        assert!(text.starts_with("1 1 0 0 265887521842078 5461 {\"origin\":"), "{text}");
+        assert!(text.starts_with("1 1 0 0 265887521842078 5461 {\"rules1\":"), "{text}");
         assert_eq!(Layout::parse(text.replacen('1', "2", 1).as_bytes()), None);
         assert_eq!(Layout::parse(text.replace("16383", "65535").as_bytes()), None);
     }

@@ -6,6 +6,7 @@
 mod copies;
 mod inquest;
 mod layout_source;
+mod rules;
 pub(in crate::topology) mod sides;
 mod strays;
 
@@ -26,7 +27,7 @@ use crate::config::{StaticConfig, StaticShard, UpstreamConfig};
 use crate::slot::Slot;
 use crate::topology::facts::{Disagreement, Unfit};
 use crate::topology::inquiry::AskError;
-use crate::topology::layout::{self, CLUSTER, Head, KEY, Layout, Member, SEAL, STORE, Stamp, key_in, ranges_text};
+use crate::topology::layout::{self, CLUSTER, Head, KEY, Layout, Member, SEAL, STORE, STORE_WITH_RULES, Stamp, key_in, ranges_text};
 
 /// The newest layout that this process has seen, and the newest that it obeys.
 #[derive(Debug)]
@@ -41,6 +42,8 @@ pub struct Register {
     provenance: Mutex<Provenance>,
     /// Whether the process may write the layout to servers that lack it.
     spreads: AtomicBool,
+    /// Whether a server has shown a layout without affinity rules.
+    lacks_rules: AtomicBool,
     /// The shards that have not been seen ready for a first layout. It is empty too once any shard has confirmed the known layout.
     unconfirmed: Mutex<HashSet<String>>,
     /// What the samples have shown, for the shards whose servers lack the layout.
@@ -48,7 +51,7 @@ pub struct Register {
     /// How often a new look at a cluster's layout was asked for, and the last look at each keeper that has a scout.
     pub(in crate::topology) looks_asked: watch::Sender<u64>,
     pub(in crate::topology) looks: watch::Sender<HashMap<String, Look>>,
-    /// The digest of the affinity rules.
+    /// The digest of the file's affinity rules.
     pub rules: u64,
     name: String,
 }
@@ -57,11 +60,14 @@ impl Register {
     /// How the names of proxies begin that know format 2 of the layout. Earlier versions have hexadecimal digits there.
     pub const NAME_PREFIX: &str = "weft-v2";
 
+    /// How the names of those begin that also know formats 3 and 4.
+    pub const RULES_PREFIX: &str = "weft-v2r";
+
     /// Ends the name with which a proxy reports, while it does not reach the standby of a migration.
     pub const UNREADY: &str = "-unready";
 
     pub(in crate::topology) fn new(file: &StaticConfig, upstream: &UpstreamConfig) -> Arc<Self> {
-        let rules = layout::digest(&Vec::from_iter(file.affinity.iter().map(ToString::to_string)).join(" "));
+        let rules = layout::rules_digest(&file.affinity);
         let listed = file.shards.iter().map(|shard| shard.name.as_str()).chain(file.shards.is_empty().then_some(CLUSTER));
         Arc::new(Self {
             file: file.clone(),
@@ -71,12 +77,13 @@ impl Register {
             testimony: Mutex::default(),
             provenance: Mutex::default(),
             spreads: AtomicBool::new(false),
+            lacks_rules: AtomicBool::new(false),
             unconfirmed: Mutex::new(listed.map(str::to_owned).collect()),
             verdicts: Mutex::default(),
             looks_asked: watch::Sender::default(),
             looks: watch::Sender::default(),
             rules,
-            name: format!("{}{:014x}-{rules:x}", Self::NAME_PREFIX, getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)) >> 8),
+            name: format!("{}{:013x}-{rules:x}", Self::RULES_PREFIX, getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)) >> 12),
         })
     }
 
@@ -111,7 +118,7 @@ impl Register {
     /// Whether a new connection to `shard` may be used, whose server has a layout that begins with `stored`.
     pub fn admits(&self, shard: &str, stored: &[u8]) -> bool {
         let (head, obeyed) = (Head::parse(stored), *self.obeyed.borrow());
-        let is_obeyed = |head: Head| head.fence <= obeyed && fits(&self.layout(), shard, head);
+        let is_obeyed = |head: Head| head.fence <= obeyed && fits(&self.layout(), shard, head) && self.has_rules_for(head, obeyed);
         self.testimony().suffices(head.is_some_and(|head| head.may_migrate), obeyed)
             && (stored.is_empty() || !self.is_sealed(stored) && head.is_some_and(is_obeyed))
     }
@@ -165,11 +172,14 @@ impl Register {
             self.provenance().read.insert(shard.to_owned());
         }
         let (head, known) = (Head::parse(&stored), self.layout());
+        if head.is_some_and(|head| head.rules.is_none() && head.member != Head::REMOVED) {
+            self.lacks_rules.store(true, Ordering::Relaxed);
+        }
         if stored.is_empty() {
             if !self.vet(&known, shard, run, server).await.map_err(Unfit::Layout)? {
                 return Ok(());
             }
-        } else if head.is_some_and(|head| head.epoch <= known.epoch && fits(&known, shard, head)) {
+        } else if head.is_some_and(|head| head.epoch <= known.epoch && fits(&known, shard, head) && self.has_rules_for(head, known.epoch)) {
             self.confirm(shard);
         } else {
             let stored: Option<Vec<u8>> = query(shard, redis::cmd("GET").arg(key(shard)), server).await?;
@@ -179,10 +189,15 @@ impl Register {
         self.hear(shard, run);
         let is_behind = head.is_none_or(|head| head.epoch < known.epoch);
         let lacks_stamp = is_first
-            && self.stamp(shard, &known).is_some_and(|stamp| Stamp::parse(&stored).is_none_or(|old| !old.location.is(&stamp.location)))
-            && Layout::parse(&stored).as_ref() == Some(&known);
-        if (is_behind || lacks_stamp) && self.spreads.load(Ordering::Relaxed) && self.is_confirmed() {
-            match self.store(shard, known.epoch - u64::from(is_behind), &known, server).await {
+            && self.stamp(shard, &known).is_some_and(|stamp| Stamp::parse(&stored).is_none_or(|old| !old.location.is(&stamp.location)));
+        let due = match () {
+            () if is_behind => Some(Layout::clone(&known)),
+            // A stamp neither records rules nor drops them.
+            () if lacks_stamp => Layout::parse(&stored).filter(|theirs| theirs.or_rules(&self.file.affinity) == known.or_rules(&self.file.affinity)),
+            () => None,
+        };
+        if let Some(due) = due && self.spreads.load(Ordering::Relaxed) && self.is_confirmed() {
+            match self.store(shard, known.epoch - u64::from(is_behind), &due, server).await {
                 Err(AskError::Redis(_)) => {}
                 stored => return stored.map(drop),
             }
@@ -193,8 +208,14 @@ impl Register {
     /// Stores `layout` at the server of `shard`, unless that has an epoch above `base`. Returns whether the server has `layout` now.
     pub async fn store(&self, shard: &str, base: u64, layout: &Layout, server: &mut MultiplexedConnection) -> Result<bool, AskError> {
         let member = layout.keeper(shard).map_or(Head::REMOVED, |member| member.id);
+        self.store_as(shard, member, base, layout, server).await
+    }
+
+    /// The same for the member with the id `member`, which a first layout may know by another name than the file.
+    async fn store_as(&self, shard: &str, member: u64, base: u64, layout: &Layout, server: &mut MultiplexedConnection) -> Result<bool, AskError> {
+        let script = if layout.rules_epoch.is_some() { STORE_WITH_RULES } else { STORE };
         let (mut store, mut same) = (redis::cmd("EVAL"), server.clone());
-        store.arg(STORE).arg(1).arg(key(shard)).arg(base).arg(layout.stamped_text(member, self.stamp(shard, layout)));
+        store.arg(script).arg(1).arg(key(shard)).arg(base).arg(layout.stamped_text(member, self.stamp(shard, layout)));
         // A connection without a name whose last command is a script looks like a client that writes past weft.
         let stored: Vec<u8> = join(query(shard, &store, server), redis::cmd("TIME").exec_async(&mut same)).await.0?;
         self.learn(shard, &stored, server).await?;
@@ -210,12 +231,13 @@ impl Register {
         let (Some(head), Some(theirs)) = (Head::parse(stored), Layout::parse(stored)) else {
             return refuse(shard, format!("its server has `{KEY}` in an unknown format"), "use the version of weft that has written it");
         };
+        let known = self.layout();
+        let follows_rules = theirs.rules_epoch.or(known.rules_epoch).is_some();
         // A cluster needs no rules, and its file can have none.
-        if theirs.cluster.is_none() && theirs.migration.as_ref().is_some_and(|migration| migration.rules != self.rules) {
+        if !follows_rules && theirs.cluster.is_none() && theirs.migration.as_ref().is_some_and(|migration| migration.rules != self.rules) {
             let problem = "a migration is under way, with other `affinity` rules than this file has".to_owned();
             return refuse(shard, problem, "use the file of the source until `weft migrate --finish`");
         }
-        let known = self.layout();
         if theirs.origin != known.origin && (theirs.is_shared() || known.is_shared()) {
             return refuse(shard, format!("its server has another layout: {}", summary(&theirs)), SHARED_REMEDY);
         }
@@ -240,8 +262,12 @@ impl Register {
                 REMEDY,
             );
         }
+        if !follows_rules && !self.has_rules_for(head, known.epoch) {
+            return Err(Unfit::Layout(Disagreement::of_rules(shard, &theirs)).into());
+        }
         self.confirm(shard);
         if is_news {
+            self.note_rules(&theirs);
             self.provenance().remember(&theirs);
             self.known.send_replace(Arc::new(theirs));
         }

@@ -5,17 +5,18 @@
 //! ```
 //!
 //! Every new connection reads the numbers. A proxy reads the JSON at its start, and when the epoch is new to it.
-//! The JSON may end with the [`Stamp`] of its server, which earlier versions skip.
+//! The JSON may end with the [`Stamp`] of its server, and begin with the digest of its affinity rules. Earlier versions skip both.
 //!
 //! | format | when |
 //! |---|---|
 //! | `1` | usually |
 //! | `2` | it has a migration or a cluster; a version that knows neither refuses the shard |
+//! | `3`, `4` | as `1` and `2`, once an operator has changed the rules; a version that goes by the rules of its file refuses the shard |
 //! | `R` | the *seal* of a restore that is not complete; every version refuses the shard |
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{CLUSTER, Layout, Location, Side};
+use super::{CLUSTER, Layout, Location, Side, rules_digest};
 use crate::node_addr::NodeAddr;
 use crate::slot::{SLOT_COUNT, Slot};
 
@@ -63,7 +64,14 @@ if stored and (tonumber(string.match(stored, '^[12] (%d+) ')) or math.huge) > to
 redis.call('SET', KEYS[1], ARGV[2])
 return ARGV[2]";
 
-/// The numbers before the JSON.
+/// [`STORE`] for a layout whose rules were changed. That script takes the formats of such layouts for newer than any epoch.
+pub const STORE_WITH_RULES: &str = "#!lua flags=allow-oom
+local stored = redis.call('GET', KEYS[1])
+if stored and (tonumber(string.match(stored, '^[1-4] (%d+) ')) or math.huge) > tonumber(ARGV[1]) then return stored end
+redis.call('SET', KEYS[1], ARGV[2])
+return ARGV[2]";
+
+/// The numbers with which the text begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
     /// See [`Layout::epoch`].
@@ -76,6 +84,8 @@ pub struct Head {
     pub member: u64,
     /// Whether it has the format that can hold a migration.
     pub may_migrate: bool,
+    /// The digest of [`Layout::affinity`].
+    pub rules: Option<u64>,
 }
 
 impl Head {
@@ -83,13 +93,15 @@ impl Head {
     pub const REMOVED: u64 = u64::MAX;
 
     /// The command that reads enough for [`parse`](Self::parse).
-    pub const READ: [&str; 4] = ["GETRANGE", KEY, "0", "111"];
+    pub const READ: [&str; 4] = ["GETRANGE", KEY, "0", "127"];
 
     /// `None` for another format.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut numbers = behind_format(text)?.split(|byte| *byte == b' ').map(|word| str::from_utf8(word).ok()?.parse().ok());
-        let may_migrate = text.starts_with(b"2");
-        Some(Self { epoch: numbers.next()??, fence: numbers.nth(1)??, origin: numbers.next()??, member: numbers.next()??, may_migrate })
+        let may_migrate = matches!(text, [b'2' | b'4', ..]);
+        let digits = json(text).and_then(|json| json.strip_prefix(b"{\"rules1\":")?.split(|byte| *byte == b',').next());
+        let rules = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
+        Some(Self { epoch: numbers.next()??, fence: numbers.nth(1)??, origin: numbers.next()??, member: numbers.next()??, may_migrate, rules })
     }
 }
 
@@ -105,6 +117,9 @@ pub struct Stamp {
 /// The JSON of a stored layout.
 #[derive(Serialize, Deserialize)]
 struct Stamped<L> {
+    /// It comes first, for [`Head`].
+    #[serde(rename = "rules1", skip_serializing_if = "Option::is_none")]
+    rules: Option<u64>,
     #[serde(flatten)]
     layout: L,
     #[serde(rename = "stamp1", skip_serializing_if = "Option::is_none")]
@@ -120,8 +135,13 @@ impl Stamp {
 
 impl Layout {
     /// The lowest format that can hold it.
-    fn format(&self) -> u8 {
-        if self.cluster.is_some() || self.migration.is_some() { 2 } else { 1 }
+    pub fn format(&self) -> u8 {
+        match self {
+            Self { migration: Some(_), rules_epoch: Some(_), .. } => 4,
+            Self { migration: Some(_), .. } | Self { cluster: Some(_), .. } => 2,
+            Self { rules_epoch: Some(_), .. } => 3,
+            _ => 1,
+        }
     }
 
     /// The text for the server of the member with the id `member`.
@@ -131,7 +151,9 @@ impl Layout {
 
     /// [`text`](Self::text) with the `stamp` of that server.
     pub fn stamped_text(&self, member: u64, stamp: Option<Stamp>) -> String {
-        let json = serde_json::to_string(&Stamped { layout: self, stamp }).unwrap_or_default();
+        // A server that was removed hears of no later change, so its rules must refuse no file.
+        let rules = self.affinity.as_deref().filter(|_| member != Head::REMOVED).map(rules_digest);
+        let json = serde_json::to_string(&Stamped { rules, layout: self, stamp }).unwrap_or_default();
         format!("{} {} {} {} {} {member} {json}", self.format(), self.epoch, self.mover(), self.fence(), self.origin)
     }
 
@@ -143,7 +165,7 @@ impl Layout {
             && (text.starts_with(SEAL.as_bytes()) || text[0] == b'0' + layout.format())
             && (1..1 << 48).contains(&layout.epoch)
             && layout.hold_max().as_millis() <= u32::MAX.into()
-            && layout.reshard.as_ref().is_none_or(|reshard| reshard.rate != Some(0) && layout.format() == 1)
+            && layout.reshard.as_ref().is_none_or(|reshard| reshard.rate != Some(0) && layout.ensure_static().is_ok())
             && (layout.member(layout.decider()).is_some() || layout.cluster.is_some());
         is_sound.then_some(layout)
     }
@@ -154,10 +176,10 @@ fn json(text: &[u8]) -> Option<&[u8]> {
 }
 
 fn behind_format(text: &[u8]) -> Option<&[u8]> {
-    if let [b'1' | b'2' | b'R', b' ', rest @ ..] = text { Some(rest) } else { None }
+    if let [b'1'..=b'4' | b'R', b' ', rest @ ..] = text { Some(rest) } else { None }
 }
 
-fn is_sound(Side { members, pool, cluster }: &Side) -> bool {
+fn is_sound(Side { members, pool, cluster, .. }: &Side) -> bool {
     members.iter().all(|member| member.name != CLUSTER && member.slots.iter().chain(&member.goal).all(|range| *range.end() < SLOT_COUNT))
         && pool.as_ref().is_none_or(|(pool, _)| pool.servers.len() <= members.len())
         && cluster.is_some() == members.is_empty()

@@ -83,8 +83,8 @@ fn a_change_that_would_lose_keys_is_refused_before_it_begins() {
     must_refuse(&weft, "--remove s0 --remove s1", "no shard would be left");
     must_refuse(&weft, "--weights s2=2", "there is no shard `s2`");
     must_refuse(&weft, "--resume", "no reshard is under way");
-    let other = Weft::setup(&shards).set("affinity", "[bullmq]").start();
-    other.client().must_int("DBSIZE", 0);
-    must_refuse(&weft, "--remove s0", "has other `affinity` rules");
+    must_refuse(&weft, "--remove-affinity bullmq", "there is no rule `bull:{queue}:*`");
+    must_refuse(&weft, "--affinity cart:* --affinity cart:{user}:*", "`cart:*` comes first");
+    must_refuse(&weft, &Vec::from_iter((0..65).map(|number| format!("--affinity r{number}:*"))).join(" "), "more than 64 rules");
     assert_eq!(layout_at(&shards.servers()[0]).unwrap().epoch, 1);
 }

@@ -46,19 +46,20 @@ pub(super) async fn await_wefts(target: &mut Servers, interval: Duration) -> Res
     Ok(())
 }
 
-/// Removes the seal of `target`.
-pub(super) async fn remove(target: &mut Servers) -> Result<()> {
+/// Removes the seal of `target`, whose static shards have `layout` under it.
+pub(super) async fn remove(target: &mut Servers, layout: Option<&Layout>) -> Result<()> {
     let (places, format) = match target.map.mode() {
-        Mode::Static => (places(target), "1"),
+        Mode::Static => (places(target), layout.map_or(1, Layout::format)),
         // Slots may have moved.
         Mode::Cluster => {
             let keys = Vec::from_iter(Slot::all().map(|slot| Bytes::from(key_in(slot))));
             let found =
                 Slot::all().zip(target.ask_about(0, &keys, &["EXISTS"]).await?).filter(|(_, replies)| replies[0].integer() == Some(1));
-            (found.map(|(slot, _)| Ok((target.owner(&keys[slot.index()])?, key_in(slot)))).collect::<Result<_>>()?, "2")
+            (found.map(|(slot, _)| Ok((target.owner(&keys[slot.index()])?, key_in(slot)))).collect::<Result<_>>()?, 2)
         }
     };
-    target.ask(0, places.into_iter().map(|(at, key)| (at, vec![Request::new(&["EVAL", REMOVE, "1", &key, format])])).collect()).await?;
+    let format = format.to_string();
+    target.ask(0, places.into_iter().map(|(at, key)| (at, vec![Request::new(&["EVAL", REMOVE, "1", &key, &format])])).collect()).await?;
     target.await_replicas().await
 }
 

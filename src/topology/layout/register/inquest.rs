@@ -23,7 +23,7 @@ use crate::config::{StaticShard, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, connect, patience};
 use crate::topology::layout::register::sides::connect_cluster;
-use crate::topology::layout::{CLUSTER, Head, Layout, STORE};
+use crate::topology::layout::{CLUSTER, Head, Layout, STORE, STORE_WITH_RULES};
 use crate::topology::standalone::lookup::primary_of;
 use crate::transport::{dial, dns};
 
@@ -181,8 +181,8 @@ impl Info {
 
 /// Whether a weft has stored a layout at `server` since that started. Neither a snapshot nor replication carries scripts.
 async fn has_stored_layout(server: &mut MultiplexedConnection) -> bool {
-    let digest = sha1_smol::Sha1::from(STORE).digest().to_string();
-    redis::cmd("SCRIPT").arg("EXISTS").arg(digest).query_async(server).await.is_ok_and(|(exists,): (bool,)| exists)
+    let digests = [STORE, STORE_WITH_RULES].map(|script| sha1_smol::Sha1::from(script).digest().to_string());
+    redis::cmd("SCRIPT").arg("EXISTS").arg(&digests[..]).query_async(server).await.is_ok_and(|exist: Vec<bool>| exist.contains(&true))
 }
 
 impl Disagreement {

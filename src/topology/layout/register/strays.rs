@@ -1,7 +1,7 @@
 //! Asks a server whether its keys lie where weft will look for them.
 //!
 //! A layout over a server that was filled by other rules would hide most of its keys without a word. So a server that lacks the layout gets
-//! it only after a [`Sample`]. A server that withholds SCAN is taken for what the file says. No proxy samples a server that has the layout.
+//! it only after a [`Sample`]. A server that withholds SCAN is taken for what the file says.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,17 +34,22 @@ impl Register {
             // The keys of the other pools would look like strays. A cluster has none.
             return Ok(Sample::default());
         }
+        let (map, mut sample) = (layout.map(&self.file.affinity), Sample::default());
+        let here = map.shard_named(shard);
+        for (db, keys) in self.some_keys(server).await? {
+            sample.add(db, &keys, |key| map.locate(key).map(|(_, owner)| owner) != here);
+        }
+        Ok(sample)
+    }
+
+    /// Some keys of each database of `server` that clients can select, with its number.
+    pub(super) async fn some_keys(&self, server: &mut MultiplexedConnection) -> RedisResult<Vec<(u32, Vec<Vec<u8>>)>> {
         let keyspace: String = redis::cmd("INFO").arg("keyspace").query_async(server).await?;
         let filled = keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':')?.0.parse().ok());
         let databases: Vec<u32> = filled.filter(|db| *db < self.file.databases.into()).collect();
         let count = (KEYS_MAX / databases.len().max(1)).clamp(KEYS_OF_DATABASE.0, KEYS_OF_DATABASE.1);
         let pages = try_join_all(databases.iter().map(|db| first_keys(server.clone(), *db, count))).await?;
-        let (map, mut sample) = (layout.map(&self.file.affinity), Sample::default());
-        let here = map.shard_named(shard);
-        for (db, keys) in databases.into_iter().zip(pages) {
-            sample.add(db, &keys, |key| map.locate(key).map(|(_, owner)| owner) != here);
-        }
-        Ok(sample)
+        Ok(databases.into_iter().zip(pages).collect())
     }
 
     /// Whether any shard is known to have a layout, or all are ready for the first one.

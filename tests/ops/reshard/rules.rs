@@ -1,0 +1,259 @@
+//! The shards store the affinity rules, and a reshard or a migration changes them while clients work.
+
+use super::layout::must_refuse;
+use super::*;
+use crate::ops::migrate::{BACK, FOLLOWS, SWITCH, to};
+use crate::support::{Fault, FaultProxy, Way, earlier};
+
+/// The rule that puts all keys of [`fill`] on one shard, as an order and for a file.
+const GROUP: &str = "--affinity k:* --hold-ms 5000";
+const GROUPED: &str = "['k:*']";
+
+fn scene() -> (Shards, Weft) {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let weft = Weft::start(&shards);
+    fill(&mut weft.client());
+    (shards, weft)
+}
+
+fn counts(shards: &Shards) -> Vec<usize> {
+    shards.servers().iter().map(count).collect()
+}
+
+#[track_caller]
+fn must_be_grouped(shards: &Shards, weft: &Weft) {
+    must_be_filled(&mut weft.client());
+    let counts = counts(shards);
+    assert!(counts.contains(&FILLED) && counts.iter().sum::<usize>() == FILLED, "{counts:?}");
+}
+
+#[track_caller]
+fn must_not_start(mut weft: Weft, why: &str) -> Weft {
+    assert_eq!(weft.process().must_exit().code(), Some(64));
+    let log = weft.process().log();
+    assert!(log.contains(why), "{log}");
+    weft
+}
+
+#[test]
+fn a_file_with_another_rule_is_refused_until_a_reshard_has_moved_the_keys() {
+    let (shards, weft) = scene();
+    let edited = Weft::setup(&shards).set("affinity", GROUPED);
+    let refused = must_not_start(edited.clone().begin(), "its keys are placed by `affinity: []`");
+    let elsewhere = FILLED - counts(&shards)[shards.shard_of("k")];
+    let printed = must_reshard(&refused, GROUP);
+    assert!(printed.contains(&format!("; {elsewhere} keys have moved")) && printed.contains("# affinity: [\"k:*\"]"), "{printed}");
+    let mut outdated = Weft::start(&shards);
+    eventually(PATIENCE, "weft warns", || outdated.process().log().contains("follows the rules of the shards"));
+    for weft in [&weft, &outdated, &edited.start()] {
+        must_be_grouped(&shards, weft);
+    }
+}
+
+#[test]
+fn a_weft_with_another_rule_that_starts_before_its_shards_never_uses_them() {
+    let (mut shards, _first) = scene();
+    for index in 0..3 {
+        shards.servers()[index].save();
+        shards.server(index).process().kill();
+    }
+    let weft = Weft::setup(&shards).set("affinity", GROUPED).set("upstream.reply_timeout_ms", 300).start();
+    let home = shards.shard_of("k");
+    shards.server(home).restart();
+    let reply = weft.client().call("GET k:1");
+    assert!(matches!(reply, Reply::Error(_)), "{reply:?}");
+}
+
+#[test]
+fn rules_come_and_go_and_no_client_notices() {
+    let (shards, weft) = scene();
+    let other = Weft::start(&shards);
+    let before = counts(&shards);
+    while_counting(&[&weft, &other], || {
+        must_reshard(&weft, &format!("{GROUP} --affinity {{counter}}-* --affinity dramatiq"));
+        must_be_grouped(&shards, &other);
+        let printed = must_reshard(&other, "--remove-affinity k:* --remove-affinity {counter}-* --hold-ms 5000");
+        assert!(printed.contains("# affinity: [\"dramatiq\"]\n"), "{printed}");
+    });
+    assert_eq!(counts(&shards), before);
+    must_be_filled(&mut weft.client());
+}
+
+#[test]
+fn what_clients_have_begun_goes_on_under_the_new_rules() {
+    let (shards, weft) = scene();
+    let home = shards.shard_of("g");
+    let [near, kept_key] = ["g:near", "g:kept"].map(|name| shards.key_on(home, name));
+    let [far, list, lost_key, cached] = ["g:far", "g:list", "g:lost", "g:cached"].map(|name| shards.key_on((home + 1) % 3, name));
+    let script = ["EVAL", "return redis.call('INCR', redis.call('GET', KEYS[1]))", "1", near.as_str()];
+    let proven = ["EVAL", "return redis.call('INCR', ARGV[1])", "1", near.as_str(), far.as_str()];
+    let [mut client, mut queued, mut blocked, mut kept, mut lost, mut subscriber] = std::array::from_fn(|_| weft.client());
+    client.must_ok(&format!("SET {near} {far}"));
+    subscriber.call(&format!("SSUBSCRIBE {far}"));
+    for (flag, sum) in [("--affinity", 0_i64), ("--remove-affinity", 4)] {
+        let page = client.call("SCAN 0 MATCH k:* COUNT 100000");
+        client.must_int(&script, sum + 1);
+        queued.must_ok("MULTI");
+        queued.must_queue(&script);
+        queued.must_queue(&proven);
+        blocked.send(&format!("BLPOP {list} 0"));
+        kept.must_ok(&format!("WATCH {kept_key}"));
+        lost.must_ok(&format!("WATCH {lost_key}"));
+        let mut caching = weft.client_resp3();
+        caching.must_ok("CLIENT TRACKING ON");
+        caching.call(&format!("GET {cached}"));
+
+        must_reshard(&weft, &format!("{flag} g:* {flag} k:* --hold-ms 5000"));
+
+        queued.must_reply("EXEC", Reply::array([sum + 2, sum + 3]));
+        client.must_int(&script, sum + 4);
+        client.must_int(&format!("RPUSH {list} job"), 1);
+        assert_eq!(blocked.receive(), Reply::array([list.as_str(), "job"]));
+        kept.must_ok("MULTI");
+        kept.must_reply("EXEC", Reply::Array(Vec::new()));
+        lost.must_ok("MULTI");
+        lost.must_reply("EXEC", Reply::NilArray);
+        client.must_ok(&format!("SET {cached} v"));
+        assert!(caching.receive_frame().starts_with(b">2\r\n$10\r\ninvalidate\r\n"));
+        client.must_int(&format!("SPUBLISH {far} x"), 1);
+        assert_eq!(subscriber.receive(), Reply::array(["smessage", far.as_str(), "x"]));
+        assert_eq!(scan_on(&mut client, page).len(), FILLED);
+    }
+}
+
+#[test]
+fn a_killed_change_of_rules_is_cancelled_or_run_again() {
+    let (shards, weft) = scene();
+    let before = counts(&shards);
+    let interrupt = || {
+        let mut run = begin(weft.folder(), &format!("{GROUP} --rate 5"));
+        eventually(PATIENCE, "keys are copied", || counts(&shards) != before);
+        run.kill();
+        must_be_filled(&mut weft.client());
+        weft.client().must_int("DBSIZE", FILLED as i64);
+    };
+    interrupt();
+    must_refuse(&weft, "--affinity bullmq", "another reshard is under way");
+    assert!(must_reshard(&weft, "--cancel").contains("# affinity: []"));
+    assert_eq!(counts(&shards), before);
+    interrupt();
+    must_reshard(&weft, &format!("{GROUP} --rate 0"));
+    must_be_grouped(&shards, &weft);
+}
+
+#[test]
+fn nothing_is_lost_when_the_command_dies_on_either_side_of_the_switch() {
+    for (way, order) in [(Way::Requests, "--resume"), (Way::Replies, "--cancel")] {
+        let (shards, weft) = scene();
+        let wire = FaultProxy::start(shards.servers()[0].address());
+        let mut file = Weft::setup(&shards).through(&wire, &shards.servers()[0]).start();
+        file.process().kill();
+        wire.set(way, "\"phase\":\"cleaning\"", Fault::Hold);
+        let mut run = begin(file.folder(), "--affinity k:* --hold-ms 3000");
+        wire.must_spring();
+        run.kill();
+        let key = shards.key_on((shards.shard_of("k") + 1) % 3, "k:n");
+        weft.client().must_int(&format!("INCR {key}"), 1);
+        wire.release();
+        must_reshard(&weft, order);
+        weft.client().must_bulk(&format!("GETDEL {key}"), "1");
+        must_be_grouped(&shards, &weft);
+    }
+}
+
+#[test]
+fn a_decided_transaction_of_a_dead_weft_joins_its_group() {
+    let (shards, weft) = scene();
+    let mut dying = Weft::setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+    let [a, b] = [0, 1].map(|shard| shards.key_on(shard, "g:"));
+    let mut client = dying.client();
+    client.send(&format!("MSET {a} v {b} v"));
+    dying.process().must_exit();
+    must_reshard(&weft, "--affinity g:* --hold-ms 5000");
+    shards.servers()[shards.shard_of("g")].client().must_reply(&format!("MGET {a} {b}"), Reply::array(["v", "v"]));
+}
+
+#[test]
+fn a_single_server_takes_any_rules_and_grows_with_new_ones() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let new = Server::start(Flavor::Redis, &[]);
+    let weft = Weft::start(&shards);
+    fill(&mut weft.client());
+    let mut other = Weft::setup(&shards).set("affinity", "[bullmq]").start();
+    must_be_filled(&mut other.client());
+    must_refuse(&weft, &add(&new), "has other `affinity` rules");
+    other.process().kill();
+    must_reshard(&weft, &format!("{} {GROUP} --weights new=2", add(&new)));
+    must_be_filled(&mut weft.client());
+    assert_eq!([&shards.servers()[0], &new].map(count), [0, FILLED]);
+}
+
+#[test]
+fn a_backup_and_a_restore_go_by_the_stored_rules() {
+    let (shards, mut weft) = scene();
+    must_reshard(&weft, GROUP);
+    let operator = Operator::of(&shards);
+    assert!(!operator.must_run("check --shards --config proxy.yaml").contains("sampled keys"));
+    operator.must_run("backup --to saved --hold-ms 5000");
+    weft.client().must_ok("FLUSHALL");
+    weft.process().kill();
+    operator.must_run("restore --from saved");
+    must_be_grouped(&shards, &Weft::start(&shards));
+}
+
+#[test]
+fn each_side_of_a_migration_has_its_own_rules() {
+    let source = Shards::fixed(Flavor::Redis, 2);
+    let target = Shards::fixed(Flavor::Redis, 3);
+    let operator = Operator::of(&source);
+    let weft = Weft::start(&source);
+    fill(&mut weft.client());
+    while_counting(&[&weft], || {
+        operator.until(&format!("{} --affinity k:* --affinity {{counter}}-*", to(&target)), FOLLOWS).kill();
+        operator.must_fail(&format!("{} --affinity bullmq", to(&target)), "other `affinity` rules is under way");
+        let _mover = operator.until("migrate --resume", FOLLOWS);
+        for order in [SWITCH, BACK, SWITCH] {
+            assert!(operator.must_run(&format!("{order} --verify")).contains("No key differs"));
+            must_be_grouped(&target, &weft);
+        }
+        assert!(operator.must_run("migrate --finish").ends_with("\naffinity: [\"k:*\", \"{counter}-*\"]\n"));
+    });
+    must_be_grouped(&target, &Weft::start(&source));
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn versions_share_stored_rules_and_later_releases_refuse_changed_ones() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let ours = Weft::setup(&shards).set("affinity", "[bullmq]");
+    let theirs = ours.clone().of(earlier());
+    let mut release = theirs.clone().start();
+    fill(&mut release.client());
+    must_not_start(Weft::setup(&shards).set("affinity", "[bullmq, 'k:*']").begin(), "written without an `affinity` rule");
+    let weft = ours.start();
+    must_not_start(Weft::setup(&shards).begin(), "placed by `affinity: [\"bullmq\"]`");
+    must_be_filled(&mut theirs.clone().start().client());
+
+    // The release's reshard drops the stored rules.
+    weft.client().must_ok("MSET bull:q:a 1 bull:q:b 2 bull:q:c 3");
+    let args = ["reshard", "--weights", "s0=5,s1=5,s2=6", "--hold-ms", "5000"];
+    let resharded = Command::new(earlier()).current_dir(release.folder()).args(args).output().unwrap();
+    assert!(resharded.status.success(), "{resharded:?}");
+    for weft in [&weft, &release] {
+        weft.client().must_int("EXISTS bull:q:a bull:q:b bull:q:c", 3);
+    }
+    must_refuse(&weft, GROUP, "cannot follow a change of `affinity`");
+
+    // The command cannot know of a release that has no connection.
+    release.process().pause();
+    for server in shards.servers() {
+        server.client().call("CLIENT KILL TYPE normal");
+        server.client().call("CLIENT KILL TYPE pubsub");
+    }
+    must_reshard(&weft, GROUP);
+    release.process().resume();
+    let reply = release.client().call("GET k:1");
+    assert!(matches!(reply, Reply::Error(_)), "{reply:?}");
+    must_not_start(theirs.begin(), "unknown format");
+    must_be_grouped(&shards, &weft);
+}
