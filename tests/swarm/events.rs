@@ -11,6 +11,7 @@ mod failover;
 mod migration;
 mod moves;
 mod partition;
+mod rules;
 
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
@@ -94,6 +95,7 @@ impl<'a, 'w> Conductor<'a, 'w> {
             Outage => self.outage(shard)?,
             MoveByKeys | MoveAtOnce => self.move_slot(event)?,
             Reshard => self.reshard()?,
+            Regroup => self.regroup()?,
             Backup => self.back_up()?,
             Migration => self.migrate()?,
             Flush => {
@@ -213,12 +215,12 @@ fn may_contain(outer: Event, inner: Event) -> bool {
     match outer {
         _ if outer == inner || matches!(inner, Migration | LossyFailover | Partition | Outage) => false,
         Backup => true,
-        _ if inner == Reshard => false,
+        _ if matches!(inner, Reshard | Regroup) => false,
         Migration => inner != FullMemory,
         MoveByKeys if inner == Backup => true,
         _ if is_of_weft(outer) => !is_of_weft(inner) && inner != ScriptFlush,
-        MoveByKeys | Reshard if is_of_weft(inner) => true,
-        Reshard if matches!(inner, ShardRestarted | ShardPaused) => true,
+        MoveByKeys | Reshard | Regroup if is_of_weft(inner) => true,
+        Reshard | Regroup if matches!(inner, ShardRestarted | ShardPaused) => true,
         _ => matches!(inner, Delay | Cut | Flush | WeftPaused),
     }
 }

@@ -139,6 +139,8 @@ pub(crate) enum Event {
     MoveByKeys,
     MoveAtOnce,
     Reshard,
+    /// A reshard that adds affinity rules, and one that removes them.
+    Regroup,
     Flush,
     FullMemory,
     ScriptFlush,
@@ -364,7 +366,7 @@ const CHANCES: &[(Feature, u8)] = &[
     (Congestion, 12), (Keyless, 15), (NewCommands, 25), (Excerpts, 30), (InFlight, 50), (Seekers, 8), (Conditions, 45),
     (With(Delay), 25), (With(Cut), 12), (With(WeftKilled), 10), (With(WeftDies), 10), (With(WeftStopped), 6), (With(WeftPaused), 10),
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
-    (With(Reshard), 12), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
+    (With(Reshard), 12), (With(Regroup), 70), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
     (With(Backup), 75), (With(Migration), 30), (With(Partition), 5), (With(Outage), 4), (EarlyClose, 10),
     (Fates, 8),
 ];
@@ -456,6 +458,7 @@ const NEEDS: &[(Feature, &[Feature])] = &[
     (Eager, &[Forced]),
     (Conditions, &[Transactions]),
     (With(Backup), &[Histories]),
+    (With(Regroup), &[With(Reshard)]),
     (EagerMap, &[Cluster]),
     (WaitReplicas, &[Replicas]),
     (With(Failover), &[Replicas]),
@@ -481,6 +484,8 @@ const EXCLUDES_LAST: &[(Feature, &[Feature])] = &[
     (With(Outage), &[Stampedes]),
     (With(Backup), &[Stampedes]),
     (With(Migration), &[Stampedes]),
+    // The release cannot follow a change of rules.
+    (Earlier, &[With(Regroup)]),
     // These commands have no file of hosts either.
     (Name, &[With(Backup), With(Migration)]),
 ];

@@ -11,7 +11,7 @@ use super::program::Program;
 use crate::support::Reply;
 use crate::swarm::histories::history::Outcome;
 use crate::swarm::told;
-use crate::swarm::world::Event::{Failover, FullMemory, Migration, Reshard, ShardRestarted};
+use crate::swarm::world::Event::{Failover, FullMemory, Migration, Regroup, Reshard, ShardRestarted};
 use crate::swarm::world::Feature::{Cluster, Eviction, Mixed, TinyLimits, TinyTimeouts, With};
 use crate::swarm::world::World;
 
@@ -178,6 +178,10 @@ impl Circumstances<'_> {
 
     /// Keys with the same number here are on one shard throughout the world.
     pub(super) fn shard_of(&self, key: &[u8]) -> usize {
+        if self.world.has(With(Regroup)) {
+            // A rule parts keys that share a slot only by chance.
+            return weft::slot::hash_tag(key).iter().fold(0, |hash: usize, byte| hash.wrapping_mul(257).wrapping_add(usize::from(*byte)));
+        }
         if self.world.moves_keys() { Slot::of(key).index() } else { super::program::shard_of(key, self.world) }
     }
 }
