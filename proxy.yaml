@@ -78,8 +78,8 @@ topology:
 
 # Which keys live together on static shards, whatever else is in their names: for scripts that build names of keys by themselves. Each
 # entry is a rule, text with a capture, or the name of known ones: bullmq ("bull:{queue}:*"), dramatiq ("dramatiq", "dramatiq:*"),
-# channels_redis ("asgi*"). Keys up to the capture's end are one group; a key that fits no rule is grouped by its hash tag. Every weft
-# of the same shards must have the same rules. Never change one while there is data that it is about.
+# channels_redis ("asgi*"). Keys up to the capture's end are one group; a key that fits no rule is grouped by its hash tag. The shards
+# store the rules of the first weft. To change them later, run `weft reshard --affinity RULE`, which moves the keys.
 affinity: []
 
 # Connections to the shards.

@@ -71,7 +71,12 @@ impl ReshardArgs {
             () if self.resume => Order::Resume,
             () if self.cancel => Order::Cancel,
             () if self.forget => Order::Forget,
-            () => Order::Begin(Change { add: self.add, remove: self.remove, weights: self.weights, affinity: Edit::new(self.affinity, self.remove_affinity) }),
+            () => Order::Begin(Change {
+                add: self.add,
+                remove: self.remove,
+                weights: self.weights,
+                affinity: Edit::new(self.affinity, self.remove_affinity),
+            }),
         };
         crate::ops::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms, deletes_strays: self.delete_strays })
     }

@@ -69,7 +69,9 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
         let under_way = |layout: &Layout| layout.reshard.as_ref().map(drop).context("no reshard is under way");
         match order {
             Order::Begin(change) if !repeats_rules(&change, &layout) => begin(&fleet, &change, mover, pace).await?,
-            Order::Begin(_) | Order::Resume => _ = fleet.amend(|layout| under_way(layout).map(|()| pace.of(layout.for_mover(mover)))).await?,
+            Order::Begin(_) | Order::Resume => {
+                _ = fleet.amend(|layout| under_way(layout).map(|()| pace.of(layout.for_mover(mover)))).await?
+            }
             Order::Cancel => _ = fleet.amend(|layout| under_way(layout).map(|()| layout.for_mover(mover).cancelled())).await?,
             Order::Pause => {
                 fleet.amend(|layout| under_way(layout).map(|()| layout.for_mover(0))).await?;

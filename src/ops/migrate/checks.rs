@@ -34,7 +34,8 @@ pub struct Target {
 pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
     let layout = fleet.layout();
     if let Some(migration) = &layout.migration {
-        let Side { members, cluster, affinity: rules, .. } = if migration.is_switched { layout.serving() } else { migration.standby.clone() };
+        let Side { members, cluster, affinity: rules, .. } =
+            if migration.is_switched { layout.serving() } else { migration.standby.clone() };
         let is_known = |Target { shard, .. }: &Target| {
             let named = Member::new(0, shard, Vec::new());
             members.iter().any(|member| member.address == named.address && member.sentinel == named.sentinel)

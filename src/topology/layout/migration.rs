@@ -190,7 +190,8 @@ impl Layout {
         let serving = self.serving();
         let Some(migration) = &mut self.migration else { return };
         (migration.is_switched, migration.switch) = (!migration.is_switched, None);
-        Side { members: self.members, pool: self.pool, cluster: self.cluster, affinity: self.affinity } = std::mem::replace(&mut migration.standby, serving);
+        Side { members: self.members, pool: self.pool, cluster: self.cluster, affinity: self.affinity } =
+            std::mem::replace(&mut migration.standby, serving);
     }
 
     /// The next epoch, in which the migration is over and the keys stay where they are.

@@ -145,7 +145,9 @@ impl Layout {
             return self.with(|reshard| reshard.step = Some(step));
         }
         let slots = if self.reshard.as_ref().is_some_and(|reshard| reshard.is_cancelled) { Vec::new() } else { self.slots_to_move() };
-        let Some(&first) = slots.first() else { return Self { reshard: None, ..self.with(|_| {}).without_idle_members().without_needless_rules() } };
+        let Some(&first) = slots.first() else {
+            return Self { reshard: None, ..self.with(|_| {}).without_idle_members().without_needless_rules() };
+        };
         let (sources, within): (Vec<&Member>, _) = match &self.pool {
             Some((pool, _)) => (self.members.iter().take(pool.servers.len()).collect(), None),
             None => {

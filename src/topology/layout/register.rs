@@ -193,10 +193,15 @@ impl Register {
         let due = match () {
             () if is_behind => Some(Layout::clone(&known)),
             // A stamp neither records rules nor drops them.
-            () if lacks_stamp => Layout::parse(&stored).filter(|theirs| theirs.or_rules(&self.file.affinity) == known.or_rules(&self.file.affinity)),
+            () if lacks_stamp => {
+                Layout::parse(&stored).filter(|theirs| theirs.or_rules(&self.file.affinity) == known.or_rules(&self.file.affinity))
+            }
             () => None,
         };
-        if let Some(due) = due && self.spreads.load(Ordering::Relaxed) && self.is_confirmed() {
+        if let Some(due) = due
+            && self.spreads.load(Ordering::Relaxed)
+            && self.is_confirmed()
+        {
             match self.store(shard, known.epoch - u64::from(is_behind), &due, server).await {
                 Err(AskError::Redis(_)) => {}
                 stored => return stored.map(drop),
@@ -212,7 +217,14 @@ impl Register {
     }
 
     /// The same for the member with the id `member`, which a first layout may know by another name than the file.
-    async fn store_as(&self, shard: &str, member: u64, base: u64, layout: &Layout, server: &mut MultiplexedConnection) -> Result<bool, AskError> {
+    async fn store_as(
+        &self,
+        shard: &str,
+        member: u64,
+        base: u64,
+        layout: &Layout,
+        server: &mut MultiplexedConnection,
+    ) -> Result<bool, AskError> {
         let script = if layout.rules_epoch.is_some() { STORE_WITH_RULES } else { STORE };
         let (mut store, mut same) = (redis::cmd("EVAL"), server.clone());
         store.arg(script).arg(1).arg(key(shard)).arg(base).arg(layout.stamped_text(member, self.stamp(shard, layout)));

@@ -101,7 +101,14 @@ impl Head {
         let may_migrate = matches!(text, [b'2' | b'4', ..]);
         let digits = json(text).and_then(|json| json.strip_prefix(b"{\"rules1\":")?.split(|byte| *byte == b',').next());
         let rules = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
-        Some(Self { epoch: numbers.next()??, fence: numbers.nth(1)??, origin: numbers.next()??, member: numbers.next()??, may_migrate, rules })
+        Some(Self {
+            epoch: numbers.next()??,
+            fence: numbers.nth(1)??,
+            origin: numbers.next()??,
+            member: numbers.next()??,
+            may_migrate,
+            rules,
+        })
     }
 }
 
