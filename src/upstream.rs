@@ -57,7 +57,7 @@ pub use node::{ConnIndex, Node, Pool};
 pub use pipeline::call::{SentCall, call, call_armed, call_by, call_noting, call_written};
 pub use pipeline::free_slots::FreeSlots;
 pub use pipeline::replica_wait_conn::{Confirmation, ReplicaWaitConn};
-pub use pipeline::shared::{Coding, Gate, LARGE_FRAME_BYTES, ReplySink, RunScript, SharedConn};
+pub use pipeline::shared::{Coding, Gate, LARGE_FRAME_BYTES, ReplyPart, ReplySink, RunScript, SharedConn};
 pub use pipeline::write_batcher::{WriteBatcher, arming};
 pub use replicas::{Pin, Replicas};
 pub use set::Upstreams;

@@ -57,6 +57,8 @@ struct State {
     waiting: BTreeMap<u64, Waker>,
     /// The client that may exceed the budget.
     beyond: Option<u64>,
+    /// What a reply has [demanded](ReplyRoom::demand) since the last check.
+    demanded: usize,
 }
 
 #[derive(Debug)]
@@ -123,12 +125,13 @@ impl Budget {
 
     /// Disconnects clients that hold much and do nothing, if other clients need the memory. Call it periodically.
     pub fn check_timeouts(&self, now: Instant) {
-        let state = self.lock();
+        let mut state = self.lock();
+        let demanded = std::mem::take(&mut state.demanded);
         if state.waiting.is_empty() && state.used <= self.bytes_max {
             return;
         }
-        // What the client beyond the budget holds is allowed.
-        let mut excess = state.used.saturating_sub(self.bytes_max + state.used_beyond());
+        // What the client beyond the budget holds is allowed, unless a shared connection waits for it.
+        let mut excess = state.used.saturating_sub(self.bytes_max + state.used_beyond()).max(demanded);
         let mut holders: Vec<&Holder> = state.holders.values().collect();
         holders.sort_unstable_by_key(|holder| Reverse(holder.bytes + holder.pinned));
         // A message is freed with the last client that pins it. So those who are about as far behind as one that goes have to go too.
@@ -397,6 +400,14 @@ impl ReplyRoom for Claim {
             self.set(others);
         }
         fits
+    }
+
+    fn demand(&self, bytes: usize) -> bool {
+        let may_fit = self.may_ever_hold(self.arriving.get().saturating_add(bytes));
+        if may_fit {
+            self.budget.lock().demanded = bytes;
+        }
+        may_fit
     }
 
     fn poll_take(&self, bytes: usize, cx: &Context<'_>) -> Poll<bool> {

@@ -42,7 +42,7 @@ pub fn returns_data(spec: &CommandSpec, request: &Request) -> bool {
         "set" => request.args_from(3).any(|option| option.eq_ignore_ascii_case(b"GET")),
         "sort" | "xreadgroup" | "xclaim" | "xautoclaim" | "lmove" | "blmove" | "georadius" | "georadiusbymember" => true,
         // Such as GETDEL, HGETEX, LPOP, ZMPOP and JSON.ARRPOP.
-        name => !spec.is_write() || name.contains("get") || name.contains("pop"),
+        name => !spec.is_write() || name.as_bytes().windows(3).any(|part| part == b"get" || part == b"pop"),
     }
 }
 

@@ -56,6 +56,16 @@ impl ReplyScanner {
         self.walk(buf)
     }
 
+    /// Takes the next `count` replies, at least one, for a single one. [`scan_several`](Self::scan_several) finds its end.
+    pub fn expect_several(&mut self, count: usize) {
+        self.missing.push(count as u64);
+    }
+
+    /// Like [`scan`](Self::scan), after [`expect_several`](Self::expect_several).
+    pub fn scan_several(&mut self, buf: &[u8]) -> Result<Option<usize>, ReplyError> {
+        self.walk(buf)
+    }
+
     /// The least number of bytes that the reply in progress still needs, which a reader may reserve before it reads on. It is the rest of a
     /// long string, or 0 when no reply has begun.
     pub fn needed(&self) -> usize {

@@ -22,7 +22,7 @@ use super::{Pending, Session, rescue};
 use crate::command::{self, KeyError};
 use crate::route::{self, Located, Place, RouteError, Routed};
 use crate::topology::{OutputLimit, SlotMap};
-use crate::txn::path::{Connections, Duty, Path};
+use crate::txn::path::{Connections, Duty, InFlight, Path};
 use crate::txn::policy::Policy;
 use crate::txn::{gate, runs};
 use crate::upstream::{ConnIndex, ReplySink, SharedConn, UpstreamError, WriteBatcher, needs_own_conn, overflow};
@@ -100,6 +100,9 @@ impl Session {
         let path = Path::choose(std::iter::once(&routed), duty, proto, in_flight, &mut to).or_else(|| to.choose_exactly(&routed));
         match (path, to.batcher, to.shared) {
             (None, ..) => Step::Stalled(routed.into()),
+            (Some(path), ..) if self.is_followed && needs_credit(&routed, write, path, in_flight) && !self.window.take_credit() => {
+                Step::Stalled(routed.into())
+            }
             (Some(Path::Batched), Some(batcher), _) => {
                 self.send_batched(&batcher, routed, if write { RequestClass::Batched } else { RequestClass::BatchedRead })
             }
@@ -298,6 +301,16 @@ impl Connections for Towards<'_> {
     fn takes_read(&mut self, path: Path) -> bool {
         let follows_write = || self.open_run().and_then(|run| run.commands.last()).is_some_and(Routed::writes);
         self.session.window.expected() == 0 && (path == Path::Batched || follows_write())
+    }
+}
+
+/// Whether the reply to `routed` may be large, and could not be asked for again.
+#[inline(always)]
+fn needs_credit(routed: &Routed, write: bool, path: Path, in_flight: InFlight) -> bool {
+    if write {
+        !command::is_plain_set(routed.spec, &routed.request) && path != Path::Native && command::returns_data(routed.spec, &routed.request)
+    } else {
+        matches!(path, Path::Batched | Path::Scripted) || path == Path::Plain && in_flight.writes
     }
 }
 

@@ -221,7 +221,8 @@ impl Downstream {
                 session.claim.set(wanted.min(session.claim.bytes()).max(present));
                 let acted = self.reads.wrapping_add(session.window.taken());
                 session.claim.rests(session.context.engine.now(), acted, session.window.out_len() > 0);
-                if session.schedule.is_some() && session.window.out_len() == 0 {
+                let awaits_shards = session.schedule.is_some() || present > FREE_BYTES && !session.window.is_settled();
+                if awaits_shards && session.window.out_len() == 0 {
                     session.claim.works();
                 }
             }

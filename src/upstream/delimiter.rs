@@ -39,6 +39,8 @@ pub(super) enum Cut {
     Reply(Delimiter),
     /// The frame answers EXEC. If it is an array, each delimiter follows so many of the sender's elements, and the last one ends the array.
     Exec(Vec<(usize, Delimiter)>),
+    /// The frame consists of so many elements of an array that was split among its senders.
+    Elements(usize),
 }
 
 /// The delimiters for requests that leave together.

@@ -7,8 +7,9 @@
 //!
 //! - A leased connection has one user. It reads on when there is room, and the shard keeps the rest of the reply meanwhile.
 //! - A shared connection must read on, because other clients wait for the replies behind. If the request only reads, the connection drops
-//!   the reply, and the request is repeated when there is room. Any other reply is kept, and others wait for it. It is dropped only if the
-//!   process would run out of memory. Its client then gets an error, which says that the command was applied.
+//!   the reply, and the request is repeated when there is room. Any other reply is kept, and others wait for it. If the process would run
+//!   out of memory, the connection waits a few seconds for clients to read. Only then is the reply dropped. Its client gets an error, which
+//!   says that the command was applied.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -26,6 +27,11 @@ pub trait ReplyRoom {
 
     /// Takes `bytes` more for a reply that cannot be repeated. Returns false if the process has no memory for them.
     fn take_anyway(&self, bytes: usize) -> bool;
+
+    /// Notes that such a reply waits for `bytes`, so that clients which do not read have to go. Returns false if waiting cannot help.
+    fn demand(&self, _bytes: usize) -> bool {
+        false
+    }
 
     /// Takes `bytes` more if they fit into the budget itself. Only the room [for others](for_others) does.
     fn take_spare(&self, _bytes: usize) -> bool {
@@ -72,6 +78,10 @@ impl ReplyRoom for CommonFrame {
 
     fn take_anyway(&self, bytes: usize) -> bool {
         self.0.take_anyway(bytes)
+    }
+
+    fn demand(&self, bytes: usize) -> bool {
+        self.0.demand(bytes)
     }
 
     fn poll_take(&self, bytes: usize, cx: &Context<'_>) -> Poll<bool> {

@@ -51,6 +51,10 @@ impl ReplyRoom for Share {
         self.note(self.reads_max.is_none() && self.claim.take_anyway(bytes), bytes)
     }
 
+    fn demand(&self, bytes: usize) -> bool {
+        !self.is_for_reads() && self.claim.demand(bytes)
+    }
+
     fn poll_take(&self, bytes: usize, _cx: &Context<'_>) -> Poll<bool> {
         match self.take(bytes) || self.take_anyway(bytes) {
             // The read is about to be dropped.

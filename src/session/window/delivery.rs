@@ -73,6 +73,8 @@ impl Window {
     pub(in crate::session) fn leave(&self) -> Option<(OwnedWriteHalf, Option<Box<TlsSession>>)> {
         let mut inner = self.inner.borrow_mut();
         inner.flow = Flow::default();
+        // Requests in flight keep the window alive, but the budget no longer counts it.
+        inner.out = Output::default();
         let tls = inner.tls.take();
         inner.client.take().map(|client| (client, tls))
     }

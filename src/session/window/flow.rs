@@ -5,6 +5,10 @@
 //! be too much for the client's limit, or for the budget of all clients. If it answers a read, weft drops it and repeats the read when
 //! there is room. For the budget, that is decided while the reply arrives.
 //!
+//! A pop cannot be repeated, and nor can a read among writes. So a session has *credit* for a few such requests at first, and then waits for
+//! their replies. The credit grows while these are small. It only keeps the memory low: replies that turn out larger still
+//! [wait for room](crate::upstream::reply_room).
+//!
 //! Many clients write a whole pipeline before they read anything. Such a client would wait for weft, and weft for it. So if the client
 //! reads nothing for a moment, weft takes its requests all the same, until the client's limit is reached. Then the client is disconnected
 //! if it still has more to send and reads nothing for [`STUCK_LOOKS`].
@@ -36,6 +40,9 @@ pub(super) struct Flow {
     bytes_max: usize,
     /// The size of a recent large reply. 0 if all are small.
     expected: usize,
+    /// How many more requests may leave whose replies can be large and have to be kept, and how many after they are answered.
+    credit: u32,
+    next_credit: u32,
     /// How often the client has read something, and the same number at the last check.
     taken: u32,
     taken_seen: u32,
@@ -46,7 +53,17 @@ pub(super) struct Flow {
 
 impl Default for Flow {
     fn default() -> Self {
-        Self { room: OUT_BYTES_HIGH, bytes_max: usize::MAX, expected: 0, taken: 0, taken_seen: 0, idle_looks: 0, claim: None }
+        Self {
+            room: OUT_BYTES_HIGH,
+            bytes_max: usize::MAX,
+            expected: 0,
+            credit: CREDIT_FIRST,
+            next_credit: CREDIT_FIRST * CREDIT_GROWTH,
+            taken: 0,
+            taken_seen: 0,
+            idle_looks: 0,
+            claim: None,
+        }
     }
 }
 
@@ -115,6 +132,9 @@ impl Flow {
     /// Notes that a reply of `len` bytes has come.
     pub(super) fn expect(&mut self, len: usize) {
         self.expected = self.expected.max(len);
+        let fitting = EXPECTED_BYTES_HIGH.div_ceil(len.max(1)) as u32;
+        self.credit = self.credit.min(fitting);
+        self.next_credit = self.next_credit.min(fitting);
     }
 
     /// Whether the client can get a reply of `len` bytes when it has read everything else.
@@ -156,6 +176,20 @@ impl Flow {
 }
 
 impl Window {
+    /// Takes the credit for one request. False if the requests in flight have to be answered first.
+    pub(in crate::session) fn take_credit(&self) -> bool {
+        let Inner { flow, open, .. } = &mut *self.inner.borrow_mut();
+        if flow.credit == 0 {
+            if *open > 0 {
+                return false;
+            }
+            flow.credit = flow.next_credit;
+            flow.next_credit = flow.next_credit.saturating_mul(CREDIT_GROWTH);
+        }
+        flow.credit -= 1;
+        true
+    }
+
     /// Makes room if the client reads nothing and `is_writing` says that it is blocked in a write. Returns whether it did.
     pub(in crate::session) fn widen(&self, is_writing: impl FnOnce() -> bool) -> bool {
         let mut inner = self.inner.borrow_mut();
@@ -188,6 +222,10 @@ const WRITER_BYTES: usize = 32 * 1024 * 1024;
 
 /// weft takes no request while the replies to come would take more than this, if they are as large as the last ones.
 const EXPECTED_BYTES_HIGH: usize = 16 * 1024 * 1024;
+
+/// A new connection's pipeline of 64 pops takes two round trips.
+const CREDIT_FIRST: u32 = 8;
+const CREDIT_GROWTH: u32 = 8;
 
 /// After so many checks in a row without reading, a client at its limit is disconnected. That is ten seconds.
 const STUCK_LOOKS: u32 = 100;

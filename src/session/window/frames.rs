@@ -28,7 +28,7 @@ impl Entry {
     fn pipelined(&self) -> Pipelined {
         Pipelined {
             place: self.place,
-            writes: self.class.is_write() || self.class == RequestClass::Message,
+            writes: self.class.changes() || self.class == RequestClass::Message,
             is_repeated: matches!(self.state, State::Again),
         }
     }
@@ -222,6 +222,8 @@ impl ReplySink for Window {
         // The session's task has to count what the client holds, also if the frame was overtaken and is not kept.
         inner.resting = false;
         if let Some(index) = inner.index(ticket) {
+            // Nothing counts the memory of a client that has gone.
+            let frame = if inner.client.is_some() { frame } else { Bytes::from_static(b"_\r\n") };
             inner.large_frame(index, frame);
         }
     }
@@ -232,10 +234,17 @@ impl ReplySink for Window {
 
     fn gives_up(&self, ticket: u64) -> bool {
         let mut inner = self.inner.borrow_mut();
+        if inner.client.is_none() {
+            return true;
+        }
         let gives_up = inner.index(ticket).is_none_or(|index| inner.may_do_without(index));
         // Until the reply has passed, the session must not send a write that the repeated read would see.
         inner.again |= gives_up;
         gives_up
+    }
+
+    fn is_early(&self, ticket: u64) -> bool {
+        self.inner.borrow().base < ticket
     }
 
     fn dropped(&self, ticket: u64, len: usize) {

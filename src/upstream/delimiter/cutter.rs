@@ -37,6 +37,9 @@ impl Cutter {
 
     /// Sets the cut for the next frame that is no push.
     pub(in crate::upstream) fn expect(&mut self, cut: Option<Cut>) {
+        if let Some(Cut::Elements(count)) = &cut {
+            self.scanner.expect_several(*count);
+        }
         self.cut = cut;
     }
 
@@ -48,12 +51,16 @@ impl Cutter {
 
     /// As [`ReplyScanner::needed`].
     pub(in crate::upstream) fn needed(&self) -> usize {
-        if self.has_cut() { 0 } else { self.scanner.needed() }
+        if matches!(self.cut, None | Some(Cut::Elements(_))) { self.scanner.needed() } else { 0 }
     }
 
     /// As [`ReplyScanner::skip`], for a large reply.
     pub(in crate::upstream) fn skip(&mut self, buf: &mut BytesMut) -> Result<bool, ReplyError> {
-        let Some(delimiter) = self.last_delimiter() else { return self.scanner.skip(buf) };
+        let Some(delimiter) = self.last_delimiter() else {
+            let is_over = self.scanner.skip(buf)?;
+            self.cut.take_if(|cut| is_over && matches!(cut, Cut::Elements(_)));
+            return Ok(is_over);
+        };
         let end = self.search(delimiter, buf);
         buf.advance(end.unwrap_or(self.searched));
         self.searched = 0;
@@ -73,7 +80,7 @@ impl Cutter {
                 one_frame(&mut frame, 0..end, 0, &mut pushes)
             }
             Some(Cut::Exec(delimiters)) if has_elements(&frame) => one_array(&mut frame, &delimiters, &mut pushes)?,
-            Some(Cut::Exec(_)) | None => frame.len(),
+            Some(Cut::Exec(_) | Cut::Elements(_)) | None => frame.len(),
         };
         frame.truncate(len);
         Ok(Some((frame.freeze(), pushes)))
@@ -85,13 +92,14 @@ impl Cutter {
         match self.last_delimiter() {
             Some(_) if buf.len() < 2 => Ok(None),
             Some(delimiter) if buf[0] != b'>' && (!is_exec || has_elements(buf)) => Ok(self.search(delimiter, buf)),
+            None if matches!(self.cut, Some(Cut::Elements(_))) => self.scanner.scan_several(buf),
             _ => self.scanner.scan(buf),
         }
     }
 
     fn last_delimiter(&self) -> Option<Delimiter> {
         match self.cut.as_ref()? {
-            Cut::Queued => None,
+            Cut::Queued | Cut::Elements(_) => None,
             Cut::Reply(delimiter) => Some(*delimiter),
             Cut::Exec(delimiters) => delimiters.last().map(|(_, delimiter)| *delimiter),
         }

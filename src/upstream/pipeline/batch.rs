@@ -11,8 +11,7 @@ use smallvec::SmallVec;
 use crate::metrics::Joined;
 use crate::resp::{ReplyScanner, Request, write_head};
 use crate::upstream::error::UpstreamError;
-use crate::upstream::pipeline::shared::LARGE_FRAME_BYTES;
-use crate::upstream::pipeline::shared::ReplySink;
+use crate::upstream::pipeline::shared::{LARGE_FRAME_BYTES, ReplyPart, ReplySink};
 use crate::upstream::reply_room::{CommonFrame, ReplyRoom};
 
 /// Writes that one MULTI runs, or SETs that are merged.
@@ -41,6 +40,7 @@ struct Piece {
 }
 
 /// Adjacent commands of one sender.
+#[derive(Clone)]
 struct BatchMember {
     sink: Rc<dyn ReplySink>,
     ticket: u64,
@@ -171,7 +171,7 @@ impl Batch {
     }
 
     /// Delivers `replies` to the senders of the commands. `whole` is the frame that contains them, if it is large.
-    pub(in crate::upstream) fn deliver(self, mut replies: &[u8], whole: Option<&Bytes>) {
+    pub(in crate::upstream) fn deliver(&self, mut replies: &[u8], whole: Option<&Bytes>) {
         let (mut scanner, mut last) = (ReplyScanner::new(), &replies[..0]);
         for member in &self.members {
             for frame in 0..member.frames {
@@ -189,9 +189,24 @@ impl Batch {
         self.members.chunk_by(|one, next| Rc::ptr_eq(&one.sink, &next.sink)).for_each(|of_one| of_one[0].sink.settled());
     }
 
+    /// Its replies in parts, one for each sender. Merged SETs stay together.
+    pub(in crate::upstream) fn split(self) -> Vec<ReplyPart> {
+        let mut parts = Vec::new();
+        for members in self.members.chunk_by(|_, next| next.replies == 0) {
+            let batch = Self { members: members.to_vec(), ..Self::default() };
+            parts.push(ReplyPart {
+                senders: members.iter().map(|member| (Rc::clone(&member.sink), member.ticket)).collect(),
+                elements: members[0].replies as usize,
+                is_applied: true,
+                deliver: Box::new(move |replies: &[u8], whole: Option<&Bytes>| batch.deliver(replies, whole)),
+            });
+        }
+        parts
+    }
+
     /// Tells the senders that no replies come.
-    pub(in crate::upstream) fn fail(self, error: UpstreamError) {
-        self.members.into_iter().for_each(|member| member.sink.failed(member.ticket, error));
+    pub(in crate::upstream) fn fail(&self, error: UpstreamError) {
+        self.members.iter().for_each(|member| member.sink.failed(member.ticket, error));
     }
 
     /// Tells the senders that their commands ran, and that the replies, of `len` bytes in all, were not kept.

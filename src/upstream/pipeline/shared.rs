@@ -37,6 +37,7 @@ use self::late::Partial;
 use self::runs::Runs;
 pub use self::runs::{Coding, RunScript};
 pub use self::sink::ReplySink;
+pub use self::split::ReplyPart;
 use self::tracked::TrackedSlots;
 use self::trust::Trust;
 use super::batch::Batch;
@@ -62,6 +63,7 @@ mod large_reply;
 mod late;
 mod runs;
 mod sink;
+mod split;
 mod task;
 #[cfg(test)]
 pub(in crate::upstream) mod tests;

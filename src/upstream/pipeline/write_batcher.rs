@@ -42,7 +42,7 @@ use bytes::Bytes;
 use self::arming::{Arming, GateGuard, Heard};
 use super::batch::Batch;
 use super::flush_delay::FlushDelay;
-use super::shared::{FlushPolicy, ReplySink, SharedConn};
+use super::shared::{FlushPolicy, ReplyPart, ReplySink, SharedConn};
 use crate::command::{self, CommandSpec};
 use crate::metrics::{Counter, WorkerMetrics};
 use crate::resp::Request;
@@ -255,6 +255,15 @@ impl ReplySink for WriteBatcher {
 
     fn large_frame(&self, _ticket: u64, frame: Bytes) {
         self.take_in(&frame, Some(&frame));
+    }
+
+    fn split(&self, head: &[u8]) -> Option<Vec<ReplyPart>> {
+        let mut state = self.state.borrow_mut();
+        let mut arming = state.arming;
+        let Heard::Ran(_) = arming.read(head, &self.guard, self.conn.losses()) else { return None };
+        state.arming = arming;
+        self.counts.count_joined(state.flying.joined());
+        Some(std::mem::take(&mut state.flying).split())
     }
 
     fn room(&self) -> Option<Rc<dyn ReplyRoom>> {

@@ -121,6 +121,77 @@ fn large_replies_that_are_not_read_leave_room_for_others() {
     scene.must_live();
 }
 
+impl Scene {
+    /// Pushes `count` large jobs to the list `key`. Returns the reply to a pop of one.
+    fn push_jobs(&self, key: &str, count: usize) -> Vec<u8> {
+        let push = "local job = string.rep(string.rep('x', 1000), 3000) for _ = 1, ARGV[1] do redis.call('RPUSH', KEYS[1], job) end";
+        self.shards.servers()[self.shards.shard_of(key)].client().must_nil(&["EVAL", push, "1", key, &count.to_string()]);
+        format!("$3000000\r\n{}\r\n", "x".repeat(3_000_000)).into_bytes()
+    }
+
+    /// A client whose pops have had small replies so far, so that weft sends many at once.
+    fn trusted_client(&self) -> Client {
+        let mut client = self.weft.client();
+        client.send_raw(encode("LPOP jobs").repeat(100));
+        client.must_receive("$-1\r\n".repeat(100));
+        client
+    }
+}
+
+#[test]
+fn pipelined_pops_of_more_than_the_memory_lose_nothing() {
+    for mode in Mode::ALL {
+        let mut scene = Scene::new(mode);
+        let mut client = scene.trusted_client();
+        let job = scene.push_jobs("jobs", 64);
+        let round = ["LPOP jobs", "SET {jobs}a 1", "SET {jobs}b 2", "INCR {jobs}n"].map(encode).concat();
+        client.send_raw(round.repeat(4));
+        client.send_raw(encode("LPOP jobs").repeat(60));
+        for number in 1..=64 {
+            must_read(&client, &job);
+            if number <= 4 {
+                must_read(&client, format!("+OK\r\n+OK\r\n:{number}\r\n").as_bytes());
+            }
+        }
+        client.must_int("LLEN jobs", 0);
+        scene.must_live();
+    }
+}
+
+#[test]
+fn pipelined_writes_among_large_reads_are_answered() {
+    for mode in Mode::ALL {
+        let mut scene = Scene::new(mode);
+        let job = scene.push_jobs("jobs", 1);
+        let mut client = scene.weft.client();
+        client.send_raw(["INCR {jobs}n", "LINDEX jobs 0"].map(encode).concat().repeat(64));
+        for number in 1..=64 {
+            must_read(&client, format!(":{number}\r\n").as_bytes());
+            must_read(&client, &job);
+        }
+        scene.must_live();
+    }
+}
+
+#[test]
+fn pipelined_pops_that_are_not_read_cost_no_other_client_a_job() {
+    for mode in Mode::ALL {
+        let mut scene = Scene::new(mode);
+        let mut silent = scene.trusted_client();
+        let job = scene.push_jobs("jobs", 72);
+        silent.send_raw(encode("LPOP jobs").repeat(64));
+        let mut others = scene.ask(4, "MULTI");
+        for other in &mut others {
+            other.must_receive("+OK\r\n");
+            other.must_queue("LPOP jobs");
+            other.must_queue("LPOP jobs");
+        }
+        others.iter_mut().for_each(|other| other.send("EXEC"));
+        all_read(&mut others, &[&b"*2\r\n"[..], &job[..], &job[..]].concat());
+        scene.must_live();
+    }
+}
+
 #[test]
 fn many_values_of_several_shards_are_in_memory_once() {
     let mut scene = Scene::new(Mode::Static);

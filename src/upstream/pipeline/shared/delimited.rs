@@ -5,9 +5,9 @@ use crate::upstream::delimiter::{self, Cut, Plan};
 
 /// A cut that is due when the request at the stream offset `start` has `left` frames to get.
 pub(super) struct PlacedCut {
-    start: u64,
-    left: usize,
-    cut: Cut,
+    pub(super) start: u64,
+    pub(super) left: usize,
+    pub(super) cut: Cut,
 }
 
 impl SharedConn {

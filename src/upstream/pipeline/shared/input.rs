@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 
 use super::congestion::Congestion;
-use super::large_reply::{Arrived, LargeReply};
+use super::large_reply::{Arrived, LargeReply, RoomWait};
 use super::{Condition, Due, Pending, ReplySink, SharedConn, State};
 use crate::resp::{Proto, ReplyError};
 use crate::topology::Tenure;
@@ -24,6 +24,7 @@ pub(super) struct Input {
     /// The reply in progress, if it is a large one. `buf` is empty then.
     large: Option<Box<LargeReply>>,
     congestion: Option<Congestion>,
+    room_wait: Option<RoomWait>,
     /// Sinks that got frames since the last [`settled`](ReplySink::settled).
     given: Given,
 }
@@ -112,6 +113,7 @@ impl SharedConn {
             && !self.poll_congestion(congestion, input.large.is_some(), cx)
         {
             input.congestion = None;
+            input.room_wait = None;
         }
         polled
     }
@@ -158,13 +160,17 @@ impl SharedConn {
         if let Some(congestion) = &mut input.congestion {
             congestion.largest = congestion.largest.max(large.arrived() + input.scanner.needed());
         }
-        let (frame, rest) = ready!(self.poll_large(stream, large, &mut input.scanner, cx))?;
+        let (frame, rest) = ready!(self.poll_large(stream, large, &mut input.scanner, &mut input.room_wait, cx))?;
         input.buf.extend_from_slice(&rest);
         drop(rest);
         // The sink counts what it keeps.
         input.large = None;
         let sink = match frame {
-            Arrived::Kept(frame) => self.mend(frame, &mut input.scanner)?,
+            Arrived::Kept(frame) => {
+                input.room_wait = None;
+                self.mend(frame, &mut input.scanner)?
+            }
+            Arrived::Split => None,
             Arrived::Dropped(len) => self.hand_on(Frame::Dropped(len))?,
         };
         input.given.note(sink);
@@ -188,7 +194,7 @@ impl SharedConn {
 
     /// Delivers every complete frame in the read buffer.
     fn deliver(&self, input: &mut Input) -> Result<(), Desync> {
-        let Input { buf, scanner, large, congestion, given } = input;
+        let Input { buf, scanner, large, congestion, given, .. } = input;
         let mut rest = &buf[..];
         // Requests that sinks send meanwhile cannot have their replies in this buffer.
         let has_cuts = !self.state.borrow().cuts.is_empty();

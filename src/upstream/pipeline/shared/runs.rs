@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{Condition, Due, LARGE_FRAME_BYTES, ReplySink, SharedConn, State};
+use super::{Condition, Due, LARGE_FRAME_BYTES, ReplyPart, ReplySink, SharedConn, State};
 use crate::metrics::{Counter, WorkerMetrics};
 use crate::resp::{ReplyScanner, Request, write_head};
 use crate::upstream::error::UpstreamError;
@@ -46,6 +46,7 @@ pub(super) struct Runs {
 }
 
 /// Where the reply to a command goes. The commands of an EXEC have the same ticket.
+#[derive(Clone)]
 struct Command {
     sink: Rc<dyn ReplySink>,
     ticket: u64,
@@ -146,7 +147,7 @@ impl Call {
         if self.is_loading.take() {
             return;
         }
-        let mut replies = match array_of(self.commands.len(), frame) {
+        let replies = match array_of(self.commands.len(), frame) {
             Some(replies) => replies,
             None if self.is_all_ok(frame) => return self.commands.iter().for_each(|set| set.sink.frame(set.ticket, b"+OK\r\n")),
             None if frame.starts_with(b"-") => {
@@ -155,21 +156,26 @@ impl Call {
             }
             None => return self.failed(0, UpstreamError::MaybeApplied),
         };
-        let mut scanner = ReplyScanner::new();
-        for (at, Command { sink, ticket, coding }) in self.commands.chunk_by(is_same_sender).flat_map(|of_one| of_one.iter().enumerate()) {
-            // The connection has scanned the whole array, so each reply is complete.
-            let reply;
-            (reply, replies) = replies.split_at(scanner.scan(replies).ok().flatten().unwrap_or_default());
-            match (reply, whole) {
-                (AGAIN, _) if at == 0 => sink.gated(*ticket),
-                (AGAIN, _) => {}
-                (b":1\r\n", _) if *coding == Coding::OneForOk => sink.frame(*ticket, b"+OK\r\n"),
-                ([b'$', ..], _) if *coding == Coding::StringForInteger => {
-                    sink.frame(*ticket, &[b":", reply.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default()].concat());
-                }
-                (_, Some(whole)) if reply.len() >= LARGE_FRAME_BYTES => sink.large_frame(*ticket, whole.slice_ref(reply)),
-                _ => sink.frame(*ticket, reply),
+        hand_out(&self.commands, replies, whole);
+    }
+}
+
+/// Gives each of `commands` its own of `replies`. `whole` is the frame that contains them, if it is large.
+fn hand_out(commands: &[Command], mut replies: &[u8], whole: Option<&Bytes>) {
+    let mut scanner = ReplyScanner::new();
+    for (at, Command { sink, ticket, coding }) in commands.chunk_by(is_same_sender).flat_map(|of_one| of_one.iter().enumerate()) {
+        // The connection has scanned the whole array, so each reply is complete.
+        let reply;
+        (reply, replies) = replies.split_at(scanner.scan(replies).ok().flatten().unwrap_or_default());
+        match (reply, whole) {
+            (AGAIN, _) if at == 0 => sink.gated(*ticket),
+            (AGAIN, _) => {}
+            (b":1\r\n", _) if *coding == Coding::OneForOk => sink.frame(*ticket, b"+OK\r\n"),
+            ([b'$', ..], _) if *coding == Coding::StringForInteger => {
+                sink.frame(*ticket, &[b":", reply.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default()].concat());
             }
+            (_, Some(whole)) if reply.len() >= LARGE_FRAME_BYTES => sink.large_frame(*ticket, whole.slice_ref(reply)),
+            _ => sink.frame(*ticket, reply),
         }
     }
 }
@@ -181,6 +187,23 @@ impl ReplySink for Call {
 
     fn large_frame(&self, _ticket: u64, frame: Bytes) {
         self.deliver(&frame, Some(&frame));
+    }
+
+    fn split(&self, head: &[u8]) -> Option<Vec<ReplyPart>> {
+        if self.is_loading.get() || array_of(self.commands.len(), head).is_none() {
+            return None;
+        }
+        let mut parts = Vec::new();
+        for commands in self.commands.chunk_by(is_same_sender).map(<[Command]>::to_vec) {
+            parts.push(ReplyPart {
+                senders: vec![(Rc::clone(&commands[0].sink), commands[0].ticket)],
+                elements: commands.len(),
+                // The refusals of a very long run are large too.
+                is_applied: commands.len() * AGAIN.len() < LARGE_FRAME_BYTES,
+                deliver: Box::new(move |replies: &[u8], whole: Option<&Bytes>| hand_out(&commands, replies, whole)),
+            });
+        }
+        Some(parts)
     }
 
     fn room(&self) -> Option<Rc<dyn ReplyRoom>> {

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::ReplyPart;
 use crate::upstream::error::UpstreamError;
 use crate::upstream::reply_room::ReplyRoom;
 
@@ -16,12 +17,20 @@ pub trait ReplySink {
     fn large_frame(&self, ticket: u64, frame: Bytes) {
         self.frame(ticket, &frame);
     }
+    /// A large frame begins with the line `head`. If this returns parts, they get its elements, and the sink hears no more of the frame.
+    fn split(&self, _head: &[u8]) -> Option<Vec<ReplyPart>> {
+        None
+    }
+    /// Whether the reply to the request sent with `ticket` will stay in memory until an earlier reply has come.
+    fn is_early(&self, _ticket: u64) -> bool {
+        false
+    }
     /// Where the memory of a large frame counts while it arrives.
     fn room(&self) -> Option<Rc<dyn ReplyRoom>> {
         None
     }
     /// There is no room for the frame that answers the request sent with `ticket`. Whether the sink does without it, because it will repeat
-    /// the request.
+    /// the request or its client has gone.
     fn gives_up(&self, _ticket: u64) -> bool {
         false
     }
