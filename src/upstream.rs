@@ -34,6 +34,7 @@ pub mod overload;
 mod pipeline;
 mod replicas;
 pub mod reply_room;
+mod rerouted;
 mod set;
 
 pub use catalogue::learn_catalogue;
@@ -60,4 +61,5 @@ pub use pipeline::replica_wait_conn::{Confirmation, ReplicaWaitConn};
 pub use pipeline::shared::{Coding, Gate, LARGE_FRAME_BYTES, ReplyPart, ReplySink, RunScript, SharedConn};
 pub use pipeline::write_batcher::{WriteBatcher, arming};
 pub use replicas::{Pin, Replicas};
+pub use rerouted::{Rerouted, ShardSet};
 pub use set::Upstreams;

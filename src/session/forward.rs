@@ -25,7 +25,7 @@ use crate::topology::{OutputLimit, SlotMap};
 use crate::txn::path::{Connections, Duty, InFlight, Path};
 use crate::txn::policy::Policy;
 use crate::txn::{gate, runs};
-use crate::upstream::{ConnIndex, ReplySink, SharedConn, UpstreamError, WriteBatcher, needs_own_conn, overflow};
+use crate::upstream::{ConnIndex, ReplySink, ShardSet, SharedConn, UpstreamError, WriteBatcher, needs_own_conn, overflow};
 use crate::ways::Optimization;
 
 /// Writes that were dispatched since the session's task woke up. They are sent before it pauses, as one run for each participant.
@@ -78,6 +78,9 @@ impl Session {
     #[inline(always)]
     fn send(&mut self, routed: Routed, map: &SlotMap) -> Step {
         let (place, write) = (routed.place, routed.writes());
+        if write {
+            self.writes.note(ShardSet::of(place.shard), &self.context.upstreams);
+        }
         let class = Class::of(routed.spec, write);
         if !self.may_pass(class) {
             return self.submit_barred(routed.into(), class);

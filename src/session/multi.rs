@@ -30,7 +30,7 @@ use crate::topology::ShardId;
 use crate::txn::compute::Search;
 use crate::txn::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::{ExecError, Executed};
-use crate::upstream::{ReplySink, WriteBatcher, overflow};
+use crate::upstream::{ReplySink, ShardSet, WriteBatcher, overflow};
 
 impl Session {
     /// MULTI, DISCARD, EXEC, WATCH, UNWATCH.
@@ -113,6 +113,7 @@ impl Session {
             }
         }
         self.client.profile.queued = None;
+        self.writes.note(ShardSet::of(place.shard), &self.context.upstreams);
         self.lane.enter(Class::ATOMIC, self.order);
         self.leave_replicas();
         true

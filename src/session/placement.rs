@@ -214,6 +214,7 @@ impl Session {
         context.counts.count(Counter::ClientsMoved);
         let mut migrant = self.into_guest(stream, input, decoder);
         migrant.state.tls = tls;
+        migrant.state.writes.follow(&context.upstreams);
         context.placement.send(target, migrant);
     }
 

@@ -34,6 +34,7 @@ impl Session {
         if pending.spec.name.is_empty() {
             pending = Box::pin(self.learn(pending.request)).await?;
         }
+        self.note_write(&pending);
         let before = self.window.out_len();
         let is_transaction = pending.spec.name == "exec" && matches!(self.mode, Mode::Multi(_));
         let (mut turn, spec) = (self.tracking().begin_turn(&pending), pending.spec);

@@ -66,6 +66,7 @@ impl Session {
                 && self.claim.grow(self.buffered() + job.weight)
         };
         let Some(job) = self.job(&pending).filter(fits) else { return Step::Alone(pending) };
+        self.note_write(&pending);
         let sent = self.leave_multi().map_or(Sent::Command(pending.request), Sent::Transaction);
         self.window.push_scheduled(sent);
         self.schedule.get_or_insert_with(|| Box::new(Schedule::new(Rc::clone(&self.window), Rc::clone(&self.claim)))).push(job);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::conn::handshake::Handshake;
 use super::node::Node;
+use super::rerouted::Rerouted;
 use crate::config::UpstreamConfig;
 use crate::metrics::{Counter, WorkerMetrics};
 use crate::node_addr::NodeAddr;
@@ -31,6 +32,8 @@ pub struct Upstreams {
     since: RefCell<Vec<u64>>,
     /// The last version at which a slot of a cluster went to another node.
     handovers: RefCell<HashMap<Slot, u64>>,
+    /// Where writes have gone beside their route.
+    pub rerouted: Rerouted,
     /// Grows with every change, for callers that cache something derived from the map.
     version: Cell<u64>,
     /// The count of clients' commands at the last look for idle connections.
@@ -49,6 +52,7 @@ impl Upstreams {
             by_id: RefCell::default(),
             since: RefCell::default(),
             handovers: RefCell::default(),
+            rerouted: Rerouted::default(),
             version: Cell::new(0),
             commands: Cell::new(0),
         };
@@ -90,7 +94,9 @@ impl Upstreams {
     /// The primary at the address that an ASK names, if the topology knows it.
     pub fn known(&self, address: &str) -> Option<Rc<Node>> {
         let map = self.map.borrow();
-        self.primary(map.redirected_to(address)?).inspect(|node| node.is_importing.set(!map.is_serving(node.address())))
+        let shard = map.redirected_to(address)?;
+        self.rerouted.note_target(shard);
+        self.primary(shard).inspect(|node| node.is_importing.set(!map.is_serving(node.address())))
     }
 
     /// A node for the replica at `address`. The caller closes it, and checks its time-outs.
@@ -142,6 +148,7 @@ impl Upstreams {
             after.iter().map(|node| place(node).and_then(|at| known.get(at).copied()).unwrap_or(version)).collect()
         };
         self.since.replace(since);
+        self.rerouted.note_map(&former, &map);
         if map.mode() == Mode::Cluster && !are_all_left {
             let has_moved = |slot: &Slot| former.owner(*slot).zip(map.owner(*slot)).is_some_and(|(old, new)| old != new);
             self.handovers.borrow_mut().extend(Slot::all().filter(has_moved).map(|slot| (slot, version)));

@@ -279,6 +279,54 @@ fn memory_is_that_of_all_shards() {
 }
 
 #[test]
+fn waiting_asks_only_the_shards_that_were_written() {
+    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let _replica = shards.follower_of(0);
+    let weft = Weft::start(&shards);
+    let [safe, bare] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let forms = [
+        "SET @ 1",
+        "MSET ^ 1 @ 1",
+        "MULTI;INCR @;EXEC",
+        "MULTI;INCR ^;INCR @;EXEC",
+        "EVAL redis.call('INCR',KEYS[1]) 1 @",
+        "EVAL redis.call('INCR',ARGV[1]) 1 ^ @",
+    ];
+    for form in forms {
+        for (key, wait, count) in [(&safe, "WAIT 1 4000", 1), (&bare, "WAIT 1 10", 0)] {
+            let mut client = weft.client();
+            client.must_int(&format!("EXISTS {{{bare}}}other"), 0);
+            for command in form.replace('@', key).replace('^', &safe).split(';') {
+                assert!(!matches!(client.call(command), Reply::Error(_)), "{command}");
+            }
+            assert_eq!(client.call(wait), Reply::Integer(count), "{form} of {key}");
+            client.must_ok(&format!("SET {safe} 1"));
+            assert_eq!(client.call(wait), Reply::Integer(count), "an unconfirmed write still counts: {form} of {key}");
+        }
+    }
+    let second = shards.follower_of(1);
+    let mut client = weft.client();
+    client.must_ok(&format!("SET {bare} 1"));
+    client.must_int("WAIT 1 4000", 1);
+    drop(second);
+    shards.server(1).process().kill();
+    client.must_ok(&format!("SET {safe} 1"));
+    client.must_int("WAIT 1 4000", 1);
+    client.must_ok(&format!("SET {safe} 1"));
+    client.must_err("WAIT 2 10", "UNAVAILABLE");
+}
+
+#[test]
+fn waiting_for_the_disk_asks_only_the_shards_that_were_written() {
+    let mut shards = Shards::fixed_with(Flavor::Valkey, 2, &["--appendonly", "yes", "--appendfsync", "always"]);
+    let weft = Weft::start(&shards);
+    shards.server(1).process().kill();
+    let mut client = weft.client();
+    client.must_ok(&format!("SET {} 1", shards.key_on(0, "k")));
+    client.must_reply("WAITAOF 1 0 4000", Reply::array([1, 0]));
+}
+
+#[test]
 fn waiting_counts_the_replicas_of_the_shard_that_has_the_fewest() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 2);

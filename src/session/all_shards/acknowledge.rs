@@ -1,8 +1,14 @@
-//! WAIT and WAITAOF: how far every shard's replicas have come.
+//! WAIT and WAITAOF: how far the replicas have come at the shards that the client has written.
 //!
 //! A server counts the replicas that have acknowledged the last write of *this connection*. But a client's writes reach a shard on shared
 //! connections. So weft leases a connection, sends a write there that changes no data, and then WAIT. Replication is in order, so a replica
-//! that has this write has all earlier ones. The reply is the minimum over all shards.
+//! that has this write has all earlier ones. The reply is the minimum over the shards that are asked:
+//!
+//! | the client | the shards |
+//! |---|---|
+//! | has written since a WAIT got the counts that this one wants | those of the later writes |
+//! | has written otherwise | those of all its writes |
+//! | has never written | all |
 //!
 //! After a failover, the new primary may lack what the client wrote before. A client of Redis learns about that from its broken connection.
 //! A client of weft keeps its connection, so such a shard counts no replicas until the client writes again.
@@ -11,18 +17,49 @@
 //! Redis, the reply is a count for the caller to compare, not a promise.
 
 use std::rc::Rc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::join_all;
 
-use crate::resp::{Proto, Request};
-use crate::session::Session;
+use crate::command::Handling;
+use crate::resp::{Proto, Request, Value};
+use crate::route::{self, Located};
+use crate::session::queue::Element;
+use crate::session::{self, Pending, Session};
 use crate::slot::{SLOT_COUNT, Slot};
 use crate::topology::{Mode, ShardId, SlotMap};
 use crate::txn::{self, ExecError, Participant};
+use crate::upstream::{ShardSet, Upstreams};
 
 impl Session {
-    /// Each shard's reply to `request`, whose last argument is the time-out in milliseconds.
+    /// Notes the shards that `pending` may write. The fast path notes its own, so that it need not locate the keys twice.
+    #[inline(never)]
+    pub(in crate::session) fn note_write(&mut self, pending: &Pending) {
+        let Pending { spec, request } = pending;
+        let mut shards = ShardSet::default();
+        match &self.mode {
+            session::Mode::Multi(queue) if spec.name == "exec" => {
+                for element in &queue.elements {
+                    shards.include(written_by(element));
+                }
+            }
+            session::Mode::Multi(_) => {}
+            session::Mode::Plain if spec.is_write() || spec.handling == Handling::Script => {
+                match route::locate(&self.context.upstreams.map(), self.client.profile.db, spec, request) {
+                    Ok(Located::One(place, keys)) if !keys.is_empty() => shards = ShardSet::of(place.shard),
+                    Ok(Located::Several(keys)) => keys.iter().for_each(|(_, place)| shards.include(ShardSet::of(place.shard))),
+                    _ => shards = ShardSet::ALL,
+                }
+            }
+            session::Mode::Plain => {}
+        }
+        if !shards.is_empty() {
+            self.writes.note(shards, &self.context.upstreams);
+        }
+    }
+
+    /// The shards' replies to `request`, whose last argument is the time-out in milliseconds.
     pub(super) async fn acknowledged(&mut self, request: &Request) -> Result<Vec<Bytes>, ExecError> {
         let timeout = request.args_from(request.argc() - 1).next().unwrap_or_default();
         let Some(timeout) = std::str::from_utf8(timeout).ok().and_then(|text| text.parse::<u64>().ok()) else {
@@ -36,18 +73,30 @@ impl Session {
         words.push(timeout.as_bytes());
         let request = Request::new(&words);
         let map = self.context.upstreams.map();
+        let wanted = Counts::wanted_by(&request);
+        self.writes.follow(&self.context.upstreams);
+        let asked = self.writes.to_ask(wanted);
+        // A shard without slots has no writes.
+        let traces = |asked: ShardSet| {
+            let shards = map.ids().filter(|shard| asked.contains(*shard));
+            Vec::from_iter(shards.filter_map(|shard| Some((shard, trace(shard, &map)?))))
+        };
+        let traces = Some(traces(asked)).filter(|found| !found.is_empty()).unwrap_or_else(|| traces(ShardSet::ALL));
         let replies = {
-            let (this, map, request) = (&*self, &*map, &request);
+            let this = &*self;
             let ask = async |(shard, trace)| {
-                let reply = this.acknowledged_by(shard, trace, request).await?;
+                let reply = this.acknowledged_by(shard, trace, &request).await?;
                 let kept = this.writes.may_be_had_by(this.context.upstreams.primary_since(shard));
                 Ok(if kept || reply.starts_with(b"-") { reply } else { nobody(&reply) })
             };
-            // A shard without slots has no writes.
-            join_all(map.ids().filter_map(|shard| Some((shard, trace(shard, map)?))).map(ask)).await
+            join_all(traces.into_iter().map(ask)).await
         };
-        self.writes.waited = true;
-        replies.into_iter().collect()
+        self.writes.is_writing = false;
+        let replies = replies.into_iter().collect::<Result<Vec<Bytes>, ExecError>>()?;
+        if replies.iter().all(|reply| Counts::of_reply(reply).is_some_and(|counts| counts.cover(wanted))) {
+            self.writes.confirm(wanted);
+        }
+        Ok(replies)
     }
 
     async fn acknowledged_by(&self, shard: ShardId, trace: Request, request: &Request) -> Result<Bytes, ExecError> {
@@ -67,20 +116,58 @@ impl Session {
 }
 
 /// What WAIT has to know about a client's writes.
-#[derive(Default)]
 pub(in crate::session) struct Writes {
+    /// The shards that it has written since the last WAIT that got its counts, and before that.
+    recent: ShardSet,
+    earlier: ShardSet,
+    /// The counts that all those earlier writes have reached.
+    confirmed: Counts,
+    /// When both sets were last [followed](Self::follow).
+    followed: Instant,
     /// The topology's version at the first write since the last WAIT. If there was no write since, at the first write before that WAIT.
     first: Option<u64>,
-    /// Whether a WAIT has followed.
-    waited: bool,
+    /// Whether it has written since the last WAIT.
+    is_writing: bool,
+}
+
+impl Default for Writes {
+    fn default() -> Self {
+        let none = ShardSet::default();
+        Self { recent: none, earlier: none, confirmed: Counts::default(), followed: Instant::now(), first: None, is_writing: false }
+    }
 }
 
 impl Writes {
-    /// Notes that a request is sent that may write, at `version` of the topology.
-    pub(in crate::session) fn note(&mut self, version: u64) {
-        if self.first.is_none() || std::mem::take(&mut self.waited) {
-            self.first = Some(version);
+    /// Hot: notes that a request is sent that may write `shards`.
+    #[inline(always)]
+    pub(in crate::session) fn note(&mut self, shards: ShardSet, upstreams: &Upstreams) {
+        self.recent.include(shards);
+        if !self.is_writing {
+            self.is_writing = true;
+            self.first = Some(upstreams.version());
         }
+    }
+
+    /// Adds the shards to which the worker of `upstreams` may have rerouted the writes. None may be in flight.
+    pub(in crate::session) fn follow(&mut self, upstreams: &Upstreams) {
+        self.recent = upstreams.rerouted.follow(self.recent, self.followed);
+        self.earlier = upstreams.rerouted.follow(self.earlier, self.followed);
+        self.followed = Instant::now();
+    }
+
+    /// The shards whose writes are not known to have the `wanted` counts. If there are none, all that were written.
+    fn to_ask(&self, wanted: Counts) -> ShardSet {
+        let mut shards = self.recent;
+        if shards.is_empty() || !self.confirmed.cover(wanted) {
+            shards.include(self.earlier);
+        }
+        shards
+    }
+
+    /// Notes that all writes so far have reached `counts`.
+    fn confirm(&mut self, counts: Counts) {
+        self.earlier.include(std::mem::take(&mut self.recent));
+        self.confirmed = counts;
     }
 
     /// Whether a node that is primary since version `since` has been sent all of these writes that its shard got. True also if there were
@@ -88,6 +175,63 @@ impl Writes {
     fn may_be_had_by(&self, since: u64) -> bool {
         self.first.is_none_or(|first| since <= first)
     }
+}
+
+/// How many servers of a shard have a write.
+#[derive(Clone, Copy, Default)]
+struct Counts {
+    replicas: i64,
+    /// Those that have it on disk.
+    synced_primaries: i64,
+    synced_replicas: i64,
+}
+
+impl Counts {
+    /// WAIT has one number, and WAITAOF two.
+    fn of(numbers: &[i64]) -> Option<Self> {
+        match *numbers {
+            [replicas] => Some(Self { replicas, ..Self::default() }),
+            [synced_primaries, replicas] => Some(Self { replicas, synced_primaries, synced_replicas: replicas }),
+            _ => None,
+        }
+    }
+
+    /// The shards refuse a `request` whose arguments are no numbers.
+    fn wanted_by(request: &Request) -> Self {
+        let number = |index: usize| String::from_utf8_lossy(request.arg(index)).parse::<i64>().unwrap_or(0);
+        Self::of(&Vec::from_iter((1..request.argc() - 1).map(number))).unwrap_or_default()
+    }
+
+    fn of_reply(reply: &Bytes) -> Option<Self> {
+        let reply = Value::parse(reply).ok()?;
+        let items = reply.items().unwrap_or(std::slice::from_ref(&reply));
+        Self::of(&Vec::from_iter(items.iter().filter_map(Value::integer)))
+    }
+
+    fn cover(self, wanted: Self) -> bool {
+        self.replicas >= wanted.replicas
+            && self.synced_primaries >= wanted.synced_primaries
+            && self.synced_replicas >= wanted.synced_replicas
+    }
+}
+
+/// The shards that a queued command may write.
+fn written_by(element: &Element) -> ShardSet {
+    let mut shards = ShardSet::default();
+    match element {
+        Element::Local(pending) if pending.spec.is_write() => shards = ShardSet::ALL,
+        Element::CrossShardCommand(command) => command.written().for_each(|(place, _)| shards.include(ShardSet::of(place.shard))),
+        _ => {
+            for command in element.commands() {
+                if command.keys.is_empty() {
+                    shards = ShardSet::ALL;
+                } else if command.writes() {
+                    shards.include(ShardSet::of(command.place.shard));
+                }
+            }
+        }
+    }
+    shards
 }
 
 /// `reply` with every count in it set to zero.

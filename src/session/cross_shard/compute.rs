@@ -130,6 +130,9 @@ impl Context {
             {
                 sandboxed.note(Conduct::Strayed);
             }
+            for (_, place) in command.keys.iter().rev().take(command.hidden) {
+                self.upstreams.rerouted.note_target(place.shard);
+            }
             self.scripts.usages.note_computed(command, &search, begun.elapsed());
         }
         let executed = match computed {
