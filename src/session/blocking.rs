@@ -3,7 +3,7 @@
 //! A shard never sees these commands. A client that blocks there would need a connection of its own. The shard would also serve it
 //! regardless of the locks of a transaction that is about to commit. Instead, weft repeats the non-blocking form of the command until it
 //! succeeds, guarded like any other command (protocol §7). The first of several keys that has something serves the client, wherever the
-//! keys are: see [`take`]. Between tries a client costs a timer, not a connection.
+//! keys are: see [`take`]. Between tries a client costs a timer, not a connection. Keys of unhealthy shards are left out: see [`outage`].
 //!
 //! **When a client tries.** At once when this process writes one of its keys, or when a shard reports that another client did: see
 //! [`alarm`]. While a shard does not report changes, the client polls. The pause grows from one millisecond to [`PAUSE_MAX`], and further
@@ -20,9 +20,11 @@
 
 pub(super) mod alarm;
 mod form;
+mod outage;
 mod take;
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -60,6 +62,8 @@ pub(super) struct Blocked {
     tries: u32,
     /// The last try says nothing about some keys: it failed, or ended at a key where another client is ahead.
     is_unsure: bool,
+    /// For each key, whether it counts as empty in this try, because its shard is unhealthy.
+    is_skipped: Vec<bool>,
     /// A digest of the streams' last entries at the last look. `None` if the next try is worthwhile without a look.
     seen: Option<u64>,
     /// When a stream becomes another type, the client waits on, as if the key did not exist. XREAD does that.
@@ -150,7 +154,7 @@ impl Blocked {
 
     /// The numbers of the keys at which other clients are ahead.
     fn behind(&self) -> Vec<usize> {
-        (0..self.form.keys.len()).filter(|number| !self.place.is_next_at(*number)).collect()
+        self.reachable(self.form.keys.len()).filter(|number| !self.place.is_next_at(*number)).collect()
     }
 
     /// The key to which a try may move an element.
@@ -173,13 +177,18 @@ impl Blocked {
     /// Whether the client keeps waiting after `error`, because it says nothing about the client's request.
     fn bears(&self, error: &[u8]) -> bool {
         let other_type = self.bears_other_types && error.starts_with(b"-WRONGTYPE");
-        self.tries > 0 && (other_type || PASSING.iter().any(|code| error[1..].starts_with(code.as_bytes())))
+        self.tries > 0 && (other_type || is_passing(error))
     }
 }
 
 /// Whether `reply` says that a stream or its consumer group does not exist.
 fn is_about_streams(reply: &[u8]) -> bool {
     [&b"-NOGROUP"[..], b"-WRONGTYPE"].iter().any(|code| reply.starts_with(code))
+}
+
+/// Whether `reply` is one of [`PASSING`].
+fn is_passing(reply: &[u8]) -> bool {
+    reply.strip_prefix(b"-").is_some_and(|error| PASSING.iter().any(|code| error.starts_with(code.as_bytes())))
 }
 
 /// Errors of a server that go away by themselves.
@@ -215,6 +224,7 @@ impl Executor {
             patience: PATIENCE_MIN,
             tries: u32::from(begun),
             is_unsure: false,
+            is_skipped: vec![false; form.keys.len()],
             seen: None,
             bears_other_types: form.family == Family::Stream && !spec.is_write(),
             touched: Touched::default(),
@@ -252,13 +262,31 @@ impl Executor {
     /// Tries once. `None` if the client has to wait on.
     async fn try_now(&self, blocked: &mut Blocked, tokens: &mut Tokens) -> Option<Result<Bytes, ExecError>> {
         blocked.is_unsure = false;
-        let result = match &blocked.form.operation {
-            Operation::Pop(_) | Operation::Move(_) => self.take(blocked, tokens).await,
-            Operation::Read(request) => {
-                let request = request.clone();
-                self.read(blocked, request, tokens).await
+        blocked.is_skipped.fill(false);
+        if blocked.tries == 0 && blocked.sent.spec.is_write() {
+            self.context.probe_for(blocked, self.db).await;
+        }
+        self.context.skip_unhealthy(blocked, self.db);
+        let result = loop {
+            let result = match &blocked.form.operation {
+                // The server words the error for a command without keys.
+                _ if !blocked.is_skipped.is_empty() && !blocked.is_skipped.contains(&false) => Ok(None),
+                Operation::Pop(_) | Operation::Move(_) => self.take(blocked, tokens).await,
+                Operation::Read(_) => self.read(blocked, tokens).await,
+            };
+            match &result {
+                Ok(None) | Err(ExecError::LockWait) => {}
+                Ok(Some(reply)) if reply.starts_with(b"-") => {}
+                Err(ExecError::Unreachable | ExecError::Refused(_)) => self.context.probe_for(blocked, self.db).await,
+                _ => break result,
             }
+            // Nothing was taken, perhaps because a shard has failed meanwhile.
+            if !self.context.skip_unhealthy(blocked, self.db) {
+                break result;
+            }
+            blocked.seen = None;
         };
+        blocked.is_unsure |= blocked.is_skipped.contains(&true);
         let has_failed = match &result {
             Ok(Some(reply)) => reply.starts_with(b"-") && blocked.bears(reply),
             Err(ExecError::Unreachable | ExecError::LockWait) => blocked.tries > 0,
@@ -273,9 +301,13 @@ impl Executor {
         result.transpose()
     }
 
-    /// Reads streams by `request`, which is XREAD or XREADGROUP. A consumer leaves new entries to those of its group that blocked before it.
-    async fn read(&self, blocked: &mut Blocked, request: Request, tokens: &mut Tokens) -> Result<Option<Bytes>, ExecError> {
+    /// Reads streams by XREAD or XREADGROUP. A consumer leaves new entries to those of its group that blocked before it.
+    async fn read(&self, blocked: &mut Blocked, tokens: &mut Tokens) -> Result<Option<Bytes>, ExecError> {
         let (context, proto, db) = (Rc::clone(&self.context), self.proto, self.db);
+        if blocked.tries > 0 {
+            // A key of another type keeps its `$`, and the client waits on.
+            let _ = self.fix_ends(&mut blocked.form).await;
+        }
         if blocked.seen.is_some() && !blocked.is_over() && !context.have_changed(blocked, db).await {
             return Ok(None);
         }
@@ -284,26 +316,37 @@ impl Executor {
             None => Vec::new(),
         };
         blocked.seen.get_or_insert_default();
+        let Operation::Read(request) = &blocked.form.operation else { return Ok(None) };
         let spares = blocked.tries == 0 && turns.contains(&false);
-        let request = match () {
-            () if spares => form::sparing(&request, &turns),
-            () if !turns.contains(&false) => request,
-            () if turns.contains(&true) => form::narrowed(&request, &turns),
-            () => return Ok(None),
-        };
+        let mut request = if spares { form::sparing(request, &turns) } else { request.clone() };
+        let stays = if spares || turns.is_empty() { Vec::from_iter(blocked.is_skipped.iter().map(|is| !is)) } else { turns.clone() };
+        if stays.contains(&false) {
+            if !stays.contains(&true) {
+                return Ok(None);
+            }
+            request = form::narrowed(&request, &stays);
+        }
+        let keys = Vec::from_iter(blocked.form.keys.iter().zip(&stays).filter(|(_, stays)| **stays).map(|(key, _)| key.clone()));
         // Look whether the streams exist when the command begins. They may be gone when the try reaches them.
-        let found = async { blocked.loses_streams() && blocked.tries == 0 && context.are_streams(&blocked.form.keys, db).await };
-        let (found, frame) = join(found, context.try_once(&request, db, proto)).await;
+        let found = async { blocked.loses_streams() && blocked.tries == 0 && context.are_streams(&keys, db).await };
+        // XREADGROUP is never given up, because it changes its group.
+        let watched = if blocked.sent.spec.is_write() { Vec::new() } else { Vec::from_iter(keys.iter().map(|key| &key[..])) };
+        let tried = pin!(context.try_once(&request, db, proto));
+        let (found, frame) = join(found, context.unless_stalled(&watched, tried)).await;
+        if matches!(&frame, Err(ExecError::Refused(error)) if is_passing(error)) {
+            // A look at each key shows which shard refuses.
+            context.are_streams(&keys, db).await;
+        }
         let frame = match frame {
             Ok(error) | Err(ExecError::Refused(error)) if turns.is_empty() && error.starts_with(b"-WRONGTYPE") && blocked.bears(&error) => {
-                Box::pin(context.read_remaining(&request, &blocked.form.keys, db, proto)).await?.unwrap_or(error)
+                Box::pin(context.read_remaining(&request, &keys, db, proto)).await?.unwrap_or(error)
             }
             frame if spares => form::without_empty_streams(frame?, proto),
             frame => frame?,
         };
         // A server that begins the command anew answers the error of that try.
         if blocked.loses_streams() && is_about_streams(&frame) && (found || blocked.tries > 0) && !context.begins_anew() {
-            return match context.are_streams(&blocked.form.keys, db).await {
+            return match context.are_streams(&keys, db).await {
                 false => Err(ExecError::Rejected(error_reply::STREAM_GONE.to_owned())),
                 true if blocked.tries > 0 => Err(ExecError::Rejected(error_reply::GROUP_GONE.to_owned())),
                 true => Ok(Some(frame)),
@@ -316,8 +359,8 @@ impl Executor {
         Ok(None)
     }
 
-    /// Replaces XREAD's `$` by the last id of the stream when the command begins, not at each try. Returns whether there was a `$`. Then
-    /// the streams were looked at, and the command has begun.
+    /// Replaces XREAD's `$` by the last id of the stream when the command begins, not at each try. A stream whose shard does not
+    /// tell keeps it until a later try. Returns whether one was replaced, so that the command has begun.
     async fn fix_ends(&self, form: &mut Form) -> Result<bool, ExecError> {
         let Operation::Read(request) = &mut form.operation else { return Ok(false) };
         let first = request.argc() - form.keys.len();
@@ -325,17 +368,26 @@ impl Executor {
             return Ok(false);
         }
         let mut args: Vec<Bytes> = (0..request.argc()).map(|index| request.arg_bytes(index)).collect();
-        for (key, id) in form.keys.iter().zip(&mut args[first..]).filter(|(_, id)| id.as_ref() == b"$") {
-            let newest = Request::new(&[b"XREVRANGE", &key[..], b"+", b"-", b"COUNT", b"1"]);
-            let reply = self.context.single(&newest, self.db, Proto::Resp2, self.context.is_strict()).await?;
-            if reply.starts_with(b"-") {
-                return Err(ExecError::Refused(reply));
+        let open = Vec::from_iter(form.keys.iter().zip(&args[first..]).filter(|(_, id)| id.as_ref() == b"$").map(|(key, _)| key.clone()));
+        let context = &self.context;
+        let replies = look_at_each(&open, async |key| Some(context.newest(key, self.db, context.is_strict()).await)).await;
+        let mut result = Ok(false);
+        for (id, reply) in args[first..].iter_mut().filter(|id| id.as_ref() == b"$").zip(replies) {
+            match reply {
+                // The try finds out why.
+                Err(ExecError::Unreachable | ExecError::Rejected(_)) => {}
+                Ok(error) | Err(ExecError::Refused(error)) if is_passing(&error) => {}
+                Err(error) => result = Err(error),
+                Ok(error) if error.starts_with(b"-") => result = Err(ExecError::Refused(error)),
+                Ok(reply) => {
+                    let newest = Value::parse(&reply).ok().and_then(|reply| reply.items()?.first()?.items()?.first()?.text().cloned());
+                    *id = newest.unwrap_or(Bytes::from_static(b"0-0"));
+                    result = result.and(Ok(true));
+                }
             }
-            let newest = Value::parse(&reply).ok().and_then(|reply| reply.items()?.first()?.items()?.first()?.text().cloned());
-            *id = newest.unwrap_or(Bytes::from_static(b"0-0"));
         }
         *request = Request::new(&args);
-        Ok(true)
+        result
     }
 }
 
@@ -343,10 +395,8 @@ impl Context {
     /// Whether the client's streams have changed since the last look. There is no lock check, so this is only a hint.
     async fn have_changed(&self, blocked: &mut Blocked, db: u32) -> bool {
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        let looks = look_at_each(&blocked.form.keys, async |key| {
-            let last = self.single(&Request::new(&[b"XREVRANGE", &key[..], b"+", b"-", b"COUNT", b"1"]), db, Proto::Resp2, false).await;
-            Some(hasher.hash_one(last.ok()?))
-        });
+        let keys = Vec::from_iter(blocked.reachable(blocked.form.keys.len()).map(|number| blocked.form.keys[number].clone()));
+        let looks = look_at_each(&keys, async |key| Some(hasher.hash_one(self.newest(key, db, false).await.ok()?)));
         let is_consumer = blocked.form.group.is_some();
         let looks = tokio::select! {
             biased;
@@ -358,7 +408,7 @@ impl Context {
                 return true;
             }
         };
-        if looks.len() < blocked.form.keys.len() {
+        if looks.len() < keys.len() {
             return is_consumer && blocked.tries.is_multiple_of(LOOKS);
         }
         let digest = hasher.hash_one(looks);
@@ -369,7 +419,7 @@ impl Context {
     async fn turns(&self, blocked: &mut Blocked, tokens: &mut Tokens, db: u32) -> Vec<bool> {
         let keys = &blocked.form.keys;
         if blocked.tries == 0 {
-            return (0..keys.len()).map(|number| !blocked.place.is_behind_starved(number)).collect();
+            return (0..keys.len()).map(|number| !blocked.is_skipped[number] && !blocked.place.is_behind_starved(number)).collect();
         }
         // A writer may have woken the consumer during its look.
         tokens.add(blocked.place.tokens());
@@ -377,9 +427,9 @@ impl Context {
         if !behind.is_empty() && blocked.is_over() {
             blocked.let_others_try(&behind, tokens, Instant::now() + SERVING_MAX).await;
         }
-        let mut turns: Vec<bool> = (0..keys.len()).map(|number| blocked.place.is_next_at(number)).collect();
+        let mut turns: Vec<bool> = (0..keys.len()).map(|number| !blocked.is_skipped[number] && blocked.place.is_next_at(number)).collect();
         let own: Vec<Bytes> = keys.iter().zip(&turns).filter(|(_, is_own)| **is_own).map(|(key, _)| key.clone()).collect();
-        if keys.len() > 1 {
+        if keys.len() > 1 || own.iter().filter_map(|key| self.primary_of(key)).any(|node| node.is_in_doubt()) {
             // A shard that is away must not keep the entries of other shards from this consumer and those behind it.
             let limit = if blocked.seen.is_none() && !blocked.is_over() { blocked.patience } else { SERVING_MAX };
             let kinds = look_at_each(&own, async |key| Some(timeout(limit, self.kind(key, db)).await)).await;
@@ -413,7 +463,19 @@ impl Context {
     }
 
     async fn kind(&self, key: &[u8], db: u32) -> Option<Bytes> {
-        self.single(&Request::new(&[b"TYPE", key]), db, Proto::Resp2, false).await.ok()
+        self.look_by(&Request::new(&[b"TYPE", key]), db, false).await.ok()
+    }
+
+    /// The last entry of the stream `key`.
+    async fn newest(&self, key: &[u8], db: u32, strict: bool) -> Result<Bytes, ExecError> {
+        self.look_by(&Request::new(&[b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1"]), db, strict).await
+    }
+
+    /// The reply to `request`, which reads the key in its first argument.
+    async fn look_by(&self, request: &Request, db: u32, strict: bool) -> Result<Bytes, ExecError> {
+        let keys = [request.arg(1)];
+        let look = pin!(self.single(request, db, Proto::Resp2, strict));
+        self.unless_stalled(&keys, look).await
     }
 
     async fn try_once(&self, request: &Request, db: u32, proto: Proto) -> Result<Bytes, ExecError> {
@@ -450,6 +512,11 @@ impl Context {
     pub(super) async fn single(&self, request: &Request, db: u32, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
         let routed = self.at_one(request, db)?;
         let result = self.engine.single(routed.clone(), proto, strict).await;
+        if let Ok(reply) | Err(ExecError::Refused(reply)) = &result
+            && let Some(error) = reply.strip_prefix(b"-")
+        {
+            self.upstreams.with_primary(routed.place.shard, |node| node.note_refusal(error));
+        }
         if result.as_ref().is_ok_and(|reply| !is_nothing(reply)) && routed.writes() {
             self.signal_key_ready(&routed);
         }

@@ -1,6 +1,7 @@
 //! Blocking commands compared with a plain server, with keys on any shard.
 
 mod crowds;
+mod outage;
 mod several_keys;
 mod woken;
 

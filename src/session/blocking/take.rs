@@ -11,6 +11,7 @@
 //! A client leaves what it finds to the clients that came to the key before it, and then tries no later key. When its time-out is over, it
 //! lets them try first, and then looks once more itself.
 
+use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -92,7 +93,7 @@ impl Context {
             let look = self.look(blocked, count, db);
             let contents = match (guess.take().filter(|at| blocked.place.is_next_at(*at)), last) {
                 // The pop checks this itself.
-                (Some(at), _) => Ok(Contents::Something((0..at).collect(), at)),
+                (Some(at), _) => Ok(Contents::Something(blocked.reachable(at).collect(), at)),
                 (None, Some(last)) => timeout_at(last, look).await.unwrap_or(Err(ExecError::LockWait)),
                 (None, None) => look.await,
             };
@@ -127,32 +128,35 @@ impl Context {
     /// Takes something from those of the client's first `count` keys that the server can choose among by itself. `None` if that decides
     /// nothing.
     async fn take_leading(&self, blocked: &Blocked, count: usize, db: u32, proto: Proto) -> Result<Option<Taken>, ExecError> {
-        let leading = self.left_to_server(blocked, 0..count, db);
+        let leading = self.left_to_server(blocked, blocked.reachable(count), db);
         if leading == 0 {
             return Ok(None);
         }
-        Ok(match self.take_from(blocked, &blocked.form.keys[..leading], db, proto).await? {
+        let keys = Vec::from_iter(blocked.reachable(count).take(leading).map(|number| blocked.form.keys[number].clone()));
+        Ok(match self.take_from(blocked, &keys, db, proto).await? {
             // A key of another type does not end the waiting by itself.
             Some(reply) if blocked.tries > 0 && is_of_other_type(&reply) => None,
             Some(reply) => Some(Taken::Reply(reply)),
-            None => (leading == count).then_some(Taken::Nothing),
+            None => (leading == blocked.reachable(count).count()).then_some(Taken::Nothing),
         })
     }
 
     /// How many of the client's keys, counted from the first, are worth a try. Also the key that has something behind keys that do not
     /// exist, if there is one. There is no lock check, so both are only hints.
     async fn promising(&self, blocked: &Blocked, db: u32) -> (usize, Option<usize>) {
-        let (keys, wanted) = (&blocked.form.keys, kind_of(blocked.form.family));
+        let wanted = kind_of(blocked.form.family);
+        let numbers = Vec::from_iter(blocked.reachable(blocked.form.keys.len()));
+        let keys = Vec::from_iter(numbers.iter().map(|number| blocked.form.keys[*number].clone()));
         // If a key's type is unknown, no key after it can be served.
-        let kinds = look_at_each(keys, async |key| self.kind(key, db).await).await;
+        let kinds = look_at_each(&keys, async |key| self.kind(key, db).await).await;
         let existing = kinds.iter().position(|kind| kind != ABSENT);
         let count = match existing {
-            _ if blocked.tries > 0 => kinds.iter().position(|kind| kind == wanted).map_or(0, |at| at + 1),
+            _ if blocked.tries > 0 => kinds.iter().position(|kind| kind == wanted).map_or(0, |at| numbers[at] + 1),
             None if kinds.len() == keys.len() => 0,
-            Some(at) if kinds[at] == wanted && !blocked.place.is_next_at(at) => 0,
-            _ => keys.len(),
+            Some(at) if kinds[at] == wanted && !blocked.place.is_next_at(numbers[at]) => 0,
+            _ => blocked.form.keys.len(),
         };
-        (count, existing.filter(|at| *at > 0 && kinds[*at] == wanted))
+        (count, existing.filter(|at| *at > 0 && kinds[*at] == wanted).map(|at| numbers[at]))
     }
 
     /// How many of the keys of these `numbers`, counted from the first, a server can choose among by itself. It must have them all, and no
@@ -168,16 +172,12 @@ impl Context {
 
     /// What the client's first `count` keys hold at one moment.
     async fn look(&self, blocked: &Blocked, count: usize, db: u32) -> Result<Contents, ExecError> {
-        let looks = blocked.form.keys[..count].iter().map(|key| self.at_one(&Request::new(&[b"TYPE", &key[..]]), db));
+        let numbers = Vec::from_iter(blocked.reachable(count));
+        let keys = Vec::from_iter(numbers.iter().map(|number| &blocked.form.keys[*number][..]));
+        let looks = keys.iter().map(|key| self.at_one(&Request::new(&[&b"TYPE"[..], *key]), db));
         let looks: Vec<Routed> = looks.collect::<Result<_, _>>()?;
-        let kinds = match () {
-            () if looks.windows(2).all(|pair| pair[0].place == pair[1].place) => self.engine.batch(&looks, Proto::Resp2).await?,
-            () if self.engine.shards.may_lock(looks.iter().map(|look| &look.place)) => {
-                self.engine.snapshots.read(looks, Proto::Resp2).await?
-            }
-            // Without transactions over these shards, nothing can fill two keys at once.
-            () => self.engine.scatter(looks, Proto::Resp2).await?,
-        };
+        let read = pin!(self.read_at_once(looks));
+        let kinds = self.unless_stalled(&keys, read).await?;
         if let Some(error) = kinds.iter().find(|kind| kind.starts_with(b"-")) {
             return Err(ExecError::Refused(error.clone()));
         }
@@ -187,10 +187,22 @@ impl Context {
         Ok(match something {
             None if has_waited || existing.is_none() => Contents::Nothing,
             Some(at) if something == existing || (has_waited && !self.begins_anew()) => {
-                Contents::Something((0..at).filter(|before| kinds[*before] == ABSENT).collect(), at)
+                Contents::Something((0..at).filter(|before| kinds[*before] == ABSENT).map(|before| numbers[before]).collect(), numbers[at])
             }
             _ => Contents::OtherType,
         })
+    }
+
+    /// The replies to `looks` at one moment.
+    async fn read_at_once(&self, looks: Vec<Routed>) -> Result<Vec<Bytes>, ExecError> {
+        if looks.windows(2).all(|pair| pair[0].place == pair[1].place) {
+            self.engine.batch(&looks, Proto::Resp2).await
+        } else if self.engine.shards.may_lock(looks.iter().map(|look| &look.place)) {
+            self.engine.snapshots.read(looks, Proto::Resp2).await
+        } else {
+            // Without transactions over these shards, nothing can fill two keys at once.
+            self.engine.scatter(looks, Proto::Resp2).await
+        }
     }
 
     /// Whether servers restart a blocked command from its first key when a key gets something, as they do since 7.2. Then they also meet
