@@ -24,6 +24,7 @@ pub struct Keyspace {
     waits: Rc<Waits>,
     /// When the next flush may begin.
     next_flush: Cell<Instant>,
+    flushes: Questions<flush::Order, Result<Vec<Bytes>, ExecError>>,
     /// The waits for prepared transactions, and the counts of keys.
     settlings: ByDatabase<()>,
     counts: ByDatabase<Rc<[settle::Count]>>,
@@ -40,6 +41,7 @@ impl Keyspace {
             shards: Rc::clone(&waits.shards),
             waits,
             next_flush: Cell::new(Instant::now()),
+            flushes: Questions::default(),
             settlings: Questions::default(),
             counts: Questions::default(),
             claims: Questions::default(),

@@ -16,7 +16,8 @@
 //!
 //! | what goes wrong | then |
 //! |---|---|
-//! | another flush has closed a door | this one waits: every flush closes the first shard first, so no two wait for each other |
+//! | another flush has closed a door | this one waits, without a limit: every flush closes the first shard first, so no two wait for each other |
+//! | clients of one worker flush at once | they [share](crate::txn::shards::questions) the next flush |
 //! | one flush follows another | between them the doors stay open long enough for waiting transactions to prepare |
 //! | draining takes long | the doors get a new lease |
 //! | a coordinator stalls, and its transaction is resolved | the flush keeps those records, so that the coordinator repairs nothing |
@@ -41,7 +42,6 @@ use super::Keyspace;
 use crate::metrics::Counter;
 use crate::resp::{Proto, Request};
 use crate::route::Place;
-use crate::txn::compute::room;
 use crate::txn::failpoint::{self, Deed, Moment};
 use crate::txn::outcome::ExecError;
 use crate::txn::protocol::{Script, internal_keys};
@@ -49,13 +49,24 @@ use crate::txn::shards::ground::{Ground, Standing};
 use crate::txn::shards::health::Need;
 use crate::upstream::Confirmation;
 
+/// What a client has asked for. Equal orders that wait together are carried out once.
+#[derive(PartialEq, Eq)]
+pub(super) struct Order {
+    db: Option<u32>,
+    words: Vec<u8>,
+}
+
 impl Keyspace {
     /// Carries out `request`, a FLUSHDB of database `db`, or a FLUSHALL if `db` is `None`. Returns the reply of each shard.
     ///
     /// # Errors
     /// See [`ExecError`]. Unless it is [`ExecError::LockWait`] or [`ExecError::Rejected`], some shards may have carried it out.
     pub async fn flush(&self, request: &Request, db: Option<u32>) -> Result<Vec<Bytes>, ExecError> {
-        room::afford(self.shards.ground_bytes()).await?;
+        let order = Order { db, words: request.bytes().to_ascii_uppercase() };
+        self.flushes.answer(order, self.shards.ground_bytes(), || self.flush_once(request, db)).await
+    }
+
+    async fn flush_once(&self, request: &Request, db: Option<u32>) -> Result<Vec<Bytes>, ExecError> {
         // Leave the doors open for as long as the last flush kept them closed.
         tokio::time::sleep_until(self.next_flush.get()).await;
         // Closed doors would stop the transactions of the healthy shards.
@@ -82,7 +93,7 @@ impl Keyspace {
     async fn flush_closed(&self, db: Option<u32>, tid: &[u8], request: &Request) -> Result<Vec<Bytes>, ExecError> {
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
         // Once a shard has lacked its doors, there is more time to finish.
-        let extended = deadline + self.shards.config.patience;
+        let mut extended = deadline + self.shards.config.patience;
         let (mut begun, mut with_holds) = (false, true);
         // At an endpoint, closing takes a request for each slot.
         let least = if self.shards.abilities().keep_to_one_slot() { 8 * DOOR_LEASE_MIN } else { DOOR_LEASE_MIN };
@@ -92,7 +103,10 @@ impl Keyspace {
             let (closing, grounds) = (Instant::now(), &self.grounds(db)[..]);
             let Some(standing) = self.close(grounds, tid, lease, with_holds).await? else {
                 self.shards.counts.count(Counter::LockWaits);
-                self.wait_for_flush(grounds, deadline.min(Instant::now() + CLOSING_INTERVAL)).await?;
+                self.wait_for_flush(grounds, Instant::now() + CLOSING_INTERVAL).await?;
+                // The other flush has its own deadline, and its doors have a lease.
+                deadline += closing.elapsed();
+                extended += closing.elapsed();
                 continue;
             };
             let renewal = Instant::now() + config.lease / 2;
