@@ -79,7 +79,7 @@ impl Recovery {
             let mut cursor = if db == from.db { from.cursor } else { 0 };
             loop {
                 let scan = ["SCAN", &cursor.to_string(), "MATCH", pattern, "COUNT", PAGE_KEYS];
-                let page = self.unless_silent(shard, self.page(shard, db, &scan)).await?;
+                let page = self.unless_silent(shard, self.read_in(shard, db, &scan)).await?;
                 let [next, keys] = page.items()? else { return None };
                 let walk = visit(keys.items()?.iter().filter_map(|key| FoundKey::at(&map, shard, db, key)).collect()).await;
                 cursor = std::str::from_utf8(next.text()?).ok()?.parse().ok()?;
@@ -95,18 +95,18 @@ impl Recovery {
         Some(())
     }
 
-    /// The reply to `scan` in database `db`. An idle proxy keeps a connection for database 0 only, so a script takes it to the others.
-    async fn page(&self, shard: ShardId, db: u32, scan: &[&str]) -> Option<Value> {
+    /// The reply to `read` in database `db`. An idle proxy keeps a connection for database 0 only, so a script takes it to the others.
+    pub(super) async fn read_in(&self, shard: ShardId, db: u32, read: &[&str]) -> Option<Value> {
         let target = self.shards.target_at(Place { slot: None, shard, db: 0 })?;
         if db != 0 {
-            let request = Script::Page.call(&[""; 0], &[&[db.to_string().as_str()], scan].concat());
+            let request = Script::Page.call(&[""; 0], &[&[db.to_string().as_str()], read].concat());
             let page = Value::parse(&target.eval(Proto::Resp2, Script::Page, &request).await.ok()?).ok()?;
             // A server may refuse scripts.
             if page.error().is_none() {
                 return Some(page);
             }
         }
-        ask(target.node(), db, &Request::new(scan)).await
+        ask(target.node(), db, &Request::new(read)).await
     }
 
     /// The databases of `shard` that have keys, each with their number; `None` if it does not answer.

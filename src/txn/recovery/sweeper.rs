@@ -11,6 +11,7 @@
 //! | one whose part a shard has lost with its history | at once | noted as [torn](super::torn) |
 //! | an aborted one, a tombstone | `aborted_age` | deleted |
 //! | a lock without a record | `prepared_age` | deleted ([`unlock`]) |
+//! | a flush lock | its lease | deleted |
 //! | a transaction without a record in the gate, the list of holds or the ledger | `prepared_age` | removed |
 //! | a closed record that is not in the ledger | `prepared_age` | entered |
 //! | a copy on which a server was to compute | `prepared_age` without use | deleted |
@@ -103,6 +104,8 @@ impl Recovery {
             if let Some(tid) = internal_keys::tid_of(&key) {
                 suspects.extend(self.examine(tid, &at).await);
                 self.tend(config, tid, &at).await;
+            } else if key == internal_keys::door(&at) {
+                self.tend_flush_lock(shard, &key, &at).await;
             } else if let Some(lock) = internal_keys::locked_by(&key) {
                 self.tend_lock(config, &key, lock, &at).await;
             } else if internal_keys::is_copy(&key) {
@@ -154,6 +157,22 @@ impl Recovery {
             if let Some(tid) = tid.filter(|tid| self.is_older(*tid, config.prepared_age)) {
                 self.resolve(tid, at, vec![lock.clone()]).await;
             }
+        }
+        Some(())
+    }
+
+    /// Deletes all flush locks at `shard` of the owner of `key`, if its lease is over.
+    ///
+    /// FLUSHALL has one in every database. This opens no connection there, which `weft migrate` would take for a sign of clients.
+    async fn tend_flush_lock(&self, shard: ShardId, key: &[u8], at: &Participant) -> Option<()> {
+        let (Participant::Slot(_, db) | Participant::Shard { db, .. }) = at;
+        let owner = self.read_in(shard, *db, &["GET", std::str::from_utf8(key).ok()?]).await?;
+        let (tid, deadline) = std::str::from_utf8(owner.text()?).ok()?.split_once(' ')?;
+        let time = self.read_in(shard, 0, &["TIME"]).await?;
+        let seconds: u64 = std::str::from_utf8(time.items()?.first()?.text()?).ok()?.parse().ok()?;
+        if deadline.parse::<u64>().ok()? / 1000 < seconds {
+            let ground = self.shards.ground(shard, None)?;
+            self.shards.call_ground(&ground, Script::Open, &[tid.as_bytes()]).await.ok()?;
         }
         Some(())
     }

@@ -31,6 +31,25 @@ fn it_does_not_begin_if_the_target_cannot_take_the_keys() {
 }
 
 #[test]
+fn a_database_that_only_the_sweeper_has_visited_is_not_in_use() {
+    let source = Shards::fixed(Flavor::Redis, 1);
+    let target = Shards::cluster(Flavor::Redis, 3);
+    let weft = Weft::setup(&source).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
+    let mut direct = source.servers()[0].client();
+    direct.must_ok("SELECT 15");
+    // What a FLUSHALL leaves whose weft dies.
+    direct.must_ok(&["SET", "__weft:x:__weft:", "1-0-1-1 1"]);
+    eventually(PATIENCE, "the sweeper has deleted the flush lock", || direct.call("EXISTS __weft:x:__weft:") == Reply::Integer(0));
+    drop(direct);
+    let operator = Operator::of(&source);
+    let _mover = operator.until(&to(&target), FOLLOWS);
+    let mut client = weft.client();
+    client.must_ok("SELECT 3");
+    client.must_nil("GET k");
+    operator.must_fail(SWITCH, "failed: databases");
+}
+
+#[test]
 fn a_weft_of_an_earlier_version_makes_it_refuse() {
     let [source, target] = [0, 1].map(|_| Shards::fixed(Flavor::Redis, 1));
     let mut earlier = source.servers()[0].client();
