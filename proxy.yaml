@@ -28,8 +28,8 @@ spread: packed
 # Where weft serves its console (/), metrics for Prometheus (/metrics) and probes (/livez, /readyz) over HTTP. Without it, nowhere. Only the
 # console shows data of clients, and it asks for the password that they need. Still, keep the port inside your network.
 # admin: 127.0.0.1:9380
-# A unix socket through which `weft --config proxy.yaml --take-over` takes over from the weft that serves, for an upgrade that clients do not
-# notice. Only processes of the same user can. Without it, none can.
+# A unix socket through which `weft --config proxy.yaml --take-over` takes over from the weft that serves, for an upgrade that refuses no
+# connection. Connected clients must reconnect. Only processes of the same user can. Without it, none can.
 # hand_over: /run/weft/hand-over.sock
 # After SIGTERM, /readyz fails at once, and weft serves on for so long: for an application that stops with it, or a load balancer.
 shutdown_delay_ms: 0
@@ -199,7 +199,7 @@ limits:
   acl_log_entries_max: 128
 
 log:
-  # error, warn, info, debug or trace.
+  # error, warn, info, debug or trace. Redis's nothing, warning, notice and verbose mean the first four.
   level: info
   # text for people, json for collectors.
   format: text

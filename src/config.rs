@@ -11,6 +11,7 @@ mod endpoint;
 mod error;
 mod import;
 mod log;
+mod overlap;
 mod overrides;
 mod raw;
 mod read;

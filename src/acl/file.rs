@@ -65,14 +65,28 @@ const ERRORS_MAX: usize = 20;
 
 fn user<'a>(name: &[u8], rules: impl Iterator<Item = &'a [u8]>) -> Result<User, String> {
     let mut user = User::new(Bytes::copy_from_slice(name));
-    for rule in merged(rules).map_err(|_| "Unmatched parenthesis in selector definition".to_owned())? {
-        user.apply(&rule).map_err(|error| match rule.first() {
-            Some(b'+' | b'-') => format!("Error in applying operation '{}': {error}", String::from_utf8_lossy(&rule)),
-            _ => error.to_string(),
+    let rules = merged(rules).map_err(|_| "Unmatched parenthesis in selector definition".to_owned())?;
+    for (index, rule) in rules.iter().enumerate() {
+        user.apply(rule).map_err(|error| match String::from_utf8_lossy(rule) {
+            // A full stop and a space would look like the end of this error.
+            text if may_be_quoted(&text) && !text.contains(". ") => format!("Error in applying operation '{text}': {error}"),
+            _ => format!("Error in rule {} after the user's name: {error}", index + 1),
         })?;
     }
     Ok(user)
 }
+
+/// Whether `rule` is evidently about rights. Any other word may be a password that has lost its `>`.
+fn may_be_quoted(rule: &str) -> bool {
+    rule.trim_matches(['(', ')']).split_whitespace().all(|word| {
+        let is_near = |keyword: &str| strsim::damerau_levenshtein(word, keyword) <= (keyword.len() / 2).min(2);
+        let has_sign = word.starts_with(['+', '-', '~', '%', '&', '@']) || word.starts_with("db=") || word.ends_with(":*");
+        !word.starts_with(['>', '<']) && (has_sign || KEYWORDS.split(' ').any(is_near))
+    })
+}
+
+const KEYWORDS: &str = "on off nopass resetpass reset allkeys resetkeys allchannels resetchannels allcommands nocommands alldbs resetdbs \
+                        clearselectors sanitize-payload skip-sanitize-payload";
 
 /// The text of the file with these lines.
 pub fn write(lines: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
@@ -98,7 +112,7 @@ mod tests {
         let error = parse(b"usr a\nuser a on >secret #0ff\nuser b +nonsense\nuser c (\nuser b\nuser d\nuser d >secret", "f").unwrap_err();
         for part in [
             "f:1 should start with user",
-            "f:2: The password hash must be",
+            "f:2: Error in rule 3 after the user's name: The password hash must be",
             "f:3: Error in applying operation '+nonsense': Unknown command",
             "f:4: Unmatched parenthesis",
             "Duplicate user 'd' found on line 7",

@@ -54,6 +54,7 @@ impl CheckArgs {
         let config = running.current();
         let file = origin.file().unwrap_or(Path::new(""));
         config.check_addresses(file)?;
+        config.check_overlaps(file)?;
         if let Some(warning) = crate::server::check(running)? {
             warn(&warning);
         }

@@ -10,7 +10,7 @@ use crate::node_addr::NodeAddr;
 /// One thing to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Endpoint {
-    /// `127.0.0.1:6380`, `[::1]:6380`.
+    /// `127.0.0.1:6380`, `[::1]:6380`, or only a port, which is on loopback.
     Ip(SocketAddr),
     /// `localhost:6380`. It is resolved when weft starts, and may stand for several addresses.
     Name(NodeAddr),
@@ -111,6 +111,9 @@ impl FromStr for Endpoint {
         if let Ok(address) = text.parse() {
             return Ok(Self::Ip(address));
         }
+        if let Ok(port @ 1..) = text.parse::<u16>() {
+            return Ok(Self::Ip((Ipv4Addr::LOCALHOST, port).into()));
+        }
         let name: NodeAddr = text.parse().map_err(|_| ())?;
         let is_name = name.host().chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
         // `10.0.0.300` and `0` are mistyped addresses.
@@ -175,7 +178,7 @@ mod tests {
         for text in [
             "",
             "localhost",
-            "6380",
+            "65536",
             ":6380",
             "10.0.0.300:1",
             "a b:1",

@@ -33,6 +33,12 @@ impl ConfigError {
         Self { problem, remedy, ..self }
     }
 
+    /// The same error, with `summary` before its problem.
+    pub(super) fn introduced(self, summary: &str) -> Self {
+        let problem = format!("{summary}: {}", self.problem);
+        Self { problem, ..self }
+    }
+
     pub(super) fn unreadable(file: &str, error: &io::Error) -> Self {
         let remedy = "name a readable file with --config, or copy the documented sample `proxy.yaml`".into();
         Self::new(file, None, "", format!("cannot be read: {error}"), remedy)

@@ -8,6 +8,7 @@ use std::path::Path;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use super::text::decode;
 use super::{Config, ConfigError, StaticConfig, raw};
 
 /// The keys of a pool that decide where data is and how it is reached. The others tune twemproxy itself.
@@ -29,10 +30,11 @@ struct RawPool {
 /// The configuration for the pool `name` of twemproxy's file at `path`, or for its only pool of Redis servers.
 pub fn import(path: &Path, name: Option<&str>) -> Result<String, ConfigError> {
     let file = path.display().to_string();
-    let unreadable = |line, problem| ConfigError::new(&file, line, "", problem, "name a file that `nutcracker -t` accepts".into());
-    let text = std::fs::read_to_string(path).map_err(|error| unreadable(None, format!("cannot be read: {error}")))?;
+    let help = "name a file that `nutcracker -t` accepts";
+    let bytes = std::fs::read(path).map_err(|error| ConfigError::new(&file, None, "", format!("cannot be read: {error}"), help.into()))?;
+    let text = decode(&bytes).map_err(|(line, (problem, remedy))| ConfigError::new(&file, Some(line), "", problem, remedy))?;
     let mut pools: BTreeMap<String, RawPool> = serde_yaml::from_str(&text)
-        .map_err(|error| unreadable(error.location().map(|at| at.line()), "not a configuration of twemproxy".into()))?;
+        .map_err(|error| raw::shape_error(&text, &file, &error, help).introduced("not a configuration of twemproxy"))?;
     let fail =
         |key: &str, problem: &str, remedy: &str| ConfigError::new(&file, raw::line_of(&text, key), key, problem.into(), remedy.into());
     pools.retain(|_, pool| pool.redis);

@@ -24,14 +24,18 @@ impl Default for LogConfig {
     }
 }
 
-/// How important an event must be to be logged.
+/// How important an event must be to be logged. The aliases are Redis's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "the names are the usual ones")]
 pub enum LogLevel {
+    #[serde(alias = "nothing")]
     Error,
+    #[serde(alias = "warning")]
     Warn,
+    #[serde(alias = "notice")]
     Info,
+    #[serde(alias = "verbose")]
     Debug,
     Trace,
 }

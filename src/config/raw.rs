@@ -187,6 +187,10 @@ impl<'de> Deserialize<'de> for RawListen {
                 Text::deserialize(text.into_deserializer()).map(|text| RawListen(vec![text]))
             }
 
+            fn visit_u64<E: de::Error>(self, port: u64) -> Result<RawListen, E> {
+                Ok(RawListen(vec![Text(port.to_string())]))
+            }
+
             fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<RawListen, A::Error> {
                 Vec::deserialize(SeqAccessDeserializer::new(list)).map(RawListen)
             }
@@ -269,7 +273,7 @@ pub(super) struct RawLog {
 
 /// Reads the shape of `text`. An empty file is an empty configuration.
 pub(super) fn parse(text: &str, file: &str) -> Result<RawConfig, ConfigError> {
-    let config: Option<RawConfig> = serde_yaml::from_str(text).map_err(|error| shape_error(text, file, &error))?;
+    let config: Option<RawConfig> = serde_yaml::from_str(text).map_err(|error| shape_error(text, file, &error, "see the documented sample `proxy.yaml`"))?;
     Ok(config.unwrap_or_default())
 }
 
@@ -340,10 +344,10 @@ pub(super) fn blank_password(text: &str, section: &str) -> Option<&'static str> 
     }
 }
 
-/// Turns Serde's `path: text at line 7 column 3` into file, line, key, problem and remedy.
+/// Turns Serde's `path: text at line 7 column 3` into file, line, key, problem and remedy. `help` is the remedy of last resort.
 ///
 /// Serde's text may repeat a value. A mistake can make any part of a line a password, so the message repeats only words that are almost known.
-fn shape_error(document: &str, file: &str, failure: &serde_yaml::Error) -> ConfigError {
+pub(super) fn shape_error(document: &str, file: &str, failure: &serde_yaml::Error, help: &str) -> ConfigError {
     let line = failure.location().map(|at| at.line());
     let text = failure.to_string();
     if let Some((problem, start)) = unfinished(&text) {
@@ -368,6 +372,12 @@ fn shape_error(document: &str, file: &str, failure: &serde_yaml::Error) -> Confi
     let known: Vec<&str> = expected.split('`').skip(1).step_by(2).collect();
     let word = found.split_once('`').and_then(|(_, rest)| rest.strip_suffix('`')).unwrap_or_default();
     match (found.split_once('`').map_or(found, |(kind, _)| kind).trim_end(), closest(word, &known)) {
+        ("unknown field", _) if let Some(key) = misplaced(path, word) => {
+            fail(&child(word), "not a key at this level".into(), format!("set `{key}`, which in a file is {}", nested(&key, "…")))
+        }
+        ("unknown field", None) if word.contains('.') => {
+            fail(path, "unknown key with a dot".into(), "write `section.key` as `section: {key: …}`, and check its spelling".into())
+        }
         ("unknown field", Some(meant)) => fail(&child(word), "unknown key".into(), format!("did you mean `{meant}`?")),
         ("unknown field", None) => fail(path, "unknown key".into(), format!("known here: {}", known.join(", "))),
         ("unknown variant", Some(meant)) => {
@@ -379,10 +389,33 @@ fn shape_error(document: &str, file: &str, failure: &serde_yaml::Error) -> Confi
             ConfigError::new(file, line_of(document, &key), &key, "given twice".into(), "keep one of the two".into())
         }
         _ if path.ends_with("password") => fail(path, "not a text".into(), "put the password in quotes".into()),
-        _ if !expected.is_empty() => fail(path, format!("not {}", plain(expected)), "see the documented sample `proxy.yaml`".into()),
+        _ if expected == "u64" && path.contains("_ms") => {
+            fail(path, "not a whole number of milliseconds".into(), "write it without a unit, as 2000 for 2 s".into())
+        }
+        _ if expected == "u64" && path.contains("_bytes") => {
+            fail(path, "not a whole number of bytes".into(), "write it without a unit, as 1048576 for 1 MiB".into())
+        }
+        _ if expected == "a string" => fail(path, "not a text".into(), QUOTE.into()),
+        _ if !expected.is_empty() => fail(path, format!("not {}", plain(expected)), help.into()),
         _ if text.contains("environment variable") => fail(path, text.to_owned(), "set it, or write the value itself".into()),
-        _ => fail(path, text.to_owned(), "see the documented sample `proxy.yaml`".into()),
+        _ if serde_yaml::from_str::<IgnoredAny>(document).is_err() => {
+            fail(path, text.to_owned(), format!("{QUOTE}; else check the indentation and the brackets"))
+        }
+        _ => fail(path, text.to_owned(), help.into()),
     }
+}
+
+const QUOTE: &str = "if a value has one of { } [ ] , * & @ %, quote it";
+
+/// The path of the key that is meant by `word` below `parent`, if that is written with dots or in the wrong section.
+fn misplaced(parent: &str, word: &str) -> Option<String> {
+    // Keys of a shard or an override have namesakes elsewhere, which mean something else.
+    if parent.contains('[') {
+        return None;
+    }
+    let sections = SECTIONS.into_iter().chain(["topology", "topology.static", "topology.cluster"]);
+    let elsewhere = sections.map(|section| format!("{section}.{word}"));
+    [format!("{parent}.{word}"), word.to_owned()].into_iter().chain(elsewhere).find(|key| is_key(key))
 }
 
 /// What is wrong, and the line on which it begins, if the parser has looked for the end of a key or a quoted text in vain. Its error has the line
@@ -396,9 +429,8 @@ fn unfinished(text: &str) -> Option<(String, usize)> {
 /// Serde's names of types, as people call them.
 fn plain(expected: &str) -> &str {
     match expected {
-        "u64" => "a whole number from 0 on",
+        "u32" | "u64" => "a whole number from 0 on",
         "a boolean" => "`true` or `false`",
-        "a string" => "a text",
         "a sequence" => "a list, as [a, b]",
         _ if expected.starts_with("struct ") => "a section: a key, a colon, a space and the value on each line",
         _ if expected.starts_with("enum ") => "a word",

@@ -92,12 +92,8 @@ impl Reader<'_> {
 
     fn admin(&self, raw: &RawConfig) -> Result<Option<SocketAddr>, ConfigError> {
         let Some(text) = &raw.admin else { return Ok(None) };
-        if let Ok(port @ 1..) = text.parse::<u16>() {
-            return Ok(Some(([127, 0, 0, 1], port).into()));
-        }
-        let address = text
-            .parse::<SocketAddr>()
-            .map_err(|_| self.fail("admin", "not an IP address with a port".into(), "write it as 127.0.0.1:9380".into()))?;
+        let address = socket_address(text)
+            .ok_or_else(|| self.fail("admin", "not an IP address with a port".into(), "write it as 127.0.0.1:9380".into()))?;
         Ok(Some(address))
     }
 

@@ -39,6 +39,10 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Written<T> {
         T::deserialize(number.into_deserializer())
     }
 
+    fn visit_f64<E: de::Error>(self, number: f64) -> Result<T, E> {
+        T::deserialize(number.into_deserializer())
+    }
+
     fn visit_bool<E: de::Error>(self, switch: bool) -> Result<T, E> {
         T::deserialize(switch.into_deserializer())
     }

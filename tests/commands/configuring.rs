@@ -37,7 +37,7 @@ fn a_parameter_about_data_is_set_on_every_shard_and_no_other_is() {
         ("maxclients x", "maxclients", "argument couldn't be parsed into an integer"),
         ("port 1", "port", "Unable to listen on this port: that is listen"),
         ("timeout -1", "timeout", "argument must be between 0 and 2147483647 inclusive"),
-        ("loglevel info", "loglevel", "argument(s) must be one of the following: debug, verbose, notice, warning, nothing"),
+        ("loglevel loud", "loglevel", "argument(s) must be one of the following: debug, verbose, notice, warning, nothing"),
         ("proto-max-bulk-len 1mb", "proto-max-bulk-len", "it is limits.bulk_bytes_max"),
         ("daemonize yes", "daemonize", "can't set immutable config"),
         ("databases 16", "databases", "can't set immutable config"),

@@ -92,6 +92,8 @@ fn what_cannot_be_imported_is_named_with_its_line() {
         (pool("a", "").replace("127.0.0.1:1:1", "/run/redis.sock"), "nutcracker.yml:4: a.servers[0]"),
         (pool("a", "  hash: sha1\n"), "nutcracker.yml:4: a.hash"),
         (pool("a", "").replace("127.0.0.1:1:1", "127.0.0.1:1:0"), "nutcracker.yml:4: a.servers[0]"),
+        (pool("a", "\thash: md5\n"), "nutcracker.yml:4: not a configuration of twemproxy: a tab"),
+        (pool("a", "  timeout: 1s\n"), "nutcracker.yml:4: a.timeout: not a configuration of twemproxy: not a whole number"),
         ("[".to_owned(), "not a configuration of twemproxy"),
         (pool("a", "") + &pool("b", "  redis_auth: 123\n"), "are [a, b]; choose one with --pool"),
     ] {

@@ -198,6 +198,11 @@ const LEVELS: &[(&str, LogLevel)] = &[
     ("notice", LogLevel::Info),
     ("warning", LogLevel::Warn),
     ("nothing", LogLevel::Error),
+    // The names in weft's file. CONFIG GET answers with the first name of a level.
+    ("trace", LogLevel::Trace),
+    ("info", LogLevel::Info),
+    ("warn", LogLevel::Warn),
+    ("error", LogLevel::Error),
 ];
 
 /// What Redis answers for a parameter that cannot be set while a server runs.
