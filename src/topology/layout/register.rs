@@ -257,12 +257,17 @@ impl Register {
         let theirs = if known.is_shared() { Layout { pool: known.pool.clone(), ..theirs } } else { theirs };
         let is_news = theirs.epoch > known.epoch && (theirs.origin == known.origin || !self.is_confirmed());
         let is_new = |listed: &&StaticShard| theirs.keeper(&listed.name).is_none() && !theirs.removed.contains(&listed.name);
-        if let Some(new) = self.file.shards.iter().find(is_new).filter(|_| is_news || theirs.members.len() < known.members.len())
-            && (is_news || theirs.origin != known.origin)
+        // A server of the layout under another name cannot be added. The one that answers is known by its ID, whatever its address.
+        let stored_name = |listed: &StaticShard| {
+            let is_same = |member: &&Member| member.address == listed.address || (listed.name == shard && member.id == head.member);
+            theirs.keepers().iter().filter_map(|name| theirs.keeper(name)).find(is_same).map(|member| member.name.clone())
+        };
+        if let Some(new) = self.file.shards.iter().filter(is_new).min_by_key(|listed| stored_name(listed).is_none())
+            && (is_news || (theirs.members.len() < known.members.len() && theirs.origin != known.origin))
         {
-            let remedy = match theirs.keepers().iter().filter_map(|name| theirs.keeper(name)).find(|member| member.address == new.address) {
-                Some(member) if is_news => format!("call it `{}`", member.name),
-                _ => format!("take it out of the file, and run `weft reshard --add {}={}`", new.name, new.address),
+            let remedy = match stored_name(new) {
+                Some(name) => format!("call it `{name}`"),
+                None => format!("take it out of the file, and run `weft reshard --add {}={}`", new.name, new.address),
             };
             return refuse(&new.name, format!("the layout at the shards has no shard `{}`: {}", new.name, summary(&theirs)), &remedy);
         }
